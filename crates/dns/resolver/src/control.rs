@@ -1,11 +1,11 @@
-//! The main loop of the DNS server `cnm-resolver`. It handles the CNI plugins' requests on the *control socket*, a Unix
-//! socket, and notices network namespaces that are deleted without DEL.
+//! The main loop of `cnm-resolver`. It handles the CNI plugins' requests on the control socket, and notices network
+//! namespaces that are deleted without DEL.
 //!
 //! The plugins describe the networks and containers in files under `/run/cnm-dns`. After changing a file, a plugin
 //! sends a request, so that the resolver applies the change.
 //!
-//! The resolver has DNS sockets inside each container's network namespace (*sandbox*). An open socket keeps its
-//! namespace alive, so the resolver must close the sockets when the container is gone.
+//! The resolver has DNS sockets inside each container's network namespace. An open socket keeps its namespace alive, so
+//! the resolver must close the sockets when the container is gone.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -52,8 +52,7 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(30);
 /// Answers DNS queries and the CNI plugins' requests until no container is left. If an upgrade replaces the resolver's
 /// binary, this process executes the new binary.
 ///
-/// `lock` holds the flock(2) that keeps a second resolver from running. `inherited` has the open sockets of the
-/// resolver that ran before an upgrade.
+/// `inherited` has the open sockets of the resolver that ran before an upgrade.
 pub(crate) async fn serve(directory: Directory, lock: &File, inherited: InheritedSockets) -> io::Result<()> {
     let socket = directory.socket();
     let log = directory.log();
@@ -61,8 +60,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
     let sandboxes = Rc::new(RefCell::new(Sandboxes::new(directory, inherited)));
-    // The CNI plugins describe the containers in files under `/run/cnm-dns`, and report each change on the control
-    // socket. Read these files only after the socket exists. Otherwise a plugin could change a file that was already
+    // Read the plugins' files only after the socket exists. Otherwise a plugin could change a file that was already
     // read, and find no socket on which to report the change.
     for error in sandboxes.borrow_mut().update_all() {
         log::warn(format!(
@@ -72,7 +70,6 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
     spawn_local(close_unmounted(Rc::clone(&sandboxes)));
     spawn_local(close_abandoned(Rc::clone(&sandboxes)));
     let (notify, mut upgrades) = mpsc::unbounded_channel();
-    // Get a message on `upgrades` when the resolver's binary is replaced on disk.
     watch_binary(move |binary| drop(notify.send(binary)));
 
     let mut retry_at = Instant::now();
@@ -113,7 +110,6 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
         // that has sent the request then gets no response, and reports that itself.
         let _ = timeout(REQUEST_TIMEOUT, handle_request(stream, &sandboxes)).await;
     }
-    // No container is left, so clean up and exit.
     let _ = fs::remove_file(log);
     fs::remove_file(&socket)
 }
@@ -125,12 +121,9 @@ async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) 
     // Get the PID of the CNI plugin that has sent the request. The path of a container's network namespace may exist
     // only in that plugin's mount namespace, and can then be opened only with the help of this PID.
     let plugin_pid = stream.peer_cred()?.pid();
-    // A request is a verb, optionally followed by a tag; see `crates/dns/resolver-client/src/request.rs`. The tag
-    // identifies a container's connection to a network. The file `/run/cnm-dns/sandboxes/TAG` holds the path of that
-    // container's network namespace.
+    // A request is a verb, optionally followed by a tag; see `crates/dns/resolver-client/src/request.rs`.
     let line = request.trim();
     // COMPAT(0.1.0): the requests `add` and `version` let a caller detect a resolver of 0.1.0, which rejects them.
-    // Here, `add` does the same as `update`, and `version` does the same as `ready`.
     let error = match line.split_once(' ') {
         Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, plugin_pid).err(),
         None if matches!(line, "ready" | "version") => None,
@@ -140,9 +133,8 @@ async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) 
         None if line == "check" => sandboxes.borrow_mut().check_gateways().err(),
         _ => Some(format!("{UNKNOWN_REQUEST} {request:?}")),
     };
-    // Let the DNS sockets close before responding, because an open socket keeps its network namespace alive. The
-    // resolver closes a socket by aborting the task that owns it. Tokio drops an aborted task, and with it the socket,
-    // only after the current task has yielded.
+    // Let the DNS sockets close before responding. The resolver closes a socket by aborting the task that owns it.
+    // Tokio drops an aborted task, and with it the socket, only after the current task has yielded.
     for _ in 0..2 {
         yield_now().await;
     }
@@ -185,7 +177,7 @@ async fn watch_mounts(on_change: impl Fn()) -> io::Result<()> {
 }
 
 /// Periodically closes the DNS sockets in deleted network namespaces. This covers the namespaces that `close_unmounted`
-/// misses because the resolver cannot see their mounts, as with rootless podman.
+/// misses.
 async fn close_abandoned(sandboxes: Rc<RefCell<Sandboxes>>) {
     loop {
         sleep(PROCESSES_INTERVAL).await;

@@ -7,7 +7,7 @@
 //! server at once.
 //!
 //! The client gets the first response that is neither NXDOMAIN nor an error such as SERVFAIL. NXDOMAIN and errors are
-//! only *fallbacks*. The resolver holds them back for a few seconds at most, while it waits for a better response:
+//! only fallbacks. The resolver holds them back for a few seconds at most, while it waits for a better response:
 //!
 //! - After NXDOMAIN, it waits for the servers that come earlier in the list, because they may know the name.
 //! - After an error, it waits for all other servers.
@@ -49,8 +49,7 @@ pub(crate) type Exchange = Pin<Box<dyn Future<Output = io::Result<Vec<u8>>>>>;
 /// A `Health` covers only the queries that are sent from one network namespace, either a container's or the host's.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    /// The time of the first query after the server's last response. The server counts as unresponsive since then.
-    /// `None` if no query was sent after that response.
+    /// The time of the first query after the server's last response. `None` if no query was sent after that response.
     silent_since: Cell<Option<Instant>>,
     /// Whether a background task waits for a late response from the server, see [`probe`].
     is_probed: Cell<bool>,
@@ -118,25 +117,21 @@ async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u
         // sent can still replace the NXDOMAIN.
         let asks_next = nxdomain.is_none() && unsent.peek().is_some();
         let deadline = if asks_next {
-            // Wait until it is time to query the next server.
             pending.iter().map(|server| server.silent_since + NEXT_SERVER_DELAY).max()
         } else if let Some(Fallback { rank, .. }) = nxdomain.as_ref().or(failure.as_ref()) {
-            // There is only an NXDOMAIN or error so far. Wait for the servers that may still send a better response.
             pending.iter().filter(|server| server.attempt.rank < *rank).map(Pending::fallback_deadline).max()
         } else {
-            // All servers were queried, and none has responded. Wait until all queries have timed out.
             pending.iter().map(|server| server.sent_at + TIMEOUT).max()
         };
 
         match next_result(pending, deadline).await {
             Some((rank, Ok(response))) => match Rcode::of(&response) {
-                // Of two NXDOMAIN responses, keep the one from the server that comes earlier in the list.
                 Rcode::NXDOMAIN if nxdomain.as_ref().is_some_and(|earlier| earlier.rank < rank) => {}
                 Rcode::NXDOMAIN => nxdomain = Some(Fallback { response, rank }),
                 rcode if rcode.is_failure() => failure = Some(Fallback { response, rank: usize::MAX }),
                 _ => return Some(response),
             },
-            // The server's port is closed or unreachable. Continue with the other servers.
+            // The server's port is closed or unreachable.
             Some((_, Err(_))) => {}
             None if asks_next => pending.extend(unsent.next().map(Pending::new)),
             None => return nxdomain.or(failure).map(|fallback| fallback.response),

@@ -1,4 +1,4 @@
-//! The resolver's sockets on the gateway addresses, which are the host's own addresses in the container networks.
+//! The resolver's sockets on the gateway addresses.
 //!
 //! Most containers query sockets that the resolver opens inside each container's network namespace. The sockets on the
 //! gateway addresses serve the remaining clients:
@@ -36,8 +36,7 @@ pub(crate) struct Gateways {
     networks: Rc<Networks>,
     upstream: Rc<Upstream>,
     listeners: BTreeMap<IpAddr, Listener>,
-    /// The nftables rules that redirect queries from port 53 to `REDIRECTED_PORT`, where the resolver listens. This
-    /// leaves port 53 free for another DNS server.
+    /// The nftables rules that redirect queries from port 53 to `REDIRECTED_PORT`.
     ///
     /// `None` if the kernel has refused the rules. The resolver then listens on port 53 itself.
     redirection: Option<GatewayRedirection>,
@@ -57,7 +56,6 @@ impl Gateways {
         }
     }
 
-    /// Returns the descriptors of the listening sockets at all gateways.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.listeners.values().flat_map(Listener::descriptors)
     }
@@ -67,7 +65,6 @@ impl Gateways {
     }
 
     /// Listens on the gateway addresses of the networks in `names`, and closes the sockets on all other gateways.
-    /// `inherited` has the open sockets of the resolver that ran before an upgrade.
     ///
     /// # Errors
     /// If the update must be repeated. While a network's gateways are unknown, nothing is changed.

@@ -1,14 +1,5 @@
 //! Decides what happens to each DNS query: a container's name is answered directly, and other queries are forwarded to
 //! upstream servers.
-//!
-//! The resolver runs on the host, and listens in two kinds of places. Each place has its own `Handler`:
-//!
-//! - Inside a container's network namespace (sandbox). The only client there is that container.
-//! - On the host at a gateway address, which is the host's address in a container network. The clients there are the
-//!   network's containers and the host itself.
-//!
-//! A forwarded query is sent either from the container's namespace or from the host's. An `Attempt` is one planned
-//! query: it combines an upstream server with the namespace from which to query it.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -51,9 +42,7 @@ pub(crate) struct Handler {
     /// How each upstream server has responded to earlier queries that were sent from the container's network namespace.
     /// For queries from the host's namespace, `upstream.health` has this information.
     health: HealthByServer,
-    /// Counts each client's queries that are being forwarded, up to `MAX_FORWARDED`.
     forwarded: Limit,
-    /// Counts each client's open TCP connections, up to `MAX_CONNECTIONS`.
     connections: Limit,
 }
 
@@ -71,9 +60,8 @@ pub(crate) enum Reply {
 pub(crate) struct Forwarding {
     query: Rc<Query>,
     attempts: Vec<Attempt>,
-    /// Whether the queried name exists in a container network, though without the requested record type. If so, the
-    /// client must not be told that the name does not exist, so an upstream server's NXDOMAIN becomes an empty
-    /// response.
+    /// Whether the queried name exists in a container network, though without the requested record type. If so, an
+    /// upstream server's NXDOMAIN becomes an empty response.
     name_exists: bool,
     /// Counts the query against its container's `MAX_FORWARDED` until this value is dropped.
     _permit: Option<Permit>,
@@ -97,7 +85,6 @@ impl Handler {
         })
     }
 
-    /// Sets the networks whose container names this handler resolves.
     pub(crate) fn set_networks(&self, names: Vec<String>) {
         *self.network_names.borrow_mut() = names;
     }
@@ -131,9 +118,6 @@ impl Handler {
     }
 
     /// Returns the key that identifies a client for the limits on concurrent queries and connections.
-    ///
-    /// At a gateway address, the key is the client's source address. A handler inside a container's network namespace
-    /// has only one client, so the key is `None` there.
     fn client(&self, peer: SocketAddr) -> Client {
         (self.location == SocketLocation::Gateway).then(|| peer.ip())
     }
@@ -255,8 +239,8 @@ impl Handler {
                     fallbacks.push(attempt(Origin::HostFallback(health), self.upstream.health.get(server)));
                 }
             } else if !is_internal_only || is_gateway {
-                // A container that has only internal networks must not reach other machines through the host. So on
-                // behalf of such a container, the host queries only a server at the network's gateway address.
+                // On behalf of a container that has only internal networks, the host queries only a server at the
+                // network's gateway address.
                 attempts.push(attempt(Origin::Host, self.upstream.health.get(server)));
             }
         }
@@ -269,8 +253,8 @@ impl Forwarding {
     /// Queries the upstream servers, and returns the response for the client.
     pub(crate) async fn response(self) -> Vec<u8> {
         match forward(self.attempts).await {
-            // The name exists in a container network, but lacks the requested record type, such as MX. Turn NXDOMAIN
-            // into an empty response, or the client would conclude that the name has no A records either (RFC 8020).
+            // Turn NXDOMAIN into an empty response, or the client would conclude that the name has no A records either
+            // (RFC 8020).
             Some(response) if self.name_exists && Rcode::of(&response) == Rcode::NXDOMAIN => {
                 self.query.response(Rcode::NOERROR, &[])
             }

@@ -24,8 +24,7 @@ pub(crate) struct InheritedSockets {
 
 impl InheritedSockets {
     /// Takes over the `descriptors` that the previous resolver has left open. Keeps the listening sockets and the lock,
-    /// and closes all other descriptors. The lock is an open directory, whose flock(2) stops a second resolver from
-    /// running.
+    /// and closes all other descriptors.
     pub(crate) fn new(descriptors: Vec<OwnedFd>) -> Self {
         let mut inherited = Self::default();
         for file in descriptors.into_iter().map(File::from) {

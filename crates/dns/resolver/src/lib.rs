@@ -1,7 +1,7 @@
 //! The daemon `cnm-resolver`: the DNS server that containers reach at 127.0.0.11, as in Docker.
 //!
-//! One process serves all containers of the host. It opens sockets inside each container's network namespace
-//! (*sandbox*). So it works in every kind of network, and the queries pass no firewall of the host.
+//! One process serves all containers of the host. It opens sockets inside each container's network namespace. So it
+//! works in every kind of network, and the queries pass no firewall of the host.
 //!
 //! | module | contents |
 //! |---|---|
@@ -125,7 +125,6 @@ fn take_lock(file: &File) -> io::Result<bool> {
 }
 
 fn run() -> io::Result<()> {
-    // During an upgrade, the running resolver executes the new binary, which inherits its sockets and its lock.
     let mut descriptors = retry("list the inherited sockets", system::process::take_inherited_descriptors)?;
     // Raise `RLIMIT_NOFILE`: the resolver needs four sockets for each container, and the usual limit is 1,024. In a
     // user namespace, even root cannot raise the hard limit. In that case, raise only the soft limit, up to the hard

@@ -1,6 +1,5 @@
 //! Receives DNS queries on UDP and TCP sockets, and sends the responses.
 //!
-//! The resolver listens inside containers' network namespaces (sandboxes), and at the gateway addresses of networks.
 //! For each address, [`Sockets`] binds a UDP socket and a TCP socket, and a [`Listener`] serves them. A [`Handler`]
 //! decides whether a query is answered at once or forwarded to an upstream server.
 
@@ -53,12 +52,10 @@ impl Drop for Listener {
 }
 
 impl Listener {
-    /// Returns the descriptors of the UDP socket and the TCP socket.
     pub(crate) fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
         [self.udp.as_fd(), self.tcp.as_fd()]
     }
 
-    /// Sets the networks whose container names this listener resolves.
     pub(crate) fn set_networks(&self, names: Vec<String>) {
         self.handler.set_networks(names);
     }
@@ -114,7 +111,6 @@ async fn serve_udp(socket: Rc<UdpSocket>, handler: Rc<Handler>) {
             Reply::Nothing => {}
             Reply::Response(response) => send_or_drop(&socket, &response, peer),
             Reply::Forward(forwarding) => {
-                // Remove the finished tasks from the set.
                 while forwarded.try_join_next().is_some() {}
                 let listening_socket = listening_socket.clone();
                 forwarded.spawn_local(async move {
@@ -146,9 +142,7 @@ async fn serve_tcp(listener: Rc<TcpListener>, listening_socket: Weak<UdpSocket>,
             sleep(ERROR_PAUSE).await;
             continue;
         };
-        // Remove the finished tasks from the set.
         while connections.try_join_next().is_some() {}
-        // Close the connection if the client has too many connections, or may not use this resolver.
         let Some(permit) = handler.admit_connection(peer) else { continue };
         let handler = Rc::clone(&handler);
         let listening_socket = listening_socket.clone();

@@ -23,7 +23,6 @@ pub(crate) enum Lookup {
 
 /// Looks up a query in the networks of a container. The first network that has the name decides.
 pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
-    // Forward dynamic updates and other messages that are not ordinary queries of the class IN.
     if !query.is_standard() {
         return Lookup::Unknown;
     }
@@ -39,7 +38,6 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
             _ => respond(&[]),
         };
     }
-    // Answer reverse lookups of containers' addresses.
     if let Some(ip) = reverse_address(name)
         && let Some(container) = networks.iter().find_map(|network| network.name_of(ip))
     {
@@ -74,7 +72,6 @@ fn address_records(query: &Query, addresses: &[Address]) -> Vec<Record<'static>>
     while records.len() < query.address_limit()
         && let Some(nearest) = addresses.next()
     {
-        // Take the next group of equally near addresses, and add them in random order.
         let mut ips = vec![nearest.ip];
         while let Some(address) = addresses.next_if(|address| nearest.location.is_as_near_as(address.location)) {
             ips.push(address.ip);

@@ -97,7 +97,7 @@ pub(crate) enum Record<'a> {
 pub(crate) enum Invalid {
     /// The message is not a query, and gets no response.
     NoQuery,
-    /// The query is malformed or unsupported. The field is the error response to send to the client.
+    /// The query is malformed or unsupported.
     Rejected(Vec<u8>),
 }
 
@@ -165,8 +165,7 @@ impl Query {
         Some(Self { message: message.to_vec(), transport, name, kind, class, question_end, edns })
     }
 
-    /// Whether this is a standard query for the class IN. The resolver answers only such queries itself. It leaves
-    /// other messages, such as dynamic updates, to the upstream servers.
+    /// Whether this is a standard query for the class IN. The resolver answers only such queries itself.
     pub(crate) fn is_standard(&self) -> bool {
         read_u16(&self.message, FLAGS).is_some_and(|flags| flags & OPCODE == 0) && matches!(self.class, IN | ANY)
     }
@@ -205,7 +204,6 @@ impl Query {
 
     /// Builds the response to this query. If not all records fit, sets the TC bit, so that the client retries by TCP.
     pub(crate) fn response(&self, rcode: Rcode, records: &[Record<'_>]) -> Vec<u8> {
-        // The response repeats the query's one question.
         let mut response = start_response(&self.message, rcode, 1);
         response.extend(&self.message[HEADER_LENGTH..self.question_end]);
 
@@ -286,11 +284,10 @@ fn read_name(message: &[u8]) -> Option<(String, usize)> {
             return None;
         }
         if label.is_empty() {
-            // The empty label ends the name. Remove the final dot.
+            // The empty label ends the name.
             name.pop();
             return Some((name, offset));
         }
-        // Replace a dot inside a label with `?`, so that it cannot be mistaken for a label separator.
         let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'.';
         name.extend(label.iter().map(|&byte| if is_plain(byte) { byte.to_ascii_lowercase().into() } else { '?' }));
         name.push('.');

@@ -20,12 +20,10 @@ const SAME_DISTANCE: Duration = Duration::from_millis(2);
 pub(crate) struct NetworkIndex {
     /// The network's name, in lower case.
     pub(crate) name: String,
-    /// Whether the network is internal, as with Docker's `--internal`. If a container has only internal networks, the
-    /// host does not forward the container's DNS queries to other machines.
+    /// Whether the network is internal, as with Docker's `--internal`.
     pub(crate) internal: bool,
     /// The network's DNS domain (the key `domainName`), for example `dns.podman`.
     pub(crate) domain: Option<String>,
-    /// The gateways: the host's addresses in the network.
     pub(crate) gateways: BTreeSet<IpAddr>,
     /// The network's upstream servers. If the list is empty, the host's DNS servers are used.
     pub(crate) upstream_servers: Vec<IpAddr>,
@@ -53,8 +51,7 @@ pub(crate) enum Location {
 }
 
 impl Location {
-    /// Whether two locations count as equally near: both are this host, or both are other hosts whose round-trip times
-    /// differ by at most [`SAME_DISTANCE`]. `self` must be the nearer of the two.
+    /// Whether two locations count as equally near. `self` must be the nearer of the two.
     pub(crate) fn is_as_near_as(self, farther: Self) -> bool {
         match (self, farther) {
             (Self::OtherHost(near), Self::OtherHost(far)) => far.saturating_sub(near) <= SAME_DISTANCE,
@@ -85,7 +82,6 @@ impl NetworkIndex {
         new.difference(&old).for_each(|line| self.change_container(Change::Add, line));
     }
 
-    /// Adds the container that `line` describes to both indexes, or removes it from them.
     fn change_container(&mut self, change: Change, line: &str) {
         let container = Container::parse(line);
         let location = if container.is_local { Location::ThisHost } else { Location::OtherHost(container.round_trip) };
@@ -143,7 +139,6 @@ impl NetworkIndex {
         self.reverse.contains_key(&address)
     }
 
-    /// Returns the addresses of the containers on this host.
     pub(crate) fn local_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let is_local = |containers: &[(Location, _)]| matches!(containers, [(Location::ThisHost, _), ..]);
         self.reverse.iter().filter(move |(_, containers)| is_local(containers)).map(|(address, _)| *address)

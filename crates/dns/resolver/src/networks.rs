@@ -1,8 +1,7 @@
 //! Caches the resolver's data about each network, and reloads it when the network's files in `/run/cnm-dns` change.
 //!
 //! A network has two kinds of files:
-//! - The *local file*, which the plugin `dnsname` writes, has the network's DNS settings and its containers on this
-//!   host. The file is named after the network; a very long network name is replaced by its hash.
+//! - The local file, which the plugin `dnsname` writes, has the network's DNS settings and its containers on this host.
 //! - For an overlay, `overlay-agent` writes one more file for each remote host, with that host's containers.
 //!
 //! When a query arrives, the resolver checks the files with stat(2). After each check, it relies on the cache for up to
@@ -91,7 +90,7 @@ struct IndexedFile {
 #[derive(Debug)]
 struct WatchedNetwork {
     network: Rc<NetworkIndex>,
-    /// The file that lists the network's containers on this host. Its first line has the network's DNS settings.
+    /// The file that lists the network's containers on this host.
     local: IndexedFile,
     /// The stat(2) metadata of the directory that lists the remote containers, as of the last read.
     hosts_version: Option<FileVersion>,
@@ -104,11 +103,9 @@ struct WatchedNetwork {
     error: Option<KernelError>,
 }
 
-/// The networks of this host.
 #[derive(Debug)]
 pub(crate) struct Networks {
     directory: Directory,
-    /// The cached networks, by file name.
     watched: RefCell<HashMap<String, WatchedNetwork>>,
 }
 
@@ -136,8 +133,6 @@ impl Networks {
     }
 
     /// Returns a network's DNS data, or `None` if the network has no containers on this host.
-    ///
-    /// `name` identifies the network's file. It is the network's name, or a hash of it if the name is very long.
     ///
     /// # Errors
     /// If the network's file cannot be read, and this process has never read it.
@@ -203,7 +198,6 @@ impl WatchedNetwork {
     /// Reloads the network's settings and local containers if their file has changed. Fails with `ENOENT` if that
     /// file does not exist.
     fn refresh_local(&mut self, directory: &Directory, name: &str) -> Result<(), KernelError> {
-        // A network's file is named `NAME`, or `NAME%int` if the network is internal.
         let [regular_path, internal_path] = directory.network_paths(name);
         let regular_version = FileVersion::of(&regular_path)?;
         let internal = regular_version.is_none();
@@ -212,9 +206,7 @@ impl WatchedNetwork {
         let version = if internal { FileVersion::of(&path)? } else { regular_version };
         let version = version.ok_or_else(missing)?;
 
-        // If the file was written a moment ago, a second write may have left its modification time unchanged. So if a
-        // plugin has reported a change, reread such a file even if its metadata is the same. A plugin's report sets
-        // `fresh_until` to `None`.
+        // If a plugin has reported a change, reread a recent file even if its metadata is the same.
         let may_have_changed = version.is_recent && self.fresh_until.is_none();
         if self.local.version == Some(version) && self.network.internal == internal && !may_have_changed {
             return Ok(());
@@ -259,8 +251,8 @@ impl WatchedNetwork {
         let mut unlisted = std::mem::replace(&mut self.hosts, HashMap::with_capacity(entries.len()));
         for entry in entries {
             let name = entry.file_name();
-            // Find the file's cached state. It is already in `self.hosts` if readdir(3) returns the name a second time,
-            // which can happen when the file is replaced during the listing.
+            // The file is already in `self.hosts` if readdir(3) returns the name a second time, which can happen when
+            // the file is replaced during the listing.
             let mut file = unlisted.remove(&name).or_else(|| self.hosts.remove(&name)).unwrap_or_default();
             outcome = outcome.and(file.refresh(&entry.path(), entry.metadata(), network));
             self.hosts.insert(name, file);

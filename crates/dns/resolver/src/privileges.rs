@@ -1,5 +1,5 @@
-//! Drops the root privileges that the resolver (cnm's DNS server for containers) does not need. This limits the harm of
-//! a bug, because the resolver parses untrusted input from containers.
+//! Drops the root privileges that the resolver does not need. This limits the harm of a bug, because the resolver
+//! parses untrusted input from containers.
 
 use std::io;
 

@@ -1,10 +1,8 @@
-//! Opens the resolver's sockets in a sandbox (a container's network namespace), and redirects the sandbox's DNS queries
-//! to them.
+//! Opens the resolver's sockets in a sandbox, and redirects the sandbox's DNS queries to them.
 //!
 //! The resolver normally does not bind port 53, so that the container can run its own DNS server on that port. Instead,
 //! nftables rules in the sandbox redirect the queries to another port, for example from 127.0.0.11:53 to
-//! 127.0.0.11:253. They also redirect queries that are sent to a gateway, the host's address in one of the container's
-//! networks.
+//! 127.0.0.11:253. They also redirect queries that are sent to a gateway.
 //!
 //! There are two methods:
 //! - Stateless rules are preferred. They rewrite the destination of each query, and the source of each response. A
@@ -64,8 +62,7 @@ pub(crate) struct Installed {
     pub(crate) needed_addresses: BTreeSet<SocketAddr>,
     /// The newly opened sockets, by address.
     pub(crate) new_sockets: BTreeMap<SocketAddr, Sockets>,
-    /// Whether nftables rules redirect DNS queries from port 53 to the resolver's sockets. Without such rules, the
-    /// resolver must bind port 53 itself.
+    /// Whether nftables rules redirect DNS queries from port 53 to the resolver's sockets.
     pub(crate) is_redirected: bool,
 }
 
@@ -99,8 +96,7 @@ impl Redirection {
     }
 
     /// Opens the resolver's sockets in the sandbox at `path`, and installs the rules that redirect DNS queries to them.
-    /// If another DNS server occupies 127.0.0.11, also adds a route to the resolver's alternative address,
-    /// 169.254.53.53.
+    /// If another DNS server occupies 127.0.0.11, also adds a route to [`ALTERNATIVE_ADDRESS`].
     ///
     /// Existing sockets are reused:
     ///
@@ -135,8 +131,8 @@ impl Redirection {
         }
         let installed = installed.map_err(|error| format!("cannot listen on {RESOLVER_ADDRESS} in {path}: {error}"))?;
 
-        // Delete the route to the alternative address 169.254.53.53 if no rule redirects queries for that address.
-        // There are two such cases:
+        // Delete the route to the alternative address if no rule redirects queries for that address. There are two such
+        // cases:
         // - The route was added above, but the rules could not be installed.
         // - The route is left from the `previous` redirection, and the new redirection uses 127.0.0.11.
         let had_route =
@@ -175,8 +171,7 @@ impl Redirection {
             // Do not switch a sandbox from NAT to stateless rules: conntrack already has NAT entries for its queries.
             let method = if previous_method == Some(DnsMethod::Nat) { DnsMethod::Nat } else { preferred };
             let targets = self.set_rules(&mut rules, method, &mut bind);
-            // If the sandbox already had rules, `set_rules` may have deleted them to install new ones. After a
-            // deletion, closing the netfilter socket blocks for 10 to 20 ms, so leave that to another thread.
+            // If the sandbox already had rules, `set_rules` may have deleted them to install new ones.
             if previous_method.is_some() {
                 close_in_background(rules);
             }
@@ -190,8 +185,6 @@ impl Redirection {
             Err(error) if existing_sockets.contains(&main_address) || error.is_temporary() => {
                 return Err(io::Error::other(error.to_string()));
             }
-            // Open no socket. The redirection rules have failed, and listening on 127.0.0.11:53 is no alternative,
-            // because another DNS server, such as Docker's, uses that address.
             Err(_) if self.has_foreign_resolver => BTreeSet::new(),
             // The kernel lacks the features to redirect packets, so listen on port 53 directly. The drawback is that a
             // DNS server in the container cannot bind `0.0.0.0:53`.
@@ -206,8 +199,7 @@ impl Redirection {
         Ok(Installed { needed_addresses, new_sockets, is_redirected: redirected.is_ok() })
     }
 
-    /// Opens the resolver's sockets with `bind`, and installs the rules that redirect DNS queries to them. If
-    /// `DnsMethod::Stateless` cannot work, falls back to `DnsMethod::Nat`.
+    /// Opens the resolver's sockets with `bind`, and installs the rules that redirect DNS queries to them.
     fn set_rules(
         &self,
         rules: &mut DnsRedirection,
@@ -240,14 +232,14 @@ impl Redirection {
     }
 
     /// Deletes the DNS redirection rules from the sandbox at `path`. Also deletes the route to the resolver's
-    /// alternative address 169.254.53.53, if the sandbox uses that address.
+    /// alternative address, if the sandbox uses that address.
     pub(crate) fn remove(&self, path: &str) -> Result<(), String> {
         delete_rules(path, |_| true)?;
         if self.has_foreign_resolver { delete_route(path) } else { Ok(()) }
     }
 
     /// Whether the sandbox at `path` still has its DNS redirection rules. If the sandbox uses the resolver's
-    /// alternative address 169.254.53.53, also checks that it has a route to that address.
+    /// alternative address, also checks that it has a route to that address.
     pub(crate) fn exists(&self, path: &str) -> Result<bool, String> {
         // connect(2) on a UDP socket checks that some route exists, without sending a packet.
         let has_route = || {
@@ -272,8 +264,7 @@ fn open_sandbox(path: &str) -> Result<Sandbox, String> {
     Sandbox::open(path).map_err(|error| format!("cannot open {path}: {error}"))
 }
 
-/// Deletes the DNS redirection rules in the sandbox at `path`, if `is_selected` returns true for their kind (stateless
-/// or NAT).
+/// Deletes the DNS redirection rules in the sandbox at `path`, if `is_selected` returns true for their kind.
 pub(crate) fn delete_rules(path: &str, is_selected: fn(DnsMethod) -> bool) -> Result<(), String> {
     let mut rules = in_sandbox(path, DnsRedirection::open)?.map_err(|error| error.to_string())?;
     if rules.method().is_some_and(is_selected) {
@@ -330,8 +321,8 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 /// - cnm's rules already redirect the queries for 127.0.0.11. cnm's resolver then serves that address, so the socket is
 ///   assumed to belong to a DNS client.
 pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> Result<bool, KernelError> {
-    // Search `/proc/net/udp` for an unconnected socket on 127.0.0.11. The second and third columns are the local and
-    // the remote `ADDRESS:PORT`, in hexadecimal. An unconnected socket has only zeros in the remote column.
+    // The second and third columns of `/proc/net/udp` are the local and the remote `ADDRESS:PORT`, in hexadecimal. An
+    // unconnected socket has only zeros in the remote column.
     let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER_ADDRESS.octets()));
     let is_foreign_port = |port: &str| u16::from_str_radix(port, 16).is_ok_and(|port| !LISTEN_PORTS.contains(&port));
     let sockets = resolver_client::read_file(Path::new("/proc/thread-self/net/udp"))?.unwrap_or_default();

@@ -1,16 +1,11 @@
-//! Opens and closes the sockets of the resolver (`cnm-resolver`, the DNS server for containers) in the containers'
-//! network namespaces (sandboxes).
+//! Opens and closes the resolver's sockets in the sandboxes.
 //!
-//! For each container interface (attachment), the plugin `dnsname` writes a *sandbox file* with the namespace's path to
-//! `/run/cnm-dns/sandboxes`. The file's name, called the *tag*, consists of hashes of the network name, the container
-//! id and the interface name. The plugin then sends the tag to the resolver, which reads the file.
+//! For each attachment, the plugin `dnsname` writes a sandbox file to `/run/cnm-dns/sandboxes`. The plugin then sends
+//! the file's name, the attachment's tag, to the resolver, which reads the file.
 //!
 //! In each sandbox, the resolver opens sockets, and installs nftables rules that redirect DNS queries to these sockets.
-//! It normally answers at 127.0.0.11. If another DNS server (a *foreign resolver*, such as Docker's) uses that address,
-//! cnm's resolver answers at 169.254.53.53 instead.
 //!
-//! The resolver also listens on the *gateways*, the host's own addresses in the container networks. These sockets serve
-//! clients outside the sandboxes, such as the host itself (module `gateways`).
+//! The resolver also listens on the gateways (module `gateways`).
 //!
 //! A namespace is identified by its inode and its cookie (`SO_NETNS_COOKIE`). The kernel reuses inodes, but not
 //! cookies.
@@ -41,14 +36,12 @@ use served::ServedSandbox;
 /// runtime may need some time between creating the network namespace and starting the container.
 const MAX_ABANDONED_SCANS: u32 = 6;
 
-/// The resolver's sockets in all sandboxes, and on all gateway addresses (the host's addresses in container networks).
-/// The sockets on the gateway addresses serve clients outside the sandboxes, such as the host itself.
+/// The resolver's sockets in all sandboxes, and on all gateway addresses.
 pub(crate) struct Sandboxes {
     directory: Directory,
     networks: Rc<Networks>,
     upstream: Rc<Upstream>,
-    /// The content of each file in `/run/cnm-dns/sandboxes`, by file name (the "tag"). There is one file per
-    /// attachment, and it identifies the container's network namespace.
+    /// The content of each file in `/run/cnm-dns/sandboxes`, by tag.
     attachments: HashMap<String, SandboxFile>,
     /// The sandboxes that are served, by the inode of their network namespace.
     served: HashMap<u64, ServedSandbox>,
@@ -56,8 +49,7 @@ pub(crate) struct Sandboxes {
     /// The sockets taken over from the resolver that ran before an upgrade. The first [`Self::update_all`] reuses or
     /// closes them.
     inherited: InheritedSockets,
-    /// The stat(2) metadata of `/run/cnm-dns/networks` and `/run/cnm-dns/sandboxes` at the last [`Self::catch_up`]. The
-    /// next call compares it to find out whether these directories have changed.
+    /// The stat(2) metadata of `/run/cnm-dns/networks` and `/run/cnm-dns/sandboxes` at the last [`Self::catch_up`].
     caught_up: Option<[FileVersion; 2]>,
     /// Whether something has failed that [`Self::update_all`] must try again.
     needs_retry: bool,
@@ -116,7 +108,6 @@ impl Sandboxes {
         }
     }
 
-    /// Returns the descriptors of all listening DNS sockets.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let in_sandboxes = self.served.values().flat_map(|sandbox| sandbox.listeners.values());
         in_sandboxes.flat_map(Listener::descriptors).chain(self.gateways.descriptors())
@@ -173,7 +164,6 @@ impl Sandboxes {
         if !self.needs_retry {
             self.logged.clear();
         }
-        // Close the sockets from the previous resolver process that were not reused.
         self.inherited = InheritedSockets::default();
         errors
     }
@@ -247,8 +237,6 @@ impl Sandboxes {
         let Some(file) = file else { return Ok(()) };
         self.attachments.insert(tag.to_owned(), file.clone());
         self.update_sandbox(&file, plugin_pid)?;
-        // `remove_earlier_attachments` deletes sandbox files, which is only safe under the lock `/run/cnm-dns.lock`.
-        // That lock is held if a plugin has requested this update: the plugin keeps it until the resolver answers.
         if plugin_pid.is_some() {
             self.remove_earlier_attachments(&file)?;
         }
@@ -259,7 +247,7 @@ impl Sandboxes {
     /// the new namespace that has this inode.
     ///
     /// This deletes the attachments' sandbox files, which requires the lock `/run/cnm-dns.lock`. So call this only
-    /// during a request from a plugin, which holds that lock.
+    /// during a request from a plugin, which holds that lock until the resolver answers.
     fn remove_earlier_attachments(&mut self, file: &SandboxFile) -> Result<(), KernelError> {
         let is_earlier =
             |_: &String, other: &mut SandboxFile| other.inode == file.inode && other.has_same_netns(file) == Ok(false);
@@ -267,7 +255,6 @@ impl Sandboxes {
         earlier.try_for_each(|(tag, _)| self.directory.remove_sandbox(&tag))
     }
 
-    /// Returns the attachments of the sandbox that `file` describes.
     fn attachments_of(&self, file: &SandboxFile) -> Result<Vec<&SandboxFile>, KernelError> {
         let mut attachments = Vec::new();
         for attachment in self.attachments.values() {
@@ -313,8 +300,6 @@ impl Sandboxes {
             has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
             gateways: indexes.iter().flat_map(|network| network.gateways.clone()).collect(),
         };
-        // If the resolver already has sockets in the sandbox, keep them.
-        //
         // A sandbox without sockets is set up like a new one, even if it is in `served`. It got no sockets because
         // another DNS server occupied 127.0.0.11, and that server may have exited since.
         if let Some(sandbox) = self.served.get_mut(&file.inode).filter(|sandbox| !sandbox.listeners.is_empty()) {
@@ -387,13 +372,12 @@ impl Sandboxes {
         Ok(())
     }
 
-    /// Checks the nftables rules that redirect DNS queries for the gateway addresses (the host's addresses in the
-    /// container networks) to the resolver. Fails if a rule is missing.
+    /// Checks the nftables rules that redirect DNS queries for the gateway addresses to the resolver. Fails if a rule
+    /// is missing.
     pub(crate) fn check_gateways(&mut self) -> Result<(), String> {
         self.gateways.check()
     }
 
-    /// Returns the paths of the network namespaces that the resolver serves.
     pub(crate) fn paths(&self) -> impl Iterator<Item = String> {
         self.served.values().filter_map(|sandbox| find_netns_path(&sandbox.file, None).ok().flatten())
     }
@@ -413,11 +397,10 @@ impl Sandboxes {
         });
     }
 
-    /// Closes the sockets in deleted network namespaces. The resolver calls this periodically.
+    /// Closes the sockets in deleted network namespaces.
     ///
-    /// A namespace normally counts as deleted once its file, such as `/run/netns/NAME`, is gone. But with rootless
-    /// podman, that file may never be visible to the resolver. Such a namespace counts as deleted after
-    /// [`MAX_ABANDONED_SCANS`] consecutive calls have found no process in it.
+    /// A namespace whose file the resolver cannot see counts as deleted after [`MAX_ABANDONED_SCANS`] consecutive calls
+    /// have found no process in it.
     pub(crate) fn close_abandoned(&mut self) {
         self.close_deleted();
         let unseen = self.served.values_mut().filter(|sandbox| !sandbox.is_visible);

@@ -1,8 +1,8 @@
 //! Upgrades from the resolver of 0.1.0, and downgrades to it.
 //!
 //! When its binary is replaced, a running resolver normally executes the new binary, and passes on its sockets. The
-//! resolver of 0.1.0 can neither pass on nor inherit sockets. It also listens directly on port 53 of the gateways (the
-//! host's addresses in the container networks), whereas later releases redirect that port.
+//! resolver of 0.1.0 can neither pass on nor inherit sockets. It also listens directly on port 53 of the gateways,
+//! whereas later releases redirect that port.
 
 use std::io;
 use std::net::IpAddr;
@@ -29,8 +29,7 @@ use crate::upstream::DNS_PORT;
 
 /// How long to wait for the running resolver's response to the request `version`.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long this process keeps the sockets on port 53 that it has taken over from a resolver of 0.1.0. In this time, it
-/// responds to the queries that are already queued in them.
+/// How long this process keeps the sockets on port 53 that it has taken over from a resolver of 0.1.0.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 
 /// Stops a running resolver of 0.1.0, which does not restart itself after an upgrade. Returns duplicates of its file
@@ -71,8 +70,8 @@ pub(crate) fn drain_port_53(gateway: IpAddr, inherited: &mut InheritedSockets, h
     }
 }
 
-/// Replaces this process with `binary` if that is the resolver of 0.1.0. Does nothing for other versions. `sandboxes`
-/// has the paths of the containers' network namespaces.
+/// Replaces this process with `binary` if that is the resolver of 0.1.0. `sandboxes` has the paths of the containers'
+/// network namespaces.
 ///
 /// First deletes two kinds of firewall rules that redirect DNS queries, because 0.1.0 does not know them:
 ///

@@ -2,7 +2,7 @@
 //! servers from `/etc/resolv.conf`.
 //!
 //! A query is sent either from the host's network namespace or from a container's ([`Origin`]). The module `forward`
-//! decides when each server is queried. It bases that on the server's [`Health`]: how the server has responded so far.
+//! decides when each server is queried.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,6 @@ use crate::forward::{Exchange, Health};
 use crate::message::{Query, Transport};
 use crate::networks::FileVersion;
 
-/// The standard DNS port.
 pub(crate) const DNS_PORT: u16 = 53;
 /// How long to wait for a UDP response before the query is sent again.
 const RETRANSMISSION: Duration = Duration::from_secs(2);
@@ -110,7 +109,6 @@ impl ResolvConfCache {
 }
 
 impl Upstream {
-    /// Reads the host's upstream servers from the file `resolv_conf`.
     pub(crate) fn new(resolv_conf: PathBuf) -> Self {
         let mut cache = ResolvConfCache { path: resolv_conf, ..ResolvConfCache::default() };
         cache.refresh();

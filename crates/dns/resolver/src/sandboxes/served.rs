@@ -1,4 +1,4 @@
-//! The resolver's sockets in one sandbox (a container's network namespace).
+//! The resolver's sockets in one sandbox.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
