@@ -1,5 +1,4 @@
-//! Lists the connected containers' interfaces (*endpoints*) from the kernel's links, independently of any runtime's
-//! saved state.
+//! Lists the connected endpoints from the kernel's links, independently of any runtime's saved state.
 //!
 //! Commands such as `cnm network rm` and `cnm prune` need the list to see whether a network is in use.
 //!
@@ -12,11 +11,10 @@ use std::collections::HashSet;
 use cni_protocol::{Code, Error};
 use model::{AttachmentId, Kernel, KernelNames, Link, LinkKind, SearchResult, attachment_of_alias, network_group};
 
-/// Returns the container interfaces (endpoints) that are connected to `network`, or to any network if it is `None`.
-/// Omits an endpoint whose network namespace has been deleted.
+/// Returns the endpoints that are connected to `network`, or to any network if it is `None`. Omits an endpoint whose
+/// network namespace has been deleted.
 ///
-/// Endpoints are recognised by the aliases of their links. This also finds an endpoint whose ADD is still running: by
-/// the time ADD gives a link an address, it has set the alias.
+/// Also finds an endpoint whose ADD is still running: by the time ADD gives a link an address, it has set the alias.
 pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Result<Vec<AttachmentId>, Error> {
     // ADD puts each endpoint's link into a link group whose number is derived from the network's name.
     let group = network.map(network_group);
@@ -25,15 +23,14 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
 
     let mut existing_netns_ids = HashSet::new();
     let mut in_sandboxes = Vec::new();
-    // Visit the links in the other network namespaces. `find_in_other_netns` stops when the closure returns `true`, so
-    // the closure always returns `false`.
+    // `find_in_other_netns` stops when the closure returns `true`, so the closure always returns `false`.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         // Record which namespaces still exist. The host's links cannot show that, because the kernel keeps listing a
         // container's host-side veth while the container's namespace is being deleted.
         existing_netns_ids.insert(other.netns_id);
-        // Collect the link if it is a container's interface. The link's namespace is not always an ordinary container:
-        // it may be a nested host that runs cnm itself, such as a cluster node in a container. Skip the links that cnm
-        // creates on such a host: host-side veths, and the ifb devices of the plugin `bandwidth`.
+        // The link's namespace is not always an ordinary container: it may be a nested host that runs cnm itself, such
+        // as a cluster node in a container. Skip the links that cnm creates on such a host: host-side veths, and the
+        // ifb devices of the plugin `bandwidth`.
         if is_selected(&other.link)
             && other.link.kind != LinkKind::Ifb
             && attachment_of_alias(&other.link.alias)
@@ -51,8 +48,8 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
     // Keep only the host-side veths whose peer is in an existing namespace.
     links.retain(|link| link.parent_netns.is_some_and(|netns| existing_netns_ids.contains(&netns)));
     links.append(&mut in_sandboxes);
-    // Read the `AttachmentId` from each link's alias. Ignore a link that is not in its network's link group: DEL moves
-    // a link to another group when it begins to remove the link.
+    // Ignore a link that is not in its network's link group: DEL moves a link to another group when it begins to remove
+    // the link.
     let attachment = |link: &Link| {
         attachment_of_alias(&link.alias).filter(|attachment| link.group == network_group(&attachment.network))
     };

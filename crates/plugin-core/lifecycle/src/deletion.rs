@@ -1,4 +1,4 @@
-//! Deletes links of the host. A link that does not exist any more is no error.
+//! Deletes links of the host.
 
 use cni_protocol::Error;
 use model::errno::ENODEV;

@@ -1,5 +1,5 @@
 //! Error helpers for all CNI commands. They build the errors with which CHECK reports a difference from the wanted
-//! state (*drift*), and they collect the errors of a clean-up that continues after a failure.
+//! state (drift), and they collect the errors of a clean-up that continues after a failure.
 
 use std::fmt::Display;
 

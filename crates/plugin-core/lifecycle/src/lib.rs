@@ -1,15 +1,8 @@
-//! Implements the commands ADD, DEL, CHECK, REPAIR, GC and STATUS for every driver and every chained plugin.
+//! Implements the commands (verbs) ADD, DEL, CHECK, REPAIR, GC and STATUS for every driver and every chained plugin.
 //!
 //! A plugin only describes the kernel objects that it needs, with the types of the crate `model`. This crate creates,
 //! compares and deletes those objects. It has no code for any particular driver. It makes no system calls itself, but
 //! reaches the kernel through the trait [`model::Kernel`].
-//!
-//! - A *verb* is one of the commands above. REPAIR is cnm's extension of CNI.
-//! - A *driver* is a plugin that creates the container's interface, such as `bridge`.
-//! - A *sandbox* is a container's network namespace.
-//! - An *endpoint* is the container's interface in one network.
-//! - A *resource* is a kernel object or setting that a plugin asks for, such as an address, a route or a sysctl.
-//! - A firewall *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules.
 //!
 //! | module | contents |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! Deletes a network's shared objects, such as its bridge and masquerading rules, when DEL or GC has removed the last
-//! *endpoint* (container interface) on this host.
+//! endpoint on this host.
 //!
 //! Shared firewall rules are deleted with the last endpoint. For shared links, the network's [`LinkLifetime`] decides:
 //! they are either deleted with the last endpoint, or kept until a GC finds that no container uses the network.
@@ -7,8 +7,7 @@
 //! A network has three link groups (`IFLA_GROUP`): `network_group` for its endpoints, `leaving_group` for the endpoints
 //! that a DEL is removing, and `shared_group` for links such as its bridge.
 //!
-//! The *host lock* is the file lock `/run/cnm.lock`. It keeps the deletion of shared objects from overlapping with an
-//! ADD or a repair that creates them.
+//! The host lock keeps the deletion of shared objects from overlapping with an ADD or a repair that creates them.
 //!
 //! The parameter `name` is always the network's name.
 

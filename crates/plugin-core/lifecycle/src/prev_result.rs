@@ -1,8 +1,6 @@
-//! Reads prevResult, the result of ADD. The container runtime saves that result, and later passes it to CHECK and
-//! DEL.
+//! Reads prevResult, the result of ADD.
 //!
-//! From prevResult, these commands learn the container's interface, its MAC address, and its network namespace (the
-//! *sandbox*).
+//! From prevResult, CHECK and DEL learn the container's interface, its MAC address, and its sandbox.
 
 use cni_protocol::{AddResult, Code, Error, Interface};
 use model::{AttachmentId, Driver, Isolation, Kernel, Mac, Netns, Resource};
@@ -18,8 +16,7 @@ pub(crate) fn require_prev_result<D: Driver>(
 ) -> Result<AddResult, Error> {
     match previous {
         Some(previous) => Ok(previous.clone()),
-        // The plugin creates no interface. Do not demand prevResult, because the reference plugin `loopback` also works
-        // without it.
+        // The reference plugin `loopback` also works without prevResult.
         None if driver.endpoint(attachment, Mac::PLACEHOLDER).link.is_none() => Ok(AddResult::default()),
         None => Err(Error::config("Required prevResult missing")
             .with_details("the container runtime must pass the result of ADD as prevResult")),
@@ -34,7 +31,6 @@ pub(crate) fn previous_interface<'a, D: Driver>(
     sandbox: &str,
     previous: &'a AddResult,
 ) -> Result<Option<&'a Interface>, Error> {
-    // `Private` means that the driver's containers have their own network namespace (sandbox), and not the host's.
     if D::ISOLATION == Isolation::Private && !kernel.has_sandbox() {
         return Err(Error::new(Code::InvalidNetns, format!("the network namespace {sandbox} is gone"))
             .with_details("the container has probably ended; `cnm prune NETWORK` removes its stale state"));
@@ -49,7 +45,6 @@ pub(crate) fn previous_interface<'a, D: Driver>(
     }
 }
 
-/// Returns the container's interface (`attachment.ifname`) in a result of ADD.
 pub(crate) fn sandbox_interface<'a>(result: &'a AddResult, attachment: &AttachmentId) -> Option<&'a Interface> {
     result.interfaces.iter().find(|link| link.name == attachment.ifname && !link.sandbox.is_empty())
 }

@@ -1,11 +1,4 @@
-//! Selects how much of a container's networking CHECK compares and REPAIR restores. REPAIR is cnm's addition to the CNI
-//! commands, and is called by `cnm repair`.
-//!
-//! By default, both commands cover all of the container's kernel objects (*resources*): on the host, and in the
-//! container's network namespace (the *sandbox*). There are two exceptions:
-//!
-//! - `cnm repair --watch` covers only the host, and cnm's nftables tables in the sandbox.
-//! - A CHECK that Nomad calls covers only the container's link, addresses and published ports.
+//! Selects how much of a container's networking CHECK compares and REPAIR restores.
 
 use model::{Intent, Netns, Resource};
 
@@ -60,9 +53,8 @@ fn is_in_sandbox(resource: &Resource) -> bool {
         | Resource::BridgeEntries(_)
         | Resource::Firewall(_)
         | Resource::Shaping(_) => false,
-        // These nftables tables are in the sandbox, but `Scope::Host` must restore them nevertheless. That scope leaves
-        // alone what a container may have changed on purpose, and a container deletes these tables only by accident,
-        // with `nft flush ruleset`.
+        // These nftables tables are in the sandbox, but `Scope::Host` must restore them nevertheless. A container
+        // deletes these tables only by accident, with `nft flush ruleset`.
         Resource::Dns(_) | Resource::IngressTarget(_) => false,
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A [`Session`] saves netlink round trips in two ways. It caches the links that it has looked up or created. And it
 //! queues changes, such as new addresses and routes, until [`Session::flush`] sends them in one batch for each network
-//! namespace: the host's and the container's (the *sandbox*).
+//! namespace.
 
 use cni_protocol::Error;
 use model::errno::{EAFNOSUPPORT, EEXIST, ENOENT, EOPNOTSUPP, EROFS};
@@ -92,7 +92,6 @@ impl<'kernel> Session<'kernel> {
         }
     }
 
-    /// Returns the index of a link. Fails if the link does not exist.
     pub(crate) fn index(&mut self, netns: Netns, name: &str) -> Result<u32, Error> {
         if let Some(link) = self.cached_link(netns, name) {
             return Ok(link.index);
@@ -131,7 +130,6 @@ impl<'kernel> Session<'kernel> {
         Ok(())
     }
 
-    /// Queues a change for [`Session::flush`].
     pub(crate) fn queue(&mut self, netns: Netns, change: Change) {
         self.state.pending.push((netns, change));
     }

@@ -1,8 +1,7 @@
 //! Finds and deletes stale firewall rules.
 //!
-//! Each rule has an *owner*, for which it was created: a network, a container, a subnet, or an *endpoint* (a
-//! container's interface in one network). A rule is *stale* if its owner does not exist any more. That happens, for
-//! example, when somebody restores a saved ruleset.
+//! A rule is stale if its owner does not exist any more. That happens, for example, when somebody restores a saved
+//! ruleset.
 //!
 //! To find out whether an owner exists, this module examines the links:
 //!
@@ -12,9 +11,6 @@
 //!   could belong to them.
 //! - A container can be behind another program's link without a port or a mark that the host sees. Its endpoint exists
 //!   as long as a link in any namespace has its address.
-//!
-//! Some rules seem stale, but cnm cannot prove it, for example because another project's plugin may have created them.
-//! [`DeleteUnproven`] decides whether such rules are deleted.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -33,13 +29,11 @@ use crate::errors::Failures;
 /// A rule that seems stale is unproven in either of two cases:
 /// - One of the CNI reference plugins may have created the rule.
 /// - The rule does not name the host interface that leads to its container.
-///
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeleteUnproven {
     /// If a rule seems stale but cnm cannot prove it, cnm deletes the rule only if both of these conditions hold:
     /// - The rule's network has a link that cnm has created.
     /// - The bridge to which the rule's container was attached still exists.
-    ///
     InCnmNetworks,
     /// cnm deletes every rule that seems stale, even if it is not certain. ADD uses this when existing rules conflict
     /// with the rules that it wants to install.
@@ -84,9 +78,9 @@ fn delete_selected(
         return Ok(Vec::new());
     }
 
-    // Search again under the host-wide lock, so that the new rules of a concurrent ADD are not mistaken for stale ones.
-    // ADD first creates the container's link, and then holds the lock while it creates the rules. So if this search
-    // sees the rules, it also sees the link.
+    // Search again under the host lock, so that the new rules of a concurrent ADD are not mistaken for stale ones. ADD
+    // first creates the container's link, and then holds the lock while it creates the rules. So if this search sees
+    // the rules, it also sees the link.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let mut stale = find(lock.kernel(), delete_unproven)?;
     stale.retain(is_selected);
@@ -147,7 +141,6 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
         if !matches!(other.link.kind, LinkKind::Veth | LinkKind::Ifb | LinkKind::Vxlan(_)) {
             live_owners.add(&other.link);
         }
-        // `false` continues the search, so that it visits every link.
         false
     })?;
     // If the links of a namespace could not be listed, a container that seems to be gone may still be in that
@@ -210,12 +203,10 @@ fn may_be_alias_of(alias: &str, id: &RuleOwnerId) -> bool {
     }
 }
 
-/// The endpoints and networks that still have a link. cnm recognises their links by the link group (`IFLA_GROUP`) and
-/// the alias (`IFLA_IFALIAS`) that it has set on them.
+/// The endpoints and networks that still have a link.
 #[derive(Default)]
 struct LiveOwners {
-    /// The tag of each endpoint that still has a link. A tag is a pair of hashes that identifies a network and an
-    /// endpoint. cnm stores it in the link's alias.
+    /// The tag of each endpoint that still has a link.
     tags: HashSet<OwnerTag>,
     /// The networks that still have an endpoint, each as a hash of its name.
     networks: HashSet<String>,
@@ -231,7 +222,6 @@ struct LiveOwners {
 }
 
 impl LiveOwners {
-    /// Records the network, endpoint and container to which `link` belongs.
     fn add(&mut self, link: &Link) {
         self.groups.insert(link.group);
         if matches!(link.kind, LinkKind::Vxlan(_)) {
@@ -321,9 +311,9 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
         ports().find(|port| OwnerTag::addresses(&port.alias).iter().any(|address| is_wanted(address.addr())))
     };
 
-    // The firewall rules may name their container's IP address. Find the bridge port whose alias lists that address.
-    // Such a port does not prove that the rules' container exists, because a newer container may have reused the
-    // address. So the `match` below also checks which container the port belongs to.
+    // The firewall rules may name their container's IP address. A bridge port whose alias lists that address does not
+    // prove that the rules' container exists, because a newer container may have reused the address. So the `match`
+    // below also checks which container the port belongs to.
     let port_alias = find_port(&|address| Some(address) == rule_owner.address).map(|port| port.alias.as_str());
     match (&rule_owner.id, port_alias) {
         // A subnet may be in use if the bridge has any of these ports:
@@ -365,8 +355,6 @@ fn may_be_foreign_endpoint(port: &Link) -> bool {
 /// for example because the link is down, the result is the link whose own subnet contains `address`.
 fn find_link_to(kernel: &mut dyn Kernel, address: IpAddr) -> Result<Option<u32>, Error> {
     if let Some(route) = kernel.route_to(Netns::Host, address)? {
-        // Ignore `route` if it is a default route. To find that out, compare its link and gateway with each default
-        // route's link and gateway.
         let defaults = if route.gateway.is_some() { kernel.default_routes(Netns::Host)? } else { Vec::new() };
         if defaults.iter().all(|default| (default.link, default.gateway) != (route.link, route.gateway)) {
             return Ok(Some(route.link));

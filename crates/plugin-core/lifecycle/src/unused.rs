@@ -30,12 +30,8 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
     }
 
     let is_created = |index: u32| created.iter().any(|link| link.index == index);
-    // cnm puts the links of a network's containers into a link group (`ip link show group N`), whose number is derived
-    // from the network's name.
     let group = network_group(network);
 
-    // The network is in use if any link outside of `created` belongs to a container of the network, or has one of the
-    // `created` links as its parent or master.
     let uses_on_host = |link: &Link| {
         !is_created(link.index) && (link.group == group || is_stacked_on(link, &created) || is_created(link.master))
     };
@@ -69,7 +65,7 @@ fn is_container_interface(link: &Link, group: u32) -> bool {
 /// Deletes and returns the links that [`unused_links`] lists. Also deletes the network's shared firewall rules, policy
 /// routing rules and `unreachable` routes, and removes the network's subnets from their firewalld zone.
 pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Result<Vec<Link>, Error> {
-    // In the middle of an ADD, a network looks unused if the container's link does not exist yet. So take the host-wide
+    // In the middle of an ADD, a network looks unused if the container's link does not exist yet. So take the host
     // lock, which the ADD of an overlay or macvlan holds until it has created that link.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let links = delete_under_lock(lock.kernel(), network)?;

@@ -1,4 +1,4 @@
-//! Finds the host's end of a veth pair, given the end in the sandbox (the container's network namespace).
+//! Finds the host's end of a veth pair, given the end in the sandbox.
 
 use cni_protocol::Error;
 use model::{Kernel, Link, LinkKind, LinkName, Netns};

@@ -1,16 +1,12 @@
-//! Labels, checks and deletes endpoints that consist of a single link in the sandbox (the container's network
-//! namespace), such as a macvlan. Unlike a veth pair, such an endpoint has no link on the host, although the host can
-//! have routes to it.
+//! Labels, checks and deletes endpoints that consist of a single link in the sandbox, such as a macvlan. Unlike a veth
+//! pair, such an endpoint has no link on the host, although the host can have routes to it.
 //!
 //! DEL and GC must find the link even if they do not get the sandbox's path. So they search all namespaces that have an
 //! id (nsid) on the host, and recognise the link by two labels:
 //!
 //! - The link group (`IFLA_GROUP`) identifies the network. It is set when the link is created.
-//! - The link's alias (`IFLA_IFALIAS`) identifies the endpoint. The alias contains the endpoint's *tag*: a hash of the
-//!   network name, and a hash of the container id and interface name. ADD sets the alias after it has created the link,
-//!   so an ADD that is killed can leave a link without an alias.
-//!
-//! The *host lock* is a file lock that keeps one plugin call from deleting links that a concurrent call still needs.
+//! - The link's alias (`IFLA_IFALIAS`) identifies the endpoint by its tag. ADD sets the alias after it has created the
+//!   link, so an ADD that is killed can leave a link without an alias.
 
 use std::collections::HashSet;
 
@@ -35,7 +31,6 @@ pub(super) fn set_alias(
     spec: &LinkSpec,
     index: u32,
 ) -> Result<(), Error> {
-    // cnm's link aliases can also store the endpoint's IP addresses. This alias stores none, so the list is empty.
     let set = session.apply(Netns::Sandbox, Change::Alias(LinkName::Index(index), attachment.alias(&[])));
     set.map_err(|cause| after_cleanup(cause.into(), delete_in_sandbox(session.kernel, attachment, spec).map(drop)))
 }
@@ -51,7 +46,6 @@ pub(crate) fn delete(
 ) {
     match delete_in_sandbox(kernel, attachment, spec) {
         Ok(true) => {}
-        // The link was not found in the sandbox, or this call has no sandbox.
         Ok(false) => failures.add(delete_in_other_netns(kernel, attachment, spec)),
         Err(error) => failures.add(Err(error)),
     }
@@ -70,7 +64,6 @@ pub(crate) fn delete(
 /// - The current configuration makes ADD create such links. `network.lifetime` is then `UntilLastEndpoint`.
 /// - One of `network.optional_links` exists. For example, the option `hostAccess` was on during ADD, which created a
 ///   macvlan for the host, but the option has been switched off since.
-///
 fn may_have_links(kernel: &mut dyn Kernel, network: &Network) -> Result<bool, Error> {
     if network.lifetime == LinkLifetime::UntilLastEndpoint {
         return Ok(true);
@@ -163,8 +156,7 @@ fn delete_routes(kernel: &mut dyn Kernel, network: &Network, is_garbage: &dyn Fn
 /// Implements GC for one network: deletes every endpoint that is not listed in `valid`, and the host's routes to it. If
 /// no endpoint remains, also deletes the network's links on the host.
 ///
-/// `network_name` and `network` are the network's name and description. `kind` is the type of the endpoints' links,
-/// such as `macvlan`.
+/// `kind` is the type of the endpoints' links, such as `macvlan`.
 pub(crate) fn remove_invalid(
     kernel: &mut dyn LockableKernel,
     network_name: &str,
@@ -176,8 +168,6 @@ pub(crate) fn remove_invalid(
     let tags: HashSet<OwnerTag> = valid.iter().map(AttachmentId::tag).collect();
     let metrics: HashSet<u32> = valid.iter().map(AttachmentId::route_metric).collect();
     let mut failures = Failures::default();
-    // A running ADD holds the host lock until it has set its link's alias. So once GC has the lock, a link without an
-    // alias is left over from a killed ADD, and can be deleted.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     failures.add(delete_selected_in_other_netns(lock.kernel(), kind, &|link| {
         link.group == group && OwnerTag::read(&link.alias).is_none_or(|tag| !tags.contains(&tag))
@@ -208,7 +198,6 @@ pub(crate) fn check(
         return Ok(());
     }
 
-    // Find the index of the parent interface that the link should have, or 0 if there is none.
     let parent = match spec.attached_to() {
         Some(name) => session.link(spec.requested_in(), name)?,
         None => None,
@@ -216,7 +205,6 @@ pub(crate) fn check(
     let parent = parent.map_or(0, |parent| parent.parent_for(&spec.kind));
     // Ignore the MAC address in `spec`: in mode passthru, a macvlan has its parent's address instead.
     compare_link(&link, &LinkSpec { mac: None, ..spec.clone() }, parent).map_err(|what| drift(&object, what))?;
-    // Fail if the link's parent should be on the host, but is in the container's namespace.
     if spec.requested_in() != spec.netns && link.parent_netns.is_none() {
         return Err(drift(object, "does not have a parent interface on the host"));
     }
@@ -226,7 +214,6 @@ pub(crate) fn check(
     check_mac(&object, &link, interface)
 }
 
-/// Looks up the endpoint's link in the sandbox by name. Fails if the link is missing.
 pub(crate) fn find_described(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Link, Error> {
     let link = session.link(Netns::Sandbox, &spec.name)?;
     link.ok_or_else(|| missing(format!("{} {} in the sandbox", spec.kind.name(), spec.name)))

@@ -1,13 +1,9 @@
-//! Creates, checks and deletes an *endpoint's* link: the interface that connects a container's network namespace (the
-//! *sandbox*) with a network.
+//! Creates, checks and deletes an endpoint's link.
 //!
 //! There are three kinds: a veth pair with one end on the host ([`on_host`]), a link that is only in the sandbox
 //! ([`in_sandbox`]), and a host link that is moved into the sandbox ([`moved`]).
 //!
 //! ADD writes the `AttachmentId` into the link's alias (`IFLA_IFALIAS`), so that later calls recognize the link.
-//!
-//! The *host lock* is a lock on the file `/run/cnm.lock`, which all of cnm's plugins use. A [`Session`] gives a plugin
-//! call access to the kernel, and caches the links that the call has read or created.
 
 pub(crate) mod in_sandbox;
 pub(crate) mod moved;
@@ -67,7 +63,6 @@ pub(crate) fn create(
     drop(lock);
     match network.lifetime {
         LinkLifetime::UntilGc => outcome,
-        // On failure, delete the network's shared links again if no other endpoint uses them.
         LinkLifetime::UntilLastEndpoint => {
             outcome.map_err(|cause| after_cleanup(cause, delete_if_unused(kernel, &attachment.network, network)))
         }
@@ -117,7 +112,6 @@ fn create_link(
     }
 }
 
-/// Adds a new link, and its veth peer if it has one, to the session's cache.
 fn cache_created_link(session: &mut Session<'_>, spec: &LinkSpec, created: CreatedLink) {
     let CreatedLink { index, peer_index, .. } = created;
     let Some(peer) = &spec.peer else {
@@ -126,8 +120,8 @@ fn cache_created_link(session: &mut Session<'_>, spec: &LinkSpec, created: Creat
         return session.add_created(spec.netns, Link { index, name: spec.name.clone(), mac, mtu, ..Link::default() });
     };
 
-    // Cache both ends of the veth pair. If no MTU is configured, cache the MTU 0, which means "unknown". ADD fills in
-    // the real MTU later (`Session::set_unknown_mtu`).
+    // If no MTU is configured, cache the MTU 0, which means "unknown". ADD fills in the real MTU later
+    // (`Session::set_unknown_mtu`).
     let mtu = spec.mtu.unwrap_or_default();
     session.add_created(spec.netns, Link { index, name: spec.name.clone(), mac: spec.mac, mtu, ..Link::default() });
     let link = Link { index: peer_index, name: peer.name.clone(), mac: peer.mac, mtu, ..Link::default() };
@@ -158,7 +152,6 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
     let index = session.link(parent.netns, &parent.name).ok().flatten().map_or(0, |link| link.index);
     let has_vlan = |link: &Link| link.kind == spec.kind && link.parent == index && link.parent_netns.is_none();
 
-    // Find the interface that has the VLAN ID, so that the message can name it.
     let links = session.kernel.links(parent.netns, ALL_LINKS).unwrap_or_default();
     let local_vlan = links.into_iter().find(has_vlan);
     let in_other_netns = session.kernel.find_in_other_netns(Some(spec.kind.name()), &mut |other| has_vlan(&other.link));

@@ -1,5 +1,5 @@
 //! Lends an existing host link, such as a network card, to a container (plugin `host-device`). ADD moves the link into
-//! the container's network namespace (the *sandbox*), and DEL gives it back.
+//! the sandbox, and DEL gives it back.
 //!
 //! While the link is lent, cnm overwrites its alias (`ip link set … alias`). cnm's alias stores the attachment that
 //! uses the link, and the settings that the link had on the host: name, group, up state and original alias. ADD sets
@@ -24,9 +24,9 @@ pub(super) fn move_into_sandbox(
     attachment: &AttachmentId,
     device: &str,
 ) -> Result<(), Error> {
-    // Hold the host-wide lock until the link is in the sandbox. For a moment before the move, the link is still on the
-    // host but already has cnm's alias. Without the lock, another ADD could mistake it for a link that an earlier
-    // container has left behind, and take it.
+    // Hold the host lock until the link is in the sandbox. For a moment before the move, the link is still on the host
+    // but already has cnm's alias. Without the lock, another ADD could mistake it for a link that an earlier container
+    // has left behind, and take it.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let kernel = lock.kernel();
     if kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))?.is_some() {
@@ -40,7 +40,6 @@ pub(super) fn move_into_sandbox(
     let Link { name, group, up, alias, .. } = link;
     let alias = HostSettings { name, group, up, alias }.to_alias(attachment);
     let index = || LinkName::Index(link.index);
-    // Set cnm's alias, and put the link into the link group by which cnm finds the network's endpoints.
     let changes = [Change::Alias(index(), alias), Change::Group(index(), network_group(&attachment.network))];
     let moved = apply_in_order(kernel, changes);
     let moved = moved.and_then(|()| kernel.move_link(Netns::Host, link.index, &attachment.ifname));
@@ -85,14 +84,13 @@ pub(crate) fn give_back(kernel: &mut dyn LockableKernel, attachment: &Attachment
     }
 }
 
-/// Does the work of [`give_back`]: moves the link of `attachment` back to the host, and restores its
-/// settings. The caller must hold the host-wide lock exclusively.
+/// Does the work of [`give_back`]: moves the link of `attachment` back to the host, and restores its settings. The
+/// caller must hold the host lock exclusively.
 fn give_back_locked(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<(), Error> {
     let tag = attachment.tag();
     if kernel.has_sandbox() {
-        // Search all links of the sandbox for the link that cnm or the reference plugin has moved.
         for link in kernel.links(Netns::Sandbox, ALL_LINKS)? {
-            // Read the name that the link had on the host. cnm and the reference plugin both save it in the alias.
+            // cnm and the reference plugin both save the link's original name in the alias.
             let name = match HostSettings::read(&link.alias) {
                 Some(settings) if OwnerTag::read(&link.alias).as_ref() == Some(&tag) => settings.name,
                 None if link.name == attachment.ifname && is_from_reference_plugin(&link) => link.alias.clone(),
@@ -108,7 +106,6 @@ fn give_back_locked(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Resul
         }
     }
     // The link is back on the host: either it was moved above, or the kernel moved it when the sandbox was deleted.
-    // Restore the original settings, which cnm's alias stores.
     restore_host_links(kernel, &|other| *other == tag)
 }
 
@@ -135,8 +132,7 @@ pub(crate) fn remove_invalid(
 
 /// Restores the original settings of links that are back on the host, but still have the alias that ADD gave them.
 ///
-/// That alias begins with an [`OwnerTag`], which identifies the attachment that used the link. A link is restored only
-/// if `is_selected` returns `true` for its tag.
+/// A link is restored only if `is_selected` returns `true` for the tag in its alias.
 fn restore_host_links(kernel: &mut dyn Kernel, is_selected: &dyn Fn(&OwnerTag) -> bool) -> Result<(), Error> {
     let mut failures = Failures::default();
     for link in kernel.links(Netns::Host, ALL_LINKS)? {
@@ -166,13 +162,12 @@ fn restore(kernel: &mut dyn Kernel, link: &Link, settings: &HostSettings) -> Res
 
 /// Applies changes on the host one by one, and stops at the first error.
 ///
-/// The order matters: cnm saves a link's original settings in its alias, so callers set that alias first and remove it
-/// last. A netlink batch would continue after an error, and could leave a changed link without its saved settings.
+/// A netlink batch would continue after an error, and could leave a changed link without the alias that stores its
+/// original settings.
 fn apply_in_order(kernel: &mut dyn Kernel, changes: impl IntoIterator<Item = Change>) -> Result<(), KernelError> {
     changes.into_iter().try_for_each(|change| kernel.apply(Netns::Host, &[change]).into_iter().collect())
 }
 
-/// Fails if the host has a link of this name.
 fn refuse_taken(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
     if kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.is_none() {
         return Ok(());

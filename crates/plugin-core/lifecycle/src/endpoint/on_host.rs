@@ -1,12 +1,12 @@
-//! Finds, checks, repairs and deletes container interfaces (*endpoints*) that are veth pairs, with one end on the host
-//! and the other in the container's network namespace (the *sandbox*).
+//! Finds, checks, repairs and deletes endpoints that are veth pairs, with one end on the host and the other in the
+//! sandbox.
 //!
 //! Most functions share these parameters:
 //!
 //! - `spec` describes the host-side veth as ADD would create it.
 //! - `previous` is prevResult, the result of the endpoint's ADD.
 //!
-//! cnm recognises a host-side veth by its name (`spec.name`) and by a *tag* in its alias. Both are derived from
+//! cnm recognises a host-side veth by its name (`spec.name`) and by a tag in its alias. Both are derived from
 //! `attachment` by hashing. A container may also have been connected by the CNI reference plugins, before cnm replaced
 //! them. Its host-side veth then has a random name.
 //!
@@ -33,7 +33,7 @@ use crate::resources::link::parent_or_master_index;
 use crate::session::Session;
 use crate::veth::host_end;
 
-/// Deletes an endpoint (a container's interface), in these steps:
+/// Deletes an endpoint, in these steps:
 ///
 /// 1. Move the host-side veth out of the network's link group (`IFLA_GROUP`). Step 3 looks for remaining endpoints in
 ///    that group, and must not find this one.
@@ -74,8 +74,8 @@ pub(crate) fn delete(
 
 /// Finds the host's end of the endpoint's veth pair.
 ///
-/// If cnm has created the pair, the host's end is named `spec.name`. The reference plugins give it a random name
-/// instead. Such a veth is found by its name in prevResult (`previous`), or as the peer of the container's interface.
+/// A veth of the reference plugins is found by its name in prevResult (`previous`), or as the peer of the container's
+/// interface.
 pub(crate) fn find(
     kernel: &mut dyn Kernel,
     attachment: &AttachmentId,
@@ -97,7 +97,6 @@ pub(crate) fn find(
             return Ok(Some(link));
         }
     }
-    // As a last resort, look up the container's interface in the sandbox, and follow it to its peer on the host.
     if !kernel.has_sandbox() || spec.kind != LinkKind::Veth {
         return Ok(None);
     }
@@ -162,8 +161,7 @@ pub(crate) fn remove_invalid(
 /// Whether GC must delete `link`, which the caller has found in a link group (`IFLA_GROUP`) of `network`. GC deletes
 /// each veth that cnm has created for this network, unless the veth's name is in `valid_names`.
 ///
-/// `valid_names` has the veth names of the endpoints that GC must keep. The comparison uses names instead of aliases,
-/// because an ADD that was killed may have left a veth without an alias.
+/// The comparison uses names instead of aliases, because an ADD that was killed may have left a veth without an alias.
 fn is_garbage(link: &Link, network: &str, valid_names: &HashSet<String>) -> bool {
     // cnm's veth names have 15 characters, and the reference plugins' names have 12.
     let has_cnm_name = link.name.len() == 15 && link.name.starts_with("veth");
@@ -245,14 +243,13 @@ pub(crate) fn repair(
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {
         session.queue(Netns::Host, Change::Mtu(index(), mtu));
     }
-    // Decide whether the veth's alias must be rewritten. The alias begins with a tag that identifies the endpoint.
     let is_outdated = if OwnerTag::read(&link.alias) == Some(attachment.tag()) {
-        // The tag is right. But the alias also lists the network's *foreign* links, and that list may have changed. A
-        // link is foreign if the network uses it but cnm has not created it, such as an administrator's bridge.
+        // The alias has the right tag. But the alias also lists the network's foreign links, and that list may have
+        // changed.
         !OwnerTag::foreign_links(&link.alias).eq(OwnerTag::foreign_links(&alias))
     } else {
-        // The tag is missing or wrong. Rewrite the alias only if the veth has the name that cnm gives it. A veth with
-        // another name comes from the reference plugins, and gets its alias from `cnm upgrade`.
+        // The alias's tag is missing or wrong. Rewrite the alias only if the veth has the name that cnm gives it. A
+        // veth with another name comes from the reference plugins, and gets its alias from `cnm upgrade`.
         link.name == spec.name
     };
     if is_outdated {

@@ -60,7 +60,7 @@ pub(super) fn ensure(
     }
     let outcome = resolve_conflicts(session, name, index, address, on_conflict);
     if outcome.is_err() {
-        // Delete the address that was just added. Ignore a failure to delete it, so that the caller sees the conflict.
+        // Ignore a failure to delete the new address, so that the caller sees the conflict.
         let _ = session.apply(Netns::Host, Change::DeleteAddress(LinkName::Index(index), address));
     }
     outcome
@@ -90,9 +90,8 @@ fn resolve_conflicts(
         return Err(different_address(name, net, *old));
     }
 
-    // Check for conflicts with the host's other links. (For a new link, `ensure` has already done that.) This check
-    // must come before the old addresses are deleted below, so that a failed ADD does not leave running containers
-    // without their gateway address.
+    // The check of the host's other links must come before the old addresses are deleted below, so that a failed ADD
+    // does not leave running containers without their gateway address.
     let is_new_link = session.has_created(name);
     if !is_new_link {
         refuse_conflict(session.kernel, name, net)?;
@@ -101,7 +100,6 @@ fn resolve_conflicts(
     if on_conflict == OnConflict::Replace {
         for old in old_addresses {
             let delete = Change::DeleteAddress(LinkName::Index(index), Address::with_dad(old));
-            // The last argument lists the errors to ignore: the address may be deleted already.
             apply_all(session.kernel, Netns::Host, &[delete], &[EADDRNOTAVAIL])?;
         }
         // Add the new address again, because the loop may have deleted it indirectly: when the primary address of a
@@ -180,7 +178,6 @@ fn check_prefix_route(session: &mut Session<'_>, name: &str, index: u32, net: Ip
     Err(missing(format!("route {} on {name} on the host", net.trunc())))
 }
 
-/// Whether `net` is an IPv6 link-local address, such as `fe80::1`.
 fn is_link_local(net: IpNet) -> bool {
     matches!(net.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local())
 }

@@ -6,14 +6,12 @@ use model::DnsEntry;
 use crate::errors::DRIFT;
 use crate::session::Session;
 
-/// Registers the container's DNS names in `entry` with the host's DNS server.
 pub(super) fn add(session: &mut Session<'_>, entry: &DnsEntry) -> Result<(), Error> {
     // Send the session's queued netlink changes to the kernel first. If one fails, no name is registered.
     session.flush()?;
     Ok(session.kernel.dns_server()?.add(entry)?)
 }
 
-/// Fails if the DNS server's data for the container differs from `entry`.
 pub(super) fn check(session: &mut Session<'_>, entry: &DnsEntry) -> Result<(), Error> {
     let difference = session.kernel.dns_server()?.compare(entry)?;
     difference.map_or(Ok(()), |difference| Err(Error::new(DRIFT, difference)))

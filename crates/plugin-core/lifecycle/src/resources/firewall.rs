@@ -1,12 +1,4 @@
-//! Installs, checks and repairs the firewall rules of an *endpoint*, which is a container's interface in one network.
-//!
-//! An *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules. Rules are *stale* if
-//! their endpoint or network does not exist any more.
-//!
-//! cnm cannot always be certain that a rule is stale. It recognises an existing endpoint by the alias (`IFLA_IFALIAS`)
-//! that ADD has set on the endpoint's link. The reference plugins set no alias, so a container that they have connected
-//! can seem to be gone while it still runs. In such doubtful cases the rule is called *unproven*. [`DeleteUnproven`]
-//! selects the networks in which unproven rules are treated as stale.
+//! Installs, checks and repairs the firewall rules of an endpoint.
 
 use cni_protocol::Error;
 use model::errno::{EADDRINUSE, EEXIST};
@@ -16,8 +8,7 @@ use crate::errors::{DRIFT, is_different};
 use crate::session::Session;
 use crate::stale_rules::{self, DeleteUnproven};
 
-/// Returns the firewall intents among `resources`. An intent is a goal such as "masquerade this subnet", from which the
-/// firewall derives rules.
+/// Returns the firewall intents among `resources`.
 pub(crate) fn intents<'a>(resources: impl IntoIterator<Item = &'a Resource>) -> Vec<Intent> {
     resources.into_iter().filter_map(Resource::intent).cloned().collect()
 }
@@ -111,7 +102,7 @@ pub(crate) fn refuse_conflicts(
     lasting.map_or(Ok(()), |conflict| Err(conflict.error.into()))
 }
 
-/// Installs the rules while holding the host-wide lock.
+/// Installs the rules while holding the host lock.
 ///
 /// The endpoints of a network share some rules. Without the lock, this call could find such a rule and rely on it, just
 /// before a concurrent DEL of the network's last endpoint deletes the rule.

@@ -1,13 +1,11 @@
 //! Manages the NAT rules with which a container accepts connections from an overlay's routing mesh.
 //!
-//! The routing mesh publishes a container's port on every host. Suppose that a client connects to host A, and the
-//! container is on host B. Host A forwards the connection by NAT, so host B must send the replies back through host A.
-//! This works as follows:
+//! Suppose that a client connects to host A, and the container is on host B. Host A forwards the connection by NAT, so
+//! host B must send the replies back through host A. This works as follows:
 //!
-//! 1. Host A sends the connection to an *ingress address*, such as 240.16.0.1. This is a stand-in for the container's
-//!    address, and only host A uses it.
-//! 2. DNAT rules in the container's network namespace (the *sandbox*) translate the ingress address to the container's
-//!    real address. These are the rules that this module manages.
+//! 1. Host A sends the connection to an ingress address, such as 240.16.0.1. Only host A uses that address.
+//! 2. DNAT rules in the sandbox translate the ingress address to the container's real address. These are the rules that
+//!    this module manages.
 //! 3. The container's replies have the ingress address as their source. From this source, host B knows that they must
 //!    go to host A.
 //!

@@ -3,7 +3,8 @@
 //!
 //! The network driver describes the wanted state of each link in a [`LinkSpec`]. To recognise its own links later, cnm
 //! marks each link that it creates in two ways. The link's alias has the network's name, and its link group
-//! (`IFLA_GROUP`) is a number derived from that name. A link that another program has created is called *foreign*.
+//! (`IFLA_GROUP`) is a number derived from that name. A link that another program has created, such as an
+//! administrator's bridge, is called *foreign*.
 
 use cni_protocol::{Code, Error};
 use model::errno::{EEXIST, EOPNOTSUPP};
@@ -243,7 +244,6 @@ pub(super) fn repair(
     if let (LinkKind::Vxlan(_), Some(mtu)) = (&spec.kind, spec.mtu.filter(|mtu| link.mtu != *mtu)) {
         session.queue(Netns::Host, Change::Mtu(LinkName::Index(link.index), mtu));
     }
-    // Send the queued changes, and clear the session's link cache, which has the old settings.
     session.flush()?;
     session.clear_cache();
     Ok(())
@@ -256,8 +256,7 @@ pub(super) fn is_created_by_cnm(link: &Link) -> bool {
     is_network_alias(&link.alias) || (link.alias.is_empty() && is_shared_group(link.group))
 }
 
-/// Returns the names of the network's *foreign* links, which another program has created, such as an administrator's
-/// bridge.
+/// Returns the names of the network's foreign links.
 ///
 /// If a link exists, its own alias or link group shows whether cnm has created it. If a link is missing, it counts as
 /// foreign if `veth_alias` lists it. `veth_alias` is the alias of a container's host-side veth, in which ADD stores
@@ -281,7 +280,7 @@ pub(crate) fn foreign_links(
     Ok(names)
 }
 
-/// Fails if a link that another program has created (listed in `foreign`) is missing or down.
+/// Fails if a link in `foreign` is missing or down.
 ///
 /// cnm does not restore such a link: the program that owns it may have stopped it on purpose, or be about to create it
 /// again.
@@ -305,7 +304,6 @@ pub(crate) fn require_foreign(
     Ok(())
 }
 
-/// Fails if the shared link is missing, or differs from `spec`.
 pub(super) fn check(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
     let object = || format!("{} {} on the host", spec.kind.name(), spec.name);
     let link = find(session, spec)?.ok_or_else(|| missing(object()))?;

@@ -1,9 +1,7 @@
 //! Builds the errors for a link that cannot be created, and for an existing link that cannot be used. The errors name
 //! the cause, and tell the user what to do.
 //!
-//! The parameter `spec` describes the link that the network needs. A *shared* link, such as a bridge, serves all
-//! endpoints of a network. cnm marks the shared links that it creates with a link group (`IFLA_GROUP`) and an alias,
-//! both derived from the network's name.
+//! The parameter `spec` describes the link that the network needs.
 //!
 //! The word "master" has two meanings in this file:
 //!
@@ -114,7 +112,7 @@ pub(super) fn not_supported(spec: &LinkSpec, error: KernelError) -> Error {
 }
 
 /// Converts the kernel's `error` from creating a link. If the link is a macvlan or ipvlan and the kernel has refused
-/// its parent interface, the result explains why. Any other error is converted without an explanation.
+/// its parent interface, the result explains why.
 pub(crate) fn refused_by_parent(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) -> Error {
     let (LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. }, Some(parent)) = (&spec.kind, &spec.parent) else {
         return Error::from(error);
@@ -221,7 +219,6 @@ fn unsuitable_parent(session: &mut Session<'_>, spec: &LinkSpec, parent: &Parent
     })
 }
 
-/// Returns the error for a parent that is not an Ethernet interface.
 pub(crate) fn not_ethernet(kind: &LinkKind, parent: &str) -> Error {
     let kind = kind.name();
     Error::internal(format!("failed to create {kind}: the kernel does not take {parent} as master (parent interface)"))

@@ -1,4 +1,4 @@
-//! The checks that the plugins `loopback` and `none` make in a container's network namespace (the *sandbox*).
+//! The checks that the plugins `loopback` and `none` make in the sandbox.
 //!
 //! Both plugins only bring up `lo`. In ADD, `loopback` requires that `lo` has only loopback addresses. In CHECK, `none`
 //! requires that `lo` is the only link that is up.
@@ -11,7 +11,6 @@ use crate::session::Session;
 
 /// Fails if the sandbox's `lo` has a non-loopback address. The reference plugin `loopback` makes the same check.
 pub(super) fn refuse_other_addresses(session: &mut Session<'_>) -> Result<(), Error> {
-    // Apply the queued changes before reading the addresses.
     session.flush()?;
     let lo = session.link(Netns::Sandbox, "lo")?.unwrap_or_default();
     for address in session.kernel.addresses(Netns::Sandbox, lo.index)? {

@@ -1,15 +1,10 @@
 //! Creates, checks and repairs the resources that a plugin asks for. Each kind of resource has its own submodule.
 //!
-//! A *resource* is a kernel object or setting, such as an address, a route or a sysctl. A plugin only describes its
-//! resources, as values of two types:
-//!
-//! - A `Resource` belongs to one *endpoint*, which is a container's interface in a network.
-//! - A `SharedResource`, such as the bridge, serves all endpoints of a network.
+//! A plugin only describes its resources, as values of two types: `Resource` for one endpoint, and `SharedResource` for
+//! a whole network.
 //!
 //! In the submodules, `ensure` creates a shared resource unless it exists, and `check` fails if a resource is missing
 //! or differs from its description.
-//!
-//! The `Session` gives access to the kernel. It caches links, and queues changes until `flush` sends them in a batch.
 
 pub(crate) mod address;
 pub(crate) mod bridge;
@@ -61,8 +56,7 @@ pub(crate) fn create_all(session: &mut Session<'_>, resources: &[Resource]) -> R
             Resource::Dns(entry) => dns::add(session, entry)?,
             Resource::BridgeEntries(entries) => bridge::entries::create(session, entries)?,
             Resource::OnlyLoopbackAddresses => loopback::refuse_other_addresses(session)?,
-            // Firewall rules are installed by `firewall::install`. `OnlyLoopbackLink` is only a condition that CHECK
-            // tests, so there is nothing to create.
+            // `OnlyLoopbackLink` is only a condition that CHECK tests, so there is nothing to create.
             Resource::Firewall(_) | Resource::OnlyLoopbackLink => {}
         }
     }
@@ -131,7 +125,7 @@ pub(crate) fn check_all(session: &mut Session<'_>, resources: &[Resource]) -> Re
             Resource::OnlyLoopbackLink => loopback::check_only_loopback(session)?,
             // Do not check sysctls: the container is allowed to change its own.
             Resource::Sysctl(_) | Resource::ArpNotify { .. } | Resource::Ipv6 { .. } => {}
-            // Firewall rules are checked by `firewall::check`. `OnlyLoopbackAddresses` is a condition only for ADD.
+            // `OnlyLoopbackAddresses` is a condition only for ADD.
             Resource::Firewall(_) | Resource::OnlyLoopbackAddresses => {}
         }
     }
@@ -196,7 +190,6 @@ pub(crate) fn repair_all_shared(
 ) -> Result<(), Error> {
     for resource in resources {
         let single = slice::from_ref(resource);
-        // First correct the settings of an existing link.
         session.clear_cache();
         match resource {
             SharedResource::Link(spec) => link::repair(session, network, lifetime, spec)?,
@@ -207,7 +200,6 @@ pub(crate) fn repair_all_shared(
             _ => {}
         }
 
-        // Then create the resource if it is missing.
         session.clear_cache();
         if let SharedResource::Address { link, address, force: _ } = resource {
             // With `force` (the configuration key `forceAddress`), ADD deletes a conflicting address from the link. A

@@ -2,7 +2,7 @@
 //! stacked.
 //!
 //! cnm creates a parent only if it is a missing VLAN interface, like `eth0.10`. The underlying interface, here `eth0`,
-//! is called the *trunk*.
+//! is called the trunk.
 //!
 //! Error messages call the parent "master", after its configuration key. The field `Link::master` is unrelated: it is
 //! the device, such as a bridge, to which a link is enslaved.
@@ -31,7 +31,6 @@ pub(super) fn ensure(
     let link = match (session.link(netns, name)?, created_as) {
         (Some(link), _) => link,
         (None, Some(spec)) => {
-            // A VLAN parent such as `eth0.10` can be created only if its trunk, `eth0`, exists.
             if let Some(trunk) = spec.attached_to()
                 && session.link(netns, trunk)?.is_none()
             {
@@ -85,7 +84,7 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, mtu: Op
 /// Deletes a parent interface if cnm has created it and nothing uses it. A parent is in use if a link in any namespace
 /// is stacked on it, or if it is enslaved to a device such as a bridge.
 ///
-/// The caller must hold the host lock (the file lock against concurrent plugin calls) exclusively.
+/// The caller must hold the host lock exclusively.
 pub(crate) fn delete_unused(kernel: &mut dyn Kernel, parent: &Link) -> Result<(), KernelError> {
     if !is_created_by_cnm(parent) {
         return Ok(());
@@ -93,8 +92,7 @@ pub(crate) fn delete_unused(kernel: &mut dyn Kernel, parent: &Link) -> Result<()
 
     // `link.parent` is the index of a host link only if `link.parent_netns` is `None`.
     let uses = |link: &Link| link.parent_netns.is_none() && link.parent == parent.index;
-    // Search the host and all other namespaces for a link of any kind that is stacked on the parent. If the links of a
-    // namespace cannot be listed, assume that the parent is in use.
+    // If the links of a namespace cannot be listed, assume that the parent is in use.
     let used = parent.master != 0
         || kernel.links(Netns::Host, ALL_LINKS)?.iter().any(uses)
         || kernel.find_in_other_netns(None, &mut |other: &LinkInOtherNetns| uses(&other.link))?

@@ -8,7 +8,7 @@
 //! - Traffic from the container (`Shaping::egress`) arrives at the host-side veth. It is redirected to an ifb
 //!   (intermediate functional block) device, whose qdisc limits it.
 //!
-//! The qdisc that does the redirecting is called the *ingress qdisc*, because it sees the host-side veth's incoming
+//! The qdisc that does the redirecting is called the ingress qdisc, because it sees the host-side veth's incoming
 //! packets. Despite its name, it serves `Shaping::egress`.
 
 mod compare;
@@ -96,14 +96,11 @@ fn apply_or_find_conflict(kernel: &mut dyn Kernel, changes: &[Change]) -> Result
     Ok(conflict)
 }
 
-/// Returns the changes that set the limits, in order. `host_veth` is the index of the host-side veth. `egress` and
-/// `ingress` are directions as the container sees them.
+/// Returns the changes that set the limits, in order. `host_veth` is the index of the host-side veth.
 fn plan_changes(shaping: &Shaping, host_veth: u32, ifb: Option<&Ifb>) -> Vec<Change> {
     let on_link = |link: u32| move |change: QdiscChange| Change::Qdisc(LinkName::Index(link), change);
     let mut changes = Vec::new();
     if let (Some(limit), Some(ifb)) = (shaping.egress, ifb) {
-        // Store in the ifb device's alias (`ip link set … alias`) which container interface the device belongs to.
-        // `&[]` leaves the container's IP addresses out of the alias.
         let alias = shaping.attachment.alias(&[]);
         changes.push(Change::Alias(LinkName::Index(ifb.index), alias));
         changes.extend(
@@ -204,8 +201,7 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Resu
     failures.into_result()
 }
 
-/// Returns the index of the host's end of the veth pair. First tries the name that cnm gives to that link. If there is
-/// no such link, looks for the peer of the container's interface.
+/// Returns the index of the host's end of the veth pair.
 fn find_host_veth_index(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<Option<u32>, Error> {
     if let Some(host_veth) = kernel.link(Netns::Host, &LinkName::Name(attachment.host_link()))? {
         return Ok(Some(host_veth.index));

@@ -1,4 +1,4 @@
-//! Writes and checks sysctls, on the host and in the container's network namespace (the *sandbox*).
+//! Writes and checks sysctls, on the host and in the sandbox.
 
 use cni_protocol::Error;
 use model::{Change, LinkName, Netns, Sysctl};

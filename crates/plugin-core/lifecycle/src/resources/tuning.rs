@@ -18,7 +18,6 @@ use model::{
 use crate::errors::{DRIFT, Failures};
 use crate::session::Session;
 
-/// Looks up the link that `tuning` changes: the attachment's interface.
 fn find_link(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<Option<Link>, KernelError> {
     kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))
 }
@@ -57,7 +56,6 @@ fn save(kernel: &mut dyn Kernel, tuning: &Tuning, link: &Link) -> Result<(), Err
     let text = kernel.state_files().read(directory, &name)?;
     // A file that cannot be parsed is replaced.
     let saved = text.as_deref().and_then(|text| SavedAttributes::parse(text).ok()).unwrap_or_default();
-    // For each configured setting that has no saved value yet, save the link's current value.
     let attributes = saved.attributes.or(&tuning.attributes.current_values(link));
     let new = SavedAttributes { tag: Some(tuning.attachment.tag()), attributes }.to_json();
     if text.as_deref() == Some(new.as_str()) {
@@ -75,7 +73,6 @@ pub(crate) fn restore(kernel: &mut dyn Kernel, attachment: &AttachmentId, direct
     let name = SavedAttributes::file_name(attachment);
     let Ok(Some(text)) = kernel.state_files().read(directory, &name) else { return };
     let saved = SavedAttributes::parse(&text).unwrap_or_default().attributes;
-    // Delete the state file once the link is restored, or if the container's network namespace is gone.
     if !kernel.has_sandbox() || restore_link(kernel, attachment, &saved) {
         let _ = kernel.state_files().remove(directory, &name);
     }
@@ -86,7 +83,6 @@ fn restore_link(kernel: &mut dyn Kernel, attachment: &AttachmentId, saved: &Attr
     match find_link(kernel, attachment) {
         Ok(Some(link)) => {
             let answers = kernel.apply(Netns::Sandbox, &saved.changes(&link));
-            // If a change has failed, check whether the link was deleted in the meantime. That counts as success.
             answers.iter().all(Result::is_ok) || matches!(find_link(kernel, attachment), Ok(None))
         }
         Ok(None) => true,

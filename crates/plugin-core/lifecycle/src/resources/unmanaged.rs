@@ -1,4 +1,4 @@
-//! Checks *unmanaged* links: host links, such as a bridge or a VRF, that a network uses but cnm does not create. The
+//! Checks unmanaged links: host links, such as a bridge or a VRF, that a network uses but cnm does not create. The
 //! administrator must have created them.
 
 use cni_protocol::Error;

@@ -1,12 +1,4 @@
 //! ADD: creates the network and the endpoint's link, gets addresses from IPAM, and configures the endpoint.
-//!
-//! An *endpoint* is a container's interface in one network. The *driver*, such as `bridge`, changes nothing itself. It
-//! only describes kernel objects (*resources*) and firewall rules (*intents*), and this module creates them. The driver
-//! describes them in three parts:
-//!
-//! - `Driver::network`: what all endpoints share, such as the bridge.
-//! - `Driver::endpoint`: the endpoint's link, and the resources that do not depend on its IP addresses.
-//! - `Driver::join`: everything that depends on the IP addresses, such as the gateway and the routes.
 
 use cni_protocol::{AddResult, Error, Request};
 use model::interface::has_family;
@@ -35,8 +27,6 @@ impl<D: Driver> Verbs<'_, D> {
         let Self { driver, ipam, request, .. } = *self;
         let endpoint = driver.endpoint(attachment, kernel.random_mac());
         let network = driver.network();
-        // `state` holds a cache of links and a queue of netlink changes for this ADD. The steps below access the kernel
-        // through a `Session`, which borrows `state` and `kernel`.
         let mut state = CallState::default();
 
         let link = endpoint::create(kernel, &mut state, &network, attachment, endpoint.link.as_ref())?;
@@ -79,8 +69,6 @@ impl<D: Driver> PendingAdd<'_, D> {
         };
         // Copy the DHCP server's DNS settings before `driver.join` consumes the IPAM result.
         let dhcp_dns = ipam.is_some_and(Ipam::is_dhcp).then(|| ipam_result.dns.clone());
-        // Ask the driver for everything that depends on the assigned IP addresses: the gateway, routes, firewall rules,
-        // and the result of ADD.
         let mut join = driver.join(attachment, sandbox, ipam_result)?;
         // Most drivers leave an IPAM plugin's DNS settings out of the result, as the reference plugins do. Make an
         // exception for DHCP: report the DHCP server's DNS settings, unless the CNI request has its own.
@@ -91,12 +79,12 @@ impl<D: Driver> PendingAdd<'_, D> {
         }
 
         if let Some(link) = self.link {
-            // Store the container's addresses in the alias (`ip link set … alias`) of its link on the host. This must
-            // happen before any firewall rule is created, because DEL uses these addresses to find the rules.
+            // Store the container's addresses in the alias of its link on the host. This must happen before any
+            // firewall rule is created, because DEL uses these addresses to find the rules.
             let addresses: Vec<_> = join.result.ips.iter().map(|ip| ip.address).collect();
-            // Besides the addresses, the alias lists the network's *foreign* links, which cnm has not created, such as
-            // an administrator's bridge. If a foreign link is deleted later, the alias tells `cnm repair` not to
-            // recreate it. The argument `""` is the current alias, which is still empty.
+            // Besides the addresses, the alias lists the network's foreign links. If a foreign link is deleted later,
+            // the alias tells `cnm repair` not to recreate it. The argument `""` is the current alias, which is still
+            // empty.
             let foreign = resources::link::foreign_links(&mut session, &network.resources, "")?;
             let alias = attachment.full_alias(&addresses, join.name.as_deref(), &foreign);
             session.queue(Netns::Host, Change::Alias(LinkName::Index(link), alias));
@@ -113,15 +101,11 @@ impl<D: Driver> PendingAdd<'_, D> {
         resources::create_all(&mut session, &link_resources)?;
 
         let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
-        // The configuration may name an interface by an altname, but firewall rules match only the primary name.
         firewall::use_kernel_names(&mut session, &mut intents)?;
         firewall::install(kernel, attachment, &intents)?;
 
-        // A `Session` borrows `kernel` exclusively, so the first session had to end before `firewall::install` could
-        // use `kernel`. Open a second session with the same `state`.
         let mut session = Session::new(kernel, state);
         resources::ensure_all(&mut session, &attachment.network, network.lifetime, &join.network)?;
-        // The container may already have another network's default route, so choose metrics that do not collide.
         route::set_default_metrics(&mut session, self.request, &mut join.endpoint)?;
         resources::create_all(&mut session, &join.endpoint)?;
 
@@ -132,7 +116,6 @@ impl<D: Driver> PendingAdd<'_, D> {
             announce(&mut session, name, &join.result)?;
         }
 
-        // Add the interfaces' actual MAC addresses and MTUs to the result.
         report::complete(&mut session, join, sandbox)
     }
 }

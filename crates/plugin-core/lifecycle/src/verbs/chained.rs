@@ -1,12 +1,5 @@
 //! ADD, DEL, CHECK, REPAIR and GC for chained plugins such as `portmap`, which add something to the container interface
 //! that an earlier plugin has created.
-//!
-//! REPAIR is cnm's own addition to the CNI commands.
-//!
-//! A chained plugin changes nothing itself. Its method `adjust` returns an `Adjustment`, which lists the kernel objects
-//! (*resources*) that the plugin needs. The field `endpoint` lists the objects of one attachment, and the field
-//! `network` lists the objects that attachments share. A resource that describes firewall rules is called an *intent*.
-//! This module creates, compares and deletes the resources.
 
 use std::cell::RefCell;
 use std::net::IpAddr;
@@ -53,8 +46,7 @@ fn apply(
 ) -> Result<AddResult, Error> {
     let Adjustment { network, endpoint, mut result } = adjustment;
     let mut state = CallState::default();
-    // `state` caches the links that this call looks up. Each step borrows `kernel` and `state` through a `Session` of
-    // its own, because `firewall::install` needs `kernel` between the steps.
+    // Each step has a `Session` of its own, because `firewall::install` needs `kernel` between the steps.
     resources::create_all(&mut Session::new(kernel, &mut state), &endpoint)?;
     firewall::install(kernel, attachment, intents)?;
     // The objects that the network's attachments share come last. They include sysctls such as `route_localnet`, which
@@ -62,9 +54,6 @@ fn apply(
     resources::ensure_all(&mut Session::new(kernel, &mut state), &attachment.network, LinkLifetime::UntilGc, &network)?;
 
     if endpoint.iter().any(|resource| matches!(resource, Resource::Shaping(_))) {
-        // Correct the name of the ifb device in `result`. The plugin `bandwidth` always reports a name that is derived
-        // from the network and the container id. That name is wrong for a container's second interface in the same
-        // network, whose ifb device needs a different name.
         shaping::correct_ifb_name(kernel, &mut result, attachment)?;
     }
     Ok(result)
@@ -118,8 +107,7 @@ fn delete(
             Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove(*plugin, attachment, Some(intents))),
             Cleanup::Tuning(directory) => {
                 tuning::restore(kernel, attachment, directory);
-                // Delete the attachment's `unreachable` routes in the sandbox. Ignore errors, because after a failed
-                // DEL the runtime would skip the DEL of the remaining plugins.
+                // Ignore errors, because after a failed DEL the runtime would skip the DEL of the remaining plugins.
                 let _ = unreachable::delete_in_sandbox(kernel, attachment);
             }
             Cleanup::Shaping => failures.add(shaping::delete(kernel, attachment)),
@@ -145,13 +133,11 @@ pub fn check_chained<C: Chained>(
 ) -> Result<(), Error> {
     let is_from_reference_plugin = on_host::is_from_reference_plugin(&previous);
     let mut adjustment = plugin.adjust(attachment, previous, &RefCell::new(&mut *kernel))?;
-    // `scope` can limit the check, for example to the objects on the host.
     scope.retain_covered(&mut adjustment.endpoint);
 
     let mut state = CallState::default();
     let session = &mut Session::new(kernel, &mut state);
-    // Under Nomad (`Scope::Essentials`), do not check the network's shared objects. Nomad passes the current
-    // configuration, which may have changed since ADD. CHECK could then fail, and Nomad would kill the container.
+    // Under Nomad (`Scope::Essentials`), do not check the network's shared objects.
     if scope != Scope::Essentials {
         resources::check_all_shared(session, &adjustment.network)?;
     }
@@ -171,8 +157,8 @@ pub fn check_chained<C: Chained>(
     firewall::check(session.kernel, attachment, &intents)
 }
 
-/// REPAIR, cnm's own addition to the CNI commands: restores a chained plugin's kernel objects and firewall rules if
-/// they are missing or have been changed. Intact objects are left alone.
+/// REPAIR: restores a chained plugin's kernel objects and firewall rules if they are missing or have been changed.
+/// Intact objects are left alone.
 pub fn repair_chained<C: Chained>(
     plugin: &C,
     kernel: &mut dyn LockableKernel,

@@ -1,18 +1,5 @@
 //! CHECK: verifies that the objects which ADD has created still exist and are unchanged. Other objects are ignored.
-//!
-//! The network *driver*, such as `bridge`, lists the kernel objects (*resources*) and firewall rules (*intents*) that a
-//! container needs. ADD creates what is listed, and CHECK compares it with the kernel. The driver has three lists:
-//!
-//! - `driver.network()`: the objects that all containers of the network share, such as a bridge.
-//! - `driver.endpoint()`: the container's interface (the *endpoint*), and the objects that need no IP address.
-//! - `driver.join()`: the objects that depend on the container's IP addresses, such as routes.
-//!
-//! [`Scope`] selects how much is compared:
-//!
-//! - `All`: the objects on the host and in the container.
-//! - `Host`: only the objects on the host. This scope is for `cnm repair --watch`.
-//! - `Essentials`: only the container's interface and its addresses. This scope is for Nomad, which kills a container
-//!   whose CHECK fails.
+//! [`Scope`] selects how much is compared.
 
 use cni_protocol::{AddResult, Error};
 use model::interface::addresses_of;
@@ -54,7 +41,6 @@ impl<D: Driver> Verbs<'_, D> {
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
 
-        // Under Nomad (`Scope::Essentials`), check only that the container's interface exists and has its addresses.
         if scope == Scope::Essentials {
             match &endpoint.link {
                 // The interface is one end of a veth pair, so the host's end must exist, too.
@@ -67,7 +53,7 @@ impl<D: Driver> Verbs<'_, D> {
 
         let mut network = driver.network().resources;
         // COMPAT(0.1.0-beta): a network created by 0.1.0-beta or earlier may lack some routing rules and `unreachable`
-        // routes. For such a network, remove them from the list of expected objects.
+        // routes.
         upgrade::omit_later_resources(session.kernel, &attachment.network, &mut network)?;
         resources::check_all_shared(session, &network)?;
 
@@ -80,9 +66,8 @@ impl<D: Driver> Verbs<'_, D> {
             }
             Some(link) => {
                 let host_veth = on_host::check(session, attachment, link, previous, interface, scope)?;
-                // ADD stores a list in the veth's alias: the names of the network's links that cnm did not create, such
-                // as an administrator's bridge. An outdated list does not affect traffic, so it must not fail a
-                // runtime's CHECK. Check the list only for `cnm repair --watch` (`Scope::Host`).
+                // An outdated list of foreign links does not affect traffic, so it must not fail a runtime's CHECK.
+                // Check the list only for `cnm repair --watch` (`Scope::Host`).
                 if scope == Scope::Host {
                     check_foreign_links(session, &host_veth, &network)?;
                 }
@@ -110,8 +95,6 @@ impl<D: Driver> Verbs<'_, D> {
         let ipam_result = AddResult { interfaces: Vec::new(), ..previous.clone() };
         let mut join = driver.join(attachment, sandbox, ipam_result)?;
         scope.retain_covered(&mut join.endpoint);
-        // Do not expect this network's default route in a pod that has its default route through another network
-        // (Multus).
         route::omit_replaced_defaults(session, request, &mut join.endpoint)?;
         // COMPAT(0.1.0-beta): do not expect routing rules and `unreachable` routes in a network that 0.1.0-beta or
         // earlier has created.
@@ -126,16 +109,13 @@ impl<D: Driver> Verbs<'_, D> {
         // If the reference plugin has connected the container, do not expect cnm's rules against MAC spoofing
         // (`macspoofchk`). The reference plugin keeps such rules in its own nftables table.
         intents.retain(|intent| reference_veth.is_none() || !matches!(intent, Intent::SpoofCheck { .. }));
-        // Use the interface names that netfilter matches, for example the primary name instead of an altname.
         firewall::use_kernel_names(session, &mut intents)?;
         firewall::check(session.kernel, attachment, &intents)
     }
 }
 
-/// Checks that the interface in the sandbox has the addresses that prevResult lists.
 fn check_addresses(session: &mut Session<'_>, attachment: &AttachmentId, previous: &AddResult) -> Result<(), Error> {
     let mut ips = addresses_of(previous, &attachment.ifname);
-    // Skip the addresses that prevResult does not assign to any interface.
     ips.retain(|ip| ip.interface.is_some());
     if ips.is_empty() {
         return Ok(());
@@ -151,8 +131,7 @@ fn check_addresses(session: &mut Session<'_>, attachment: &AttachmentId, previou
     }
 }
 
-/// Checks that the alias of the veth `host_veth` has an up-to-date list of the network's *foreign* links. These are the
-/// links that cnm did not create, such as an administrator's bridge.
+/// Checks that the alias of the veth `host_veth` has an up-to-date list of the network's foreign links.
 ///
 /// `cnm repair --watch` needs this list, because it must not recreate a foreign link that was deleted. Once a link is
 /// gone, only the list still shows that the link was foreign.

@@ -1,10 +1,6 @@
 //! DEL, and the clean-up after a failed ADD. Both try every step even if one fails, and ignore objects that do not
 //! exist.
 //!
-//! An *endpoint* is a container's interface in a network. The plugin's driver only describes the endpoint's kernel
-//! objects (`Driver::endpoint`, `Driver::join`); this module deletes them. The driver describes firewall rules as
-//! *intents*, such as "masquerade this address".
-//!
 //! DEL uses the container's IP addresses to find its firewall rules and neighbour entries. The runtime may call DEL
 //! without prevResult, so ADD also stores these addresses in the alias of the host-side veth.
 
@@ -49,13 +45,10 @@ impl<D: Driver> Verbs<'_, D> {
         }
 
         match &endpoint.link {
-            // ADD has moved an existing host link into the sandbox, so move the link back.
             Some(spec) if is_moved(spec) => moved::give_back(kernel, attachment, &mut failures),
-            // ADD has created the link in the sandbox, as `macvlan` does.
             Some(spec) if spec.netns == Netns::Sandbox => {
                 in_sandbox::delete(kernel, attachment, spec, &driver.network(), &mut failures);
             }
-            // The driver describes a link on the host: the host's end of a veth pair.
             Some(spec) => {
                 let link = failures.or_default(on_host::find(kernel, attachment, spec, previous));
                 // Work out from the container's addresses which firewall rules ADD has created. Otherwise the firewall
@@ -86,10 +79,8 @@ impl<D: Driver> Verbs<'_, D> {
     }
 }
 
-/// Rolls back a failed ADD. `link_index` is the index of the container's host-side veth, if there is one.
-///
-/// A DHCP lease is released first, because the release is sent through the container's link. Any other IPAM plugin is
-/// called last, so that no other container gets an address that is still in use.
+/// Rolls back a failed ADD. `link_index` is the index of the container's host-side veth, if there is one. Calls the
+/// IPAM plugin at the same points as [`Verbs::del`].
 pub(crate) fn undo<D: Driver>(
     driver: &D,
     kernel: &mut dyn LockableKernel,
@@ -104,7 +95,6 @@ pub(crate) fn undo<D: Driver>(
         failures.add(ipam.del());
     }
 
-    // The MAC address is not needed to find the link.
     match driver.endpoint(attachment, Mac::PLACEHOLDER).link {
         Some(spec) if is_moved(&spec) => moved::give_back(kernel, attachment, &mut failures),
         Some(spec) if spec.netns == Netns::Sandbox => {
@@ -141,7 +131,7 @@ pub(crate) fn undo<D: Driver>(
     failures.into_result()
 }
 
-/// Brings down the links that ADD has brought up. Used for drivers that create no link and only bring up `lo`.
+/// Brings down the links that ADD has brought up, for drivers that create no link and only bring up `lo`.
 fn bring_down(kernel: &mut dyn Kernel, resources: &[Resource]) -> Result<(), Error> {
     let mut failures = Failures::default();
     for resource in resources {
@@ -152,13 +142,11 @@ fn bring_down(kernel: &mut dyn Kernel, resources: &[Resource]) -> Result<(), Err
     failures.into_result()
 }
 
-/// Reconstructs the firewall requests (intents) that ADD has made for a container's interface, so that DEL knows which
-/// rules to delete. The requests depend on the container's IP addresses. This function reads the addresses from the
-/// alias of `link`, the host-side veth.
+/// Reconstructs ADD's firewall intents from the addresses in the alias of `link`, the host-side veth.
 ///
 /// Returns `None` if the alias belongs to another attachment or does not list the addresses.
 fn intents_of_alias<D: Driver>(driver: &D, attachment: &AttachmentId, link: &Link) -> Option<Vec<Intent>> {
-    // ADD lists the container's IP addresses in the veth's alias. If the list does not fit, ADD writes `[?]` instead.
+    // If the addresses do not fit into the alias, ADD writes `[?]` instead.
     if OwnerTag::read(&link.alias) != Some(attachment.tag()) || link.alias.contains("[?]") {
         return None;
     }
@@ -169,9 +157,7 @@ fn intents_of_alias<D: Driver>(driver: &D, attachment: &AttachmentId, link: &Lin
     intents_of_result(driver, attachment, &AddResult { ips, ..AddResult::default() })
 }
 
-/// Reconstructs the firewall requests (intents) that ADD has made for a container's interface, so that DEL knows which
-/// rules to delete. The requests depend on the container's IP addresses. This function reads the addresses from
-/// `result`, the result of ADD.
+/// Reconstructs ADD's firewall intents from the addresses in `result`, the result of ADD.
 ///
 /// Returns `None` if `result` lacks necessary data, such as the MAC address for the `macspoofchk` rules. DEL must then
 /// search the whole ruleset for the container's rules.
@@ -179,8 +165,7 @@ fn intents_of_result<D: Driver>(driver: &D, attachment: &AttachmentId, result: &
     let mac = previous_mac(sandbox_interface(result, attachment));
     let endpoint = driver.endpoint(attachment, mac.unwrap_or(Mac::PLACEHOLDER));
     let ipam_result = AddResult { ips: result.ips.clone(), ..AddResult::default() };
-    // `join` changes nothing in the kernel: it only lists the objects that ADD creates for these addresses. Pass an
-    // empty path for the sandbox, because no firewall rule depends on that path.
+    // Pass an empty path for the sandbox, because no firewall rule depends on that path.
     let join = driver.join(attachment, "", ipam_result).ok()?;
 
     let intents = intents(endpoint.resources.iter().chain(&join.endpoint));

@@ -1,5 +1,4 @@
-//! The CNI command GC. The runtime lists the attachments of a network that are still valid. GC removes the links,
-//! firewall rules and address reservations of all other attachments.
+//! The CNI command GC.
 
 use cni_protocol::Error;
 use model::{AttachmentId, Driver, EndpointLinks, LinkLifetime, LockableKernel, Mac};
@@ -31,13 +30,10 @@ impl<D: Driver> Verbs<'_, D> {
         // The cleanup depends on where the driver puts a container's link. To find that out, ask the driver to describe
         // the link of a placeholder container.
         match (&network.endpoint_links, driver.endpoint(&AttachmentId::new(name, "", ""), Mac::PLACEHOLDER).link) {
-            // The container's link has no counterpart on the host (ipvlan).
             (EndpointLinks::InSandboxes { kind }, _) => {
                 failures.add(in_sandbox::remove_invalid(kernel, name, kind, &network, valid));
             }
-            // ADD has moved a link of the host into the container's network namespace (host-device).
             (_, Some(link)) if is_moved(&link) => failures.add(moved::remove_invalid(kernel, name, valid)),
-            // Each container has a link on the host, such as one end of its veth pair.
             (_, Some(link)) => {
                 failures.add(on_host::remove_invalid(kernel, name, &link.kind, &network, valid));
                 // Some networks keep their shared links, such as the bridge, until GC finds no valid attachment.
@@ -45,7 +41,6 @@ impl<D: Driver> Verbs<'_, D> {
                     failures.add(delete_unused_links(kernel, name, &network.resources));
                 }
             }
-            // The driver creates no link (loopback).
             (_, None) => {}
         }
 

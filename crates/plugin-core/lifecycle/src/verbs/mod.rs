@@ -1,5 +1,5 @@
-//! The CNI commands (*verbs*) of a network driver: [`Verbs::add`], `del`, `check`, `repair`, `gc` and `status`, each in
-//! a module of its own. The module `chained` has the verbs of chained plugins.
+//! The CNI commands of a network driver: [`Verbs::add`], `del`, `check`, `repair`, `gc` and `status`, each in a module
+//! of its own. The module `chained` has the verbs of chained plugins.
 
 mod add;
 pub(crate) mod chained;

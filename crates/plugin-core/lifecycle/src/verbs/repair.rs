@@ -1,13 +1,8 @@
 //! REPAIR: restores what CHECK finds missing or different, for a container that stays connected. REPAIR is cnm's
 //! extension of CNI, and `cnm repair` calls it.
 //!
-//! The plugin's driver describes the kernel objects that ADD creates, in three parts:
-//! - `Network`: the objects that all containers share, such as the bridge.
-//! - `Endpoint`: the container's interface (the *endpoint*), and the objects that do not depend on its IP addresses.
-//! - `Join`: the objects that depend on the IP addresses, such as routes.
-//!
-//! REPAIR compares each object with this description, and changes only the objects that differ. So connections that
-//! work are not interrupted. The container's interface is never deleted, and its addresses are never released. The
+//! REPAIR compares each object with the driver's description, and changes only the objects that differ. So connections
+//! that work are not interrupted. The container's interface is never deleted, and its addresses are never released. The
 //! caller holds a file lock for the endpoint, so a DEL of the same endpoint cannot run at the same time.
 
 use cni_protocol::{AddResult, Code, Error, Interface, Request};
@@ -41,15 +36,14 @@ impl<D: Driver> Verbs<'_, D> {
         let Self { driver, ipam, request, scope } = *self;
         let previous = &require_prev_result(driver, attachment, previous)?;
         let interface = previous_interface::<D>(kernel, attachment, sandbox, previous)?;
-        // Ask the driver which objects ADD creates for this container. These two calls change nothing in the kernel.
         let mut endpoint = driver.endpoint(attachment, previous_mac(interface).unwrap_or(Mac::PLACEHOLDER));
         let mut join = driver.join(attachment, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
         let link = PendingRepair { attachment, endpoint: &endpoint, join: &join, previous, interface, request, scope }
             .find_link(kernel)?;
 
-        // Reserve the container's addresses again. A failure normally ends the repair at once. DHCP is the exception:
-        // its server may be unreachable because of the very fault that is to be repaired. So after a DHCP error,
-        // continue, and return the error at the end.
+        // A failure to reserve the addresses again normally ends the repair at once. DHCP is the exception: its server
+        // may be unreachable because of the very fault that is to be repaired. So after a DHCP error, continue, and
+        // return the error at the end.
         let ipam_outcome = match ipam {
             Some(ipam) if ipam.is_dhcp() => restore_addresses(ipam),
             Some(ipam) => {
@@ -70,8 +64,6 @@ impl<D: Driver> Verbs<'_, D> {
     }
 }
 
-/// Everything that is needed to repair one attachment: the driver's description of the attachment's kernel objects, and
-/// the result of ADD.
 struct PendingRepair<'a> {
     attachment: &'a AttachmentId,
     endpoint: &'a Endpoint,
@@ -84,7 +76,6 @@ struct PendingRepair<'a> {
     interface: Option<&'a Interface>,
     /// The CNI request. It affects which default routes are restored, and with which metrics.
     request: Option<&'a Request>,
-    /// Which objects to repair: for example all of them, or only the objects on the host.
     scope: Scope,
 }
 
@@ -96,13 +87,10 @@ impl PendingRepair<'_> {
         let Self { attachment, endpoint, join, previous, .. } = *self;
         let mut state = CallState::default();
 
-        // Hold the host-wide lock, so that another container's DEL cannot delete shared links, such as the bridge, that
-        // were just restored.
+        // Hold the host lock, so that another container's DEL cannot delete shared links, such as the bridge, that were
+        // just restored.
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let session = &mut Session::new(lock.kernel(), &mut state);
-        // Fail if a *foreign* link is missing or down, because cnm does not restore such links. A link is foreign if
-        // the network uses it but another program has created it, such as an administrator's bridge.
-        //
         // A deleted link cannot show who created it. For that case, ADD has saved the names of the foreign links in the
         // host-side veth's `alias`.
         let foreign = link::foreign_links(session, &network.resources, alias)?;
@@ -110,15 +98,13 @@ impl PendingRepair<'_> {
         self.keep_bridge_macs(session, &mut network)?;
         resources::repair_all_shared(session, &attachment.network, network.lifetime, &network.resources)?;
         let addresses: Vec<_> = previous.ips.iter().map(|ip| ip.address).collect();
-        // Restore the container's link, including the host-side veth's alias. Keep the list of `foreign` links (links
-        // that other programs have created) in that alias. Later repairs need the list, so that they do not recreate a
-        // deleted link that belongs to another program.
+        // Keep the list of `foreign` links in the host-side veth's alias. Later repairs need the list, so that they do
+        // not recreate a deleted link that belongs to another program.
         let host_veth = self.repair_link(session, attachment.full_alias(&addresses, join.name.as_deref(), &foreign))?;
         drop(lock);
 
         let mut link_resources = endpoint.resources.clone();
         let mut address_resources = join.endpoint.clone();
-        // An *intent* describes one thing that the firewall must do for the container, such as masquerading.
         let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
         if let (Some(host_veth), Some(link)) = (host_veth, &endpoint.link) {
             // The driver refers to the host-side veth by the name that cnm would give it (`link.name`). The existing
@@ -130,16 +116,11 @@ impl PendingRepair<'_> {
             intents.retain(|intent| host_veth == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
         }
 
-        // Create a new `Session` for each step: a single one would keep `kernel` borrowed, but `firewall::repair` needs
-        // `kernel` in between. The sessions share their link cache through `state`.
         resources::repair_all(&mut Session::new(kernel, &mut state), &link_resources)?;
-        // Rules must use the interface names that netfilter sees. So replace an altname with the primary name. In
-        // masquerading rules, also replace an interface that is in a VRF with the VRF's name.
         firewall::use_kernel_names(&mut Session::new(kernel, &mut state), &mut intents)?;
         firewall::repair(kernel, attachment, &intents)?;
 
         let session = &mut Session::new(kernel, &mut state);
-        // Restore the objects that depend on the IP addresses: first the network's, then the container's.
         resources::repair_all_shared(session, &attachment.network, network.lifetime, &join.network)?;
         route::omit_replaced_defaults(session, self.request, &mut address_resources)?;
         route::set_missing_default_metrics(session, self.request, &mut address_resources)?;
@@ -167,12 +148,10 @@ impl PendingRepair<'_> {
                 .with_details("it needs no repair; if this persists, disconnect the container again (CNI DEL)"));
         }
 
-        // Check that the container still has the interface that ADD created.
         let is_original = match (spec.netns, OwnerTag::read(&link.alias)) {
             // `link` is a host-side veth. Its peer must be in the container's network namespace, unless only the host
             // is repaired. `parent_netns` is the id of the peer's namespace.
             (Netns::Host, _) => self.scope == Scope::Host || link.parent_netns == session.kernel.sandbox_id()?,
-            // `link` is in the container. The tag in its alias identifies the attachment to which it belongs.
             (Netns::Sandbox, Some(tag)) => tag == self.attachment.tag(),
             // The reference plugins set no alias, so recognise their link by the MAC address in prevResult.
             (Netns::Sandbox, None) => previous_mac(self.interface).is_none_or(|mac| link.mac == Some(mac)),
@@ -208,8 +187,8 @@ impl PendingRepair<'_> {
     fn repair_link(&self, session: &mut Session<'_>, alias: String) -> Result<Option<String>, Error> {
         let Self { attachment, endpoint, previous, interface, scope, .. } = *self;
         let Some(spec) = &endpoint.link else { return Ok(None) };
-        // `session` caches the links that it has read. Clear that cache here, so that the repair sees the current
-        // links. Clear it again after the repair, so that the final check sees the changes.
+        // Clear the link cache here, so that the repair sees the current links. Clear it again after the repair, so
+        // that the final check sees the changes.
         session.clear_cache();
         if spec.netns == Netns::Host {
             on_host::repair(session, attachment, spec, previous, alias)?;

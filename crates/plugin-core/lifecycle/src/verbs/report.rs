@@ -33,7 +33,6 @@ pub(crate) fn complete(session: &mut Session<'_>, join: Join, sandbox: &str) -> 
     Ok(result)
 }
 
-/// Copies the name, MAC address and MTU of `link` to the result's `interface`.
 fn describe(interface: &mut Interface, link: &Link) {
     // Report the link's primary name: the configuration may have used an altname.
     interface.name.clone_from(&link.name);
@@ -41,7 +40,6 @@ fn describe(interface: &mut Interface, link: &Link) {
     interface.mtu = link.mtu;
 }
 
-/// Adds a link and its addresses to the result.
 fn add_link(
     session: &mut Session<'_>,
     result: &mut AddResult,

@@ -1,6 +1,6 @@
-//! Creates, checks and deletes a bridge's static entries for an *endpoint*, a container's interface in the network.
-//! Each endpoint has an FDB entry for its MAC address, and neighbour (ARP and NDP) entries for its IP addresses. An
-//! overlay's control plane reads these entries to learn this host's containers.
+//! Creates, checks and deletes a bridge's static entries for an endpoint. Each endpoint has an FDB entry for its MAC
+//! address, and neighbour (ARP and NDP) entries for its IP addresses. An overlay's control plane reads these entries to
+//! learn this host's containers.
 //!
 //! The kernel deletes the FDB entry together with the bridge port, but DEL has to delete the neighbour entries. It
 //! finds the endpoint's IP addresses in the port's alias (`ip link set … alias`), where ADD has written them.
@@ -15,7 +15,6 @@ use model::{BridgeEntries, Change, FdbEntry, Kernel, Link, LinkName, Mac, Neighb
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
-/// Queues the creation of an endpoint's FDB and neighbour entries.
 pub(crate) fn create(session: &mut Session<'_>, entries: &BridgeEntries) -> Result<(), Error> {
     let BridgeEntries { bridge, port, link, addresses } = entries;
     let bridge = session.index(Netns::Host, bridge)?;
@@ -30,7 +29,6 @@ pub(crate) fn create(session: &mut Session<'_>, entries: &BridgeEntries) -> Resu
     Ok(())
 }
 
-/// Fails if one of an endpoint's FDB and neighbour entries is missing.
 pub(crate) fn check(session: &mut Session<'_>, entries: &BridgeEntries) -> Result<(), Error> {
     let BridgeEntries { bridge, port, link, addresses } = entries;
     let mac = mac_of(session, link)?;
@@ -51,7 +49,6 @@ pub(crate) fn check(session: &mut Session<'_>, entries: &BridgeEntries) -> Resul
     }
 }
 
-/// Returns the MAC address of the endpoint's link in the sandbox.
 fn mac_of(session: &mut Session<'_>, link: &str) -> Result<Mac, Error> {
     let mac = session.link(Netns::Sandbox, link)?.and_then(|link| link.mac);
     mac.ok_or_else(|| missing(format!("interface {link} in the sandbox")))
@@ -83,7 +80,6 @@ pub(crate) fn delete_stale(kernel: &mut dyn Kernel, bridge: &str) -> Result<(), 
     let neighbours = kernel.neighbours(Netns::Host, bridge_link.index)?;
     let ports = kernel.links(Netns::Host, bridge_link.index)?;
     let mut used = HashSet::new();
-    // Only containers' ports count. `OwnerTag::read` recognises the alias that cnm gives them.
     for port in ports.iter().filter(|port| OwnerTag::read(&port.alias).is_some()) {
         // Delete nothing if a port's alias does not list its addresses: any entry could belong to that port.
         let Some(addresses) = addresses_of(&port.alias) else { return Ok(()) };

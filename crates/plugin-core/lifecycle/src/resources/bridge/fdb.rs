@@ -16,7 +16,7 @@ use crate::session::Session;
 /// than listing them first.
 ///
 /// With `floods_only_to_listed`, a VXLAN device must flood only to the remote hosts in `entries`. Its other flood
-/// entries (entries with the all-zero MAC address) are deleted.
+/// entries are deleted.
 pub(crate) fn ensure(
     session: &mut Session<'_>,
     link: &str,
@@ -35,7 +35,7 @@ pub(crate) fn ensure(
 }
 
 /// Stops the VXLAN device `index` from flooding to hosts that were removed from the configuration. Deletes each flood
-/// entry (an FDB entry with the all-zero MAC address) that is not in `wanted`.
+/// entry that is not in `wanted`.
 fn delete_other_hosts(session: &mut Session<'_>, index: u32, wanted: &[FdbEntry]) -> Result<(), Error> {
     for entry in session.kernel.fdb(Netns::Host, index)? {
         if entry.floods_to().is_none() || wanted.contains(&entry) {

@@ -10,7 +10,6 @@ fn flags_of(session: &mut Session<'_>, link: &str) -> Result<Option<PortFlags>, 
     Ok(session.link(Netns::Host, link)?.and_then(|link| link.port))
 }
 
-/// Queues a change that sets the flags of the bridge port `link`.
 pub(crate) fn set(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
     session.queue(Netns::Host, Change::Port(LinkName::Index(index), flags));
@@ -38,13 +37,11 @@ pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) ->
     session.flush()
 }
 
-/// Checks that the bridge port `link` has the wanted `flags`.
 pub(crate) fn check(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
     // Accept `isolated` even if `flags` does not ask for it, because a later plugin in the chain may have turned it on.
     //
-    // COMPAT(0.1.0-beta): accept `hairpin` in the same way. Hairpin mode is on by default in an overlay, but
-    // `vxlan-overlay` applies that default only in ADD. So the default is missing from the `flags` that CHECK passes.
+    // COMPAT(0.1.0-beta): accept `hairpin` in the same way, for the reason given in `ensure`.
     let actual =
         PortFlags { isolated: actual.isolated && flags.isolated, hairpin: actual.hairpin && flags.hairpin, ..actual };
     if actual == flags {

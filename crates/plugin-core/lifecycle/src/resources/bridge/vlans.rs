@@ -53,7 +53,6 @@ pub(crate) fn check(
 ) -> Result<(), Error> {
     let differs = |difference: String| Err(drift(format!("bridge port {link} on the host"), difference));
     let Some(port) = session.link(Netns::Host, link)? else { return differs("is missing".into()) };
-    // The field `port` holds the settings that only a bridge port has.
     if port.port.is_none() {
         return differs("is not attached to a bridge".into());
     }

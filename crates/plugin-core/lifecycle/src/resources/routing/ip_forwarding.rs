@@ -1,8 +1,8 @@
 //! Enables IP forwarding on the host.
 //!
 //! While IPv6 forwarding is enabled, the kernel ignores router advertisements unless a link has `accept_ra` 2. So this
-//! module also sets that value on the *uplinks*, the interfaces with a default route. It also finds the uplinks that
-//! appear later, so that `cnm repair` can set the value on them.
+//! module also sets that value on the uplinks. It also finds the uplinks that appear later, so that `cnm repair` can
+//! set the value on them.
 
 use cni_protocol::Error;
 use model::{Family, Kernel, Link, LinkKind, LinkName, Netns, Sysctl};
@@ -45,8 +45,6 @@ const MARKED_LINK: &str = "lo";
 /// Sets `accept_ra` to 2 on the uplinks, so that the host keeps its IPv6 routes when forwarding is enabled. With
 /// `accept_ra` 1, the kernel would delete the routes learnt from router advertisements, and ignore new advertisements.
 fn keep_accepting_advertisements(session: &mut Session<'_>) -> Result<(), Error> {
-    // If the host has no IPv4 default route yet, `find_uplinks` must guess the uplinks. Let it choose any kind of link
-    // except a bridge.
     let may_be_uplink = |link: &Link| !matches!(link.kind, LinkKind::Bridge { .. });
     for link in find_uplinks(session.kernel, &may_be_uplink)? {
         session.write_sysctl(&accept_advertisements(&link.name))?;
@@ -57,16 +55,13 @@ fn keep_accepting_advertisements(session: &mut Session<'_>) -> Result<(), Error>
 /// Returns the uplinks that have appeared since cnm has enabled IPv6 forwarding. They still have `accept_ra` 1, with
 /// which a forwarding host ignores router advertisements.
 pub fn uplinks_without_advertisements(kernel: &mut dyn Kernel) -> Result<Vec<Link>, Error> {
-    // Continue only if cnm enabled IPv6 forwarding, and forwarding is still on. cnm leaves `accept_ra` 2 on `lo` as a
-    // marker when it enables forwarding.
+    // Continue only if cnm enabled IPv6 forwarding, and forwarding is still on.
     for Sysctl { key, value, .. } in [accept_advertisements(MARKED_LINK), sysctl(Family::V6)] {
         if kernel.sysctl(Netns::Host, &key)? != Some(value) {
             return Ok(Vec::new());
         }
     }
-    // If the host has no IPv4 default route yet, `find_uplinks` must guess the uplinks. Let it choose only physical
-    // network cards, which have an empty link kind. A virtual link may lead to containers, and the host must not accept
-    // router advertisements from containers.
+    // Guess only physical network cards, which have an empty link kind.
     find_uplinks(kernel, &|link| link.kind == LinkKind::Other(String::new()))
 }
 

@@ -1,13 +1,8 @@
 //! Creates and checks routes, and chooses the metrics of default routes.
 //!
-//! A container that is connected to several networks can have a default route from each of them in its network
-//! namespace (the *sandbox*). The kernel uses the route with the lowest metric. Normally the network that was connected
-//! first keeps the traffic, because later networks get higher metrics. As in netlink, the metric is called `priority`
-//! in the code.
-//!
-//! A parameter `resources` lists the kernel objects that the plugin wants for a container, including its routes.
-//!
-//! REPAIR is cnm's own addition to the CNI commands. It restores whatever CHECK finds missing or different.
+//! A container that is connected to several networks can have a default route from each of them. The kernel uses the
+//! route with the lowest metric. Normally the network that was connected first keeps the traffic, because later
+//! networks get higher metrics. As in netlink, the metric is called `priority` in the code.
 
 use cni_protocol::{Error, Request};
 use model::configuration::may_replace_gateway;
@@ -19,7 +14,6 @@ use crate::session::Session;
 /// Index of the first link that a sandbox gets. Index 1 is `lo`.
 const FIRST_LINK: u32 = 2;
 
-/// Queues the creation of `route` on the link named `link`.
 pub(crate) fn add(session: &mut Session<'_>, netns: Netns, link: &str, route: &Route) -> Result<(), Error> {
     let link = session.index(netns, link)?;
     session.queue(netns, Change::AddRoute(Route { link, ..route.clone() }));
@@ -39,15 +33,13 @@ pub(crate) fn set_default_metrics(
     Ok(())
 }
 
-/// Chooses a metric for each default route in `resources` that is missing from the sandbox. cnm's command REPAIR calls
-/// this function before it restores these routes.
+/// Chooses a metric for each default route in `resources` that is missing from the sandbox.
 pub(crate) fn set_missing_default_metrics(
     session: &mut Session<'_>,
     request: Option<&Request>,
     resources: &mut [Resource],
 ) -> Result<(), Error> {
     for (name, route) in default_routes(resources) {
-        // Skip a route that the sandbox still has.
         if !is_different(check(session, Netns::Sandbox, name, route))? {
             continue;
         }
@@ -73,13 +65,12 @@ pub(crate) fn set_missing_default_metrics(
 ///
 /// With Multus, a pod's annotation can choose the network that provides the default route (`default-route`). Multus
 /// then deletes the default route that this network has created. So CHECK must not report the route as missing, and
-/// cnm's command REPAIR must not restore it.
+/// REPAIR must not restore it.
 pub(crate) fn omit_replaced_defaults(
     session: &mut Session<'_>,
     request: Option<&Request>,
     resources: &mut Vec<Resource>,
 ) -> Result<(), Error> {
-    // Recognise a Kubernetes pod by `K8S_POD_NAMESPACE` in `CNI_ARGS`.
     if !request.is_some_and(|request| request.args.contains("K8S_POD_NAMESPACE=")) {
         return Ok(());
     }
@@ -129,7 +120,6 @@ fn choose_default_metric(session: &mut Session<'_>, request: Option<&Request>, r
     }
 
     let competing_routes = routes_of_other_links(session, route)?;
-    // `priority` is the metric, and 0 means that none is configured.
     if route.priority == 0 {
         return Ok(competing_routes
             .iter()
@@ -147,7 +137,6 @@ fn routes_of_other_links(session: &mut Session<'_>, route: &Route) -> Result<Vec
     Ok(routes)
 }
 
-/// Returns the lowest metric that is at least `first` and is not used by any of the `routes`.
 fn free_metric(routes: &[DefaultRoute], first: u32) -> u32 {
     (first..=u32::MAX).find(|metric| routes.iter().all(|route| route.priority != *metric)).unwrap_or(first)
 }

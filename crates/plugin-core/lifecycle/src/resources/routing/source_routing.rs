@@ -1,5 +1,5 @@
-//! Sets up source-based routing in a container's network namespace (the *sandbox*) for the plugin `sbr`, so that
-//! packets leave through the link that has their source address.
+//! Sets up source-based routing in the sandbox for the plugin `sbr`, so that packets leave through the link that has
+//! their source address.
 //!
 //! Each address of the link (a `Source`) gets its own routing table, and a rule that selects this table:
 //! `ip rule add from ADDRESS lookup TABLE`. The link's routes are copied from the table `main` into these tables. They
@@ -33,7 +33,6 @@ pub(super) const KERNEL_TABLES: [u32; 3] = [253, TABLE_MAIN, 255];
 /// Each step is idempotent. No route is deleted from `main` until the new tables have been filled.
 pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {
     let rules = session.kernel.source_rules()?;
-    // If the configuration specifies a table, only add the rules: cnm does not change that table's routes.
     if let Some(table) = routing.table {
         for source in &routing.sources {
             add_rule(session, &rules, source, table);
@@ -116,12 +115,10 @@ fn must_copy(route: &Route) -> bool {
     route.table == Some(TABLE_MAIN) && !is_link_local
 }
 
-/// Whether `route` is a default route via the gateway of `source`.
 fn is_default_of(route: &Route, source: &Source) -> bool {
     route.dst.prefix_len() == 0 && route.gateway.is_some() && route.gateway == source.gateway
 }
 
-/// Whether `route` is the on-link route to the subnet of `source`.
 fn is_subnet_of(route: &Route, source: &Source) -> bool {
     route.gateway.is_none() && route.dst.trunc() == source.address.trunc()
 }

@@ -3,7 +3,7 @@
 //! default route.
 //!
 //! The metric (`priority`) also shows whom a route belongs to. On the host, it is a hash of the network's name. In a
-//! container's network namespace (sandbox), it is a hash of the container id and the interface name.
+//! sandbox, it is a hash of the container id and the interface name.
 
 use cni_protocol::Error;
 use model::errno::ESRCH;
@@ -24,8 +24,7 @@ pub(crate) fn check(session: &mut Session<'_>, netns: Netns, route: &Route) -> R
     Err(missing(format!("route unreachable {} {netns}", route.dst)))
 }
 
-/// Deletes a network's `unreachable` routes on the host. They are recognised by their metric, which is a hash of the
-/// network's name.
+/// Deletes a network's `unreachable` routes on the host.
 pub(crate) fn delete_all(kernel: &mut dyn Kernel, network: &str) -> Result<(), Error> {
     delete(kernel, Netns::Host, |route| route.is_last_resort_of(network))
 }

@@ -1,7 +1,6 @@
 //! Puts a container's interface into a VRF, for the plugin `vrf`.
 //!
-//! The VRF is a device with its own routing table in the container's network namespace (the *sandbox*). The interfaces
-//! that belong to the VRF are its *ports*.
+//! The VRF is a device with its own routing table in the sandbox.
 //!
 //! When an interface joins a VRF, the kernel brings it down and up, which deletes its routes and IPv6 addresses. This
 //! module restores them, and moves the routes of the table `main` to the VRF's table.
@@ -17,11 +16,8 @@ use super::source_routing::{KERNEL_TABLES, TABLE_MAIN};
 use crate::errors::{apply_all, drift, missing};
 use crate::session::Session;
 
-/// A VRF device in the sandbox.
 struct Vrf {
-    /// The device's link index.
     index: u32,
-    /// The VRF's routing table.
     table: u32,
 }
 
@@ -35,7 +31,7 @@ pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Er
             .with_details("in `plugins`, put the `vrf` plugin after the plugin that creates the interface"));
     };
 
-    // Joining a VRF deletes the link's routes and IPv6 addresses. Collect them here, to add them again below:
+    // Collect the routes and IPv6 addresses, to add them again below:
     // - If the link has no master yet, it still has them, so read them from the kernel.
     // - If an earlier ADD has put the link into the VRF, they may be gone already, so take them from `config`. This
     //   also applies if `delete_outdated_vrf` has just deleted that VRF.

@@ -15,9 +15,6 @@ use super::{find_host_veth, ifb};
 use crate::errors::drift;
 
 /// Checks that the kernel's qdiscs enforce an attachment's configured rate limits.
-///
-/// Traffic to the container is limited at the host's end of the veth pair. A root qdisc limits only what its
-/// link sends, so traffic from the container is redirected from that veth to an ifb device, and limited there.
 pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<(), Error> {
     if shaping.is_unlimited() {
         return Ok(());
@@ -45,9 +42,8 @@ pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) ->
 
 /// Checks that the root qdisc of the link `name` enforces the configured rate limit.
 ///
-/// The parameter `limited` says which traffic the limit applies to: all traffic, only some subnets, or all except some
-/// subnets. If it names subnets, the qdisc must have a filter for each of them. `address` says which address of a
-/// packet these filters compare with the subnet: the source or the destination.
+/// `address` says which address of a packet the qdisc's filters compare with their subnets: the source or the
+/// destination.
 fn check_root(
     name: &str,
     qdiscs: &Qdiscs,

@@ -9,8 +9,7 @@ use model::{
 use super::delete_all;
 use super::ifb::{self, Ifb};
 
-/// Deletes an earlier ADD's limits in the directions that `shaping` does not limit. `host_veth` is the index of the
-/// host-side veth.
+/// Deletes an earlier ADD's limits in the directions that `shaping` does not limit.
 pub(super) fn delete_omitted_limits(kernel: &mut dyn Kernel, shaping: &Shaping, host_veth: u32) -> Result<(), Error> {
     if shaping.ingress.is_some() && shaping.egress.is_some() {
         return Ok(());

@@ -1,14 +1,9 @@
-//! Creates, finds and deletes the ifb (intermediate functional block) devices of the plugin `bandwidth`.
+//! Creates, finds and deletes the ifb devices of the plugin `bandwidth`.
 //!
-//! A queueing discipline (qdisc) can limit only outgoing packets, but a container's packets are incoming on its
-//! host-side veth. So they are redirected to an ifb device, whose qdisc limits them.
+//! As in the reference plugin, the device's name is derived from the network and the container id. If a container has
+//! two interfaces in one network, the names would collide, so the second device gets a different name.
 //!
-//! As in the reference plugin (the CNI project's `bandwidth`), the device's name is derived from the network and the
-//! container id. If a container has two interfaces in one network, the names would collide, so the second device gets a
-//! different name.
-//!
-//! Each device belongs to one attachment. cnm derives the device's MAC address from the attachment, and recognises the
-//! device by that address.
+//! cnm derives the device's MAC address from the attachment, and recognises the device by that address.
 
 use std::collections::HashSet;
 
@@ -21,7 +16,6 @@ use model::{
 
 use crate::deletion::delete_links_of_network;
 
-/// An ifb device that cnm has created or found on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Ifb {
     pub(super) name: String,

@@ -1,8 +1,8 @@
 //! STATUS: checks whether the host has what ADD will need, without creating anything.
 //!
-//! The driver (a plugin such as `bridge`) is asked which links, addresses and firewall rules it would create for an
-//! imaginary container. This module checks whether the host would allow that. The driver also lists its other
-//! requirements, such as a kernel module, each as a [`Need`].
+//! The driver is asked which links, addresses and firewall rules it would create for an imaginary container. This
+//! module checks whether the host would allow that. The driver also lists its other requirements, such as a kernel
+//! module, each as a [`Need`].
 //!
 //! STATUS has two error codes:
 //!
@@ -51,8 +51,6 @@ impl<D: Driver> Verbs<'_, D> {
         let Self { driver, ipam, request, .. } = *self;
         check_needs(kernel, driver.needs(), problems)?;
 
-        // STATUS has no container, so let the driver describe an imaginary one. That container has an empty id, an
-        // empty namespace path and an all-zero MAC address.
         let attachment = AttachmentId::new(request.map_or("", |request| &request.network), "", "eth0");
         let sample = SampleAdd {
             attachment: &attachment,
@@ -66,8 +64,8 @@ impl<D: Driver> Verbs<'_, D> {
     }
 }
 
-/// The objects that ADD would create for an imaginary container. STATUS checks them against the host without creating
-/// them. The struct is not generic over the driver, so that its methods are compiled only once.
+/// The objects that ADD would create for an imaginary container. The struct is not generic over the driver, so that its
+/// methods are compiled only once.
 struct SampleAdd<'a> {
     attachment: &'a AttachmentId,
     network: &'a Network,
@@ -91,7 +89,6 @@ impl SampleAdd<'_> {
         // Call the IPAM plugin's STATUS before using its address ranges. If an address range is invalid, the user then
         // gets that plugin's "invalid configuration" error instead of a later failure.
         ipam.map_or(Ok(()), Ipam::status)?;
-        // STATUS must not reserve addresses, so guess the IPAM plugin's result from the configuration.
         let ipam_result = sample_ipam_result(self.request, self.ipam_conf);
         let are_addresses_known = !ipam_result.ips.is_empty();
         let join = match (self.join)(ipam_result) {
@@ -147,7 +144,6 @@ fn filter_problem(problems: Problems, checked: Result<(), Error>) -> Result<(), 
     }
 }
 
-/// Checks one requirement of a plugin, such as a kernel module or a usable firewall backend.
 fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
     match need {
         Need::Firewall(backend) => kernel.firewall().usable(backend).map_err(not_available),
@@ -168,17 +164,14 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
     }
 }
 
-/// Returns an error with `Code::NotAvailable`, which means that ADD would fail.
 fn not_available(reason: impl ToString) -> Error {
     Error::new(Code::NotAvailable, reason.to_string())
 }
 
-/// Sets an error's code to `NotAvailable`, which means that ADD would fail.
 fn into_not_available(error: Error) -> Error {
     Error { code: Code::NotAvailable, ..error }
 }
 
-/// Sets an error's code to `LimitedConnectivity`: connectivity is limited, but ADD succeeds for most containers.
 fn into_limited_connectivity(error: Error) -> Error {
     Error { code: Code::LimitedConnectivity, ..error }
 }
@@ -243,8 +236,8 @@ fn check_links(
     check_kernel_features(kernel, features)?;
 
     for resource in &network.resources {
-        // Check the parent interface of a link such as a macvlan. STATUS has no container, so it can check only a
-        // parent on the host, and skips a parent in the container's network namespace.
+        // STATUS has no container, so it can check only a parent on the host, and skips a parent in the container's
+        // network namespace.
         if let SharedResource::Parent { netns: Netns::Host, name, mtu, created_as } = resource {
             // A passthru macvlan needs its parent for itself, so a second container cannot start while the first one
             // runs. Only `cnm status` (`Problems::All`) should report this: a runtime would conclude that the network
@@ -255,7 +248,6 @@ fn check_links(
             let endpoint = endpoint.filter(|link| problems == Problems::All || !is_passthru(link));
             check_parent(kernel, name, *mtu, created_as.as_ref(), endpoint)?;
         }
-        // ADD does not create an unmanaged link, such as an administrator's bridge, so the link must exist.
         if let SharedResource::Unmanaged { name, kind } = resource {
             unmanaged::check(&mut Session::new(kernel, &mut CallState::default()), name, kind)
                 .map_err(into_not_available)?;
@@ -297,7 +289,6 @@ fn check_parent(
     refuse_down(&parent)
 }
 
-/// Finds the parent of a new link on the host.
 fn find_parent(kernel: &mut dyn Kernel, name: &str) -> Result<Link, Error> {
     kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.ok_or_else(|| {
         Error::new(Code::NotAvailable, format!("the parent interface {name} is missing"))
@@ -315,7 +306,6 @@ fn refuse_down(parent: &Link) -> Result<(), Error> {
         .with_details(format!("bring it up with: ip link set {name} up")))
 }
 
-/// Checks whether the kernel has these features.
 fn check_kernel_features(
     kernel: &mut dyn Kernel,
     features: impl IntoIterator<Item = KernelFeature>,

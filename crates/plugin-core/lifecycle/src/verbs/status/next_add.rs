@@ -23,9 +23,7 @@ const MAX_BRIDGE_PORTS: usize = 1023;
 
 /// Fails if the state of the host would make the next ADD fail.
 ///
-/// `sample` and `join` describe what ADD would create for an imaginary container. `sample` has the network's links and
-/// the container's interface. `join` has what ADD creates once IPAM has assigned addresses, such as the container's
-/// routes and the bridge's gateway address.
+/// `sample` and `join` describe what ADD would create for an imaginary container.
 pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Join) -> Result<(), Error> {
     let SampleAdd { attachment, network, endpoint, .. } = *sample;
     for resource in network.resources.iter().chain(&join.network) {
@@ -73,7 +71,6 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
     }
 
     let mut wanted_rules = firewall::intents(endpoint.resources.iter().chain(&join.endpoint));
-    // Use the interface names that netfilter matches, for example the primary name instead of an altname.
     firewall::use_kernel_names(session, &mut wanted_rules)?;
     firewall::refuse_conflicts(session.kernel, attachment, &wanted_rules)
 }
