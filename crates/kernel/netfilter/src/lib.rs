@@ -18,7 +18,6 @@ pub mod pod_table;
 pub mod policy_table;
 mod redirection;
 mod sandbox_monitor;
-pub mod settings;
 mod socket;
 #[cfg(test)]
 mod testing;
@@ -30,6 +29,7 @@ pub use conntrack::{Connection, Conntrack, IsOwnAddress, TrackedConnection};
 pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets, tcp_socket_address};
 pub use firewall::HostFirewall;
 pub use foreign::default_drop::DefaultDropChain;
+pub use foreign::settings;
 pub use gateway_dns::{GatewayClients, GatewayRedirection};
 pub use monitor::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use nftables::ingress::hosts::IngressHost;

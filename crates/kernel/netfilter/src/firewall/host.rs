@@ -5,7 +5,7 @@
 //! cnm calls `compare` and then `install` on the same `HostFirewall`. Fields such as `has_differences` pass the
 //! findings from one step to the next.
 
-use crate::settings::FirewallSettings;
+use crate::foreign::settings::FirewallSettings;
 use model::errno::{EAFNOSUPPORT, EINVAL, ENOENT, EOPNOTSUPP};
 use model::{AttachmentId, Backend, Family, Intent, KernelError, RuleConflict};
 use nix::libc::EPROTONOSUPPORT;

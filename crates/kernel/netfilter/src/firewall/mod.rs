@@ -20,7 +20,7 @@ pub use host::HostFirewall;
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-use crate::settings::FirewallSettings;
+use crate::foreign::settings::FirewallSettings;
 use model::errno::EEXIST;
 use model::{
     AttachmentId, Backend, Firewall, ForwardingBackend, Intent, KernelError, KernelNames, OwnerTag, PluginRules,

@@ -14,7 +14,7 @@
 
 use std::collections::HashSet;
 
-use crate::settings::FirewallSettings;
+use crate::foreign::settings::FirewallSettings;
 use model::{
     AttachmentId, Backend, Firewall, Forwarding, ForwardingBackend, Intent, KernelError, KernelNames, LockMode,
     OwnerTag,

@@ -21,7 +21,7 @@
 //! - cnm's firewall setting `acceptPublishedPorts` is false.
 //! - That setting is unset, and ufw is active.
 
-use crate::settings::FirewallSettings;
+use crate::foreign::settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{Family, KernelError};
 

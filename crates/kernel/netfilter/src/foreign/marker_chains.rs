@@ -13,7 +13,7 @@
 
 use std::slice::Iter;
 
-use crate::settings::FirewallSettings;
+use crate::foreign::settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{AttachmentId, Forwarding, Ingress, KernelError, KernelNames, OwnerTag, ingress_addresses};
 

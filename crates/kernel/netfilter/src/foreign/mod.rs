@@ -55,5 +55,6 @@ pub(crate) mod iptables_accept;
 pub(crate) mod iptables_inbound;
 pub(crate) mod marker_chains;
 pub(crate) mod other_tables;
+pub mod settings;
 mod zone_cleanup;
 pub(crate) mod zones;

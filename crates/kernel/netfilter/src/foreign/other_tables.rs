@@ -7,7 +7,7 @@
 //! VPN's kill switch, which containers must not bypass. The lists `allowedTables` and `forbiddenTables` in
 //! `cnm-firewall.json` override this guess.
 
-use crate::settings::FirewallSettings;
+use crate::foreign::settings::FirewallSettings;
 use model::{Family, KernelError};
 
 use crate::foreign::chain_default::{ChainDefault, Effect};

@@ -12,7 +12,7 @@
 
 use std::collections::HashSet;
 
-use crate::settings::FirewallSettings;
+use crate::foreign::settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{AttachmentId, Family, Forwarding, Ingress, KernelError, KernelNames, OwnerTag};
 

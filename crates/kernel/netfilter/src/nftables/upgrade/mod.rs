@@ -21,7 +21,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::path::Path;
 
-use crate::settings::UPGRADE_STAMP;
+use crate::foreign::settings::UPGRADE_STAMP;
 use model::{Family, KernelError, OwnerTag};
 
 use crate::foreign::firewalld::Member;
