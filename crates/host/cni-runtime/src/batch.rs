@@ -21,9 +21,6 @@ use crate::published_ports::CurrentNetworks;
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     /// A cache of the networks' current configurations, for looking up the key `acceptPublishedPorts`.
-    ///
-    /// When cnm checks or repairs a container, it uses the configuration that was saved at the container's ADD. The one
-    /// exception is `acceptPublishedPorts`, because the administrator may change that key while containers run.
     pub(crate) networks: CurrentNetworks,
     /// The configuration keys that each plugin binary supports. `None` if the binary does not list its keys.
     pub(crate) keys: HashMap<PathBuf, Option<Vec<String>>>,
@@ -52,7 +49,6 @@ impl Batch {
             Some(("0", stdout)) => Some(Ok(stdout.into())),
             Some(("1", stdout)) => Some(Err(Error::from_delegate(stdout.as_bytes(), &[], "exit status 1"))),
             _ => {
-                // The process has failed or sent an invalid reply. Do not use it for later calls.
                 *process = None;
                 None
             }
@@ -62,8 +58,8 @@ impl Batch {
 
 /// Starts a plugin as a process that handles many requests.
 ///
-/// Returns `None` for a script, because it may be a wrapper that must see each call. Also returns `None` if the plugin
-/// refuses [`BATCH_ARGUMENT`], as cnm's plugins up to 0.1.0 do.
+/// Returns `None` for a script, because it may be a wrapper that must see each call, and if the plugin refuses
+/// [`BATCH_ARGUMENT`].
 fn start(program: &Path) -> Option<Coprocess> {
     let mut magic = [0; 4];
     File::open(program).ok()?.read_exact(&mut magic).ok()?;

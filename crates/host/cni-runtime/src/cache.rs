@@ -1,10 +1,7 @@
-//! Reads and writes libcni's result cache, `/var/lib/cni/results`, which has one file for each attachment. An
-//! attachment is one container interface in one network, with the arguments and the result of its ADD.
+//! Reads and writes libcni's result cache, `/var/lib/cni/results`, which has one file for each attachment.
 //!
 //! The files have the names and the format that Go's libcni uses. So `cnm` can detach what podman, cnitool and other
 //! users of that library have attached, and those programs can detach what `cnm` has attached.
-//!
-//! Multus and cri-dockerd save their results in other subdirectories of `/var/lib/cni`. [`Cache`] reads those, too.
 
 mod saved_result;
 
@@ -24,8 +21,8 @@ pub use saved_result::{Object, SavedInterface, SavedResult, attached_to};
 /// deleted. The key is not passed to plugins.
 pub const STARTING_UNTIL: &str = "dockerStartingUntil";
 
-/// The time that Docker may take to start a container. A half-started container can have addresses and a saved
-/// attachment, but no network namespace yet. Within this time, cnm does not treat them as stale.
+/// The time that Docker may take to start a container. A half-started container can have addresses and a saved result,
+/// but no network namespace yet. Within this time, cnm does not treat them as stale.
 pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the current Unix time in seconds.
@@ -33,18 +30,18 @@ pub fn unix_time() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
-/// libcni's result cache: the directories in which runtimes save one file for each attachment.
+/// libcni's result cache, including the subdirectories of Multus and cri-dockerd.
 #[derive(Debug, Clone)]
 pub struct Cache {
     directory: PathBuf,
 }
 
-/// The attachments and the invalid files in the result cache.
+/// The saved results and the invalid files in the result cache.
 #[derive(Debug, Default)]
 pub struct CacheContent {
-    /// The valid attachments, sorted by the paths of their files.
+    /// The valid saved results, sorted by the paths of their files.
     pub saved_results: Vec<SavedResult>,
-    /// The duplicate attachments of pods that Multus has connected.
+    /// The duplicate saved results of pods that Multus has connected.
     ///
     /// The runtime calls Multus, and Multus delegates the work to the plugins of another network. Both the runtime and
     /// Multus save a result, so the pod's first interface is saved twice. This list has the runtime's copies, and
@@ -52,7 +49,7 @@ pub struct CacheContent {
     pub delegated: Vec<SavedResult>,
     /// Files that cannot be used, and the reasons.
     pub invalid_files: Vec<(PathBuf, String)>,
-    /// The error of one of the `invalid_files` that may hold a valid attachment, because only its reading has failed.
+    /// The error of one of the `invalid_files` that may hold a valid saved result, because only its reading has failed.
     read_error: Option<Error>,
 }
 
@@ -64,9 +61,7 @@ impl CacheContent {
 
     /// Moves the duplicates that Multus causes from `saved_results` to `delegated`.
     ///
-    /// A pod's first interface is saved twice: by the runtime, which has called Multus, and by Multus, which has called
-    /// the real plugins. The runtime's copy counts as the duplicate. It is recognised by the plugin `multus` in its
-    /// saved configuration.
+    /// The runtime's copy is recognised by the plugin `multus` in its saved configuration.
     fn separate_delegated(mut self) -> Self {
         let interface = |saved: &SavedResult| format!("{}:{}", saved.id.container, saved.id.ifname);
         let mut seen = BTreeSet::new();
@@ -107,12 +102,12 @@ impl Cache {
         [self.directory.join("multus/results"), self.default_result_directory(), self.directory.join("cache/results")]
     }
 
-    /// Reads all attachments. There are none if the directories do not exist.
+    /// Reads all saved results. There are none if the directories do not exist.
     pub fn read(&self) -> Result<CacheContent, Error> {
         self.read_files(|_| true).map(CacheContent::separate_delegated)
     }
 
-    /// Reads the attachments to one network.
+    /// Reads the saved results of one network.
     pub fn read_network(&self, network: &str) -> Result<CacheContent, Error> {
         let prefix = format!("{network}-");
         let mut content = self.read_files(|name| name.starts_with(&prefix))?;
@@ -121,7 +116,7 @@ impl Cache {
         Ok(content.separate_delegated())
     }
 
-    /// Reads the attachments of one container.
+    /// Reads the saved results of one container.
     pub fn read_container(&self, id: &str) -> Result<CacheContent, Error> {
         let mut content = self.read_files(|name| name.contains(id))?;
         content.saved_results.retain(|saved| saved.id.container == id);
@@ -143,7 +138,6 @@ impl Cache {
         })
     }
 
-    /// Reads each result file for whose name `is_selected` returns true.
     fn read_files(&self, is_selected: impl Fn(&str) -> bool) -> Result<CacheContent, Error> {
         let mut files = Vec::new();
         for directory in self.result_directories() {
@@ -182,13 +176,13 @@ impl Cache {
         Ok(content)
     }
 
-    /// Saves an attachment. If that fails, an existing file is unchanged.
+    /// Writes a saved result. If that fails, an existing file is unchanged.
     pub fn write(&self, saved: &SavedResult) -> Result<(), Error> {
         self.write_to(&self.default_result_directory().join(file_name(saved)), saved)
     }
 
-    /// Overwrites an attachment's file in the first result directory that has it, which may be Multus's or
-    /// cri-dockerd's. Does nothing if the attachment is not saved any more.
+    /// Overwrites a saved result in the first result directory that has it, which may be Multus's or cri-dockerd's.
+    /// Does nothing if it is not saved any more.
     pub fn update(&self, saved: &SavedResult) -> Result<(), Error> {
         let path = self.find_file(saved, |path| fs::metadata(path).map(|_| Some(path.to_owned())))?;
         path.map_or(Ok(()), |path| self.write_to(&path, saved))
@@ -207,7 +201,7 @@ impl Cache {
             .map_err(|error| io_error(&format!("cannot save the result in {}", path.display()), &error))
     }
 
-    /// Calls `read` for an attachment's path in each result directory, and returns the first value.
+    /// Calls `read` for a saved result's path in each result directory, and returns the first value.
     fn find_file<T>(
         &self,
         saved: &SavedResult,
@@ -224,7 +218,7 @@ impl Cache {
         Ok(None)
     }
 
-    /// Reads an attachment again. `None` if it is not saved any more.
+    /// Reads a saved result again. `None` if it is not saved any more.
     pub fn try_read_again(&self, saved: &SavedResult) -> Result<Option<SavedResult>, Error> {
         self.find_file(saved, |path| Ok(SavedResult::from_bytes(&fs::read(path)?).ok()))
     }
@@ -234,12 +228,12 @@ impl Cache {
         self.try_read_again(saved).ok().flatten()
     }
 
-    /// Whether an attachment is still saved. True if a failed read leaves the answer open.
+    /// Whether a saved result still exists. True if a failed read leaves the answer open.
     pub fn contains(&self, saved: &SavedResult) -> bool {
         !matches!(self.try_saved_at(saved), Ok(None))
     }
 
-    /// Returns the modification time of an attachment's file, or `None` if it is not saved.
+    /// Returns the modification time of a saved result's file, or `None` if it is not saved.
     pub fn try_saved_at(&self, saved: &SavedResult) -> Result<Option<SystemTime>, Error> {
         self.find_file(saved, |path| fs::metadata(path)?.modified().map(Some))
     }
@@ -249,8 +243,8 @@ impl Cache {
         self.try_saved_at(saved).ok().flatten()
     }
 
-    /// Returns the modification time of each result directory, so that callers can detect added and removed
-    /// attachments.
+    /// Returns the modification time of each result directory, so that callers can detect added and removed saved
+    /// results.
     pub fn modification_times(&self) -> [Option<SystemTime>; 3] {
         self.result_directories().map(|directory| fs::metadata(directory).ok()?.modified().ok())
     }
@@ -269,7 +263,7 @@ impl Cache {
         }
     }
 
-    /// Deletes the file of an attachment, if it exists.
+    /// Deletes the file of a saved result, if it exists.
     pub fn remove(&self, saved: &SavedResult) -> Result<(), Error> {
         for directory in self.result_directories() {
             let path = directory.join(file_name(saved));
@@ -279,7 +273,7 @@ impl Cache {
     }
 }
 
-/// Returns the name of an attachment's file. The three parts need no escaping, because valid network names, container
+/// Returns the name of a saved result's file. The three parts need no escaping, because valid network names, container
 /// ids and interface names contain no slash.
 fn file_name(saved: &SavedResult) -> String {
     format!("{}-{}-{}", saved.id.network, saved.id.container, saved.id.ifname)

@@ -1,11 +1,8 @@
 //! Reads the network configurations in `/etc/cni/net.d`, in the same way as the Go library libcni 1.3.
 //!
 //! A `.conflist` file defines a network as a list of plugins. A subdirectory with the network's name can hold further
-//! plugins for that list, one in each `*.conf` file (the *plugin files*). A `.conf` or `.json` file directly in
-//! `/etc/cni/net.d` defines a network with a single plugin.
-//!
-//! After ADD, the runtime saves a copy of the configuration with the attachment (one container's connection to the
-//! network). This module also parses these saved configurations.
+//! plugins for that list, one in each `*.conf` file. A `.conf` or `.json` file directly in `/etc/cni/net.d` defines a
+//! network with a single plugin.
 
 use std::fs;
 use std::io;
@@ -169,8 +166,8 @@ impl NetworkConfig {
 
     /// Parses the copy of a network's configuration that the runtime saved at ADD.
     ///
-    /// A network can have further plugins in separate files, in the subdirectory of `directory` that has the network's
-    /// name. Go's libcni leaves those plugins out of the saved copy, so this function reads them from their files.
+    /// Go's libcni leaves the plugins of the network's subdirectory in `directory` out of the saved copy, so this
+    /// function reads them from their files.
     pub fn from_saved(bytes: &[u8], directory: &Path) -> Result<Self, Error> {
         let is_list = Node::root(&Json::parse(bytes)?).get("plugins")?.is_some();
         let read = if is_list { Self::from_list } else { Self::from_single_plugin };
@@ -195,9 +192,6 @@ impl NetworkConfig {
     }
 
     /// Whether this is one of cnm's built-in networks `bridge`, `host` and `none`.
-    ///
-    /// Two kinds of networks have no file: the built-in ones, and those that are known only from the configuration that
-    /// a runtime saved at ADD. `is_from_cached_result` tells the two kinds apart.
     pub fn is_built_in(&self) -> bool {
         self.file.as_os_str().is_empty() && !self.is_from_cached_result
     }
@@ -272,13 +266,12 @@ impl Directory {
         // a copy if it has the same main plugin as `network`, but more plugins.
         let is_extended_copy = earlier.plugins.len() > network.plugins.len()
             && json!(earlier.main_plugin().conf) == json!(network.main_plugin().conf);
-        // With `--override-network-name`, Multus gives its generated file the pod network's name. So if only one of
-        // the two files has the plugin `multus`, keep the other file.
+        // With `--override-network-name`, Multus gives its generated file the pod network's name.
         match (earlier.has_plugin(PluginKind::Multus), network.has_plugin(PluginKind::Multus)) {
             (true, false) => *earlier = network,
             (false, true) => {}
-            // `earlier` is Istio's copy of the file, with Istio's plugin appended. Use the original file instead.
-            // `cnm network rm` deletes the network's file, and must not delete a file that belongs to Istio.
+            // Use the original file instead of Istio's copy. `cnm network rm` deletes the network's file, and must not
+            // delete a file that belongs to Istio.
             _ if is_extended_copy => *earlier = network,
             _ => {
                 let reason = format!("{} already defines the network {}", earlier.file.display(), network.name);
@@ -313,8 +306,7 @@ pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
 
 /// Reads all networks in a directory, and adds the built-in networks. A missing directory counts as empty.
 ///
-/// The `.conflist` files are read before the `.conf` and `.json` files, as in libcni. If two files define the same
-/// network, `add_network` chooses one, normally the first.
+/// The `.conflist` files are read before the `.conf` and `.json` files, as in libcni.
 ///
 /// If the user may not read the directory, the directory itself is listed in `invalid_files`.
 ///
@@ -372,7 +364,7 @@ fn list_files(directory: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>>
     Ok(files)
 }
 
-/// Reads the plugin files (`*.conf`) in a network's subdirectory. libcni appends these plugins to the network's list.
+/// Reads the plugin files (`*.conf`) in a network's subdirectory.
 fn plugins_in_directory(directory: &Path) -> Result<Vec<Plugin>, Error> {
     let read = |path: &PathBuf| {
         let bytes = fs::read(path).map_err(|error| read_error(&error))?;
@@ -416,8 +408,6 @@ fn read_flag(conf: &Node<'_>, key: &str) -> Result<bool, Error> {
     }
 }
 
-/// Returns the highest supported version among those in the keys `cniVersions` and `cniVersion`. If none of them is
-/// supported, returns the unchanged value of `cniVersion`.
 fn choose_version(conf: &Node<'_>) -> Result<String, Error> {
     let cni_version = conf.text("cniVersion")?.unwrap_or_default();
     let cni_versions = conf.strings("cniVersions")?;

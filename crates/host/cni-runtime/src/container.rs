@@ -1,6 +1,4 @@
 //! Finds a container by the name or id that a user types, and names containers in messages.
-//!
-//! The names and ids come from the CNI results that podman, nerdctl and other runtimes save in `/var/lib/cni/results`.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +18,6 @@ pub const POD_NAME: &str = "K8S_POD_NAME";
 /// because that driver already uses `CNI_CONTAINERID` for Docker's endpoint id.
 pub const ENGINE_ID: &str = "K8S_POD_INFRA_CONTAINER_ID";
 
-/// Returns the value of a key in an attachment's `CNI_ARGS`.
 fn cni_arg<'a>(saved: &'a SavedResult, wanted: &str) -> Option<&'a str> {
     saved.args.iter().find(|(key, _)| key == wanted).map(|(_, value)| value.as_str())
 }
@@ -38,13 +35,12 @@ fn unique_name(saved: &SavedResult) -> Option<String> {
 }
 
 /// Returns the id by which Docker or a Kubernetes runtime knows an attachment's container, if `CNI_ARGS` has that id.
-/// With Docker, it differs from `CNI_CONTAINERID`, which holds Docker's endpoint id.
 pub fn engine_id(saved: &SavedResult) -> Option<&str> {
     cni_arg(saved, ENGINE_ID)
 }
 
-/// Returns the name of an attachment's container. If the container has no name, returns the name or path of its sandbox
-/// (network namespace).
+/// Returns the name of an attachment's container. If the container has no name, returns the name or path of its
+/// sandbox.
 pub fn name_or_sandbox(saved: &SavedResult) -> String {
     unique_name(saved).unwrap_or_else(|| short_name(&saved.netns).to_owned())
 }
@@ -72,9 +68,9 @@ fn ids(saved: &SavedResult) -> impl Iterator<Item = &str> {
     [id].into_iter().chain(id.split_once('-').map(|(_, hash)| hash)).chain(engine_id(saved))
 }
 
-/// Finds the container whose name or id is `argument`, and returns one of its attachments. If nothing matches exactly,
-/// `argument` may also be the beginning of an id. If both existing and deleted containers match, the deleted ones are
-/// ignored.
+/// Finds the container whose name or id is `argument`, and returns one of its saved results. If nothing matches
+/// exactly, `argument` may also be the beginning of an id. If both existing and deleted containers match, the deleted
+/// ones are ignored.
 ///
 /// # Errors
 /// If several containers match.

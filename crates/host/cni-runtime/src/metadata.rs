@@ -47,7 +47,6 @@ pub enum Origin {
 }
 
 impl Metadata {
-    /// Reads the metadata in the configuration of the network `name`.
     pub(crate) fn parse(name: &str, bytes: &[u8]) -> Self {
         let conf: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let id = ["nerdctlID", PODMAN_ID, DOCKER_ID].into_iter().find_map(|key| conf[key].as_str());

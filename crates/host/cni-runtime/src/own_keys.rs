@@ -9,7 +9,7 @@ use model::keys::{self, Declaration, DefaultValue, Safety};
 
 use crate::configuration::{NetworkConfig, Plugin};
 
-/// A configuration key that a cnm plugin supports, but that other projects' plugins of the same name ignore.
+/// A configuration key that only a cnm plugin supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OwnKey {
     /// The type of the plugin.

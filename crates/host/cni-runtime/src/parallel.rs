@@ -1,5 +1,4 @@
-//! Processes many containers in parallel threads, for commands that call the plugins for every container. Each thread
-//! takes the next container from a shared queue.
+//! Processes many containers in parallel threads, for commands that call the plugins for every container.
 
 use std::num::NonZero;
 use std::sync::{Mutex, PoisonError};
@@ -16,8 +15,8 @@ const CONTAINERS_PER_THREAD: usize = 50;
 /// containers' DNS server, `cnm-resolver`.
 const MAX_THREADS: usize = 4;
 
-/// Calls `work` for each container, and shows the progress. `work` gets a [batched](Runtime::batched) runtime, which
-/// reuses its plugin processes. The calls begin in the order of `containers`, and the results have that order, too.
+/// Calls `work` for each container, and shows the progress. `work` gets a [batched](Runtime::batched) runtime. The
+/// calls begin in the order of `containers`, and the results have that order, too.
 pub fn visit<T: Sync, R: Send>(runtime: &Runtime, containers: &[T], work: impl Fn(&Runtime, &T) -> R + Sync) -> Vec<R> {
     let processors = thread::available_parallelism().map_or(1, NonZero::get);
     let threads = (containers.len() / CONTAINERS_PER_THREAD).min(processors).min(MAX_THREADS);
@@ -31,7 +30,6 @@ pub fn visit<T: Sync, R: Send>(runtime: &Runtime, containers: &[T], work: impl F
     let mut results = thread::scope(|scope| {
         // If a thread cannot be started, the others do its work.
         let start = |_| thread::Builder::new().spawn_scoped(scope, || drain_queue(runtime.with_own_batch())).ok();
-        // The calling thread processes containers, too, so start one thread fewer than `threads`.
         let workers: Vec<_> = (1..threads).filter_map(start).collect();
         let mut results = drain_queue(runtime.batched());
         for worker in workers {

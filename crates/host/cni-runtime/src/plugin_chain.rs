@@ -1,9 +1,5 @@
-//! Calls the plugins of a network for one *attachment*, which is one container's connection to that network. ADD and
-//! CHECK call the plugins in the order of the configuration, and DEL calls them in reverse order. A *request* is the
-//! JSON that a plugin gets on stdin.
-//!
-//! [`attach`] also saves the attachment in a file, with the network's configuration and the result of ADD. CHECK and
-//! DEL pass this *saved result* to the plugins as `prevResult`. [`detach`] deletes the file.
+//! Calls the plugins of a network for one attachment. ADD and CHECK call the plugins in the order of the configuration,
+//! and DEL calls them in reverse order. A request is the JSON that a plugin gets on stdin.
 
 use std::path::Path;
 
@@ -65,8 +61,7 @@ impl<'a> PluginChain<'a> {
         self.send(command, plugin, &self.request(plugin, prev_result))
     }
 
-    /// Runs a plugin with `request` on its stdin, and returns its stdout. [`PluginChain::request`] builds such
-    /// requests.
+    /// Runs a plugin with `request` on its stdin, and returns its stdout.
     pub(crate) fn send(&self, command: &str, plugin: &Plugin, request: &Value) -> Result<Vec<u8>, Error> {
         self.runtime.call(command, plugin, request, &self.variables)
     }
@@ -79,8 +74,6 @@ impl<'a> PluginChain<'a> {
         output.map(drop).map_err(|error| error.context(binary.display()))
     }
 
-    /// Returns the JSON for a plugin's stdin: the plugin's configuration, plus `prevResult` and `runtimeConfig` where
-    /// they apply.
     pub(crate) fn request(&self, plugin: &Plugin, prev_result: Option<&Object>) -> Value {
         let mut request = plugin.request(self.network);
         if let Some(result) = prev_result {
@@ -106,7 +99,6 @@ impl<'a> PluginChain<'a> {
     /// - `KEEP_NEXT_ADDRESS`, in Docker's and podman's networks, keeps a static address from affecting which address
     ///   `host-local` assigns next. Without the key, a request for 10.1.0.50 would make the search for the next free
     ///   address start at 10.1.0.51.
-    ///
     fn add_request(&self, plugin: &Plugin, prev_result: Option<&Object>) -> Value {
         let mut request = self.request(plugin, prev_result);
         if plugin.kind() == PluginKind::Portmap {
@@ -115,10 +107,9 @@ impl<'a> PluginChain<'a> {
         if plugin.ipam().is_some() && matches!(self.network.metadata.origin, Origin::Podman | Origin::Docker) {
             request[KEEP_NEXT_ADDRESS] = true.into();
         }
-        // Ask `host-local` to give the container the same addresses after a restart.
-        //
-        // Skip this for a container that Docker is starting, which cnm's Docker driver marks with `STARTING_UNTIL`. The
-        // driver has already chosen that container's addresses, and has saved that they belong to it.
+        // Do not ask for stable addresses for a container that Docker is starting, which cnm's Docker driver marks with
+        // `STARTING_UNTIL`. The driver has already chosen that container's addresses, and has saved that they belong to
+        // it.
         if !self.saved.capabilities.contains_key(STARTING_UNTIL) {
             self.enable_stable_addresses(&mut request);
         }
@@ -139,7 +130,7 @@ impl<'a> PluginChain<'a> {
     }
 
     /// Calls ADD of all plugins and returns the last result. If a plugin fails, rolls back by calling DEL of that
-    /// plugin and all earlier ones. The rollback is skipped if it could delete an interface that existed before ADD.
+    /// plugin and all earlier ones.
     ///
     /// # Errors
     /// The error of the plugin whose ADD failed. If the rollback fails too, its errors are appended to the details.
@@ -233,7 +224,7 @@ impl<'a> PluginChain<'a> {
     }
 }
 
-/// Calls ADD and saves the result in the attachment's file.
+/// Calls ADD and saves the result.
 ///
 /// # Errors
 /// If any step fails. The completed steps are then undone.
@@ -243,14 +234,12 @@ pub fn attach(
     saved: &SavedResult,
     ifname_state: IfnameState,
 ) -> Result<Object, Error> {
-    // If the network has keys that only cnm supports, prefer cnm's plugins in `CNI_PATH`. Fail if such a key would
-    // still go to another project's plugin, which would ignore it.
     let runtime = &runtime.for_network(network);
     runtime.refuse_ignored_keys(network)?;
 
     let chain = PluginChain::new(runtime, network, saved)?;
-    // Save the attachment before ADD, so that a later DEL can clean up if this process is killed. Do not save it yet if
-    // the container already has an interface with this name, because that DEL would delete the existing interface.
+    // Write the saved result before ADD, so that a later DEL can clean up if this process is killed. Do not save it yet
+    // if the container already has an interface with this name, because that DEL would delete the existing interface.
     if ifname_state == IfnameState::Free {
         runtime.cache.write(saved)?;
     }
@@ -272,11 +261,9 @@ pub fn attach(
 /// Calls DEL for a saved result and deletes its file. Uses the configuration with which it was attached.
 ///
 /// # Errors
-/// If a plugin fails. The attachment's file is then kept, so that DEL can be repeated.
+/// If a plugin fails. The file is then kept, so that DEL can be repeated.
 pub fn detach(runtime: &Runtime, saved: &SavedResult) -> Result<(), Error> {
     let network = network_of(runtime, saved)?;
-    // `CNI_PATH` may contain both cnm's plugins and another project's. Order its directories so that DEL runs the same
-    // plugins that connected the container.
     let runtime = &runtime.for_detaching(&network, saved);
     let chain = PluginChain::new(runtime, &network, saved)?;
     let errors = chain.del(&network.plugins, chain.add_result().as_ref());
@@ -333,7 +320,6 @@ fn is_same_config_error(add_error: &Error, del_error: &Error) -> bool {
     is_config_error && del_error.msg == add_error.msg.replacen("(ADD)", "(DEL)", 1)
 }
 
-/// Adds the errors of DEL to the details of the error of ADD.
 fn with_del_errors(error: Error, del_errors: &[Error]) -> Error {
     if del_errors.is_empty() {
         return error;

@@ -1,9 +1,8 @@
 //! Chooses between cnm's plugins and other projects' plugins of the same names.
 //!
-//! Normally, the first binary with the plugin's name in `CNI_PATH` is executed. It *shadows* the binaries of the same
+//! Normally, the first binary with the plugin's name in `CNI_PATH` is executed. It shadows the binaries of the same
 //! name in later directories. But two kinds of networks need cnm's plugins: overlays, and networks with a
-//! [configuration key that only cnm supports](own_keys). For these networks, `CNI_PATH` is reordered so that cnm's
-//! plugins are not shadowed.
+//! [configuration key that only cnm supports](own_keys).
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -52,9 +51,8 @@ impl fmt::Display for IgnoredKeys {
 impl Runtime {
     /// Returns a `Runtime` whose `CNI_PATH` finds the right plugins for `network`.
     ///
-    /// An overlay, or a network with a key that only cnm supports, needs cnm's plugins. For such a network, cnm's
-    /// plugin directory is moved before the directories that have other projects' plugins of the same names. The main
-    /// plugin inherits this `CNI_PATH`, and uses it to find its IPAM plugin.
+    /// If the network needs cnm's plugins, their directory is moved before the directories that have other projects'
+    /// plugins of the same names. The main plugin inherits this `CNI_PATH`, and uses it to find its IPAM plugin.
     pub fn for_network(&self, network: &NetworkConfig) -> Cow<'_, Self> {
         let Some(path) = self.reorder_path(network) else { return Cow::Borrowed(self) };
         let mut runtime = self.clone();
@@ -84,7 +82,6 @@ impl Runtime {
     /// Returns `None` if the network does not need cnm's plugins, if they are not installed, or if they already come
     /// first.
     fn reorder_path(&self, network: &NetworkConfig) -> Option<String> {
-        // Collect the names of the plugins that must be cnm's.
         let mut plugin_names: BTreeSet<&str> =
             own_keys::used_by_network(network).iter().map(|key| key.plugin).collect();
         if network.main_plugin().kind() == PluginKind::Overlay {
@@ -105,7 +102,6 @@ impl Runtime {
         {
             plugin_names.insert(name);
         }
-        // Find the first directory that shadows any of these plugins. cnm's directory moves in front of it.
         let shadowing_index = directories[..own_index]
             .iter()
             .position(|directory| plugin_names.iter().any(|name| Path::new(directory).join(name).is_file()))?;
@@ -127,8 +123,7 @@ impl Runtime {
         ignored
     }
 
-    /// Fails if a network has a cnm-only configuration key, but `CNI_PATH` selects another project's plugin, which
-    /// would ignore the key.
+    /// Fails if [`Runtime::find_ignored_keys`] finds a key.
     ///
     /// # Errors
     /// If a key would be ignored. The error has `Code::Internal`, as for a missing plugin, because the configuration
@@ -181,8 +176,7 @@ impl Runtime {
         if binary.metadata().is_err_and(|error| !is_failed_read(&error)) {
             return false;
         }
-        // If the quick test fails, execute the file with `--keys`. Only cnm's plugins respond to that option with a
-        // list of their configuration keys.
+        // If the quick test fails, execute the file with `--keys`, to which only cnm's plugins respond.
         is_copy_of_unique_plugin(binary) || matches!(self.supported_keys_of_binary(binary), Ok(Some(_)))
     }
 }

@@ -6,8 +6,8 @@
 //! That would be wrong for this key, because all containers of a network share one set of accept rules. If the
 //! administrator has changed the key since that ADD, the repair would undo the change for the whole network.
 //!
-//! So the value is taken from the network's configuration file. If cnm finds no valid file, it uses the *last known
-//! value*. That is the newer of these two:
+//! So the value is taken from the network's configuration file. If cnm finds no valid file, it uses the last known
+//! value. That is the newer of these two:
 //!
 //! - The value in the configuration that was saved at the network's most recent ADD.
 //! - The value that a repair has applied and saved in `APPLIED_VALUES_DIRECTORY`.
@@ -42,9 +42,7 @@ pub fn accept_published_ports_of(network: &NetworkConfig) -> Option<Json> {
 pub enum Certainty {
     /// The value was just read from the network's file.
     Current,
-    /// cnm has found no valid configuration file for the network, so it uses the value from the most recent ADD or
-    /// `cnm repair`. The file may be missing or invalid, or the runtime may keep it in a directory that cnm does not
-    /// read.
+    /// cnm has found no valid configuration file for the network, so it uses the last known value.
     MayBeOutdated,
 }
 
@@ -65,11 +63,9 @@ struct SavedConfig {
 }
 
 impl CurrentNetworks {
-    /// Updates `acceptPublishedPorts` in `network`, a configuration that was saved at a container's ADD.
-    ///
-    /// The new value comes from the network's file in `directory`. There may be no valid file, for example because
-    /// nerdctl and Nomad keep their configurations elsewhere. The value then comes from the network's most recent ADD
-    /// or repair.
+    /// Updates `acceptPublishedPorts` in `network`, a configuration that was saved at a container's ADD, from the
+    /// network's file in `directory`. There may be no valid file, for example because nerdctl and Nomad keep their
+    /// configurations elsewhere.
     pub(crate) fn update(
         &mut self,
         network: &mut NetworkConfig,
@@ -97,8 +93,6 @@ impl CurrentNetworks {
         Ok(certainty)
     }
 
-    /// Returns a network's last known `acceptPublishedPorts`. This is the value that was saved at the network's most
-    /// recent ADD, unless a repair has applied a value since then.
     fn last_known_value(
         &mut self,
         network: &NetworkConfig,
@@ -118,8 +112,7 @@ impl CurrentNetworks {
             Err(error) if is_failed_read(&error) => return Err(Error::io("read", &applied_file, error)),
             time => time.ok(),
         };
-        // Use the value from the most recent ADD, unless a repair has written `applied_file` later. If that file does
-        // not exist, `applied_at` is `None`, which is less than any time.
+        // If `applied_file` does not exist, `applied_at` is `None`, which is less than any time.
         if applied_at <= newest.saved_at {
             return Ok(accept_published_ports_of(&newest.network));
         }

@@ -1,19 +1,8 @@
-//! Checks and repairs one attachment, which is one container's connection to one network. The attachment's *endpoint*
-//! is its state in the kernel: the container's network namespace and its link.
+//! Checks and repairs one attachment.
 //!
 //! Each plugin's CHECK compares the kernel's state with the saved result of ADD. A CHECK error is called a
 //! *difference*. If one of cnm's plugins reports a difference, the plugin is called again with REPAIR, a command that
 //! cnm adds to CNI. Other projects' plugins get only CHECK.
-//!
-//! A network's *main plugin*, like `bridge`, creates the container's link. When the container is disconnected, the main
-//! plugin's DEL runs last. If the main plugin is cnm's, this DEL also removes everything that REPAIR has restored and
-//! listed. Another project's main plugin would leave all that behind, so a repair calls none of cnm's plugins for its
-//! containers. cnm recognises its own links by a *mark* in their name or alias.
-//!
-//! The plugin `firewall` can open published ports in another firewall, like ufw, by adding *accept rules* to it. The
-//! key `acceptPublishedPorts` turns this on or off, and the administrator may have changed the key since ADD. To avoid
-//! reopening ports that were closed on purpose, a repair reads the key from the network's current file. It also lets
-//! `firewall` delete outdated accept rules before `portmap` forwards the ports again.
 
 use cni_protocol::{Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
 use model::{ACCEPT_PUBLISHED_PORTS, Netns};
@@ -87,7 +76,6 @@ pub fn repair(
     };
 
     let mut network = network_of(runtime, saved)?;
-    // If the network uses features that only cnm's plugins have, prefer cnm's plugin directory in `CNI_PATH`.
     let runtime = &runtime.for_network(&network);
     let mut not_checked = prepare_check(runtime, &mut network)?;
     // The automatic repair (`cnm repair --watch`, mode `HostOnly`) can race with a disconnect: the DEL of `portmap`,
@@ -102,7 +90,7 @@ pub fn repair(
     // container.
     let is_renamed = endpoint.interface_name()?.is_some_and(|name| name != saved.id.ifname);
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
-    // `endpoint.link` is in the host's namespace only for a veth pair. `Marked` means that cnm manages the link.
+    // `endpoint.link` is in the host's namespace only for a veth pair.
     let is_cnm_veth = endpoint.link_state == LinkState::Marked && matches!(endpoint.link, Some((Netns::Host, _)));
     if is_renamed && !is_cnm_veth {
         not_checked = Some("the container has renamed its interface".into());
@@ -124,14 +112,8 @@ pub fn repair(
     repair.run(&network.plugins, is_unchanged)
 }
 
-/// Updates the key `acceptPublishedPorts`, which makes the plugin `firewall` open published ports in firewalls like
-/// ufw. Returns whether the new value is certain to be current.
-///
-/// `network` is the configuration that was saved at the container's ADD. This function replaces the key's value with
-/// the one in the network's current file, or with the last known value if there is no valid file.
-///
-/// A repair must not use the value from ADD. All containers of a network share the firewall rules, so the old value
-/// would undo the administrator's later change for the whole network.
+/// Updates `acceptPublishedPorts` in `network`, the configuration that was saved at ADD. Returns whether the new value
+/// is certain to be current.
 fn use_current_accept_setting(
     runtime: &Runtime,
     network: &mut NetworkConfig,
@@ -141,7 +123,7 @@ fn use_current_accept_setting(
     let certainty = runtime.refresh_accept_published_ports(network)?;
     if certainty == Certainty::Current && mode != RepairMode::DryRun {
         // Save the current value under `/run`, so that later repairs can use it if the network's file becomes
-        // unreadable. If the value equals `value_at_add`, no new file is needed.
+        // unreadable.
         save_applied_value(network, value_at_add.as_ref());
     }
     Ok(certainty)
@@ -156,11 +138,9 @@ struct ChainRepair<'a> {
     mode: RepairMode,
     /// Whether the plugins must leave the container's network namespace alone.
     is_host_only: bool,
-    /// Whether the container has renamed its interface.
     is_renamed: bool,
-    /// Whether the plugin `firewall` is certain to get the current value of its key `acceptPublishedPorts`. The value
-    /// may be outdated if cnm has found no valid configuration file for the network. It is unknown if reading a file
-    /// has failed.
+    /// Whether the plugin `firewall` is certain to get the current value of its key `acceptPublishedPorts`. That is
+    /// unknown if reading a file has failed.
     certainty: Result<Certainty, Error>,
 }
 
@@ -171,9 +151,8 @@ impl ChainRepair<'_> {
         let Self { chain, saved, endpoint, mode, .. } = self;
         let result = chain.add_result();
         // If the namespace may belong to another container, report the CHECK errors but repair nothing. That doubt
-        // arises if both of these hold:
-        // - The container has no interface by which cnm could recognise its namespace, as with the main plugin `none`.
-        // - The namespace's path is `/proc/PID/ns/net`, so it leads to another process if the PID was reused.
+        // arises if the container has no interface by which cnm could recognise its namespace, and the PID in
+        // `/proc/PID/ns/net` may have been reused.
         let is_netns_uncertain = endpoint.link_state == LinkState::NotNeeded && is_path_of_process(&endpoint.netns);
 
         let mut report = RepairReport::default();
@@ -207,8 +186,6 @@ impl ChainRepair<'_> {
 
             let mut request = chain.request(plugin, result.as_ref());
             if is_cnm_plugin {
-                // Tell the plugin not to call a third-party IPAM plugin. If `is_host_only` is set, also tell it to
-                // leave the container's network namespace alone.
                 request[OWN_IPAM_ONLY] = true.into();
                 request[HOST_ONLY] = self.is_host_only.into();
             } else if self.is_host_only {
@@ -312,14 +289,13 @@ fn put_firewall_before_portmap(network: &mut NetworkConfig) {
     }
 }
 
-/// Whether CHECK of the plugin `firewall` succeeds with `"acceptPublishedPorts": false`.
 fn is_intact_with_closed_ports(chain: &PluginChain<'_>, firewall: &Plugin, request: &Value) -> bool {
     let mut request = request.clone();
     request[ACCEPT_PUBLISHED_PORTS] = false.into();
     chain.send(Command::Check.as_str(), firewall, &request).is_ok()
 }
 
-/// Whether the network's main plugin, like `bridge`, resolves to another project's binary in `CNI_PATH`.
+/// Whether the network's main plugin resolves to another project's binary in `CNI_PATH`.
 ///
 /// Returns `false` for a main plugin that is not known to create the container's link itself. For example, `flannel`
 /// delegates that work to another plugin.
@@ -336,7 +312,6 @@ fn has_foreign_ipam(plugin: &Plugin) -> bool {
     })
 }
 
-/// Returns the message that explains why CHECK was skipped for an attachment that cnm does not recognise as its own.
 fn reason_for_foreign(saved: &SavedResult) -> &'static str {
     if saved.result.is_none() {
         "its CNI ADD is still running, or was interrupted"
@@ -367,7 +342,6 @@ fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Optio
     Ok(None)
 }
 
-/// Returns the CHECK error `difference` with a note that the plugin does not support REPAIR.
 fn cannot_repair(plugin: &Plugin, difference: Error) -> Error {
     difference.with_details(format!("the plugin `{}` does not support repair", plugin.name))
 }

@@ -1,9 +1,5 @@
 //! Finds and executes CNI plugins as a container runtime does. Also locates and locks the runtime's files: the network
-//! configurations, and the CNI cache. For each attachment (a container's connection to a network), the cache saves the
-//! configuration and the result of ADD.
-//!
-//! Normally, each call of a plugin starts a new process. A [batched](Runtime::batched) runtime keeps cnm's plugins
-//! running, and sends many requests to the same process.
+//! configurations, and the CNI cache.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -48,7 +44,6 @@ pub struct Runtime {
     pub cache: Cache,
     /// The plugin processes that are reused between calls. `None` unless [`Runtime::batched`] has created this runtime.
     batch: Option<Arc<Mutex<Batch>>>,
-    /// The function that receives warnings. [`Runtime::with_warning_handler`] sets it.
     warning_handler: Option<WarningHandler>,
 }
 
@@ -115,8 +110,6 @@ impl Runtime {
     /// Returns a copy of the runtime that starts each of cnm's plugins only once, and sends further calls to the
     /// running process. This speeds up commands that visit many containers or networks. The processes run until the
     /// copy is dropped.
-    ///
-    /// ADD and DEL are exceptions: each of these calls still starts a new process.
     #[must_use]
     pub fn batched(&self) -> Self {
         Self { batch: Some(self.batch.clone().unwrap_or_default()), ..self.clone() }
@@ -170,7 +163,6 @@ impl Runtime {
         let output = self.find(plugin).and_then(|program| {
             let batch = if is_batched { self.batch() } else { None };
             let output = batch.and_then(|mut batch| batch.call(&program, &variables, request));
-            // Start a new process if the call is not batched, or if the batch has no working process for this plugin.
             output.unwrap_or_else(|| delegate::execute(&program, &variables, request.to_string().as_bytes()))
         });
         output.map_err(|error| error.context(format!("{} ({command})", plugin.name)))
@@ -214,14 +206,8 @@ impl Runtime {
         Ok(keys)
     }
 
-    /// Updates the key `acceptPublishedPorts` in `network`, a configuration that was saved at a container's ADD. The
-    /// new value is read from the network's configuration file.
-    ///
-    /// The key controls firewall rules that all containers of the network share, and the administrator may have changed
-    /// it since that ADD. A repair with the saved value would undo that change for all containers.
-    ///
-    /// If the file is missing or invalid, the last known value is used, and the result is `Certainty::MayBeOutdated`.
-    /// That value comes from the network's most recent ADD or repair (see [`crate::published_ports`]).
+    /// Updates the key `acceptPublishedPorts` in `network`, a configuration that was saved at a container's ADD. See
+    /// [`crate::published_ports`].
     ///
     /// # Errors
     /// If the value is unknown, because reading one of these files has failed.

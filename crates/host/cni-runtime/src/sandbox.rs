@@ -1,5 +1,4 @@
-//! Finds, opens and locks the sandbox that a command like `cnm connect` gets as its argument SANDBOX. A sandbox is a
-//! container's network namespace, given by its name in `/run/netns` or by its path.
+//! Finds, opens and locks the sandbox that a command like `cnm connect` gets as its argument SANDBOX.
 
 use std::fs::File;
 use std::path::{Component, Path, PathBuf};
@@ -10,7 +9,7 @@ use model::{Kernel, KernelError, LinkName, Netns};
 use sha2::{Digest, Sha512};
 use system::lock::lock_sandbox;
 
-/// A container's network namespace, identified by its path. The namespace need not exist.
+/// A sandbox, identified by its path. The network namespace need not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sandbox {
     /// The name or path as the user typed it, for messages.
@@ -145,8 +144,7 @@ pub fn short_name(path: &str) -> &str {
     }
 }
 
-/// Turns a path like `/var/run/netns/web` into `/run/netns/web`, which is the same file. Any other path is returned
-/// unchanged.
+/// Turns a path like `/var/run/netns/web` into `/run/netns/web`, which is the same file.
 fn without_var(path: &str) -> &str {
     if path.starts_with("/var/run/") { &path["/var".len()..] } else { path }
 }

@@ -1,7 +1,4 @@
 //! Defines [`SavedResult`], and converts it to and from JSON.
-//!
-//! Go's libcni saves each attachment, with the result of its ADD, as a JSON file in `/var/lib/cni/results`. cnm reads
-//! and writes the same format.
 
 use std::net::IpAddr;
 
@@ -24,7 +21,7 @@ pub type Object = Map<String, Value>;
 /// What a runtime saves about an attachment: the inputs and the result of its ADD.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct SavedResult {
-    /// The attachment that ADD has created.
+    /// The attachment's id.
     pub id: AttachmentId,
     /// The path of the container's network namespace, or empty if it is unknown. The namespace may not exist any more.
     pub netns: String,
@@ -137,7 +134,7 @@ impl SavedResult {
         self.interfaces().find(|interface| interface.name == self.id.ifname && interface.is_in_sandbox)
     }
 
-    /// Returns a copy of the attachment with `path` as its network namespace. The result's `sandbox` fields are
+    /// Returns a copy of the saved result with `path` as its network namespace. The result's `sandbox` fields are
     /// updated, too.
     #[must_use]
     pub fn with_netns(&self, path: &str) -> Self {
@@ -174,12 +171,11 @@ impl SavedResult {
     }
 }
 
-/// The attachments to the network with this name.
+/// The saved results of the network with this name.
 pub fn attached_to<'a>(saved_results: &'a [SavedResult], network: &'a str) -> impl Iterator<Item = &'a SavedResult> {
     saved_results.iter().filter(move |saved| saved.id.network == network)
 }
 
-/// The path of the network namespace in a result of ADD.
 fn netns_of_result(result: &Object) -> Option<String> {
     let interfaces = result.get("interfaces")?.as_array()?;
     let mut paths = interfaces.iter().filter_map(|interface| interface.get("sandbox")?.as_str());

@@ -3,24 +3,14 @@
 //! A container with a veth pair is normally found through the pair's end on the host. This module handles the
 //! containers without such an end: for example, the link is a macvlan, or the veth pair has been deleted.
 //!
-//! The search starts from the saved result, which holds ADD's configuration, its result, and its `CNI_NETNS`. That
-//! `CNI_NETNS` is called the *saved path* (`saved.netns`). It can be outdated. In particular, a path like
-//! `/proc/PID/ns/net` leads to an unrelated namespace once another process has reused the PID.
+//! The *saved path* is the `CNI_NETNS` of that ADD (`saved.netns`). It can be outdated.
 //!
 //! The caller tries these steps in order:
 //!
-//! 1. `find_marked` looks for cnm's *mark*: a link alias that identifies the attachment.
+//! 1. `find_marked` looks for cnm's mark.
 //! 2. `find_unmarked` compares the links at the saved path with the saved interface name, MAC address and IP addresses.
 //! 3. `find_relocated` searches the other namespaces for the saved MAC address.
 //! 4. `record_missing_link` handles the case that no link was found.
-//!
-//! Each step reports its findings as an [`EndpointState`]. Three of its fields matter most:
-//!
-//! - `netns` is the path that a later DEL gets as `CNI_NETNS`. DEL deletes the link named `CNI_IFNAME` in that
-//!   namespace. If that link could belong to another container, the path is left empty.
-//! - `link_state` is [`LinkState::Marked`] if step 1 has found the link. If step 2 or 3 has found it, the state is
-//!   [`LinkState::Foreign`]: the link exists, but another project's plugin may have created it.
-//! - `is_in_use` says whether the container may still use its IP addresses. If it is false, `cnm prune` frees them.
 
 use linux::Linux;
 use model::{Kernel, KernelError, KernelNames, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
@@ -33,7 +23,6 @@ use crate::configuration::saved_plugin_kinds;
 /// The facts that identify a container's link, taken from the saved configuration and result of its ADD.
 pub(super) struct ExpectedLink<'a> {
     saved: &'a SavedResult,
-    /// The MAC address of the container's interface, according to the saved result.
     mac: Option<Mac>,
     /// Whether the network has a plugin that always creates a link, such as `bridge`.
     needs_link: bool,
@@ -56,9 +45,6 @@ impl<'a> ExpectedLink<'a> {
             mac,
             needs_link,
             needs_no_link: !needs_link && kinds.first().is_some_and(|kind| kind.never_creates_link()),
-            // A veth in ADD's result counts as the container's connection in two cases:
-            // - The network has a plugin that always creates a link, like `bridge` (`needs_link`).
-            // - The veth has the name that cnm derives from this attachment.
             had_veth: saved_veths(saved).any(|name| needs_link || name == saved.id.host_link()),
         }
     }
@@ -72,8 +58,7 @@ impl<'a> ExpectedLink<'a> {
         Some(namespace.endpoint_state(LinkState::Marked, Some(link)))
     }
 
-    /// Searches `at_saved_path`, the namespace at the path `saved.netns`, for a link that resembles ADD's saved
-    /// result.
+    /// Searches `at_saved_path` for a link that resembles ADD's saved result.
     ///
     /// No single attribute is proof: a container can change its link's name, MAC address and IP addresses, and another
     /// container can reuse each of them. So the returned endpoint includes the link only if several attributes match.
@@ -92,12 +77,7 @@ impl<'a> ExpectedLink<'a> {
                 continue;
             }
 
-            // The link certainly belongs to the attachment in two cases:
-            // - Its MAC address and one of its IP addresses match the saved result.
-            // - Its MAC address and its name match, and the saved path is not like `/proc/PID/ns/net`.
-            //
-            // An ipvlan or VLAN link shares its parent's MAC address, so a matching MAC address proves little. For such
-            // a link, the second case applies only if ADD has assigned no IP address.
+            // For an ipvlan or VLAN link, the MAC address and the name suffice only if ADD has assigned no IP address.
             let has_no_addresses = self.saved.ips().next().is_none();
             let has_mac_and_ip = self.has_mac(link) && has_ip_address;
             let is_certain = has_mac_and_ip || (has_mac_and_name && (has_identifying_address || has_no_addresses));
@@ -105,9 +85,8 @@ impl<'a> ExpectedLink<'a> {
                 return Ok(Some(at_saved_path.endpoint_state(LinkState::Foreign, Some(link))));
             }
             // The link matches ADD's saved result only in part, so it may belong to another container. Keep the
-            // namespace's path, which lets DEL delete the link, only if both conditions hold:
-            // - The path is not like `/proc/PID/ns/net`, where another process may have reused the PID.
-            // - A saved IP address or the saved MAC address identifies the link.
+            // namespace's path, which lets DEL delete the link, only if an address identifies the link and the path
+            // does not depend on a PID.
             let netns =
                 if is_named_netns && has_identifying_address { at_saved_path.path.clone() } else { String::new() };
             partial_match = Some(EndpointState { netns, ..at_saved_path.endpoint_state(LinkState::Foreign, None) });
@@ -140,13 +119,12 @@ impl<'a> ExpectedLink<'a> {
         // A link with the saved MAC address normally needs one of the saved IP addresses, too, to count as a match. The
         // MAC address alone is enough if the saved path is private to the runtime's mount namespace, as with Apptainer,
         // because cnm can never reach the container through such a path. Every path outside of `/proc` and `/run` is
-        // assumed to be private. The MAC address is never enough for an ipvlan or VLAN link, which shares its parent's.
+        // assumed to be private.
         let is_private_mount = !is_path_of_process(path) && !path.contains("/run/");
         let is_candidate = |link: &&Link| match OwnerTag::read(&link.alias) {
             Some(_) if self.has_mark(link) => true,
             // The alias names another attachment, so reject the link. This is safe only if the network's own plugin
-            // creates the link (`needs_link`). Otherwise, a meta plugin like Multus may have created this attachment's
-            // link under a different network name, which results in a different alias.
+            // creates the link (`needs_link`): see `has_other_owner`.
             Some(_) if self.needs_link => false,
             _ => self.has_ip_address(namespace, link) || (is_private_mount && self.has_identifying_mac(link)),
         };
@@ -156,18 +134,13 @@ impl<'a> ExpectedLink<'a> {
         Some(EndpointState { netns: String::new(), ..namespace.endpoint_state(LinkState::Foreign, None) })
     }
 
-    /// Records in `endpoint` that the container's link was not found in any namespace. `at_saved_path` is the namespace
-    /// at the path `saved.netns`.
+    /// Records in `endpoint` that the container's link was not found in any namespace.
     pub(super) fn record_missing_link(
         &self,
         at_saved_path: Option<&NetnsSnapshot>,
         mut endpoint: EndpointState,
     ) -> EndpointState {
-        // Another project's plugin may create no link at all, as for a DPDK device. So report a missing link only if
-        // ADD's result has a MAC or IP address, and one of these conditions holds:
-        // - The network has a plugin that always creates a link (`needs_link`).
-        // - ADD's result lists the container's veth (`had_veth`).
-        // - The saved path is like `/proc/PID/ns/net`.
+        // Another project's plugin may create no link at all, as for a DPDK device.
         let is_process_path = is_path_of_process(&self.saved.netns);
         let result_has_address = self.mac.is_some() || self.saved.ips().next().is_some();
         let is_link_expected = result_has_address && (self.needs_link || self.had_veth || is_process_path);
@@ -180,31 +153,25 @@ impl<'a> ExpectedLink<'a> {
         // assume that the container still uses its addresses, except in two cases:
         // - The link was a veth. It is certainly deleted, because its end on the host is gone.
         // - The saved path is like `/proc/PID/ns/net`.
-        //
-        // The code below frees the addresses in two more cases.
         endpoint.is_in_use = !is_process_path && !self.had_veth;
-        // If the saved path does not lead to a namespace, treat the namespace as deleted and the addresses as free.
         let Some(at_saved_path) = at_saved_path else {
             endpoint.forget_netns();
             return endpoint;
         };
 
-        // The namespace at the saved path may contain an unrelated link with the name of the container's interface.
         let is_ifname_reused = at_saved_path.links.iter().any(|link| link.name == self.saved.id.ifname);
         if is_ifname_reused && is_process_path {
             // Another process has probably reused the PID in `/proc/PID/ns/net`, so treat the container's namespace as
             // deleted. This also clears the path, so that DEL cannot delete the unrelated link.
             endpoint.forget_netns();
         } else if is_ifname_reused {
-            // Clear the path that DEL gets as `CNI_NETNS`, so that DEL cannot delete the unrelated link. The
-            // container's addresses count as free.
+            // Clear the path that DEL gets as `CNI_NETNS`, so that DEL cannot delete the unrelated link.
             endpoint.netns = String::new();
             endpoint.is_in_use = false;
         }
         endpoint
     }
 
-    /// Whether the link's alias identifies this attachment.
     fn has_mark(&self, link: &Link) -> bool {
         OwnerTag::read(&link.alias).is_some_and(|tag| tag == self.saved.id.tag())
     }
@@ -219,7 +186,6 @@ impl<'a> ExpectedLink<'a> {
         self.has_mac(link) && !["ipvlan", "vlan"].contains(&link.kind.name())
     }
 
-    /// Whether the link has one of the IP addresses in ADD's saved result.
     fn has_ip_address(&self, namespace: &NetnsSnapshot, link: &Link) -> bool {
         let mut link_addresses = namespace.addresses.iter().filter(|(index, _)| *index == link.index);
         link_addresses.any(|(_, address)| self.saved.ips().any(|ip| ip == address.addr()))

@@ -1,13 +1,9 @@
-//! Finds a container's *endpoint* in the kernel: its network namespace and its link. Commands like `cnm repair` and
-//! `cnm prune` need the endpoint before they call a plugin.
+//! Finds a container's endpoint in the kernel.
 //!
-//! The search starts from a [`SavedResult`], which has the path of the network namespace.
-//!
-//! That path is only a hint. For example, `/proc/PID/ns/net` belongs to another process after a reboot, and the path
-//! that Apptainer saves exists only in Apptainer's mount namespace. So this module searches for the container's link.
-//! The link shows whether the container exists, where its namespace is, and whether cnm has connected it.
-//!
-//! cnm gives its links a name or alias that identifies the attachment. A link with such a name or alias is *marked*.
+//! The namespace path in a [`SavedResult`] is only a hint. For example, `/proc/PID/ns/net` belongs to another process
+//! after a reboot, and the path that Apptainer saves exists only in Apptainer's mount namespace. So this module
+//! searches for the container's link. The link shows whether the container exists, where its namespace is, and whether
+//! cnm has connected it.
 
 mod expected_link;
 mod namespace;
@@ -42,7 +38,7 @@ pub enum NetnsState {
 /// Whether an attachment's link exists in the kernel, and who has created it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkState {
-    /// The link's name or alias identifies the attachment. This *mark* shows that cnm manages the link, and that cnm's
+    /// The link's name or alias identifies the attachment. This mark shows that cnm manages the link, and that cnm's
     /// plugin will execute the attachment's DEL.
     Marked,
     /// The veth pair belongs to cnm, but the container's end was moved to a namespace that cnm cannot enter.
@@ -63,7 +59,7 @@ pub struct EndpointState {
     /// Whether the container's network namespace exists.
     pub netns_state: NetnsState,
     /// The path to pass to the plugins as `CNI_NETNS`. Empty if the path that ADD got may now lead to another
-    /// container's namespace.
+    /// container's namespace, in which DEL would delete the link named `CNI_IFNAME`.
     pub netns: String,
     /// The namespace's id (nsid) as seen from the host.
     pub netns_id: Option<i32>,
@@ -79,8 +75,8 @@ pub struct EndpointState {
 
 /// Finds the endpoints of saved results in the kernel.
 ///
-/// A locator caches the list of namespaces. Create it after reading the attachments, or it may miss the namespace of a
-/// new container.
+/// A locator caches the list of namespaces. Create it after reading the saved results, or it may miss the namespace of
+/// a new container.
 #[derive(Debug, Default)]
 pub struct Locator {
     namespaces: OnceLock<Result<Vec<NetnsSnapshot>, KernelError>>,
@@ -107,9 +103,6 @@ impl Locator {
     }
 
     /// Returns a working path to an attachment's network namespace, or `saved.netns` if none is found.
-    ///
-    /// The saved path `saved.netns` may not work: Apptainer saves the same path for all containers, and that path
-    /// exists only in each container's own mount namespace.
     pub fn path(&self, saved: &SavedResult) -> String {
         let path = self.locate(saved).netns;
         if path.is_empty() { saved.netns.clone() } else { path }
@@ -140,8 +133,6 @@ impl Locator {
         };
         let unexamined = EndpointState::unexamined(saved, netns_state);
 
-        // Do not search for the link if the container is still starting, if ADD has not saved a result yet, or if this
-        // user may not open the namespace.
         let is_unreadable = matches!(at_saved_path, Err(SandboxError::Unreadable(_)));
         if netns_state == NetnsState::Unknown || saved.result.is_none() || is_unreadable {
             return Ok(unexamined);
@@ -171,7 +162,7 @@ impl Locator {
         let at_saved_path =
             kernel.has_sandbox().then(|| NetnsSnapshot::read_sandbox(&saved.netns, kernel)).transpose()?;
         // Unlike a veth pair, a link such as a macvlan has no end on the host. So search the containers' namespaces for
-        // a link whose name or alias identifies the attachment. Begin with the namespace at the saved path.
+        // a link whose name or alias identifies the attachment.
         if !expected_link.had_veth {
             let in_saved_netns = at_saved_path.as_ref().and_then(|namespace| expected_link.find_marked(namespace));
             if let Some(marked) = in_saved_netns {
@@ -181,19 +172,14 @@ impl Locator {
                 return Ok(marked);
             }
         }
-        // No link with cnm's name or alias was found, but another project's plugin may have created the link. So
-        // compare the links in the namespace at the saved path with the name, MAC address and IP addresses that were
-        // saved for the container's interface.
+        // No link with cnm's name or alias was found, but another project's plugin may have created the link.
         if let Some(namespace) = &at_saved_path
             && let Some(unmarked) = expected_link.find_unmarked(kernel, namespace)?
         {
             return Ok(unmarked);
         }
-        // The container may have moved its link to another namespace, or the saved namespace path may be unusable. So
-        // search the namespaces of all processes for a link that has the saved MAC address.
-        //
-        // Skip this search for a veth pair: if the pair still existed, `find_veth` would have found its end on the
-        // host.
+        // Skip the search by MAC address for a veth pair: if the pair still existed, `find_veth` would have found its
+        // end on the host.
         if !expected_link.had_veth
             && let Some(relocated) = self.search(|namespace| expected_link.find_relocated(namespace))?
         {
@@ -204,7 +190,7 @@ impl Locator {
 
     /// Examines a container that is connected by a veth pair, and returns `endpoint` updated with the findings.
     ///
-    /// `veth` is the host's end of the pair. The namespace that contains the other end is the container's namespace.
+    /// `veth` is the host's end of the pair.
     fn examine_veth(
         &self,
         kernel: &mut Linux,
@@ -278,14 +264,12 @@ impl Locator {
         Ok(NetnsSnapshot::read(&listed.path)?.as_ref().and_then(find))
     }
 
-    /// Returns the cached network namespaces of all processes.
     fn namespaces(&self) -> Result<&[NetnsSnapshot], KernelError> {
         self.namespaces.get_or_init(NetnsSnapshot::read_all).as_deref().map_err(KernelError::clone)
     }
 }
 
 impl EndpointState {
-    /// Returns the endpoint of an attachment whose link was not searched for.
     fn unexamined(saved: &SavedResult, netns_state: NetnsState) -> Self {
         Self {
             netns_state,
@@ -333,8 +317,7 @@ fn search_error(error: KernelError) -> Error {
 
 /// Finds the host's end of an attachment's veth pair.
 fn find_veth(kernel: &mut Linux, saved: &SavedResult) -> Result<Option<Link>, KernelError> {
-    // Try the name that cnm gives this attachment's veth, and then the veth names in ADD's saved result. The saved
-    // result alone is not enough, because results before CNI 0.3.0 list no interfaces.
+    // The veth names in the saved result are not enough, because results before CNI 0.3.0 list no interfaces.
     let cnm_name = saved.id.host_link();
     for name in [cnm_name.as_str()].into_iter().chain(saved_veths(saved).filter(|name| *name != cnm_name)) {
         let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))? else { continue };
@@ -353,11 +336,7 @@ pub fn saved_veths(saved: &SavedResult) -> impl Iterator<Item = &str> {
     on_host.map(|interface| interface.name).filter(|name| name.starts_with("veth"))
 }
 
-/// Returns the state of `veth`, the host's end of an attachment's veth pair:
-///
-/// - `Foreign` if neither its name nor its alias identifies the attachment, as with another project's plugin.
-/// - `Leaving` if DEL has begun to delete the veth, or if another ADD has recreated it since the result was saved.
-/// - `Marked` in all other cases: the veth is the one that cnm has created for this attachment.
+/// Returns the state of `veth`, the host's end of an attachment's veth pair.
 fn state_of_veth(veth: &Link, saved: &SavedResult) -> LinkState {
     if veth.name != saved.id.host_link() && OwnerTag::read(&veth.alias) != Some(saved.id.tag()) {
         return LinkState::Foreign;
@@ -384,12 +363,6 @@ pub fn is_path_of_process(path: &str) -> bool {
 }
 
 /// Whether a container may still be starting, so that its network namespace may not exist yet.
-///
-/// A container counts as starting in two cases:
-///
-/// - Its attachment has no namespace path.
-/// - Its attachment has a deadline (`STARTING_UNTIL`) that has not passed yet. cnm's Docker driver saves this deadline
-///   while Docker starts the container.
 fn is_starting(saved: &SavedResult) -> bool {
     // The Docker driver sets the deadline for a container's start at most `START_TIMEOUT` ahead. Ignore a more distant
     // deadline: it means that the clock has jumped back, as it can after a reboot.

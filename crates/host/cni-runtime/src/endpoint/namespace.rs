@@ -1,5 +1,4 @@
-//! Reads a snapshot of the links and addresses in a network namespace. The module `endpoint` searches such snapshots
-//! for a container's interface. *Sandbox* is the term for a container's network namespace.
+//! Reads a snapshot of the links and addresses in a network namespace.
 
 use ipnet::IpNet;
 use linux::{Linux, netns_paths_of_processes};
@@ -24,7 +23,6 @@ impl NetnsSnapshot {
         Linux::read_netns(path, |kernel| Self::read_sandbox(path, kernel))
     }
 
-    /// Reads the network namespaces of all processes.
     pub(super) fn read_all() -> Result<Vec<Self>, KernelError> {
         netns_paths_of_processes()?.iter().filter_map(|path| Self::read(path).transpose()).collect()
     }
@@ -41,7 +39,7 @@ impl NetnsSnapshot {
     /// interface, or `None` if the interface was not found.
     ///
     /// The endpoint is marked as in use even without an interface: the namespace exists, so the container may still be
-    /// running. This keeps `cnm prune` from releasing the container's IP addresses.
+    /// running.
     pub(super) fn endpoint_state(&self, link_state: LinkState, link: Option<&Link>) -> EndpointState {
         EndpointState {
             netns_state: NetnsState::Exists,

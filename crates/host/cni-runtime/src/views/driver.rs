@@ -1,5 +1,4 @@
-//! The configuration keys that drivers have in common. A driver is a network's main plugin, such as `bridge` or
-//! `vxlan-overlay`.
+//! The configuration keys that drivers have in common.
 
 use std::net::IpAddr;
 
@@ -11,7 +10,7 @@ use model::keys::{bridge, vxlan_overlay};
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::plugin_kind::PluginKind;
 
-/// The configuration of a network's driver: the plugin that creates the container's interface, such as `bridge`.
+/// The configuration of a network's driver.
 #[derive(Debug)]
 pub struct DriverConf<'a>(Node<'a>);
 
@@ -34,7 +33,7 @@ impl Plugin {
 }
 
 impl NetworkConfig {
-    /// Returns the configuration of the network's driver: the plugin that creates the container's interface.
+    /// Returns the configuration of the network's driver.
     pub fn driver_conf(&self) -> DriverConf<'_> {
         self.main_plugin().driver_conf()
     }
@@ -44,7 +43,6 @@ impl NetworkConfig {
         let conf = self.driver_conf();
         let default = match self.main_plugin().kind() {
             PluginKind::Bridge => bridge::BRIDGE.default().to_owned(),
-            // An overlay's default bridge is named after the VNI, for example `ov42`.
             PluginKind::Overlay => format!("ov{}", vxlan_overlay::VNI.get(&conf.0).ok().flatten().unwrap_or_default()),
             _ => return None,
         };

@@ -32,11 +32,11 @@ pub struct OverlaySettings {
     pub mtu: Option<u32>,
     /// The subnets of the whole overlay.
     pub subnets: BTreeSet<IpNet>,
-    /// The value of `hostPrefix` for each subnet that sets it: the prefix length of the range that each host gets.
+    /// The value of `hostPrefix` for each subnet that sets it.
     pub host_prefixes: BTreeMap<IpNet, u8>,
     /// Whether WireGuard encrypts the tunnels.
     pub encrypted: bool,
-    /// Whether the overlay has a routing mesh (the key `ingress`): a container's published port is open on every host.
+    /// Whether the overlay has a routing mesh (the key `ingress`).
     pub ingress: bool,
 }
 
@@ -49,7 +49,7 @@ impl NetworkConfig {
 }
 
 impl OverlayConf<'_> {
-    /// Whether the overlay has a routing mesh (the key `ingress`): a container's published port is open on every host.
+    /// Whether the overlay has a routing mesh (the key `ingress`).
     pub fn has_ingress(&self) -> bool {
         keys::INGRESS.read(&self.0).unwrap_or_default()
     }
@@ -76,8 +76,7 @@ impl OverlayConf<'_> {
         if let Some(ipam) = conf.object("ipam")? {
             let sets = host_local::RANGES.read(&ipam)?;
             let ranges = sets.iter().flat_map(|set| set.as_list().unwrap_or_default());
-            // A subnet can be configured in `ipam.ranges` or directly as `ipam.subnet`. So treat the `ipam` object as
-            // one more range.
+            // A subnet can be configured in `ipam.ranges` or directly as `ipam.subnet`.
             for range in ranges.chain([ipam]) {
                 let Some(subnet) = host_local::SUBNET.get(&range)? else { continue };
                 subnets.insert(subnet.trunc());
