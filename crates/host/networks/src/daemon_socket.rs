@@ -1,7 +1,4 @@
-//! Probes a daemon's Unix socket to find out whether the daemon is running, and kills a daemon that hangs.
-//!
-//! [`Listener`] only connects to the socket, and works for any daemon. [`OnDemandDaemon`] also sends a ping to detect a
-//! hang. It covers the two daemons that plugins start on demand: the resolver (cnm's DNS server) and the DHCP daemon.
+//! Uses a daemon's Unix socket to find out whether the daemon is running, and kills a daemon that hangs.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::net::UnixStream;
@@ -12,8 +9,8 @@ use system::programs::is_own_binary;
 use system::running::{RunningProcess, Signal};
 use system::socket::{self, Framing, peer};
 
-/// How long to wait for a daemon's response to a ping. The resolver (cnm's DNS server) serves its clients one at a
-/// time, so another client that stalls can delay the response by five seconds.
+/// How long to wait for a daemon's response to a ping. The resolver serves its clients one at a time, so another client
+/// that stalls can delay the response by five seconds.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state of a daemon, as found by connecting to its socket.
@@ -37,7 +34,7 @@ impl Listener {
 
     fn from_connection(connection: &io::Result<UnixStream>) -> Self {
         match connection {
-            // `peer` returns the daemon's PID. `&[]` accepts a process with any command line.
+            // `&[]` accepts a process with any command line.
             Ok(stream) => Self::Running(peer(stream).and_then(|id| RunningProcess::open(id, &[]))),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => Self::Dead,
             Err(error) if error.kind() == ErrorKind::NotFound => Self::Absent,
@@ -81,7 +78,7 @@ pub fn on_demand_daemons() -> [OnDemandDaemon; 2] {
     ]
 }
 
-/// The result of [`OnDemandDaemon::ping_and_kill_if_hung`], which pings a daemon through its Unix socket.
+/// The result of [`OnDemandDaemon::ping_and_kill_if_hung`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DaemonHealth {
     /// cnm has found nothing that it could restart. This covers three cases:

@@ -1,7 +1,6 @@
 //! Finds out which container publishes each host port, to detect two containers that want the same port.
 //!
-//! The published ports are read from the DNAT rules that the plugin `portmap` has created in nftables or iptables. A
-//! port's *publisher* is the container to which the port's rule forwards.
+//! The published ports are read from the DNAT rules that the plugin `portmap` has created in nftables or iptables.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -18,7 +17,7 @@ use netfilter::{HostFirewall, Redirection};
 pub struct HeldPort<'a> {
     /// The port's forwarding in the firewall.
     pub port: Redirection,
-    /// The attachment that publishes the port.
+    /// The saved result of the container to which the port's rule forwards.
     pub publisher: &'a SavedResult,
 }
 
@@ -41,16 +40,12 @@ impl HeldPort<'_> {
 
 /// Lists the published ports of running containers.
 ///
-/// Skips networks whose `portmap` has `ingress`, `conditionsV4` or `conditionsV6`, because several containers can
-/// publish the same host port there.
+/// Skips networks in which several containers can publish the same host port.
 pub fn list<'a>(runtime: &Runtime, saved_results: &'a [SavedResult]) -> Result<Vec<HeldPort<'a>>, Error> {
     list_by_netns_state(runtime, saved_results, NetnsState::Exists)
 }
 
-/// Lists the published ports of the containers whose network namespace is in the given `state`.
-///
-/// Skips networks whose `portmap` has `ingress`, `conditionsV4` or `conditionsV6`, because several containers can
-/// publish the same host port there.
+/// Like [`list`], but for the containers whose network namespace is in the given `state`.
 pub fn list_by_netns_state<'a>(
     runtime: &Runtime,
     saved_results: &'a [SavedResult],

@@ -36,7 +36,7 @@ pub fn scope(network: &NetworkConfig) -> &'static str {
     }
 }
 
-/// Whether the network is internal, as with Docker's `--internal`: its containers cannot reach other networks.
+/// Whether the network is internal, as with Docker's `--internal`.
 pub fn is_internal(network: &NetworkConfig) -> bool {
     network.driver_conf().is_internal()
 }

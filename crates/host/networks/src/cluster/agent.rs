@@ -1,5 +1,4 @@
-//! Sends requests to *the agent*, the daemon `overlay-agent` on this host, which exchanges the state of overlay
-//! networks with the cluster's other hosts. If the agent does not answer, this module also finds out why.
+//! Sends requests to this host's `overlay-agent`. If the agent does not answer, this module also finds out why.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -30,7 +29,6 @@ pub fn ask<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
     let response: Value = serde_json::from_str(&response).map_err(invalid_response)?;
     match serde_json::from_value::<ProblemJson>(response["error"].clone()).map(Problem::from) {
         Ok(Problem { msg, details, .. }) => Err(Error::config(msg).with_details(details)),
-        // The response has no valid field `error`, so the request has succeeded.
         Err(_) => serde_json::from_value(response).map_err(invalid_response),
     }
 }
@@ -41,7 +39,7 @@ pub fn require<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
 }
 
 /// Returns the agent's view of the cluster. The agent pings the other hosts for this, but does not test their VXLAN
-/// ports. If the agent does not answer, the error says how to start it.
+/// ports.
 pub fn status() -> Result<Status, Error> {
     let (status, _) = status_with_json()?;
     Ok(status)

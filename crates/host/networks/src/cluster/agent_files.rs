@@ -1,8 +1,4 @@
 //! Writes the configuration file of `overlay-agent`, and reads the agent's state files.
-//!
-//! - A *seed* is a host that the agent contacts first, to learn the other hosts.
-//! - A *host subnet* is a range of an overlay's subnet from which one host assigns addresses to its containers.
-//! - A *claim* is this host's reservation of host subnets in one overlay. The agent saves each claim in a state file.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -32,8 +28,7 @@ struct ClaimedNetwork {
     options: Option<Map<String, Value>>,
 }
 
-/// Writes the agent's configuration for `cnm cluster join`. The join `token` holds the cluster's keys, the agents'
-/// port, and the addresses of the hosts to contact first.
+/// Writes the agent's configuration for `cnm cluster join`.
 pub(super) fn write_configuration(token: &Token) -> Result<(), Error> {
     write_config_file(&format_configuration(token))
 }
@@ -47,8 +42,8 @@ pub(super) fn write_first_configuration(token: &Token) -> Result<(), Error> {
     write_config_file(&format!("# Written by `cnm cluster init`.\n\n{}", format_configuration(token)))
 }
 
-/// Adds addresses to the list `seeds` in the agent's configuration file, unless they are already listed. Seeds are the
-/// hosts that the agent contacts first. The rest of the file is unchanged.
+/// Adds addresses to the list `seeds` in the agent's configuration file, unless they are already listed. The rest of
+/// the file is unchanged.
 pub(super) fn add_seeds(seeds: &[IpAddr]) -> Result<(), Error> {
     let text = system::text::read(CONFIG_FILE).map_err(|error| Error::io("read", CONFIG_FILE, error))?;
     let new = with_seeds(&text, seeds).ok_or_else(|| Error::config(format!("cannot parse {CONFIG_FILE}")))?;
@@ -56,7 +51,7 @@ pub(super) fn add_seeds(seeds: &[IpAddr]) -> Result<(), Error> {
 }
 
 /// Checks that the agent's configuration file is exactly what `cnm cluster join` writes for the port and the keys in
-/// `token`. If so, returns the file's `seeds` (the hosts to contact first), which may differ from the token's.
+/// `token`. If so, returns the file's `seeds`, which may differ from the token's.
 pub(super) fn seeds_if_unedited(token: &Token) -> Option<Vec<IpAddr>> {
     let text = fs::read_to_string(CONFIG_FILE).ok()?;
     let seeds = toml::from_str::<SeedsInFile>(&text).ok()?.seeds?;
@@ -74,12 +69,10 @@ pub(super) fn may_remember_hosts() -> bool {
     })
 }
 
-/// Returns the names of the overlays in which the agent has reserved host subnets for this host's containers.
 pub(super) fn claimed_networks() -> impl Iterator<Item = String> {
     claims().map(|(_, claimed)| claimed.name)
 }
 
-/// Whether the agent's state files contain this host's driver options for the overlay `network`.
 pub(super) fn has_claim_with_options(network: &str) -> bool {
     claims().any(|(_, claimed)| claimed.name == network && claimed.options.is_some())
 }
@@ -93,7 +86,7 @@ pub(super) fn delete_claim(network: &str) {
     }
 }
 
-/// Returns each overlay in which this host has reserved host subnets, with the path of the overlay's state file.
+/// Returns this host's claims, each with the path of its state file.
 fn claims() -> impl Iterator<Item = (PathBuf, ClaimedNetwork)> {
     read_state_files().filter_map(|(path, saved)| {
         // Only an overlay's state file has this JSON path. Skip the other files, such as `hosts.json`.

@@ -1,12 +1,5 @@
 //! Exchanges the definitions of overlays with the cluster, so that the same command creates the same network on each
 //! host.
-//!
-//! An overlay's *definition* consists of the settings that all hosts must share, like its subnets, VNI and options.
-//! This module sends its requests to *the agent*, the daemon `overlay-agent` on this host. The agents distribute the
-//! definitions to every host.
-//!
-//! Each host assigns its containers' addresses from its own ranges of the overlay's subnets, its *host subnets*. The
-//! host reserves these ranges in the cluster; such a reservation is a *claim*.
 
 use std::fs;
 use std::net::IpAddr;
@@ -49,8 +42,8 @@ struct NetworksResponse {
     networks: Vec<OverlayDefinition>,
 }
 
-/// Fills in the settings that the user has omitted for a new overlay. The values come from the cluster's overlay of the
-/// same name. Does nothing if there is no such overlay, or if `overlay-agent` is not running.
+/// Fills in the settings that the user has omitted for a new overlay from the cluster's overlay of the same name. Does
+/// nothing if there is no such overlay, or if `overlay-agent` is not running.
 pub fn inherit_options(new: &mut NewNetwork) {
     // An EVPN overlay does not use `overlay-agent`, so the cluster has no definition of it.
     if new.driver != Driver::Overlay || new.options.get("controlPlane").is_some_and(|name| name == "evpn") {
@@ -132,7 +125,7 @@ fn find_binding(name: &str) -> Result<Option<OverlayDefinition>, Error> {
 }
 
 /// Fills in the default `hostPrefix` for each subnet that has none, so that an omitted value compares equal to an
-/// explicit default. `hostPrefix` is the prefix length of one host's address range.
+/// explicit default.
 ///
 /// A definition from a hand-written configuration file, or from cnm before 0.3.0, is returned unchanged. If it has no
 /// `hostPrefix` at all, the setting is "unknown" rather than "default", and [`OverlayDefinition::difference`] skips it.
@@ -157,8 +150,7 @@ pub enum OverlayRemoval {
     Unreported,
 }
 
-/// Reports to the cluster that this host has removed an overlay, and releases the address ranges that this host had
-/// reserved in it.
+/// Reports to the cluster that this host has removed an overlay, and releases this host's host subnets in it.
 pub(crate) fn forget(runtime: &Runtime, name: &str) -> OverlayRemoval {
     agent_files::delete_claim(name);
     match agent::ask(&Request::Forget { name: name.to_owned() }) {
@@ -174,8 +166,7 @@ pub(crate) fn forget(runtime: &Runtime, name: &str) -> OverlayRemoval {
     }
 }
 
-/// Whether this host has reserved (claimed) address ranges for its containers in the overlay `name`. The reservation
-/// can outlive the network's configuration file.
+/// Whether this host has a claim in the overlay `name`. The claim can outlive the network's configuration file.
 pub fn is_claimed(name: &str) -> bool {
     agent_files::claimed_networks().any(|claimed| claimed == name)
 }
@@ -205,8 +196,7 @@ pub(crate) fn to_new_network(network: &OverlayDefinition) -> NewNetwork {
     new
 }
 
-/// Fills in the settings that the user has omitted in `new`. The values come from `network`, the definition of an
-/// existing overlay.
+/// Fills in the settings that the user has omitted in `new` from `network`, the definition of an existing overlay.
 pub(crate) fn copy_missing_settings(new: &mut NewNetwork, network: OverlayDefinition) {
     new.internal |= network.is_internal() == Some(true);
     let custom_host_prefix =
@@ -214,17 +204,17 @@ pub(crate) fn copy_missing_settings(new: &mut NewNetwork, network: OverlayDefini
     let mut options = network.options;
     if let Some(Creator::Cnm(flags)) = network.creator {
         // COMPAT(0.2.0): a definition from a version before 0.3.0 has no field `options`. Take the options from
-        // `flags`, the arguments with which `cnm network create` created the overlay.
+        // `flags`.
         options.get_or_insert_with(|| cluster_options(&flags.options));
         new.dns &= !flags.disable_dns;
         if new.dns_servers.is_empty() {
             new.dns_servers = flags.dns;
         }
-        // Add the existing overlay's labels. If the user has set the same label, the user's value comes last, and wins.
+        // If the user has set the same label, the user's value comes last, and wins.
         new.labels = flags.labels.into_iter().chain(std::mem::take(&mut new.labels)).collect();
     }
 
-    // Only values that differ from the defaults become options. The default VNI is a hash of the network's name.
+    // Only values that differ from the defaults become options.
     if network.vni != derived_vni(&network.name) {
         set_missing_option(new, "vni", network.vni.to_string());
     }
@@ -343,8 +333,7 @@ pub fn is_agent_overlay(network: &NetworkConfig) -> bool {
     definition(network).is_some()
 }
 
-/// Returns the settings of an overlay that all its hosts must share. `None` unless `network` is a valid overlay that
-/// uses `overlay-agent`.
+/// Returns an overlay's definition. `None` unless `network` is a valid overlay that uses `overlay-agent`.
 pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
     let overlay = network.overlay()?;
     if !overlay.uses_agent() {

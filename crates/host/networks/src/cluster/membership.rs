@@ -1,10 +1,8 @@
-//! `cnm cluster`: creates, joins and leaves a cluster, the group of hosts that share overlay networks. Each host runs
-//! the daemon `overlay-agent` (the agent). This module writes the agent's configuration, and starts and stops the
-//! agent.
+//! `cnm cluster`: creates, joins and leaves a cluster. This module writes the agent's configuration, and starts and
+//! stops the agent.
 //!
-//! A host joins with a token, which contains the cluster's keys, the agents' port and some seeds. A seed is the address
-//! of a member that a new agent contacts first, to learn the other hosts. The agent's configuration file stores the
-//! same three things, so this module also uses a [`Token`] to describe that file.
+//! A host joins with a token, which contains the cluster's keys, the agents' port and some seeds. The agent's
+//! configuration file stores the same three things, so this module also uses a [`Token`] to describe that file.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,8 +31,7 @@ use crate::store;
 
 /// How long the agent may need to start, and to get a response from another host.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long `cnm cluster join` waits for an answer from the token's hosts when this host is already a member. If none
-/// answers, cnm adds their addresses to the agent's configuration.
+/// How long `cnm cluster join` waits for an answer from the token's hosts when this host is already a member.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two status requests. cnm must poll, because the agent sends no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -61,7 +58,7 @@ pub enum Started {
 pub struct Removed {
     /// The host's name.
     pub host: String,
-    /// The address ranges that were reserved for the removed host's containers, and are free again.
+    /// The removed host's host subnets, which are free again.
     pub subnets: BTreeSet<IpNet>,
 }
 
@@ -144,7 +141,7 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
 }
 
 /// Rewrites the agent's configuration file from the join `token`, and reloads or stops a running agent. Does nothing if
-/// the file already matches `token`. `current_token` holds the port and the keys of the old file.
+/// the file already matches `token`.
 fn replace_configuration(runtime: &Runtime, current_token: &Token, token: &Token) -> Result<(), Error> {
     let has_same_seeds = agent_files::seeds_if_unedited(current_token).as_ref() == Some(&token.seeds);
     if has_same_seeds && (current_token.port, &current_token.keys) == (token.port, &token.keys) {
@@ -190,7 +187,6 @@ fn are_own_addresses(addresses: &[IpAddr]) -> Result<bool, Error> {
 }
 
 /// Whether an earlier [`join`] wrote the agent's configuration file, but no other host has ever answered.
-/// `current_token` holds the port and the keys of that file.
 fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
     let has_contact = agent_files::may_remember_hosts()
         || agent::ask::<Status>(&Request::Status {}).is_ok_and(|status| !status.hosts.is_empty());
@@ -198,8 +194,6 @@ fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
         return Ok(false);
     }
 
-    // Return `false` unless the configuration file is exactly as `join` writes it. That excludes a file that somebody
-    // has edited. It also excludes a file from `cnm cluster init`, which begins with a "Written by" comment.
     let Some(seeds) = agent_files::seeds_if_unedited(current_token) else { return Ok(false) };
     // COMPAT(0.2.0): in that version, `cnm cluster init` does not mark its configuration file with a comment, so the
     // file looks as if `join` had written it. Check `seeds` to tell the difference: only `join` lists another host
@@ -304,9 +298,6 @@ fn announce_leaving(runtime: &Runtime) -> Result<Removed, Error> {
 /// Fails if this host has a container in an overlay. `cnm cluster leave` calls this only if the agent is stopped,
 /// because a running agent does the check itself.
 fn check_no_containers(runtime: &Runtime) -> Result<(), Error> {
-    // Collect the overlays that may have containers on this host:
-    // - the overlays that have a configuration file here and use the agent;
-    // - the overlays in which the agent has reserved an address range (a host subnet) for this host's containers.
     let configured = store::networks(runtime)?.into_iter().filter(definitions::is_agent_overlay);
     let names: BTreeSet<String> =
         configured.map(|network| network.name).chain(agent_files::claimed_networks()).collect();
@@ -359,7 +350,7 @@ fn start_agent(runtime: &Runtime) -> Result<Started, Error> {
         })?;
         // `systemctl start` blocks until the agent is ready, or has failed.
         systemctl(&["start", agent::PROGRAM]).map_err(|error| Error::from(error).with_details(agent::diagnose()))?;
-        // If Docker is installed, enable the socket through which Docker calls cnm's overlay driver.
+        // Docker calls cnm's overlay driver through this socket.
         if programs::find("dockerd", "docker.io").is_ok()
             && let Err(error) = systemctl(&["enable", "--now", "cnm-overlay.socket"])
         {
@@ -371,7 +362,6 @@ fn start_agent(runtime: &Runtime) -> Result<Started, Error> {
         return Ok(Started::ByUser(agent::find_program()?));
     }
 
-    // Wait until the agent answers, with any status.
     wait_for_status(|_| true)?;
     store::networks(runtime)?.iter().for_each(definitions::define_existing);
     Ok(Started::Running)

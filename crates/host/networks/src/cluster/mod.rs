@@ -1,5 +1,4 @@
-//! Manages this host's part in a *cluster*: a group of hosts that share overlay networks. Each of these hosts runs the
-//! daemon `overlay-agent` (the agent).
+//! Manages this host's part in a cluster.
 //!
 //! - `agent` sends requests to this host's agent.
 //! - `agent_files` writes the agent's configuration, and reads its state files.

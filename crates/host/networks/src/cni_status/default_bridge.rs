@@ -6,9 +6,7 @@ use cni_runtime::configuration::NetworkConfig;
 
 use crate::store::subnets::{find_overlap, of_host};
 
-/// The name of the built-in network.
 pub(crate) const NAME: &str = "bridge";
-/// The name of the built-in network's bridge device.
 const BRIDGE_DEVICE: &str = "cnm0";
 
 /// Whether a network is the built-in `bridge`, which the user can replace with

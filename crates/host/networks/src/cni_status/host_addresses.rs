@@ -21,7 +21,7 @@ use cni_runtime::runtime::is_rootless_podman;
 /// # Errors
 /// [`Code::LimitedConnectivity`], with the missing address in the message.
 pub(crate) fn check_host_addresses(network: &NetworkConfig) -> Result<(), NetworkError> {
-    // Skip the check in rootless podman's network namespace, where the host's addresses are not visible.
+    // In rootless podman's network namespace, the host's addresses are not visible.
     if is_rootless_podman() {
         return Ok(());
     }
@@ -36,8 +36,7 @@ pub(crate) fn check_host_addresses(network: &NetworkConfig) -> Result<(), Networ
     Ok(())
 }
 
-/// Fails if the host lacks `address`, the value of the network's configuration key `key`. `effect` describes the
-/// consequence in the error message.
+/// `effect` describes the consequence of a missing `address` in the error message.
 fn check_address(
     network: &NetworkConfig,
     key: &str,
@@ -54,8 +53,6 @@ fn check_address(
         let msg = format!("{key}: this host does not have the address {address}, so {effect}");
         let error = Error::new(Code::LimitedConnectivity, msg)
             .with_details("add the address to an interface, or create the network with an address from `ip address`");
-        // The message names a plugin's configuration key. If the user has set that key through an option
-        // (`cnm network create -o`), show the option's name instead.
         return Err(replace_key_with_option(error, &network.metadata.options, None));
     }
     Ok(())

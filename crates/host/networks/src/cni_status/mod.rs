@@ -1,7 +1,4 @@
 //! Checks whether a network is ready for new containers, mainly by calling its plugins with CNI's STATUS command.
-//!
-//! STATUS exists only since CNI 1.1.0. If a network has a lower `cniVersion`, cnm still sends STATUS to its own
-//! plugins, in a request of version 1.1.0. Other projects' plugins are then only asked for their supported versions.
 
 pub(crate) mod default_bridge;
 pub(crate) mod host_addresses;
@@ -28,30 +25,20 @@ use crate::privileges::require_root;
 /// The first problem that the checks find.
 pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let all_called = check_plugins(runtime, network).map_err(|error| {
-        // Reword the error for the user:
-        // - If the built-in network `bridge` overlaps a subnet of the host, add advice on how to change its subnet.
-        // - Refer to the option that the user typed (such as `parent`) instead of the plugin's key (`master`).
         replace_key_with_option(default_bridge::explain(network, error), &network.metadata.options, None)
     })?;
     check_host_addresses(network)?;
     Ok(all_called)
 }
 
-/// Calls each plugin of a network with STATUS. Returns `false` if a plugin had to be skipped.
-///
-/// Plugins are skipped only if the network's `cniVersion` is below 1.1.0, the version that introduced STATUS. In such a
-/// network, a plugin is skipped in these cases:
-///
-/// - The plugin is not one of cnm's.
-/// - The plugin or its IPAM plugin does not support CNI 1.1.0.
-/// - The user is not root.
+/// Calls each plugin of a network with STATUS. Returns `false` if a plugin had to be skipped: see
+/// [`gc_or_status_request`]. Below `cniVersion` 1.1.0, all plugins are skipped if the user is not root.
 ///
 /// # Errors
 /// The error of the first plugin that is not ready. If the network's `cniVersion` is 1.1.0 or later, no plugin may be
 /// skipped, so the function also fails if the user is not root.
 pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let runtime = &runtime.for_network(network);
-    // Fail if a key that only cnm supports would go to another project's plugin, which would ignore the key.
     runtime.refuse_ignored_keys(network)?;
     unknown_keys::warn(runtime, network);
     if network.known_version()? >= Version::V1_1_0 {
@@ -96,8 +83,8 @@ pub(crate) fn gc_or_status_request(
     }
     let version = network.known_version()?;
     if version < Version::V1_1_0 {
-        // Call VERSION on the plugin and on its IPAM plugin. Do so even for another project's plugin, although it will
-        // be skipped: the call reveals a plugin that is missing or does not support the network's `cniVersion`.
+        // Call VERSION even for another project's plugin, although it will be skipped: the call reveals a plugin that
+        // is missing or does not support the network's `cniVersion`.
         let ipam = plugin.ipam().and_then(|ipam| Some(ipam.name()?.to_owned()));
         for name in [Some(plugin.name.clone()), ipam].into_iter().flatten() {
             let plugin = Plugin { name, ..plugin.clone() };

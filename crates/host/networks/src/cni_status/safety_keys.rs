@@ -28,7 +28,6 @@ fn safety_keys() -> BTreeMap<&'static str, Vec<&'static str>> {
     readers
 }
 
-/// Reports each of [`find_mistakes`] as a warning.
 pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
     for mistake in find_mistakes(network) {
         runtime.warn(format!("network {}: {mistake}", network.name));

@@ -30,8 +30,6 @@ pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
     }
 }
 
-/// Reports a warning for each key in the configuration of the plugin `plugin_name` that is neither in `keys` nor common
-/// to all plugins.
 fn warn_of_plugin(runtime: &Runtime, plugin_name: &str, conf: &Node<'_>, keys: &[String]) {
     let known: Vec<&str> = keys.iter().map(String::as_str).chain(COMMON_KEYS.iter().copied()).collect();
     let mut unknown: Vec<&str> = conf.entries().unwrap_or_default().into_iter().map(|(key, _)| key).collect();

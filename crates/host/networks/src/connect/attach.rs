@@ -1,9 +1,4 @@
-//! Connects a sandbox (a container's network namespace) to a network: the sequence that `cnm connect` and the drivers
-//! of podman and Docker share.
-//!
-//! The caller first creates a [`Connector`], which locks the network and the sandbox, and reads the existing
-//! attachments (connections of containers to networks) from the cache of CNI results. [`Connector::connect`] then calls
-//! the plugins.
+//! Connects a sandbox to a network: the sequence that `cnm connect` and the drivers of podman and Docker share.
 
 use std::fs::File;
 
@@ -17,13 +12,11 @@ use model::{Kernel, Link, LockMode, Netns};
 
 use crate::connect::gateway_order::GatewayOrder;
 
-/// Connects a container to a network, while it holds the locks of the network and of the container's network namespace
-/// (the sandbox). As long as a `Connector` exists, no other cnm process removes the network, or connects or disconnects
-/// the container.
+/// Connects a container to a network, while it holds the locks of the network and of the sandbox. As long as a
+/// `Connector` exists, no other cnm process removes the network, or connects or disconnects the container.
 pub struct Connector<'a> {
     runtime: &'a Runtime,
-    /// Saved attachments from the CNI result cache. The list has all attachments of the container that is being
-    /// connected. It may also have attachments of other containers.
+    /// All saved results of the container that is being connected, and possibly those of other containers.
     pub saved_results: Vec<SavedResult>,
     _locks: (File, Option<File>),
 }
@@ -41,18 +34,18 @@ impl<'a> Connector<'a> {
     /// A faster variant of [`Connector::lock`] for podman's driver. Takes a shared lock on the network of `saved`,
     /// and locks the container's network namespace.
     ///
-    /// It is faster because it usually reads only this container's attachments from the result cache. podman chooses
-    /// the interface name and the addresses itself, so cnm does not need the other containers' attachments.
+    /// It is faster because it usually reads only this container's saved results. podman chooses the interface name and
+    /// the addresses itself, so cnm does not need the other containers' results.
     pub fn lock_for(runtime: &'a Runtime, saved: &SavedResult) -> Result<Self, Error> {
         let locks = (lock_network(&saved.id.network, LockMode::Shared)?, sandbox::lock(&saved.netns)?);
         let sandbox = Sandbox::from_argument(&saved.netns)?;
-        // List the container's links. The second argument can select the ports of one bridge; 0 selects all links.
+        // The second argument can select the ports of one bridge; 0 selects all links.
         let links = sandbox.open()?.links(Netns::Sandbox, 0)?;
         let interfaces: Vec<&Link> = links.iter().filter(|link| link.up && link.name != "lo").collect();
 
-        // For speed, first read only the attachments that are saved under this container id. If they do not account for
-        // all of the container's interfaces, read the whole cache: `cnm connect` may have added an interface under
-        // another container id.
+        // For speed, first read only the results that are saved under this container id. If they do not account for all
+        // of the container's interfaces, read the whole cache: `cnm connect` may have added an interface under another
+        // container id.
         let mut saved_results = Vec::new();
         if !interfaces.is_empty() {
             saved_results = runtime.cache.read_container(&saved.id.container)?.saved_results;
@@ -81,8 +74,6 @@ impl<'a> Connector<'a> {
         saved: &SavedResult,
         finish: impl FnOnce(Object) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        // Find out whether the container already has an interface with the requested name. If so, `attach` must not
-        // delete that interface when it cleans up after a failed ADD.
         let has_interface = Sandbox::at(&saved.netns).has_interface(&saved.id.ifname)?;
         let ifname_state = if has_interface { IfnameState::Taken } else { IfnameState::Free };
         let result = attach(self.runtime, network, saved, ifname_state)?;
@@ -96,8 +87,8 @@ impl<'a> Connector<'a> {
     }
 }
 
-/// Orders the default routes in the sandbox of `saved` by `--gw-priority`. `host_results` must include the
-/// sandbox's other attachments.
+/// Orders the default routes in the sandbox of `saved` by `--gw-priority`. `host_results` must include the sandbox's
+/// other saved results.
 pub fn order_gateways(saved: &SavedResult, host_results: &[SavedResult]) -> Result<(), Error> {
     GatewayOrder::for_sandbox_of(saved, host_results).map_or(Ok(()), |order| order.apply())
 }

@@ -90,8 +90,8 @@ impl DriverOptions {
             return Ok(());
         }
 
-        // Look for a sysctl like `net.ipv6.conf.IFNAME.disable_ipv6=1`. The same sysctl for `lo` or `default` is
-        // harmless, because it does not affect the container's interface in this network.
+        // `disable_ipv6` for `lo` or `default` is harmless, because it does not affect the container's interface in
+        // this network.
         let disables_ipv6 = |(name, value): &(&String, &Value)| {
             let parts: Vec<&str> = name.rsplit(['.', '/']).take(2).collect();
             matches!(parts[..], ["disable_ipv6", link] if link != "lo" && link != "default") && **value != "0"

@@ -28,14 +28,13 @@ const DIFFERENCE: Code = Code::Other(100);
 /// The interfaces of a sandbox that are connected to networks, with the priorities of their gateways.
 pub(crate) struct GatewayOrder<'a> {
     sandbox: Sandbox,
-    /// Each attachment with its gateway priority. The attachment that is being connected or checked comes first.
+    /// Each saved result with its gateway priority. The one that is being connected or checked comes first.
     saved_results: Vec<(&'a SavedResult, i64)>,
 }
 
 impl<'a> GatewayOrder<'a> {
-    /// Collects the gateway priorities of `saved` and of the same container's other attachments.
-    /// `host_results` lists the attachments of all containers on the host. Returns `None` if every priority is the
-    /// default, 0.
+    /// Collects the gateway priorities of `saved` and of the same container's other attachments. `host_results` lists
+    /// the saved results of all containers on the host. Returns `None` if every priority is the default, 0.
     pub(crate) fn for_sandbox_of(saved: &'a SavedResult, host_results: &'a [SavedResult]) -> Option<Self> {
         let sandbox = Sandbox::at(&saved.netns);
         let others =
@@ -45,7 +44,6 @@ impl<'a> GatewayOrder<'a> {
         saved_results.iter().any(|(_, priority)| *priority != 0).then_some(Self { sandbox, saved_results })
     }
 
-    /// Returns the attachments and their priorities, keyed by interface index.
     fn saved_results_by_ifindex(&self, kernel: &mut Linux) -> Result<BTreeMap<u32, (&'a SavedResult, i64)>, Error> {
         let mut links = BTreeMap::new();
         for (saved, priority) in &self.saved_results {

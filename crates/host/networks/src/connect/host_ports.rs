@@ -14,7 +14,6 @@ use nix::errno::Errno;
 
 use crate::held_ports::HeldPort;
 
-/// The port of DNS.
 const DNS_PORT: u16 = 53;
 
 /// Fails if a process listens on a host port of `mappings`, or if another container publishes the port. The error
@@ -65,8 +64,7 @@ pub(crate) fn check_host_ports(
 /// Looks for a process whose socket conflicts with publishing `port` at `host_ip`. Returns the address at which the
 /// port is in use.
 ///
-/// If `host_ip` is `None` or a wildcard, the port is tested at all [`published_addresses`]. In that case, port 53 is
-/// not tested at the `resolver_addresses`, where cnm's own DNS server may be listening.
+/// If `host_ip` is `None` or a wildcard, the port is tested at all [`published_addresses`].
 fn find_listener(
     protocol: &str,
     host_ip: Option<IpAddr>,
@@ -85,8 +83,8 @@ fn find_listener(
     {
         return Ok(None);
     }
-    // Some process listens on the port. That is a conflict only at an address where the port will be published. For
-    // example, a listener at 127.0.0.53 is harmless.
+    // A listener is a conflict only at an address where the port will be published. For example, a listener at
+    // 127.0.0.53 is harmless.
     for ip in published_addresses()? {
         // COMPAT(0.1.0-beta): `cnm-resolver` listens on port 53 of the gateway addresses, for containers that were
         // connected by 0.1.0-beta. Those sockets are not a conflict.

@@ -1,11 +1,4 @@
-//! Recognises common mistakes of the user, and gives advice:
-//!
-//! - [`explain`] adds advice to the errors of `cnm connect`, `cnm disconnect` and `cnm check`. For example, the user
-//!   may have swapped the arguments, or named a container that belongs to Docker or podman.
-//! - [`warn_of_missing_cluster`] warns if the user creates an overlay before this host has joined a cluster.
-//!
-//! The three commands take the arguments `NETWORK CONTAINER`. The code calls the second argument `sandbox`. It names a
-//! container or a network namespace.
+//! Recognises common mistakes of the user, and gives advice.
 
 use std::path::Path;
 
@@ -23,16 +16,11 @@ use crate::store::{self, engine_containers::engine_command};
 
 /// Adds advice to the `error` of a failed `cnm connect`, `cnm disconnect` or `cnm check`. `command` is the name of the
 /// subcommand, and `selector` holds its arguments. The error keeps its code.
-///
-/// - If the network is unknown, the advice points out the likely cause: an invalid configuration file, swapped
-///   arguments, or a container that belongs to Docker or podman.
-/// - If the network is known but the container is not, the advice suggests Docker's or podman's own command.
 pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error: Error) -> Error {
     let Selector { network, sandbox, .. } = selector;
     let is_sandbox_known =
         is_known_sandbox(runtime, sandbox) || selector.id.as_deref().is_some_and(|id| is_known_sandbox(runtime, id));
 
-    // First handle an unknown network: it has neither a valid configuration nor a saved result.
     if let Err(lookup_error) = store::network(runtime, network)
         && !runtime.cache.has_attachment_to(network)
     {
@@ -42,8 +30,8 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
         if store::invalid_file_advice(runtime, network).is_some() {
             return lookup_error;
         }
-        // Detect swapped arguments: the second argument names a network instead of a container. If it names both a
-        // network and a container, assume a swap only if the first argument names a container.
+        // If the second argument names both a network and a container, assume swapped arguments only if the first
+        // argument names a container.
         let is_container_first = is_known_sandbox(runtime, network) || engine_command(network).is_some();
         let is_container_second = is_sandbox_known || engine_command(sandbox).is_some();
         if store::network(runtime, sandbox).is_ok() && (is_container_first || !is_container_second) {
@@ -61,7 +49,6 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
         return error;
     }
 
-    // The network is known. Add advice only if the command has failed because the container is unknown.
     let is_about_sandbox = matches!(error.code, Code::InvalidNetns | Code::UnknownContainer);
     // An argument with a slash is the path of a network namespace, so it cannot name a Docker or podman container.
     if is_sandbox_known || !is_about_sandbox || sandbox.contains('/') {
@@ -80,7 +67,6 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
     error
 }
 
-/// Returns the advice to use `docker network …` or `podman network …` instead of cnm's `command`.
 fn engine_advice(engine: &str, selector: &Selector, command: &str) -> String {
     let Selector { network, sandbox, .. } = selector;
     // Docker and podman have no `network check`. Suggest `network connect` instead, because cnm can check only a

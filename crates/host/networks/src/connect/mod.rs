@@ -1,11 +1,6 @@
 //! Implements `cnm connect`, `cnm disconnect` and `cnm check`, each for one container in one network.
 //!
-//! These commands act as a CNI runtime: they call the network's plugins with ADD, DEL or CHECK. They work on a
-//! *sandbox*: a container's network namespace, or a bare network namespace without a container. The sandbox's
-//! connection to a network is an *attachment*, which is saved on disk with its configuration and ADD's result.
-//!
-//! A `Selector` holds the network, sandbox and interface as the user has named them on the command line. The variable
-//! `target` is that selector after the network and the sandbox have been looked up.
+//! These commands act as a CNI runtime: they call the network's plugins with ADD, DEL or CHECK.
 
 pub mod attach;
 pub mod endpoint_options;
@@ -65,7 +60,7 @@ pub struct ConnectOptions {
     pub publish: Vec<Publish>,
 }
 
-/// Connects a container. Returns the network, and the attachment with its result.
+/// Connects a container. Returns the network, and the saved result.
 ///
 /// # Errors
 /// If any step fails. The completed steps are then undone.
@@ -77,7 +72,6 @@ pub fn connect(
     let driver_options = DriverOptions::parse(&options.driver_options)?;
     selector.ifname = selector.ifname.or_else(|| driver_options.ifname.clone());
     options.mac = options.mac.or(driver_options.mac);
-    // If the network is an overlay that only other hosts of the cluster have so far, create it on this host.
     remote_overlays::create_if_remote(runtime, &selector.network)?;
     let target = ResolvedSelector::new(runtime, &selector)?;
 
@@ -106,22 +100,16 @@ pub fn connect(
     check_addresses(&network, &options.ips, &connector.saved_results)?;
     let mappings = saved.port_mappings();
     if !mappings.is_empty() {
-        // Check that the requested host ports are free. `held` lists the host ports that containers already publish.
         let mut held = held_ports::list(runtime, &connector.saved_results)?;
         // A container does not conflict with itself, so ignore its own ports. Ignore all ports if the network lets
-        // several containers publish the same host port, as it does with the option `ingress` (load balancing).
+        // several containers publish the same host port.
         held.retain(|port| port.publisher.id.container != saved.id.container && !held_ports::shares_ports(&network));
         check_host_ports(&mappings, default_host_ip(&network), &held)?;
     }
 
-    // Call ADD. The last argument is a function that could process ADD's result further. Nothing is needed here, so
-    // pass `Ok`.
     let connected = connector.connect(&network, &saved, Ok);
-    // If ADD has failed because the built-in network `bridge` overlaps a subnet of the host, `explain` adds advice on
-    // how to choose another subnet.
     saved.result = Some(connected.map_err(|error| default_bridge::explain(&network, error))?);
     // A container gets `resolv.conf` and `nsswitch.conf` from its runtime, but a bare network namespace has no runtime.
-    // So write these files if the user has named a namespace instead of a container (`is_sandbox`).
     if target.is_sandbox() {
         name_files::update(runtime, &saved.netns, connector.saved_results.iter().chain([&saved]));
     }
@@ -226,7 +214,6 @@ fn add_settings(
         }
     };
 
-    // Pass the IP and MAC addresses as capability values if a plugin accepts them. Otherwise use `CNI_ARGS`.
     let ips: Vec<String> = options.ips.iter().map(ToString::to_string).collect();
     match &ips[..] {
         [] => {}
@@ -285,7 +272,7 @@ fn remove_earlier_attachment(
     let AttachmentId { network, ifname, .. } = &earlier.id;
     let sandbox = &target.selector.sandbox;
     if *network == target.network && earlier.result.is_none() {
-        // An attachment without a result means that an earlier command was killed during ADD.
+        // A missing result means that an earlier command was killed during ADD.
         return connector.remove_stale(earlier);
     }
     if target.sandbox.has_interface(ifname)? {
@@ -306,7 +293,7 @@ fn remove_earlier_attachment(
 /// The options of [`disconnect`].
 #[derive(Debug, Clone, Copy)]
 pub struct DisconnectOptions {
-    /// Forget the attachment even if a plugin fails.
+    /// Delete the saved result even if a plugin fails.
     pub force: bool,
     /// Skip the checks that the network and the sandbox exist, as cnitool's `del` does.
     pub may_be_deleted: bool,
@@ -325,8 +312,8 @@ pub struct Disconnected {
 /// connected, to remove any stale state.
 ///
 /// # Errors
-/// If there is no such container or sandbox, or a plugin fails. After a failure, the attachment stays saved, so that
-/// the command can be repeated.
+/// If there is no such container or sandbox, or a plugin fails. After a failure, the saved result is kept, so that the
+/// command can be repeated.
 pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOptions) -> Result<Disconnected, Error> {
     let target = ResolvedSelector::new(runtime, selector)?;
     let _lock = lock(&target.sandbox.path)?;
@@ -336,9 +323,6 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
         None => (unsaved_attachment(runtime, &target, &saved_results, options)?, false),
     };
 
-    // Call DEL. The saved namespace path may lead to another container by now, for example if it is `/proc/PID/ns/net`
-    // and the PID was reused. `resolve` corrects or clears such a path, so that DEL does not delete that container's
-    // links.
     match detach(runtime, &Locator::default().resolve(&saved)) {
         Err(error) if options.force => {
             runtime.warn(format!("{error}; --force ignores this, so an address or firewall rules may be left behind"));
@@ -352,15 +336,13 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
         HostFirewall::new(linux::is_own_address).delete_ports_in_nftables(&saved.id)?;
     }
     if target.is_sandbox() {
-        // The user has named a bare network namespace, for which cnm writes `resolv.conf` and `nsswitch.conf`. Update
-        // these files to match the remaining attachments.
         let is_other = |other: &&SavedResult| other.id != saved.id;
         name_files::update(runtime, &saved.netns, saved_results.iter().filter(is_other));
     }
     Ok(Disconnected { saved, is_saved })
 }
 
-/// Builds the attachment to pass to DEL when none is saved for this sandbox and network. DEL can then still remove
+/// Builds a `SavedResult` to pass to DEL when there is none for this sandbox and network. DEL can then still remove
 /// stale state.
 fn unsaved_attachment(
     runtime: &Runtime,
@@ -414,15 +396,9 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     };
 
     let mut network = network_of(runtime, &saved)?;
-    // Take `acceptPublishedPorts` from the network's current configuration, and not from the copy that was saved at
-    // ADD. This key controls firewall rules that all containers of the network share, so the saved value may be
-    // outdated.
     runtime.refresh_accept_published_ports(&mut network)?;
-    // Look for a working path to the container's network namespace. The saved path may not work: Apptainer, for
-    // example, saves a path that exists only in the container's own mount namespace.
     let located = saved.with_netns(&Locator::default().path(&saved));
     let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;
-    // Check that the container's default routes are ordered by their networks' `--gw-priority`.
     if is_checked
         && let Some(order) = GatewayOrder::for_sandbox_of(&saved, &saved_results)
         && let Some(difference) = order.find_difference()?
@@ -430,8 +406,8 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
         return Err(difference.with_details("`cnm repair` restores the order of the default routes"));
     }
 
-    // Send test packets to find out whether a firewall cuts the container off. Fail only if a chain's policy or
-    // catch-all rule drops the packets. If a more specific rule drops them, assume that the administrator wants that.
+    // Fail only if a chain's policy or catch-all rule drops the probes. If a more specific rule drops them, assume that
+    // the administrator wants that.
     let probes = probes::run(std::slice::from_ref(&network), std::slice::from_ref(&saved), ProbedPorts::None);
     if let Some(error) = &probes.failure {
         runtime.note(format!("connections through the firewall were not tested: {error}"));

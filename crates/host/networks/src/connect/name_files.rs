@@ -1,5 +1,4 @@
-//! Writes `resolv.conf` and `nsswitch.conf` for named sandboxes, which are the network namespaces in `/run/netns`.
-//! Containers get these files from their runtime instead.
+//! Writes `resolv.conf` and `nsswitch.conf` for named sandboxes. Containers get these files from their runtime instead.
 //!
 //! `ip netns exec NAME` mounts the files in `/etc/netns/NAME` over their counterparts in `/etc`. A file that does not
 //! start with cnm's header line belongs to the user, and is never changed.
@@ -19,7 +18,7 @@ use system::user_namespace::is_in_user_namespace;
 
 /// The directory with a subdirectory for each sandbox.
 const DIRECTORY: &str = "/etc/netns";
-/// The first line of each generated file. cnm changes only files that start with this line.
+/// The first line of each generated file.
 const HEADER: &str = "# Written by `cnm connect`. Delete this line to keep your changes.\n";
 const RESOLV_CONF: &str = "resolv.conf";
 /// The file that tells glibc where to look up host names. A sandbox needs its own copy: with the host's file, glibc may
@@ -29,8 +28,7 @@ const NSSWITCH_CONF: &str = "nsswitch.conf";
 const RESOLVER: &str = "127.0.0.11";
 
 /// Writes `resolv.conf` and `nsswitch.conf` for the network namespace at the path `netns`, or deletes these files if
-/// none of its attachments has a DNS server. `saved_results` may include the attachments of other namespaces, which are
-/// ignored.
+/// none of its attachments has a DNS server. `saved_results` may include those of other namespaces, which are ignored.
 ///
 /// A failure causes only a warning, because the namespace's network interfaces work without these files.
 pub fn update<'a>(runtime: &Runtime, netns: &str, saved_results: impl IntoIterator<Item = &'a SavedResult>) {
@@ -62,7 +60,7 @@ pub fn update_all(runtime: &Runtime) {
         for path in names.iter().map(|name| linux::named_netns::path(name)) {
             match path.try_exists() {
                 Ok(true) => update(runtime, &path.to_string_lossy(), &saved_results),
-                // Pass no attachments for a deleted sandbox, so that `update` deletes its files.
+                // Pass no saved results for a deleted sandbox, so that `update` deletes its files.
                 Ok(false) => update(runtime, &path.to_string_lossy(), []),
                 Err(error) => runtime.warn(format!("cannot update the DNS settings of {}: {error}", path.display())),
             }
@@ -75,7 +73,6 @@ fn resolv_conf<'a>(saved_results: impl Iterator<Item = &'a SavedResult>) -> Opti
     let mut servers = Vec::new();
     let mut search = Vec::new();
     let mut options = Vec::new();
-    // A result without `cniVersion` is parsed as version 0.1.0.
     for result in saved_results.filter_map(|saved| parse_result(saved.result.as_ref()?, Version::V0_1_0).ok()) {
         let dns = result.dns;
         append_missing_words(&mut servers, dns.nameservers);
@@ -111,8 +108,7 @@ fn nsswitch_conf(host_file: &str) -> String {
     other_lines.chain(["hosts: files dns"]).map(|line| format!("{line}\n")).collect()
 }
 
-/// Writes `resolv.conf` and `nsswitch.conf` into a sandbox's directory. Skips a file that exists without cnm's header
-/// line, because it belongs to the user.
+/// Writes `resolv.conf` and `nsswitch.conf` into a sandbox's directory.
 fn write(directory: &Path, resolv_conf: &str) -> io::Result<()> {
     let mut files = vec![(RESOLV_CONF, resolv_conf.to_owned())];
     if let Ok(text) = fs::read_to_string("/etc/nsswitch.conf") {
@@ -151,7 +147,6 @@ fn delete(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns the files in a sandbox's directory that start with cnm's header line.
 fn generated_files(directory: &Path) -> Vec<PathBuf> {
     let paths = [RESOLV_CONF, NSSWITCH_CONF].into_iter().map(|name| directory.join(name));
     paths.filter(|path| fs::read_to_string(path).is_ok_and(|text| text.starts_with(HEADER))).collect()

@@ -1,5 +1,4 @@
-//! Parses the option `--publish` of `cnm connect`, which has the same syntax as in `docker run`. Chooses a free host
-//! port where the user has given none, and adds the ports to the `portMappings` that the plugin `portmap` receives.
+//! Parses the option `--publish` of `cnm connect`, which has the same syntax as in `docker run`.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -48,7 +47,6 @@ impl Publish {
         Ok(Self { host_ip: host_ip.transpose()?, host_ports, container_ports, protocol })
     }
 
-    /// Returns the `portMappings` entry for one port.
     fn mapping(&self, host_port: u16, container_port: u16) -> PortMapping {
         let host_ip = self.host_ip.map(|address| address.to_string());
         PortMapping { host_port, container_port, protocol: self.protocol.clone(), host_ip }
@@ -89,7 +87,7 @@ fn parse_ports(text: &str) -> Result<RangeInclusive<u16>, String> {
 }
 
 /// Adds the requested ports to a new attachment's `portMappings`. When it chooses a free host port, it skips the ports
-/// that the attachments in `other_results` publish.
+/// that `other_results` publish.
 ///
 /// # Errors
 /// If the network cannot publish ports, or a range has no free port.
@@ -107,8 +105,6 @@ pub(super) fn add_ports(
             .with_details("use a network with the plugin `portmap`, for example one from `cnm network create NAME`"));
     }
 
-    // Collect the host ports that must not be chosen: those that are already published, and those that the user has
-    // requested explicitly.
     let all_results = other_results.iter().chain([&*saved]);
     let published_ports = all_results.flat_map(SavedResult::port_mappings).map(|mapping| mapping.host_port);
     let requested_ports = requests

@@ -1,9 +1,5 @@
-//! Resolves the arguments of `cnm connect`, `cnm disconnect` and `cnm check` to a network, a sandbox (a network
-//! namespace) and a saved result.
-//!
-//! An attachment is one interface's connection to one network. cnm and the container runtimes save each attachment
-//! with its CNI result. The user names either a network namespace or a runtime's container. A container is looked up
-//! among the saved results, and its namespace is found from its attachment.
+//! Resolves the arguments of `cnm connect`, `cnm disconnect` and `cnm check` to a network, a sandbox and a saved
+//! result.
 
 use std::path::Path;
 
@@ -27,8 +23,7 @@ pub struct Selector {
     pub ifname: Option<String>,
     /// The keys and values of `CNI_ARGS`.
     pub args: Option<Vec<(String, String)>>,
-    /// CNI's capability arguments, such as `portMappings`. Each argument is passed in `runtimeConfig` to the plugins
-    /// that declare that capability.
+    /// CNI's capability arguments, such as `portMappings`.
     pub capabilities: Option<Object>,
     /// `--id`: overrides the `CNI_CONTAINERID` that the plugins get.
     pub id: Option<String>,
@@ -76,7 +71,7 @@ impl<'a> ResolvedSelector<'a> {
         Ok(Self { selector, network, sandbox, container_id, container_name, container_ifname })
     }
 
-    /// Whether the user has named a network namespace directly. False if the user has given a container's name or id.
+    /// Whether the user has named a network namespace directly.
     pub(crate) const fn is_sandbox(&self) -> bool {
         self.container_ifname.is_none()
     }
@@ -101,8 +96,8 @@ impl<'a> ResolvedSelector<'a> {
         }
     }
 
-    /// Builds a new attachment for the interface `ifname` from the command-line arguments. Its network configuration
-    /// and its CNI result are left empty.
+    /// Builds a `SavedResult` for the interface `ifname` from the command-line arguments. Its network configuration and
+    /// its CNI result are left empty.
     pub(crate) fn new_saved_result(&self, ifname: &str) -> SavedResult {
         SavedResult {
             id: AttachmentId::new(&self.network, &self.container_id, ifname),
@@ -124,7 +119,7 @@ impl<'a> ResolvedSelector<'a> {
                     || (self.selector.id.is_none() && self.sandbox.is_at(&saved.netns)))
         };
         let mut selected: Vec<&SavedResult> = saved_results.iter().filter(is_match).collect();
-        // Attachments with the same container id come first, before those that only have the same namespace path.
+        // Results with the same container id come first, before those that only have the same namespace path.
         selected.sort_by_key(|saved| saved.id.container != self.container_id);
         selected
     }
@@ -179,7 +174,6 @@ impl<'a> ResolvedSelector<'a> {
             )));
         };
 
-        // `CNI_ARGS` and capability values from the command line override the saved ones.
         let mut saved = connected[index].clone();
         saved.args = args.clone().unwrap_or(saved.args);
         saved.capabilities = capabilities.clone().unwrap_or(saved.capabilities);

@@ -24,7 +24,7 @@ use crate::store::unlisted::Unlisted;
 /// container id takes 64 and the interface name up to 15.
 const MAX_NAME_LENGTH: usize = 174;
 
-/// Checks that a network's name is short enough for the file names under which runtimes save CNI results.
+/// Checks that a network's name is not too long.
 pub fn check_name_length(name: &str) -> Result<(), Error> {
     if name.len() <= MAX_NAME_LENGTH {
         return Ok(());
@@ -147,9 +147,6 @@ pub fn has_dns(runtime: &Runtime) -> bool {
 /// - IPv6 is enabled if the user has given an IPv6 subnet.
 /// - IPv4 is enabled, unless the user has given only IPv6 subnets and no `--ipv6`.
 ///
-/// For example, `--subnet fd00::/64` creates an IPv6-only network. With `--ipv6 --subnet fd00::/64`, the network also
-/// gets a free IPv4 subnet.
-///
 /// # Errors
 /// If a subnet overlaps a subnet in use, no free subnet is left, or both families are disabled.
 pub fn complete_subnets(
@@ -179,9 +176,6 @@ pub fn complete_subnets(
 
     let has_v4_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv4());
     let has_v6_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv6());
-    // Decide which families are wanted. An explicit `--ipv4` or `--ipv6` decides for its own family. The defaults are:
-    // - IPv4 is wanted if the user has passed `--ipv6`, or has given no IPv6 subnet.
-    // - IPv6 is wanted if the user has given an IPv6 subnet.
     let wants_v4 = families.v4.unwrap_or(families.v6 == Some(true) || !has_v6_subnet);
     let wants_v6 = families.v6.unwrap_or(has_v6_subnet);
     if !wants_v4 && !wants_v6 {
@@ -195,7 +189,6 @@ pub fn complete_subnets(
         subnets.insert(0, subnet.into());
     }
     if wants_v6 && !has_v6_subnet {
-        // If the pools have no free IPv6 subnet, derive a unique local (ULA) subnet from the network's name.
         let subnet = CreateSettings::read()?.pools().next_free(Family::V6, &used).unwrap_or_else(|| derived_ula(name));
         check_free(&subnet, &used)?;
         subnets.push(subnet.into());
@@ -241,7 +234,6 @@ fn refuse_unspecified_address(subnet: &IpNet) -> Result<(), Error> {
         .with_details("write a subnet like 10.7.0.0/24, or leave out --subnet to get a free one"))
 }
 
-/// Fails if `subnet` overlaps one of the `used` subnets.
 fn check_free(subnet: &IpNet, used: &[UsedSubnet]) -> Result<(), NetworkError> {
     let Some(other) = find_overlap(used, subnet) else { return Ok(()) };
     let error = Error::config(format!("subnet {subnet} overlaps {}", other.user))

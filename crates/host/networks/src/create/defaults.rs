@@ -40,13 +40,9 @@ pub struct Choices {
     pub families: Families,
 }
 
-/// A function that decides whether a default option applies to a network, given the user's choices and all options.
 type Condition = fn(&Choices, &OptionValues) -> bool;
 
 /// The default options that do not suit every network, each with a function that says whether a new network gets it.
-///
-/// For example, `com.docker.network.host_ipv4` sets the source address for masquerading. So a network gets this default
-/// only if it masquerades.
 ///
 /// The table has each option's canonical name, which is the name of the key that it sets.
 const CONDITIONS: [(&str, Condition); 7] = [
@@ -56,8 +52,8 @@ const CONDITIONS: [(&str, Condition); 7] = [
     (ENABLE_IPV6, |choices, _| choices.is_undecided(Family::V6)),
     ("no_default_route", |choices, _| !choices.dhcp),
     ("metric", |choices, _| choices.has_default_route()),
-    // Do not add `ingress` (the routing mesh) to a network with `--internal` or `icc=false`, because cnm would refuse
-    // to create that network.
+    // Do not add `ingress` to a network with `--internal` or `icc=false`, because cnm would refuse to create that
+    // network.
     (INGRESS.name, |choices, options| !choices.internal && choices.driver_key(options, ICC.name) != false),
 ];
 
@@ -117,8 +113,8 @@ impl Defaults {
             None => choices.driver != Driver::UnmanagedBridge && !options.contains_key(name),
         });
 
-        // Drop the defaults whose entry in `CONDITIONS` is not met. A condition may depend on another default, so it is
-        // evaluated on the defaults and the user's options together.
+        // A condition may depend on another default, so it is evaluated on the defaults and the user's options
+        // together.
         let combined: OptionValues = defaults.clone().into_iter().chain(options.clone()).collect();
         defaults.retain(|name, _| {
             let canonical_name = options::canonical_name_of(choices.driver, name);

@@ -2,9 +2,6 @@
 //!
 //! It completes the user's flags with the defaults in `/etc/cni/cnm.toml` and with free subnets, checks the result, and
 //! writes the CNI configuration file (conflist). An overlay is then advertised to the other hosts of the cluster.
-//!
-//! The user's request arrives in two parts. [`NewNetwork`] has the name, the driver, the subnets and the `-o` options,
-//! among other settings. [`CreateOptions`] has the remaining flags.
 
 pub mod checks;
 pub mod defaults;
@@ -57,8 +54,7 @@ pub struct CreateOptions {
 
 /// Creates a network.
 ///
-/// Settings that the user has omitted are filled in: the network gets the default options from `/etc/cni/cnm.toml` and
-/// a free subnet. An overlay that already exists on other hosts gets the settings that it has there.
+/// An overlay that already exists on other hosts gets the settings that it has there.
 ///
 /// # Errors
 /// If the name or a subnet is already in use, or a setting is invalid. Nothing is created in that case.
@@ -67,23 +63,17 @@ pub fn create(runtime: &Runtime, mut new: NewNetwork, flags: &CreateOptions) -> 
         new.options.insert(new.driver.interface_option().to_owned(), interface.clone());
     }
     let default_options = Defaults::read_options(runtime, &new.name, new.driver)?;
-    // Add the default options to `new.options`. Skip those that the user has set or ruled out: for example, a network
-    // with `--internal` does not get the default `ingress`.
     let defaults = Defaults::add(&choices(&new, flags)?, &mut new.options, default_options);
     create_with_defaults(runtime, new, flags, &defaults).map_err(|error| defaults.explain(error))
 }
 
 /// Creates a network whose options already include the defaults from `/etc/cni/cnm.toml`.
-///
-/// `defaults` lists the options that come from that file. It is needed only to name the file in warnings about these
-/// options.
 fn create_with_defaults(
     runtime: &Runtime,
     mut new: NewNetwork,
     flags: &CreateOptions,
     defaults: &Defaults,
 ) -> Result<NetworkConfig, NetworkError> {
-    // The option `mode=unmanaged` turns the bridge driver into `Driver::UnmanagedBridge`.
     new.driver = new.driver.with_mode(&new.options)?;
     let driver = new.driver;
     let name = &new.name;
@@ -124,7 +114,6 @@ fn create_with_defaults(
 
     let conflist = build_conflist(runtime, &new, flags, &networks)?;
     let network = conflist.to_network(&runtime.config_dir)?;
-    // The burst of each bandwidth limit must hold at least one packet.
     check_bursts(&network)?;
 
     // containerd and CRI-O use the directory's first file as the pod network. The prefix `zz-` sorts this file last, so
@@ -137,7 +126,6 @@ fn create_with_defaults(
     store::conflist::check_not_pod_network(&runtime.config_dir, &file)?;
 
     check_unlisted_networks(runtime, &network, &networks)?;
-    // Refuse a bridge that another network already uses.
     check_bridge(&network, &networks)?;
     definitions::check_against_cluster(runtime, &network)?;
     let is_ready = check_host(runtime, flags, driver, &network, defaults)?;
@@ -155,7 +143,6 @@ fn create_with_defaults(
     Ok(network)
 }
 
-/// Fails if a new network's name is too long, or is reserved by Docker.
 fn check_name_is_allowed(name: &str) -> Result<(), Error> {
     checks::check_name_length(name)?;
     if name == RESERVED_NETWORK_NAME {
@@ -203,7 +190,6 @@ fn build_conflist(
 ) -> Result<Conflist, NetworkError> {
     let mut new = requested.clone();
     new.dns = requested.dns && has_dns(runtime);
-    // Copy the omitted settings from the cluster's overlay of the same name, if there is one.
     definitions::inherit_options(&mut new);
     if new.internal && !requested.internal {
         runtime.note(format!("{} is created with --internal, as on the other hosts", new.name));
@@ -242,7 +228,6 @@ fn check_host(
     defaults: &Defaults,
 ) -> Result<bool, NetworkError> {
     let name = &network.name;
-    // A plugin's errors name its configuration keys. Rewrite them to name the option or flag that the user has typed.
     let interface_option = flags.interface_name.as_ref().map(|_| driver.interface_option());
     let checked = check_plugins(runtime, network);
     let is_ready =
@@ -266,7 +251,6 @@ fn check_host(
     Ok(is_ready)
 }
 
-/// Collects the flags, such as `--internal`, that decide which defaults from `/etc/cni/cnm.toml` suit the new network.
 fn choices(new: &NewNetwork, flags: &CreateOptions) -> Result<Choices, Error> {
     Ok(Choices {
         driver: new.driver.with_mode(&new.options)?,

@@ -1,7 +1,4 @@
 //! Chooses subnets for new networks.
-//!
-//! A network on one host gets the first free subnet of an address pool. An overlay needs the same subnet on all hosts,
-//! so its subnet is derived from a hash of its name.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -51,7 +48,6 @@ impl Pools {
         self.0.iter().filter(|pool| Family::of(pool.base.addr()) == family).find_map(|pool| pool.next_free(used))
     }
 
-    /// Returns the pools' base subnets as a comma-separated list, for error messages.
     pub(crate) fn names(&self) -> String {
         let names: Vec<String> = self.0.iter().map(|pool| pool.base.to_string()).collect();
         names.join(", ")
@@ -78,7 +74,6 @@ impl Pool {
         let mut candidate = IpNet::new_assert(self.base.network(), self.size);
         while self.base.contains(&candidate) {
             let Some(other) = find_overlap(used, &candidate) else { return Some(candidate) };
-            // If the used subnet contains the candidate, skip the whole used subnet in one step.
             let skipped_subnet = if other.subnet.contains(&candidate) { other.subnet } else { candidate };
             candidate = IpNet::new_assert(address_after(skipped_subnet)?, self.size);
         }

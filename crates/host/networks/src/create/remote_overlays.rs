@@ -76,8 +76,8 @@ pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
 
 /// Returns the definition from which `cnm network create` can create another host's overlay on this host.
 ///
-/// This works only for an overlay that was created with `cnm`. An overlay of Docker or podman must be created with the
-/// same engine on this host. `cnm` must leave its name free, or the engine's `network create` would fail.
+/// An overlay of Docker or podman must be created with the same engine on this host. `cnm` must leave its name free, or
+/// the engine's `network create` would fail.
 ///
 /// # Errors
 /// If the overlay is unknown, or was not created with `cnm`. For an overlay of Docker or podman, the error shows the
@@ -89,7 +89,6 @@ pub fn definition_for_creation(name: &str) -> Result<OverlayDefinition, Error> {
             error.with_details("overlay-agent has not returned its definition; check `cnm status`, and try again")
         );
     };
-    // Collect the flags for the `docker network create` command in the advice below.
     let mut flags: String = network.subnets.iter().map(|subnet| format!(" --subnet {subnet}")).collect();
     if network.subnets.iter().any(|subnet| subnet.addr().is_ipv6()) {
         flags += " --ipv6";

@@ -15,7 +15,6 @@ use crate::text::misspelling::most_similar;
 
 /// The file with the address pools and default options for new networks.
 pub(crate) const FILE: &str = "/etc/cni/cnm.toml";
-/// An example of valid settings, which is appended to errors about an invalid `cnm.toml`.
 const EXAMPLE: &str = "expected: default-address-pools = [{ base = \"10.80.0.0/14\", size = 24 }], \
     or a default option for a driver, like default-network-opts.bridge.mtu = \"1400\"";
 
@@ -23,9 +22,7 @@ const EXAMPLE: &str = "expected: default-address-pools = [{ base = \"10.80.0.0/1
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct CreateSettings {
-    /// The address pools from which new networks get their subnets.
     default_address_pools: Option<Vec<Pool>>,
-    /// The default options of new networks, keyed by the driver's name.
     default_network_opts: BTreeMap<String, BTreeMap<String, Value>>,
 }
 
@@ -41,8 +38,6 @@ impl CreateSettings {
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, Error> {
-        // After a failure, `parse_typed` tries again with typographic characters, such as curly quotes, replaced by
-        // ASCII.
         let settings: Self = text::parse_typed(text, |text| toml::from_str(text))
             .map_err(|error| Error::config(error.to_string()).with_details(EXAMPLE))?;
         for pool in settings.default_address_pools.iter().flatten() {

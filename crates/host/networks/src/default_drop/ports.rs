@@ -20,14 +20,12 @@ use system::message::short_list;
 
 use crate::cluster::agent;
 
-/// The maximum number of ports that a message lists.
 const MAX_PORTS_IN_MESSAGE: usize = 20;
 /// A placeholder for an unknown container port: the container runs on another host, and `overlay-agent` has not
 /// reported the port.
 pub(crate) const UNKNOWN_PORT: u16 = 0;
 
 /// A chain of another program's firewall that drops forwarded packets by default, by its policy or a catch-all rule.
-/// Lists which published ports cnm has opened in the chain, and which stay closed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct ChainPorts {
     /// The names of the chain and its table, for messages.
@@ -49,8 +47,7 @@ pub struct ChainPorts {
     closable: Vec<Redirection>,
 }
 
-/// Returns other programs' chains whose policy or catch-all rule drops forwarded packets. Each chain lists the
-/// published ports for which cnm has added an accept rule (`open`), and the rest (`closed`).
+/// Returns other programs' chains whose policy or catch-all rule drops forwarded packets.
 ///
 /// Omits firewalld's chains, the tables in the setting `forbiddenTables`, and the kill switches of VPNs.
 pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
@@ -63,7 +60,7 @@ pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
     let pod_addresses = read_pod_addresses();
 
     let mut chains = Vec::new();
-    // `chains_per_family` lists a chain once for each IP family. Merge the entries that have the same name.
+    // `chains_per_family` lists a chain once for each IP family.
     for family_chains in chains_per_family.chunk_by(|one, next| one.name == next.name) {
         let mut chain = ChainPorts {
             chain: family_chains[0].name.clone(),
@@ -77,7 +74,6 @@ pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
             else {
                 continue;
             };
-            // `opened_subnets` are the container subnets whose published ports cnm accepts in this chain.
             if family_chain.opened_subnets.iter().any(|subnet| subnet.contains(&address)) {
                 chain.open.push(port.clone());
                 if !pod_addresses.contains(&address) {
@@ -92,8 +88,8 @@ pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
     Ok(chains)
 }
 
-/// Returns the addresses of this node's Kubernetes pods, from the CNI results that the runtime saved at ADD. The set is
-/// empty if those results cannot be read.
+/// Returns the addresses of this node's Kubernetes pods, from the saved results. The set is empty if those results
+/// cannot be read.
 fn read_pod_addresses() -> BTreeSet<IpAddr> {
     let content = Cache::new(state_directory()).read_network(pod_routes::NETWORK).unwrap_or_default();
     content.saved_results.iter().flat_map(SavedResult::ips).collect()
@@ -123,8 +119,8 @@ pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirec
     Ok(ports)
 }
 
-/// Asks `overlay-agent` for the ports that are published through a routing mesh (`ingress`). Returns a map from
-/// (IP protocol number, host port) to the container port. The map is empty if the agent does not answer.
+/// Asks `overlay-agent` for the ports that are published through a routing mesh. Returns a map from (IP protocol
+/// number, host port) to the container port. The map is empty if the agent does not answer.
 fn ingress_container_ports() -> BTreeMap<(u8, u16), u16> {
     let Ok(status) = agent::ask::<Status>(&Request::Status {}) else { return BTreeMap::new() };
     let endpoints = status.networks.iter().flat_map(|network| &network.endpoints);

@@ -1,10 +1,8 @@
-//! Lets `cnm`, podman and Docker share an overlay on one host. This module calls all three programs *engines*.
+//! Lets `cnm`, podman and Docker share an overlay on one host. This module calls all three programs engines.
 //!
 //! Each engine keeps its own configuration of the overlay. All these configurations have the same name and VNI, so all
 //! containers are on one bridge, and get their addresses from one IPAM store. The overlay is removed when its last
 //! configuration is deleted.
-//!
-//! An overlay's *definition* is only a part of its configuration: the settings that must be equal on all hosts.
 
 use agent_protocol::Difference;
 use cni_protocol::Error;
@@ -23,15 +21,13 @@ use crate::store;
 /// their configurations is listed.
 pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let (visible, mut hidden) = store::read_with_hidden(runtime)?;
-    // If several networks have the same name, the first is in `visible`, and the others are in `hidden`. Keep a hidden
-    // network only if it is another engine's configuration of the same overlay.
+    // Keep a hidden network only if it is another engine's configuration of the same overlay.
     hidden.retain(|network| visible.networks.iter().any(|first| is_same_overlay(first, network)));
     Ok([visible.networks, hidden].concat())
 }
 
 /// If a different engine has also created the overlay `network` on this host, returns that engine's name: "podman",
-/// "Docker" or "cnm". For example, if `network` comes from Docker, and podman has created the same overlay, the result
-/// is "podman".
+/// "Docker" or "cnm".
 ///
 /// # Errors
 /// If that is unknown, because another engine's file for a network of this name is invalid.
@@ -66,7 +62,7 @@ fn check_other_engines_files(runtime: &Runtime, network: &NetworkConfig) -> Resu
 }
 
 /// Whether `engine` may create a network with the same name as the existing `network`, and so share it. This is allowed
-/// only for an overlay that a different engine (Docker, podman or `cnm`) has created.
+/// only for an overlay that a different engine has created.
 pub fn is_joinable(network: &NetworkConfig, engine: Origin) -> bool {
     ![engine, Origin::Other].contains(&network.metadata.origin) && definitions::is_agent_overlay(network)
 }
@@ -109,8 +105,6 @@ pub fn check_same_overlay_settings(new: &NetworkConfig, existing: &NetworkConfig
     let existing_keys = network_wide_keys(existing)?;
     let definition_difference =
         definition(new).zip(definition(existing)).and_then(|(new, existing)| new.difference(&existing));
-    // Find the first key that differs. "key" and "not set" are words for the error message, as in "its key `mtu` is not
-    // set, not 1400".
     let difference = definition_difference.or_else(|| Difference::of_maps("key", "not set", &new_keys, &existing_keys));
 
     let Some(Difference { setting, here, there }) = difference else { return Ok(()) };
@@ -128,8 +122,7 @@ fn network_wide_keys(network: &NetworkConfig) -> Result<Map<String, Value>, Erro
     Ok(keys)
 }
 
-/// Whether both configurations describe one overlay. They must agree on the name, and on the settings that all hosts of
-/// an overlay share (its `definition`).
+/// Whether both configurations describe one overlay.
 fn is_same_overlay(first: &NetworkConfig, second: &NetworkConfig) -> bool {
     first.name == second.name
         && definition(first).zip(definition(second)).is_some_and(|(first, second)| first.difference(&second).is_none())

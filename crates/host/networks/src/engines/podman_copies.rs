@@ -1,8 +1,7 @@
 //! Keeps a copy of the configuration of each overlay network that was created with podman.
 //!
 //! podman does not notify a network's driver when the user removes the network. So `repair::follow_podman` compares
-//! podman's current networks with the copies. If podman lacks the network that a copy describes, that network was
-//! removed, and cnm uses the copy to clean up after it.
+//! podman's current networks with the copies, and cleans up after a removed network.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,8 +16,7 @@ use crate::cluster::definitions;
 use crate::engines::multi_engine;
 use crate::store::podman;
 
-/// The directory in which cnm keeps a copy of the CNI configuration of each overlay network that was created with
-/// podman. Each file is named after its network.
+/// The directory with the copies. Each file is named after its network.
 const DIRECTORY: &str = "/var/lib/cnm/podman";
 
 fn path(network: &str) -> PathBuf {
@@ -31,7 +29,7 @@ pub fn has_copy(network: &str) -> bool {
     path(network).try_exists().unwrap_or_else(|error| is_failed_read(&error))
 }
 
-/// Returns the overlay networks that were created with podman and that use the daemon `overlay-agent`.
+/// Returns the overlay networks that were created with podman and that use `overlay-agent`.
 pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = multi_engine::descriptions(runtime)?;
     networks.retain(|network| network.metadata.origin == Origin::Podman && definitions::is_agent_overlay(network));
@@ -77,7 +75,7 @@ fn has_same_definition(first: &NetworkConfig, second: &NetworkConfig) -> bool {
     definitions::definition(first) == definitions::definition(second)
 }
 
-/// Whether cnm's saved copy of a podman network's configuration exists and is up to date.
+/// Whether a network's copy exists and is up to date.
 pub(crate) fn is_saved(network: &NetworkConfig) -> bool {
     fs::read(path(&network.name)).is_ok_and(|bytes| bytes == network.bytes)
 }

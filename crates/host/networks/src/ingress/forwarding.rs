@@ -21,9 +21,6 @@ use crate::properties::{has_family, is_internal};
 
 /// Fails if the network has IPv6, IPv6 forwarding is still off, and Docker is starting. `cnm-ingress.service` and
 /// `cnm repair --watch` retry after this error.
-///
-/// Setting up the network at that moment would enable IPv6 forwarding, and so weaken Docker's firewall: Docker sets the
-/// policy of `FORWARD` to DROP only if it finds forwarding disabled.
 pub(super) fn check_docker_has_started(network: &NetworkConfig) -> Result<(), Error> {
     let has_ipv6 = network.ip_subnets().iter().any(|subnet| subnet.addr().is_ipv6());
     if has_ipv6 && must_delay_ipv6_forwarding() {
@@ -50,10 +47,8 @@ pub(super) fn enable_ipv4_on_links(network: &NetworkConfig) -> Result<(), Error>
         return Ok(());
     }
 
-    // Do nothing in two cases:
-    // - Forwarding is already enabled host-wide (`all`).
-    // - An earlier call has completed, which leaves both `default` and `lo` enabled. An administrator may since have
-    //   disabled forwarding on some links, and that must not be undone.
+    // An earlier call that has completed leaves both `default` and `lo` enabled. An administrator may since have
+    // disabled forwarding on some links, and that must not be undone.
     let host = &mut Linux::open(None)?;
     if is_forwarding(host, "all")? || (is_forwarding(host, "default")? && is_forwarding(host, "lo")?) {
         return Ok(());

@@ -2,13 +2,10 @@
 //!
 //! Normally, the first container's ADD creates a network's links and rules. But a host needs some overlays even without
 //! a local container, to reach the containers of other hosts. That is the case if the overlay has the option `ingress`
-//! or `podNetwork`:
+//! or `podNetwork`.
 //!
-//! - `ingress`: a container's published ports are reachable on every host, as in Docker's routing mesh.
-//! - `podNetwork`: the overlay's containers are Kubernetes pods.
-//!
-//! To set up such an overlay, the host *joins* it: cnm calls ADD and then DEL for a temporary, empty network namespace
-//! (a sandbox). For these overlays, DEL keeps the network's links and rules.
+//! To set up such an overlay, the host joins it: cnm calls ADD and then DEL for a temporary, empty network namespace.
+//! For these overlays, DEL keeps the network's links and rules.
 
 mod forwarding;
 
@@ -31,18 +28,18 @@ use crate::engines::podman_copies::has_copy;
 use crate::properties::DEFAULT_IFNAME;
 use crate::store;
 
-/// Whether a network is an overlay with `ingress`, whose published ports are reachable on every host.
+/// Whether a network is an overlay with `ingress`.
 pub fn has_ingress(network: &NetworkConfig) -> bool {
     network.overlay().is_some_and(|overlay| overlay.has_ingress())
 }
 
-/// Whether a host needs a network's links and rules even without a local container, to reach other hosts' containers.
+/// Whether a host needs a network's links and rules even without a local container.
 pub fn exists_without_containers(network: &NetworkConfig) -> bool {
     network.overlay().is_some_and(|overlay| overlay.has_ingress() || overlay.is_pod_network())
 }
 
-/// Calls [`join`] for the overlays that this host needs even without a container: those with the option `ingress` or
-/// `podNetwork`. Skips an overlay if `is_selected` returns false for it. Continues after a failure.
+/// Calls [`join`] for the overlays that this host needs even without a container. Skips an overlay if `is_selected`
+/// returns false for it. Continues after a failure.
 ///
 /// # Errors
 /// If any network cannot be joined. The error combines the errors of all such networks.
@@ -63,7 +60,7 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
     if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
 }
 
-/// Returns the overlays to set up even without a local container: those with the option `ingress` or `podNetwork`.
+/// Returns the overlays to set up even without a local container.
 ///
 /// An overlay that was created with podman is skipped if cnm has no copy of its configuration. cnm needs that copy to
 /// notice when podman removes the network, because podman does not report the removal. Without the copy, the overlay's
@@ -76,11 +73,7 @@ pub fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     Ok(networks)
 }
 
-/// Sets up an overlay's links and firewall rules on this host, even if the host has no container in the overlay. This
-/// is for overlays with the option `ingress` or `podNetwork`.
-///
-/// To create the links and rules, this function calls ADD and then DEL for a temporary, empty network namespace (a
-/// sandbox).
+/// Sets up an overlay's links and firewall rules on this host, even if the host has no container in the overlay.
 ///
 /// An overlay that has a container on this host needs no such setup. This function then only passes the overlay's
 /// settings to `overlay-agent`, and only for overlays with `ingress`.
@@ -102,17 +95,11 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
         return Ok(());
     }
 
-    // Postpone an overlay with IPv6 while Docker is starting. Its setup would turn on IPv6 forwarding for the whole
-    // host. If a starting Docker finds forwarding on, it does not protect the host with the `FORWARD` policy DROP.
     forwarding::check_docker_has_started(network)?;
-    // Enable IPv4 forwarding on each link, and leave `net.ipv4.ip_forward` unchanged. If Docker starts later and finds
-    // that sysctl on, it does not protect the host with the `FORWARD` policy DROP.
     connect_empty_sandbox(runtime, &forwarding::without_ip_forward(runtime, network)?)?;
     forwarding::enable_ipv4_on_links(network)
 }
 
-/// Creates an overlay's links and rules on this host, by calling ADD and then DEL for a temporary, empty network
-/// namespace. DEL keeps the links and rules if the overlay has the option `ingress` or `podNetwork`.
 fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let saved = empty_sandbox(network);
     let name = saved.id.container.clone();
@@ -130,8 +117,6 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
 
 /// Passes a network's settings to `overlay-agent`, if the network has the option `ingress`. The agent lacks these
 /// settings if it was started after the network's containers.
-///
-/// This function calls STATUS of the plugin `vxlan-overlay`, because the plugin then sends the settings to the agent.
 fn inform_agent(runtime: &Runtime, network: &NetworkConfig) {
     if !has_ingress(network) {
         return;
@@ -167,8 +152,7 @@ fn empty_sandbox_name(network: &str) -> String {
     format!("{EMPTY_SANDBOX_PREFIX}{:08x}", network_group(network))
 }
 
-/// Returns the attachment of the temporary, empty network namespace that [`join`] connects to an overlay in place of a
-/// container.
+/// Returns a `SavedResult` for the temporary sandbox of [`join`].
 fn empty_sandbox(network: &NetworkConfig) -> SavedResult {
     let name = empty_sandbox_name(&network.name);
     SavedResult {

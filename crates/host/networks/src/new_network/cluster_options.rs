@@ -1,7 +1,4 @@
 //! Selects and normalises the driver options (`-o KEY=VALUE`) that must be the same on all hosts of an overlay.
-//!
-//! The table `OPTIONS` describes every driver option. An entry's `scope` says whether the hosts must agree on that
-//! option.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +36,6 @@ fn normalize_unless_default(value: &str, default: DefaultValue) -> Option<String
         DefaultValue::On | DefaultValue::Off => {
             // Besides `true` and `false`, podman's option `isolate` can be `strict`, which cnm treats as `true`.
             let value = value == "strict" || parse_flag(value).ok()?;
-            // Keep the flag only if it differs from its default.
             (value != (default == DefaultValue::On)).then(|| value.to_string())
         }
         DefaultValue::Integer(default) => {

@@ -23,7 +23,6 @@ const VERSION: Version = Version::V1_0_0;
 /// The range of the default VNIs, which cnm derives from a hash of the network's name. A VNI that a user chooses below
 /// this range cannot collide with a default VNI.
 const DERIVED_VNIS: std::ops::Range<u32> = 4096..1 << 24;
-/// The plugin that limits the traffic of containers.
 const BANDWIDTH: &str = "bandwidth";
 /// The domain of the containers' names, as in podman's networks.
 const DNS_DOMAIN: &str = "dns.podman";
@@ -67,7 +66,6 @@ impl NewNetwork {
         let mut plugins = vec![driver_plugin];
         plugins.extend(self.chained_plugins(&options)?);
 
-        // Some `-o` options set keys of a chained plugin, such as the rate limits of `bandwidth`. Copy them there.
         for plugin in &mut plugins {
             let plugin_name = plugin["type"].as_str().unwrap_or_default();
             let Some(keys) = options.chained_plugin_keys.get(plugin_name) else { continue };
@@ -116,8 +114,8 @@ impl NewNetwork {
         Ok(plugins)
     }
 
-    /// Checks that the option `ingress` (the routing mesh) is not combined with `--internal` or `icc=false`. Either
-    /// would block the connections that the mesh forwards to containers.
+    /// Checks that the option `ingress` is not combined with `--internal` or `icc=false`. Either would block the
+    /// connections that the routing mesh forwards to containers.
     fn check_ingress(&self, options: &ParsedOptions) -> Result<(), NetworkError> {
         let (setting, reason) = if self.internal {
             ("--internal", "other machines cannot reach an internal network")
@@ -137,7 +135,6 @@ impl NewNetwork {
         for key in [bridge::GATEWAY_MODE_IPV4.name, bridge::GATEWAY_MODE_IPV6.name] {
             if !self.internal && options.keys.get(key) == Some(&json!("isolated")) {
                 let error = Error::config(format!("{key}: the gateway mode `isolated` needs an internal network"));
-                // In the message, replace the plugin's JSON key with the `-o` option that the user has typed.
                 return Err(options::replace_key_with_option(
                     error.with_details("add --internal"),
                     &self.options,
@@ -233,7 +230,6 @@ impl NewNetwork {
     }
 }
 
-/// Returns the configuration of the plugin `dnsname`, which provides container DNS.
 pub(crate) fn dns_plugin() -> Value {
     json!({"type": "dnsname", "domainName": DNS_DOMAIN, "capabilities": {"aliases": true}})
 }

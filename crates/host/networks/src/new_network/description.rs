@@ -15,8 +15,8 @@ pub struct NewSubnet {
     pub subnet: IpNet,
     /// The gateway's address. `None` selects the subnet's first address.
     ///
-    /// An overlay must have `None`, because it has no common gateway: each host has its own range of the subnet, and
-    /// uses that range's first address as its gateway.
+    /// An overlay must have `None`, because it has no common gateway: each host uses the first address of its host
+    /// subnet.
     pub gateway: Option<IpAddr>,
     /// The first and last address that containers may get. `None` allows the whole subnet.
     pub range: Option<(IpAddr, IpAddr)>,
@@ -56,9 +56,9 @@ pub struct NewNetwork {
 /// disables it. `None` means that the user has made no choice, so the `--subnet` flags decide.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Families {
-    /// Whether the network has IPv4 (`--ipv4`). `None` if the user has made no choice.
+    /// Whether the network has IPv4 (`--ipv4`).
     pub v4: Option<bool>,
-    /// Whether the network has IPv6 (`--ipv6`). `None` if the user has made no choice.
+    /// Whether the network has IPv6 (`--ipv6`).
     pub v6: Option<bool>,
 }
 
@@ -81,8 +81,6 @@ impl Families {
         Self { v4: self.v4.or(fallback.v4), v6: self.v6.or(fallback.v6) }
     }
 
-    /// Returns `Some(true)` if the user has enabled `family`, `Some(false)` if the user has disabled it, and otherwise
-    /// `None`.
     pub(crate) const fn get(self, family: Family) -> Option<bool> {
         if family.is_v6() { self.v6 } else { self.v4 }
     }

@@ -1,8 +1,7 @@
-//! Edits the JSON of a `.conflist`, a network's list of plugins. Code that only reads a network uses
-//! `cni_runtime::views`.
+//! Edits the JSON of a `.conflist`. Code that only reads a network uses `cni_runtime::views`.
 //!
 //! An edited list becomes either the network's file, or one container's copy, which is saved with the container's CNI
-//! result. The *main plugin* is the plugin that creates the container's interface, such as `bridge`.
+//! result.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -34,12 +33,11 @@ const OWN_HOST_OPTIONS: &str = "own_host_options";
 #[derive(Debug, Clone)]
 pub struct Conflist {
     pub(super) json: Value,
-    /// The position of the main plugin, which is the first plugin in the list other than `loopback`.
+    /// The position of the main plugin.
     main_index: usize,
 }
 
-/// The options of `cnm connect` that apply to one container: its gateway priority and its sysctls. They are stored in
-/// the copy of the conflist that is saved with the container's CNI result.
+/// The options of `cnm connect` that apply to one container: its gateway priority and its sysctls.
 pub(crate) struct EndpointSettings {
     pub(crate) gateway_priority: Option<i64>,
     pub(crate) sysctls: BTreeMap<String, String>,
@@ -59,7 +57,7 @@ impl EndpointSettings {
 }
 
 impl Conflist {
-    /// Wraps the JSON of a generated conflist. Its first plugin must be the main plugin, such as `bridge`.
+    /// Wraps the JSON of a generated conflist. Its first plugin must be the main plugin.
     pub(super) const fn new(json: Value) -> Self {
         Self { json, main_index: 0 }
     }
@@ -112,7 +110,7 @@ impl Conflist {
         keys
     }
 
-    /// Stores that `cnm network create` has created the network.
+    /// Marks the network as created by `cnm network create`.
     pub(crate) fn mark_created_by_cnm(&mut self) {
         self.json[CREATED_BY] = json!(CNM);
         // CRI-O calls GC when it starts, and lists only its own containers as valid. Without `disableGC`, that would
@@ -143,14 +141,13 @@ impl Conflist {
         }
     }
 
-    /// Stores that podman has created the network, and saves podman's `id` for it. Also saves the user's `options`, so
-    /// that `cnm network inspect` can show them.
+    /// Marks the network as created by podman, and saves podman's `id` for it. Also saves the user's `options`, so that
+    /// `cnm network inspect` can show them.
     pub(crate) fn mark_created_by_podman(&mut self, id: &str, options: &BTreeMap<String, String>) {
         self.mark_created_by_engine(PODMAN_ID, id, options);
     }
 
-    /// Stores that Docker has created the network, and saves Docker's `id` for it. Also saves the user's `options`, so
-    /// that `cnm network inspect` can show them.
+    /// Like `mark_created_by_podman`, but for Docker.
     pub(crate) fn mark_created_by_docker(&mut self, id: &str, options: &BTreeMap<String, String>) {
         self.mark_created_by_engine(DOCKER_ID, id, options);
     }
@@ -165,7 +162,7 @@ impl Conflist {
     }
 
     /// Removes the plugin `portmap` from a Docker network, because Docker publishes ordinary ports itself. `portmap`
-    /// stays only if it has `"ingress": true`, which publishes ports on all hosts of an overlay (the routing mesh).
+    /// stays only if it has `"ingress": true`.
     ///
     /// If `portmap` stays, it is moved to the end of the list. `dnsname` then runs before it, and registers the
     /// container's DNS names even if `portmap` fails.

@@ -1,11 +1,11 @@
 //! Parses the values of `--driver` and `--ipam-driver`.
 //!
-//! `--driver` needs a main plugin, which creates a container's interface, and `--ipam-driver` needs an IPAM plugin. CNI
-//! has no way to ask a plugin for its role. So this module lists the known plugins by role, to refuse a wrong choice.
+//! CNI has no way to ask a plugin for its role. So this module lists the known plugins by role, to refuse a wrong
+//! choice.
 
 use cni_runtime::runtime::Runtime;
 
-/// The known IPAM plugins. `--driver` refuses these names.
+/// The known IPAM plugins.
 const IPAM_PLUGINS: [&str; 5] = ["host-local", "host-local-ipam", "static", "dhcp", "whereabouts"];
 /// Binaries in the plugin directory that cannot be a driver, because they create no interface for a container.
 const WITHOUT_INTERFACE: [&str; 12] = [

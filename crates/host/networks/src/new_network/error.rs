@@ -23,7 +23,6 @@ pub enum Cause {
 }
 
 impl NetworkError {
-    /// Returns an error whose cause is the driver options with these `names`.
     pub(crate) fn of_options(names: &[&str], error: Error) -> Self {
         Self { error, cause: Cause::Options(names.iter().map(|name| (*name).to_owned()).collect()) }
     }

@@ -1,8 +1,4 @@
 //! Builds the `ipam` object of a new network from flags such as `--subnet`, `--ip-range` and `--ipam-opt`.
-//!
-//! Overlay networks are a special case, because each host has its own gateway address. An overlay's subnet is divided
-//! into *host subnets*, one for each host, and the option `hostPrefix` sets their prefix length. Each host assigns
-//! addresses from its own host subnet, and uses the first of these addresses as its containers' gateway.
 
 use std::net::IpAddr;
 
@@ -24,7 +20,6 @@ use super::parsed_options::{self, ParsedOptions};
 use super::routes::push;
 use crate::new_network::error::NetworkError;
 
-/// The destinations of the default routes of IPv4 and IPv6.
 const DEFAULT_ROUTES: [&str; 2] = ["0.0.0.0/0", "::/0"];
 
 impl NewNetwork {
@@ -38,8 +33,7 @@ impl NewNetwork {
         let ranges = self.subnets.iter().map(|subnet| Ok(json!([self.range_json(subnet, options.host_prefix)?])));
         let ranges = ranges.collect::<Result<Vec<Value>, Error>>()?;
         // The option `hostPrefix` may fit only some of the subnets. For example, `hostPrefix=26` splits an IPv4 /16
-        // into one /26 per host, but cannot split an IPv6 /64. `range_json` omits the option where it does not fit.
-        // Fail only if it fits no subnet.
+        // into one /26 per host, but cannot split an IPv6 /64. Fail only if it fits no subnet.
         if let Some(prefix) = options.host_prefix
             && ranges.iter().all(|set| set[0][HOST_PREFIX.name].is_null())
         {
@@ -144,7 +138,6 @@ pub(crate) fn dhcp_config(options: &ParsedOptions) -> Result<Value, NetworkError
     Ok(ipam)
 }
 
-/// Returns the addresses in a configuration of the IPAM plugin `static`.
 fn static_addresses(ipam: &Value) -> Vec<StaticAddress> {
     let Ok(ipam) = Json::parse(ipam.to_string().as_bytes()) else { return Vec::new() };
     IpamConf::new(Node::root(&ipam)).static_addresses()
@@ -236,31 +229,22 @@ impl NewNetwork {
 impl NewSubnet {
     /// Returns `requested`, the value of the option `hostPrefix`, if that option applies to this subnet.
     ///
-    /// In an overlay, each host gets its own range of the subnet, and the option sets the prefix length of these
-    /// ranges. The option does not apply if the subnet cannot be divided into ranges of that size, or if it has an
+    /// The option does not apply if the subnet cannot be divided into host subnets of that size, or if it has an
     /// `--ip-range`.
     fn host_prefix(&self, requested: Option<u8>) -> Option<u8> {
-        // Each host's range must be smaller than the whole subnet, and have at least four addresses.
+        // A host subnet must be smaller than the whole subnet, and have at least four addresses.
         let is_valid = |prefix: &u8| *prefix > self.subnet.prefix_len() && *prefix <= self.subnet.max_prefix_len() - 2;
         requested.filter(|prefix| self.range.is_none() && is_valid(prefix))
     }
 
-    /// Returns the gateway that an overlay container with `address` would have.
-    ///
-    /// Each host of an overlay assigns addresses from its own range, the host subnet. The first address of that range
-    /// is the gateway.
-    ///
-    /// - With `--ip-range`, that flag gives the host subnet.
-    /// - Otherwise, the host subnet is the subnet around `address` that has the prefix length `host_prefix`. For
-    ///   example, 10.1.2.7 with the prefix length 24 has the gateway 10.1.2.1. If `host_prefix` is `None` or does not
-    ///   fit this subnet, the default prefix length is used.
+    /// Returns the gateway that an overlay container with `address` would have: the first address of its host subnet.
+    /// With `--ip-range`, that flag gives the host subnet.
     fn overlay_gateway(&self, address: IpAddr, host_prefix: Option<u8>) -> Option<IpAddr> {
         match self.range {
             Some((first, _)) if first != self.subnet.network() => Some(first),
             // In this case, `--ip-range` begins with the subnet's network address, such as 10.1.0.0. That address
             // cannot be a gateway, so use the next one, 10.1.0.1.
             Some((_, last)) if last != self.subnet.broadcast() => first_address(self.subnet),
-            // There is no `--ip-range`, or it covers the whole subnet, which has the same effect.
             _ => {
                 let prefix = self.host_prefix(host_prefix).unwrap_or_else(|| default_host_prefix(self.subnet));
                 first_address(IpNet::new(address, prefix).ok()?)
@@ -294,11 +278,9 @@ impl Conflist {
         }
 
         for (key, value) in options {
-            // Store the option in `args`, exactly as the user has typed it.
             self.json["args"][IPAM_OPTIONS][key] = json!(value);
-            // Copy the option into the `ipam` object. Skip this for an `IpamDriver::Plugin`, because `plugin_conf` has
-            // already copied its options. A second copy of the option `routes` would overwrite the default routes that
-            // cnm has added in the meantime.
+            // Skip an `IpamDriver::Plugin`, because `plugin_conf` has already copied its options. A second copy of the
+            // option `routes` would overwrite the default routes that cnm has added in the meantime.
             if !matches!(driver, IpamDriver::Plugin(_)) {
                 self.main_plugin_mut()["ipam"][key] = parsed_options::json_or_text(value);
             }

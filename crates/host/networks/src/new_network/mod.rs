@@ -1,8 +1,4 @@
 //! Translates the options of `docker network create` and `podman network create` to a CNI configuration (`.conflist`).
-//!
-//! `NewNetwork` describes the requested network: its driver, subnets and options. The module `options` lists the known
-//! `-o KEY=VALUE` options, and `parsed_options` converts them to the plugins' keys. `conflist` then generates the
-//! configuration.
 
 mod cluster_options;
 mod conflist;

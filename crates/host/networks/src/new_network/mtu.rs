@@ -1,5 +1,4 @@
-//! Gives new bridge networks the MTU of the host's uplink (its interface to the internet), as podman does for its own
-//! networks.
+//! Gives new bridge networks the MTU of the host's uplink, as podman does for its own networks.
 //!
 //! A fixed MTU of 1500 would be too large if the uplink is a VPN. In rootless podman's network namespace, the uplink
 //! has an MTU of 65520, and an MTU of 1500 would make transfers take ten times as long.
@@ -39,7 +38,7 @@ impl Conflist {
     }
 }
 
-/// Sets the key `mtu` in the configuration of the plugin `bridge`. Does nothing for other plugins.
+/// Sets the key `mtu` in the configuration of the plugin `bridge`.
 ///
 /// If containers are already connected to the bridge, uses their MTU. Otherwise uses the uplink's MTU. Removes the key
 /// if that MTU is the default of 1500, or cannot be determined.

@@ -200,17 +200,15 @@ pub fn families(options: &BTreeMap<String, String>) -> Result<Families, NetworkE
     Ok(Families { v4: read(ENABLE_IPV4)?, v6: read(ENABLE_IPV6)? })
 }
 
-/// Returns all names of an option, given any one of them. Returns `None` if the driver has no such option.
+/// Returns all names of an option, given any one of them.
 pub(crate) fn names_of(driver: Driver, name: &str) -> Option<&'static [&'static str]> {
     find_option(driver, name).map(|option| option.names)
 }
 
-/// Returns the canonical name of an option, given any of its names.
 pub(crate) fn canonical_name_of(driver: Driver, name: &str) -> Option<&'static str> {
     find_option(driver, name).map(OptionSpec::canonical_name)
 }
 
-/// Finds a driver's option by any of its names.
 pub(super) fn find_option(driver: Driver, name: &str) -> Option<&'static OptionSpec> {
     OPTIONS.iter().find(|option| option.is_for(driver) && option.names.contains(&name))
 }

@@ -1,8 +1,4 @@
 //! Translates a new network's `-o KEY=VALUE` options to keys in the configuration of its CNI plugins.
-//!
-//! The table [`OPTIONS`] lists the known options. Each entry has a `Setting`, which says what the option changes: a
-//! key of the driver's plugin (such as `bridge`), a key of a chained plugin (such as `portmap`), or something that cnm
-//! handles itself.
 
 use std::collections::BTreeMap;
 
@@ -25,17 +21,17 @@ pub struct ParsedOptions {
     pub keys: Map<String, Value>,
     /// The configuration keys for the chained plugins, by plugin name.
     pub chained_plugin_keys: BTreeMap<&'static str, Map<String, Value>>,
-    /// The option `isolate`: whether other networks reach this network's containers only through published ports.
+    /// The option `isolate`.
     pub isolated: bool,
     /// Whether the network gives its containers a default route.
     pub default_route: bool,
     /// The metric of the default route, if the user has chosen one.
     pub metric: Option<u32>,
-    /// The prefix length of the address range (host subnet) that each host gets in an overlay.
+    /// The prefix length of an overlay's host subnets.
     pub host_prefix: Option<u8>,
 }
 
-/// Parses the `-o KEY=VALUE` options of a new network. Which options exist depends on the network's `driver`.
+/// Parses the `-o KEY=VALUE` options of a new network.
 ///
 /// # Errors
 /// If an option is unknown or unsupported for the driver, or if its value is invalid.
@@ -73,13 +69,10 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
                 keys.insert(key.name.to_owned(), to_json(key, value).map_err(context)?);
             }
             ReadByCnm => {
-                // This option is not passed to any plugin: cnm reads it elsewhere. The following calls parse the
-                // options of this kind (the driver's mode and the address families) only to report an invalid value.
+                // Parse these options here only to report an invalid value.
                 driver.with_mode(options)?;
                 families(options)?;
                 if name == INTERFACE_PREFIX {
-                    // The value is a prefix for interface names: `net` gives `net0`, `net1` and so on. Check that it
-                    // gives a valid name.
                     cni_protocol::validate_ifname(&format!("{value}0")).map_err(context)?;
                 }
             }

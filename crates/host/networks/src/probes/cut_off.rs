@@ -1,8 +1,7 @@
-//! Explains why the host has dropped a test packet (a probe) between a container and the outside, and advises the user
-//! what to do. The input is a [`Cause`]: the result of tracing the packet through the host's firewall.
+//! Explains why the host has dropped a probe between a container and the outside, and advises the user what to do.
 //!
-//! A common cause is a *default drop*: another firewall's forward chain drops the packet by its policy or by a
-//! catch-all rule. cnm normally adds accept rules to such a chain, except in these cases:
+//! A common cause is a default drop: another firewall's forward chain drops the packet by its policy or by a catch-all
+//! rule. cnm normally adds accept rules to such a chain, except in these cases:
 //!
 //! - The chain's table is listed under `forbiddenTables` in the host's firewall settings.
 //! - The chain's table looks like a VPN's kill switch, because it blocks the host's own packets, too.
@@ -68,11 +67,7 @@ pub(super) fn explain(
     }
 
     match cause.rule.as_deref() {
-        // More specific advice exists only for a packet that a forward chain's policy or catch-all rule has dropped. In
-        // all other cases, leave `msg` and `advice` as they are.
         _ if !is_default_drop => {}
-        // cnm deliberately adds no accept rules to this table, because the table is listed in `forbiddenTables` or may
-        // be a VPN's kill switch.
         Some(rule) if rule.matched.is_in_excluded_table(family)? => {
             let reason = if is_forbidden_table {
                 "is in forbiddenTables"
@@ -92,8 +87,7 @@ pub(super) fn explain(
                 );
             }
         }
-        // This is cnm's Kubernetes pod network. The pod of cnm's DaemonSet should have added accept rules to the chain,
-        // so refer the user to that pod's log.
+        // The pod of cnm's DaemonSet should have added accept rules to the chain, so refer the user to that pod's log.
         _ if has_pod_routes(network) => {
             let all_pods = pod_routes::accepted_subnet(subnet).ok().flatten().unwrap_or(subnet);
             advice =
@@ -152,7 +146,6 @@ fn has_accept_rules(network: &NetworkConfig, family: Family) -> bool {
         || has_pod_routes(network)
 }
 
-/// Returns the advice to add the plugin `firewall`, which makes cnm add accept rules for the network.
 fn firewall_plugin_advice(network: &NetworkConfig) -> String {
     let has_file = !network.file.as_os_str().is_empty();
     let file = if has_file { network.file.to_string_lossy() } else { "the network's configuration".into() };

@@ -29,11 +29,11 @@ pub enum ProbedPorts {
     None,
     /// Only the ports that this host's containers publish in the networks that are being checked.
     OfNetworks,
-    /// All published ports, including the ports that this host forwards to containers on other hosts (routing mesh).
+    /// All published ports, including the ports that this host forwards to containers on other hosts.
     All,
 }
 
-/// The results of the test packets (probes) that check whether connections pass the host's routes and firewalls.
+/// The results of the probes.
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Probes {
@@ -43,7 +43,7 @@ pub struct Probes {
     pub ports: Vec<ProbedConnection>,
     /// What could not be probed, with the reason.
     pub not_probed: Vec<String>,
-    /// The networks whose containers cannot open a connection to the outside.
+    /// The networks that are cut off.
     #[serde(skip)]
     pub cut_off: Vec<CutOff>,
     /// Warnings about the firewall for networks that could not be probed, each with the network's name.
@@ -93,7 +93,7 @@ pub fn run(networks: &[NetworkConfig], saved_results: &[SavedResult], ports: Pro
     results
 }
 
-/// The state of one run of the probes. The modules `outbound` and `ports` add the methods that send them.
+/// The state of one run of the probes.
 struct Prober<'a> {
     host: &'a Namespace,
     /// Sends and traces the test packets. Tracing adds temporary nftables chains, so this is `None` until the first
@@ -104,7 +104,6 @@ struct Prober<'a> {
 }
 
 impl<'a> Prober<'a> {
-    /// Returns the sender of the test packets, and starts it on first use.
     fn sender(&mut self) -> Result<&mut HostProbes<'a>, Error> {
         let sender = self.sender.take().map_or_else(|| HostProbes::start(self.host), Ok)?;
         Ok(self.sender.insert(sender))

@@ -1,8 +1,7 @@
-//! Sends test packets (probes) to find out whether the host forwards a network's connections to the outside.
+//! Sends probes to find out whether the host forwards a network's connections to the outside.
 //!
-//! A probe has a container's address as its source, and a made-up outside address as its destination. It never leaves
-//! the host. If all of a network's probes are dropped, the network is reported as "cut off", unless it seems to be
-//! isolated on purpose.
+//! A probe has a container's address as its source, and a made-up outside address as its destination. If all of a
+//! network's probes are dropped, the network is reported as "cut off", unless it seems to be isolated on purpose.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -42,8 +41,7 @@ impl Prober<'_> {
             self.probe_family(network, &Vec::from_iter(of_family.take(CONTAINERS_PER_NETWORK)))?;
         }
 
-        // If the host routes this network but no probe could be sent, record the reason. As a substitute for the probe,
-        // read the firewall's rules, and warn if they drop forwarded packets by default.
+        // As a substitute for the probe, read the firewall's rules, and warn if they drop forwarded packets by default.
         if self.results.outbound.len() == probed_before && forwarding_device(network).is_some() {
             let reason = if clients.is_empty() { "it has no running container" } else { "the host has no uplink" };
             self.results.not_probed.push(format!("network {name}: {reason}"));
@@ -79,12 +77,7 @@ impl Prober<'_> {
             // `find_outside_addresses` returns the `INTERNET` addresses only if the host has a default route.
             let host_has_default_route = INTERNET.contains(&to.ip());
             let expects_internet = first_client.has_default_route && host_has_default_route;
-            // All probes were dropped, but the network may be isolated on purpose. So report it as cut off only in
-            // these cases:
-            // - Both the container and the host have a default route, so Internet access is expected.
-            // - A chain's policy or a catch-all rule has dropped the probe.
-            //
-            // Even then, do not report a drop by a Kubernetes NetworkPolicy, because such a drop is intended.
+            // All probes were dropped, but the network may be isolated on purpose, as by a Kubernetes NetworkPolicy.
             if (expects_internet || cut_off.is_default_drop) && !cause.is_network_policy {
                 self.results.cut_off.push(cut_off);
             }
@@ -93,7 +86,6 @@ impl Prober<'_> {
         Ok(())
     }
 
-    /// Probes a TCP connection from one container to the HTTPS port of `outside_address`.
     fn probe_container(
         &mut self,
         (saved, routed): &Client<'_>,
@@ -101,7 +93,6 @@ impl Prober<'_> {
     ) -> Result<ProbedConnection, Error> {
         let entrance = Entrance {
             device: routed.gateway_link,
-            // If the container's veth is a port of the gateway's bridge, the probe enters through that port.
             port: (routed.veth.master == routed.gateway_link.index).then_some(routed.veth),
             sender: container::mac(saved).and_then(|mac| mac.parse().ok()),
         };

@@ -1,7 +1,4 @@
 //! The part of `cnm status` that tests whether another machine could reach the published ports.
-//!
-//! For each port, cnm injects a test packet (a *probe*) on this host, with a made-up outside address as its source. It
-//! then observes whether the routes and firewall rules would deliver the probe to a container.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -23,8 +20,6 @@ use crate::probes::routed::examine_output;
 const MAX_PORTS: usize = 20;
 
 impl Prober<'_> {
-    /// Probes the published ports that `selection` asks for, at most [`MAX_PORTS`], and adds the outcomes to
-    /// `self.results`.
     pub(super) fn probe_ports(&mut self, networks: &[NetworkConfig], selection: ProbedPorts) -> Result<(), Error> {
         if selection == ProbedPorts::None {
             return Ok(());
@@ -41,7 +36,7 @@ impl Prober<'_> {
         ports.sort_by_key(|port| (port.port, port.protocol, port.target));
         // Only the first `MAX_PORTS` ports are probed, and they should cover as many networks and containers as
         // possible. So sort the ports into three groups: one port per network, then one port per remaining container,
-        // then all other ports. The sort key is (network seen before, container seen before), and `false` sorts first.
+        // then all other ports.
         let mut seen_networks = HashSet::new();
         let mut seen_containers = HashSet::new();
         ports.sort_by_cached_key(|port| {
@@ -104,8 +99,8 @@ impl Prober<'_> {
         Ok(first_failure)
     }
 
-    /// Returns the reason why the probe (test packet) for a published port has failed. Returns `None` if the probe has
-    /// succeeded, which means that the host would deliver it to a container.
+    /// Returns the reason why the probe for a published port has failed. Returns `None` if the probe has succeeded,
+    /// which means that the host would deliver it to a container.
     fn find_cause(&self, port: &Redirection, observation: Observation) -> Option<Cause> {
         let (address, nat_rule_text, output) = match observation {
             Observation::Passed { destination, redirection, output } => (destination.ip(), redirection, output),
@@ -114,13 +109,10 @@ impl Prober<'_> {
         // The probe may go to any container of this host, not only to `port.target`: an overlay with `ingress`
         // load-balances a published port over several containers.
         if let Some(server) = self.saved_results.iter().find(|server| server.ips().any(|ip| ip == address)) {
-            // Check that the packet leaves through the link that leads to this container.
             return examine_output(self.host, server, output);
         }
-        // The destination is not a known container of this host. The probe still counts as a success in two cases:
-        // - It goes to the port's target.
-        // - It goes to a container on another host. The routing mesh (`ingress`) sends such packets to an address in
-        //   the reserved range `ingress_addresses`, instead of the container's own address.
+        // The routing mesh sends the packets for a container on another host to an address in the reserved range
+        // `ingress_addresses`, instead of the container's own address.
         if address == port.target.ip() || ingress_addresses(Family::of(address)).contains(&address) {
             return None;
         }

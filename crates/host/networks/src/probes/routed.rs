@@ -2,8 +2,6 @@
 //!
 //! `cnm status` checks the host's routes to these addresses, and tests whether the host forwards packets from them to
 //! the outside. It skips other addresses, such as a macvlan container's, because the host does not route their traffic.
-//!
-//! An *attachment* is one container's connection to one network.
 
 use std::net::IpAddr;
 
@@ -74,12 +72,9 @@ fn find_veth<'a>(host: &'a Namespace, saved: &SavedResult) -> Option<&'a Link> {
 }
 
 /// Whether the host's `link` is on the same Ethernet segment as a container. `veth` is the host's end of the
-/// container's veth pair. The result is true in three cases:
-///
-/// - `link` is `veth` itself.
-/// - `link` is the container's bridge.
-/// - `link` is one end of a second veth pair, whose other end is a port of the container's bridge. An example is
-///   `<bridge>.<vlan>`, the link that has the gateway address in a network with a VLAN.
+/// container's veth pair. Besides `veth` itself and the bridge, that includes one end of a second veth pair, whose
+/// other end is a port of the container's bridge. An example is `<bridge>.<vlan>`, the link that has the gateway
+/// address in a network with a VLAN.
 fn is_on_same_segment(host: &Namespace, link: &Link, veth: &Link) -> bool {
     if link.index == veth.index || link.index == veth.master {
         return true;

@@ -1,10 +1,4 @@
 //! Removes networks: their configuration files, links, firewall rules and address reservations.
-//!
-//! Docker, podman and the `cnm` command can share an overlay on one host, each with its own configuration file. The
-//! overlay's links stay until the last of these files is removed.
-//!
-//! Each host of an overlay reserves address ranges for its own containers (host subnets). When the host removes the
-//! overlay, it releases these ranges through the daemon `overlay-agent`.
 
 pub mod prune;
 mod pruner;
@@ -98,8 +92,8 @@ pub fn check_has_no_file(runtime: &Runtime, listed: &[NetworkConfig], argument: 
     Err(error.with_details(format!("cnm does not use its file {}; remove it with its own runtime", file.display())))
 }
 
-/// Removes an overlay for which cnm finds no configuration file on this host. Releases the address ranges that this
-/// host has reserved in the overlay, and reports the removal to the cluster.
+/// Removes an overlay for which cnm finds no configuration file on this host. Releases this host's host subnets in the
+/// overlay, and reports the removal to the cluster.
 ///
 /// # Errors
 /// If a container on this host is connected to the overlay. This is possible if the overlay does have a configuration
@@ -137,9 +131,6 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         runtime.note(format!("{name} stays on this host, because {engine} still uses this network"));
         return delete_file(network).map(|()| Report::new(name));
     }
-    // Remove the temporary network namespace that a killed cnm process may have left connected to this network. cnm
-    // connects such a namespace in place of a container, to create the links that an overlay's routing mesh (the option
-    // `ingress`) needs on a host without containers.
     match ingress::remove_stale_sandbox(runtime, network) {
         Err(error) if if_in_use == IfInUse::Force => warn_of_stale_state(runtime, &error),
         removed => removed?,
@@ -148,12 +139,9 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         check_unused(runtime, network)?;
     }
 
-    // Clean up the network as `cnm prune` does. With `--force`, also disconnect the running containers.
     let options = PruneOptions { all: if_in_use == IfInUse::Force, ..PruneOptions::default() };
     let pruned = match Pruner::new(runtime, &options, name)?.prune_network(network) {
-        // Go on with the removal despite the error in two cases:
-        // - The user has given `--force`.
-        // - The configuration is invalid. ADD would refuse it too, so it cannot be used to connect containers.
+        // Go on if the configuration is invalid: ADD would refuse it too, so it cannot be used to connect containers.
         Err(error) if if_in_use == IfInUse::Force || is_invalid_configuration(&error) => {
             warn_of_stale_state(runtime, &error);
             Report::new(name)
@@ -161,7 +149,6 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         pruned => pruned?,
     };
 
-    // Delete the address reservations of the IPAM plugin `host-local`.
     let data_dir = network.ipam().and_then(|ipam| ipam.data_dir());
     host_local::delete_network(data_dir, name)?;
     if has_pod_routes(network) {
@@ -175,8 +162,6 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     // If this process is killed here, the user can finish the removal even without the configuration file. `cnm prune`
     // deletes the links. For an overlay, a second `cnm network rm` releases this host's address ranges.
     let still_connected = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?.kept;
-    // For an overlay, release the address ranges that this host has reserved for its containers, and report the removal
-    // to the other hosts.
     if definitions::is_agent_overlay(network) {
         definitions::forget(runtime, name);
         // The user may already have created a new overlay with the same name. This can happen with podman, because
@@ -201,10 +186,9 @@ fn warn_of_stale_state(runtime: &Runtime, error: &Error) {
 
 /// Disconnects the containers that use cnm's own configuration file of a shared overlay.
 ///
-/// Docker, podman and `cnm` can share an overlay on one host, each with its own configuration file. `cnm network rm`
-/// then deletes only the file from `cnm network create`, and leaves the links for Docker or podman. The containers that
-/// use this file must not stay connected: when Docker or podman later removes the overlay, the cleanup would take them
-/// for stale state.
+/// `cnm network rm` deletes only the file from `cnm network create`, and leaves the links for Docker or podman. The
+/// containers that use this file must not stay connected: when Docker or podman later removes the overlay, the cleanup
+/// would take them for stale state.
 ///
 /// Does nothing if `network` was not created by `cnm network create`, for example if it is Docker's configuration.
 fn disconnect_cnm_containers(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
@@ -221,8 +205,6 @@ fn disconnect_cnm_containers(runtime: &Runtime, network: &NetworkConfig, if_in_u
         refuse_running(&network.name, &saved_results)?;
     }
     let locator = Locator::default();
-    // The saved path of a container's network namespace may lead to another container's namespace by now. `resolve`
-    // corrects or clears such a path, so that DEL cannot delete the other container's links.
     saved_results.iter().try_for_each(|saved| detach(runtime, &locator.resolve(saved)))
 }
 
@@ -230,7 +212,6 @@ fn delete_file(NetworkConfig { file, .. }: &NetworkConfig) -> Result<(), Error> 
     system::file::remove(file).map_err(|error| Error::io("delete", file, error))
 }
 
-/// Checks that no container is connected to a network.
 fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
     let saved_results = runtime.saved_results_of(name)?;

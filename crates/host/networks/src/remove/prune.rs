@@ -1,9 +1,5 @@
 //! Selects the networks for `cnm prune`: those that may have stale state of deleted containers, and those that no
 //! container uses. The module `pruner` cleans up each network.
-//!
-//! *Stale state* is the links, rules and addresses that a deleted container has left behind. cnm learns about
-//! containers from two sources: the ADD results that runtimes have saved (*attachments*), and the links that exist in
-//! the kernel (*endpoints*).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +21,6 @@ use crate::store;
 
 /// How long the kernel may need to delete a network namespace after its bind mount was removed.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often to poll whether the kernel has deleted a network namespace.
 const DELETION_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Waits until the kernel has destroyed the network namespaces whose paths were just deleted. Until then, the links of
@@ -44,7 +39,6 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
     // Poll instead of waiting for a notification. A macvlan container has no link on the host, so the host gets no
     // notification when that container's namespace is destroyed.
     try_wait_until(DELETION_TIMEOUT, DELETION_INTERVAL, || {
-        // Open no sandbox (first `None`), and list the endpoints of all networks (second `None`).
         let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
         deleted.retain(|saved| connected.contains(&saved.id));
         Ok(deleted.is_empty())
@@ -62,8 +56,8 @@ pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     used_networks.extend(connected.iter().map(|endpoint| &endpoint.network));
 
     let mut networks = store::networks(runtime)?;
-    // A network with `ingress` (the routing mesh) counts as used even without local containers: this host publishes the
-    // ports of other hosts' containers.
+    // A network with `ingress` counts as used even without local containers: this host publishes the ports of other
+    // hosts' containers.
     networks.retain(|network| {
         network.metadata.origin == Origin::Cnm
             && !has_ingress(network)
@@ -118,7 +112,6 @@ pub fn prune_all(
     let mut results = Vec::new();
     for network in progress::count("network", store::networks(runtime)?) {
         let has_state = networks_with_state.remove(&network.name);
-        // The built-in networks are `bridge`, `host` and `none`. Skip them unless they have links or saved results.
         let is_unused_built_in = network.is_built_in() && !has_state;
         if !is_unused_built_in && !skipped.contains(&network) && !multus_networks.contains(&network.name) {
             results.push(Pruner::with_lock(runtime, options, &network.name, |pruner| pruner.prune_network(&network)));

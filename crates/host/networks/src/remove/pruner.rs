@@ -1,8 +1,5 @@
 //! Removes the stale state of deleted containers from one network, for `cnm prune` and `cnm network rm`.
 //!
-//! An *attachment* is one container's connection to a network, for which the runtime normally saves a CNI result. Its
-//! *endpoint* is the container's interface in the kernel.
-//!
 //! Pruning first calls DEL for each attachment whose endpoint is gone, and then calls each plugin's GC. GC removes the
 //! state of every attachment that is not listed in `cni.dev/valid-attachments`. To protect running containers, pruning
 //! puts two kinds of attachments on that list: those with a saved result that are still in use, and those that have an
@@ -87,7 +84,6 @@ impl Report {
         Self { network: network.to_owned(), ..Self::default() }
     }
 
-    /// Returns this report if `errors` is empty, and otherwise one error that combines them.
     fn or_errors(self, errors: &[Error]) -> Result<Self, Error> {
         if errors.is_empty() { Ok(self) } else { Err(join_errors(errors).context(format!("network {}", self.network))) }
     }
@@ -98,21 +94,19 @@ impl Report {
     }
 }
 
-/// Removes the stale state of deleted containers from one network.
+/// Prunes one network.
 pub(crate) struct Pruner<'a> {
     runtime: &'a Runtime,
     options: &'a PruneOptions,
-    /// The saved results of the network.
     saved_results: Vec<SavedResult>,
-    /// The network's endpoints (container interfaces), as found in the kernel. This includes containers for which cnm
-    /// finds no saved CNI result, for example because their runtime saves its results in another directory.
+    /// The network's endpoints, as found in the kernel. This includes containers for which cnm finds no saved CNI
+    /// result, for example because their runtime saves its results in another directory.
     connected: Vec<AttachmentId>,
-    /// Finds the network namespace and the link of a saved result.
     locator: Locator,
 }
 
 impl<'a> Pruner<'a> {
-    /// Reads the attachments of a network.
+    /// Reads the saved results and the endpoints of a network.
     pub(crate) fn new(runtime: &'a Runtime, options: &'a PruneOptions, network: &str) -> Result<Self, Error> {
         let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(network))?;
         let content = runtime.cache.read_network(network)?;
@@ -124,8 +118,8 @@ impl<'a> Pruner<'a> {
         Ok(Self { runtime, options, saved_results: content.saved_results, connected, locator: Locator::default() })
     }
 
-    /// Locks a network, reads its attachments, and calls `prune`. Without the lock, `cnm connect` could add a container
-    /// after the attachments were read, and GC would disconnect that container.
+    /// Locks a network, reads its saved results, and calls `prune`. Without the lock, `cnm connect` could add a
+    /// container after they were read, and GC would disconnect that container.
     pub(super) fn with_lock(
         runtime: &'a Runtime,
         options: &'a PruneOptions,
@@ -171,8 +165,8 @@ impl<'a> Pruner<'a> {
         }
 
         let mut valid_attachments = self.valid_attachments(&report.kept);
-        // While Docker starts or stops a container in an overlay, the container's address is reserved under a dummy
-        // container id (a placeholder). List these ids as valid, so that GC keeps their addresses.
+        // While Docker starts or stops a container in an overlay, the container's address is reserved under a
+        // placeholder. List these ids as valid, so that GC keeps their addresses.
         if definitions::is_agent_overlay(network) || network.metadata.origin == Origin::Docker {
             for id in recent_placeholders(&network.name)? {
                 valid_attachments.push(json!({"containerID": id, "ifname": PLACEHOLDER_IFNAME}));
@@ -187,8 +181,6 @@ impl<'a> Pruner<'a> {
     /// why the others were skipped.
     fn call_gc(&self, network: &NetworkConfig, valid_attachments: &[Value], report: &mut Report) -> Vec<Error> {
         let mut errors = Vec::new();
-        // `CNI_PATH` may have two plugins of the same name: cnm's and another project's. Prefer cnm's plugins if the
-        // network is an overlay or uses keys that only cnm supports.
         let runtime = &self.runtime.for_network(network);
         let mut notes = Vec::new();
         for plugin in &network.plugins {
@@ -269,18 +261,13 @@ impl<'a> Pruner<'a> {
         errors
     }
 
-    /// Calls DEL for one attachment.
     fn detach(&self, saved: &SavedResult) -> Result<(), Error> {
-        // The saved namespace path may meanwhile lead to another container, whose links DEL would then delete. So
-        // correct or clear the path if it is outdated.
         let resolved = self.locator.resolve(saved);
         let _lock = lock(&resolved.netns)?;
         detach(self.runtime, &resolved)
     }
 
-    /// Whether pruning must keep an attachment, for one of two reasons:
-    /// - `--keep` names the attachment.
-    /// - The container is still connected, and the user has not given `--all`.
+    /// Whether `--keep` names the attachment, or its container is still connected and the user has not given `--all`.
     fn must_keep(&self, saved: &SavedResult) -> bool {
         let AttachmentId { container, ifname, .. } = &saved.id;
         if self.options.keep.iter().any(|keep| keep.matches(container, ifname)) {

@@ -44,7 +44,7 @@ use crate::store;
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RevertReport {
-    /// The containers that work without cnm. The plugins that take over from cnm can disconnect and reconnect them.
+    /// The containers that work without cnm.
     pub handed_over: Vec<Container>,
     /// The containers that still depend on cnm, and must be restarted.
     pub to_restart: Vec<Container>,
@@ -63,8 +63,8 @@ pub struct Container {
     pub reasons: Vec<String>,
 }
 
-/// Converts the firewall rules of running containers, so that the plugins that replace cnm's (usually the reference
-/// plugins) can disconnect these containers. Calling it again is safe.
+/// Converts the firewall rules of running containers, so that the successors can disconnect these containers. Calling
+/// it again is safe.
 ///
 /// If cnm's package is about to be removed, `removed_directory` is the package's plugin directory.
 ///
@@ -103,7 +103,6 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
             continue;
         }
 
-        // Use the current path of the container's network namespace, because the saved path may be outdated.
         let located = saved.with_netns(&endpoint.netns);
         let stored_network = networks.iter().find(|network| network.name == saved.id.network);
         let reasons = match network_of(runtime, saved) {
@@ -120,8 +119,7 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
         containers.push(Container { container: container::describe(saved), network: located.id.network, reasons });
     }
 
-    // The loop above finds only the containers whose runtime has saved the result of ADD. Find cnm's other containers
-    // by their links in the kernel, and report them, too.
+    // The loop above finds only the containers whose runtime has saved the result of ADD.
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {
         if saved_results.iter().all(|saved| saved.id.container != endpoint.container) {
             containers.push(Container {
@@ -151,20 +149,19 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
     Ok(RevertReport { handed_over, to_restart, networks_to_change })
 }
 
-/// Whether cnm's nftables tables have rules for a container's published ports. The reference `portmap` cannot delete
-/// such rules.
+/// Whether cnm's nftables tables have rules for a container's published ports.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PortRules {
     InCnmTables,
     NoneOrElsewhere,
 }
 
-/// Finds the successors, the plugins that runtimes will call in place of cnm's, and hands containers over to them.
+/// Finds the successors and hands containers over to them.
 struct Successors<'a> {
     runtime: &'a Runtime,
     /// The plugin directory of cnm's package, if the package is about to be removed.
     removed_directory: Option<&'a Path>,
-    /// A cache of the binaries that will replace cnm's plugins, by plugin name.
+    /// A cache of the successors, by plugin name.
     by_name: BTreeMap<String, Successor>,
     /// The CNI versions that other projects' plugins support, by the path of the binary.
     versions: BTreeMap<PathBuf, Vec<String>>,
@@ -333,8 +330,7 @@ impl Successors<'_> {
 /// Determines which binary, if any, runtimes will execute for the plugin `name` after cnm is uninstalled. `path` is the
 /// plugin search path, like `CNI_PATH`.
 ///
-/// If cnm's package is about to be removed, `removed_directory` is the package's plugin directory. cnm's binaries in
-/// that directory still exist, but they will be deleted with the package.
+/// cnm's binaries in `removed_directory` still exist, but they will be deleted with the package.
 fn find_successor(path: &str, removed_directory: Option<&Path>, name: &str) -> Successor {
     // If the plugin is in the directory of cnm's package, the runtime may be configured to search only that directory.
     // In that case, another project's binary in a different directory cannot be relied on as the successor.
@@ -380,7 +376,6 @@ fn describe_own_keys(name: &str, conf: &Node<'_>) -> Option<String> {
 /// DEL of these plugins fails if the rules are missing.
 fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, saved: &SavedResult) -> Result<(), Error> {
     let conf = driver.driver_conf();
-    // `host_link` is the name that cnm gives to the host's end of the container's veth pair.
     let is_connected_by_cnm = saved_veths(saved).any(|name| name == saved.id.host_link());
     // The reference plugins' rules masquerade with the outgoing interface's address. Do not add them if the network has
     // a fixed outbound address or a gateway mode without NAT, because they would override that setting.
@@ -396,8 +391,8 @@ fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, saved: &Sa
     Ok(firewall.masquerade_by_iptables(&saved.id, &addresses)?)
 }
 
-/// Publishes a container's ports again with `binary`, the `portmap` that replaces cnm's. Then deletes the ports from
-/// cnm's nftables tables.
+/// Publishes a container's ports again with `binary`, the successor's `portmap`. Then deletes the ports from cnm's
+/// nftables tables.
 fn convert_ports(
     runtime: &Runtime,
     firewall: &mut HostFirewall,

@@ -2,9 +2,6 @@
 //!
 //! [`check_unused`] first makes sure that no container, and no Docker or podman network, still needs cnm.
 //! [`clear_host`] then does the removal.
-//!
-//! Containers are found mainly by their *saved results*: the output of each ADD, which the runtime stores in
-//! `/var/lib/cni/results`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -56,7 +53,6 @@ const OWN_STATE: [&str; 7] = [
     "/run/overlay-agent.drained",
     "/run/docker/plugins/cnm-overlay.sock",
 ];
-/// The maximum number of containers that an error message lists.
 const MAX_NAMED_CONTAINERS: usize = 5;
 
 /// A report for `cnm uninstall` of what [`clear_host`] has removed, or would remove.
@@ -77,20 +73,15 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     let mut saved_results = runtime.complete_saved_results()?;
     let locator = Locator::default();
     let networks = store::networks(runtime)?;
-    // Reduce the list to the running containers that depend on cnm. These containers prevent the uninstallation.
     saved_results.retain(|saved| {
         let endpoint = locator.locate(saved);
-        // Find out whether the interface may be managed by something other than cnm. There are two such cases:
-        // - The link state is `Foreign`: another project's plugin has connected the container, or the link could not be
-        //   examined.
-        // - The interface is a pod's `lo`.
         let is_foreign = endpoint.link_state == LinkState::Foreign || saved.is_loopback();
         endpoint.is_in_use && !(is_foreign && works_without_cnm(runtime, &networks, saved))
     });
     let mut connected: Vec<String> =
         saved_results.iter().map(|saved| format!("{} in {}", container::describe(saved), saved.id.network)).collect();
-    // `saved_results` comes from the ADD results that runtimes save in `/var/lib/cni/results`, so it misses a container
-    // that has no file there. Find such containers by their links in the kernel, in all networks.
+    // `saved_results` misses a container that has no file in `/var/lib/cni/results`. Find such containers by their
+    // links in the kernel, in all networks.
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {
         if saved_results.iter().all(|saved| saved.id.container != endpoint.container) {
             connected.push(format!("{} in {}", endpoint.container, endpoint.network));
@@ -149,7 +140,6 @@ pub fn plan(runtime: &Runtime) -> Result<Cleared, Error> {
     Ok(Cleared { networks, has_left_cluster: membership::is_member() })
 }
 
-/// Whether `cnm network create` has written the file of a network.
 fn is_created_by_cnm(network: &NetworkConfig) -> bool {
     network.metadata.origin == Origin::Cnm && !network.is_built_in()
 }
@@ -198,8 +188,6 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     }
 
     let mut host = Linux::open(None)?;
-    // Delete the stale state of all networks that were not removed above. Collect their names from two sources: the
-    // links in the kernel, and the ADD results that runtimes have saved.
     let mut stale_networks: BTreeSet<String> = lifecycle::networks_with_links(&mut host)?.into_iter().collect();
     let saved_results = runtime.complete_saved_results()?;
     let locator = Locator::default();
@@ -216,14 +204,12 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
                  {name} may remain"
             ));
         }
-        // Delete the network's links on the host, such as its bridge. The call to `prune` is not enough: if the network
-        // has the option `ingress`, `prune` keeps the links even when no container is left.
+        // If the network has the option `ingress`, `prune` keeps the links even when no container is left.
         lifecycle::delete_unused_links(&mut host, &name)?;
     }
 
     if has_built_in_bridge {
-        // Delete the address reservations of `bridge`, the built-in network that has no configuration file. `None`
-        // selects host-local's default `dataDir`.
+        // `None` selects host-local's default `dataDir`.
         host_local::delete_network(None, default_bridge::NAME)?;
     }
     Ok(removed)
@@ -251,7 +237,6 @@ fn delete_tunnels(host: &mut dyn Kernel) -> Result<(), Error> {
     Ok(host.apply(Netns::Host, &changes).into_iter().collect::<Result<(), _>>()?)
 }
 
-/// Deletes a file, or a directory with its content.
 fn delete_path(path: &Path) -> Result<(), Error> {
     let result = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
     match result {

@@ -16,8 +16,8 @@ use model::{Kernel, Link, LinkName, Netns};
 /// Looks for an unknown container that the reference plugin `bridge` or `ptp` has connected to `network`. Returns the
 /// name of the container's host veth.
 ///
-/// A container is *unknown* if no saved CNI result names its veth. `known_results` holds the results that the
-/// caller has read earlier. They still count as saved, even if their files have been deleted since.
+/// `known_results` holds the results that the caller has read earlier. They still count as saved, even if their files
+/// have been deleted since.
 pub(super) fn find_veth(
     runtime: &Runtime,
     network: &NetworkConfig,

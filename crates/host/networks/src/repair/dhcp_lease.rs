@@ -1,5 +1,5 @@
-//! Detects that a DHCP server has changed a container's address or routes since ADD. The CNI result that was saved
-//! after ADD is then outdated, so this module builds an updated result for `cnm repair`.
+//! Detects that a DHCP server has changed a container's address or routes since ADD. The saved result is then outdated,
+//! so this module builds an updated result for `cnm repair`.
 
 use cni_protocol::{AddResult, Code, Error, Ip};
 use cni_runtime::cache::SavedResult;
@@ -11,16 +11,16 @@ use model::interface::addresses_of;
 /// The error code with which CHECK reports a difference from the expected state.
 const DIFFERENCE: Code = Code::Other(100);
 
-/// An attachment whose saved result no longer matches its DHCP lease.
+/// A saved result that no longer matches its DHCP lease.
 pub(crate) struct ChangedLease {
-    /// The attachment, with its result updated to the lease's address and routes.
+    /// The saved result, updated to the lease's address and routes.
     pub(crate) saved: SavedResult,
     /// Says what the DHCP server has changed. `cnm repair` reports this error in the same way as an error from CHECK.
     pub(crate) difference: Error,
 }
 
-/// Compares the CNI result that was saved for an attachment with the attachment's current DHCP lease. Returns `None` if
-/// they agree, or if the network does not use DHCP.
+/// Compares a saved result with the attachment's current DHCP lease. Returns `None` if they agree, or if the network
+/// does not use DHCP.
 pub(crate) fn find_change(runtime: &Runtime, saved: &SavedResult) -> Result<Option<ChangedLease>, Error> {
     let network = match network_of(runtime, saved) {
         Ok(network) => network,

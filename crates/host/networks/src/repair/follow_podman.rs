@@ -1,6 +1,5 @@
-//! Detects which overlays podman has created or removed, because podman does not notify its drivers of that. cnm keeps
-//! a copy of each overlay's configuration, so that it can clean up after podman has deleted the original. An overlay
-//! without a copy is new, and a copy without an original belongs to a removed overlay.
+//! Detects which overlays podman has created or removed, because podman does not notify its drivers of that. An overlay
+//! without a [copy](podman_copies) is new, and a copy without an original belongs to a removed overlay.
 //!
 //! This comparison is part of `cnm repair --ingress`, which the systemd unit `cnm-ingress.path` runs whenever podman's
 //! network directory changes. systemd misses changes that happen while the command is running, so `cnm repair --watch`
@@ -12,7 +11,7 @@ use cni_runtime::runtime::Runtime;
 use crate::engines::podman_copies::{self, is_saved, outdated, overlays};
 use crate::remove::{IfInUse, remove_network};
 
-/// The result of [`apply_changes`], which handles the overlays that podman has created or removed.
+/// The result of [`apply_changes`].
 #[derive(Debug, Default)]
 pub struct PodmanChanges {
     /// The names of the overlays that are new on this host, or whose configuration has changed.
@@ -24,11 +23,10 @@ pub struct PodmanChanges {
 /// Cleans up after the overlay networks that podman has removed. Also saves a copy of each remaining overlay's
 /// configuration, which is needed for such a clean-up later.
 ///
-/// A failed clean-up does not make this function fail. Its error is returned in [`PodmanChanges::removal_errors`].
+/// A failed clean-up does not make this function fail.
 pub fn apply_changes(runtime: &Runtime) -> Result<PodmanChanges, Error> {
     let mut changes = PodmanChanges::default();
     let networks = overlays(runtime)?;
-    // Nothing has changed if every overlay has a copy (`is_saved`), and no copy is left over (`outdated`).
     if networks.iter().all(is_saved) && outdated(runtime, &networks)?.is_empty() {
         return Ok(changes);
     }

@@ -1,8 +1,7 @@
 //! Repairs host-wide problems: stale firewall rules, and uplinks that ignore router advertisements.
 //!
-//! A rule is stale if its owner, the container or network for which it was created, is gone. An uplink is a host
-//! interface with a default route. With `accept_ra=1`, an uplink ignores router advertisements once cnm has enabled
-//! IPv6 forwarding, so a default route that it has learned from them expires.
+//! With `accept_ra=1`, an uplink ignores router advertisements once cnm has enabled IPv6 forwarding, so a default route
+//! that it has learned from them expires.
 
 use std::collections::BTreeSet;
 
@@ -35,8 +34,8 @@ pub fn find_stale_rules() -> Result<Option<String>, Error> {
     Ok(describe_owners(&owners, &HostFirewall::new(linux::is_own_address).pending_zone_removals()?))
 }
 
-/// Deletes the stale firewall rules whose owner (a container or network) passes `is_selected`. Returns a message for
-/// the user, or `None` if there were no such rules.
+/// Deletes the stale firewall rules whose owner passes `is_selected`. Returns a message for the user, or `None` if
+/// there were no such rules.
 pub fn delete_stale_rules(is_selected: &dyn Fn(&RuleOwnerId) -> bool) -> Result<Option<String>, Error> {
     // `GatewayRedirection` is the nftables table that redirects DNS queries for gateway addresses to `cnm-resolver`. If
     // the resolver's control socket does not exist, no resolver is running, so the table is stale. A running resolver

@@ -1,15 +1,15 @@
 //! Takes over the containers that the CNI reference plugins connected before cnm replaced those plugins. `cnm upgrade`
 //! calls this module.
 //!
-//! cnm repairs a container's network only if the container's link has cnm's *mark*: a name or alias that identifies the
-//! attachment. The reference plugins set no such mark, so this module adds it as a link alias.
+//! cnm repairs a container's network only if the container's link has cnm's mark. The reference plugins set no such
+//! mark, so this module adds it as a link alias.
 //!
 //! Marking is safe only if the runtime will call cnm's plugins for DEL, because the reference plugins would not remove
 //! what a repair has added. cnm does not know from which directory the runtime runs its plugins. So it marks a
 //! container only if both of these conditions hold:
 //!
-//! - cnm has replaced the network's main plugin, such as `bridge`, and the container was connected before that. If
-//!   another project's plugin has connected a container later, the runtime evidently does not use cnm's plugin.
+//! - cnm has replaced the network's main plugin, and the container was connected before that. If another project's
+//!   plugin has connected a container later, the runtime evidently does not use cnm's plugin.
 //! - No known plugin directory still has another project's binary of the main plugin.
 
 use std::collections::HashMap;
@@ -49,11 +49,7 @@ const BUNDLED_PLUGINS: [&str; 8] = [
 ];
 
 /// Marks the links of containers that the CNI reference plugins have connected, so that cnm repairs these containers.
-/// The mark is a link alias that identifies the attachment. Returns the number of links that were marked.
-///
-/// A repair is safe only if the runtime will call cnm's plugins for DEL. So a link is marked only if cnm has replaced
-/// the network's main plugin since the container was connected, and no known plugin directory still has another
-/// project's binary of that plugin.
+/// Returns the number of links that were marked.
 ///
 /// Warns of each container whose take-over fails, and continues with the next one.
 pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
@@ -135,7 +131,7 @@ fn if_present(path: &Path, metadata: io::Result<Metadata>) -> Result<Option<Meta
     }
 }
 
-/// The result of [`mark_endpoint`]: whether it has set the alias that marks a container's link as cnm's.
+/// The result of [`mark_endpoint`].
 enum Marking {
     Marked,
     /// Nothing was changed: the link is gone, is already marked as cnm's, or has another alias. Or the runtime may
@@ -152,7 +148,6 @@ fn mark_endpoint(
     saved: &SavedResult,
 ) -> Result<Marking, Error> {
     let endpoint = locator.try_locate(saved)?;
-    // `Foreign` means that the link lacks the name or alias by which cnm recognises its own links.
     if endpoint.netns_state != NetnsState::Exists || endpoint.link_state != LinkState::Foreign {
         return Ok(Marking::Skipped);
     }

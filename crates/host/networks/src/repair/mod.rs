@@ -1,13 +1,7 @@
 //! `cnm repair`: restores the links, addresses, routes and firewall rules of connected containers, after other programs
 //! have changed them.
 //!
-//! For each attachment (one container interface in one network), the plugins' CHECK compares the kernel's state with
-//! the saved result of ADD. An error from CHECK is a *difference*. If a plugin reports a difference, cnm runs that
-//! plugin again with REPAIR, a command that cnm adds to CNI. A *sandbox* is a container's network namespace.
-//!
-//! `cnm repair` also restores the routing mesh (`ingress`) of overlays. In a routing mesh, every host publishes the
-//! containers' ports, even a host that has no container in the overlay. Such a host must *join* the overlay, that is,
-//! create the overlay's links and rules.
+//! `cnm repair` also restores the routing mesh (`ingress`) of overlays.
 
 mod dhcp_lease;
 pub mod follow_podman;
@@ -52,11 +46,11 @@ pub enum Outcome {
     Failed(Vec<Error>),
 }
 
-/// Checks and repairs the attachments of `network`, or of all networks if it is `None`. Returns each attachment with
+/// Checks and repairs the attachments of `network`, or of all networks if it is `None`. Returns each saved result with
 /// its outcome, in the order of [`Runtime::saved_results`].
 ///
 /// # Errors
-/// If an attachment cannot be read, or the links and rules of an overlay with `ingress` cannot be created. The other
+/// If a saved result cannot be read, or the links and rules of an overlay with `ingress` cannot be created. The other
 /// attachments are still repaired.
 pub fn repair(
     runtime: &Runtime,
@@ -84,7 +78,7 @@ pub fn repair(
     Ok(saved_results.into_iter().zip(outcomes).collect())
 }
 
-/// Repairs `saved_results`, and returns their outcomes in the same order. `host_results` lists all attachments of the
+/// Repairs `saved_results`, and returns their outcomes in the same order. `host_results` lists all saved results of the
 /// host. It is needed to order the default routes of a sandbox that is in several networks.
 pub fn repair_attachments(
     runtime: &Runtime,
@@ -92,7 +86,6 @@ pub fn repair_attachments(
     host_results: &[SavedResult],
     mode: RepairMode,
 ) -> Vec<Outcome> {
-    // For speed, start each of cnm's plugins only once, and send further CHECK and REPAIR calls to the running process.
     let runtime = &runtime.batched();
     // COMPAT(0.2.0): firewall rules from that release or an earlier one pass CHECK, but only REPAIR converts them to
     // the current format. So every container of a network with such rules gets a REPAIR, even if its CHECK succeeds.
@@ -109,7 +102,7 @@ pub fn repair_attachments(
     };
     let mut order: Vec<usize> = (0..saved_results.len()).filter(|index| !later_publishers.contains(index)).collect();
     // Move the first container of each network to the front, because its repair restores the links and rules that the
-    // whole network shares. The sort key is `false` only for these containers, and `false` sorts first.
+    // whole network shares.
     let mut seen_networks = HashSet::new();
     order.sort_by_cached_key(|&index| !seen_networks.insert(&saved_results[index].id.network));
 
@@ -128,7 +121,6 @@ pub fn repair_attachments(
     let mut outcomes = parallel::visit(runtime, &order, repair_one);
     outcomes.extend(later_publishers.iter().map(|index| repair_one(runtime, index)));
 
-    // Return the outcomes in the order of `saved_results`.
     let mut outcomes: Vec<(usize, Outcome)> = order.into_iter().chain(later_publishers).zip(outcomes).collect();
     outcomes.sort_by_key(|(index, _)| *index);
     outcomes.into_iter().map(|(_, outcome)| outcome).collect()
@@ -161,15 +153,11 @@ fn outdated_networks(saved_results: &[SavedResult]) -> HashSet<&str> {
 }
 
 /// Sends `overlay-agent` any missing definitions of this host's overlays, so that the agent can advertise them to the
-/// cluster. An overlay's *definition* consists of the settings that must be the same on all hosts.
+/// cluster.
 ///
 /// The agent lacks a definition if the overlay was created while the agent was not running, or by cnm before 0.3.0.
 fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
     let mut missed_overlays = store::read_networks(runtime)?.networks;
-    // Keep only the overlays that meet all of these conditions:
-    // - cnm, podman or Docker has created the overlay.
-    // - The overlay uses `overlay-agent`.
-    // - The agent lacks the definition: the overlay's driver options are missing from the agent's state files.
     missed_overlays.retain(|network| {
         network.metadata.origin != Origin::Other
             && definitions::is_agent_overlay(network)
@@ -184,8 +172,7 @@ fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
     Ok(())
 }
 
-/// Creates the links and rules of the overlays that have a routing mesh (`ingress`). With these, this host publishes an
-/// overlay's ports even if all of the overlay's containers run on other hosts.
+/// Creates the links and rules of the overlays that have a routing mesh (`ingress`).
 ///
 /// This is needed after a reboot, and after podman has created such an overlay. If `name` is given, only that network's
 /// links and rules are created.
@@ -197,8 +184,6 @@ pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<()
     define_missed_overlays(runtime)?;
     loop {
         let overlays = podman_copies::overlays(runtime)?;
-        // podman does not notify cnm when it removes a network. `apply_changes` detects the removed overlays, and
-        // deletes their links and rules. If a deletion fails, only warn.
         for error in follow_podman::apply_changes(runtime)?.removal_errors {
             runtime.warn(error);
         }
@@ -220,7 +205,6 @@ fn repair_attachment(
     host_results: &[SavedResult],
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
-    // Find the container's network namespace and interface in the kernel.
     let endpoint = locator.try_locate(listed)?;
     // Lock the sandbox, so that no other cnm process connects or disconnects it during the repair.
     //
@@ -233,8 +217,8 @@ fn repair_attachment(
         return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
     };
     if saved != *listed {
-        // The container was reconnected after the caller had read the attachment, perhaps with other addresses. Release
-        // the lock, and start again with the new attachment.
+        // The container was reconnected after the caller had read the saved result, perhaps with other addresses.
+        // Release the lock, and start again with the new one.
         drop(lock);
         return repair_attachment(runtime, &Locator::default(), &saved, host_results, mode);
     }
@@ -259,10 +243,7 @@ fn repair_attachment(
         report.differences.insert(0, lease_change);
     }
 
-    // A container in several networks can have several default routes. Restore their order, too, but only if both of
-    // these hold:
-    // - cnm manages the interface, as the link's name or alias shows (`LinkState::Marked`).
-    // - The network namespace is still at the path in the saved result, because `GatewayOrder` opens that path.
+    // `GatewayOrder` opens the path in the saved result, so the network namespace must still be at that path.
     let can_reorder = endpoint.link_state == LinkState::Marked && endpoint.netns == saved.netns;
     let is_repaired = report.not_checked.is_none() && report.errors.is_empty() && !report.is_disconnected;
     if mode != RepairMode::HostOnly && can_reorder && is_repaired {
@@ -285,7 +266,7 @@ fn repair_gateway_order(
     differences: &mut Vec<Error>,
 ) -> Result<(), Error> {
     let Some(order) = GatewayOrder::for_sandbox_of(saved, host_results) else { return Ok(()) };
-    // If the plugins have found nothing and the order is right, return without reading all attachments again.
+    // If the plugins have found nothing and the order is right, return without reading all saved results again.
     if differences.is_empty() && order.find_difference()?.is_none() {
         return Ok(());
     }

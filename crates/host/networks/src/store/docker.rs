@@ -26,13 +26,12 @@ const DIRECTORY: &str = "/var/lib/cnm/docker";
 /// The metric of the overlay's default route. It is high, so that a container prefers the default route through the
 /// interface that Docker itself adds.
 const METRIC: &str = "4096";
-/// A CNI capability (a key of `runtimeConfig`) of the plugin `dnsname`. It makes cnm's resolver answer a container only
-/// at the gateway address and at 169.254.53.53. The resolver cannot use 127.0.0.11 in Docker's containers, because
-/// Docker's embedded DNS server occupies that address.
+/// A CNI capability of the plugin `dnsname`. It makes cnm's resolver answer a container only at the gateway address and
+/// at 169.254.53.53. The resolver cannot use 127.0.0.11 in Docker's containers, because Docker's embedded DNS server
+/// occupies that address.
 pub const GATEWAY_ONLY: &str = "gatewayOnly";
-/// A CNI capability (a key of `runtimeConfig`) of the plugin `vxlan-overlay`. If it is true, ADD assigns no IPv6
-/// address. The driver sets it when Docker has requested no IPv6 address, because the container may then have IPv6
-/// switched off.
+/// A CNI capability of the plugin `vxlan-overlay`. If it is true, ADD assigns no IPv6 address. The driver sets it when
+/// Docker has requested no IPv6 address, because the container may then have IPv6 switched off.
 pub const IPV4_ONLY: &str = "ipv4Only";
 /// The key in `SavedResult::capabilities` that lists the ports which Docker publishes itself, without `portmap`. The
 /// list is saved only for `cnm graph` to show, and no plugin receives it.
@@ -42,8 +41,7 @@ pub const DOCKERS_PORTS: &str = "dockerPortMappings";
 /// Docker requests an address before the container has a network namespace. The real container takes the address over
 /// when it is connected.
 pub const PLACEHOLDER: &str = "docker-";
-/// The made-up interface name for an IP address that is reserved before its container is connected. A reservation needs
-/// a container id and an interface name. For the made-up container id, see [`PLACEHOLDER`].
+/// The made-up interface name of a [placeholder](PLACEHOLDER).
 pub const PLACEHOLDER_IFNAME: &str = "address";
 pub use cni_runtime::cache::START_TIMEOUT;
 
@@ -76,8 +74,7 @@ impl DockerNetwork {
         path(&self.id)
     }
 
-    /// Converts the network to a [`NewNetwork`], the settings from which cnm generates a CNI configuration. While the
-    /// network's name is unknown, its short id serves as the name.
+    /// Converts the network to a [`NewNetwork`]. While the network's name is unknown, its short id serves as the name.
     pub fn to_new_network(&self) -> NewNetwork {
         let new_subnet = |subnet: &IpNet| NewSubnet {
             subnet: *subnet,
@@ -107,7 +104,7 @@ impl DockerNetwork {
         new.options.entry("metric".into()).or_insert_with(|| METRIC.into());
         let mut conflist = new.conflist()?;
         // Docker publishes ordinary ports itself, through a second interface that it adds to the container. So
-        // `portmap` is needed only for ingress ports, which are open on all hosts of the overlay.
+        // `portmap` is needed only for ingress ports.
         conflist.publish_only_ingress_ports();
         conflist.add_capability(PluginKind::Overlay, IPV4_ONLY);
         conflist.add_capability(PluginKind::Dnsname, GATEWAY_ONLY);
@@ -171,8 +168,7 @@ pub fn delete(path: &Path) -> Result<(), Error> {
 
 /// Returns the [placeholders](PLACEHOLDER) that have recently reserved an IP address in `network`.
 ///
-/// A placeholder is a made-up container id that holds an address while no container is connected with it. If the
-/// reservation is recent, Docker may still be starting or stopping the container.
+/// If the reservation is recent, Docker may still be starting or stopping the container.
 pub(crate) fn recent_placeholders(network: &str) -> Result<Vec<String>, Error> {
     let mut containers = host_local::recent_containers(network, START_TIMEOUT)?;
     containers.retain(|id| id.starts_with(PLACEHOLDER));
@@ -191,8 +187,8 @@ pub fn read_all() -> Vec<(PathBuf, Result<DockerNetwork, Error>)> {
     files.into_iter().filter_map(|file| read(&file).transpose().map(|network| (file, network))).collect()
 }
 
-/// Adds the saved Docker networks to `directory`, the list of networks that were read from the CNI configuration
-/// directory. Leaves out the networks whose names cnm has not yet fetched from Docker's API.
+/// Adds the saved Docker networks to `directory`. Leaves out the networks whose names cnm has not yet fetched from
+/// Docker's API.
 pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) -> Result<(), Error> {
     for (file, saved) in read_all() {
         let has_name = saved.as_ref().is_ok_and(|saved| saved.name.is_some());

@@ -1,4 +1,4 @@
-//! Maintains the files in which `host-local` remembers each address's *holder*: the container that had it last.
+//! Maintains the files in which `host-local` remembers each address's holder.
 
 use cni_protocol::Error;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};

@@ -28,7 +28,6 @@ use system::process::is_root;
 
 use crate::text::misspelling::most_similar;
 
-/// The advice in the error for a network that does not exist.
 const LIST_ADVICE: &str = "`cnm network ls` lists all networks";
 
 /// Returns all networks, and warns of each file that cannot be used.
@@ -64,11 +63,10 @@ pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<Netw
 }
 
 /// Returns the network with this name or id, like [`network_or_suggest_create`]. In addition, it finds networks that
-/// have no configuration file, by searching the saved CNI results of the containers (see [`results`]).
+/// have no configuration file, by searching the saved results (see [`results`]).
 pub fn network_from_file_or_results(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     let mut networks = networks(runtime)?;
-    // Search the containers' saved CNI results if no network matches, or if the match is a built-in network.
-    // nerdctl, for example, has its own network `bridge`, which takes precedence over cnm's built-in `bridge`.
+    // A built-in network may be replaced: nerdctl, for example, has its own network `bridge`.
     if find(runtime, &networks, argument).is_none_or(NetworkConfig::is_built_in) {
         results::add_networks(runtime, &mut networks, &runtime.cache.read().unwrap_or_default().saved_results);
     }
@@ -105,7 +103,6 @@ pub fn network_or_suggest_create(runtime: &Runtime, argument: &str) -> Result<Ne
     )
 }
 
-/// Finds a network by name or id. If there is none, the error names the likely cause, or else gives `advice`.
 fn network_or_advice(runtime: &Runtime, argument: &str, advice: &str) -> Result<NetworkConfig, Error> {
     let networks = networks(runtime)?;
     if let Some(network) = find(runtime, &networks, argument) {

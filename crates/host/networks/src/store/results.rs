@@ -8,11 +8,11 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::runtime::Runtime;
 
-/// Adds to `networks` each network that is known only from a saved CNI result. `saved_results` lists these results,
-/// each with a copy of its network's configuration. Results of deleted containers are ignored.
+/// Adds to `networks` each network that is known only from a saved CNI result. Results of deleted containers are
+/// ignored.
 ///
-/// An added network replaces a built-in network (`bridge`, `host` or `none`) of the same name. For example, nerdctl has
-/// its own network named `bridge`. If a container uses nerdctl's `bridge`, then cnm's is removed from `networks`.
+/// An added network replaces a built-in network of the same name. For example, nerdctl has its own network named
+/// `bridge`.
 pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, saved_results: &[SavedResult]) {
     let locator = Locator::default();
     for saved in saved_results.iter().filter(|saved| !saved.is_loopback()) {
@@ -24,20 +24,16 @@ pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, saved_
         // A saved network with a built-in network's name may be that built-in network itself, or another tool's
         // network. The main plugin and the bridge name tell the two apart.
         let uses_built_in = same_name.is_some_and(|built_in| has_same_bridge(built_in, &saved_network));
-        // Add nothing if the network is the built-in one, if the saved configuration has a different network name than
-        // the attachment, or if the container is gone.
         if uses_built_in || saved_network.name != saved.id.network || locator.netns_state(saved) == NetnsState::Deleted
         {
             continue;
         }
 
-        // Replace the built-in network of the same name, if there is one.
         networks.retain(|network| network.name != saved_network.name);
         networks.push(NetworkConfig { is_from_cached_result: true, ..saved_network });
     }
 }
 
-/// Whether two networks use the same main plugin and the same bridge name.
 fn has_same_bridge(first: &NetworkConfig, second: &NetworkConfig) -> bool {
     first.main_plugin().name == second.main_plugin().name
         && first.driver_conf().bridge() == second.driver_conf().bridge()

@@ -61,8 +61,6 @@ pub fn of_networks(runtime: &Runtime, networks: &[NetworkConfig]) -> Result<Vec<
     }
 
     for (_, network) in docker::read_all() {
-        // Add only the Docker networks whose name cnm's driver has not fetched yet. All others are in `networks`, so
-        // their subnets were added above.
         let Some(DockerNetwork { id, subnets, .. }) = network.ok().filter(|network| network.name.is_none()) else {
             continue;
         };

@@ -1,4 +1,4 @@
-//! Helpers for text that people read: suggestions for misspelt words, and JSON with keys like `name` and `type` first.
+//! Helpers for text that people read.
 
 pub(crate) mod misspelling;
 pub mod readable;

@@ -1,4 +1,4 @@
-//! Serializes JSON for people to read: well-known keys such as `name` and `type` come first in each object.
+//! Serializes JSON for people to read.
 
 use serde::{Serialize, Serializer};
 use serde_json::Value;

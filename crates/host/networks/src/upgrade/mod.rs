@@ -6,7 +6,7 @@
 //! so an upgrade could close the ports.
 //!
 //! The first upgrade from a version before 0.4.0 therefore decides whether the host gets that setting. The decision
-//! depends on whether ufw has an *allow-list*: a `ufw route allow` rule that admits only certain clients to containers.
+//! depends on whether ufw has an allow-list.
 //!
 //! - Without an allow-list, the upgrade writes the setting to `/etc/cni/cnm-firewall.json`, so the ports stay open.
 //! - With an allow-list, the upgrade does not write the setting, which would admit all clients. Instead, it prints ufw
@@ -47,8 +47,7 @@ const VERSIONS_BEFORE_0_4: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 /// the upgrade has set `acceptPublishedPorts`. [`Self::describe`] uses both to tell the user what has changed.
 #[derive(Debug, Default)]
 pub struct FirewallUpgrade {
-    /// The firewall chains that drop forwarded packets by default, such as ufw's. Each lists which published ports were
-    /// open and closed in it before the upgrade.
+    /// The chains that drop by default, as they were before the upgrade.
     chains_before: Vec<ChainPorts>,
     decision: Decision,
 }
@@ -65,14 +64,11 @@ enum Decision {
     NotNeeded,
     /// ufw is installed, but does not drop forwarded packets now.
     UfwInactive,
-    /// A ufw rule admits only certain clients, but the host already has `"acceptPublishedPorts": true`, which admits
-    /// all clients.
+    /// ufw has an allow-list, but the host already has `"acceptPublishedPorts": true`, which admits all clients.
     SettingOverridesAllowList,
     /// The upgrade has written `"acceptPublishedPorts": true` to the host's settings, so published ports stay open.
     KeepOpen,
-    /// The upgrade has left `acceptPublishedPorts` unset, because ufw has an allow-list: a rule that lets only certain
-    /// clients reach containers. The setting would let all clients in. Without it, each published port needs a ufw
-    /// rule.
+    /// The upgrade has left `acceptPublishedPorts` unset, because ufw has an allow-list.
     ///
     /// The fields hold ufw's allow rules and the host's networks, which are needed to advise the user.
     LeaveToUfw { rules: Vec<AllowRule>, networks: Vec<NetworkConfig> },
@@ -167,13 +163,10 @@ fn common_ports(first: &[Redirection], second: &[Redirection]) -> Vec<Redirectio
 }
 
 /// Writes `"acceptPublishedPorts": true` to the host's firewall settings, so that published ports stay open although
-/// ufw is active. Returns what was decided.
+/// ufw is active.
 ///
-/// The setting is not written in these cases:
-///
-/// - ufw has an allow-list: a rule that lets only certain clients reach containers.
-/// - The key already has a value.
-/// - An earlier upgrade has already migrated the settings.
+/// The setting is not written if ufw has an allow-list, the key already has a value, or an earlier upgrade has already
+/// migrated the settings.
 fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
     let rules = ufw_rules::read()?;
     let networks = all_networks(runtime)?;
@@ -181,7 +174,7 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
     let mut host = Linux::open(None)?;
     for rule in &rules {
         // Also count the rule's destination as a container subnet if it could be one, because `networks` may be
-        // incomplete. For example, cnm does not know Nomad's network while no Nomad container runs.
+        // incomplete.
         subnets.extend(rule.possible_container_subnet(&mut host)?);
     }
     let has_allow_list = subnets.iter().any(|subnet| rules.iter().any(|rule| rule.is_allow_list_for(subnet)));
@@ -199,8 +192,6 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
             }
             return Ok(Decision::LeaveToUfw { rules, networks });
         }
-        // This is the only case in which the setting is written: `acceptPublishedPorts` has no value, ufw has no
-        // allow-list, and no earlier upgrade has migrated the settings.
         None if !fs::exists(UPGRADE_STAMP).map_err(|error| Error::io("read", UPGRADE_STAMP, error))? => {}
         _ => return Ok(Decision::NotNeeded),
     }
@@ -215,7 +206,7 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
     Ok(Decision::KeepOpen)
 }
 
-/// Returns the advice for a host on which ufw admits only certain clients to containers (an allow-list).
+/// Returns the advice for a host on which ufw has an allow-list.
 ///
 /// `ports` are the published ports that need a `ufw route allow` rule to be reachable. The advice has a ufw command for
 /// each of them, unless one of ufw's `rules` already opens the port.
@@ -224,7 +215,6 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
 /// that setting overrides the allow-list.
 fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut ports: Vec<Redirection>) -> String {
     let subnets = subnets_of(networks);
-    // A port needs no advice if a ufw rule already admits some or all clients to it.
     ports.retain(|port| !subnets.iter().any(|subnet| rules.iter().any(|rule| rule.admits_clients_to(port, subnet))));
 
     let mut text = String::from(
@@ -249,9 +239,8 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     for Redirection { protocol, target, .. } in ports.extract_if(.., needs_address) {
         let address = target.ip();
         let port = target.port();
-        // If the container is on another host, `address` is an ingress address: a stand-in to which the routing mesh
-        // DNATs the connection. ufw never sees the container's own address then. So advise a rule for the whole range
-        // of ingress addresses (240.0.0.0/4 for IPv4).
+        // If the container is on another host, `address` is an ingress address. ufw never sees the container's own
+        // address then. So advise a rule for the whole range of ingress addresses (240.0.0.0/4 for IPv4).
         let range = ingress_addresses(Family::of(address));
         let to = if range.contains(&address) { range.to_string() } else { address.to_string() };
         text += &format!("  ufw route allow to {to} port {port} proto {protocol}\n");
@@ -304,8 +293,6 @@ pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
         .collect())
 }
 
-/// Returns the networks that have a configuration file, and the networks that are known only from their containers'
-/// saved results.
 fn all_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::read_networks(runtime)?.networks;
     store::results::add_networks(runtime, &mut networks, &runtime.saved_results()?);

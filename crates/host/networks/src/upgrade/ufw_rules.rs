@@ -103,7 +103,6 @@ fn parse_overridable(chain: &str) -> Vec<AllowRule> {
     rules
 }
 
-/// Returns the word after `option` in a line of `iptables -S`.
 fn option_value<'a>(line: &'a str, option: &str) -> Option<&'a str> {
     line.split_whitespace().skip_while(|word| *word != option).nth(1)
 }
@@ -144,8 +143,7 @@ impl AllowRule {
             && (self.ports.is_empty() || (!allowed.ports.is_empty() && allowed.ports.iter().all(has_range)))
     }
 
-    /// Whether the rule is an allow-list for the containers in `subnet`. Such a rule lets only certain clients from
-    /// outside the subnet reach these containers.
+    /// Whether the rule is an allow-list for the containers in `subnet`.
     pub(super) fn is_allow_list_for(&self, subnet: &ContainerSubnet) -> bool {
         let is_from_subnet = self.source.is_some_and(|source| subnet.addresses.contains(&source))
             || self.in_interface.as_ref() == Some(&subnet.device);

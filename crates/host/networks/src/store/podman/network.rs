@@ -112,8 +112,7 @@ impl PodmanNetwork {
         Families { v4: None, v6: self.ipv6_enabled.then_some(true) }
     }
 
-    /// Converts podman's network to a `NewNetwork`: the settings from which cnm builds a CNI configuration.
-    /// `cnm network create` uses the same type.
+    /// Converts podman's network to a `NewNetwork`.
     pub fn to_new_network(&self, driver: Driver) -> NewNetwork {
         let mut options = self.options.clone().unwrap_or_default();
         if let Some(interface) = self.network_interface.as_ref().filter(|name| !name.is_empty()) {
@@ -183,10 +182,6 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
 
     let mut conflist = new.conflist()?;
     conflist.mark_created_by_podman(&network.id, &user_options);
-    // A bridge network may have `mtu=0`, which means "choose the MTU when a container starts". cnm's driver for podman
-    // saves that value when it creates the network. Choose the MTU here: the MTU of the containers that are already
-    // connected, or the uplink's MTU if there are none.
-    //
     // COMPAT(0.1.0-beta): that release did not save `mtu=0`, so its networks keep the kernel's default MTU.
     conflist.choose_postponed_mtu();
     if is_rootless_podman() {

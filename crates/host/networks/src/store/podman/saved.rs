@@ -1,5 +1,5 @@
 //! Reads the JSON files in which podman saves its networks, and converts them to CNI configurations. `cnm` can then
-//! show these networks, and connect any sandbox (network namespace) to them, not only podman's containers.
+//! show these networks, and connect any sandbox to them, not only podman's containers.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -17,8 +17,7 @@ use super::directories::networks_directories;
 use super::network::{PodmanNetwork, configuration, find_driver};
 use crate::store::engine_files::{list_json_files, read_error};
 
-/// Adds podman's networks to `directory`, which holds the networks that were read from the CNI configuration directory
-/// `config_dir`. Only networks that use one of cnm's drivers are added.
+/// Adds podman's networks to `directory`. Only networks that use one of cnm's drivers are added.
 pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) -> Result<(), Error> {
     if is_rootless_podman() {
         // Do not warn that root's configuration directory is unreadable: rootless podman does not use root's networks.
@@ -89,7 +88,6 @@ pub fn file_versions() -> Vec<(u64, Option<SystemTime>)> {
     paths.iter().filter_map(|path| path.metadata().ok()).map(|file| (file.len(), file.modified().ok())).collect()
 }
 
-/// Reads a network's file. Returns `None` if it does not exist.
 fn read(file: &Path) -> Result<Option<Value>, Error> {
     match fs::read(file) {
         Ok(text) => serde_json::from_slice(&text).map(Some).map_err(invalid),
