@@ -1,6 +1,4 @@
 //! Adds the problems that `overlay-agent` reports, and the unreachable hosts, to `cnm status`.
-//!
-//! `overlay-agent` is the daemon that exchanges heartbeats and container addresses with the cluster's other hosts.
 
 use agent_protocol::Vni;
 use agent_protocol::status::{Host, Status};
@@ -26,20 +24,15 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         networks.iter().filter_map(|network| Some((definitions::definition(network)?.vni, &network.name))).collect();
     for problem in &status.problems {
         let network = overlays.iter().find(|(vni, _)| Some(*vni) == problem.vni).map(|(_, name)| (*name).clone());
-        // With `OnlyNetworks`, skip the problems of overlays that are not in `networks`. A problem without a VNI is not
-        // specific to one overlay, so it is never skipped.
+        // A problem without a VNI is not specific to one overlay, so it is never skipped.
         if coverage == Coverage::WholeHost || problem.vni.is_none() || network.is_some() {
             findings.add(Problem { network, ..problem.clone() });
         }
     }
 
-    // Report the hosts whose heartbeats have stopped (`alive` is false). A host that had containers in one of
-    // `networks` causes an error. Any other host causes only a warning.
     for host in status.hosts.iter().filter(|host| !host.alive) {
-        // A host has a tunnel address in each overlay in which it takes part.
         let common_overlays =
             Vec::from_iter(overlays.iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)));
-        // `idle_networks` lists the overlays in which the host had no containers.
         let with_containers = common_overlays.iter().find(|(vni, _)| !host.idle_networks.contains(vni));
         if coverage == Coverage::WholeHost || !common_overlays.is_empty() {
             let network = with_containers.or(common_overlays.first()).map(|(_, name)| (*name).clone());
@@ -48,9 +41,7 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         }
     }
 
-    // `cnm status` also lists what it has examined, and what it has not. Add the tests of the other hosts' VXLAN ports
-    // to the first list, and the untested hosts to the second. `host.ports` holds a host's test results, and is empty
-    // if the host was not tested.
+    // `host.ports` holds a host's test results, and is empty if the host was not tested.
     if status.hosts.iter().any(|host| !host.ports.is_empty()) {
         findings.record_check("the paths to other hosts", Ok(()));
     }
@@ -68,8 +59,7 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
 /// reported as unreachable.
 fn unreachable_host_problem(Host { name, down, address, .. }: &Host) -> Problem {
     let problem = if *down {
-        // The advice below suggests `cnm cluster rm HOST`. The shell would split a host name that contains a space, so
-        // use the host's address in that case.
+        // The shell would split a host name that contains a space, so the advice has the host's address in that case.
         let argument = if name.contains(' ') { address.ip().to_string() } else { name.clone() };
         Problem::error(
             format!("{name} is down"),

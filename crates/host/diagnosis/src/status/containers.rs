@@ -29,7 +29,7 @@ pub(super) fn examine(
     let locator = Locator::default();
     let mut running = Vec::new();
     let mut unchecked_by_reason: BTreeMap<String, usize> = BTreeMap::new();
-    // Skip attachments without a saved result: their ADD has not finished.
+    // Skip attachments whose ADD has not finished.
     for saved in saved_results.iter().filter(|saved| saved.id.network == network && saved.result.is_some()) {
         match locator.netns_state(saved) {
             NetnsState::Exists => running.push(saved.clone()),
@@ -69,8 +69,6 @@ pub(super) fn examine(
         findings.add(network_problem(network, Error::config(msg).with_details(advice)));
     }
     let unchecked = unchecked_by_reason.values().sum();
-    // `cnm status` prints a list of the checks that it has run. List this check only if it has covered at least one
-    // container.
     if has_intact || !broken.is_empty() {
         findings.record_check("the links, addresses and firewall rules of containers", Ok(()));
     }
@@ -78,10 +76,7 @@ pub(super) fn examine(
         let containers = if count == 1 { "container was" } else { "containers were" };
         findings.not_examined.push(format!("network {network}: {count} {containers} not checked: {reason}"));
     }
-    // Another project's plugin ignores cnm's keys that restrict traffic, such as `internal`. Report the containers that
-    // are not isolated for that reason.
     ignored_keys::examine_containers(findings, runtime, &running);
-    // Check how the kernel routes the containers' packets: another program's routes may take precedence over cnm's.
     routes::examine(findings, network, &not_broken);
     unchecked
 }
@@ -102,8 +97,7 @@ pub(super) fn examine_port_conflicts(
     let examined = examine_ports_of_exited_containers(findings, runtime, saved_results, &held, only_network);
     findings.record_check(SUBJECT, examined);
 
-    // Only ports with the same number, protocol and IP family can conflict, so group the ports by these. `target` is
-    // the container's address and port.
+    // Only ports with the same number, protocol and IP family can conflict, so group the ports by these.
     let mut by_port: BTreeMap<_, Vec<&HeldPort<'_>>> = BTreeMap::new();
     for held_port in &held {
         let key = (held_port.port.port, held_port.port.protocol, held_port.port.target.ip().is_ipv6());
@@ -160,7 +154,7 @@ fn examine_ports_of_exited_containers(
         }
         // If several containers publish the same port, the container that was connected first gets all connections
         // until its DEL. So the exited container blocks a running container only if the exited one was connected
-        // earlier. `saved_at` returns the time at which a container's ADD result was saved.
+        // earlier.
         let is_waiting = |held_port: &&HeldPort<'_>| {
             (held_port.port.port, held_port.port.protocol) == (port, protocol)
                 && held_port.collides_at(exited.port.host)

@@ -29,8 +29,7 @@ pub struct Daemon {
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Vec<Daemon> {
     let mut daemons = Vec::new();
     for OnDemandDaemon { name, socket, .. } in on_demand_daemons() {
-        // Plugins start these daemons on demand, so a missing socket is normal. `Dead` means that the socket exists,
-        // but nothing listens on it.
+        // Plugins start these daemons on demand, so a missing socket is normal.
         let state = match Listener::at(&socket) {
             Listener::Running(_) => "running",
             Listener::Dead => "stopped",
@@ -40,8 +39,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
         daemons.push(Daemon { name, state });
     }
 
-    // Find out whether the automatic repair, `cnm repair --watch`, is running. It may run without its systemd unit, so
-    // search the processes instead of asking systemd.
+    // `cnm repair --watch` may run without its systemd unit, so search the processes instead of asking systemd.
     let is_watching = running::list().map(|mut processes| {
         processes.any(|process| {
             let arguments = process.arguments();
@@ -53,7 +51,6 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
     let state =
         if matches!(is_watching, Ok(true)) { "running" } else { examine_inactive_unit(findings, name, Need::Optional) };
     daemons.push(Daemon { name, state });
-    // Docker calls cnm's overlay driver through `cnm-overlay.socket`.
     if has_systemd() && networks.iter().any(|network| network.metadata.origin == Origin::Docker) {
         let name = "cnm-overlay.socket";
         let is_active = systemctl(&["is-active", name]).is_ok();

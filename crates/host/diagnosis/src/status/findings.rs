@@ -52,7 +52,6 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Appends a problem to `problems` or to `warnings`, depending on its severity.
     pub(super) fn add(&mut self, problem: Problem) {
         if problem.is_warning() {
             self.warnings.push(problem);
@@ -71,7 +70,7 @@ impl Findings {
         }
     }
 
-    /// Adds the warnings and problems that the probes (test packets through the host's firewall) have found.
+    /// Adds the warnings and problems that the probes have found.
     ///
     /// If a network already has a problem, its dropped probes are not reported: that problem is usually their cause.
     pub(super) fn add_probes(&mut self, probes: &Probes) {

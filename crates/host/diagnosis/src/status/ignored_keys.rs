@@ -1,7 +1,6 @@
 //! Finds cnm-specific configuration keys that another project's plugin has ignored, or would ignore.
 //!
 //! For example, the reference plugin `bridge` silently ignores `"internal": true`, so its containers are not isolated.
-//! `cnm status` reports such keys.
 
 use cni_protocol::Error;
 use cni_protocol::json::Node;

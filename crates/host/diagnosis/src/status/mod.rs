@@ -2,8 +2,6 @@
 //!
 //! [`examine_host`] checks everything, and [`examine_network`] checks one network. Both collect [`Findings`]: the
 //! problems, the checks that were run ("examined"), and the checks that were skipped ("not examined").
-//!
-//! Containers are known from the CNI results that their runtimes have saved.
 
 mod cluster;
 mod containers;
@@ -50,7 +48,6 @@ use networks::{cni_status, store};
 
 /// What `cnm status` is never able to check. The report lists this text under "not examined".
 const NEVER_EXAMINED: &str = "single rules of other firewalls, routes by packet marks, and what is beyond the hosts";
-/// How `cnm status` describes the CNI STATUS check to the user, as in `examined: that containers can be started`.
 const STATUS_SUBJECT: &str = "that containers can be started";
 
 /// The state of one network on this host.
@@ -80,8 +77,7 @@ pub struct Report {
     /// The problems, and the checks that were run or skipped.
     #[serde(flatten)]
     pub findings: Findings,
-    /// The results of test packets, which show whether the host forwards connections from each network and to published
-    /// ports.
+    /// The results of the probes.
     pub probes: Probes,
     /// Other programs' firewall chains that drop forwarded packets by default. A chain is listed only if it filters the
     /// packets of a published port.
@@ -98,7 +94,6 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     let stored = store::read_networks(runtime)?;
     let mut networks = stored.networks;
     let saved_results = runtime.saved_results()?;
-    // Add the networks that are known only from their containers' saved CNI results.
     store::results::add_networks(runtime, &mut networks, &saved_results);
     networks.retain(|network| !network.is_built_in() || attached_to(&saved_results, &network.name).next().is_some());
 
@@ -112,7 +107,6 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     let is_agent_down = report.add_cluster(&networks);
     let findings = &mut report.findings;
     if !is_agent_down {
-        // Report name clashes: the cluster has an overlay, and this host has a non-overlay network of the same name.
         for network in remote_overlays::networks_hiding_overlays(&networks) {
             findings.add(network_problem(&network.name, remote_overlays::hidden_overlay_error(network)));
         }
@@ -121,7 +115,6 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     pod_network::examine(findings, &networks);
     docker_policy::examine(findings);
     safety_settings::examine(findings, &networks, Coverage::WholeHost);
-    // Report each host port that two containers publish. `None` means that all networks are checked.
     containers::examine_port_conflicts(findings, runtime, &saved_results, None);
 
     for network in progress::count("network", &networks) {
@@ -185,8 +178,8 @@ fn is_used(runtime: &Runtime, network: &NetworkConfig, saved_results: &[SavedRes
         || attached_to(saved_results, &network.name).any(|saved| locator.netns_state(saved) != NetnsState::Deleted)
 }
 
-/// Checks that a network is ready for new containers, by calling its plugins with CNI's STATUS command (see
-/// [`cni_status::check_network`]). Records in `findings` whether this check was run or skipped.
+/// Checks that a network is ready for new containers (see [`cni_status::check_network`]). Records in `findings` whether
+/// this check was run or skipped.
 ///
 /// Returns true if every plugin was called, and an error if the network is not ready.
 fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
@@ -204,7 +197,6 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
     // Skip Multus: it only passes STATUS on to the pod network, which `cnm status` checks separately. The call would
     // also fail inside cnm's Kubernetes pod, where the socket of Multus's daemon is not mounted.
     if let Some(multus) = network.plugin(PluginKind::Multus) {
-        // Check only that the binary is installed.
         runtime.find(multus)?;
         findings.not_examined.push(format!("{STATUS_SUBJECT} in network {name}, because it uses Multus"));
         return Ok(false);
@@ -232,8 +224,7 @@ pub struct NetworkReport {
     pub findings: Findings,
     /// The number of containers that were not checked. See [`NetworkStatus::unchecked`].
     pub unchecked: usize,
-    /// The results of test packets, which show whether the host forwards connections from the network and to its
-    /// published ports.
+    /// The results of the probes.
     pub probes: Probes,
 }
 

@@ -11,11 +11,10 @@ use pod_routes::{NETWORK, status};
 use super::findings::{Findings, network_problem};
 use networks::properties::has_pod_routes;
 
-/// How `cnm status` names this check in its lists of what was examined and what was not.
 const SUBJECT: &str = "the routes to the other nodes, and pings to their gateway addresses";
 
-/// Adds the problems of the Kubernetes pod network to `findings`. They come from the status file that the daemon in
-/// cnm's pod writes. If this node has the pod network but the daemon is not running, reports that instead.
+/// Adds the problems of the Kubernetes pod network to `findings`. If this node has the pod network but the daemon is
+/// not running, reports that instead.
 ///
 /// The file is read even if `networks` lacks the pod network, because the file may say why that network is missing.
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) {

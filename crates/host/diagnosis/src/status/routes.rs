@@ -3,8 +3,7 @@
 //! Checking that cnm's routes exist is not enough: another program's routes or policy rules can take precedence.
 //!
 //! Each container address whose gateway is this host ([`RoutedAddress`]) is checked in three directions: from the host
-//! to the container, from the container to the Internet, and back from the Internet. The *gateway link* is the host's
-//! link that has the gateway address, usually the bridge.
+//! to the container, from the container to the Internet, and back from the Internet.
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
@@ -83,7 +82,7 @@ impl HostRouting<'_> {
     }
 
     /// Returns a fault unless the host routes `packet`, which is addressed to a container, to the link with the
-    /// container's gateway address (usually the bridge).
+    /// container's gateway address.
     fn examine_inbound(&mut self, routed: &RoutedAddress<'_>, packet: Packet<'_>) -> Result<Option<Error>, Error> {
         let subnet = routed.address.trunc();
         let gateway_link = routed.gateway_link;
@@ -159,7 +158,6 @@ impl HostRouting<'_> {
         if uplink.index == gateway_link.index {
             return Ok(None);
         }
-        // Check the way back, for a reply from the Internet that arrives on the uplink.
         self.examine_inbound(
             routed,
             Packet { to: address, from: Some(Source::on_link(internet_address, uplink.index, &uplink.name)), mark: 0 },

@@ -1,7 +1,6 @@
 //! Lists this host's containers with their addresses, so that `cnm trace` can resolve and print their names.
 //!
-//! A container need not use CNI. The list combines the saved CNI results, the conmon processes of podman and CRI-O, and
-//! the containers that the caller has fetched from Docker.
+//! A container need not use CNI.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,7 +22,7 @@ use system::running::processes_named;
 
 /// The containers of this host.
 pub(super) struct Containers {
-    /// The containers. Containers that share a network namespace, as in a pod, have a single entry.
+    /// Containers that share a network namespace, as in a pod, have a single entry.
     pub(super) all: Vec<Container>,
     saved_results: Vec<SavedResult>,
     engine_containers: Vec<EngineContainer>,
@@ -51,7 +50,6 @@ impl Containers {
                 internal_network: Some(saved.id.network.clone()),
             });
             container.addresses.extend(saved.ips().filter(|address| !address.is_loopback()));
-            // `internal_network` stays set only if all of the container's networks are internal.
             if !network_of(runtime, saved).is_ok_and(|network| is_internal(&network)) {
                 container.internal_network = None;
             }
@@ -66,8 +64,8 @@ impl Containers {
             for address in container.addresses {
                 if !known.addresses.contains(&address) {
                     known.addresses.push(address);
-                    // `internal_network` may be set only if all of the container's networks are known to be internal.
-                    // This address is in no saved CNI result, so it belongs to an unknown network.
+                    // This address is in no saved CNI result, so it belongs to an unknown network, which may not be
+                    // internal.
                     known.internal_network = None;
                 }
             }
@@ -138,7 +136,6 @@ fn inode(path: &str) -> Option<u64> {
     Some(fs::metadata(path).ok()?.ino())
 }
 
-/// Builds a `Container` by reading the current IP addresses from the network namespace at the path `netns`.
 fn read_container(name: &str, netns: String) -> Result<Container, Error> {
     let container = Container { name: name.to_owned(), netns, ..Container::default() };
     Ok(Container { addresses: Namespace::of(&container)?.global_addresses(), ..container })

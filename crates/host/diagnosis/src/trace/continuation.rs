@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use networks::cluster::agent;
 
-/// A suggestion to the user: run `cnm trace` on another host, to follow a test packet that has left this host.
+/// A suggestion to the user: run `cnm trace` on another host.
 #[derive(Debug, Clone, Serialize)]
 pub struct Continuation {
     /// The name or address of the host on which the trace should continue.
@@ -28,12 +28,8 @@ pub(super) fn find(host: &Namespace, request: &Request<'_>, report: &Report) -> 
     let departure = report.departure?;
     let Departure { mut source, mut destination, .. } = departure;
 
-    // If the destination is an *ingress address* (in 240.0.0.0/4 for IPv4), the routing mesh has redirected the test
-    // packet to a container on another host. An ingress address is this host's private stand-in for that container, and
-    // would be useless in a command for the other host. So replace both addresses:
-    // - The destination becomes the container's real address. This host's route to the ingress address has the real
-    //   address as its gateway.
-    // - The source becomes this host's address in the overlay.
+    // An ingress address would be useless in a command for the other host, because only this host knows it. This host's
+    // route to the ingress address has the container's real address as its gateway.
     if ingress_addresses(Family::of(destination.ip())).contains(&destination.ip()) {
         destination.set_ip(host.route_to(destination.ip()).ok()??.gateway?);
         source = host.source_towards(destination.ip())?;
@@ -59,7 +55,6 @@ fn name_other_host(Departure { destination, tunnel_peer, .. }: Departure) -> Opt
             return Some(member.name);
         }
     }
-    // The overlay agent does not know the tunnel's remote end, so name that host by its address.
     if tunnel_peer.is_some() {
         return Some(peer.to_string());
     }

@@ -1,7 +1,7 @@
 //! `cnm trace FROM TO`, as in `cnm trace web db:5432`.
 //!
 //! This module resolves `FROM` to a client (a [`Source`]), and `TO` to one address of the server. The crate
-//! `packet_trace` then sends a test packet (the *probe*) between them, and follows it through this host.
+//! `packet_trace` then sends a probe between them, and follows it through this host.
 
 mod containers;
 mod continuation;
@@ -21,7 +21,6 @@ use networks::store::engine_containers::{EngineContainer, engine_command};
 
 /// The argument of `cnm trace` that names this host as the client or the server.
 const HOST: &str = "host";
-/// The maximum number of addresses that the report lists for a resolved name.
 const MAX_LISTED_ADDRESSES: usize = 4;
 
 /// The command line of `cnm trace`.
@@ -46,9 +45,6 @@ pub struct TraceOptions {
 ///
 /// cnm finds most containers through their saved CNI results. Docker's containers may have no such result, so the
 /// caller lists the running ones in `engine_containers`.
-///
-/// A trace sees only this host. If the connection fails after this host has sent the test packet to another host of the
-/// cluster, the returned [`Continuation`] has the `cnm trace` command to run on that other host.
 ///
 /// # Errors
 /// If the client or the server does not exist, or the kernel cannot trace. A connection that fails is no error.
@@ -92,7 +88,6 @@ enum Server {
     Unresolved(Cause),
 }
 
-/// Returns the error for an argument `FROM` that names no container that cnm knows.
 fn unknown_client_error(from: &str) -> Error {
     let Some(engine) = engine_command(from) else {
         return Error::new(Code::UnknownContainer, format!("there is no container {from} on this host"))
@@ -105,7 +100,6 @@ fn unknown_client_error(from: &str) -> Error {
         ))
 }
 
-/// Resolves the arguments `FROM` and `TO` of `cnm trace` to a client and a server.
 struct ArgumentResolver<'a> {
     host: Namespace,
     containers: Containers,
@@ -151,8 +145,7 @@ impl ArgumentResolver<'_> {
         }
 
         // If the client is a container, first resolve the name through that container's DNS server, which may also know
-        // aliases and the containers of other hosts. If DNS cannot resolve the name, look for a container with this
-        // name on this host.
+        // aliases and the containers of other hosts.
         let client = if let Source::Container(client, _) = source { Some(client) } else { None };
         let mut dns_failure = None;
         // A name with a slash is a path or a pod's `NAMESPACE/NAME`, which DNS cannot resolve.
@@ -174,7 +167,6 @@ impl ArgumentResolver<'_> {
                 Err(Error::new(Code::UnknownContainer, format!("there is no pod {name} on this host"))
                     .with_details("for a pod on another node, use its IP address"))
             }
-            // No container has this name, so resolve it on the host.
             (None, None) => resolve_name(None, name),
         }
     }
@@ -208,7 +200,6 @@ impl ArgumentResolver<'_> {
         let client_families = Vec::from_iter(addresses_of(source).into_iter().map(Family::of));
         let is_client_given_by_address = !matches!(source, Source::Host(None) | Source::Container(_, None));
         addresses.retain(|address| family.is_none_or(|family| family == Family::of(*address)));
-        // If `FROM` is an IP address, the server's address must have the same family.
         addresses.retain(|address| !is_client_given_by_address || client_families.contains(&Family::of(*address)));
 
         let client = if let Source::Container(client, _) = source { Some(Namespace::of(client)?) } else { None };
