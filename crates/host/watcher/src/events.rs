@@ -1,13 +1,7 @@
 //! Waits for the kernel's netlink notifications, and records which containers the reported changes may have broken.
 //!
-//! The watcher (`cnm repair --watch`) checks these containers in its next round, which is one pass of checks and
-//! repairs.
-//!
 //! Each change is an `Event`. An `EventSummary` collects the events between two rounds. It also assigns each event a
-//! *kind*, a string like `nft changed the firewall`. If events of one kind keep turning out to be harmless, the watcher
-//! reacts to them more slowly.
-//!
-//! A *sandbox* is a container's network namespace.
+//! kind, a string like `nft changed the firewall`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -45,7 +39,7 @@ pub(super) enum Event {
     FirewallSettings,
 }
 
-/// Which containers `cnm repair --watch` checks in one round (one pass of checks and repairs).
+/// Which containers a round checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) enum CheckScope {
     /// Check only the containers whose links or sandboxes have changed, or whose repair has failed.
@@ -71,7 +65,6 @@ pub(super) struct EventSummary {
     /// Whether another program has changed the firewall. If it has restored a saved ruleset, the rules of deleted
     /// containers may be back.
     pub(super) has_firewall_changed: bool,
-    /// Whether podman's network files have changed.
     pub(super) has_podman_changed: bool,
     /// Whether a runtime has saved or deleted the result of an ADD, so there may be new containers to check.
     pub(super) has_new_results: bool,
@@ -94,9 +87,7 @@ impl EventSummary {
 
     /// Records what an event may have broken.
     ///
-    /// Returns a string that names the kind of the event, like `nft changed the firewall`, or `None` if the event is
-    /// ignored. The watcher uses this string to recognise repeated events: if events of one kind keep turning out to be
-    /// harmless, it reacts to them more slowly.
+    /// Returns the kind of the event, or `None` if the event is ignored.
     pub(super) fn add(&mut self, event: Event) -> Option<String> {
         let (scope, cause) = match event {
             // Ignore the deletion of a container's veth, because a repair cannot recreate it; only a new ADD can. Such
@@ -169,8 +160,7 @@ impl EventSummary {
     /// Records a link that was deleted, went down, left its bridge or lost an address. Does not record a link that a
     /// DEL is removing.
     ///
-    /// Returns a string that names the kind of the event. If events of one kind keep turning out to be harmless, the
-    /// watcher reacts to them more slowly.
+    /// Returns the kind of the event.
     fn add_link(&mut self, link: Link) -> String {
         // Return the link's name if the link is cnm's, and otherwise the link's type, like `veth`. Programs like Docker
         // give each link a new name, so the name would hide from the watcher that the same harmless event keeps
@@ -192,10 +182,8 @@ fn is_cnm_program(name: &str) -> bool {
     name.starts_with("cnm") || OWN_PROGRAMS.contains(&name)
 }
 
-/// Whether a container's attachment depends on the host link `link`. This is true in two cases:
-///
-/// - The result of the attachment's ADD lists the link.
-/// - The link is shared by the attachment's whole network, like a bridge (see [`is_link_of_network`]).
+/// Whether a container's attachment depends on the host link `link`: the result of its ADD lists the link, or its whole
+/// network shares the link.
 pub(super) fn needs_link(saved: &SavedResult, link: &Link) -> bool {
     // An `OwnerTag` in the alias shows that a link belongs to one container, so such a link is not shared.
     saved.interfaces().any(|interface| interface.name == link.name && !interface.is_in_sandbox)

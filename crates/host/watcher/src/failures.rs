@@ -7,7 +7,7 @@ use cni_protocol::Error;
 use model::AttachmentId;
 use system::log;
 
-/// The pause before the first retry of a failed repair. The pause doubles each time that a retry fails.
+/// The pause before the first retry of a failed repair.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause between two retries.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
@@ -19,8 +19,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 pub(super) enum RepairTarget {
     /// One container's attachment to a network.
     Endpoint(AttachmentId),
-    /// An overlay whose links and rules this host needs even if none of its containers is in the overlay. An example is
-    /// an overlay with the option `ingress`, whose ports are published on every host.
+    /// An overlay whose links and rules this host needs even if none of its containers is in the overlay.
     Ingress { network: String },
     /// The task of updating this host after podman has created or removed overlay networks.
     PodmanNetworks,
@@ -37,7 +36,7 @@ pub(super) enum RepairTarget {
 }
 
 struct Failure {
-    /// The current pause between two attempts. It doubles after each failure, up to [`LONGEST_PAUSE`].
+    /// The current pause between two attempts.
     pause: Duration,
     retry_at: Instant,
     /// The message that was last logged for this failure, and the time at which it was logged.

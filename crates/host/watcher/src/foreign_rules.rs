@@ -1,5 +1,5 @@
-//! Decides which stale firewall rules the watcher (`cnm repair --watch`) must not delete, because another project's
-//! plugin may be deleting them.
+//! Decides which stale firewall rules the watcher must not delete, because another project's plugin may be deleting
+//! them.
 //!
 //! During DEL, the reference plugins delete a container's link before its iptables chains. In between, the chains look
 //! stale. If the watcher deleted them, that DEL could fail on a rule that disappears between two iptables calls.

@@ -1,8 +1,7 @@
-//! The main loop of `cnm repair --watch` (the *watcher*). It waits for kernel notifications, and restores the firewall
+//! The main loop of `cnm repair --watch` (the watcher). It waits for kernel notifications, and restores the firewall
 //! rules and links that other programs have deleted.
 //!
-//! The watcher works in *rounds*; a round is one pass of checks and repairs. It finds the containers by their *saved
-//! results*: the files in which runtimes store the output of ADD. The submodules divide the work:
+//! The watcher works in *rounds*; a round is one pass of checks and repairs. The submodules divide the work:
 //!
 //! - `events` reads netlink notifications, and sums up what may be broken.
 //! - `polled` detects what netlink does not report, such as changed files and killed daemons.
@@ -86,7 +85,6 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     }
 }
 
-/// Waits for netlink notifications, at most for `timeout`.
 fn wait_for_kernel(monitors: &mut Monitors, timeout: Duration) -> Result<Vec<Event>, Error> {
     monitors.wait(timeout).map_err(|error| {
         Error::internal(format!("cannot read netlink notifications of link and firewall changes: {error}"))
@@ -94,7 +92,7 @@ fn wait_for_kernel(monitors: &mut Monitors, timeout: Duration) -> Result<Vec<Eve
     })
 }
 
-/// The state that `cnm repair --watch` keeps from one round (a pass of checks and repairs) to the next.
+/// The state that the watcher keeps from one round to the next.
 struct Watcher<'a> {
     runtime: &'a Runtime,
     /// The name of the watched network, or `None` to watch all networks.
@@ -107,7 +105,7 @@ struct Watcher<'a> {
     /// The start time of the last round that had to handle a sign of damage, such as a deleted rule or link.
     last_damage: Option<Instant>,
     /// Whether the watcher checks each newly connected container. It does so until [`LONGEST_ADD`] has passed since
-    /// `last_damage`, because the damage may have hit a container whose ADD was still running.
+    /// `last_damage`.
     checks_new_results: bool,
     is_first_round: bool,
 }
@@ -127,7 +125,6 @@ impl<'a> Watcher<'a> {
         }
     }
 
-    /// Returns the time at which the next pass of checks and repairs is due.
     fn next_round(&self) -> Instant {
         self.schedule.next_round(self.failures.next_retry())
     }
@@ -151,7 +148,6 @@ impl<'a> Watcher<'a> {
         if self.is_first_round || self.failures.is_due(&RepairTarget::Subscription) {
             self.subscribe(monitors, &mut summary);
         }
-        // A link has come up, or has got an address or a default route. Failed repairs may succeed this time.
         if summary.has_link_improved {
             self.failures.retry_soon();
         }
@@ -168,7 +164,6 @@ impl<'a> Watcher<'a> {
         }
 
         let is_retry_due = self.failures.next_retry().is_some_and(|time| time <= Instant::now());
-        // `has_podman_changed` means that podman may have created or removed an overlay, which the round must handle.
         let needs_check = summary.has_damage() || summary.has_podman_changed || summary.has_new_results;
         if !needs_check && !is_retry_due {
             self.schedule.end_round(start, start, RoundOutcome::Skipped);
@@ -198,9 +193,6 @@ impl<'a> Watcher<'a> {
     }
 
     /// Returns what the round that begins at `start` must check, and clears the recorded events.
-    ///
-    /// The round must check everything that these events may have broken. If a periodic check is due, the round must
-    /// also check either one container of each network or all containers, as the schedule decides.
     fn take_summary(&mut self, start: Instant) -> EventSummary {
         let mut summary = std::mem::take(&mut self.summary);
         if summary.has_damage() {
@@ -213,13 +205,11 @@ impl<'a> Watcher<'a> {
         summary
     }
 
-    /// Checks and repairs the containers that may be broken according to `summary`, and schedules the next check.
     fn check_and_repair(&mut self, mut summary: EventSummary, start: Instant) {
         // While `checks_new_results` is set, this round must also check the containers that were connected since the
         // last round. Do not wait for an event that reports their saved ADD results: such events come from polling, and
         // may be late.
         summary.has_new_results = self.checks_new_results;
-        // `batched` reuses one process for the calls of each cnm plugin, which is faster for many containers.
         let round =
             Round { runtime: self.runtime.batched(), network: self.network, summary, failures: &mut self.failures };
         let outcome = round.run(&mut self.known_attachments);

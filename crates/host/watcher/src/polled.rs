@@ -51,15 +51,10 @@ impl KnownFiles {
     }
 }
 
-/// Polls once per `UPGRADE_INTERVAL` (a second), forever. Sends an event in each of these cases:
-///
-/// - podman's networks or the saved CNI results have changed.
-/// - The host's firewall settings or a network's `acceptPublishedPorts` have changed.
-/// - The resolver or the DHCP daemon has died, or hangs. A hanging daemon is also killed.
+/// Polls once per `UPGRADE_INTERVAL` (a second), forever. Also kills a daemon that hangs.
 fn poll(runtime: &Runtime, mut known: KnownFiles, sender: &Sender<Event>) {
     let Runtime { cache, config_dir, .. } = runtime;
-    // For each daemon, remember which process was last reported as failed, so that it is not reported again. A process
-    // is identified by the modification time of its socket file.
+    // For each daemon, remember which process was last reported as failed, so that it is not reported again.
     let mut daemons = on_demand_daemons().map(|daemon| (daemon, None));
     loop {
         #[expect(clippy::disallowed_methods, reason = "inotify cannot watch directories that do not exist yet")]
@@ -74,7 +69,6 @@ fn poll(runtime: &Runtime, mut known: KnownFiles, sender: &Sender<Event>) {
         if has_changed(&mut known.host_settings, FirewallSettings::read()) {
             events.push(Event::FirewallSettings);
         }
-        // Parse the networks' files only if one of them was modified, or if the last attempt has failed.
         let must_parse =
             has_changed(&mut known.network_files, modification_times(config_dir)) || known.network_settings.is_none();
         if must_parse && has_changed(&mut known.network_settings, read_network_settings(config_dir)) {
@@ -88,8 +82,7 @@ fn poll(runtime: &Runtime, mut known: KnownFiles, sender: &Sender<Event>) {
                 DaemonHealth::Dead => "was killed",
                 DaemonHealth::Hung => "did not answer",
             };
-            // Report each daemon process only once. A new process creates a new socket file, so the file's modification
-            // time identifies the process.
+            // A new process creates a new socket file, so the file's modification time identifies the process.
             if has_changed(reported_socket_time, socket_time) {
                 events.push(Event::Daemon(format!("{} {symptom}", daemon.name)));
             }
@@ -98,7 +91,6 @@ fn poll(runtime: &Runtime, mut known: KnownFiles, sender: &Sender<Event>) {
     }
 }
 
-/// Returns the modification times of the files in a directory.
 fn modification_times(directory: &Path) -> Vec<SystemTime> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.path().metadata().and_then(|file| file.modified()).ok()).collect()

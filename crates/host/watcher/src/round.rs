@@ -1,9 +1,7 @@
-//! One round (a single pass) of the watcher, `cnm repair --watch`: selects the containers whose networking may be
-//! broken, repairs them, and logs the repairs.
+//! One round of the watcher: selects the containers whose networking may be broken, repairs them, and logs the repairs.
 //!
 //! A round is started by an event (such as a deleted link or a changed firewall), by the retry of a failed repair, or
-//! by a periodic timer. It works on *attachments*: the containers' connections to networks, for which runtimes have
-//! saved the result of ADD.
+//! by a periodic timer.
 //!
 //! Checking every container is slow. So after an event that may be harmless, a round checks one container of each
 //! network (a *sample*). It checks the network's other containers only if the sample is not intact.
@@ -30,22 +28,18 @@ use super::schedule::RoundOutcome;
 use networks::ingress;
 use networks::repair::{Outcome, follow_podman, host, repair_attachments};
 
-/// The maximum number of network names in one log line.
 const MAX_NAMES_IN_LOG: usize = 5;
 
 /// The attachments that the previous round saw, each with the time at which its CNI result was saved. The next round
 /// uses them to recognise new and reconnected containers.
 pub(super) type KnownAttachments = HashSet<(AttachmentId, Option<SystemTime>)>;
 
-/// The inputs of one round of checks and repairs.
 pub(super) struct Round<'a> {
     pub(super) runtime: Runtime,
     /// The name of the watched network, or `None` to watch all networks.
     pub(super) network: Option<&'a str>,
-    /// What the events since the last round may have broken. Its `scope` says whether to check all containers, one
-    /// sample per network, or only the containers that an event concerns.
+    /// What the events since the last round may have broken.
     pub(super) summary: EventSummary,
-    /// The repairs that have failed, each with the time of its next retry.
     pub(super) failures: &'a mut Failures,
 }
 
@@ -82,8 +76,8 @@ impl Round<'_> {
         selected.extend(unchecked.extract_if(.., |saved| samples.contains(&saved.id)));
         let (mut repaired, damaged_networks) = self.repair(&selected);
 
-        // A round that takes samples has so far skipped most containers. Check the skipped containers of each network
-        // in which damage was found, because they may have the same damage.
+        // After the samples, check the skipped containers of each network in which damage was found, because they may
+        // have the same damage.
         let has_sampled = !samples.is_empty();
         unchecked.retain(|saved| has_sampled && damaged_networks.contains(&saved.id.network));
         let (also_repaired, _) = self.repair(&unchecked);
@@ -167,8 +161,8 @@ impl Round<'_> {
                     continue;
                 }
             };
-            // Skip the containers that other projects' plugins have connected. A link in the state `Marked` or `Moved`
-            // was created by cnm. A `Missing` link may have been created by cnm, so its container is watched, too.
+            // Skip the containers that other projects' plugins have connected. A `Missing` link may have been created
+            // by cnm, so its container is watched, too.
             let may_belong_to_cnm =
                 matches!(endpoint.link_state, LinkState::Marked | LinkState::Moved | LinkState::Missing);
             if !may_belong_to_cnm || endpoint.netns_state != NetnsState::Exists {
@@ -190,9 +184,8 @@ impl Round<'_> {
         (selected, unchecked)
     }
 
-    /// Chooses the *samples*: one attachment of each network, which is checked on behalf of the network's other
-    /// attachments. If a network's attachments were created with different versions of its configuration, each version
-    /// gets its own sample.
+    /// Chooses one sample for each network. If a network's attachments were created with different versions of its
+    /// configuration, each version gets its own sample.
     ///
     /// Attachments without a failed repair are preferred. Among them, attachments with published ports are preferred,
     /// because they need the most firewall rules.
@@ -203,8 +196,7 @@ impl Round<'_> {
             let has_no_failed_repair = !self.failures.contains(&RepairTarget::Endpoint(saved.id.clone()));
             (has_no_failed_repair, has_ports, saved.capabilities.len())
         });
-        // Keep the best attachment for each pair of network and configuration. `candidates` is sorted from worst to
-        // best, and a later entry overwrites an earlier entry with the same key.
+        // `candidates` is sorted from worst to best, and a later entry overwrites an earlier entry with the same key.
         let samples: HashMap<_, _> =
             candidates.into_iter().map(|saved| ((&saved.id.network, &saved.config), saved)).collect();
         samples.into_values().map(|saved| saved.id.clone()).collect()
@@ -271,9 +263,6 @@ impl Round<'_> {
     }
 
     /// Handles the overlays that podman has created or removed, and returns the names of the new ones.
-    ///
-    /// For a new overlay, cnm saves a copy of its configuration. For a removed overlay, cnm uses that copy to clean up,
-    /// because podman has deleted the original.
     fn follow_podman(&mut self) -> Vec<String> {
         let is_due = self.summary.has_podman_changed
             || self.summary.scope != CheckScope::OnlyAffected
@@ -295,9 +284,7 @@ impl Round<'_> {
         new_overlays
     }
 
-    /// Restores the links and rules of the overlays with the option `ingress` (routing mesh) or `podNetwork`
-    /// (Kubernetes pods). This host sends packets through these overlays to containers on other hosts, so it needs them
-    /// even if it has no container in them.
+    /// Restores the links and rules of the overlays with the option `ingress` or `podNetwork`.
     ///
     /// `new_overlays` names the overlays that podman has just created.
     fn repair_overlays(&mut self, networks: &[NetworkConfig], new_overlays: &[String]) {
@@ -359,7 +346,6 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Logs one line that summarises the repairs of this round.
     fn log_repairs(&self, repaired: &[RepairedAttachment]) {
         let Some(first_repair) = repaired.first() else { return };
         let networks: BTreeSet<&str> = repaired.iter().map(|attachment| attachment.network.as_str()).collect();

@@ -1,7 +1,4 @@
-//! Decides when the watcher (`cnm repair --watch`) begins its next round, which is one pass of checks and repairs.
-//!
-//! An *event* is a kernel notification of a change that may have broken containers' networking. Its *kind* is a short
-//! description, like `nft changed the firewall`.
+//! Decides when the watcher begins its next round.
 //!
 //! A round is due shortly after an event, when a failed repair is retried, and periodically.
 //!
@@ -25,17 +22,13 @@ const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// The minimum time from the start of a round that repairs something to the next round. It limits the CPU time that the
 /// watcher uses if another program keeps deleting the rules.
 const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
-/// If the watcher finds nothing to repair after an event, it waits this long before it reacts to the same kind of event
-/// again. The wait doubles each time it finds nothing.
+/// The first back-off for a kind of event.
 const FIRST_BACK_OFF: Duration = Duration::from_millis(250);
 /// The longest back-off on a host where checking the containers is fast. `BACK_OFF_PER_ROUND_DURATION` allows a longer
 /// one on slow hosts.
-///
-/// A back-off is a pause before the watcher reacts to the same kind of event again. It doubles each time the watcher
-/// finds nothing to repair.
 const BACK_OFF_LIMIT: Duration = Duration::from_secs(8);
 /// Lets the watcher pause longer than `BACK_OFF_LIMIT` on hosts where a round of checks is slow. The round's duration
-/// is multiplied by this factor: if a round takes 0.5 s, the pause (back-off) may grow to 25 s. The pause never exceeds
+/// is multiplied by this factor: if a round takes 0.5 s, the pause may grow to 25 s. The pause never exceeds
 /// `SAMPLE_INTERVAL`.
 ///
 /// With the factor 50, the watcher spends about 2 % of its time on rounds that find nothing to repair.
@@ -46,7 +39,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 /// How often all containers are checked.
 const FULL_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The outcome of a round: one pass in which `cnm repair --watch` checks and repairs containers.
+/// The outcome of a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RoundOutcome {
     /// The round was skipped, because no container needed a check.
@@ -57,8 +50,7 @@ pub(super) enum RoundOutcome {
     Repaired,
 }
 
-/// A pause during which one kind of event, like `nft changed the firewall`, starts no round of checks. It is set when
-/// the watcher has found nothing to repair after such an event.
+/// A pause during which one kind of event, like `nft changed the firewall`, starts no round of checks.
 struct BackOff {
     /// The end of the last round that handled this kind of event.
     since: Instant,
@@ -70,8 +62,7 @@ pub(super) struct Schedule {
     /// The kinds of events that occurred since the last round, each with the time of its first occurrence.
     events: BTreeMap<String, Instant>,
     last_event: Instant,
-    /// The kinds of events after which the watcher last found nothing to repair. Each has a back-off, which delays the
-    /// watcher's next reaction to that kind.
+    /// The back-off of each kind of event after which the watcher last found nothing to repair.
     back_offs: BTreeMap<String, BackOff>,
     next_sample_check: Instant,
     next_full_check: Instant,
@@ -116,7 +107,6 @@ impl Schedule {
     }
 
     /// Returns which containers are due for a periodic check, and restarts the timer of that check.
-    /// `CheckScope::Sample` means one container of each network.
     pub(super) fn begin_round(&mut self, now: Instant) -> CheckScope {
         if now >= self.next_full_check {
             self.next_sample_check = now + SAMPLE_INTERVAL;
@@ -132,9 +122,7 @@ impl Schedule {
 
     /// Records that a round of checks has ended. The pending events count as handled, and are cleared.
     ///
-    /// Also updates the back-off for each kind of event that was pending. The back-off is the pause before the watcher
-    /// reacts to that kind again. If the outcome is `NothingRepaired`, the back-off is doubled, or starts at
-    /// `FIRST_BACK_OFF`. With any other outcome, it is removed.
+    /// Also updates the back-off for each kind of event that was pending.
     pub(super) fn end_round(&mut self, start: Instant, end: Instant, outcome: RoundOutcome) {
         // Forget the back-off for a kind of event that has not occurred for a while.
         self.back_offs.retain(|_, back_off| start < back_off.since + back_off.pause * 2 + BACK_OFF_LIMIT);
