@@ -77,8 +77,8 @@ impl Filter {
             Self::Scope(name) => scope(network) == name || (scope(network) == "cluster" && name == "swarm"),
             Self::Label(key, value) => has_label(network, key, value.as_deref()),
             Self::WithoutLabel(key, value) => !has_label(network, key, value.as_deref()),
-            // `is_built_in` assumes that a network is built in if it has no configuration file on this host. An overlay
-            // that exists only on other hosts has no such file either, but a user has created it, so it is custom.
+            // An overlay that exists only on other hosts has no file here, like a built-in network, but a user has
+            // created it, so it is custom.
             Self::Custom(custom) => {
                 let is_custom = !network.is_built_in() || is_remote_overlay(network);
                 is_custom == *custom

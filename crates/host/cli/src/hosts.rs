@@ -1,5 +1,4 @@
-//! Formats the state of the cluster's other hosts, for commands like `cnm status` and `cnm cluster ls`. A host's agent
-//! is its daemon `overlay-agent`.
+//! Formats the state of the cluster's other hosts, for commands like `cnm status` and `cnm cluster ls`.
 
 use agent_protocol::status::{Host, TestedPort};
 

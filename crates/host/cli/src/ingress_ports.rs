@@ -1,6 +1,4 @@
 //! Lists the ingress ports for `cnm overlay` and `cnm graph`, from the status of the daemon `overlay-agent`.
-//!
-//! An ingress port is published on every host of an overlay, and load-balanced over the containers that serve it.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +6,7 @@ use agent_protocol::status::Status;
 use agent_protocol::{EndpointDetails, IngressPort};
 use model::Protocol;
 
-/// A port that all hosts of an overlay publish.
+/// An ingress port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PublishedPort {
     pub(crate) network: String,
@@ -58,7 +56,6 @@ pub(crate) fn list_ingress_ports(status: &Status) -> Vec<PublishedPort> {
         port: format!("{port}/{}", protocol_name(protocol)),
         containers,
     };
-    // `""`: add no remark, such as "drained", to the containers' names.
     containers_by_port(status, |_, _| "").into_iter().map(port).collect()
 }
 
@@ -85,10 +82,9 @@ pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
         .collect();
     ports.sort();
 
-    // Group consecutive ports into ranges. The map then sorts the rows by network, first port and protocol.
+    // The map sorts the rows by network, first port and protocol.
     let mut rows = BTreeMap::new();
     for range in ports.chunk_by(PortEntry::is_continued_by) {
-        // A long range becomes a single row. In a short range, each port gets its own row.
         let ports_per_row = if range.len() < MIN_RANGE { 1 } else { range.len() };
         for row in range.chunks(ports_per_row) {
             let PortEntry { network, protocol, port: first, containers } = &row[0];

@@ -1,7 +1,5 @@
 //! Describes networks in the JSON formats of `docker network ls` and `docker network inspect`, for cnm's commands of
 //! the same names.
-//!
-//! An *endpoint* (Docker's term) or *attachment* (CNI's term) is one container's connection to a network.
 
 use std::net::IpAddr;
 
@@ -27,7 +25,7 @@ fn docker_scope(network: &NetworkConfig) -> &'static str {
 
 /// Returns a network's fields for `cnm ls --format`: Docker's fields, plus `Subnets` and `Endpoints`.
 ///
-/// `endpoints` is the number of the network's endpoints. It is `None` if the user is not root and cannot read them.
+/// `endpoints` is `None` if the user is not root and cannot read them.
 pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length: Length) -> Value {
     let metadata = &network.metadata;
     let labels: Vec<String> = metadata.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -94,7 +92,6 @@ fn ip_range(lowest: &AddressRange<'_>, highest: &AddressRange<'_>) -> Option<Str
     let subnet: IpNet = lowest.subnet.parse().ok()?;
     let first = lowest.start.unwrap_or(subnet.network());
     let last = highest.end.unwrap_or(subnet.broadcast());
-    // Split the range into CIDR blocks. If one block covers the range exactly, print that block.
     let mut blocks = match (first, last) {
         // The minimum prefix length 0 allows blocks of any size.
         (IpAddr::V4(first), IpAddr::V4(last)) => IpSubnets::V4(Ipv4Subnets::new(first, last, 0)),
@@ -112,7 +109,6 @@ fn ipam_configs(network: &NetworkConfig) -> Vec<Value> {
     let ranges = network.ranges();
     let mut configs = Vec::new();
     for (index, range) in ranges.iter().enumerate() {
-        // Create a subnet's entry at its first range, and skip its later ranges.
         if !ranges[..index].iter().any(|earlier| earlier.subnet == range.subnet) {
             let last = ranges.iter().rev().find(|other| other.subnet == range.subnet);
             configs.push(ipam_config(network, range, last.unwrap_or(range)));
@@ -171,8 +167,7 @@ fn containers(endpoints: &[&SavedResult]) -> Value {
     Value::Object(containers)
 }
 
-/// Returns the value for `EndpointID`. With Docker and Kubernetes, it is the attachment's `CNI_CONTAINERID`. With other
-/// runtimes, it is a hash of the network name, container id and interface name.
+/// Returns the value for `EndpointID`.
 fn endpoint_id(saved: &SavedResult) -> String {
     let AttachmentId { network, container: container_id, ifname } = &saved.id;
     // cnm's driver for Docker passes Docker's endpoint id as `CNI_CONTAINERID`, so return that id unchanged. To
@@ -184,7 +179,6 @@ fn endpoint_id(saved: &SavedResult) -> String {
     hash(&format!("{network} {container_id} {ifname}"))
 }
 
-/// Returns a JSON array with the [`endpoint_json`] of each attachment.
 pub(crate) fn endpoints_json<'a>(saved_results: impl IntoIterator<Item = &'a SavedResult>) -> Value {
     let locator = Locator::default();
     saved_results.into_iter().map(|saved| endpoint_json(&locator, saved)).collect()

@@ -32,7 +32,6 @@ use system::process::is_root;
 /// Executes the command line of this process. `units` are the names and contents of the systemd units to install.
 #[must_use]
 pub fn run(units: &[(&str, &str)]) -> ExitCode {
-    // If the shell's completion script has called `cnm`, this prints the completions and ends the process.
     arguments::complete();
     let (command, json) = match arguments::parse(std::env::args_os(), &|name| std::env::var(name).ok()) {
         Ok(parsed) => parsed,
@@ -67,7 +66,6 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
         Command::Overlay => require_root().and_then(|()| overlay::overlay(&runtime, style)),
         Command::Drain { container } => {
             require_root()?;
-            // Fetch the names and ports of new Docker containers from Docker's API.
             docker_driver::catch_up(&runtime, Containers::New);
             commands::drain::drain(&runtime, &container, style)
         }
@@ -96,9 +94,7 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
     }
 }
 
-/// Executes a command that works on networks or on their containers, such as `cnm create` or `cnm connect`.
 fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style) -> Result<Output, Error> {
-    // If the command concerns rootless podman's networks, this re-executes `cnm` in podman's namespaces.
     rootless::enter_namespaces(runtime, &command)?;
     if let NetworkCommand::Repair(arguments @ RepairArguments { watch: true, .. }) = &command {
         // Return before `prepare_change` blocks signals: `cnm repair --watch` runs until a signal stops it. If the
@@ -142,7 +138,6 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Del(arguments) => connect::del(runtime, arguments, style),
         NetworkCommand::Check(arguments) => {
             require_root()?;
-            // Fetch the names and ports of new Docker containers from Docker's API.
             docker_driver::catch_up(runtime, Containers::New);
             connect::check(runtime, arguments, style)
         }

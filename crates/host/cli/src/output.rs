@@ -5,7 +5,6 @@ use std::io::{self, IsTerminal};
 use cni_protocol::{Code, Error};
 use serde_json::Value;
 
-/// The number of spaces between the columns of a table.
 const COLUMN_GAP: usize = 3;
 
 /// What a command prints.
@@ -20,7 +19,6 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Returns the output of a command without failures.
     pub(crate) fn new(text: String, json: Value) -> Self {
         Self { text, json, errors: Vec::new() }
     }
@@ -29,7 +27,6 @@ impl Output {
     /// `self.text` already describes the problems.
     pub(crate) fn with_problems<T>(mut self, problems: &[T]) -> Self {
         if !problems.is_empty() {
-            // An error with an empty message sets the exit status, but is not printed.
             self.errors.push(Error::config(""));
         }
         self
@@ -65,7 +62,6 @@ pub(crate) struct Style {
 }
 
 impl Style {
-    /// Text without colours.
     pub(crate) const PLAIN: Self = Self { colour: false };
 
     /// Uses colours if `stream` is a terminal that supports them, and `NO_COLOR` is not set (<https://no-color.org>).
@@ -95,8 +91,8 @@ impl Style {
         self.with_ansi_code("2", text)
     }
 
-    /// Formats an indented line with a label, a value and a remark, like `port 8080/tcp to port 80`. The label (`port`)
-    /// is padded, so that the values of several lines align. The remark (`to port 80`) may be empty.
+    /// Formats an indented line with a label, a value and a remark, like `port 8080/tcp to port 80`. The remark (`to
+    /// port 80`) may be empty.
     pub(crate) fn field(self, label: &str, value: &str, remark: &str) -> String {
         let remark = if remark.is_empty() { String::new() } else { format!("  {}", self.dim(remark)) };
         format!("  {}{value}{remark}\n", self.dim(&format!("{label:<13}")))

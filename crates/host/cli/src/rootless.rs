@@ -17,8 +17,6 @@ use crate::arguments::NetworkCommand;
 /// Re-executes `cnm` in rootless podman's namespaces if the command concerns the user's rootless networks. Otherwise
 /// does nothing.
 pub(crate) fn enter_namespaces(runtime: &Runtime, command: &NetworkCommand) -> Result<(), Error> {
-    // `networks()` returns the names of the networks whose containers the command reads or changes. An empty list means
-    // all networks, and `None` means that the command touches no containers.
     let Some(names) = command.networks() else { return Ok(()) };
     if is_root() {
         return Ok(());

@@ -369,8 +369,6 @@ pub(crate) fn completion(shell: Shell) -> String {
 }
 
 /// Answers a shell's request for tab completions, and ends the process. Does nothing in a normal run of `cnm`.
-///
-/// The shell's completion script (see [`completion`]) makes such a request by running `cnm` with `CNM_COMPLETE` set.
 pub(crate) fn complete() {
     CompleteEnv::with_factory(Arguments::command).var(COMPLETE_VARIABLE).complete();
 }

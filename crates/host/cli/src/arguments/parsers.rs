@@ -1,5 +1,4 @@
-//! Parses the values of `cnm`'s command-line options. clap calls these functions as value parsers, and shows their
-//! errors to the user.
+//! Parses the values of `cnm`'s command-line options.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -25,13 +24,11 @@ pub(super) fn parse_args(text: &str) -> Result<KeyValues, String> {
     text.split(';').filter(|pair| !pair.is_empty()).map(parse_pair).collect()
 }
 
-/// Parses the JSON object of `--cap`.
 pub(super) fn parse_capabilities(text: &str) -> Result<Object, String> {
     serde_json::from_str(text)
         .map_err(|error| format!("expected a JSON object like {{\"mac\":\"02:00:00:00:00:07\"}}: {error}"))
 }
 
-/// Parses a subnet.
 pub(super) fn parse_subnet(text: &str) -> Result<IpNet, String> {
     text.parse().map_err(|_| "expected a subnet like 10.7.0.0/24".to_owned())
 }
@@ -93,7 +90,6 @@ pub(super) fn parse_route(text: &str) -> Result<Route, String> {
     })
 }
 
-/// Parses the scope of a network.
 pub(super) fn parse_scope(text: &str) -> Result<String, String> {
     match text {
         "local" | "swarm" | "global" => Ok(text.to_owned()),
@@ -107,7 +103,6 @@ pub(super) fn parse_scope(text: &str) -> Result<String, String> {
 pub(super) struct Unsupported(pub(super) &'static str);
 
 /// Returns a value parser for a Docker or podman option that `cnm` does not support. The parser rejects every value.
-/// Its error contains the text `instead`, which advises the user on an alternative.
 pub(super) fn unsupported(
     instead: &'static str,
 ) -> impl Fn(&str) -> Result<Infallible, Unsupported> + Clone + Send + Sync + 'static {

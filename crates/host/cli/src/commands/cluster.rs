@@ -1,7 +1,4 @@
-//! `cnm cluster`: creates, joins, lists and leaves a cluster, the group of hosts that share overlay networks.
-//!
-//! Each host runs the daemon `overlay-agent` (the agent). A new host joins with a token, which contains the cluster's
-//! secret key and the addresses to contact.
+//! `cnm cluster`: creates, joins, lists and leaves a cluster.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Read};
@@ -23,10 +20,8 @@ use crate::arguments::ClusterCommand;
 use crate::hosts::{agent_state, last_contact, port_test_table};
 use crate::output::{Output, Style, cell, fit, sort_key};
 
-/// The maximum number of bytes that are read from the standard input as a token.
 const MAX_TOKEN_BYTES: u64 = 64 * 1024;
 
-/// Executes a command of `cnm cluster`.
 pub(crate) fn run(runtime: &Runtime, command: ClusterCommand, style: Style) -> Result<Output, Error> {
     match command {
         ClusterCommand::Init { address, .. } => init(runtime, address, style),
@@ -41,8 +36,7 @@ pub(crate) fn run(runtime: &Runtime, command: ClusterCommand, style: Style) -> R
     }
 }
 
-/// Creates a cluster, and prints its join token. The token's `seeds` are the addresses that a joining host contacts;
-/// the first seed is this host.
+/// Creates a cluster, and prints its join token. The token's first seed is this host.
 fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Output, Error> {
     let (token, started) = membership::init(runtime, address)?;
     let mut text = format!(
@@ -60,7 +54,6 @@ fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Outp
     Ok(Output::new(text, json!({"token": token.to_string(), "running": started == Started::Running})))
 }
 
-/// Returns the instructions for starting the agent's binary `program` by hand, on a host without systemd.
 fn start_advice(program: &Path) -> String {
     format!(
         "cnm has written {CONFIG_FILE}. This host has no systemd, so you must keep the agent running yourself. \
@@ -102,8 +95,8 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
 
     let mut status = membership::wait_for_contact(token)?;
     for host in &status.hosts {
-        // `host.ports` has the results of testing the host's VXLAN ports. Report a failed test as a problem, unless the
-        // agent has already reported a problem with this host.
+        // Report a failed test of a VXLAN port as a problem, unless the agent has already reported a problem with this
+        // host.
         let is_reported = status.problems.iter().any(|problem| problem.host.as_ref() == Some(&host.name));
         if let Some(closed) = host.ports.iter().find(|port| !port.open && !is_reported) {
             let msg = format!("VXLAN packets do not pass between this host and {}", host.name);
@@ -123,7 +116,7 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
     Ok(Output::new(text, json).with_problems(&status.problems))
 }
 
-/// Lists the cluster's hosts, each with its host subnets: the address ranges that it has reserved in the overlays.
+/// Lists the cluster's hosts, each with its host subnets.
 ///
 /// In the JSON output, `alive` means that a heartbeat from the host has arrived recently. `down` means that the host
 /// neither sends heartbeats nor answers pings.
@@ -193,8 +186,7 @@ fn remove(hosts: &[String]) -> Output {
     }
 }
 
-/// Returns the output line for a host that has left the cluster or was removed from it. For example, if `verb_phrase`
-/// is `is removed`, the line may be `web2 is removed; free again: 10.7.2.0/24`.
+/// Returns the output line for a host that has left the cluster or was removed from it.
 fn describe_removed_host(Removed { host, subnets }: &Removed, verb_phrase: &str) -> String {
     let free = if subnets.is_empty() { String::new() } else { format!("; free again: {}", list_subnets(subnets)) };
     format!("{} {verb_phrase}{free}\n", cell(host))

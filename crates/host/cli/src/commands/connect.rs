@@ -1,5 +1,5 @@
-//! `cnm connect`, `cnm disconnect` and `cnm check`, which run the CNI commands ADD, DEL and CHECK for a sandbox (a
-//! network namespace). `networks::connect` calls the plugins; this file passes the arguments and formats the output.
+//! `cnm connect`, `cnm disconnect` and `cnm check`, which run the CNI commands ADD, DEL and CHECK for a sandbox.
+//! `networks::connect` calls the plugins; this file passes the arguments and formats the output.
 
 use cni_protocol::{AddResult, AttachmentId, Error};
 use cni_runtime::cache::SavedResult;
@@ -17,7 +17,7 @@ use crate::arguments::{AttachmentArguments, ConnectArguments, DisconnectArgument
 use crate::inspect::endpoint_json;
 use crate::output::{Output, Style};
 
-/// Runs `cnm connect NETWORK SANDBOX`: connects the sandbox to the network, and describes the new connection.
+/// Runs `cnm connect NETWORK SANDBOX`.
 pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Style) -> Result<Output, Error> {
     let sandbox = arguments.attachment.sandbox.clone();
     let has_ports = !arguments.publish.is_empty();
@@ -35,7 +35,6 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
 
     let published = saved.published_ports(&network);
     let mut ports = if has_ports { ports_text(style, &published) } else { String::new() };
-    // If ufw blocks a published port, print the `ufw route allow` command that opens the port.
     if !published.is_empty() {
         // Ignore a failure to read the firewall rules: the sandbox is already connected, and `cnm status` reports such
         // a failure.
@@ -47,7 +46,7 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
     Ok(Output::new(text + &ports, Value::Object(result)))
 }
 
-/// Runs `cnm disconnect NETWORK SANDBOX`: disconnects the sandbox from the network with the plugins' DEL.
+/// Runs `cnm disconnect NETWORK SANDBOX`.
 pub(crate) fn disconnect(runtime: &Runtime, arguments: DisconnectArguments, style: Style) -> Result<Output, Error> {
     let options = DisconnectOptions { force: arguments.force, may_be_deleted: false };
     run_disconnect(runtime, &arguments.attachment.into(), options, style)
@@ -71,8 +70,6 @@ fn run_disconnect(
 
     let AttachmentId { network, ifname, .. } = &saved.id;
     let sandbox = &selector.sandbox;
-    // `is_saved` is false if cnm has found no saved result, which means that the sandbox was not connected. DEL
-    // runs in that case too, to remove stale state.
     let text = if is_saved {
         style.green(&format!("{ifname} of {sandbox} is disconnected from {network}"))
     } else {
@@ -83,7 +80,7 @@ fn run_disconnect(
     Ok(Output::new(format!("{text}\n"), json))
 }
 
-/// Runs `cnm check NETWORK SANDBOX`: verifies with the plugins' CHECK that the sandbox's connection is intact.
+/// Runs `cnm check NETWORK SANDBOX`.
 pub(crate) fn check(runtime: &Runtime, arguments: AttachmentArguments, style: Style) -> Result<Output, Error> {
     let selector = arguments.into();
     let Checked { saved, is_checked } =

@@ -1,7 +1,4 @@
 //! `cnm drain`: stops sending new ingress connections to a container that is about to be stopped.
-//!
-//! An *ingress port* is published by every host of an overlay. The hosts load-balance its connections over the
-//! containers that serve the port.
 
 use agent_protocol::Request;
 use cni_protocol::{Code, Error};
@@ -20,8 +17,8 @@ use crate::output::{Output, Style, escape_control_characters};
 /// The response of `overlay-agent`.
 #[derive(Deserialize)]
 struct Response {
-    /// The overlays in which the container has ingress ports (ports that every host publishes through the routing
-    /// mesh). The container gets no new connections through these ports.
+    /// The overlays in which the container has ingress ports. The container gets no new connections through these
+    /// ports.
     drained: Vec<String>,
 }
 
@@ -49,7 +46,6 @@ pub(crate) fn drain(runtime: &Runtime, argument: &str, style: Style) -> Result<O
 fn host_links(saved_results: &[SavedResult], argument: &str) -> Result<Vec<String>, Error> {
     let mut sandbox = Sandbox::from_argument(argument)?;
     let mut id = None;
-    // If `argument` does not name a connected sandbox, take it as the name or id of a container.
     if !saved_results.iter().any(|saved| sandbox.is_at(&saved.netns)) {
         let container = container::find(saved_results, argument)?.ok_or_else(|| {
             Error::new(Code::UnknownContainer, format!("{argument} is not connected to a network on this host"))
@@ -59,9 +55,6 @@ fn host_links(saved_results: &[SavedResult], argument: &str) -> Result<Vec<Strin
         id = Some(&container.id.container);
     }
 
-    // Select the attachments by namespace path or container id.
     let connected = saved_results.iter().filter(|saved| sandbox.is_at(&saved.netns) || id == Some(&saved.id.container));
-    // The veths need not be looked up: `KernelNames::host_link` computes a veth's name from the attachment's network,
-    // container id and interface name.
     Ok(connected.map(|saved| saved.id.host_link()).collect())
 }

@@ -38,7 +38,6 @@ use crate::output::{Length, Output, Style};
 pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style) -> Result<Output, Error> {
     let mut configurations = store::networks(runtime)?;
     let saved_results = runtime.readable_saved_results()?.unwrap_or_default();
-    // Also include the networks that containers use, but that have no configuration file.
     store::results::add_networks(runtime, &mut configurations, &saved_results);
     let mut kernel = if is_root() { Some(Linux::open(None)?) } else { None };
 
@@ -150,16 +149,14 @@ fn describe_network(
 
     network.driver = driver(configuration).to_owned();
     network.subnets = configuration.subnets();
-    // `is_from_cached_result` means that cnm has found no configuration file for the network, only the copy that the
-    // runtime saved at a container's ADD. If `cnm`, podman or Docker has created the network, the file was therefore
-    // deleted. Any other program (`Origin::Other`) may just keep its file in a directory that cnm does not read.
+    // If `cnm`, podman or Docker has created a network that is known only from saved results, its file was deleted. Any
+    // other program (`Origin::Other`) may just keep its file in a directory that cnm does not read.
     if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
         network.problems = problems_without_file(runtime, kernel, name)?;
     }
     Ok(network)
 }
 
-/// Adds containers to a network's graph, and suggests `cnm repair` if a container that still exists has a problem.
 fn add_containers(network: &mut GraphNetwork, locator: &Locator, containers: Vec<(&SavedResult, Container)>) {
     let mut needs_repair = false;
     for (saved, container) in containers {
@@ -171,7 +168,7 @@ fn add_containers(network: &mut GraphNetwork, locator: &Locator, containers: Vec
     }
 }
 
-/// Formats an ingress port, which every host of an overlay publishes, with the containers that serve it.
+/// Formats an ingress port with the containers that serve it.
 fn describe_port(port: &PublishedPort) -> String {
     format!("{} of all hosts → {}", port.port, port.containers.join(", "))
 }

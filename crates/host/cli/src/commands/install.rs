@@ -1,6 +1,6 @@
 //! `cnm install`: puts the binaries where container runtimes and systemd search for them.
 //!
-//! All CNI plugins are one *multicall binary*, `cnm-plugins`, which is installed under the name of each plugin. In the
+//! All CNI plugins are one multicall binary, `cnm-plugins`, which is installed under the name of each plugin. In the
 //! same way, the binary `cnm` is also installed under the names of cnm's network drivers for podman.
 //!
 //! This module decides which file goes where, and `crate::installation` writes the files. Then [`upgrade`] restarts the
@@ -53,8 +53,6 @@ const FIRST_NETWORK: [(&str, &str); 3] = [
 /// Runs `cnm install`: installs the plugins, the commands, podman's drivers, the systemd `units`, the shell completion
 /// and the manual pages.
 ///
-/// Without `--root`, also restarts the daemons and updates the running containers' networking.
-///
 /// # Errors
 /// If the plugins' binary is not in the same directory as `cnm`, or a file cannot be written. Nothing is changed then.
 pub(crate) fn install(
@@ -62,7 +60,6 @@ pub(crate) fn install(
     arguments: &InstallArguments,
     units: &[(&str, &str)],
 ) -> Result<Output, Error> {
-    // With `--root`, the files are for an image or a package, and the running host is not changed.
     let is_for_this_host = arguments.root.is_none();
     if is_for_this_host {
         require_root()?;
@@ -91,7 +88,7 @@ pub(crate) fn install(
 
 /// What is installed, and into which directories. With `--root DIR`, the directories' paths already begin with `DIR`.
 struct Layout<'a> {
-    /// The multicall binary, which contains all plugins. The other binaries to install are in the same directory.
+    /// The multicall binary. The other binaries to install are in the same directory.
     plugin_binary: PathBuf,
     plugin_names: Vec<&'a str>,
     /// The names of cnm's network drivers for podman, such as `cnm-bridge`.
@@ -108,8 +105,8 @@ struct Layout<'a> {
 fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result<Vec<Item<'a>>, Error> {
     let Layout { plugin_binary, plugin_names, driver_names, units, plugin_dir, bin_dir, driver_dir, unit_dir } = layout;
     let mut files = vec![
-        // Install cnm's DNS server, `cnm-resolver`, in the plugin directory, where the plugin `dnsname` searches for
-        // it. Install it before the plugins, because the new `dnsname` needs the same version of `cnm-resolver`.
+        // Install `cnm-resolver` in the plugin directory, where the plugin `dnsname` searches for it. Install it before
+        // the plugins, because the new `dnsname` needs the same version of `cnm-resolver`.
         Item::Binary {
             source: plugin_binary.with_file_name(resolver_client::PROGRAM),
             path: plugin_dir.join(resolver_client::PROGRAM),
@@ -167,8 +164,7 @@ fn install_and_activate(
     let backup_dirs = installation.install(files)?;
 
     let mut runtime = runtime.clone();
-    // `upgrade` calls the plugins to update the running containers' networking. Put the plugin directory first in
-    // `CNI_PATH`, so that it finds the plugins that were just installed.
+    // Put the plugin directory first in `CNI_PATH`, so that `upgrade` finds the plugins that were just installed.
     runtime.path.insert_str(0, &format!("{}:", layout.plugin_dir.display()));
     let upgraded = upgrade(&runtime, previous_version.as_deref(), Caller::Install)?;
     let started = start_units(installation);
@@ -244,8 +240,6 @@ fn next_step(plugin_dir: &Path) -> String {
     text += "next: to connect several hosts, run `cnm cluster init` on one of them. To create a network:\n";
     let mut has_runtime = false;
     for (program, commands) in FIRST_NETWORK {
-        // Check whether this runtime is installed. The second argument of `find` only appears in its error message,
-        // which is discarded here.
         if programs::find(program, program).is_ok() {
             has_runtime = true;
             text += &format!("  with {program}: {commands}\n");
@@ -257,7 +251,6 @@ fn next_step(plugin_dir: &Path) -> String {
     text
 }
 
-/// Returns the completion scripts and the manual pages to install below `share`.
 fn documentation<'a>(share: &Path) -> Vec<Item<'a>> {
     let mut files = COMPLETIONS.map(|(shell, path)| (share.join(path), completion(shell))).to_vec();
     files.extend(manual_pages().into_iter().map(|(name, roff)| (share.join("man/man1").join(name), roff)));
@@ -292,8 +285,7 @@ fn start_units(installation: &mut Installation) -> String {
     text
 }
 
-/// Returns the path of the multicall binary, which contains all plugins. Also returns the plugins' names, separated by
-/// white space.
+/// Returns the path of the multicall binary. Also returns the plugins' names, separated by white space.
 fn find_plugins() -> Result<(PathBuf, String), Error> {
     let mut binary = multicall_binary_path().map_err(|error| {
         Error::internal(format!("cannot find the running cnm binary through /proc/self/exe: {error}"))

@@ -4,9 +4,7 @@
 //!
 //! - The built-in networks, like `host` and `none`.
 //! - Overlays that exist only on other hosts of the cluster.
-//! - Networks that appear only in the *saved results*: the output of ADD, which the runtime stores for each container.
-//!
-//! An *endpoint* is one container's connection to a network. CNI calls it an attachment.
+//! - Networks that appear only in the saved results.
 
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::SavedResult;
@@ -110,7 +108,6 @@ fn remove_unlisted(
     if if_in_use == IfInUse::Force { Ok(Removal::Skipped) } else { Err(not_found) }
 }
 
-/// Fails if the ids of several networks begin with `argument`.
 fn check_id_is_unambiguous(networks: &[NetworkConfig], argument: &str) -> Result<(), Error> {
     let matching = networks.iter().filter(|network| network.metadata.id.starts_with(argument));
     let names: Vec<&str> = matching.map(|network| network.name.as_str()).collect();
@@ -122,13 +119,12 @@ fn check_id_is_unambiguous(networks: &[NetworkConfig], argument: &str) -> Result
 }
 
 /// Resolves `argument` to the name of an overlay that has no configuration file on this host. Either other hosts have
-/// the overlay, or this host still has address ranges (host subnets) reserved in it.
+/// the overlay, or this host still has host subnets reserved in it.
 fn overlay_without_file(runtime: &Runtime, argument: &str) -> Option<String> {
     let remote_name = remote_overlays::find(runtime, argument).map(|network| network.name);
     remote_name.or_else(|| definitions::is_claimed(argument).then(|| argument.to_owned()))
 }
 
-/// Removes one network. `if_in_use` says what happens if containers are still connected to it.
 fn remove_one(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
     // If Docker removed the network while cnm's driver `cnm-overlay` was unreachable, the driver has missed the
     // removal. Delete the state that the driver still has for the network.
@@ -144,8 +140,6 @@ fn remove_one(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) ->
 /// `cnm ls`: prints the networks that match `--filter`, sorted by name.
 pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -> Result<Output, Error> {
     let format = list_format(arguments).map(Format::parse).transpose()?;
-    // List the networks of this host, the networks that are known only from their containers' saved results, and the
-    // overlays that exist only on other hosts.
     let mut networks = store::networks(runtime)?;
     let saved_results = runtime.readable_saved_results()?;
     store::results::add_networks(runtime, &mut networks, saved_results.as_deref().unwrap_or_default());
@@ -188,7 +182,6 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
         style.table(["NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET", "ENDPOINTS"], &rows)
     };
 
-    // With `--noheading`, drop the first line if it holds the column headings.
     let skipped_lines = usize::from(has_headings && arguments.noheading);
     let text = text.split_inclusive('\n').skip(skipped_lines).collect();
     let json = networks.iter().map(|network| summary_json(network, count_endpoints(network))).collect();
@@ -214,7 +207,6 @@ fn list_format(arguments: &ListArguments) -> Option<&str> {
 /// An error without a message if there is no such network.
 pub(crate) fn exists(runtime: &Runtime, argument: &str) -> Result<Output, Error> {
     let mut networks = store::networks(runtime)?;
-    // Also search other hosts' overlays, and the networks that are known only from their containers' saved results.
     if find_exact_network(&networks, argument).is_none() {
         networks = remote_overlays::list(runtime, &networks);
         match runtime.cache.read() {
@@ -247,7 +239,6 @@ fn summary_json(network: &NetworkConfig, endpoints: Option<usize>) -> Value {
     })
 }
 
-/// Formats a count, or returns `?` if the count is unknown.
 fn count_text(count: Option<usize>) -> String {
     count.map_or_else(|| "?".to_owned(), |count| count.to_string())
 }
@@ -305,12 +296,9 @@ fn endpoints_of<'a>(
     Some(saved_results.filter(|saved| saved.id.network == network.name).collect())
 }
 
-/// Returns the text that `inspect --pretty` prints for a network.
 fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&SavedResult>>, style: Style) -> String {
     let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.name.as_str()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };
-    // An overlay that exists only on other hosts has no configuration file here, just like a built-in network. So
-    // `is_built_in` is true for both.
     let file = match network.is_built_in() {
         true if is_remote_overlay(network) => "(on other hosts)".into(),
         true => "(built in)".into(),
@@ -342,7 +330,6 @@ fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&SavedResult>>, style: 
     text
 }
 
-/// Returns an endpoint's row in the table that `inspect --pretty` prints.
 fn endpoint_row(locator: &Locator, saved: &SavedResult) -> [String; 5] {
     let state = match locator.netns_state(saved) {
         NetnsState::Exists => "connected",

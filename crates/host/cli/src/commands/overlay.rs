@@ -1,6 +1,4 @@
 //! `cnm overlay`: prints the hosts and containers of overlay networks, as this host's `overlay-agent` reports them.
-//!
-//! The output also lists the *ingress ports*: the ports that every host publishes for an overlay's containers.
 
 use agent_protocol::status::{Encryption, EndpointStatus, Host, Network, Status};
 use agent_protocol::{OverlayDefinition, Vni};
@@ -36,12 +34,10 @@ pub(crate) fn overlay(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     Ok(Output::new(text(&status, &remote_overlays, style), json))
 }
 
-/// Returns the cluster's overlays that this host does not use.
 fn list_remote_overlays(runtime: &Runtime, status: &Status) -> Vec<RemoteOverlay> {
     let mut networks = Vec::new();
     for OverlayDefinition { name, vni, subnets, .. } in definitions::list_all(runtime) {
         if status.networks.iter().all(|local| local.definition.name != name) {
-            // A host has a tunnel address (VTEP) for the VNI if it uses the overlay.
             let hosts = status.hosts.iter().filter(|host| !host.down && host.tunnel_addresses.contains_key(&vni));
             let hosts = hosts.map(|host| host.name.clone()).collect();
             networks.push(RemoteOverlay {
@@ -55,8 +51,6 @@ fn list_remote_overlays(runtime: &Runtime, status: &Status) -> Vec<RemoteOverlay
     networks
 }
 
-/// Formats the output: tables of the hosts, containers, ingress ports and overlays that this host does not use,
-/// followed by the agent's problems.
 fn text(status: &Status, remote_overlays: &[RemoteOverlay], style: Style) -> String {
     let hosts: Vec<_> = status.hosts.iter().map(host_row).collect();
     let mut text =
@@ -71,8 +65,7 @@ fn text(status: &Status, remote_overlays: &[RemoteOverlay], style: Style) -> Str
     text += &format!("\n{}", style.table(["NETWORK", "CONTAINER", "ADDRESSES", "MAC", "HOST"], &endpoints));
     let ports = port_rows(status);
     if !ports.is_empty() {
-        // Escape control characters, but do not truncate: a port's list of containers can be long. The other tables use
-        // `cell`, which does both. `fit` with an unlimited width only escapes.
+        // Escape control characters, but do not truncate: a port's list of containers can be long.
         let ports: Vec<_> = ports.iter().map(|row| row.each_ref().map(|text| fit(text, usize::MAX))).collect();
         text += &format!("\n{}", style.table(["NETWORK", "PORT OF ALL HOSTS", "CONTAINERS"], &ports));
     }

@@ -1,8 +1,7 @@
 //! `cnm repair`: restores the networking of running containers after another program has changed it, for example by
 //! deleting cnm's firewall rules.
 //!
-//! `networks::repair` checks and repairs each attachment (a container's connection to one network). This module calls
-//! it and formats the outcomes. In the output, an attachment is called a "connection".
+//! In the output, an attachment is called a "connection".
 
 use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::cache::SavedResult;
@@ -22,12 +21,10 @@ use crate::output::{Output, Style, escape_control_characters};
 /// `cnm repair [NETWORK]`.
 ///
 /// # Errors
-/// If an attachment (a "connection" in the output) cannot be repaired. The other attachments are still repaired, and
-/// the error message contains the report for all attachments.
+/// If an attachment cannot be repaired. The other attachments are still repaired, and the error message contains the
+/// report for all attachments.
 pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Style) -> Result<Output, Error> {
     let network = network_name(runtime, arguments)?;
-    // With the overlay option `ingress`, every host publishes the containers' ports. So a host needs such an overlay's
-    // links and rules even if it runs none of the containers. `--ingress` only sets these up, and repairs no container.
     if arguments.ingress {
         repair::join_ingress_networks(runtime, network.as_deref())?;
         return Ok(Output::new(String::new(), json!([])));
@@ -40,7 +37,6 @@ pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Styl
 
 /// `cnm repair --watch`. Returns only if it fails.
 pub(crate) fn watch(runtime: &Runtime, arguments: &RepairArguments) -> Result<Output, Error> {
-    // The `match` is empty because `watch` never returns `Ok`.
     match watcher::watch(runtime, network_name(runtime, arguments)?.as_deref())? {}
 }
 
@@ -59,7 +55,6 @@ pub(super) struct Repaired {
     pub(super) json: Value,
 }
 
-/// Repairs the containers of one network, or of all.
 pub(super) fn repair_containers(
     runtime: &Runtime,
     network: Option<&str>,
@@ -72,11 +67,9 @@ pub(super) fn repair_containers(
     // renamed.
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
     if !dry_run {
-        // Ask Docker for the name of each Docker network that cnm knows only by its id.
         docker_driver::learn_names(runtime, |_| true);
     }
     let mut host_text = String::new();
-    // Repair host-wide problems, such as stale firewall rules, only if no single network is selected.
     let host_changes = if network.is_some() {
         Ok(Vec::new())
     } else if dry_run {

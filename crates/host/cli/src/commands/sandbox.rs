@@ -1,6 +1,4 @@
 //! `cnm sandbox`: creates, removes and lists sandboxes, which here are the named network namespaces in `/run/netns`.
-//!
-//! An *attachment* or *endpoint* is a sandbox's connection to one network.
 
 use std::io;
 
@@ -69,7 +67,6 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
         io::ErrorKind::NotFound => missing(),
         _ => Error::new(Code::InvalidNetns, format!("cannot remove sandbox {name}: {error}")),
     })?;
-    // Delete the sandbox's DNS files in `/etc/netns`.
     name_files::update(runtime, &sandbox.path, []);
     // A forced removal does not disconnect the sandbox. Its endpoints remain as stale state, until `cnm prune` runs.
     let stale = endpoints_json(&connected);
@@ -81,7 +78,6 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
 pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     let names = named_netns::list()
         .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot read {}: {error}", named_netns::DIRECTORY)))?;
-    // `None` if the user is not root and cannot read the attachments. The table then shows `?`.
     let saved_results = runtime.readable_saved_results()?;
 
     let mut rows = Vec::new();

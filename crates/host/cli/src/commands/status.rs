@@ -1,8 +1,6 @@
 //! Implements `cnm status`, which checks the whole host or one network.
 //!
-//! The module `diagnosis::status` runs the checks. This file formats their results as text and as JSON. The results
-//! include *findings* (problems, warnings, and lists of what was and was not examined) and *probes* (test packets,
-//! which show whether containers can connect to the outside, and whether published ports can be reached).
+//! The module `diagnosis::status` runs the checks. This file formats their results as text and as JSON.
 
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
@@ -42,8 +40,6 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
 
     tables.push(probes_text(&report.probes, style));
     tables.retain(|table| !table.is_empty());
-    // Another firewall, such as ufw, may drop forwarded packets by default. Show which published ports it lets through,
-    // and which it blocks.
     if !report.default_drop_chains.is_empty() {
         tables.push(default_drop::describe(&report.default_drop_chains));
     }
@@ -75,7 +71,6 @@ fn network_row(network: &NetworkStatus) -> [String; 4] {
 ///   connected them.
 pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
     if is_root() {
-        // Fetch the names and ports of new Docker containers from Docker's API, because the checks need them.
         docker_driver::catch_up(runtime, Containers::New);
     }
     let NetworkReport { network, has_status, findings, unchecked, probes } =
@@ -102,7 +97,6 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     text += &format!("\n{}{}", scope_text(&findings, style), findings_text(&findings, style));
     text += &probes_text(&probes, style);
     if is_root() {
-        // If ufw blocks published ports of the network's containers, show the commands that open these ports.
         text += &default_drop::ufw_advice_for(&runtime.saved_results_of(&network.name)?).unwrap_or_default();
     }
 
@@ -110,7 +104,6 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     json["examined"] = json!(findings.examined);
     json["notExamined"] = json!(findings.not_examined);
     json["probes"] = json!(probes);
-    // Add the keys `problems` and `warnings` only if their lists are not empty.
     let mut findings_json = json!(findings);
     for (key, list) in [("problems", &findings.problems), ("warnings", &findings.warnings)] {
         if !list.is_empty() {
@@ -138,7 +131,6 @@ fn probe_row(ProbedConnection { network, from, to, protocol, state, cause }: &Pr
     [format!("{from} → {to}/{protocol}"), network.clone().unwrap_or_default(), escape_control_characters(&result)]
 }
 
-/// Formats the lines that tell the user what `cnm status` has examined, and what it has not.
 fn scope_text(findings: &Findings, style: Style) -> String {
     let mut text = String::new();
     if !findings.examined.is_empty() {

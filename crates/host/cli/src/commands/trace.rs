@@ -1,6 +1,4 @@
 //! `cnm trace`: follows a test packet through the host, and reports what drops it.
-//!
-//! The crate `networks` runs the trace. This file passes the arguments to it, and formats its report as text and JSON.
 
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
@@ -12,7 +10,6 @@ use serde_json::json;
 use crate::arguments::TraceArguments;
 use crate::output::{Output, Style, escape_control_characters};
 
-/// Executes `cnm trace`.
 pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) -> Result<Output, Error> {
     let TraceArguments { from, to, ipv4, ipv6, interface, size, verbose } = arguments;
     if size.is_some() && to.protocol == Protocol::Tcp {
@@ -29,18 +26,15 @@ pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) 
     let (report, continuation) = trace::trace(runtime, &options, docker_containers)?;
 
     let mut text = format_report(&report, style);
-    // If the packet's path continues on another host, print the command that traces the rest there.
     if let Some(Continuation { host, command }) = &continuation {
         text += &format!("continue on {}: {command}\n", escape_control_characters(host));
     }
     let mut json = json!(report);
     json["verdict"] = json!(report.verdict());
     json["continue"] = json!(continuation);
-    // Exit with a failure status if the packet or its reply did not get through. `report.cause` is set in that case.
     Ok(Output::new(text, json).with_problems(report.cause.as_slice()))
 }
 
-/// Formats the steps of the packet's path, one per line, followed by the verdict.
 fn format_report(report: &Report, style: Style) -> String {
     let mut text = String::new();
     for step in &report.steps {
@@ -53,7 +47,6 @@ fn format_report(report: &Report, style: Style) -> String {
     }
 
     text += &report.cause.as_ref().map_or_else(|| style.green("REACHED") + "\n", |cause| format_cause(cause, style));
-    // List the parts of the packet's path that the trace cannot observe.
     for spot in &report.blind {
         text += &format!("{} {}\n", style.dim("not traced:"), escape_control_characters(spot));
     }

@@ -46,9 +46,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
              or installed version 0.1.0, run `cnm install` first: it records which files to remove",
         ));
     }
-    // Reuse running plugin processes, because the steps below visit many networks and containers.
     let mut runtime = runtime.batched();
-    // Put this installation's directories first in the search path for plugins.
     for directory in installation.plugin_directories() {
         runtime.path.insert_str(0, &format!("{}:", directory.display()));
     }
@@ -79,7 +77,6 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
     Ok(Output::new(text, json))
 }
 
-/// Returns a line of output for each restored plugin, and for each backup that was not restored.
 fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String {
     let mut text = String::new();
     for path in restored {
@@ -99,7 +96,7 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
 /// steps:
 ///
 /// 1. Restore the plugins from the backups that `cnm install` has made.
-/// 2. *Hand over* the running containers: convert their firewall rules, so that the restored plugins can disconnect the
+/// 2. Hand over the running containers: convert their firewall rules, so that the restored plugins can disconnect the
 ///    containers without cnm.
 ///
 /// cnm's Debian and RPM packages also run this command, just before they are removed. They need only step 2, because
@@ -213,8 +210,6 @@ fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Clea
     }
 
     let cleared = uninstall::clear_host(runtime)?;
-    // `cnm connect` may have written a `resolv.conf` and an `nsswitch.conf` for named network namespaces, in
-    // `/etc/netns`. Update or delete these files, because the networks that they refer to have just been removed.
     name_files::update_all(runtime);
     Ok(cleared)
 }

@@ -1,7 +1,7 @@
 //! `cnm upgrade`: switches systemd, the daemons and the running containers to the installed version. `cnm install` also
 //! ends with this step.
 //!
-//! Running containers get the new version's firewall rules through a *repair*, the same operation as `cnm repair`.
+//! Running containers get the new version's firewall rules through a repair.
 
 use std::io;
 use std::path::Path;
@@ -26,11 +26,9 @@ use crate::output::{Output, Style};
 /// intact".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// The command `cnm install`. It omits the summary line ("3 connections are intact") if the host has neither
-    /// containers nor published ports.
+    /// The command `cnm install`. It omits the summary line if the host has neither containers nor published ports.
     Install,
-    /// The command `cnm upgrade`. Its output has a summary line, like "3 connections are intact", even if the host has
-    /// no containers.
+    /// The command `cnm upgrade`. Its output has a summary line even if the host has no containers.
     Upgrade,
 }
 
@@ -55,8 +53,7 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
 
     let mut text: String = replaced.iter().map(|name| format!("replaced {name}\n")).collect();
     let mut json = json!({"replaced": replaced});
-    // Take over the containers that the reference plugins have connected: give their links the alias by which cnm
-    // recognises its own links. The repair below would skip these containers otherwise.
+    // The repair below would otherwise skip the containers that the reference plugins have connected.
     match mark_endpoints(runtime) {
         Ok(0) => {}
         Ok(count) => text.push_str(&format!("existing container interfaces that cnm has taken over: {count}\n")),
@@ -65,16 +62,12 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
              run `cnm upgrade`"
         ),
     }
-    // `None` selects the containers of all networks.
     let repaired = repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN);
     match docker_driver::find_live_restore_risks(runtime) {
         Ok(risks) => risks.into_iter().for_each(warn),
         Err(error) => warn(error.context("cannot check whether Docker's containers survive a live restore")),
     }
-    // Send test packets from each network. A network is "cut off" if the host drops its outgoing packets.
     let cut_off_messages = find_cut_off_networks(runtime).map_err(warn).unwrap_or_default();
-    // Other firewalls, such as ufw, may drop forwarded packets by default. List their chains that do so, together with
-    // the published ports that are open or closed in each chain.
     let chains = default_drop_chains().map_err(warn).unwrap_or_default();
     let has_published_ports = chains.iter().any(|chain| chain.has_ports());
     let omits_summary = caller == Caller::Install
@@ -96,9 +89,8 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
         ),
     }
 
-    // Report which published ports the upgrade has opened or closed, and whether it has enabled the host setting
-    // `acceptPublishedPorts`, which keeps published ports open despite ufw. Do so even if no container is running,
-    // because the setting also applies to containers that start later.
+    // Report on the firewall even if no container is running, because `acceptPublishedPorts` also applies to containers
+    // that start later.
     text.push_str(&firewall.describe(&chains));
     if !chains.is_empty() {
         json["droppingChains"] = json!(chains);

@@ -1,7 +1,6 @@
 //! Builds the list of hosts that `cnm graph --svg` draws, from the status that the local `overlay-agent` reports.
 //!
-//! Each host is drawn with its containers in each network. If another host is unreachable in an overlay network, the
-//! reason is recorded as a *broken path* to that host.
+//! Each host is drawn with its containers in each network.
 
 use agent_protocol::status::{self, Status};
 use model::Protocol;
@@ -30,13 +29,11 @@ pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, length: Length) 
 fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, length: Length) -> GraphHost {
     let details = vec![host.address.ip().to_string(), round_trip(host)];
     let mut graph_host = GraphHost { name: host.name.clone(), details, ..GraphHost::default() };
-    // The local agent reports two kinds of problems about this `host`. A problem without a VNI (VXLAN network
-    // identifier) concerns the whole host. A problem with a VNI concerns only that overlay, and is drawn as a broken
-    // path to the host.
+    // A problem without a VNI concerns the whole host. A problem with a VNI concerns only that overlay, and is drawn as
+    // a broken path to the host.
     let problems = || status.problems.iter().filter(|problem| problem.host.as_ref() == Some(&host.name));
     graph_host.problems.extend(problems().filter(|problem| problem.vni.is_none()).map(|problem| problem.msg.clone()));
 
-    // The host takes part in an overlay if it has a tunnel address for the overlay's VNI.
     for overlay in status.networks.iter().filter(|network| host.tunnel_addresses.contains_key(&network.vni)) {
         let name = &overlay.definition.name;
         if drawn.iter().all(|network| network.name != *name) {
@@ -66,9 +63,6 @@ fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Sta
             .extend(reasons.into_iter().map(|problem| BrokenPath { network: name.clone(), problem }));
     }
 
-    // `alive` is false if the host's heartbeats have stopped. Report that, unless a broken path already shows a problem
-    // with the host.
-    //
     // If `down` is false, the host still answers pings: probably only its agent has stopped, and its containers may
     // still be reachable. If `down` is true, the local agent has deleted the FDB entries for the host's containers.
     if !host.alive && graph_host.broken_paths.is_empty() {
@@ -77,7 +71,6 @@ fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Sta
     graph_host
 }
 
-/// Describes a container of another host for the graph: its name, addresses and published ports.
 fn describe_container(entry: &status::EndpointStatus) -> Container {
     let endpoint = &entry.endpoint;
     let mut ports = Vec::new();

@@ -19,7 +19,7 @@ pub(crate) struct GraphNetwork {
     pub(crate) containers: Vec<Container>,
     /// How many containers are not drawn.
     pub(crate) more_containers: usize,
-    /// The network's ingress ports, which every host publishes, each with the containers that serve it.
+    /// The network's ingress ports, each with the containers that serve it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) ports: Vec<String>,
     /// Problems of the network itself.
@@ -61,7 +61,6 @@ pub(crate) struct BrokenPath {
 }
 
 impl GraphNetwork {
-    /// Sorts the containers by name.
     pub(crate) fn sort(&mut self) {
         self.containers.sort_by_cached_key(|container| (sort_key(&container.name), container.ifname.clone()));
     }

@@ -81,8 +81,6 @@ impl Picture {
             }
         }
 
-        // If some of a network's containers are omitted from the picture, draw one box that counts them. If a network
-        // has no containers on this host, show the host's membership by a direct edge from the host to the network.
         for network in &host.networks {
             let Some(&to) = networks.get(network.name.as_str()) else { continue };
             let class = if is_cut_off(network) { "broken" } else { "member" };
@@ -96,7 +94,7 @@ impl Picture {
         }
     }
 
-    /// Adds a box that is large enough for the text `lines`. `class` is the box's CSS class.
+    /// Adds a box that is large enough for the text `lines`.
     fn add_box(&mut self, class: &'static str, lines: Vec<Line>) -> NodeHandle {
         let characters = lines.iter().map(|(_, line)| line.chars().count()).max().unwrap_or_default();
         let size =
@@ -116,7 +114,7 @@ impl Picture {
     /// Lays out the picture, and returns the SVG document.
     fn render(mut self) -> String {
         let mut paths = Paths::default();
-        // Compute the layout. The three flags are `debug_mode`, `disable_opt` and `disable_layout`.
+        // The three flags are `debug_mode`, `disable_opt` and `disable_layout`.
         self.graph.do_it(false, self.boxes.len() > MAX_SORTED_BOXES, false, &mut paths);
 
         let mut body = paths.0;
@@ -139,7 +137,6 @@ impl Picture {
             }
         }
 
-        // The image is the bounding box of all nodes, plus a margin.
         let mut start = Point::splat(f64::MAX);
         let mut end = Point::splat(f64::MIN);
         for (low, high) in self.graph.iter_nodes().map(|node| self.graph.pos(node).bbox(false)) {
@@ -216,7 +213,6 @@ fn interface_lines(container: &Container) -> impl Iterator<Item = Line> {
     box_lines("", details, &container.problems).into_iter().skip(1)
 }
 
-/// Returns the text of a box: `name` as the title, then the `details`, then the `problems`.
 fn box_lines<'a>(name: &str, details: impl IntoIterator<Item = &'a String>, problems: &[String]) -> Vec<Line> {
     let details = details.into_iter().map(String::as_str).filter(|word| !word.is_empty());
     let mut lines = vec![("name", fit(name, MAX_LINE_LENGTH))];
@@ -230,7 +226,6 @@ fn problem_lines<'a>(problems: impl IntoIterator<Item = &'a String>) -> impl Ite
     lines.map(|line| ("problem", line))
 }
 
-/// Replaces the characters that have a meaning in XML.
 fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

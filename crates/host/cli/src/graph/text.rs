@@ -5,7 +5,7 @@ use crate::output::{Style, fit};
 
 /// The width of the output, in characters.
 const WIDTH: usize = 80;
-/// The maximum width of a network's or container's name. A longer name is shortened.
+/// The maximum width of a network's or container's name.
 const NAME_WIDTH: usize = 24;
 /// The width of a branch of the tree, like `├─ `.
 const BRANCH_WIDTH: usize = 3;
@@ -28,8 +28,7 @@ pub(crate) fn draw(networks: &[GraphNetwork], style: Style) -> String {
     text
 }
 
-/// Draws one network's tree. It begins with the network's name and details (driver and subnets). The network's ports
-/// and problems follow, and then a branch for each container.
+/// Draws one network's tree.
 fn draw_network(network: &GraphNetwork, style: Style) -> String {
     let name = fit(&network.name, NAME_WIDTH);
     let details = std::iter::once(&network.driver).chain(&network.subnets).map(String::as_str);
@@ -47,7 +46,6 @@ fn draw_network(network: &GraphNetwork, style: Style) -> String {
         text.push('\n');
     }
 
-    // The last line of a shortened list of containers, like "… 5 more (--no-trunc)".
     let more = network.more_text();
     let bar = if network.containers.is_empty() && more.is_none() { "   " } else { "│  " };
     for line in network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", WIDTH - BRANCH_WIDTH)) {
@@ -67,14 +65,12 @@ fn draw_network(network: &GraphNetwork, style: Style) -> String {
     text
 }
 
-/// A container's position in the tree below its network.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Branch {
     Middle,
     Last,
 }
 
-/// Draws a container's branch: its name, padded to `name_width`, then its interface, addresses, ports and problems.
 fn draw_container(container: &Container, name_width: usize, branch: Branch, style: Style) -> String {
     let (branch, bar) = if branch == Branch::Last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
     let words = std::iter::once(&container.ifname).chain(&container.addresses).chain(&container.ports);
@@ -89,7 +85,6 @@ fn draw_container(container: &Container, name_width: usize, branch: Branch, styl
     text + &draw_problems(&container.problems, bar, style)
 }
 
-/// Formats problems as wrapped lines, each prefixed with the tree's vertical `bar`.
 fn draw_problems(problems: &[String], bar: &str, style: Style) -> String {
     let mut text = String::new();
     for problem in problems {

@@ -16,7 +16,6 @@ use system::programs::is_own_binary;
 
 use super::transaction::{Content, Transaction, find_metadata, parent};
 
-/// Returns the path of a plugin's backup.
 pub(super) fn backup_path(plugin: &Path) -> PathBuf {
     parent(plugin).join(REPLACED).join(plugin.file_name().unwrap_or_default())
 }
@@ -27,8 +26,7 @@ pub(super) fn find_foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Err
     let mut foreign = Vec::new();
     for path in paths {
         let Some(metadata) = find_metadata(path)? else { continue };
-        // COMPAT(0.2.0): a hard link of `UNIQUE_PLUGIN` (a plugin that only cnm has) belongs to cnm, whatever its
-        // content is.
+        // COMPAT(0.2.0): a hard link of `UNIQUE_PLUGIN` belongs to cnm, whatever its content is.
         //
         // Releases up to 0.2.0 install all plugins as hard links to one file. So if somebody copies another project's
         // `bridge` over cnm's `bridge`, all of cnm's plugins get that content. They must not be backed up as if the
@@ -38,7 +36,7 @@ pub(super) fn find_foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Err
         }
 
         // `is_own_binary` reads the whole file, and many plugins are copies of one binary. So read only the first copy,
-        // and reuse the result for files with the same size and modification time (the same `identity`).
+        // and reuse the result for files with the same size and modification time.
         let identity = copy_identity(&metadata);
         if metadata.is_file() && !is_cnm_by_identity.contains_key(&identity) {
             is_cnm_by_identity.insert(identity, is_own_binary(path).map_err(|error| Error::io("read", path, error))?);

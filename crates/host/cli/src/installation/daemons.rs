@@ -1,5 +1,5 @@
-//! Makes cnm's running daemons switch to their new binaries after an upgrade. The daemons are `cnm-resolver` (the
-//! resolver, cnm's DNS server), the DHCP daemon and `overlay-agent`.
+//! Makes cnm's running daemons switch to their new binaries after an upgrade. The daemons are `cnm-resolver`, the DHCP
+//! daemon and `overlay-agent`.
 //!
 //! A process counts as old while `/proc/PID/exe` shows that its binary is deleted. Since version 0.2.0, each daemon
 //! notices that by itself and executes the new binary. This module waits for the daemons to do so, and then restarts
@@ -25,7 +25,7 @@ use super::units::{AGENT_UNIT, REPAIR_UNIT, is_active, systemctl};
 /// - The daemon is expected to execute the new binary by itself.
 /// - cnm has stopped the daemon, and a process supervisor, such as runit, may restart it.
 const RESTART_TIMEOUT: Duration = UPGRADE_INTERVAL.saturating_mul(3);
-/// How long a new process of the DNS daemon `cnm-resolver` may need to take over the old process's sockets.
+/// How long a new process of `cnm-resolver` may need to take over the old process's sockets.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to poll the daemons' processes. No event reports that a process has executed a new binary.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -46,7 +46,6 @@ pub(crate) fn replace_daemons() -> Result<Vec<String>, Error> {
             .with_details("daemons may still run the previous version; make /proc readable, and run `cnm upgrade`")
     })?;
     let daemons: Vec<OldDaemon> = processes.filter_map(OldDaemon::of_process).collect();
-    // Daemons newer than 0.1.0 execute their new binaries by themselves, so wait for them first.
     wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || !daemons.iter().any(OldDaemon::is_still_old));
     let mut replaced = Vec::new();
     for daemon in daemons {
@@ -65,7 +64,6 @@ fn try_restart(unit: &str) -> io::Result<()> {
     if is_active(unit)? { systemctl(&["restart", unit]).map(drop) } else { Ok(()) }
 }
 
-/// The daemons that an upgrade replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DaemonKind {
     Resolver,
@@ -116,9 +114,7 @@ impl OldDaemon {
             // Of other users' daemons, replace only the resolver, which rootless users run for their containers.
             kind == DaemonKind::Resolver
         };
-        // Two more conditions apply to every daemon:
-        // - It runs in the host's PID namespace.
-        // - Its new binary is cnm's. Another project may have installed its own program at the same path.
+        // Another project may have installed its own program at the same path.
         let is_replaceable = has_same_binary
             && is_host_daemon_or_user_resolver
             && process.shares_namespace("pid")
@@ -126,7 +122,6 @@ impl OldDaemon {
         is_replaceable.then_some(Self { kind, process, program })
     }
 
-    /// Whether the process is still running its old, deleted binary.
     fn is_still_old(&self) -> bool {
         deleted_binary(&self.process).is_some()
     }
@@ -134,7 +129,7 @@ impl OldDaemon {
     /// Restarts the daemon with its new binary.
     ///
     /// COMPAT(0.1.0): this is needed for daemons of 0.1.0 and older, which do not notice that their binary was
-    /// replaced. Newer daemons execute the new binary by themselves.
+    /// replaced.
     fn replace(&self) -> io::Result<()> {
         let Self { kind, process, program } = self;
         // Start the new resolver while the old one still runs. The new resolver takes over the sockets, and then

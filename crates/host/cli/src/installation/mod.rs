@@ -1,11 +1,8 @@
 //! Installs cnm's files for `cnm install`, and removes them for `cnm uninstall`. With the option `--root DIR`, both
 //! commands work on the directory tree below `DIR` instead of `/`.
 //!
-//! The file `installed.json` (the *manifest*) lists the installed files and the directories that were created for them.
-//! Files are written in a transaction: each is first *staged* in a temporary directory, and then renamed into place.
-//!
-//! cnm's plugins may have the same names as another project's, such as `bridge`. Such a *foreign* plugin is backed up
-//! in the subdirectory `replaced-by-cnm` before it is replaced, and `cnm uninstall` restores it.
+//! cnm's plugins may have the same names as another project's, such as `bridge`. Such a plugin is backed up in the
+//! subdirectory `replaced-by-cnm` before it is replaced, and `cnm uninstall` restores it.
 
 mod backups;
 pub(crate) mod daemons;
@@ -26,7 +23,7 @@ use system::file;
 use backups::{backup_path, find_foreign_files};
 use transaction::{Content, Transaction, delete_staging, find_metadata, parent, remove_if_empty};
 
-/// The path of the [`Manifest`], the list of installed files, relative to the `share` directory.
+/// The path of the [`Manifest`] relative to the `share` directory.
 const MANIFEST: &str = "cnm/installed.json";
 /// COMPAT(0.2.0): the directory of network configurations, which `cnm uninstall` must keep although the
 /// `installed.json` of 0.2.0 lists it for deletion. containerd 2 exits if this directory disappears.
@@ -34,11 +31,10 @@ const NETWORK_DIRECTORY: &str = "/etc/cni/net.d";
 
 /// A file, or a group of files, to install.
 pub(crate) enum Item<'a> {
-    /// The CNI plugins: one copy of the binary `source` for each name. If another project's plugin has one of these
-    /// names, it is backed up before it is replaced.
+    /// The CNI plugins: one copy of the binary `source` for each name.
     Plugins { source: PathBuf, directory: &'a Path, names: &'a [&'a str] },
-    /// podman's drivers: one hard link for each name, all to one copy of the binary `source`. If another project's
-    /// driver has one of these names, it is backed up before it is replaced.
+    /// podman's drivers: one hard link for each name, all to one copy of the binary `source`. Other projects' drivers
+    /// are backed up like plugins.
     Drivers { source: PathBuf, directory: &'a Path, names: &'a [&'a str] },
     /// A binary such as `cnm`. No other project uses its name, so an existing file is replaced without a backup.
     Binary { source: PathBuf, path: PathBuf },
@@ -75,8 +71,7 @@ pub(crate) fn share_directory(bin_dir: &Path) -> PathBuf {
 }
 
 impl Installation {
-    /// Reads `installed.json`, the list of files that `cnm install` has installed for `bin_dir`. The list is empty if
-    /// nothing is installed.
+    /// Reads the manifest for `bin_dir`. It is empty if nothing is installed.
     pub(crate) fn open(root: Option<&Path>, bin_dir: &Path) -> Result<Self, Error> {
         let root = root.map(|root| std::path::absolute(root).unwrap_or_else(|_| root.into()));
         let mut installation = Self { root, manifest_file: PathBuf::new(), manifest: Manifest::default() };
@@ -167,7 +162,6 @@ impl Installation {
             self.stage_manifest(transaction)?;
             transaction.commit()?;
 
-            // Back up the other projects' plugins that are about to be replaced.
             foreign.iter().try_for_each(|path| backups::stage_backup(transaction, path))?;
             items.iter().try_for_each(|item| item.stage(transaction))
         })?;
@@ -199,8 +193,7 @@ impl Installation {
 
     /// Returns the files that are still in the backup directories (`replaced-by-cnm`) after [`Self::restore_plugins`].
     ///
-    /// These files are other projects' plugins that `cnm install` has replaced. A backup is not restored if another
-    /// installer has since overwritten cnm's plugin of that name.
+    /// A backup is not restored if another installer has since overwritten cnm's plugin of that name.
     pub(crate) fn remaining_backups(&self) -> Vec<PathBuf> {
         let files = |directory: PathBuf| {
             file::file_names(&directory).unwrap_or_default().into_iter().map(move |name| directory.join(name))
@@ -245,7 +238,7 @@ impl Installation {
         Ok(restored)
     }
 
-    /// Deletes the directories that `cnm install` has created, if they are empty. Never deletes [`NETWORK_DIRECTORY`].
+    /// Deletes the directories that `cnm install` has created, if they are empty.
     fn remove_directories(&self) -> Result<(), Error> {
         // Iterate in reverse order, so that each directory is deleted before its parent.
         let directories = self.manifest.directories.iter().rev().filter(|path| *path != Path::new(NETWORK_DIRECTORY));

@@ -238,7 +238,6 @@ pub(super) fn remove_if_empty(directory: &Path) -> Result<(), Error> {
     }
 }
 
-/// Returns the directory of a file.
 pub(super) fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
 }

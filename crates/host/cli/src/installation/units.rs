@@ -9,7 +9,6 @@ use cni_runtime::runtime::DEFAULT_CNI_PATH;
 use system::process::{self, Call};
 use system::programs;
 
-/// The unit of `overlay-agent`.
 pub(crate) const AGENT_UNIT: &str = "overlay-agent.service";
 /// The unit that runs `cnm repair --watch`.
 pub(crate) const REPAIR_UNIT: &str = "cnm-repair.service";
@@ -19,7 +18,6 @@ pub(crate) const DOCKER_UNIT: &str = "cnm-overlay.socket";
 /// first.
 pub(crate) const DEFAULT_UNITS: [&str; 2] = [REPAIR_UNIT, DOCKER_UNIT];
 
-/// Runs `systemctl`, and returns its output.
 pub(crate) fn systemctl(arguments: &[&str]) -> io::Result<String> {
     programs::systemctl(arguments).map_err(io::Error::other)
 }
@@ -101,7 +99,6 @@ fn escape_directory(directory: &Path) -> Result<String, Error> {
     Ok(text.trim_end_matches('/').replace('%', "%%"))
 }
 
-/// Puts a word of a unit file in double quotes if it contains a space.
 fn quote(word: &str) -> String {
     if word.contains(' ') { format!("\"{word}\"") } else { word.to_owned() }
 }

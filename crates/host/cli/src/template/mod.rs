@@ -28,8 +28,7 @@ const TABLE: &str = "table";
 const DEFAULT_COLUMNS: &str = "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.Scope}}";
 /// Regular expressions and their replacements, which are applied to a template's text before it is parsed.
 ///
-/// The template engine supports neither Go's methods nor its structs, so templates that use them are rewritten to call
-/// functions. For example, `.Created.Unix` becomes `(timeUnix .Created)`.
+/// For example, `.Created.Unix` becomes `(timeUnix .Created)`.
 const REPLACEMENTS: [(&str, &str); 4] = [
     (r"((?:\$\w*)?\.Created)\.Unix\b", "(timeUnix $1)"),
     (r"((?:\$\w*)?\.Created)\.Format\b", "timeFormat $1"),
@@ -91,13 +90,10 @@ impl Format {
         Ok(style.columns(&split(&headings), &lines.iter().map(split).collect::<Vec<_>>()))
     }
 
-    /// Applies the template to one object.
     fn line(&self, object: &Value) -> Result<String, Error> {
         let mut object = object.clone();
-        // Add the fields that Docker's Go struct has but its JSON lacks, such as `ID` for `Id`.
         fields::add(&mut object);
         let mut data = gotmpl::to_value(&object).map_err(|error| format_error(&error))?;
-        // Replace the field `Label` with a function that looks up one label, for `{{.Label "KEY"}}`.
         if let GoValue::Map(fields) = &mut data
             && let Some(labels) = fields.get(LABEL).cloned()
         {
@@ -185,7 +181,6 @@ fn add_functions(template: Template) -> Template {
             let width = usize::try_from(argument(arguments, 1).as_int().unwrap_or_default()).unwrap_or_default();
             Ok(GoValue::String(argument(arguments, 0).to_string().chars().take(width).collect::<String>().into()))
         })
-        // Adds spaces before and after a string.
         .func("pad", |arguments| {
             let text = argument(arguments, 0).to_string();
             let spaces = |index: usize| {
@@ -206,12 +201,10 @@ fn add_functions(template: Template) -> Template {
         })
 }
 
-/// Returns an argument of a template function, or `Nil` if the argument is missing.
 fn argument(arguments: &[GoValue], index: usize) -> GoValue {
     arguments.get(index).cloned().unwrap_or(GoValue::Nil)
 }
 
-/// Changes the first letter to upper case.
 fn title(text: &str) -> String {
     let mut letters = text.chars();
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
@@ -229,7 +222,6 @@ fn json(value: &GoValue) -> Value {
         GoValue::Map(members) => {
             let printed = members.iter().filter(|(_, value)| !value.is_function());
             let mut object: Map<String, Value> = printed.map(|(name, value)| (name.to_string(), json(value))).collect();
-            // Omit the fields that `fields::add` has added only for templates.
             fields::remove(&mut object);
             object.into()
         }

@@ -54,7 +54,6 @@ pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
     let hour_of_12 = (hour + 11) % 12 + 1;
     let am_or_pm = if hour < 12 { "AM" } else { "PM" };
 
-    // Pair each element that a layout can contain, such as `Jan` or `2006`, with the text to print for `time`.
     let texts = [
         ("January", *month_name),
         ("Jan", &month_name[..3]),
@@ -79,7 +78,6 @@ pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
         replacements.extend([(padded, two_digits(number)), (&padded[1..], number.to_string())]);
     }
 
-    // Replace each element of the layout with its text, and copy all other characters.
     let mut printed = String::new();
     while let Some(letter) = layout.chars().next() {
         let (part, text) = match replacements.iter().find(|(part, _)| layout.starts_with(part)) {
