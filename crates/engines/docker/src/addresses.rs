@@ -1,10 +1,10 @@
 //! Handles Docker's calls to cnm's IPAM driver, which assigns the container addresses of overlay networks. Each host
-//! assigns addresses from its own range of the overlay's subnet (its host subnet), as the CNI plugin `vxlan-overlay`
-//! does. The code of the IPAM plugin `host-local` stores the reservations, each under a container id.
+//! assigns addresses from its host subnet, as the CNI plugin `vxlan-overlay` does. The code of the IPAM plugin
+//! `host-local` stores the reservations, each under a container id.
 //!
 //! Docker requests an address before it creates the container's endpoint, so the reservation starts out under a
-//! *placeholder*, a made-up container id. Docker's call `Join` transfers the reservation to the endpoint.
-//! `DeleteEndpoint` transfers it back to a placeholder, where it stays until Docker calls `ReleaseAddress`.
+//! [placeholder](PLACEHOLDER). Docker's call `Join` transfers the reservation to the endpoint. `DeleteEndpoint`
+//! transfers it back to a placeholder, where it stays until Docker calls `ReleaseAddress`.
 
 use std::fs;
 use std::net::IpAddr;
@@ -68,8 +68,8 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
         return Ok(json!({"Address": with_prefix(gateway, subnet)}));
     }
 
-    // Find the network by its subnet, among the networks that `CreateNetwork` has saved. The search fails if the user
-    // has combined cnm's IPAM driver with another network driver, such as Docker's `bridge`.
+    // The search fails if the user has combined cnm's IPAM driver with another network driver, such as Docker's
+    // `bridge`.
     let Some(network) = find_by_subnet(subnet)? else {
         let Some(requested) = requested else {
             return Err(Error::config(format!("the IPAM driver {DRIVER} works only with the network driver {DRIVER}"))
@@ -83,8 +83,6 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
             .with_details("leave it out, or use an --ip-range without this address"));
     };
 
-    // Get the network's CNI configuration. The first time, `complete_from_api` asks Docker's API for the network's
-    // name.
     let network = complete_from_api(runtime, network)?;
     if let Some(address) = requested {
         disconnect_stale_endpoint(runtime, &network, address)?;
@@ -96,12 +94,9 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     if let Err(error) = disconnect_ended(runtime, &network) {
         eprintln!("cannot disconnect deleted containers from network {}: {error}", network.name);
     }
-    // Try to find out which container the address is for, so that the container gets its earlier address back. Before
-    // Docker 29, the request does not name the container.
     let requester = requester::identify(&network, request)?;
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
-    // If a `ReleaseAddress` call was lost, the requested address is still reserved under a placeholder (a made-up
-    // container id), so release it.
+    // If a `ReleaseAddress` call was lost, the requested address is still reserved under a placeholder, so release it.
     //
     // The reservation might instead belong to another container that is just starting with the same address. Releasing
     // it is still safe: both containers are offered the address, but `Join` refuses the second container.
@@ -111,14 +106,13 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
 
     let add_request = placeholder_request(runtime, &network, requested)?;
     // Let the code of the plugin `vxlan-overlay` rewrite the configuration's `ipam` section. It narrows the address
-    // ranges to this host's share of the overlay's subnet.
+    // ranges to the host subnet.
     let overlay: Overlay = plugin_process::read_driver(&add_request)?;
     let ipam =
         overlay.ipam_conf().cloned().unwrap_or(add_request.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
     // Reserve an address only in the requested subnet: Docker makes one call for IPv4 and another for IPv6.
     let ipam = IpamConf::new(Node::root(&ipam)).with_only_subnet(subnet)?;
-    // If Docker has not named the container that needs the address, `requester` may hold several candidates. Choose one
-    // of them while holding the lock, so that concurrent requests choose different containers.
+    // Choose while holding the lock, so that concurrent requests choose different containers.
     let (identity, request_kind) = requester.choose(&network.name, subnet)?;
     let result = host_local::add_for(&add_request.with_ipam(ipam), &identity, request_kind)?;
     let address = result.ips.first().map(|ip| ip.address.addr());
@@ -141,9 +135,7 @@ fn disconnect_stale_endpoint(runtime: &Runtime, network: &NetworkConfig, address
         return Ok(());
     }
 
-    // The endpoint that has the address is stale if its namespace is deleted, or if Docker's API does not
-    // list it. Check the namespace first, because the API does not respond while a starting dockerd restarts
-    // containers.
+    // Check the namespace first, because the API does not respond while a starting dockerd restarts containers.
     if Locator::default().netns_state(&endpoint) != NetnsState::Deleted {
         let Some(info) = api::network(&network.metadata.id, api::TIMEOUT)? else { return Ok(()) };
         if let Some(name) = info.container_name(&endpoint.id.container) {
@@ -154,7 +146,7 @@ fn disconnect_stale_endpoint(runtime: &Runtime, network: &NetworkConfig, address
     disconnect(runtime, network, &endpoint)
 }
 
-/// `ReleaseAddress`: frees an address that `host-local` has reserved under a placeholder container id.
+/// `ReleaseAddress`: frees an address that `host-local` has reserved under a placeholder.
 pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Value, Error> {
     // Do nothing if the driver does not know the network's name yet. The driver learns the name before it reserves the
     // first container's address, so such a network has no reservations. Docker is then releasing the gateway's address,
@@ -169,8 +161,7 @@ pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     Ok(json!({}))
 }
 
-/// Releases an address if `host-local` has reserved it under a placeholder: the made-up container id that holds an
-/// address while the address has no endpoint.
+/// Releases an address if `host-local` has reserved it under a placeholder.
 ///
 /// A caller that reserves the address again must hold the network's lock during both steps, so that no other container
 /// takes the address in between.
@@ -183,8 +174,8 @@ pub(crate) fn release_placeholder(runtime: &Runtime, network: &NetworkConfig, ad
     }
 }
 
-/// Reserves an address under a made-up container id (a placeholder), so that the address stays taken until Docker calls
-/// `ReleaseAddress`. The caller must hold the network's lock.
+/// Reserves an address under a placeholder, so that the address stays taken until Docker calls `ReleaseAddress`. The
+/// caller must hold the network's lock.
 ///
 /// # Errors
 /// If another container has the address.
@@ -198,8 +189,7 @@ pub(crate) fn reserve_placeholder(runtime: &Runtime, network: &NetworkConfig, ad
     HostLocal.add(&request.with_ipam(Json::parse(ipam.to_string().as_bytes())?)).map(drop)
 }
 
-/// Builds the ADD request with which `host-local` reserves an address that has no endpoint. `host-local` needs a
-/// container id for every reservation, so the request gets a made-up, random id (a placeholder).
+/// Builds the ADD request with which `host-local` reserves an address under a new, random placeholder.
 fn placeholder_request(
     runtime: &Runtime,
     network: &NetworkConfig,

@@ -187,7 +187,6 @@ pub(crate) fn is_docker_running() -> bool {
     !processes_named("dockerd").is_empty()
 }
 
-/// Returns the daemon's version and settings.
 pub(crate) fn daemon() -> Result<DaemonInfo, Error> {
     Ok(get("/info", TIMEOUT)?.unwrap_or_default())
 }
@@ -223,7 +222,6 @@ pub(crate) fn stopped_containers(
     timeout: Duration,
 ) -> Result<Vec<ContainerSummary>, Error> {
     let filters = json!({"network": name_and_id, "status": ["created", "exited", "restarting"]}).to_string();
-    // Percent-encode the JSON for the URL.
     let filters: String = filters.bytes().map(|byte| format!("%{byte:02X}")).collect();
     Ok(get(&format!("/containers/json?all=1&limit={limit}&filters={filters}"), timeout)?.unwrap_or_default())
 }

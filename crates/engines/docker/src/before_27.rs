@@ -1,8 +1,7 @@
 //! Connects containers for Docker before version 27, which creates a container's network namespace too late for CNI.
 //!
-//! To connect a container, Docker sends the request `Join` to cnm's network driver. Before version 27, Docker creates
-//! the container's namespace only after `Join`, and expects the driver to leave an interface on the host. But CNI
-//! plugins need a namespace. So the connection takes four steps:
+//! Before version 27, Docker creates the container's namespace only after `Join`, and expects the driver to leave an
+//! interface on the host. But CNI plugins need a namespace. So the connection takes four steps:
 //!
 //! 1. The driver runs the plugins on a temporary namespace, which has the same name as the interface on the host.
 //! 2. The driver moves the new interface to the host, and responds to `Join`.
@@ -10,8 +9,7 @@
 //! 4. After the container has started, `container::update_after_join` restores the interface's other settings, such as
 //!    its routes. The kernel resets these settings whenever an interface moves to another namespace.
 //!
-//! Docker calls a container's connection to a network an *endpoint*. cnm saves each endpoint as a `SavedResult`, whose
-//! container id is the endpoint's id.
+//! cnm saves each endpoint as a `SavedResult`, whose container id is the endpoint's id.
 
 use std::io;
 use std::path::Path;
@@ -52,8 +50,8 @@ pub(crate) fn free_ifname(saved_results: &[SavedResult], netns: &str) -> String 
 /// Runs ADD on a temporary namespace, and moves the new interface to the host, where Docker picks it up. Returns the
 /// response to `Join`.
 ///
-/// `saved.netns` is the path at which Docker will create the container's namespace. On success, the attachment is
-/// saved with that path.
+/// `saved.netns` is the path at which Docker will create the container's namespace. On success, the saved result has
+/// that path.
 ///
 /// # Errors
 /// If any step fails. The completed steps are then undone.
@@ -72,8 +70,8 @@ pub(crate) fn connect(
 
     let name = temporary_name(container_id);
     let temporary = SavedResult { netns: named_netns::path(&name).to_string_lossy().into_owned(), ..saved.clone() };
-    // Save the attachment before creating the namespace. If this process is killed, the module `clean_up` can then find
-    // the namespace and remove it.
+    // Write the saved result before creating the namespace. If this process is killed, the module `clean_up` can then
+    // find the namespace and remove it.
     runtime.cache.write(&temporary)?;
     named_netns::create(&name).map_err(|error| {
         Error::new(Code::InvalidNetns, format!("cannot create the network namespace {name}: {error}"))
@@ -85,16 +83,13 @@ pub(crate) fn connect(
         runtime.cache.write(&SavedResult { result: Some(result), ..temporary.clone() }.with_netns(&saved.netns))?;
         Ok(response)
     });
-    // Remove the temporary namespace even if connecting has failed.
     let removed = remove_temporary_netns(container_id);
     connected.and_then(|response| removed.map(|()| response))
 }
 
-/// Waits until Docker has created a container's network namespace, and then moves the sockets of cnm's DNS resolver
-/// into it. Only Docker before version 27 needs this.
+/// Waits until Docker has created a container's network namespace, and then moves the sockets of the resolver into it.
 ///
-/// With those versions, the CNI plugins run on a temporary namespace, so the resolver opens its sockets there. The
-/// container's DNS queries fail until the sockets have moved to the container's own namespace.
+/// The container's DNS queries fail while the sockets are in the temporary namespace.
 ///
 /// Docker starts the container without waiting for this function. That works because moving the sockets is much faster
 /// than starting a container.
@@ -118,7 +113,6 @@ pub(crate) fn is_unfinished(saved: &SavedResult) -> bool {
     Path::new(&saved.netns) == named_netns::path(&temporary_name(&saved.id.container))
 }
 
-/// Removes the temporary namespace of an endpoint, if it exists.
 pub(crate) fn remove_temporary_netns(endpoint: &str) -> Result<(), Error> {
     let name = temporary_name(endpoint);
     match named_netns::remove(&name) {

@@ -1,10 +1,10 @@
 //! Removes the endpoints that Docker has deleted without telling cnm's network driver. That happens after a crash, or
-//! while the driver is unreachable. An *endpoint* is a container's connection to a network.
+//! while the driver is unreachable.
 //!
 //! Docker sets up an endpoint with two requests, and the driver saves a file for each request:
 //! - For `CreateEndpoint`, it saves the request itself (`docker_store::endpoint_path`).
-//! - For `Join`, it runs the CNI plugins and saves the CNI attachment. The attachment's `container_id` is Docker's
-//!   endpoint id.
+//! - For `Join`, it runs the CNI plugins and saves their result. The saved result's container id is Docker's endpoint
+//!   id.
 
 use std::path::Path;
 
@@ -35,7 +35,6 @@ pub(crate) fn clean_up(runtime: &Runtime) {
 }
 
 fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
-    // `descriptions` returns the configurations of all networks: Docker's, podman's and cnm's own.
     let networks = multi_engine::descriptions(runtime)?;
     let saved_results = runtime.saved_results()?;
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
@@ -43,10 +42,6 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
         // alone could miss a stopped container: the kernel destroys a deleted namespace with a delay, and until then
         // `prune` treats the container as running.
         let has_ended = |saved: &&SavedResult| {
-            // Disconnect an endpoint in two cases:
-            // - The container's network namespace is deleted.
-            // - The driver was killed during Docker's `Join` request. With Docker before version 27, this leaves the
-            //   endpoint in a temporary namespace, which `is_unfinished` detects.
             !named_netns::is_namespace(Path::new(&saved.netns)) || before_27::is_unfinished(saved)
         };
         let mut ended = attached_to(&saved_results, &network.name).filter(has_ended);
@@ -54,8 +49,6 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
         if let Err(error) = disconnected.and_then(|()| prune(runtime, &network.name, &PruneOptions::default())) {
             eprintln!("cannot disconnect deleted containers from network {}: {error}", network.name);
         }
-        // The driver has saved a file for each `CreateEndpoint` request. Delete that file if the endpoint is not
-        // connected, that is, if it has no attachment.
         docker_store::delete_endpoints(&network.metadata.id, |id| matches!(find_saved_result(runtime, id), Ok(None)))?;
     }
     Ok(())
@@ -65,8 +58,8 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
 /// starts containers.
 pub(crate) fn disconnect_ended(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     for saved in runtime.saved_results_of(&network.name)? {
-        // Skip containers that are still starting, which the driver marks with the key `STARTING_UNTIL`. Docker before
-        // version 27 creates the namespace only after `Join`, so such a container may not have one yet.
+        // Docker before version 27 creates the namespace only after `Join`, so a container that is still starting may
+        // not have one yet.
         if is_docker_endpoint(network, &saved)
             && !saved.capabilities.contains_key(STARTING_UNTIL)
             && !named_netns::is_namespace(Path::new(&saved.netns))
@@ -107,8 +100,8 @@ pub(crate) fn find_saved_result(runtime: &Runtime, endpoint: &str) -> Result<Opt
     find_in_cache(runtime, endpoint, |_| true)
 }
 
-/// Returns the first of a container's saved results that `is_wanted` accepts. Fails if the wanted attachment may be
-/// in a file that cannot be read. A damaged file is no error, because no later attempt would succeed.
+/// Returns the first of a container's saved results that `is_wanted` accepts. Fails if the wanted one may be in a file
+/// that cannot be read. A damaged file is no error, because no later attempt would succeed.
 fn find_in_cache(
     runtime: &Runtime,
     container_id: &str,
@@ -136,7 +129,6 @@ pub(crate) fn disconnect(runtime: &Runtime, network: &NetworkConfig, saved: &Sav
     if let Some(current) = find_in_cache(runtime, &saved.id.container, is_same)? {
         detach(runtime, &current)?;
     }
-    // Delete the temporary namespace that `Join` uses with Docker before version 27.
     before_27::remove_temporary_netns(&saved.id.container)?;
     docker_store::delete(&docker_store::endpoint_path(&network.metadata.id, &saved.id.container))
 }

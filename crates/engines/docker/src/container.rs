@@ -5,9 +5,8 @@
 //! after it has responded to `Join` (`update_after_join`). If that update is missed, commands like `cnm repair` do it
 //! later (`catch_up`).
 //!
-//! The details are stored in the saved result, cnm's copy of the arguments and the result of ADD. The
-//! attachment's `container_id` is Docker's endpoint id. Until the details are stored, the attachment's `capabilities`
-//! contain the key `STARTING_UNTIL`, which marks the container as still starting.
+//! The details are stored in the saved result. Until the details are stored, its `capabilities` contain the key
+//! `STARTING_UNTIL`, which marks the container as still starting.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,8 +42,6 @@ use crate::{before_27, endpoint, hand_over};
 /// If Docker does not answer, or a name or port cannot be added.
 pub(crate) fn update_after_join(runtime: &Runtime, request: &EndpointRequest) -> Result<(), Error> {
     let Some(saved) = find_saved_result(runtime, &request.id)? else { return Ok(()) };
-    // Make cnm's DNS resolver listen in the container's network namespace. Only Docker before version 27 needs this: it
-    // creates that namespace after `Join`, so the resolver has opened its sockets in a temporary namespace.
     let moved = before_27::move_dns_sockets(runtime, &saved);
     hand_over::wait_for_interface(runtime, &saved);
 
@@ -68,7 +65,6 @@ pub enum Containers {
 pub fn catch_up(runtime: &Runtime, containers: Containers) {
     let is_selected =
         |saved: &SavedResult| containers == Containers::All || saved.capabilities.contains_key(STARTING_UNTIL);
-    // `descriptions` returns the configurations of all networks, whether Docker, podman or `cnm` has created them.
     let networks = multi_engine::descriptions(runtime).unwrap_or_default();
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
         if let Err(error) = update_attachments(runtime, network, is_selected, api::TIMEOUT) {
@@ -89,7 +85,7 @@ fn update_attachments(
     timeout: Duration,
 ) -> Result<(), Error> {
     let saved_results = runtime.saved_results()?;
-    // Skip the attachments that `cnm connect` has created. Docker's API has no information about them.
+    // Skip the attachments that `cnm connect` has created: Docker's API does not know them.
     let selected = attached_to(&saved_results, &network.name)
         .filter(|saved| is_selected(saved) && is_docker_endpoint(network, saved));
     let selected: Vec<&SavedResult> = selected.collect();
@@ -103,7 +99,6 @@ fn update_attachments(
     selected.into_iter().try_for_each(|saved| update_attachment(runtime, saved, &info, timeout)).and(disconnected)
 }
 
-/// Fetches the names and ports of an attachment's container from Docker's API, and passes them to the plugins.
 fn update_attachment(
     runtime: &Runtime,
     listed: &SavedResult,
@@ -119,9 +114,9 @@ fn update_attachment(
     }
 }
 
-/// Updates an attachment with the container's names and ports, and lets the plugins apply any change.
+/// Updates a saved result with the container's names and ports, and lets the plugins apply any change.
 ///
-/// `listed` was read without a lock and may be outdated, so this function reads the attachment again.
+/// `listed` was read without a lock and may be outdated, so this function reads it again.
 fn apply_container_info(runtime: &Runtime, listed: &SavedResult, container: &ContainerInfo) -> Result<(), Error> {
     // Keep Docker's request `DeleteEndpoint` from disconnecting the container during this update. Its handler takes the
     // same two locks. Lock the network as well as the network namespace, because the namespace cannot be locked if it
@@ -142,11 +137,11 @@ fn apply_container_info(runtime: &Runtime, listed: &SavedResult, container: &Con
         return handed_over.and(remembered);
     }
 
-    // A repair calls the plugins with the updated attachment, so they add the missing names and ports.
+    // A repair calls the plugins with the updated saved result, so they add the missing names and ports.
     let repaired = repair(runtime, &Locator::default(), &saved, RepairMode::Everything)
         .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
     let repaired = repaired.and(add_link_local_addresses(&saved, container));
-    // Save the attachment only after the plugins have run, because saving removes the key `STARTING_UNTIL` from the
+    // Write the saved result only after the plugins have run, because saving removes the key `STARTING_UNTIL` from the
     // file. That key shows `cnm check` that this update is unfinished. `cnm check` waits for an unfinished update, or
     // repeats the update if this process has been killed.
     runtime.cache.write(&saved).and(handed_over).and(repaired).and(remembered)
@@ -173,7 +168,7 @@ fn add_link_local_addresses(saved: &SavedResult, container: &ContainerInfo) -> R
     error.map_or(Ok(()), |error| Err(error.into()))
 }
 
-/// Copies a container's id, names and ports from Docker's API response into the attachment's `CNI_ARGS` and
+/// Copies a container's id, names and ports from Docker's API response into the saved result's `CNI_ARGS` and
 /// capabilities.
 pub(crate) fn copy_container_info(saved: &mut SavedResult, container: &ContainerInfo) {
     let name = container.name.trim_start_matches('/');
@@ -192,8 +187,8 @@ pub(crate) fn copy_container_info(saved: &mut SavedResult, container: &Container
     capabilities.remove(STARTING_UNTIL);
     capabilities.insert("aliases".into(), json!({&saved.id.network: names}));
     capabilities.insert(PORT_MAPPINGS.into(), json!(cluster_ports));
-    // `local_ports` are the ports that cnm's routing mesh (`ingress`) cannot publish, such as UDP ports. Docker
-    // publishes them itself, on this host only. They are saved only for `cnm graph` to show; no plugin receives them.
+    // `local_ports` are the ports that cnm's routing mesh cannot publish, such as UDP ports. Docker publishes them
+    // itself, on this host only.
     capabilities.insert(DOCKERS_PORTS.into(), json!(local_ports));
 }
 

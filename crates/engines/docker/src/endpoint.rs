@@ -1,14 +1,9 @@
-//! Handles Docker's calls for an *endpoint*, which is a container's connection to a network of the driver
-//! `cnm-overlay`:
+//! Handles Docker's calls for an endpoint of the driver `cnm-overlay`:
 //!
 //! - `CreateEndpoint` only saves the endpoint's addresses and options.
-//! - `Join` runs the CNI plugins' ADD. The arguments and the result of ADD are saved as the *attachment*.
+//! - `Join` runs the CNI plugins' ADD.
 //! - `EndpointOperInfo` finishes the hand-over of the interface to Docker.
 //! - `DeleteEndpoint` runs DEL.
-//!
-//! Docker requests an address (`RequestAddress`) before the endpoint exists, and releases it (`ReleaseAddress`) after
-//! the endpoint is gone. While the container is not connected, the address is reserved under a *placeholder*, a made-up
-//! container id.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -87,8 +82,8 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
         None => network,
     };
 
-    // `RequestAddress` has reserved the container's addresses under a placeholder container id. This function releases
-    // that reservation just before ADD, so that ADD can assign the addresses to the real container. Lock the network
+    // `RequestAddress` has reserved the container's addresses under a placeholder. This function releases that
+    // reservation just before ADD, so that ADD can assign the addresses to the real container. Lock the network
     // exclusively, so that no other container takes them in between.
     let mut connector = Connector::lock(runtime, &network.name, LockMode::Exclusive, netns)?;
     // `docker rm --link` makes all endpoints of a container leave and join again, without deleting them.
@@ -112,15 +107,11 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
         capabilities: Object::from_iter([
             ("ips".into(), json!(addresses)),
             ("mac".into(), json!(mac)),
-            // cnm's DNS server normally listens at 127.0.0.11 in the container, but Docker's embedded DNS server
-            // occupies that address. So make cnm's server listen only at its other addresses: the network's gateway and
-            // 169.254.53.53.
+            // Docker's embedded DNS server occupies 127.0.0.11.
             (GATEWAY_ONLY.into(), json!(true)),
             // If Docker has requested no IPv6 address, keep ADD from assigning one: the container may have IPv6
             // disabled.
             (IPV4_ONLY.into(), json!(addresses.iter().all(IpAddr::is_ipv4))),
-            // Mark the container as still starting. Docker's API reports the container's DNS names and published ports
-            // only after the start. The driver removes this key once it has fetched them.
             (STARTING_UNTIL.into(), json!(unix_time() + START_TIMEOUT.as_secs())),
             // Before version 27, Docker chooses the right name, and the routes are restored with the DNS names.
             (HANDED_OVER.into(), json!(!has_sandbox)),
@@ -147,7 +138,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
 pub(crate) fn finish_join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     if let Some(listed) = find_saved_result(runtime, &request.id)?.filter(hand_over::is_pending) {
         let _locks = (lock_network(&listed.id.network, LockMode::Shared)?, lock(&listed.netns)?);
-        // Another process may have changed the attachment during the wait for the locks.
+        // Another process may have changed the saved result during the wait for the locks.
         if let Some(mut saved) = find_saved_result(runtime, &request.id)? {
             hand_over::finish(runtime, &mut saved)?;
         }
@@ -160,8 +151,7 @@ pub(crate) fn finish_join(runtime: &Runtime, request: &EndpointRequest) -> Resul
 /// `Leave` would be too early for this, because Docker calls it before it removes the interface from the container.
 pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     let endpoint_id = &request.id;
-    // Continue even if the driver cannot read the network's saved settings. DEL needs only the attachment, in which
-    // `Join` has saved the CNI configuration and the arguments of ADD.
+    // Continue even if the driver cannot read the network's saved settings. DEL needs only the saved result.
     let network = read_network(runtime, request).inspect_err(|error| eprintln!("{error}")).ok();
     let _network_lock = network.as_ref().map(|network| lock_network(&network.name, LockMode::Exclusive)).transpose()?;
     if let Some(saved) = find_saved_result(runtime, endpoint_id)? {
@@ -178,13 +168,12 @@ pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Val
     docker_store::delete(&endpoint_file(request)).map(|()| json!({}))
 }
 
-/// Returns the path of the file in which a request's endpoint is saved.
 fn endpoint_file(request: &EndpointRequest) -> PathBuf {
     docker_store::endpoint_path(&request.network_id, &request.id)
 }
 
-/// Keeps a container's addresses reserved after DEL or a failed ADD has freed them. They are reserved under a made-up
-/// container id (a placeholder) until Docker calls `ReleaseAddress`.
+/// Keeps a container's addresses reserved after DEL or a failed ADD has freed them. They are reserved under a
+/// placeholder until Docker calls `ReleaseAddress`.
 ///
 /// Otherwise another container could get one of the addresses in the meantime, and `ReleaseAddress` would release an
 /// address that is in use.

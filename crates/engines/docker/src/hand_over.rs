@@ -35,7 +35,6 @@ const IFNAME_PREFIX: &str = "cnm";
 const MAX_PREFIX_LENGTH: usize = 13;
 /// The longest time that Docker may need to move an interface into a container.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often to poll whether Docker has moved an interface.
 const MOVE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the first of `cnm0`, `cnm1`, … that is free in the network namespace `netns`.
@@ -79,7 +78,6 @@ pub(crate) fn choose_prefix<'a>(ifname: &'a str, other_names: &[&str]) -> &'a st
 
 /// Returns the name of an endpoint's interface while it waits on the host for Docker.
 pub(crate) fn temporary_name(endpoint: &str) -> String {
-    // Shorten the endpoint's id, because an interface name has at most 15 bytes.
     format!("cnm-{}", endpoint.get(..10).unwrap_or(endpoint))
 }
 
@@ -113,8 +111,8 @@ pub(crate) fn wait_for_interface(runtime: &Runtime, saved: &SavedResult) {
     }
 }
 
-/// Gives a pending interface its name, routes and sysctls back, and saves the attachment. Does nothing while Docker has
-/// not moved the interface. The caller must hold the locks of the network and of the network namespace.
+/// Gives a pending interface its name, routes and sysctls back, and updates its saved result. Does nothing while Docker
+/// has not moved the interface. The caller must hold the locks of the network and of the network namespace.
 pub(crate) fn finish(runtime: &Runtime, saved: &mut SavedResult) -> Result<(), Error> {
     if !is_pending(saved) {
         return Ok(());

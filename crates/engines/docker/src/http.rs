@@ -19,7 +19,7 @@ pub(crate) fn read_request(connection: &UnixStream) -> io::Result<(String, Value
     parse_request(&mut BufReader::new(connection))
 }
 
-/// Parses Docker's HTTP request from `reader`. Returns the call's name, like `NetworkDriver.Join`, and the JSON body.
+/// Parses Docker's HTTP request from `reader`. Returns the same as [`read_request`].
 pub(crate) fn parse_request(reader: &mut impl BufRead) -> io::Result<(String, Value)> {
     let (line, length) = read_head(reader)?;
     let call = line.split(' ').nth(1).and_then(|path| path.strip_prefix('/')).unwrap_or_default().to_owned();
@@ -56,7 +56,7 @@ pub(crate) fn send_get(socket: &str, path: &str, timeout: Duration) -> io::Resul
     Ok(connection)
 }
 
-/// Reads an HTTP response. Returns the JSON body for status 200, `None` for status 404, and an error otherwise.
+/// Reads an HTTP response.
 pub(crate) fn parse_response(reader: &mut impl BufRead) -> io::Result<Option<Value>> {
     let (line, _) = read_head(reader)?;
     match line.split(' ').nth(1) {

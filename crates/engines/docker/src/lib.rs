@@ -108,9 +108,8 @@ fn add_cluster_advice(call: &str, error: Error) -> Error {
 /// endpoint or network only after the response.
 fn run_after_response(runtime: &Runtime, call: &str, request: &Value) -> Result<(), Error> {
     match call {
-        // Docker has just started, possibly after a reboot. Recreate the bridge and VXLAN device of each network with
-        // the option `ingress`: this host publishes the ports of such a network even if all its containers run on other
-        // hosts.
+        // Docker has just started, possibly after a reboot, which has deleted the links of the networks with the option
+        // `ingress`.
         "Plugin.Activate" => ingress::join_all(runtime, |network| network.metadata.origin == Origin::Docker),
         "NetworkDriver.CreateNetwork" => network::announce(runtime, &parse(request)?),
         "NetworkDriver.Join" => container::update_after_join(runtime, &parse(request)?),
@@ -118,10 +117,9 @@ fn run_after_response(runtime: &Runtime, call: &str, request: &Value) -> Result<
     }
 }
 
-/// Handles a call from Docker, and returns the JSON response.
 fn handle_call(runtime: &Runtime, call: &str, request: &Value) -> Result<Value, Error> {
     match call {
-        // This is Docker's first call after each start. Use it to disconnect the containers that have been deleted.
+        // This is Docker's first call after each start.
         "Plugin.Activate" => {
             clean_up::clean_up(runtime);
             Ok(json!({"Implements": ["NetworkDriver", "IpamDriver"]}))

@@ -39,7 +39,6 @@ use crate::network_checks::{
 
 /// The longest time that Docker may need after `CreateNetwork` until its API lists the network.
 const CREATION_TIME: Duration = Duration::from_secs(60);
-/// How often to poll Docker's API for a new network.
 const CREATION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `CreateNetwork`: validates a new network, and saves its settings in a file.
@@ -70,7 +69,6 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     };
 
     let network = new.to_cni(&runtime.config_dir)?;
-    // Refuse a bandwidth limit whose burst is smaller than one packet.
     check_bursts(&network)?;
     // If `cnm` or podman has created an overlay with the same subnets on this host, Docker shares that overlay. Sharing
     // also requires that both networks have the same name. Docker does not pass the name to `CreateNetwork`, so
@@ -89,7 +87,6 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         check_subnets_are_free(runtime, &network.name, &new, &networks)?;
     }
 
-    // Check that the CNI plugins are installed and accept the configuration.
     check_configuration(runtime, &network)?;
     warn_of_missing_cluster(runtime, &network);
     new.write().map(|()| json!({}))
@@ -116,8 +113,7 @@ fn find_overlay_with<'a>(networks: &'a [NetworkConfig], subnets: &[IpNet]) -> Op
 
 /// Advertises a new overlay and its settings to the other hosts of the cluster.
 ///
-/// With the option `ingress`, every host must publish the ports of the overlay's containers. In that case, the function
-/// also creates the overlay's links and rules on this host.
+/// With the option `ingress`, the function also creates the overlay's links and rules on this host.
 ///
 /// Call this after responding to `CreateNetwork`: until then, Docker's API does not report the network's name.
 ///
@@ -290,7 +286,6 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
     }
 
     let mut new = network.to_new_network();
-    // `existing` is the overlay with the same name, if `cnm` or podman has created one on this host.
     let existing = multi_engine::inherit_options(&mut new, Origin::Docker, &networks)?;
     check_inherited_options(&network, &new)?;
     network.options = new.options;
@@ -302,7 +297,6 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
         return network.write().map(|()| cni);
     }
     check_unlisted_networks(runtime, &cni, &networks)?;
-    // Fail if another network uses the same bridge.
     check_bridge(&cni, &networks)?;
     definitions::check_against_cluster(runtime, &cni)?;
     // Let the plugins check the configuration again. During `CreateNetwork`, the network's short id stood in for its
@@ -310,7 +304,6 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
     // containers.
     check_configuration(runtime, &cni)?;
     network.write()?;
-    // Advertise the new network's settings to the other hosts of the cluster.
     definitions::define(&cni);
     Ok(cni)
 }
@@ -318,9 +311,8 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
 /// Fetches the missing names of saved Docker networks from Docker's API, and saves each name that `is_wanted` accepts.
 /// Ignores errors, because Docker may be stopped.
 ///
-/// Docker does not pass a network's name to the driver, so the saved settings lack the name for a moment after
-/// `docker network create`. They also lack it if a cnm version before 0.4.0 created the network, and no container has
-/// used the network since.
+/// The saved settings lack the name for a moment after `docker network create`. They also lack it if a cnm version
+/// before 0.4.0 created the network, and no container has used the network since.
 pub fn learn_names(runtime: &Runtime, is_wanted: impl Fn(&str) -> bool) {
     let unnamed = docker_store::read_all()
         .into_iter()

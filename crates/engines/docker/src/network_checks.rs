@@ -46,7 +46,6 @@ pub(crate) fn check_ipam_driver(runtime: &Runtime, request: &NetworkRequest, sub
     if request.ipv4.iter().chain(&request.ipv6).all(|data| data.address_space == DRIVER) {
         return Ok(());
     }
-    // The suggested command repeats only the subnets that the user seems to have chosen.
     let chosen_subnets: Vec<IpNet> = subnets.iter().copied().filter(|subnet| !is_in_dockers_pools(subnet)).collect();
     Err(Error::config("an overlay needs cnm's IPAM driver (--ipam-driver) and a subnet (--subnet)")
         .with_details(format!("use: {}", suggest_create_command(runtime, &chosen_subnets, &request.settings))))
@@ -60,7 +59,6 @@ pub(crate) fn check_one_subnet_per_family(subnets: &[IpNet]) -> Result<(), Error
     Err(Error::config(msg).with_details("use one larger subnet"))
 }
 
-/// Checks that the subnets of a new Docker network are not already in use.
 pub(crate) fn check_subnets_are_free(
     runtime: &Runtime,
     name: &str,

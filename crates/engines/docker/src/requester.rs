@@ -8,9 +8,9 @@
 //! 3. dockerd locks a container while connecting it to a network, and an inspection waits for that lock. So each
 //!    candidate whose inspection returns is ruled out.
 //!
-//! If several candidates remain, or if Docker's API is unavailable, the driver guesses. The guess uses the files of
-//! the IPAM plugin `host-local`, which remembers the last container that had each free address (a `Holder`). Of the
-//! containers that may be making the request, the driver picks the one that has released its address most recently.
+//! If several candidates remain, or if Docker's API is unavailable, the driver guesses. The guess uses the holders that
+//! `host-local` remembers. Of the containers that may be making the request, the driver picks the one that has released
+//! its address most recently.
 
 use std::sync::mpsc;
 use std::thread;
@@ -32,16 +32,10 @@ const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for the `docker inspect` calls with which the driver finds the container that requests an address.
 ///
-/// dockerd locks a container while connecting it to a network, and the lock blocks the inspection. So if an inspection
-/// times out, its container may be the requesting one.
-///
 /// The driver waits this long only while several inspections are pending. For the last pending inspection, it waits
 /// only for [`CONFIRMATION_TIME`].
 const INSPECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long the driver waits for the last pending `docker inspect`, after the other containers have been ruled out.
-///
-/// dockerd locks a container while connecting it to a network, and the lock blocks the inspection. If the inspection is
-/// still pending after this time, the driver concludes that Docker is requesting the address for that container.
 const CONFIRMATION_TIME: Duration = Duration::from_millis(30);
 /// How many of a network's stopped containers, newest first, are inspected to find the container that is starting.
 const MAX_STOPPED: usize = 32;
@@ -111,8 +105,7 @@ impl Requester {
             Self::OneOf(_) | Self::Unknown => {}
         }
 
-        // The requesting container is not known, so guess it. `possible` lists the containers whose earlier address is
-        // still free, beginning with the container that has released its address most recently.
+        // `possible` lists the containers whose earlier address is still free.
         //
         // A wrong guess gives one container's address to another. To limit the harm, list only containers that got
         // their address through an `Anonymous` request, in which Docker names neither a container nor an address. This
@@ -127,8 +120,8 @@ impl Requester {
             // containers that have a restart policy.
             possible.retain(|holder| holder.has_restart_policy);
         }
-        // The driver will guess the first container in `possible`. Trust this guess only in one case: dockerd seems to
-        // be starting (`Unknown`), and at most one container with a restart policy is waiting for its earlier address.
+        // Trust the guess only in one case: dockerd seems to be starting (`Unknown`), and at most one container with a
+        // restart policy is waiting for its earlier address.
         let is_guess_trusted = self == Self::Unknown && possible.len() <= 1;
 
         // A wrong guess changes a container's IPv4 address, and also its MAC address, which is derived from the IPv4
@@ -142,8 +135,7 @@ impl Requester {
     }
 }
 
-/// Returns the released addresses in `subnet`, each with the container that had it last. The most recently released
-/// address comes first.
+/// Returns the holders of the released addresses in `subnet`. The most recently released address comes first.
 fn earlier_holders_in(network: &str, subnet: IpNet) -> Result<Vec<Holder>, Error> {
     let mut holders = host_local::earlier_holders(network)?;
     holders.retain(|holder| subnet.contains(&holder.address));
@@ -152,8 +144,8 @@ fn earlier_holders_in(network: &str, subnet: IpNet) -> Result<Vec<Holder>, Error
 
 /// Returns the containers that Docker may be connecting to a network at this moment.
 ///
-/// `holders` lists the free addresses, each with the container that had it last. The purpose of the search is to give
-/// such a container its address back. So the search stops early if no remaining candidate is listed in `holders`.
+/// The purpose of the search is to give one of the `holders` its address back. So the search stops early if no
+/// remaining candidate is listed in `holders`.
 fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Identity>, Error> {
     let network_id = &network.metadata.id;
     let start = Instant::now();
@@ -177,9 +169,6 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         return Ok(candidates);
     }
 
-    // Inspect all candidates, as `docker inspect` does. dockerd locks the container that it is connecting, and the lock
-    // blocks that container's inspection. So rule out each candidate for which Docker responds.
-    //
     // On a busy host, every inspection is slow. So extend the timeout in proportion to the time that Docker took to
     // list the stopped containers.
     let unlocked_ids = inspect_all(&candidates, INSPECT_TIMEOUT + start.elapsed() * 5)?;
@@ -194,9 +183,9 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
     // because dockerd keeps a starting container locked even after connecting it, until the container is running.
     let endpoints = api::network(network_id, LIST_TIMEOUT)?.unwrap_or_default().containers;
     candidates.retain(|candidate| endpoints.values().all(|endpoint| endpoint.name != candidate.name));
-    // Wait briefly for the pending inspections, and rule out each container whose inspection returns. Do this even if
-    // only one candidate is left, because the requesting container may not be a candidate at all. For example,
-    // `docker network connect` can add a running container that has never been in this network.
+    // Wait for the pending inspections even if only one candidate is left, because the requesting container may not be
+    // a candidate at all. For example, `docker network connect` can add a running container that has never been in this
+    // network.
     while candidates.iter().any(has_reusable_address)
         && let Ok(id) = unlocked_ids.recv_timeout(CONFIRMATION_TIME)
     {
