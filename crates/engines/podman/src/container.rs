@@ -1,8 +1,5 @@
-//! The subcommands `setup` and `teardown` of cnm's network driver for podman. netavark, podman's network backend, runs
-//! them to connect a container to a network and to disconnect it.
-//!
-//! Both convert netavark's request to a CNI *attachment*, which describes one container's connection to one network.
-//! `setup` then calls the CNI plugins with ADD and saves the attachment, and `teardown` calls them with DEL.
+//! The subcommands `setup` and `teardown` of cnm's network driver for podman. netavark runs them to connect a container
+//! to a network and to disconnect it.
 
 use cni_protocol::{AddResult, Code, Error};
 use cni_runtime::cache::{Object, SavedResult};
@@ -52,8 +49,6 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         connector.remove_stale(&stale)?;
     }
 
-    // `connect` calls the plugins with ADD, and passes their result to the closure, which builds the response for
-    // netavark.
     let connected = connector.connect(&network, &saved, |result| {
         let mut result = parse_result(&result, network.known_version()?)?;
         append_host_search_domains(driver, &mut result.dns.search);
@@ -142,7 +137,7 @@ fn add_host_altname(saved: &SavedResult, result: &AddResult, name: &str) -> Resu
 pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<(), Error> {
     let requested = build_saved_result(driver, netns, request)?;
     let lock = lock(netns)?;
-    // Prefer the attachment that `setup` has saved, because it has the configuration and the result of ADD.
+    // Prefer the saved result from `setup`, because it has the configuration and the result of ADD.
     detach(runtime, runtime.cache.read_again(&requested).as_ref().unwrap_or(&requested))?;
     drop(lock);
     delete_unused_links(runtime, &requested)
@@ -166,8 +161,7 @@ fn delete_unused_links(runtime: &Runtime, saved: &SavedResult) -> Result<(), Err
     lifecycle::delete_unused_links(&mut Linux::open(None)?, network).map(drop)
 }
 
-/// Converts netavark's `setup` or `teardown` request to a `SavedResult`: the arguments and the network configuration
-/// for the CNI plugins.
+/// Converts netavark's `setup` or `teardown` request to a `SavedResult`.
 fn build_saved_result(driver: Driver, netns: &str, request: &Request) -> Result<SavedResult, Error> {
     let Request { container_id, container_name, network, network_options: options, .. } = request;
     cni_protocol::validate_container_id(container_id)?;

@@ -1,7 +1,5 @@
 //! Implements `create`, the command of cnm's network driver that podman runs during `podman network create`. The
 //! command validates the new network, and fills in the settings that the user has left out.
-//!
-//! podman later runs the driver's command `setup` for each container that it connects to the network.
 
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
@@ -57,8 +55,6 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
             .with_details("set the name per container: podman run --network NETWORK:interface_name=net0"));
     }
 
-    // Add the default options from `/etc/cni/cnm.toml`. Some defaults apply only to certain kinds of networks, so first
-    // describe this network in `choices`.
     let choices = Choices {
         driver: driver.with_mode(&options)?,
         internal: network.internal,
@@ -84,10 +80,6 @@ fn validate_and_complete(
     let networks = store::networks(runtime)?;
     let mut new = network.to_new_network(driver);
     let options_before_inheriting = new.options.clone();
-    // If an overlay with this name already exists on this host or elsewhere in the cluster, take the settings that the
-    // user has omitted from that overlay.
-    //
-    // `existing` is the overlay's configuration if `cnm` or Docker has created it on this host, and otherwise `None`.
     let existing = multi_engine::inherit_options(&mut new, Origin::Podman, &networks)?;
     for (name, value) in new.options.iter().filter(|(name, _)| !options_before_inheriting.contains_key(*name)) {
         document.set_option(name, value);
@@ -116,8 +108,8 @@ fn validate_and_complete(
     document.set_flags(&new);
     if driver == Driver::Bridge && !definitions::MTU_OPTION_NAMES.iter().any(|name| new.options.contains_key(*name)) {
         // Save the MTU as 0, which means "choose it later". When `setup` connects the first container, it derives the
-        // MTU from the uplink (the interface with the default route). Choosing the MTU here would be wrong for rootless
-        // podman, which runs `setup` in another network namespace with a different uplink.
+        // MTU from the uplink. Choosing the MTU here would be wrong for rootless podman, which runs `setup` in another
+        // network namespace with a different uplink.
         document.set_option("mtu", "0");
     }
 
@@ -128,23 +120,18 @@ fn validate_and_complete(
     conflist.choose_missing_mtu();
 
     let config = conflist.to_network(&runtime.config_dir)?;
-    // If the network's options limit the bandwidth, check that each limit's burst size is at least one full-size
-    // packet. The kernel would drop every packet that is larger than the burst.
     check_bursts(&config)?;
     let config = NetworkConfig { metadata: Metadata { origin: Origin::Podman, ..config.metadata.clone() }, ..config };
     if let Some(existing) = existing {
-        // `cnm` or Docker has already created this overlay on this host, and podman will share it. Skip the checks for
-        // a new network, and check only that podman's settings match the overlay's.
+        // `cnm` or Docker has already created this overlay on this host, and podman will share it.
         multi_engine::check_same_overlay_settings(&config, existing)?;
         return Ok(document.into_json());
     }
     check_unlisted_networks(runtime, &config, &networks)?;
-    // Refuse a bridge that another network uses.
     check_bridge(&config, &networks)?;
     definitions::check_against_cluster(runtime, &config)?;
     check_configuration(runtime, &config)?;
     warn_of_missing_cluster(runtime, &config);
-    // If the network is an overlay, advertise its settings to the other hosts.
     definitions::define(&config);
     Ok(document.into_json())
 }

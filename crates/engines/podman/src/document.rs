@@ -9,8 +9,8 @@ use networks::new_network::{NewNetwork, NewSubnet};
 use networks::store::podman::IPAM_DRIVER;
 use serde_json::{Value, json};
 
-/// podman's JSON description of a new network, which cnm's driver edits and returns to podman. It is kept as raw JSON,
-/// so that fields which the driver does not know are preserved.
+/// podman's JSON description of a new network. It is kept as raw JSON, so that fields which the driver does not know
+/// are preserved.
 pub(crate) struct NetworkDocument(Value);
 
 impl NetworkDocument {
@@ -22,17 +22,14 @@ impl NetworkDocument {
         self.0
     }
 
-    /// Sets one option of the driver.
     pub(crate) fn set_option(&mut self, name: &str, value: &str) {
         self.0["options"][name] = json!(value);
     }
 
-    /// Replaces all options of the driver.
     pub(crate) fn set_options(&mut self, options: &BTreeMap<String, String>) {
         self.0["options"] = json!(options);
     }
 
-    /// Sets whether the network is internal, and whether it has container DNS.
     pub(crate) fn set_flags(&mut self, new: &NewNetwork) {
         self.0["internal"] = json!(new.internal);
         self.0["dns_enabled"] = json!(new.dns);
@@ -47,7 +44,6 @@ impl NetworkDocument {
     }
 }
 
-/// Converts a subnet to podman's JSON.
 fn subnet_json(new: &NewSubnet) -> Value {
     let mut subnet = json!({"subnet": new.subnet});
     if let Some(gateway) = new.gateway {

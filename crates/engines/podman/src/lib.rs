@@ -46,9 +46,7 @@ fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
     match arguments {
         ["info"] => Ok(Some(json!({"version": env!("CARGO_PKG_VERSION"), "api_version": API_VERSION}))),
         ["create"] => create::create(&runtime, driver, parse(&read_input()?)?).map(Some),
-        // `setup` starts this binary again as a child process, with the subcommand `second_process::SETUP`. If one of
-        // the two processes is killed, the other disconnects the container. Both subcommands print their response
-        // themselves, so they return `None`.
+        // `setup` and its child process print their responses themselves, so they return `None`.
         ["setup", netns] => {
             block_signals()?;
             second_process::start(&runtime, driver, netns, &read_input()?).map(|()| None)

@@ -1,7 +1,4 @@
 //! The JSON messages of netavark's plugin API, through which podman 5 calls cnm's network drivers.
-//!
-//! netavark, podman's network backend, runs a driver with the command `setup` to connect a container, and with
-//! `teardown` to disconnect it. The driver reads the request from stdin.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

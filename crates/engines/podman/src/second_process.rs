@@ -1,9 +1,8 @@
 //! Splits the network driver's command `setup` into two processes, so that a half-finished connection is undone even if
 //! one process is killed.
 //!
-//! podman runs netavark, which calls this driver with `setup` to connect a container, and with `teardown` to disconnect
-//! it. But podman does not call `teardown` after a killed `setup`. So the driver (the parent) starts a second copy of
-//! itself (the child), which does the work:
+//! podman does not call `teardown` after a killed `setup`. So the driver (the parent) starts a second copy of itself
+//! (the child), which does the work:
 //!
 //! - If the parent is killed, the child fails to write its response, and disconnects the container.
 //! - If the child or netavark is killed, the parent disconnects the container.
@@ -65,8 +64,7 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
 
 /// Prints the response to `setup`, or disconnects the container if stdout cannot be written.
 ///
-/// A failed write means that the reading process has died: netavark, or the parent if this process is the child. podman
-/// will then not call `teardown`.
+/// A failed write means that the reading process has died: netavark, or the parent if this process is the child.
 fn print_or_disconnect(
     response: &Value,
     runtime: &Runtime,
