@@ -27,7 +27,6 @@ pub fn parse_cidr(text: &str) -> Option<IpNet> {
     match ip.parse::<IpAddr>().ok()? {
         IpAddr::V4(ip) => Ipv4Net::new(ip, length).ok().map(IpNet::V4),
         IpAddr::V6(ip) => match ip.to_ipv4_mapped() {
-            // An IPv4-mapped address becomes an IPv4 address: `::ffff:10.1.2.3/120` is `10.1.2.3/24`.
             Some(mapped) => Ipv4Net::new(mapped, length.checked_sub(MAPPED_BITS)?).ok().map(IpNet::V4),
             None => Ipv6Net::new(ip, length).ok().map(IpNet::V6),
         },

@@ -25,7 +25,7 @@ impl CniArgs {
     ///
     /// - A pair does not have exactly one `=`.
     /// - The value of `IgnoreUnknown` is not a boolean.
-    /// - There are unknown keys, and `IgnoreUnknown` is not true. The message lists all unknown keys.
+    /// - There are unknown keys, and `IgnoreUnknown` is not true.
     ///
     /// The reference plugins report these errors with the same messages, but with `Code::Internal`.
     pub fn parse(text: &str, known: &[&str]) -> Result<Self, Error> {

@@ -17,12 +17,11 @@ pub(crate) struct Environment {
     pub(crate) ifname: String,
     pub(crate) args: String,
     pub(crate) path: String,
-    /// Whether `CNI_NETNS_OVERRIDE` allows `CNI_NETNS` to be the plugin's own network namespace.
     pub(crate) netns_override: bool,
 }
 
 /// Reads and validates the `CNI_*` variables of a plugin call. `command` is the value of `CNI_COMMAND`, and must not be
-/// empty. `variable` looks up the other variables.
+/// empty.
 ///
 /// # Errors
 /// `Code::InvalidEnvironment` if a required variable is invalid or missing. The error names the first invalid variable

@@ -96,7 +96,7 @@ impl Error {
         Self { code, msg: msg.into(), details: String::new() }
     }
 
-    /// Creates an error with `Code::InvalidConfig`: the network configuration is invalid.
+    /// Creates an error with `Code::InvalidConfig`.
     #[must_use]
     pub fn config(msg: impl Into<String>) -> Self {
         Self::new(Code::InvalidConfig, msg)

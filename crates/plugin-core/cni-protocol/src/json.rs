@@ -3,8 +3,6 @@
 //! Keys are case-insensitive. `null` means that the key is missing. Unknown keys are ignored. If a key is given
 //! twice, the last one counts. Errors name the path of the value: `ipam.ranges[0][1].subnet`.
 //!
-//! [`Json`] is a document. [`Node`] is a value in it together with its path.
-//!
 //! This module differs from Go's decoder in a few rare cases:
 //!
 //! | input | this module | Go |
@@ -56,14 +54,14 @@ impl Json {
         }
     }
 
-    /// Returns every value of `key` in this object, including `null`. Keys are compared case-insensitively.
+    /// Returns every value of `key` in this object, including `null`.
     #[must_use]
     pub fn values_of(&self, key: &str) -> Vec<&Self> {
         let Self::Object(members) = self else { return Vec::new() };
         members.iter().filter(|(name, _)| same_key(name, key)).map(|(_, value)| value).collect()
     }
 
-    /// Removes `key` from this object. Keys are compared case-insensitively. Does nothing if this is not an object.
+    /// Removes `key` from this object. Does nothing if this is not an object.
     pub fn remove(&mut self, key: &str) {
         if let Self::Object(members) = self {
             members.retain(|(name, _)| !same_key(name, key));

@@ -138,8 +138,6 @@ pub trait Plugin {
 
     /// REPAIR: restores what CHECK finds missing or different, without interrupting connections that work.
     ///
-    /// The command is not part of the CNI specification; `cnm repair` uses it.
-    ///
     /// # Errors
     /// Names what cannot be restored. The default implementation fails with "unknown CNI_COMMAND", like the plugins of
     /// other projects.

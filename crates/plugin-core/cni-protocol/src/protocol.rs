@@ -1,6 +1,5 @@
 //! Handles one call of a plugin: parses the environment variables and the configuration, calls the plugin, and formats
-//! the result or the error as a [`Reply`]. The request is validated in the same order as in the CNI project's Go
-//! library.
+//! the result or the error as a [`Reply`].
 //!
 //! This module also defines cnm's own configuration keys, such as [`HOST_ONLY`]. cnm's tools add them to the
 //! configuration when they call a plugin.
@@ -123,7 +122,6 @@ fn handle(
     variable: Lookup<'_>,
     stdin: &mut dyn FnMut() -> io::Result<Vec<u8>>,
 ) -> Result<Reply, Error> {
-    // REPAIR is cnm's extension of CNI. It takes the same variables and configuration as CHECK.
     let is_repair = command == REPAIR;
     let environment = env::read(if is_repair { Command::Check.as_str() } else { command }, variable)?;
     if environment.command == Ok(Command::Version) {
@@ -195,7 +193,6 @@ fn parse_conf(bytes: &[u8]) -> Result<Json, Error> {
     Json::parse(bytes)
 }
 
-/// Calls the plugin's method for the request's command, and returns the text for stdout.
 fn run(plugin: &dyn Plugin, request: &Request) -> Result<String, Error> {
     match request.command {
         Command::Add => {

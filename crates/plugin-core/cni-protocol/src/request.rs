@@ -1,4 +1,4 @@
-//! Reads the configuration of a [`Request`], which represents one call of a plugin.
+//! Reads the configuration of a [`Request`].
 //!
 //! This module covers the keys that are not specific to one plugin: the keys of the CNI specification and its
 //! conventions, and cnm's own `cnm.dev/…` keys.
@@ -135,22 +135,19 @@ impl Request {
         Ok(is_set.then_some(dns))
     }
 
-    /// Returns whether the configuration sets [`ALL_PROBLEMS`], which asks STATUS and CHECK for a complete report. For
-    /// example, STATUS then also reports problems that limit the containers' connectivity, but do not make ADD fail.
+    /// Returns whether the configuration sets [`ALL_PROBLEMS`].
     #[must_use]
     pub fn asks_for_all_problems(&self) -> bool {
         self.conf().flag(ALL_PROBLEMS).unwrap_or_default()
     }
 
-    /// Returns whether the configuration sets [`HOST_ONLY`]. CHECK and cnm's own command REPAIR then examine only the
-    /// host, and leave the container's network namespace alone.
+    /// Returns whether the configuration sets [`HOST_ONLY`].
     #[must_use]
     pub fn is_host_only(&self) -> bool {
         self.conf().flag(HOST_ONLY).unwrap_or_default()
     }
 
-    /// Returns whether the configuration sets [`OWN_IPAM_ONLY`]. CHECK, STATUS and GC then do not call a third-party
-    /// IPAM plugin. They still call cnm's own IPAM plugins.
+    /// Returns whether the configuration sets [`OWN_IPAM_ONLY`].
     #[must_use]
     pub fn is_own_ipam_only(&self) -> bool {
         self.conf().flag(OWN_IPAM_ONLY).unwrap_or_default()

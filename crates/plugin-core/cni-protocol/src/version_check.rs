@@ -1,7 +1,7 @@
 //! Checks `cniVersion` as libcni does (`pkg/skel`, `pkg/version`), with the same order, error codes and texts.
 //!
-//! CHECK exists since CNI 0.4.0, and GC and STATUS since 1.1.0, so these commands first refuse an older `cniVersion`.
-//! Then every command requires that `cniVersion` is exactly one of the plugin's supported versions.
+//! CHECK, GC and STATUS first refuse a `cniVersion` that is older than the command. Then every command requires that
+//! `cniVersion` is exactly one of the plugin's supported versions.
 
 use crate::quote::{quote, quote_list};
 use crate::{Code, Command, Error, Version};

@@ -19,7 +19,7 @@ impl AddResult {
         if version_of(node, default)? < Version::V0_3_0 { parse_ip4_and_ip6(node) } else { parse_lists(node) }
     }
 
-    /// Parses the result that another plugin printed. Its version is its `cniVersion`, or `default` if it has none.
+    /// Parses the result that another plugin printed, like [`AddResult::parse`].
     ///
     /// # Errors
     /// `Code::Decoding` or `Code::InvalidConfig`, with the path of the invalid value.

@@ -15,8 +15,7 @@ impl AddResult {
     /// is indented by 4 spaces and has no newline at the end.
     ///
     /// # Errors
-    /// `Code::Internal` if `version` is older than 0.3.0 and the result has no IP address. The reference plugins also
-    /// fail in that case.
+    /// Like [`AddResult::to_json`].
     pub fn print(&self, version: Version) -> Result<String, Error> {
         self.to_json(version).map(|json| json.pretty())
     }

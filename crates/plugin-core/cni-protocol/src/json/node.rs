@@ -1,7 +1,4 @@
 //! Defines [`Node`], with which the plugins read configurations and results.
-//!
-//! A node is a value in a JSON document together with its *path*, such as `ipam.ranges[0][1].subnet`. Error messages
-//! begin with that path, so that the user can find the wrong value.
 
 use std::collections::HashSet;
 use std::fmt::Display;
@@ -12,7 +9,11 @@ use crate::{Code, Error};
 /// Error messages quote at most this many characters of a value.
 const MAX_QUOTED: usize = 120;
 
-/// A value in a JSON document, and its path. Errors of its methods name the path.
+/// A value in a JSON document, and its path, such as `ipam.ranges[0][1].subnet`. Error messages begin with that path,
+/// so that the user can find the wrong value.
+///
+/// A value of the wrong type is an error with `Code::Decoding`. An invalid value of the right type, or a missing
+/// required value, has `Code::InvalidConfig`.
 #[derive(Debug, Clone)]
 pub struct Node<'a> {
     path: String,
@@ -33,7 +34,7 @@ impl<'a> Node<'a> {
         Self { path: path.into(), value }
     }
 
-    /// Returns the path, for example `ipam.ranges[0][1].subnet`. It is empty for a node from [`Node::root`].
+    /// Returns the path.
     #[must_use]
     pub fn path(&self) -> &str {
         &self.path
@@ -53,17 +54,11 @@ impl<'a> Node<'a> {
 
     /// Returns the value of `key`, or `None` if the key is missing or `null`. If the key is given twice, the last value
     /// that is not `null` wins. Keys are case-insensitive, as in Go's decoder.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if this node is not an object.
     pub fn get(&self, key: &str) -> Result<Option<Node<'a>>, Error> {
         Ok(self.member(key)?.map(|value| self.child(key, value)))
     }
 
     /// Returns the object at `key`, or `None` if it is missing or `null`.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not an object.
     pub fn object(&self, key: &str) -> Result<Option<Node<'a>>, Error> {
         match self.get(key)? {
             None => Ok(None),
@@ -74,9 +69,6 @@ impl<'a> Node<'a> {
 
     /// Returns all members of this object, like Go when it decodes into a map: keys are case-sensitive, and `null`
     /// values are included. If a key is given twice, the last value wins.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if this node is not an object.
     pub fn entries(&self) -> Result<Vec<(&'a str, Node<'a>)>, Error> {
         let members = self.members()?;
         let mut seen = HashSet::new();
@@ -91,9 +83,6 @@ impl<'a> Node<'a> {
     }
 
     /// Returns the elements of this list. `null` is an empty list.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if this node is not a list.
     pub fn as_list(&self) -> Result<Vec<Node<'a>>, Error> {
         match self.value {
             Json::Null => Ok(Vec::new()),
@@ -160,7 +149,6 @@ impl<'a> Node<'a> {
         if self.path.is_empty() { key.to_owned() } else { format!("{}.{key}", self.path) }
     }
 
-    /// Wraps `value`, the member `key` of this object, in a node with the member's path.
     pub(super) fn child(&self, key: &str, value: &'a Json) -> Node<'a> {
         Node { path: self.path_of(key), value }
     }

@@ -31,7 +31,7 @@ impl Json {
 }
 
 /// Explains a syntax error that editors do not show: a wrong encoding, or a Unicode character that is invisible or
-/// looks like ASCII. Returns `None` for other errors.
+/// looks like ASCII.
 fn explain_invisible_mistake(text: &str, error: &serde_json::Error) -> Option<Error> {
     if text.contains('\0') {
         let msg = "the text is not UTF-8, but probably UTF-16: it has NUL bytes";
@@ -57,8 +57,7 @@ fn explain_invisible_mistake(text: &str, error: &serde_json::Error) -> Option<Er
     Some(Error::new(Code::Decoding, msg).with_details(advice))
 }
 
-/// Explains a syntax error that comes from another language, such as a comment or Python's `True`. Returns `None` for
-/// other errors.
+/// Explains a syntax error that comes from another language, such as a comment or Python's `True`.
 fn explain_foreign_syntax(text: &str, error: &serde_json::Error) -> Option<Error> {
     /// Each entry has the prefixes that reveal a mistake, the mistake's name for the message, and the fix.
     const MISTAKES: [(&[&str], &str, &str); 4] = [

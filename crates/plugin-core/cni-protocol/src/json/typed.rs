@@ -1,8 +1,4 @@
-//! Reads JSON values as strings, numbers, booleans and addresses. A `Node` is a JSON value together with its path in
-//! the document, so that errors can name the path.
-//!
-//! A value of the wrong type is a CNI error with `Code::Decoding`. An invalid value of the right type has
-//! `Code::InvalidConfig`.
+//! Reads JSON values as strings, numbers, booleans and addresses.
 
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -20,9 +16,6 @@ const EXPECTED_CIDR: &str = "expected an address with prefix length";
 /// Methods that read a member of an object.
 impl<'a> Node<'a> {
     /// Returns the string at `key`, or `None` if it is missing or `null`. An empty string is `Some("")`.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a string.
     pub fn string(&self, key: &str) -> Result<Option<&'a str>, Error> {
         match self.member(key)? {
             None => Ok(None),
@@ -32,25 +25,18 @@ impl<'a> Node<'a> {
     }
 
     /// Returns the string at `key`, or `None` if it is missing, `null` or empty.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a string.
     pub fn text(&self, key: &str) -> Result<Option<&'a str>, Error> {
         Ok(self.string(key)?.filter(|text| !text.is_empty()))
     }
 
     /// Returns the boolean at `key`, or `false` if it is missing or `null`.
     ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a boolean. The string `"true"` is not a boolean.
+    /// The string `"true"` is not a boolean.
     pub fn flag(&self, key: &str) -> Result<bool, Error> {
         Ok(self.optional_flag(key)?.unwrap_or(false))
     }
 
     /// Returns the boolean at `key`, or `None` if it is missing or `null`.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a boolean.
     pub fn optional_flag(&self, key: &str) -> Result<Option<bool>, Error> {
         match self.member(key)? {
             None => Ok(None),
@@ -59,10 +45,9 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Returns the integer at `key`, or `None` if it is missing or `null`.
+    /// Returns the 64-bit integer at `key`, or `None` if it is missing or `null`.
     ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not an integer of 64 bits. `1500.0` is not an integer.
+    /// `1500.0` is not an integer.
     pub fn integer(&self, key: &str) -> Result<Option<i64>, Error> {
         match self.member(key)? {
             None => Ok(None),
@@ -74,8 +59,7 @@ impl<'a> Node<'a> {
     /// Returns the integer at `key`, which must be in `range`, or `None` if it is missing or `null`.
     ///
     /// # Errors
-    /// `Code::Decoding` if the value is not an integer, `Code::InvalidConfig` if it is out of range:
-    /// `mtu: expected a whole number from 68 to 65535, got 10`.
+    /// `Code::InvalidConfig` if the value is out of range: `mtu: expected a whole number from 68 to 65535, got 10`.
     pub fn number<T>(&self, key: &str, range: RangeInclusive<T>) -> Result<Option<T>, Error>
     where
         T: TryFrom<i64> + PartialOrd + Display,
@@ -91,25 +75,16 @@ impl<'a> Node<'a> {
     }
 
     /// Returns the elements of the list at `key`. The list is empty if it is missing or `null`.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a list.
     pub fn list(&self, key: &str) -> Result<Vec<Node<'a>>, Error> {
         self.get(key)?.map_or(Ok(Vec::new()), |node| node.as_list())
     }
 
     /// Returns the list of strings at `key`. The list is empty if it is missing or `null`.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a list of strings.
     pub fn strings(&self, key: &str) -> Result<Vec<&'a str>, Error> {
         self.list(key)?.iter().map(Node::as_str).collect()
     }
 
     /// Returns the IP address at `key`, or `None` if it is missing, `null` or empty.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if it is not an IP address.
     pub fn ip(&self, key: &str) -> Result<Option<IpAddr>, Error> {
         let Some(text) = self.text(key)? else { return Ok(None) };
         parse_ip(text).map(Some).ok_or_else(|| self.invalid_value(key, EXPECTED_ADDRESS))
@@ -117,28 +92,17 @@ impl<'a> Node<'a> {
 
     /// Returns the IP address with prefix length at `key`, or `None` if it is missing, `null` or empty. Keeps the host
     /// bits.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if it is not an address with a prefix
-    /// length.
     pub fn cidr(&self, key: &str) -> Result<Option<IpNet>, Error> {
         let Some(text) = self.text(key)? else { return Ok(None) };
         parse_cidr(text).map(Some).ok_or_else(|| self.invalid_value(key, EXPECTED_CIDR))
     }
 
     /// Returns the IP address with prefix length at `key`, which is required. Keeps the host bits.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if it is missing or not an address with a
-    /// prefix length.
     pub fn required_cidr(&self, key: &str) -> Result<IpNet, Error> {
         self.cidr(key)?.ok_or_else(|| self.missing(key, EXPECTED_CIDR))
     }
 
-    /// Returns the string at `key`, which is required.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if it is missing, `null` or empty.
+    /// Returns the string at `key`, which is required and must not be empty.
     pub fn required_text(&self, key: &str) -> Result<&'a str, Error> {
         self.text(key)?.ok_or_else(|| self.missing(key, "expected a string"))
     }
@@ -147,9 +111,6 @@ impl<'a> Node<'a> {
 /// Methods that read this value itself, for example an element of a list.
 impl<'a> Node<'a> {
     /// Returns this value as a string. `null` is an empty string, as in Go.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a string.
     pub fn as_str(&self) -> Result<&'a str, Error> {
         match self.value() {
             Json::Null => Ok(""),
@@ -159,18 +120,11 @@ impl<'a> Node<'a> {
     }
 
     /// Returns this value as an IP address.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if it is not an IP address.
     pub fn as_ip(&self) -> Result<IpAddr, Error> {
         parse_ip(self.as_str()?).ok_or_else(|| self.invalid(EXPECTED_ADDRESS))
     }
 
     /// Returns this value as an IP address with a prefix length. Keeps the host bits.
-    ///
-    /// # Errors
-    /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if it is not an address with a prefix
-    /// length.
     pub fn as_cidr(&self) -> Result<IpNet, Error> {
         parse_cidr(self.as_str()?).ok_or_else(|| self.invalid(EXPECTED_CIDR))
     }
