@@ -28,15 +28,14 @@ pub enum MacSource {
     RuntimeConfig,
 }
 
-/// Returns whether the command must work even if the configuration has become invalid. This applies to the deleting
-/// commands, DEL and GC, and also to VERSION.
+/// Returns whether the command must work even if the configuration has become invalid.
 #[must_use]
 pub const fn is_deleting(command: Command) -> bool {
     matches!(command, Command::Del | Command::Gc | Command::Version)
 }
 
-/// Ignores a parse error during DEL and GC ([`is_deleting`]), so that an invalid key does not block the cleanup.
-/// `value` is the result of parsing the key. For these commands, an error becomes `Ok(None)`.
+/// Turns a parse error into `Ok(None)` during DEL and GC ([`is_deleting`]), so that an invalid key does not block the
+/// cleanup.
 pub fn ignore_error_on_delete<T>(command: Command, value: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
     if is_deleting(command) { Ok(value.unwrap_or_default()) } else { value }
 }
@@ -119,12 +118,11 @@ pub fn any_link_name<'a>(conf: &Node<'a>, key: &Key<Text>) -> Result<Option<&'a 
 /// The keys of `CNI_ARGS` that hold the container's name. podman and Kubernetes send the first key, nerdctl the second,
 /// and Nomad the third.
 pub const NAME_KEYS: [&str; 3] = ["K8S_POD_NAME", "NERDCTL_CNI_DHCP_HOSTNAME", "NOMAD_GROUP_NAME"];
-/// How many characters of an allocation's UUID Nomad prints as the short id. An allocation is a running instance of a
-/// Nomad task group.
+/// How many characters of an allocation's UUID Nomad prints as the short id.
 pub const NOMAD_SHORT_ID: usize = 8;
 
-/// Returns the container's name from `CNI_ARGS`. podman and Kubernetes pass the name as `K8S_POD_NAME`. With nerdctl,
-/// the container's hostname serves as its name. With Nomad, the name of the task group does.
+/// Returns the container's name from `CNI_ARGS` ([`NAME_KEYS`]). With nerdctl, the container's hostname serves as its
+/// name. With Nomad, the name of the task group does.
 ///
 /// # Errors
 /// `Code::InvalidEnvironment` if `CNI_ARGS` is malformed, or has an unknown key without `IgnoreUnknown=1`.
@@ -146,8 +144,8 @@ pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
 /// because the plugin `dhcp` and the key `isDefaultGateway` also fill in gateways.
 #[must_use]
 pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
-    // Check whether the container is a Kubernetes pod. `K8S_POD_NAME` would not prove that, because podman and
-    // `cnm connect` also pass it. So test `K8S_POD_UID`.
+    // `K8S_POD_NAME` would not prove that the container is a Kubernetes pod, because podman and `cnm connect` also pass
+    // it. So test `K8S_POD_UID`.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_UID"]).unwrap_or_default();
     if arguments.get("K8S_POD_UID").is_some_and(|uid| !uid.is_empty()) {
         return true;

@@ -1,15 +1,15 @@
 //! Saves a host link's name, group, state and alias while the plugin `host-device` lends the link to a container.
 //!
-//! The settings are saved as text on the link itself, in a new alias (`ip link set … alias`). That alias ends like
-//! this: `, device: enp3s0, group: 0, state: up, alias: uplink`.
+//! The settings are saved as text on the link itself, in a new alias. That alias ends like this: `, device: enp3s0,
+//! group: 0, state: up, alias: uplink`.
 
 use crate::kernel_names::tag::{MAX_ALIAS, truncate};
 use crate::{AttachmentId, KernelNames};
 
 /// The settings that a link had on the host before `host-device` moved it into a sandbox.
 ///
-/// The settings are stored in the link's alias. If the sandbox is deleted, the kernel moves a network card back to the
-/// host; DEL, GC or the next ADD then finds the card and restores its settings.
+/// If the sandbox is deleted, the kernel moves a network card back to the host; DEL, GC or the next ADD then finds the
+/// card and restores its settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostSettings {
     /// The link's name on the host.

@@ -1,5 +1,5 @@
-//! Turns the IPAM plugin's result into the addresses, routes and sysctls (*resources*) that ADD sets on the container's
-//! link. All drivers use this module.
+//! Turns the IPAM plugin's result into the addresses, routes and sysctls that ADD sets on the container's link. All
+//! drivers use this module.
 //!
 //! The reference plugins do this in `ipam.ConfigureIface`.
 
@@ -91,8 +91,6 @@ pub fn announced_link_resources(link: &str, ipam_result: &AddResult) -> Vec<Reso
     resources(link, ipam_result, Dad::Disabled, Announce::OnLinkUp)
 }
 
-/// Returns the steps (resources) that configure a container's link for `ipam_result`, in this order: set the
-/// sysctls, add the addresses, bring the link up, add the routes.
 fn resources(link: &str, ipam_result: &AddResult, dad: Dad, announce: Announce) -> Vec<Resource> {
     let netns = Netns::Sandbox;
     let mut resources = Vec::new();
@@ -121,8 +119,7 @@ fn resources(link: &str, ipam_result: &AddResult, dad: Dad, announce: Announce) 
     resources
 }
 
-/// Describes a sysctl that ADD sets in the container's namespace. ADD skips it if the kernel does not have it, for
-/// example without IPv6.
+/// Describes a sysctl that ADD sets in the container's namespace.
 #[must_use]
 pub fn sandbox_sysctl(key: &str, value: &str) -> Resource {
     Resource::Sysctl(Sysctl::optional(Netns::Sandbox, key, value))

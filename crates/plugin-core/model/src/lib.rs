@@ -1,16 +1,8 @@
 //! Docker's container network model as plain values: networks, endpoints, and the objects that they have in the kernel.
 //!
-//! An *endpoint*, which CNI calls an *attachment*, is a container's interface in one network. A *sandbox* is the
-//! container's network namespace.
-//!
-//! Plugins only describe the kernel objects that they want. A [`Driver`], such as `bridge`, returns three descriptions:
-//!
-//! - [`Network`]: what all containers on this host share, such as the bridge.
-//! - [`Endpoint`]: one container's interface, such as a veth pair.
-//! - [`Join`]: what depends on the container's IP addresses, such as routes.
-//!
-//! A [`Chained`] plugin, such as `portmap`, describes what it adds to an existing endpoint. The crate `lifecycle`
-//! creates, checks and deletes the described objects through the trait [`Kernel`]. This crate does no I/O.
+//! Plugins only describe the kernel objects that they want. A [`Driver`], such as `bridge`, describes a network and its
+//! endpoints. A [`Chained`] plugin, such as `portmap`, describes what it adds to an existing endpoint. The crate
+//! `lifecycle` creates, checks and deletes the described objects through the trait [`Kernel`]. This crate does no I/O.
 
 #![forbid(unsafe_code)]
 

@@ -20,8 +20,8 @@ pub const OVERLAY_AGENT_POD_SOCKET: &str = "/run/cnm/overlay-agent.sock";
 /// The name of the WireGuard device that `overlay-agent` creates. It carries the VXLAN packets of encrypted overlays.
 pub const ENCRYPTED_UNDERLAY: &str = "cnmwg";
 
-/// The state directory of `overlay-agent`. The file `VNI.json` holds the address ranges that this host assigns to
-/// containers (its host subnets) in the overlay with that VNI.
+/// The state directory of `overlay-agent`. The file `VNI.json` holds this host's host subnets in the overlay with that
+/// VNI.
 pub const OVERLAY_AGENT_DIRECTORY: &str = "/var/lib/cni/overlay-agent";
 
 /// The directory in which `overlay-agent` saves a state file if it cannot write the file to

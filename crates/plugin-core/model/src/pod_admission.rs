@@ -27,8 +27,7 @@ pub const PREPARE: &str = "prepare";
 /// The request that ADD sends once the pod has its addresses. `cnm-kubernetes` adds the addresses to the policies'
 /// nftables sets, and deletes the conntrack entries that earlier pods with the same addresses have left.
 pub const ADMIT: &str = "admit";
-/// The request that makes `cnm-kubernetes` reread the directory [`POD_FILES`], which has a file for each pod on the
-/// node.
+/// The request that makes `cnm-kubernetes` reread the directory [`POD_FILES`].
 ///
 /// The plugin sends this request after deleting a pod, or after connecting a pod whose namespace has no NetworkPolicy.
 /// The plugin does not wait for the response.

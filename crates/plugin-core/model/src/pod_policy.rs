@@ -1,9 +1,5 @@
 //! What one Kubernetes node must enforce for the cluster's NetworkPolicies, as plain values. The crate `network-policy`
 //! computes these values, and `netfilter` writes them to the kernel.
-//!
-//! A pod that a policy selects has a `Filter` for each restricted direction. The filter refuses a new connection unless
-//! one of its `Permit`s matches. A permit is a list of `Condition`s, such as "the peer is a pod with the label
-//! `app=web`" and "the port is TCP 80". The *peer* is the other end of the pod's connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -54,7 +50,8 @@ impl PodConnection {
     }
 }
 
-/// A condition that a pod's connection must meet to be allowed. The kernel checks it by one look-up in an nftables set.
+/// A condition that a pod's connection must meet to be allowed, such as "the port is TCP 80". The kernel checks it by
+/// one look-up in an nftables set.
 ///
 /// In `AddressRanges` and `PortRanges`, each range includes its last value, and the ranges do not overlap.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,8 +91,8 @@ pub struct Permit {
     pub conditions: Vec<Condition>,
 }
 
-/// A pod's packet filter for one direction. It refuses a new connection unless one of the allow rules in `permits`
-/// matches.
+/// A pod's packet filter for one direction that a policy restricts. It refuses a new connection unless one of the allow
+/// rules in `permits` matches.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Filter {
     /// The direction that is filtered.

@@ -1,4 +1,4 @@
-//! The type `Problem`: a fault that cnm's daemons or `cnm status` report to an administrator, with advice.
+//! The type `Problem`, which cnm's daemons and `cnm status` report.
 //!
 //! This module defines no JSON format for the type, because problems appear in three formats that must not change: in
 //! the output of `cnm status --json`, on the socket of `overlay-agent`, and in the Kubernetes daemon's status file. The

@@ -1,11 +1,8 @@
-//! Bandwidth limits for the traffic between a sandbox (a container's network namespace) and the host, and the kernel's
-//! queueing disciplines (qdiscs) that enforce them.
+//! Bandwidth limits for the traffic between a sandbox and the host, and the kernel's queueing disciplines (qdiscs) that
+//! enforce them.
 //!
 //! If a limit applies to all traffic, the qdisc tbf (token bucket filter) enforces it. If it depends on the subnet, the
 //! qdisc htb (hierarchical token bucket) sorts the packets into two classes: limited and unlimited.
-//!
-//! A burst size is passed to the kernel as a duration, called `buffer`: the time needed to send the burst at the
-//! configured rate, in packet scheduler ticks of 64 ns.
 //!
 //! Handles and parameters are the same as in the reference plugin `bandwidth`, so that either plugin's CHECK accepts
 //! what the other has created. The exception is a very large burst (see [`RateLimit::bucket`]).
@@ -21,7 +18,7 @@ const TICKS_IN_8_US: u64 = 125;
 /// Ticks of the packet scheduler in a second.
 const TICKS_PER_SECOND: u64 = 15_625_000;
 /// The longest burst duration that some kernels can store: about 4.3 s, because they keep it in nanoseconds in 32 bits.
-/// This constant is in packet scheduler ticks of 64 ns.
+/// This constant is in ticks.
 const LONGEST_BUFFER: u32 = u32::MAX / 64;
 /// The burst that stands for "not set" in runtimes that use the go-cni library, such as containerd. They pass 2^32 - 1
 /// bits; this constant is in bytes.
@@ -66,13 +63,10 @@ impl RateLimit {
         limit.literal_bucket()
     }
 
-    /// Returns the token bucket for exactly `self.burst`, even if that is the huge placeholder which runtimes pass when
-    /// the user has set no burst.
+    /// Returns the token bucket for exactly `self.burst`, even if that is a runtime's placeholder.
     fn literal_bucket(self) -> TokenBucket {
         let bucket = self.reference_bucket();
         let capacity = self.rate.saturating_mul(bucket.buffer.into()) / TICKS_PER_SECOND;
-        // `buffer` is the burst as a 32-bit number of ticks, so it wraps around for a very large burst. If the wrapped
-        // value is too small for one 64 KiB packet, use the maximum instead.
         if self.overflows() && capacity < LARGEST_PACKET {
             return TokenBucket { buffer: u32::MAX, ..bucket };
         }
@@ -120,8 +114,8 @@ impl RateLimit {
         }
         // Some kernels cap the burst duration at `LONGEST_BUFFER`, so accept the capped value, too.
         let is_same = |buffer: u32| have.buffer == buffer || have.buffer == buffer.min(LONGEST_BUFFER);
-        // COMPAT(0.3.0): if the user has set no burst, CRI-O passes a huge placeholder, and 0.3.0 used it as the real
-        // burst size. So also accept `literal_bucket`, which computes the token bucket in that way.
+        // COMPAT(0.3.0): that release used CRI-O's placeholder as the real burst size. So also accept `literal_bucket`,
+        // which computes the token bucket in that way.
         if !is_same(want.buffer) && !is_same(reference.buffer) && !is_same(self.literal_bucket().buffer) {
             return Err(format!(
                 "has a burst duration of {} ticks, not {} (one tick is 64 ns)",
@@ -194,7 +188,7 @@ impl LimitedTraffic {
 /// Limits for the traffic between a sandbox and the host. They are set on the host's end of the veth pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shaping {
-    /// Identifies the container interface whose traffic is limited. It must be one end of a veth pair.
+    /// The attachment whose traffic is limited. Its interface must be one end of a veth pair.
     pub attachment: AttachmentId,
     /// The names of the host-side interfaces in `prevResult`. The plugin fails if the host's end of the container's
     /// veth pair is not among them.

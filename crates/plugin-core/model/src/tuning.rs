@@ -1,8 +1,7 @@
 //! The settings that the plugin `tuning` applies to a container: sysctls, and attributes of its link, such as the MTU.
 //!
-//! ADD saves the link's previous attributes in a file, from which DEL restores them. Each *attachment* (one container's
-//! connection to one network) has its own file. The file has the format of the reference plugin, with one more key,
-//! `cnm`, from which GC learns to which network the file belongs. The reference plugin ignores that key.
+//! Each attachment has its own file of previous attributes. The file has the format of the reference plugin, with one
+//! more key, `cnm`, from which GC learns to which network the file belongs. The reference plugin ignores that key.
 
 use cni_protocol::Error;
 use cni_protocol::json::{Json, Node};
@@ -17,13 +16,13 @@ const LONGEST_NAME: usize = 255;
 /// The sysctls to set in a container's network namespace, and the settings for the container's link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tuning {
-    /// The names of the network, the container and the container's interface. That interface gets the settings.
+    /// The attachment whose interface gets the settings.
     pub attachment: AttachmentId,
     /// The sysctls to set in the container's network namespace, as pairs of a path below `/proc/sys` and a value.
     pub variables: Vec<(String, String)>,
     /// The new settings of the link.
     pub attributes: Attributes,
-    /// The directory in which ADD saves the link's previous settings, so that DEL can restore them.
+    /// The directory in which ADD saves the link's previous settings.
     pub directory: String,
 }
 
@@ -112,8 +111,7 @@ impl Attributes {
 /// them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SavedAttributes {
-    /// Identifies the network, container and interface to which the file belongs. `None` if the reference plugin has
-    /// written the file.
+    /// Identifies the attachment to which the file belongs. `None` if the reference plugin has written the file.
     pub tag: Option<OwnerTag>,
     /// The previous settings.
     pub attributes: Attributes,
@@ -121,8 +119,7 @@ pub struct SavedAttributes {
 
 impl SavedAttributes {
     /// Returns the name of the file with an attachment's saved settings: `CONTAINER_INTERFACE.json`, as in the
-    /// reference plugin. If that is too long for a file name, the file is named after hashes of the network, container
-    /// and interface (`KernelNames::tag`).
+    /// reference plugin. If that is too long for a file name, the file is named after the attachment's tag.
     #[must_use]
     pub fn file_name(attachment: &AttachmentId) -> String {
         let name = format!("{}_{}.json", attachment.container, attachment.ifname);

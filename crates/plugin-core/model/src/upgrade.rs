@@ -14,7 +14,7 @@ const OUTDATED: &str = " from an older version";
 
 impl OwnerTag {
     /// Marks an nftables object as stemming from 0.1.0-alpha or 0.1.0-beta, by inserting "from an older version" into
-    /// its `comment`. The words go after the leading hashes, which identify the network and the attachment.
+    /// its `comment`. The words go after the tag.
     #[must_use]
     pub fn outdated_comment(comment: &str) -> String {
         match comment.split_at_checked(TAG_LENGTH) {
@@ -25,8 +25,7 @@ impl OwnerTag {
         }
     }
 
-    /// Returns whether an nftables object's `comment` has the words "from an older version". An upgrade adds these
-    /// words to the objects that 0.1.0-alpha or 0.1.0-beta has created (see [`OwnerTag::outdated_comment`]).
+    /// Returns whether an nftables object's `comment` has the words of [`OwnerTag::outdated_comment`].
     #[must_use]
     pub fn is_outdated(comment: &str) -> bool {
         comment.get(TAG_LENGTH..).is_some_and(|rest| rest.starts_with(OUTDATED))

@@ -5,11 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-/// Returns the default prefix length of the ranges (host subnets) into which an overlay's `subnet` is divided, one for
-/// each host.
+/// Returns the default prefix length of the host subnets of an overlay's `subnet`.
 ///
-/// The default yields 256 ranges for IPv4 and 65,536 for IPv6: for example, an IPv4 /16 is divided into /24s. A small
-/// subnet yields fewer ranges, because the prefix length is at most 28 for IPv4 and 124 for IPv6.
+/// The default yields 256 host subnets for IPv4 and 65,536 for IPv6: for example, an IPv4 /16 is divided into /24s. A
+/// small subnet yields fewer, because the prefix length is at most 28 for IPv4 and 124 for IPv6.
 #[must_use]
 pub fn default_host_prefix(subnet: IpNet) -> u8 {
     match subnet {
@@ -18,11 +17,11 @@ pub fn default_host_prefix(subnet: IpNet) -> u8 {
     }
 }
 
-/// Returns a host's first choice for its own range (host subnet) of an overlay's `subnet`. `prefix` is the range's
-/// prefix length.
+/// Returns a host's first choice for its host subnet of an overlay's `subnet`. `prefix` is the host subnet's prefix
+/// length.
 ///
-/// The last bits of the host's IP address are used as the number of the range. For example, if 10.94.0.0/16 is divided
-/// into /24s, the host 192.0.2.7 prefers 10.94.7.0/24.
+/// The last bits of the host's IP address are used as the number of the host subnet. For example, if 10.94.0.0/16 is
+/// divided into /24s, the host 192.0.2.7 prefers 10.94.7.0/24.
 #[must_use]
 pub fn preferred_host_subnet(subnet: IpNet, prefix: u8, host: IpAddr) -> IpNet {
     nth_host_subnet(subnet, prefix, bits(host))

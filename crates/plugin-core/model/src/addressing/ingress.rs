@@ -1,4 +1,4 @@
-//! Addresses for the routing mesh (`ingress`), which publishes a port on every host of an overlay.
+//! Addresses for an overlay's routing mesh (`ingress`).
 //!
 //! The host to which a client connects may forward the packets to a container on another host. The packets keep the
 //! client's source address, so the container would reply to the client directly. But the client expects the replies
@@ -18,17 +18,15 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use crate::Family;
 
-/// The range of IPv4 ingress addresses. An ingress address stands in for a container's own address when another host
-/// forwards a client's connection to the container.
+/// The range of IPv4 ingress addresses.
 ///
 /// The range is reserved (class E, RFC 1112), so hardly any network uses it, but Linux routes it.
 const ADDRESSES4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 0, 0, 0), 4);
-/// The range of IPv6 ingress addresses, the counterpart of [`ADDRESSES4`]. Each address consists of a fixed, randomly
-/// chosen prefix (RFC 4193) and the 32 bits of an IPv4 ingress address.
+/// The range of IPv6 ingress addresses. Each address consists of a fixed, randomly chosen prefix (RFC 4193) and the 32
+/// bits of an IPv4 ingress address.
 const ADDRESSES6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd4f, 0xd378, 0x53ed, 0, 0, 0, 0xf000, 0), 100);
 
-/// Returns the range of all ingress addresses of a family. When a host forwards a published port to a container on
-/// another host, it sends the packets to an ingress address instead of the container's own address.
+/// Returns the range of all ingress addresses of a family.
 #[must_use]
 pub const fn ingress_addresses(family: Family) -> IpNet {
     if family.is_v6() { IpNet::V6(ADDRESSES6) } else { IpNet::V4(ADDRESSES4) }
@@ -54,8 +52,7 @@ pub fn ingress_address(family: Family, address: Ipv4Addr) -> IpAddr {
     }
 }
 
-/// Returns whether `address` is an ingress address. A host uses such an address as the destination when it forwards a
-/// published port to a container on another host.
+/// Returns whether `address` is an ingress address.
 #[must_use]
 pub fn is_ingress_address(address: IpAddr) -> bool {
     ingress_addresses(Family::of(address)).contains(&address)
@@ -63,9 +60,7 @@ pub fn is_ingress_address(address: IpAddr) -> bool {
 
 /// A container whose ports are published on every host of an overlay.
 ///
-/// Other hosts forward the clients' packets to the container. As the destination, they use a stand-in address from
-/// [`ingress_addresses`], which identifies the forwarding host. DNAT rules in the container then rewrite the
-/// destination to the container's own address.
+/// DNAT rules in the container rewrite its [ingress addresses](ingress_addresses) to the container's own address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressTarget {
     /// The name of the container's interface in the overlay, for example `eth0`.

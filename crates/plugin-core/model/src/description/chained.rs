@@ -1,9 +1,5 @@
 //! The trait `Chained`, for plugins such as `portmap` and `bandwidth`, which run after the plugin that has created the
 //! container's interface.
-//!
-//! A chained plugin changes nothing itself. It returns a list of the kernel objects that it wants, and the crate
-//! `lifecycle` creates them. An *attachment* is one interface of a container in one network. The *sandbox* is the
-//! container's network namespace.
 
 use cni_protocol::{AddResult, Error, Request};
 
@@ -38,8 +34,7 @@ pub enum Cleanup {
     Dns,
     /// The sandbox's policy routing rules that match the link's addresses as source.
     SourceRouting,
-    /// The DNAT rules in the sandbox that accept connections from an overlay's routing mesh (`ingress`). In the routing
-    /// mesh, every host publishes the container's ports, and forwards the connections to the container.
+    /// The DNAT rules in the sandbox that accept connections from an overlay's routing mesh (`ingress`).
     IngressTarget,
     /// The membership of the container's link in the VRF with this name.
     VrfPort(String),
@@ -62,15 +57,14 @@ pub trait Chained: Sized {
     /// `Code::InvalidConfig` or `Code::UnsupportedField`, with the key's JSON path and its value.
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error>;
 
-    /// Describes what the plugin adds to the container interface that `attachment` identifies. `previous` is
-    /// prevResult. The plugin may read the state of the host, but changes nothing.
+    /// Describes what the plugin adds to `attachment`. `previous` is prevResult. The plugin may read the state of the
+    /// host, but changes nothing.
     ///
     /// # Errors
     /// If `previous` lacks a value that the plugin needs. The error names the JSON path of that value.
     fn adjust(&self, attachment: &AttachmentId, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error>;
 
-    /// Returns what DEL and GC remove: the kinds of objects that the plugin may have created for the attachment
-    /// `attachment`.
+    /// Returns what DEL and GC remove: the kinds of objects that the plugin may have created for `attachment`.
     fn cleanups(&self, attachment: &AttachmentId) -> Vec<Cleanup>;
 
     /// Returns what ADD needs from the host. STATUS checks it.

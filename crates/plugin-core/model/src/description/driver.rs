@@ -1,13 +1,4 @@
-//! The trait `Driver`, for plugins such as `bridge` and `macvlan`, which create a container's interface.
-//!
-//! A driver changes nothing itself. It describes the kernel objects that it wants in three parts, and the crate
-//! `lifecycle` creates them:
-//!
-//! - `Network`: what all containers share, such as the bridge.
-//! - `Endpoint`: what one container needs first, such as its veth pair.
-//! - `Join`: what depends on the addresses from the IPAM plugin, such as routes and masquerading.
-//!
-//! An *endpoint* is a container's interface in one network, and a *sandbox* is the container's network namespace.
+//! The trait `Driver`, and the types in which a driver describes kernel objects.
 
 use std::io;
 use std::path::Path;
@@ -73,8 +64,8 @@ pub enum LinkLifetime {
     /// The network's host links, such as a VLAN parent, are deleted with its last endpoint. Two networks therefore
     /// cannot share such a link.
     ///
-    /// During ADD, the host links look unused until the new endpoint's link exists. ADD holds a shared lock on
-    /// `/run/cnm.lock` during that time, so that another container's DEL does not delete them.
+    /// During ADD, the host links look unused until the new endpoint's link exists. ADD holds the host lock (shared)
+    /// during that time, so that another container's DEL does not delete them.
     UntilLastEndpoint,
 }
 
@@ -96,7 +87,9 @@ pub enum EndpointLinks {
     },
 }
 
-/// The kernel objects, such as a veth pair, that ADD creates for a container before it has IP addresses.
+/// The kernel objects that ADD creates for an endpoint before it has IP addresses.
+///
+/// An *endpoint*, Docker's term for an attachment, is a container's interface in one network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Endpoint {
     /// The link that connects the sandbox with the network. ADD creates it first; if its name is taken, ADD fails and
@@ -106,7 +99,7 @@ pub struct Endpoint {
     pub resources: Vec<Resource>,
 }
 
-/// The kernel objects that depend on a container's IP addresses, such as routes, together with the result of ADD.
+/// The kernel objects that depend on a container's IP addresses, together with the result of ADD.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Join {
     /// Objects that the endpoints share, for example gateway addresses.
@@ -122,10 +115,10 @@ pub struct Join {
     /// Name of the sandbox link whose addresses ADD announces (gratuitous ARP, unsolicited neighbour advertisements)
     /// once the bridge port forwards frames.
     pub announce: Option<String>,
-    /// The container's name. ADD writes it into the alias (`ip link set … alias`) of the container's host-side link. In
-    /// an overlay network, `overlay-agent` advertises the name to the other hosts.
+    /// The container's name. ADD writes it into the alias of the container's host-side link. In an overlay network,
+    /// `overlay-agent` advertises the name to the other hosts.
     pub name: Option<String>,
-    /// Existing links, such as `lo`, that ADD lists in its result although it has not created them.
+    /// Existing links that ADD lists in its result.
     pub existing_links: Option<ExistingLinks>,
     /// The result of ADD. MAC addresses and MTUs are filled in later, with the kernel's values.
     pub result: AddResult,
@@ -184,7 +177,7 @@ pub enum Need {
     DnsServer,
 }
 
-/// A network driver: the `type` of a CNI configuration.
+/// A *driver*: a plugin that creates a container's interface, such as `bridge` or `macvlan`.
 ///
 /// It only describes a network and its endpoints. The crate `lifecycle` creates, compares and deletes the described
 /// objects.
@@ -223,14 +216,14 @@ pub trait Driver: Sized {
         Network::default()
     }
 
-    /// Describes the objects, such as the veth pair, that an endpoint needs before it gets IP addresses. `attachment`
-    /// identifies the endpoint. The container's interface gets the MAC address `mac`, unless the configuration
-    /// specifies one.
+    /// Describes the objects, such as the veth pair, that an endpoint needs before it gets IP addresses. The
+    /// container's interface gets the MAC address `mac`, unless the configuration specifies one.
     fn endpoint(&self, _attachment: &AttachmentId, _mac: Mac) -> Endpoint {
         Endpoint::default()
     }
 
-    /// Describes the kernel objects that depend on the IP addresses of `attachment`, and the result of ADD.
+    /// Describes the kernel objects that depend on the IP addresses of `attachment`, such as routes and masquerading,
+    /// and the result of ADD.
     ///
     /// `ipam_result` is empty without an IPAM plugin. `sandbox` is `CNI_NETNS`.
     ///

@@ -1,4 +1,4 @@
-//! The trait [`Host`]: what a plugin may ask the host's kernel while it works out which links and routes it needs.
+//! The trait [`Host`].
 
 use std::cell::RefCell;
 use std::net::IpAddr;

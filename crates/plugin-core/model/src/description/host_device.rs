@@ -9,8 +9,8 @@ use crate::{AttachmentId, Host, KernelError, KernelNames, LinkName};
 /// (`prevResult`) lists a host interface with the name that cnm gives to the container's veth.
 ///
 /// A chained plugin needs to know this before it creates a firewall rule that all containers of the network share.
-/// cnm's main plugins, such as `bridge`, delete shared rules when the last container leaves the network. Other
-/// projects' plugins would leave them behind.
+/// cnm's main plugins delete shared rules when the last container leaves the network. Other projects' plugins would
+/// leave them behind.
 #[must_use]
 pub fn is_attached_by_cnm(previous: &AddResult, attachment: &AttachmentId) -> bool {
     let port = attachment.host_link();

@@ -56,8 +56,8 @@ impl Parent {
         Some(LinkSpec { up: true, parent, ..LinkSpec::new(&self.name, LinkKind::Vlan { id }) })
     }
 
-    /// Returns the parent interface as a [`SharedResource`], which is a kernel object that all containers of the
-    /// network need. `mtu` is the MTU of the containers' links; the parent's MTU must be at least as large.
+    /// Returns the parent interface as a [`SharedResource`]. `mtu` is the MTU of the containers' links; the parent's
+    /// MTU must be at least as large.
     #[must_use]
     pub fn resource(&self, mtu: Option<u32>) -> SharedResource {
         SharedResource::Parent { netns: self.netns, name: self.name.clone(), mtu, created_as: self.as_vlan() }

@@ -1,7 +1,7 @@
 //! The CNI plugins that cnm recognises by the key `type` of a plugin's configuration.
 //!
 //! A network's *main plugin*, such as `bridge`, is the plugin that connects the container. From the kind of the main
-//! plugin, cnm knows whether to expect a link (a network interface) in each of the network's containers.
+//! plugin, cnm knows whether to expect a link in each of the network's containers.
 
 /// Identifies a CNI plugin, including an IPAM plugin, by its name in the configuration key `type`.
 ///

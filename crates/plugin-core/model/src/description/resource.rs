@@ -1,8 +1,4 @@
-//! *Resources*: the kernel objects and settings that a plugin can ask for, such as an address, a route or a sysctl.
-//!
-//! A plugin returns lists of resources. The crate `lifecycle` creates them in ADD, and compares them with the kernel in
-//! CHECK. A [`SharedResource`] belongs to a whole network, and a [`Resource`] to one *endpoint*: a container's
-//! interface in one network. The *sandbox* is the container's network namespace.
+//! The types [`Resource`] and [`SharedResource`].
 
 use std::net::IpAddr;
 
@@ -50,8 +46,7 @@ pub enum SharedResource {
         link: String,
         /// The VLANs that the port must have.
         vlans: Vec<VlanRange>,
-        /// Whether the port stays in the bridge's default VLAN (`vlan_default_pvid`, usually 1). The kernel adds every
-        /// new port to that VLAN.
+        /// Whether the port stays in the bridge's default VLAN, as in [`Resource::Vlans`].
         keep_default: bool,
     },
     /// An address of a link.
@@ -78,9 +73,7 @@ pub enum SharedResource {
     },
     /// A policy routing rule. It is deleted with the network's last endpoint.
     Rule(RoutingRule),
-    /// An `unreachable` route to a subnet, with a very high metric ([`Route::unreachable`]). If the real route to the
-    /// subnet is missing, this route keeps the packets from leaking through the default route. It is deleted with the
-    /// network's last endpoint.
+    /// An `unreachable` route to a subnet ([`Route::unreachable`]). It is deleted with the network's last endpoint.
     Unreachable(Route),
     /// Static FDB entries of a bridge port (`bridge fdb`).
     Fdb {
@@ -88,8 +81,7 @@ pub enum SharedResource {
         link: String,
         /// The FDB entries that the port must have.
         entries: Vec<FdbEntry>,
-        /// Whether to delete the port's flood entries that are not in `entries`. A flood entry has the all-zero MAC
-        /// address, and makes a VXLAN device send a copy of each broadcast to one remote host.
+        /// Whether to delete the port's flood entries that are not in `entries`.
         floods_only_to_listed: bool,
     },
     /// Permanent neighbour entries of a link (`ip neigh`).
@@ -101,11 +93,13 @@ pub enum SharedResource {
     },
 }
 
-/// A kernel object or setting that belongs to one container's interface (endpoint), such as an address or a route.
+/// A *resource*: a kernel object or setting that a plugin asks for, such as an address, a route or a sysctl. The crate
+/// `lifecycle` creates it in ADD, and compares it with the kernel in CHECK.
+///
+/// It belongs to one endpoint, whereas a [`SharedResource`] belongs to a whole network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Resource {
-    /// A bridge port must have the flag `isolated`, so that it exchanges no frames with other isolated ports. The
-    /// port's other flags are not changed.
+    /// A bridge port must have the flag `isolated`. The port's other flags are not changed.
     IsolatedPort {
         /// Name of the port.
         link: String,
@@ -165,14 +159,14 @@ pub enum Resource {
     },
     /// An `unreachable` route in the sandbox, which rejects the container's packets to a subnet.
     ///
-    /// The route has no link, so it outlives the container's interface. DEL finds the route by its metric, which is a
-    /// hash of the container id and the interface name ([`route_metric`](crate::KernelNames::route_metric)).
+    /// The route has no link, so it outlives the container's interface. DEL finds the route by its metric
+    /// ([`route_metric`](crate::KernelNames::route_metric)).
     Unreachable(Route),
     /// A sysctl below `/proc/sys/net`.
     Sysctl(Sysctl),
     /// The bridge's static FDB and neighbour entries for this endpoint.
     BridgeEntries(BridgeEntries),
-    /// Firewall rules, described by their goal (intent), such as "masquerade this subnet".
+    /// Firewall rules.
     Firewall(Intent),
     /// What the plugin `tuning` changes: sysctls of the sandbox, and settings of the container's interface, such as its
     /// MAC address. DEL restores the interface's previous settings.
@@ -181,14 +175,11 @@ pub enum Resource {
     Shaping(Shaping),
     /// Source-based routing for a link in the sandbox.
     SourceRouting(SourceRouting),
-    /// NAT rules in the sandbox for an overlay's routing mesh, which publishes a container's port on every host. Other
-    /// hosts forward the clients' packets to the container with a special destination address
-    /// ([`ingress_addresses`](crate::ingress_addresses)). These rules translate that address to the container's own
-    /// address.
+    /// NAT rules in the sandbox for an overlay's routing mesh.
     IngressTarget(IngressTarget),
     /// A link in the sandbox must belong to a VRF.
     VrfPort(VrfPort),
-    /// The container's DNS names, which cnm's DNS server on the host (`cnm-resolver`) resolves.
+    /// The container's DNS names, which `cnm-resolver` resolves.
     Dns(DnsEntry),
     /// The sandbox must have no link except `lo`. CHECK tests this condition; ADD ignores it.
     OnlyLoopbackLink,
@@ -198,7 +189,7 @@ pub enum Resource {
 }
 
 impl Resource {
-    /// Returns the description of the wanted firewall rules if this is a `Firewall` resource, and `None` otherwise.
+    /// Returns the intent if this is a `Firewall` resource, and `None` otherwise.
     #[must_use]
     pub const fn intent(&self) -> Option<&Intent> {
         if let Self::Firewall(intent) = self { Some(intent) } else { None }
@@ -206,8 +197,8 @@ impl Resource {
 }
 
 /// The static entries that an overlay's bridge has for one container: an FDB entry for its MAC address, and a neighbour
-/// entry for each of its IP addresses. The overlay's control plane, such as `overlay-agent`, reads these entries and
-/// advertises them to the other hosts.
+/// entry for each of its IP addresses. The overlay's control plane reads these entries and advertises them to the other
+/// hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgeEntries {
     /// Name of the bridge. The plugin must put the same name into [`Network::bridge_entries`](crate::Network), because

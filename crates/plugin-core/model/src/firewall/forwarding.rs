@@ -1,5 +1,4 @@
-//! The settings of the plugin `firewall`, which lets a container's traffic pass on a host that drops forwarded packets
-//! by default. An *attachment* is a container's interface in one network.
+//! The settings of the plugin `firewall`.
 
 use ipnet::IpNet;
 
@@ -20,8 +19,8 @@ pub struct Forwarding {
     pub device: Option<String>,
     /// Whether the accept rules cover the network's whole subnets, instead of only this container's addresses.
     ///
-    /// All containers of the network then share these rules. This is possible only if one of cnm's own plugins, such as
-    /// its `bridge`, has attached the container, because that plugin deletes the rules when the last container leaves.
+    /// All containers of the network then share these rules. This is possible only if one of cnm's own plugins has
+    /// attached the container, because that plugin deletes the rules when the last container leaves.
     pub shared: bool,
     /// Which packets from other bridges of the host are accepted.
     pub ingress: Ingress,

@@ -1,5 +1,4 @@
-//! What plugins ask of the firewall. An *intent* is a goal such as "masquerade this subnet", which the trait
-//! [`Firewall`](crate::Firewall) turns into rules. An *endpoint* is a container's interface in a network.
+//! What plugins ask of the firewall.
 
 use std::net::IpAddr;
 
@@ -7,11 +6,11 @@ use ipnet::IpNet;
 
 use crate::{Backend, Family, Forwarding, Mac, Publication};
 
-/// A firewall behaviour that a plugin asks for, such as masquerading. A firewall backend (nftables or iptables) turns
-/// it into rules.
+/// An *intent*: a goal that a plugin asks of the firewall, such as "masquerade this subnet". The trait
+/// [`Firewall`](crate::Firewall) turns it into rules.
 ///
-/// The rules of many intents are *shared* by all endpoints of a network. The first endpoint creates such rules, and
-/// they are deleted with the last endpoint.
+/// Unless a variant says otherwise, its rules always use nftables, and are shared by all endpoints of a network. The
+/// first endpoint creates shared rules, and they are deleted with the last endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Intent {
     /// Source NAT: packets from an endpoint to destinations outside of its subnet get the host's address. Multicasts
@@ -33,9 +32,9 @@ pub enum Intent {
         backend: Backend,
     },
     /// Prevents MAC spoofing (`macspoofchk`): drops the frames that an endpoint sends with a source MAC address other
-    /// than its own. The rules always use nftables, in the family `bridge`.
+    /// than its own. Each endpoint has its own rules, in the nftables family `bridge`.
     SpoofCheck {
-        /// Name of the endpoint's bridge port: the host's end of the veth pair.
+        /// Name of the endpoint's bridge port.
         port: String,
         /// The only source address allowed.
         mac: Mac,
@@ -43,8 +42,7 @@ pub enum Intent {
     /// If the kernel has nftables for bridges, drops the IPv6 router advertisements that containers send. One rule
     /// covers the bridge ports of all cnm networks, and is never deleted.
     DropRouterAdvertisements,
-    /// Restricts what is forwarded from and to a network. The rules always use nftables, and the network's endpoints
-    /// share them.
+    /// Restricts what is forwarded from and to a network.
     Isolate {
         /// Name of the bridge.
         device: String,
@@ -54,13 +52,12 @@ pub enum Intent {
         isolated: bool,
     },
     /// Drops packets that the host would forward from this overlay's bridge to another overlay's bridge. Every overlay
-    /// has this intent. The rules always use nftables, and the network's endpoints share them.
+    /// has this intent.
     SeparateOverlays {
         /// Name of the bridge.
         device: String,
     },
-    /// Limits which connections from outside the network may reach its endpoints (Docker's gateway modes). The rules
-    /// always use nftables, and the network's endpoints share them.
+    /// Limits which connections from outside the network may reach its endpoints (Docker's gateway modes).
     Inbound {
         /// Name of the bridge.
         device: String,
@@ -73,11 +70,9 @@ pub enum Intent {
         /// it at the container's address.
         trusted: Vec<String>,
     },
-    /// Accepts the traffic of an overlay's routing mesh, in which every host publishes the ports of all containers.
+    /// Accepts the traffic of an overlay's routing mesh.
     ///
-    /// To forward a connection to a container on another host, this host DNATs it to a stand-in address for that
-    /// container (from [`ingress_addresses`](crate::ingress_addresses)). The rules accept the packets to these
-    /// addresses, and the replies. They always use nftables, and the network's endpoints share them.
+    /// The rules accept the packets to [ingress addresses](crate::ingress_addresses), and the replies.
     Ingress {
         /// Name of the bridge.
         device: String,
@@ -86,8 +81,7 @@ pub enum Intent {
     },
     /// Accepts VXLAN packets for an overlay only from its other hosts.
     ///
-    /// Without these rules, any machine that can reach this host could send frames into the overlay. The rules always
-    /// use nftables, and the network's endpoints share them.
+    /// Without these rules, any machine that can reach this host could send frames into the overlay.
     Vxlan {
         /// UDP port.
         port: u16,
@@ -96,22 +90,16 @@ pub enum Intent {
         /// The hosts whose packets are accepted.
         from: VxlanSenders,
     },
-    /// The rules of the `firewall` plugin. They accept a container's forwarded packets that the host's firewall would
-    /// drop by default, and drop the packets that the key `ingressPolicy` forbids.
-    ///
-    /// The accept rules cover either this container's addresses or the network's whole subnets
-    /// ([`Forwarding::shared`]).
+    /// The rules of the `firewall` plugin. [`Forwarding`] says which backend they use, and whether they are shared.
     Forward(Forwarding),
     /// Lets the traffic of a routed subnet pass other programs' firewalls. If such a firewall has a chain that drops
     /// packets by default, cnm adds accept rules to that chain. The chain's explicit drop rules still apply.
     ///
     /// This covers packets from the subnet, the replies to them, and connections that the host redirects (DNAT) to the
-    /// subnet. The rules always use nftables, and the network's endpoints share them.
+    /// subnet.
     AcceptRouted(IpNet),
-    /// Publishes ports: packets to ports of the host are sent to the endpoint (destination NAT).
-    ///
-    /// ADD fails if another container has already published one of the host ports. With `Publication::may_wait`, ADD
-    /// succeeds instead, and the endpoint takes the port over when the other container is deleted.
+    /// Publishes ports: packets to ports of the host are sent to the endpoint (destination NAT). The ports belong to
+    /// one endpoint, and [`Publication`] names the backend.
     Publish(Publication),
 }
 

@@ -1,7 +1,4 @@
-//! Describes firewall rules independently of the backend (nftables or iptables) that creates them.
-//!
-//! An *intent* is a goal such as "masquerade this subnet". A rule's *owner* is the network, endpoint, container or
-//! subnet for which the rule exists.
+//! Describes firewall rules independently of the backend that creates them.
 
 pub(crate) mod backend;
 pub(crate) mod forwarding;

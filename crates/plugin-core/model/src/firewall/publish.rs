@@ -1,5 +1,5 @@
 //! Describes published ports, as in `docker run -p`. The plugin `portmap` fills in these types, and the crate
-//! `netfilter` turns them into NAT rules. An *endpoint* is a container's interface in one network.
+//! `netfilter` turns them into NAT rules.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -138,7 +138,7 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// Which packets to a published port are masqueraded, so that their source is the host's address (hairpin NAT).
+/// Which packets to a published port are masqueraded (hairpin NAT).
 ///
 /// Without this masquerading, an endpoint replies directly to a client in its own network. The client drops the reply,
 /// because it expects the reply from the host's address.

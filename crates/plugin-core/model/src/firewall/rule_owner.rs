@@ -1,7 +1,6 @@
 //! Types that describe whom a firewall rule belongs to. cnm uses them to find stale rules, and to report conflicts.
 //!
-//! A rule's *owner* is the network, endpoint (container interface), container or subnet for which the rule was created.
-//! The rule is *stale* if its owner is gone, for example after a ruleset from before a reboot was restored.
+//! A rule is stale if its owner is gone, for example after a ruleset from before a reboot was restored.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -10,11 +9,11 @@ use ipnet::IpNet;
 
 use crate::{AttachmentId, KernelError, OwnerTag};
 
-/// The owner of a group of firewall rules: the network, endpoint, container or subnet for which they were created.
+/// The *owner* of a group of firewall rules: the network, endpoint, container or subnet for which they were created.
 /// `device` and `address` help to find out whether that owner still exists.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct RuleOwner {
-    /// The network, endpoint, container or subnet that owns the rules.
+    /// Identifies the owner.
     pub id: RuleOwnerId,
     /// The host interface that the rules match, such as the network's bridge. `None` if they name no interface.
     pub device: Option<String>,
@@ -30,24 +29,23 @@ pub struct RuleOwner {
     pub is_traceable: bool,
 }
 
-/// Identifies the owner of a firewall rule: the network, endpoint, container or subnet for which the rule was created.
-/// The variant depends on how much the rule reveals about its owner, for example in its comment.
+/// Identifies the owner of a firewall rule. The variant depends on how much the rule reveals about its owner, for
+/// example in its comment.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum RuleOwnerId {
     /// The network with this name owns the rules. All its endpoints share them.
     Network(String),
     /// A single endpoint owns the rules.
     Endpoint {
-        /// The pair of hashes with which the comments of the endpoint's rules begin. The first hash identifies the
-        /// network, and the second identifies the container's interface.
+        /// The tag with which the comments of the endpoint's rules begin.
         tag: OwnerTag,
         /// The name of the endpoint's network. A long name is truncated.
         network: String,
     },
     /// A container in one network owns the rules. The rules do not store the name of its interface.
     Container(AttachmentId),
-    /// A subnet owns the rules. They are accept rules, which cnm has added to another program's firewall to let the
-    /// subnet's packets through. cnm's entry for the network that needed them is gone.
+    /// A subnet owns the rules. They are accept rules in another program's firewall. cnm's entry for the network that
+    /// needed them is gone.
     Subnet {
         /// The subnet that the rules accept.
         subnet: IpNet,
@@ -98,7 +96,7 @@ impl RuleOwner {
     /// Returns the `RuleOwner` for a container's chain in the iptables table `nat`.
     ///
     /// The CNI reference plugins create such chains, too, so the chain may not be cnm's. The result therefore has
-    /// [`RuleOwner::is_traceable`] set to false, which restricts when cnm deletes the chain as stale.
+    /// [`RuleOwner::is_traceable`] set to false.
     #[must_use]
     pub const fn of_container(attachment: AttachmentId, address: IpAddr) -> Self {
         Self { id: RuleOwnerId::Container(attachment), device: None, address: Some(address), is_traceable: false }

@@ -1,13 +1,4 @@
-//! The trait [`Firewall`], which turns *intents* (goals such as "masquerade this subnet") into rules.
-//! `netfilter::HostFirewall` implements the trait.
-//!
-//! An *attachment*, or *endpoint* in Docker's terms, is one container's connection to one network. A rule belongs
-//! either to one endpoint, or is *shared* by all endpoints of a network.
-//!
-//! A [`RuleOwner`] is the network, endpoint, container or subnet to which existing rules belong. cnm uses it to find
-//! stale rules.
-//!
-//! The *host lock* is a file lock that protects shared rules and links from concurrent plugin calls.
+//! The trait [`Firewall`], which turns intents into rules. `netfilter::HostFirewall` implements the trait.
 
 use crate::{AttachmentId, Backend, ForwardingBackend, Intent, KernelError, RuleConflict, RuleOwner, RuleOwnerId};
 
@@ -25,6 +16,8 @@ pub enum PluginRules {
 }
 
 /// The firewall of the host's network namespace.
+///
+/// The methods that remove rules or subnets continue after a failure, then report everything that could not be removed.
 pub trait Firewall {
     /// Returns the backend for configurations that name none: nftables if the kernel has it, otherwise iptables.
     fn preferred(&mut self) -> Backend;
@@ -52,14 +45,14 @@ pub trait Firewall {
         }
     }
 
-    /// Fails if the settings file `/etc/cni/cnm-firewall.json` is invalid. The file controls the accept rules that cnm
-    /// adds to other programs' firewalls.
+    /// Fails if the settings file `/etc/cni/cnm-firewall.json` is invalid. The file controls the accept rules in other
+    /// programs' firewalls.
     fn check_settings(&mut self) -> Result<(), KernelError> {
         Ok(())
     }
 
     /// Returns the existing per-network rules that would make [`Firewall::install`] fail, because they conflict with
-    /// the requested rules (`intents`). Changes nothing.
+    /// `intents`. Changes nothing.
     ///
     /// # Errors
     /// If the existing rules cannot be read. If `intents` require accept rules in other programs' firewalls, an invalid
@@ -114,13 +107,13 @@ pub trait Firewall {
         Ok(())
     }
 
-    /// Compares the requested rules (`intents`) with the existing rules. Returns one message for each intent whose
-    /// rules are missing or different. Reports nothing while the network's rules are still from an earlier release
+    /// Compares `intents` with the existing rules. Returns one message for each intent whose rules are missing or
+    /// different. Reports nothing while the network's rules are still from an earlier release
     /// ([`Firewall::has_outdated_rules`]).
     fn compare(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<String>, KernelError>;
 
-    /// Deletes `plugin`'s rules for `attachment` from all firewall backends, such as nftables and iptables.
-    /// This includes rules that the corresponding reference plugin has created.
+    /// Deletes `plugin`'s rules for `attachment` from all firewall backends. This includes rules that the corresponding
+    /// reference plugin has created.
     ///
     /// The caller does not hold the [host lock](crate::HostLock). The network's shared rules stay. Missing rules are
     /// not an error.
@@ -128,9 +121,6 @@ pub trait Firewall {
     /// `known` has the intents that ADD has installed for `attachment`, or is `None` if the caller cannot reconstruct
     /// them. These intents provide the container's addresses. Some rules of the reference plugins can only be found by
     /// those addresses.
-    ///
-    /// # Errors
-    /// Continues after a failure, then reports everything that could not be deleted.
     fn remove(
         &mut self,
         plugin: PluginRules,
@@ -143,26 +133,17 @@ pub trait Firewall {
     /// The caller must hold the [host lock](crate::HostLock) exclusively, and must have checked under the lock that the
     /// network has no endpoint. This makes a concurrent ADD safe. Either the caller sees that ADD's endpoint and keeps
     /// the rules, or the ADD gets the lock later and creates the rules again.
-    ///
-    /// # Errors
-    /// Continues after a failure, then reports everything that could not be deleted.
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError>;
 
     /// Removes the network's subnets from their firewalld zone.
     ///
     /// Call this after [`Firewall::remove_shared`], once the [host lock](crate::HostLock) is released. The two calls
     /// need not come from the same process: if a process is killed between them, a later process can make this call.
-    ///
-    /// # Errors
-    /// Continues after a failure, then reports everything that could not be removed.
     fn remove_from_zones(&mut self, _network: &str) -> Result<(), KernelError> {
         Ok(())
     }
 
     /// Deletes `plugin`'s rules for all attachments of `network` except those in `valid`. This implements GC.
-    ///
-    /// # Errors
-    /// Continues after a failure, then reports everything that could not be deleted.
     fn remove_invalid(&mut self, plugin: PluginRules, network: &str, valid: &[AttachmentId])
     -> Result<(), KernelError>;
 
@@ -173,18 +154,15 @@ pub trait Firewall {
         false
     }
 
-    /// Lists the networks, endpoints, containers and subnets that have firewall rules. The list may contain duplicates.
+    /// Lists the owners of all firewall rules. The list may contain duplicates.
     fn rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
         Ok(Vec::new())
     }
 
-    /// Deletes the rules of the given networks, endpoints, containers or subnets.
+    /// Deletes the rules of the given owners.
     ///
     /// The caller holds the host lock exclusively, and has checked under the lock that these owners no longer exist.
     /// Afterwards the caller must call [`Firewall::remove_from_zones`] for their networks.
-    ///
-    /// # Errors
-    /// Continues after a failure, then reports everything that could not be deleted.
     fn remove_rule_owners(&mut self, _owners: &[RuleOwnerId]) -> Result<(), KernelError> {
         Ok(())
     }

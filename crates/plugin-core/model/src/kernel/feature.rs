@@ -68,7 +68,6 @@ impl KernelFeature {
         })
     }
 
-    /// Returns the names under which the kernel knows this feature.
     const fn names(self) -> KernelNames {
         let (link_kind, module, option) = match self {
             Self::Ifb => (Some("ifb"), "ifb", "CONFIG_IFB"),

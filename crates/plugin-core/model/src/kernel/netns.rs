@@ -1,4 +1,4 @@
-//! Distinguishes the two network namespaces in which a plugin works: the host's and the container's.
+//! Distinguishes the two network namespaces in which a plugin works.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ pub enum Netns {
     /// The host's network namespace, in which the plugin was started.
     #[default]
     Host,
-    /// The container's network namespace, which `CNI_NETNS` names.
+    /// The *sandbox*: the container's network namespace, which `CNI_NETNS` names.
     Sandbox,
 }
 

@@ -1,4 +1,4 @@
-//! The trait through which plugins read and write files, for state that they cannot store in the kernel.
+//! The trait through which plugins read and write files.
 
 use crate::KernelError;
 

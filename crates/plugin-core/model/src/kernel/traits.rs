@@ -1,7 +1,5 @@
 //! The trait [`Kernel`], through which plugins read and change the network configuration. `linux::Linux` implements it
 //! for the real kernel, and `fake_kernel::FakeKernel` for tests.
-//!
-//! The *sandbox* is the network namespace of the container for which the plugin was called (`CNI_NETNS`).
 
 use std::net::IpAddr;
 
@@ -43,8 +41,7 @@ pub struct DefaultRoute {
     pub priority: u32,
 }
 
-/// A link in another network namespace: neither the host's, nor the namespace of the container for which the plugin was
-/// called.
+/// A link in another network namespace: neither the host's, nor the sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkInOtherNetns {
     /// The id (nsid) by which the host refers to the link's namespace, as in `ip netns list-id` (`RTM_GETNSID`).
@@ -65,13 +62,12 @@ pub enum SearchResult {
     Unknown,
 }
 
-/// Reads and changes the kernel's network configuration, on the host and in at most one container's network namespace
-/// (the sandbox).
+/// Reads and changes the kernel's network configuration, on the host and in at most one sandbox.
 ///
 /// Methods that list objects (*dumps* in netlink) take longer the more objects there are, so ADD avoids them.
 pub trait Kernel {
-    /// Returns whether the container's network namespace (the sandbox) is available. It may be missing in DEL, which a
-    /// runtime can call after it has deleted the namespace.
+    /// Returns whether the sandbox is available. It may be missing in DEL, which a runtime can call after it has
+    /// deleted the namespace.
     fn has_sandbox(&self) -> bool;
 
     /// Returns the id (nsid) by which the host refers to the container's network namespace (`RTM_GETNSID`). A host link
@@ -225,11 +221,8 @@ pub trait Kernel {
     /// `ENOENT` (2) if the kernel does not have the sysctl. Another error if the kernel refuses the value.
     fn set_sysctl(&mut self, netns: Netns, key: &str, value: &str) -> Result<(), KernelError>;
 
-    /// Creates the DNAT rules that let a container receive connections from an overlay's routing mesh, in which every
-    /// host publishes the container's ports. The rules are in the container's network namespace.
-    ///
-    /// When another host forwards a client's connection to the container, it uses a stand-in address as the
-    /// destination. The rules translate the stand-in address to the container's real address.
+    /// Creates the DNAT rules that let a container receive connections from an overlay's routing mesh. The rules are in
+    /// the container's network namespace.
     ///
     /// If `target` has no addresses, the rules are deleted.
     fn set_ingress_target(&mut self, target: &IngressTarget) -> Result<(), KernelError>;
@@ -251,15 +244,11 @@ pub trait Kernel {
     fn dns_server(&mut self) -> Result<&mut dyn DnsServer, KernelError>;
 }
 
-/// A [`Kernel`] that can also take the host lock (`/run/cnm.lock`).
+/// A [`Kernel`] that can also take the host lock.
 ///
-/// The lock keeps concurrent plugin calls from interfering with each other at shared objects, such as a bridge. Code
-/// that runs under the lock gets a plain [`Kernel`], so it cannot deadlock by taking the lock again.
+/// Code that runs under the lock gets a plain [`Kernel`], so it cannot deadlock by taking the lock again.
 pub trait LockableKernel: Kernel {
     /// Takes the host lock; [`HostLock`] calls this.
-    ///
-    /// # Errors
-    /// When another process holds the lock for more than 30 seconds.
     fn acquire_host_lock(&mut self, mode: LockMode) -> Result<(), KernelError>;
 
     /// Releases the host lock; [`HostLock`] calls this.
@@ -275,7 +264,9 @@ pub enum LockMode {
     Exclusive,
 }
 
-/// A guard that holds the host-wide lock `/run/cnm.lock` until the guard is dropped.
+/// A guard that holds the *host lock*, the file lock `/run/cnm.lock`, until the guard is dropped.
+///
+/// The lock keeps concurrent plugin calls from interfering with each other at shared links and rules.
 pub struct HostLock<'k>(&'k mut dyn LockableKernel);
 
 impl<'k> HostLock<'k> {

@@ -1,7 +1,6 @@
 //! The link groups by which DEL and GC find a network's links.
 //!
-//! A *link group* is a number that the kernel stores with each link (`ip link set eth0 group 7`). An *endpoint* is the
-//! link that connects one container with the network, such as a veth.
+//! A *link group* is a number that the kernel stores with each link (`ip link set eth0 group 7`).
 
 use crate::hash::hash;
 
@@ -30,8 +29,7 @@ pub fn leaving_group(network: &str) -> u32 {
     network_group(network) & GROUP_HASH_MASK | LEAVING_GROUPS
 }
 
-/// Returns the link group (`IFLA_GROUP`) of a network's *shared links*. These are the links that cnm creates once for
-/// the whole network, such as the bridge.
+/// Returns the link group (`IFLA_GROUP`) of a network's shared links, such as the bridge.
 ///
 /// A link's alias also shows that the link is cnm's, but setting the alias takes a second netlink message. The group is
 /// set in the message that creates the link. So it identifies the link even if ADD was killed between the two messages.
@@ -40,15 +38,13 @@ pub fn shared_group(network: &str) -> u32 {
     network_group(network) & GROUP_HASH_MASK | SHARED_GROUPS
 }
 
-/// Returns whether `group` is the [`shared_group`] of some network. cnm gives that group to the links that all
-/// containers of the network share, such as the bridge.
+/// Returns whether `group` is the [`shared_group`] of some network.
 #[must_use]
 pub const fn is_shared_group(group: u32) -> bool {
     group & !GROUP_HASH_MASK == SHARED_GROUPS
 }
 
-/// Returns whether `group` is the [`network_group`] or the [`leaving_group`] of some network. cnm gives these groups to
-/// the links that connect containers, such as veths.
+/// Returns whether `group` is the [`network_group`] or the [`leaving_group`] of some network.
 #[must_use]
 pub const fn is_endpoint_group(group: u32) -> bool {
     matches!(group & !GROUP_HASH_MASK, LEAVING_GROUPS | ENDPOINT_GROUPS)

@@ -2,9 +2,6 @@
 //! comments and route metrics. DEL and GC use them to find the objects again.
 //!
 //! The names and labels are derived from the [`AttachmentId`], so no state file is needed.
-//!
-//! - An *alias* is a link's free-form description (`ip link set eth0 alias TEXT`).
-//! - A *tag* is a pair of hashes that identifies the owner in aliases and firewall comments.
 
 pub(crate) mod link_group;
 pub(crate) mod tag;
@@ -64,22 +61,20 @@ pub trait KernelNames {
     #[must_use]
     fn route_metric(&self) -> u32;
 
-    /// Returns this attachment's tag: the hashes that identify it in firewall comments and link aliases.
+    /// Returns this attachment's tag.
     #[must_use]
     fn tag(&self) -> OwnerTag;
 
-    /// Returns the comment for this attachment's firewall rules and set elements, cut to 128 bytes:
-    /// `<tag>, net: <network>, if: <interface>, id: <container>`. The tag is the pair of hashes from
-    /// [`KernelNames::tag`].
+    /// Returns the comment for this attachment's firewall rules and set elements, cut to 128 bytes: `<tag>, net:
+    /// <network>, if: <interface>, id: <container>`.
     ///
     /// The reference plugins write the same text for masquerading with nftables. So cnm's DEL deletes their rules, and
     /// vice versa.
     #[must_use]
     fn comment(&self) -> String;
 
-    /// Returns the comment for the nftables map element that publishes a port, cut to 128 bytes:
-    /// `<tag> <hash>, net: <network>, if: <interface>, id: <container>`. The tag is the pair of hashes from
-    /// [`KernelNames::tag`], and `<hash>` is a 16-digit hash of the container id alone.
+    /// Returns the comment for the nftables map element that publishes a port, cut to 128 bytes: `<tag> <hash>, net:
+    /// <network>, if: <interface>, id: <container>`. `<hash>` is a 16-digit hash of the container id alone.
     ///
     /// If two attachments publish the same port, `<hash>` shows whether they belong to the same container.
     #[must_use]
@@ -97,8 +92,8 @@ pub trait KernelNames {
     /// `name` and the network's `foreign` links. With the name `web` and the foreign link `br0`, the alias is `cnm
     /// <hashes> foreign:br0 [<addresses>] net: <network>, if: <interface>, id: <container>, name: web`.
     ///
-    /// A foreign link is one that cnm has not created, such as an administrator's bridge. If such a link is deleted,
-    /// `cnm repair` must not recreate it. The alias is then the only evidence that the link was not cnm's.
+    /// If a foreign link, such as an administrator's bridge, is deleted, `cnm repair` must not recreate it. The alias
+    /// is then the only evidence that the link was not cnm's.
     #[must_use]
     fn full_alias(&self, addresses: &[IpNet], name: Option<&str>, foreign: &[String]) -> String;
 
@@ -194,8 +189,7 @@ impl KernelNames for AttachmentId {
     }
 }
 
-/// Returns whether `metric` could be the [`KernelNames::route_metric`] of some attachment, that is, whether its two
-/// highest bits are `01`.
+/// Returns whether `metric` could be the [`KernelNames::route_metric`] of some attachment.
 #[must_use]
 pub const fn is_route_metric(metric: u32) -> bool {
     metric >> 30 == ROUTE_METRIC_MARK >> 30

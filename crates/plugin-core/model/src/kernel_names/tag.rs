@@ -1,5 +1,4 @@
-//! The *tag* with which cnm marks its links and firewall rules. It is a pair of hashes, which identify the network and
-//! the container interface (*endpoint*) that the link or rule belongs to.
+//! The tag with which cnm marks its links and firewall rules.
 //!
 //! A link has the tag in its alias, and a firewall rule or set element has it in its comment:
 //!
@@ -28,8 +27,7 @@ pub(crate) const TAG_LENGTH: usize = 2 * HASH_DIGITS + 1;
 /// `foreign:br0` says that the bridge `br0` was created by an administrator or another program.
 pub(super) const FOREIGN_PREFIX: &str = "foreign:";
 
-/// Says which network and which container interface (*endpoint*) a link or firewall rule belongs to. cnm writes the tag
-/// at the beginning of the link's alias or the rule's comment.
+/// A *tag*: a pair of hashes that says which network and which endpoint a link or firewall rule belongs to.
 ///
 /// The format is `<hash of the network>-<hash of the endpoint>`, with 16 hexadecimal digits in each hash.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -70,14 +68,13 @@ impl OwnerTag {
         digits.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(digits)
     }
 
-    /// Returns the tag that marks an object as shared by all endpoints of `network`. Its endpoint hash is all zeros.
+    /// Returns the tag that marks an object as shared by all endpoints of `network`.
     #[must_use]
     pub fn shared(network: &str) -> Self {
         Self { network: hex_of_sha512(network, HASH_DIGITS), endpoint: "0".repeat(HASH_DIGITS) }
     }
 
-    /// Returns the comment `TAG, net: NETWORK` for a firewall rule or set element that belongs to the whole network
-    /// instead of one container.
+    /// Returns the comment `TAG, net: NETWORK` for a firewall rule or set element that belongs to the whole network.
     #[must_use]
     pub fn shared_comment(network: &str) -> String {
         truncate(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), MAX_COMMENT)
@@ -90,7 +87,7 @@ impl OwnerTag {
     ///
     /// - If the network's configuration lists the hosts, `hashed_text` is that list. To check whether the firewall is
     ///   up to date, ADD then compares one hash instead of each host.
-    /// - If a control plane such as `overlay-agent` discovers the hosts, `hashed_text` is the control plane's name.
+    /// - If a control plane discovers the hosts, `hashed_text` is the control plane's name.
     #[must_use]
     pub fn shared_comment_with_hash(network: &str, hashed_text: &str) -> String {
         truncate(
@@ -111,8 +108,7 @@ impl OwnerTag {
         hex_of_sha512(network, HASH_DIGITS)
     }
 
-    /// Reads the names of the foreign links from an alias made by `KernelNames::full_alias`. A link is foreign if the
-    /// network uses it but cnm has not created it, such as an administrator's bridge.
+    /// Reads the names of the foreign links from an alias made by `KernelNames::full_alias`.
     pub fn foreign_links(alias: &str) -> impl Iterator<Item = &str> {
         // The alias has the form `cnm TAG foreign:br0 foreign:br1 [ADDRESSES] …`.
         alias.split(' ').skip(2).map_while(|word| word.strip_prefix(FOREIGN_PREFIX))

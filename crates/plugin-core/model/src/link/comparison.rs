@@ -1,4 +1,4 @@
-//! Compares an existing link with the settings that a plugin wants for it, which a `LinkSpec` describes.
+//! Compares an existing link with the settings that a plugin wants for it.
 //!
 //! ADD uses the comparison to decide whether it can reuse an existing link. CHECK reports the difference as an error.
 

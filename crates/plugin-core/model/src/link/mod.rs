@@ -1,5 +1,4 @@
-//! Types that describe links (network interfaces). A [`LinkSpec`] describes a link that cnm wants to exist. A [`Link`]
-//! describes an existing link, as the kernel reports it.
+//! Types that describe links.
 
 mod bridge_port;
 pub(crate) mod comparison;
@@ -74,7 +73,7 @@ impl LinkSpec {
         Self { peer: Some(peer), ..Self::new(name, LinkKind::Veth) }
     }
 
-    /// Returns whether the link, its parent or its peer is in the container's network namespace (the sandbox).
+    /// Returns whether the link, its parent or its peer is in the sandbox.
     #[must_use]
     pub fn needs_sandbox(&self) -> bool {
         let parent = self.parent.as_ref().map(|parent| parent.netns);

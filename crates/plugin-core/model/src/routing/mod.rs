@@ -1,5 +1,4 @@
-//! Types that describe addresses, routes and policy routing rules, on the host and in the network namespaces of
-//! containers (sandboxes).
+//! Types that describe addresses, routes and policy routing rules, on the host and in sandboxes.
 
 pub(crate) mod route;
 pub(crate) mod rule;

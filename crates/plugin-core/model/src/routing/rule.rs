@@ -1,9 +1,9 @@
 //! Policy routing rules (`ip rule`) that isolate traffic. There are two sets of rules:
 //!
-//! - The first set isolates an *internal* network, which must have no connection to other networks. These rules keep
-//!   the network isolated even if another program deletes its firewall rules.
-//! - The second set isolates the *tunnel*: the WireGuard device that carries encrypted overlays between the hosts.
-//!   These rules keep the host from forwarding other packets into or out of the tunnel.
+//! - The first set isolates an internal network. These rules keep the network isolated even if another program deletes
+//!   its firewall rules.
+//! - The second set isolates the tunnel, the WireGuard device that carries encrypted overlays between the hosts. These
+//!   rules keep the host from forwarding other packets into or out of the tunnel.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -19,9 +19,9 @@ const RT_TABLE_MAIN: u32 = 254;
 
 /// Priority of the rules that let an internal network reach the host.
 ///
-/// The kernel tries rules in ascending order of priority. cnm's priorities begin at 1024, so its rules come after the
-/// kernel's own (0 for the table `local`, 1000 for VRFs). They come before the rules of VPN programs, which may capture
-/// all packets; tailscale, for example, uses 5210 to 5270.
+/// cnm's priorities begin at 1024, so its rules come after the kernel's own (0 for the table `local`, 1000 for VRFs).
+/// They come before the rules of VPN programs, which may capture all packets; tailscale, for example, uses 5210 to
+/// 5270.
 const TO_HOST: u32 = 1024;
 /// Priority of the rules that let an internal network reach its own subnets.
 const TO_SUBNET: u32 = 1025;
@@ -94,8 +94,6 @@ impl RoutingRule {
         let rule = |priority, iif: &str, dst, action| Self { priority, iif: iif.to_owned(), dst, action, network: 0 };
         let everywhere = IpNet::new_assert(Ipv6Addr::UNSPECIFIED.into(), 0);
         vec![
-            // Let packets reach the host itself before the `prohibit` rules below can drop them. The kernel's own
-            // `lookup local` rule is not enough, because hosts with VRFs move it after all other rules.
             rule(FROM_TUNNEL_TO_HOST, device, everywhere, RuleAction::Lookup(RT_TABLE_LOCAL)),
             // `iif lo` matches the packets that the host itself sends.
             rule(INTO_TUNNEL, "lo", subnet, RuleAction::Lookup(RT_TABLE_MAIN)),

@@ -1,5 +1,5 @@
-//! The settings of the plugins `sbr` (source-based routing) and `vrf`. Both give a link in the container's network
-//! namespace (the *sandbox*) a separate routing table.
+//! The settings of the plugins `sbr` (source-based routing) and `vrf`. Both give a link in the sandbox a separate
+//! routing table.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -36,7 +36,7 @@ pub enum KeptRoutes {
     All,
 }
 
-/// A container address with source-based routing: packets from this address leave by the link that has it.
+/// A container address with source-based routing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Source {
     /// The address, with the prefix length of its subnet.
@@ -61,7 +61,7 @@ impl fmt::Display for SourceRule {
     }
 }
 
-/// A container's link that is a port of a VRF. A VRF is a master device whose ports use a separate routing table.
+/// A container's link that is a port of a VRF.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VrfPort {
     /// Name of the VRF. It is created if it does not exist.
