@@ -12,7 +12,7 @@ use std::io::{self, BufRead, Write};
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Plugin, respond};
 
-/// The command-line argument that makes a plugin process answer many CNI calls from stdin, instead of a single call.
+/// The command-line argument that selects batch mode.
 pub const BATCH_ARGUMENT: &str = "--batch";
 
 /// Answers requests until stdin ends.
@@ -20,7 +20,6 @@ pub const BATCH_ARGUMENT: &str = "--batch";
 /// If a request omits a `CNI_*` variable, the value comes from the function `inherited`, which reads this process's
 /// environment.
 pub(crate) fn serve_batch(plugin: &dyn Plugin, inherited: fn(&str) -> Option<String>) -> io::Result<()> {
-    // Reuse the results of netlink dumps from one request to the next.
     linux::cache_lists();
     let mut lines = io::stdin().lock().split(b'\n');
     while let (Some(variables), Some(configuration)) = (lines.next(), lines.next()) {

@@ -1,9 +1,7 @@
-//! Performs the first steps of a plugin call: opens the container's network namespace (the *sandbox*) and the netlink
-//! connection to the kernel, and parses the configuration. While it parses, a plugin can query the host and
-//! `overlay-agent`.
+//! Performs the first steps of a plugin call: opens the sandbox and the netlink connection to the kernel, and parses
+//! the configuration. While it parses, a plugin can query the host and `overlay-agent`.
 //!
-//! This module also derives from the request how thorough CHECK, STATUS and REPAIR must be. REPAIR is not in the CNI
-//! specification: it is the command with which `cnm repair` makes a plugin restore missing kernel objects.
+//! This module also derives from the request how thorough CHECK, STATUS and REPAIR must be.
 
 use std::cell::RefCell;
 use std::io;
@@ -21,8 +19,7 @@ use system::socket::{self, Framing};
 
 use crate::delegate::refuse_to_be_ipam;
 
-/// Opens the netlink connection to the kernel (`Linux`), and parses the configuration with `parse`. Returns the
-/// connection and the parsed configuration.
+/// Opens the netlink connection to the kernel (`Linux`), and parses the configuration with `parse`.
 ///
 /// # Errors
 /// If either step fails, or if another plugin has called this one as its IPAM plugin.
@@ -36,7 +33,6 @@ pub(crate) fn open<T>(
     // cnm's DNS server needs the sandbox's path, because it listens inside the sandbox.
     let dns_server = HostDns::new(sandbox.as_ref().map(Sandbox::path), request.is_host_only());
     let mut linux = Linux::open(sandbox)?.with_dns_server(dns_server);
-    // `parse` can query the host's links and firewall backends through callbacks, which all share `linux`.
     let shared = RefCell::new(&mut linux);
     let preferred_backend = || shared.borrow_mut().firewall().preferred();
     let can_use = |backend| shared.borrow_mut().firewall().usable(backend).is_ok();
@@ -59,7 +55,6 @@ const OVERLAY_AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If the agent does not run, or does not answer within five seconds.
 pub fn ask_overlay_agent(request: &str) -> io::Result<String> {
-    // Try the usual socket first. An agent that runs in a Kubernetes pod listens on `OVERLAY_AGENT_POD_SOCKET`.
     let stream = UnixStream::connect(OVERLAY_AGENT_SOCKET)
         .or_else(|error| UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).map_err(|_| error))?;
     let response = socket::ask(&stream, request, Framing::Line, OVERLAY_AGENT_TIMEOUT)?;
@@ -145,7 +140,7 @@ fn same_netns_error() -> Error {
     )
 }
 
-/// Returns which kernel objects a plugin examines in CHECK and in REPAIR (the command that `cnm repair` sends).
+/// Returns which kernel objects a plugin examines in CHECK and in REPAIR.
 ///
 /// Normally, a plugin examines all objects. Two callers get less:
 ///

@@ -1,8 +1,4 @@
-//! Turns an implementation of the trait [`Chained`], such as `portmap`, into a complete CNI plugin. The implementation
-//! only describes kernel objects; the crate `lifecycle` creates, checks and deletes them.
-//!
-//! The *sandbox* is the container's network namespace. Besides the CNI commands, the plugin handles REPAIR, with which
-//! `cnm repair` restores missing objects.
+//! Turns an implementation of the trait [`Chained`], such as `portmap`, into a complete CNI plugin.
 
 use std::marker::PhantomData;
 
@@ -13,8 +9,8 @@ use model::{Chained, Isolation};
 
 use crate::{call, repaired};
 
-/// Runs the chained plugin `C`, such as `portmap`, as a CNI plugin. It opens the container's network namespace and
-/// reads `prevResult` if the command needs them, and then lets the crate `lifecycle` do the work.
+/// Runs the chained plugin `C` as a CNI plugin. It opens the container's network namespace and reads `prevResult` if
+/// the command needs them, and then lets the crate `lifecycle` do the work.
 pub struct ChainedPlugin<C>(PhantomData<fn() -> C>);
 
 impl<C: Chained> ChainedPlugin<C> {
@@ -31,8 +27,6 @@ impl<C: Chained> Default for ChainedPlugin<C> {
     }
 }
 
-/// Returns the handle through which the plugin accesses the kernel (`Linux`), and the plugin's parsed configuration.
-/// `sandbox` is the container's network namespace. It is `None` if there is no such namespace, as for GC and STATUS.
 fn open<C: Chained>(request: &Request, sandbox: Option<Sandbox>) -> Result<(Linux, C), Error> {
     call::open(C::TYPE, request, sandbox, |context| C::parse(request, context))
 }
@@ -57,8 +51,6 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
         let previous = required_prev_result::<C>(request)?;
-        // Open the container's network namespace, `CNI_NETNS`. Because of `Isolation::Private`, this fails if
-        // `CNI_NETNS` names the host's namespace.
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         add_chained(&plugin, &mut linux, &request.attachment(), previous)
@@ -86,11 +78,8 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         let attachment = request.attachment();
-        // Before restoring any objects, list them in a file. The main plugin, such as `bridge`, deletes the listed
-        // objects in its DEL, which runs after the chained plugins' DEL.
-        //
-        // This matters if the container is being deleted during the repair. This chained plugin's DEL may already have
-        // run, so without the file, the restored objects would never be deleted.
+        // Before restoring any objects, list them in a file. The main plugin deletes the listed objects in its DEL,
+        // even if this plugin's DEL has already run.
         repaired::save_cleanups(&attachment, &plugin.cleanups(&attachment))?;
         repair_chained(&plugin, &mut linux, &attachment, previous, call::scope(request))
     }

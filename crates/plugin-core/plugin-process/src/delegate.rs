@@ -32,7 +32,6 @@ pub fn find(path: &str, plugin_type: &str) -> Result<PathBuf, Error> {
     find_with_metadata(path, plugin_type).map(|(program, _)| program)
 }
 
-/// Finds the executable of a plugin like [`find`], and returns its metadata, too.
 fn find_with_metadata(path: &str, plugin_type: &str) -> Result<(PathBuf, Metadata), Error> {
     if plugin_type.is_empty() {
         return Err(
@@ -90,8 +89,8 @@ pub fn execute(program: &Path, variables: &[(&str, &str)], stdin: &[u8]) -> Resu
     }
 }
 
-/// How long to wait for a plugin that was started with `--keys`, the option that makes cnm's plugins list their
-/// configuration keys. A third-party plugin does not know this option, and may block instead of exiting.
+/// How long to wait for a plugin that was started with `--keys`. A third-party plugin does not know this option, and
+/// may block instead of exiting.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `program --keys`, and returns the configuration keys that the plugin supports. Returns `None` for third-party
@@ -145,8 +144,7 @@ pub(crate) struct Delegate<'a> {
 impl<'a> Delegate<'a> {
     /// Finds the IPAM plugin named `plugin_type` in the directories of `CNI_PATH`.
     ///
-    /// `built_in` lists the plugins that are compiled into the running executable. Such a plugin is called in-process
-    /// if the file in `CNI_PATH` is that executable, or a copy of it.
+    /// `built_in` lists the plugins that are compiled into the running executable.
     ///
     /// # Errors
     /// See [`find`].
@@ -167,7 +165,7 @@ impl<'a> Delegate<'a> {
     /// Returns whether the delegate is one of cnm's plugins.
     ///
     /// The name alone does not show this, because cnm and the reference plugins use the same names. So a delegate that
-    /// has such a name but is not built in is run with `--keys`, an option that only cnm's plugins support.
+    /// has such a name but is not built in is run with `--keys`.
     pub(crate) fn is_cnm_plugin(&self) -> bool {
         self.built_in.is_some() || (self.has_cnm_name && ask_for_keys(&self.program).is_some())
     }
@@ -195,7 +193,6 @@ impl<'a> Delegate<'a> {
         }
     }
 
-    /// Runs the IPAM plugin as a child process, and returns its stdout.
     fn execute(&self, command: &str) -> Result<Vec<u8>, Error> {
         let request = &self.request;
         let variables = [
@@ -210,7 +207,6 @@ impl<'a> Delegate<'a> {
         execute(&self.program, &variables, &request.stdin)
     }
 
-    /// Adds the delegate's name to an error about its output.
     fn output_error(&self, what: &str, error: &Error) -> Error {
         let name = self.program.file_name().unwrap_or(OsStr::new("?")).to_string_lossy();
         error.clone().context(format!("{name}: {what}"))
@@ -243,8 +239,7 @@ impl Ipam for Delegate<'_> {
             Some(plugin) => plugin.repair(&self.request),
             None => self.execute(REPAIR).map(drop),
         };
-        // REPAIR is cnm's own addition to the CNI commands. An IPAM plugin that does not support it fails with a
-        // message like "unknown CNI_COMMAND: REPAIR". Return `None` in that case.
+        // An IPAM plugin that does not support REPAIR fails with a message like "unknown CNI_COMMAND: REPAIR".
         // COMPAT(0.1.0): the DHCP daemon of cnm 0.1.0 does not support REPAIR either. Its error message also begins
         // with "unknown" and ends with "REPAIR".
         match outcome {
@@ -257,8 +252,8 @@ impl Ipam for Delegate<'_> {
         self.call(Command::Check, |plugin, request| plugin.check(request))
     }
 
-    /// Calls the IPAM plugin's GC. `valid` lists the attachments that are still in use. It is passed only to a built-in
-    /// plugin, because a child process reads the same list from the configuration on its stdin.
+    /// Calls the IPAM plugin's GC. `valid` is passed only to a built-in plugin, because a child process reads the same
+    /// list from the configuration on its stdin.
     fn gc(&self, valid: &[AttachmentId]) -> Result<(), Error> {
         self.call(Command::Gc, |plugin, request| plugin.gc(request, valid))
     }

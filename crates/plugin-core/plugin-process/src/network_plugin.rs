@@ -1,9 +1,4 @@
-//! Turns a [`Driver`], such as `bridge`, into a complete CNI plugin. The driver only describes kernel objects; the
-//! crate `lifecycle` creates, checks and deletes them, through [`Verbs`].
-//!
-//! The *sandbox* is the container's network namespace. An *endpoint* is the container's interface in one network.
-//! Besides the CNI commands, the plugin handles cnm's own command REPAIR, which restores missing objects of a running
-//! container.
+//! Turns a [`Driver`], such as `bridge`, into a complete CNI plugin, through [`Verbs`].
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -27,13 +22,12 @@ pub struct NetworkPlugin<D> {
 }
 
 impl<D: Driver> NetworkPlugin<D> {
-    /// Returns the plugin for the driver `D`. `built_in_ipam` are the IPAM plugins in the same executable.
+    /// Returns the plugin for the driver `D`.
     #[must_use]
     pub const fn new(built_in_ipam: &'static [&'static (dyn Plugin + Sync)]) -> Self {
         Self { built_in_ipam, driver: PhantomData }
     }
 
-    /// Finds the IPAM plugin of the configuration, if it names one.
     fn ipam<'a>(&self, driver: &D, request: &'a Request) -> Result<Option<Delegate<'a>>, Error> {
         let Some(plugin_type) = driver.ipam() else { return Ok(None) };
         let request = match driver.ipam_conf() {
@@ -76,7 +70,6 @@ impl<D: Driver> NetworkPlugin<D> {
     }
 }
 
-/// Opens the connection to the kernel and parses the configuration.
 fn open<D: Driver>(request: &Request, sandbox: Option<Sandbox>) -> Result<(Linux, D), Error> {
     call::open(D::TYPE, request, sandbox, |context| D::parse(request, context))
 }
@@ -137,8 +130,7 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         // cannot restore objects while DEL deletes them. Continue even if the lock cannot be taken: a repair that hangs
         // must not block the removal of a container.
         let _lock = has_link.then(|| lock_endpoint(&attachment));
-        // The runtime calls DEL on chained plugins, like `portmap`, before it calls this plugin. A repair that ran
-        // between those calls may have restored the chained plugins' rules. Delete such rules here.
+        // Delete the rules that a repair has restored since the chained plugins' DEL.
         failures.add(repaired::clean_up(&mut linux, &attachment));
 
         let previous = request.prev_result().unwrap_or_default();

@@ -74,7 +74,7 @@ impl NewPod {
         Ok(())
     }
 
-    /// Whether the pod's namespace has a NetworkPolicy. `cnm-kubernetes` keeps a marker file for each such namespace.
+    /// Whether the pod's namespace has a NetworkPolicy.
     fn has_policy(&self) -> bool {
         // If the marker file cannot be examined, assume a policy, so that the pod does not start unprotected.
         Path::new(NAMESPACES).join(&self.namespace).try_exists().unwrap_or(true)

@@ -1,16 +1,14 @@
-//! Makes sure that objects restored by `cnm repair` are deleted together with their *endpoint*, the container's
-//! interface in a network.
+//! Makes sure that objects restored by `cnm repair` are deleted together with their endpoint.
 //!
-//! `cnm repair` calls a chained plugin, such as `portmap`, with the command REPAIR, cnm's extension of CNI. The plugin
-//! then restores its objects, such as firewall rules. Normally, the same plugin's DEL deletes them later. In two cases,
-//! the objects would be left behind:
+//! `cnm repair` calls a chained plugin, such as `portmap`, with the command REPAIR. The plugin then restores its
+//! objects, such as firewall rules. Normally, the same plugin's DEL deletes them later. In two cases, the objects would
+//! be left behind:
 //!
 //! - The container is deleted during the repair, and the plugin's DEL has run before the objects are restored.
 //! - The runtime uses the CNI project's plugin of the same name, so cnm's plugin never gets the DEL.
 //!
-//! So the network's *main plugin*, which creates the interface (for example `bridge`), deletes these objects, too.
-//! Before a chained plugin restores anything, it lists its objects in the endpoint's *cleanup file*. The main plugin's
-//! DEL and GC delete whatever that file lists.
+//! So the network's main plugin deletes these objects, too. Before a chained plugin restores anything, it lists its
+//! objects in the endpoint's *cleanup file*. The main plugin's DEL and GC delete whatever that file lists.
 //!
 //! This covers both cases. Runtimes call the main plugin's DEL after the chained plugins' DEL. And the main plugin is
 //! always cnm's own, because cnm repairs no other endpoints.
@@ -30,16 +28,13 @@ use system::file::{self, Access, Durability, file_names};
 use system::lock::HOST_LOCK;
 use system::user_namespace::run_path;
 
-/// The directories for the cleanup files, in which REPAIR lists what DEL must delete. The second directory is the
-/// fallback if `/run` is read-only or is not the host's `/run`.
+/// The directories for the cleanup files. The second directory is the fallback if `/run` is read-only or is not the
+/// host's `/run`.
 const DIRECTORIES: [&str; 2] = ["/run/cnm-repaired", "/var/lib/cni/repaired"];
-/// The extension of the temporary file that is written first, and then renamed to its final name.
 const TEMPORARY_EXTENSION: &str = "new";
 
-/// Makes sure that the objects which REPAIR is about to restore are deleted together with `attachment`.
-///
-/// `cleanups` names the kinds of these objects, such as the rules of `portmap`. They are saved in the endpoint's
-/// cleanup file. The main plugin's DEL reads that file and removes the objects.
+/// Makes sure that the objects which REPAIR is about to restore are deleted together with `attachment`, by listing them
+/// in its cleanup file.
 pub(crate) fn save_cleanups(attachment: &AttachmentId, cleanups: &[Cleanup]) -> Result<(), Error> {
     let [preferred, fallback] = DIRECTORIES;
     if has_host_run() && save_cleanups_in(preferred, attachment, cleanups).is_ok() {
@@ -59,8 +54,8 @@ fn has_host_run() -> bool {
     }
 }
 
-/// Adds `cleanups`, the kinds of objects that DEL must delete, to the cleanup file of `attachment` in
-/// `directory`. Writes nothing if the file already lists them all.
+/// Adds `cleanups` to the cleanup file of `attachment` in `directory`. Writes nothing if the file already lists them
+/// all.
 fn save_cleanups_in(directory: &str, attachment: &AttachmentId, cleanups: &[Cleanup]) -> io::Result<()> {
     let path = run_path(directory).join(attachment.tag().to_string());
     let mut listed = read(&attachment.network, &path)?.map(|(_, listed)| listed).unwrap_or_default();
@@ -163,7 +158,6 @@ fn read(network: &str, path: &Path) -> io::Result<Option<(AttachmentId, Vec<Clea
     Ok(Some((attachment, lines.filter_map(parse).collect())))
 }
 
-/// Returns the line that stands for `cleanup` in a cleanup file.
 fn print(cleanup: &Cleanup) -> String {
     match cleanup {
         Cleanup::Firewall(PluginRules::Driver) => "driver".into(),

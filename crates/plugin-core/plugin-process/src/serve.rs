@@ -15,7 +15,6 @@ use crate::batch::{BATCH_ARGUMENT, serve_batch};
 pub fn serve(plugin: &dyn Plugin) -> ExitCode {
     report_panics();
     match std::env::args_os().nth(1) {
-        // `cnm` passes `--batch` to send many calls to one plugin process.
         Some(argument) if argument == BATCH_ARGUMENT => {
             return serve_batch(plugin, variable).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
         }
@@ -84,7 +83,6 @@ fn print_information(plugin: &dyn Plugin, argument: &OsString) -> ExitCode {
     }
 }
 
-/// Returns the plugin's introduction, and the keys that it declares.
 fn help(plugin: &dyn Plugin) -> String {
     let entries: String = keys::documented_for(plugin.name()).iter().map(|key| key.help_entry()).collect();
     let heading = if entries.is_empty() { "" } else { "\nKeys:\n" };
