@@ -1,5 +1,4 @@
-//! A DHCP *binding*: the address that a server has assigned, with the options for subnet mask, routes, DNS servers and
-//! lease times.
+//! Reads the subnet mask, routes, DNS servers and lease times from the options of a [`Binding`].
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -127,7 +126,6 @@ impl Binding {
         let mut routes: Vec<Route> =
             pairs.filter_map(|pair| Some(Route::new(classful_network(pair[0])?, Some(pair[1].into())))).collect();
         if let Some(gateway) = self.gateway() {
-            // Add the default route: `Ipv4Net::default()` is 0.0.0.0/0.
             routes.push(Route::new(Ipv4Net::default().into(), Some(gateway)));
         }
         routes

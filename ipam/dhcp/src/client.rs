@@ -69,7 +69,6 @@ pub(crate) enum Responder {
     AnyServer,
 }
 
-/// The DHCP client of one interface.
 pub(crate) struct Client<'a> {
     pub(crate) socket: DhcpSocket,
     pub(crate) mac: Mac,
@@ -175,7 +174,6 @@ impl Client<'_> {
         let is_reply = |reply: &ServerMessage| match reply.kind {
             Kind::Nak => reply.server().unwrap_or(reply.sender) == server.ip,
             Kind::Ack if reply.address.is_unspecified() => false,
-            // In the state REBINDING, any server may confirm the client's current address.
             Kind::Ack if responder == Responder::AnyServer && message.address == Some(reply.address) => true,
             Kind::Ack => reply.server().is_none_or(|other| other == server.ip),
             _ => false,

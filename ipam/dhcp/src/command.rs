@@ -28,7 +28,6 @@ dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it 
   -broadcast            has no effect: the daemon always asks for broadcast replies until it has an address
 ";
 
-/// The parsed command line of `dhcp daemon`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Arguments {
     settings: DaemonSettings,
@@ -60,7 +59,6 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Writes the pid file, opens or inherits the listening socket, and serves the plugin's requests.
 fn serve(arguments: Arguments) -> io::Result<()> {
     let Arguments { settings, pid_file, listener } = arguments;
     if let Some(file) = pid_file {

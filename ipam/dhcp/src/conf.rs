@@ -1,7 +1,4 @@
 //! Parses and validates the configuration of the plugin `dhcp`, which is the network's `ipam` object.
-//!
-//! Two lists in that object name DHCP options. `provide` has the options that the client sends to the server, with
-//! their values. `request` has the options that the client wants from the server.
 
 use std::path::PathBuf;
 

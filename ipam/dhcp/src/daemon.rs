@@ -1,5 +1,4 @@
-//! The main loop of `dhcp daemon`, which holds the containers' DHCP leases. The `dhcp` plugin starts the daemon when it
-//! is needed (module `daemon_client`).
+//! The main loop of `dhcp daemon`.
 //!
 //! The loop accepts the plugin's requests on a Unix socket, and handles each in its own thread. Once a second (a
 //! *tick*), it queues the leases that are due for renewal, and starts worker threads for them. Every ten seconds (a
@@ -51,7 +50,6 @@ enum Scan {
     Sweep,
 }
 
-/// The state of `dhcp daemon`: its leases, and the threads that work on them.
 pub(crate) struct Daemon {
     leases: Leases,
     /// The number of requests in progress.
@@ -82,9 +80,9 @@ impl Daemon {
     /// Answers requests until the daemon is not needed any more. Executes the new binary after an upgrade.
     pub(crate) fn serve(self: &Arc<Self>, listener: &UnixListener) -> io::Result<()> {
         listener.set_nonblocking(true)?;
-        // `watch_binary` starts a thread that detects an upgrade of the binary. That thread notifies the loop below
-        // through the static `UPGRADE`. A channel would need thread-local storage, which would add an mmap(2) to every
-        // plugin call, because the daemon and all plugins share one binary.
+        // The thread of `watch_binary` notifies the loop below through the static `UPGRADE`. A channel would need
+        // thread-local storage, which would add an mmap(2) to every plugin call, because the daemon and all plugins
+        // share one binary.
         static UPGRADE: OnceLock<NewBinary> = OnceLock::new();
         watch_binary(|binary| drop(UPGRADE.set(binary)));
 
@@ -147,8 +145,7 @@ impl Daemon {
         }
     }
 
-    /// Queues the leases that are due for renewal, the most overdue first, and starts worker threads for them. With
-    /// `Scan::Sweep`, also queues the leases of ended containers, so that the workers release them.
+    /// Queues the leases that are due for renewal, the most overdue first, and starts worker threads for them.
     fn schedule(self: &Arc<Self>, scan: Scan) {
         let now = now();
         let mut due = self.leases.select(|renewal| {
@@ -214,7 +211,6 @@ impl Daemon {
             return Ok(false);
         }
 
-        // This lock serializes creating and removing the socket.
         let _lock = lock(socket)?;
         // A plugin may have connected just now. The daemon must then keep running to answer it.
         let has_pending_connection =

@@ -1,8 +1,7 @@
-//! Sends the plugin's requests to `dhcp daemon`, which holds and renews the leases. Starts the daemon if it is not
-//! running.
+//! Sends the plugin's requests to `dhcp daemon`. Starts the daemon if it is not running.
 //!
-//! The daemon listens on a Unix socket. A request and its response are one line of JSON each. The daemon of the
-//! reference `dhcp` plugin may occupy the same socket, but speaks a different protocol; this module detects that case.
+//! The daemon of the reference `dhcp` plugin may occupy the daemon's socket, but speaks a different protocol; this
+//! module detects that case.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -27,7 +26,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(240);
 /// How many times the plugin sends a request if the daemon closes the connection without a response.
 const MAX_ATTEMPTS: usize = 3;
 
-/// The client through which the `dhcp` plugin sends requests to `dhcp daemon`.
 pub(crate) struct DaemonClient<'a> {
     pub(crate) socket: &'a Path,
     /// The value of `CNI_PATH`, in which the daemon's binary is searched.
@@ -35,7 +33,7 @@ pub(crate) struct DaemonClient<'a> {
 }
 
 impl DaemonClient<'_> {
-    /// Sends a request, and returns the response. Starts the daemon if it does not run.
+    /// Sends a request, and returns the response.
     ///
     /// # Errors
     /// If the daemon responds with an error or cannot be started, or if the reference plugin's daemon has the socket.
@@ -51,7 +49,6 @@ impl DaemonClient<'_> {
         for _ in 0..MAX_ATTEMPTS {
             let stream = self.connect().map_err(failed)?;
             match socket::ask(&stream, &line, Framing::Line, RESPONSE_TIMEOUT) {
-                // The daemon has closed the connection without a response, so try again.
                 Ok(response) if response.is_empty() => {}
                 // Only the reference plugin's daemon speaks HTTP on this socket.
                 Ok(response) if response.starts_with("HTTP/") => {
@@ -76,7 +73,7 @@ impl DaemonClient<'_> {
         UnixStream::connect(self.socket).is_ok() || store::may_have_leases(self.socket)
     }
 
-    /// Connects to the daemon. Starts it if it does not run.
+    /// Connects to the daemon.
     pub(crate) fn connect(&self) -> io::Result<UnixStream> {
         match UnixStream::connect(self.socket) {
             Err(error) if is_absent(&error) => {}
@@ -94,7 +91,6 @@ impl DaemonClient<'_> {
         UnixStream::connect(self.socket)
     }
 
-    /// Starts the daemon in the background.
     fn start(&self) -> io::Result<()> {
         let mut programs = self.cni_path.split(':').map(|directory| Path::new(directory).join("dhcp"));
         let program = programs.find(|program| is_own_daemon(program));

@@ -1,8 +1,7 @@
 //! Opens a DHCP client on a container's interface, and changes the interface's address and routes when the lease
 //! changes.
 //!
-//! A *binding* is a leased address with its DHCP options. When a lease changes, `from` is the old binding, and `to` is
-//! the new one.
+//! When a lease changes, `from` is the old binding, and `to` is the new one.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -23,7 +22,6 @@ use crate::routes::{TABLE_MAIN, Transition, belongs_to, is_same_route, is_subnet
 pub(crate) struct Interface {
     linux: Linux,
     link: Link,
-    /// The MAC address by which the server knows the client.
     mac: Mac,
 }
 
@@ -76,7 +74,7 @@ impl Interface {
         Ok(Client { socket, mac: self.mac, id: u32::from_be_bytes([a, b, c, d]), options, cancelled: None })
     }
 
-    /// Records the interface's routes before its DHCP lease changes, so that [`Interface::configure`] can adapt them to
+    /// Saves the interface's routes before its DHCP lease changes, so that [`Interface::configure`] can adapt them to
     /// the new lease.
     ///
     /// `binding` is the old lease. If its address is not on the interface, the result's `routes` is `None`, and
@@ -93,13 +91,9 @@ impl Interface {
         self.apply(Change::DeleteAddress(self.name(), Address::with_dad(binding.net())), &[EADDRNOTAVAIL])
     }
 
-    /// Replaces the interface's address and routes after its lease has changed. Safe to repeat after a failure.
-    ///
-    /// `former` has the old address and routes, `to` has the new address and DHCP options, and `priority` is the
-    /// configured route metric.
+    /// Replaces the interface's address and routes after its lease has changed. `priority` is the configured route
+    /// metric. Safe to repeat after a failure.
     pub(crate) fn configure(&mut self, former: &FormerConfig, to: &Binding, priority: u32) -> Result<(), Error> {
-        // `routes` is `None` if the old address was not on the interface, for example because KubeVirt has moved the
-        // address to a virtual machine. Leave such an interface unchanged.
         let FormerConfig { binding: from, routes: Some(routes) } = former else { return Ok(()) };
         if from.net() != to.net() {
             // Delete the old address first. A new address in the same subnet would otherwise become a secondary
@@ -109,7 +103,6 @@ impl Interface {
         self.apply(Change::AddAddress(self.name(), Address::with_dad(to.net())), &[EEXIST])?;
 
         let link = self.link.index;
-        // Collect the IPv4 default routes of the container's other interfaces.
         let mut other_defaults = self.linux.default_routes(Netns::Sandbox)?;
         other_defaults.retain(|other_default| other_default.family == Family::V4 && other_default.link != link);
         self.replace_routes(&Transition { from, to, routes, link, priority, other_defaults: &other_defaults })?;
@@ -149,7 +142,7 @@ impl Interface {
         // - `is_replaced`: a route that is left over from before the lease changed.
         // - `is_moved`: the route to the new subnet that the kernel has added to the main table along with the new
         //   address. It is unwanted if `wanted` has the subnet route in another table, for example because the plugin
-        //   `sbr` (source-based routing) had moved the old subnet route there.
+        //   `sbr` had moved the old subnet route there.
         let has_subnet_route = wanted.iter().any(|route| is_subnet_route(route, transition.to));
         for route in existing.into_iter().filter(|route| !wanted.iter().any(|other| is_same_route(route, other))) {
             let is_moved =
@@ -163,7 +156,7 @@ impl Interface {
     }
 
     /// Replaces each policy routing rule `from OLD_ADDRESS lookup TABLE` with the same rule for the new address. The
-    /// plugin `sbr` (source-based routing) creates such rules.
+    /// plugin `sbr` creates such rules.
     fn replace_source_rules(&mut self, from: &Binding, to: &Binding) -> Result<(), Error> {
         if from.address == to.address {
             return Ok(());

@@ -1,7 +1,4 @@
-//! A lease: the address that a DHCP server has given to an attachment for some time.
-//!
-//! An *attachment* is one container's interface in one network. cnm's DHCP daemon renews the leases, and saves each one
-//! in a *lease file*, so that it can continue after a restart.
+//! The type [`Lease`], and its parts.
 
 use model::{AttachmentId, Mac, Route};
 use serde::{Deserialize, Serialize};
@@ -53,7 +50,8 @@ pub(crate) struct LinkIdentity {
     pub(crate) mac: Mac,
 }
 
-/// The DHCP lease of one attachment, with everything that is needed to renew it.
+/// A *lease*: the address that a DHCP server has given to an attachment for some time, with everything that is needed
+/// to renew it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lease {
     pub(crate) attachment: AttachmentId,
@@ -71,7 +69,6 @@ pub(crate) struct Lease {
     /// The DHCP options that the client sends in each message.
     pub(crate) sent: Options,
     pub(crate) state: State,
-    /// The leased address, with the DHCP options that the server has sent.
     pub(crate) binding: Binding,
     pub(crate) server: Server,
     /// When the server granted or last extended the lease, in seconds since the boot.

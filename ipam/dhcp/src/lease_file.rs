@@ -17,7 +17,7 @@ use crate::hex_options;
 use crate::lease::{FormerConfig, Lease, LinkIdentity, State};
 use crate::message::Options;
 
-/// The serialized form of a [`Lease`].
+/// The serialized form of a [`Lease`], which describes the other fields.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct LeaseFile {
@@ -25,19 +25,13 @@ struct LeaseFile {
     container: String,
     ifname: String,
     netns: String,
-    /// The inode of the container's network namespace. If the path `netns` later has another inode, the path belongs to
-    /// another namespace.
     inode: u64,
-    /// The index of the container's interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     link: Option<u32>,
-    /// The MAC address of the container's interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mac: Option<String>,
-    /// The metric for the routes that the DHCP lease provides.
     #[serde(default)]
     priority: u32,
-    /// The DHCP options that the client sends.
     #[serde(with = "hex_options")]
     sent: Options,
     #[serde(default)]
@@ -55,31 +49,26 @@ struct LeaseFile {
     /// The start of the lease in seconds since the boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     since_boot: Option<u64>,
-    /// Whether the address or the routes have changed since ADD.
     #[serde(default)]
     changed: bool,
-    /// The interface's previous address and routes, kept until a new lease is applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     former: Option<SavedFormer>,
 }
 
-/// The JSON form of the address and routes that an interface had before its lease ended or changed.
+/// The serialized form of a [`FormerConfig`].
 #[derive(Serialize, Deserialize)]
 struct SavedFormer {
     address: Ipv4Addr,
     #[serde(with = "hex_options")]
     received: Options,
-    /// The interface's IPv4 routes, saved because the kernel deletes them together with the address.
     #[serde(skip_serializing_if = "Option::is_none")]
     routes: Option<Vec<SavedRoute>>,
 }
 
-/// The serialized form of a [`Route`].
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
 struct SavedRoute(#[serde(with = "RouteKeys")] Route);
 
-/// The JSON keys of a route in a lease file.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Route")]
 struct RouteKeys {
@@ -100,7 +89,6 @@ struct RouteKeys {
 }
 
 impl Lease {
-    /// Returns the content of the lease's file.
     pub(crate) fn to_json(&self) -> serde_json::Result<String> {
         let lease = self.clone();
         serde_json::to_string(&LeaseFile {
@@ -129,12 +117,10 @@ impl Lease {
         })
     }
 
-    /// Reads a lease from the content of its file.
     pub(crate) fn parse(content: &[u8]) -> serde_json::Result<Self> {
         let file: LeaseFile = serde_json::from_str(&String::from_utf8_lossy(content))?;
         let parse_mac = |mac: &str| mac.parse::<Mac>().map_err(serde_json::Error::custom);
         let signed = |seconds: u64| i64::try_from(seconds).unwrap_or(i64::MAX);
-        // Compute the start of the lease in seconds since the boot, from the wall-clock time if necessary.
         let since = file.since_boot.map_or_else(|| signed(file.since).saturating_sub(boot_time()), signed);
         let mac = file.mac.as_deref().map(parse_mac).transpose()?;
 

@@ -1,12 +1,11 @@
 //! The DHCP daemon's table of leases, and the requests that read and change it.
 //!
-//! The table has a `Slot` for each attachment. The slot holds a `Renewal`: the lease together with its renewal
-//! schedule. Two kinds of threads change a slot: threads that handle the plugin's requests (ADD, DEL, …), and worker
-//! threads that renew leases in the background. A request interrupts a worker that waits for a DHCP server.
+//! The table has a `Slot` for each attachment. Two kinds of threads change a slot: threads that handle the plugin's
+//! requests (ADD, DEL, …), and worker threads that renew leases in the background. A request interrupts a worker that
+//! waits for a DHCP server.
 //!
-//! Each lease is also saved in a file, in a directory that is named after the daemon's socket. A restarted daemon fills
-//! the table from these files. If a file is damaged, the container still has its address, but the table has no lease
-//! for it. REPAIR, a command that cnm adds to CNI's commands, then recreates the lease.
+//! Each lease is also saved in a file. A restarted daemon fills the table from these files. If a file is damaged, the
+//! container still has its address, but the table has no lease for it. REPAIR then recreates the lease.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -60,18 +59,13 @@ impl Slot {
 /// The parameters of an ADD or REPAIR request, together with an open file for the container's network namespace.
 struct LeaseTarget {
     attachment: AttachmentId,
-    /// The path of the network namespace.
     path: String,
     netns: File,
-    /// The inode number that identifies the network namespace.
     inode: u64,
-    /// The DHCP options that the client sends in each message.
     sent: Options,
-    /// The metric of the lease's routes.
     priority: u32,
 }
 
-/// All leases of the daemon.
 pub(crate) struct Leases {
     pub(crate) settings: DaemonSettings,
     /// The limit on file descriptors for keeping the containers' network namespaces open. Once it is reached, the
@@ -118,8 +112,7 @@ impl Leases {
         (rlim_t::from(netns.as_raw_fd().cast_unsigned()) < self.max_open_netns).then_some(netns)
     }
 
-    /// Locks an attachment's entry in the lease table, and calls `change` on the entry. If a background renewal holds
-    /// the lock while it waits for a DHCP server, that renewal is cancelled.
+    /// Locks an attachment's entry in the lease table, and calls `change` on the entry.
     fn change_slot<T>(&self, attachment: &AttachmentId, change: impl FnOnce(&Slot) -> T) -> T {
         let slot = Arc::clone(locked(&self.slots).entry(attachment.clone()).or_default());
         slot.has_waiting_request.store(true, Ordering::SeqCst);
@@ -154,7 +147,7 @@ impl Leases {
             interface.bring_up()?;
             let link = interface.identity();
 
-            // An earlier lease counts only if it belongs to the same network namespace, which the inode identifies.
+            // An earlier lease counts only if it belongs to the same network namespace.
             let earlier = slot.get().map(|renewal| renewal.lease).filter(|lease| lease.inode == target.inode);
             let ack = match earlier {
                 // Reuse the lease for a repeated ADD, for example after the plugin was killed.

@@ -2,15 +2,6 @@
 //!
 //! The plugin is short-lived, but leases must be renewed. So a daemon holds the leases, and saves each one in a file.
 //! The plugin starts the daemon on demand, and sends it requests through a Unix socket.
-//!
-//! This file is the plugin. The main modules are:
-//!
-//! - `daemon`, `command`: the daemon and its command line.
-//! - `daemon_client`, `protocol`: the plugin's requests to the daemon.
-//! - `leases`: the daemon's table of leases.
-//! - `renewal`: the state machine of one lease.
-//! - `client`, `message`: the exchange with DHCP servers, and the format of its packets.
-//! - `interface`: changes to the container's address and routes.
 
 #![forbid(unsafe_code)]
 
@@ -61,7 +52,6 @@ pub fn has_leases() -> bool {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Dhcp;
 
-/// Builds the data that the daemon needs to request a lease for the attachment.
 fn lease_request(request: &Request, conf: &DhcpConf) -> Result<LeaseRequest, Error> {
     let path = request.netns.as_deref().unwrap_or_default();
     // Make the path absolute, because the daemon has another working directory.

@@ -101,7 +101,6 @@ impl ClientMessage<'_> {
         packet
     }
 
-    /// Writes the DHCP message into `bytes`, the payload of the UDP datagram.
     fn write(&self, bytes: &mut [u8]) {
         let mut message = DhcpPacket::new_unchecked(bytes);
         message.set_opcode(DhcpOpCode::Request);

@@ -1,5 +1,5 @@
-//! The requests that the IPAM plugin `dhcp` sends to `dhcp daemon`, which acquires and renews the leases. A request is
-//! one line of JSON on the daemon's Unix socket, and so is the response.
+//! The requests that the IPAM plugin `dhcp` sends to `dhcp daemon`. A request is one line of JSON on the daemon's Unix
+//! socket, and so is the response.
 //!
 //! The response to a request that has failed is a CNI error object: `code`, `msg`, `details`.
 
@@ -94,7 +94,6 @@ mod without_network {
 }
 
 impl DaemonRequest {
-    /// Parses a request from one line of JSON.
     pub(crate) fn parse(line: &str) -> Result<Self, Error> {
         serde_json::from_str(line).map_err(|error| {
             Error::new(

@@ -6,10 +6,7 @@
 //! interface and to the container's DNS names.
 //!
 //! The work has two steps, each with its own schedule and back-off. The *request* step contacts a server. The *apply*
-//! step updates the interface, the DNS names and the lease file, from which a restarted daemon reads the lease.
-//!
-//! `lease.binding` is the address and the options that the server has assigned. While a changed lease waits for the
-//! apply step, `lease.former` holds the interface's old address and routes.
+//! step updates the interface, the DNS names and the lease file.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -40,24 +37,19 @@ pub(crate) struct Renewal {
     netns: Option<Arc<File>>,
     /// When to contact a DHCP server next, in seconds since the boot.
     request_at: i64,
-    /// The back-off for requests to a DHCP server. It counts how many requests have failed in a row.
+    /// The back-off for requests to a DHCP server.
     request_backoff: Backoff,
-    /// When to update the interface, the DNS names and the lease file. `None` if they are up to date.
+    /// When to run the apply step. `None` if everything is up to date.
     apply_at: Option<i64>,
-    /// The back-off for updating the interface, the DNS names and the lease file. It counts how many updates have
-    /// failed in a row.
+    /// The back-off for the apply step.
     apply_backoff: Backoff,
 }
 
 impl Renewal {
     pub(crate) fn new(lease: Lease, netns: Option<File>) -> Self {
         let request_at = if lease.state == State::Bound { lease.renews_at() } else { now() };
-        // Schedule an immediate update of the interface and the lease file, unless both are up to date. They are up to
-        // date if all of these hold:
-        // - The lease is `Bound`: a server has confirmed it, and it has not ended.
-        // - `former` is `None`. It holds the interface's old address and routes only while a change is pending.
-        // - COMPAT(0.1.0): the lease has `link`, the interface's index and MAC address. Version 0.1.0 did not save
-        //   `link`, so the update adds it to the lease file.
+        // Schedule an immediate update of the interface and the lease file, unless both are up to date.
+        // COMPAT(0.1.0): that release did not save `link`, so the update adds it to the lease file.
         let is_applied = lease.state == State::Bound && lease.former.is_none() && lease.link.is_some();
         let apply_at = if is_applied { None } else { Some(now()) };
         Self {
@@ -115,7 +107,6 @@ impl Renewal {
             if let Err(error) = self.renew_or_acquire(settings, cancelled)
                 && !cancelled.load(Ordering::SeqCst)
             {
-                // `fail` records the failure, and returns the time of the next attempt.
                 self.request_at = self.request_backoff.fail(&self.subject(), error.msg, max_pause);
             }
             // Wake up no later than the lease's expiry, so that an expired address is removed on time.
@@ -132,7 +123,6 @@ impl Renewal {
                 Ok(()) => None,
                 Err(error) => Some(self.apply_backoff.fail(&self.subject(), error.msg, max_pause)),
             };
-            // `reset` returns whether an earlier attempt has failed. Only then is the success worth logging.
             if self.apply_at.is_none() && self.apply_backoff.reset() {
                 log::info(format!("{}: the lease is applied and saved", self.subject()));
             }
@@ -179,7 +169,7 @@ impl Renewal {
             Reply::TimedOut => {
                 let reason =
                     format!("no server has renewed the lease of {address}, which ends in {} s", expires_at - now());
-                // Record and log the failure, but ignore the retry time that `fail` returns. RFC 2131 has its own rule
+                // Count and log the failure, but ignore the retry time that `fail` returns. RFC 2131 has its own rule
                 // for renewals: wait for half of the time that remains until `deadline`.
                 self.request_backoff.fail(&self.subject(), reason, 0);
                 let pause = ((deadline - now()) / 2).max(MIN_RENEWAL_PAUSE);
@@ -221,7 +211,6 @@ impl Renewal {
 
         let has_changed = !binding.configures_like(&old);
         if self.lease.former.is_none() && (has_changed || binding.name_servers() != old.name_servers()) {
-            // Record the interface's current address and routes, which `apply` replaces.
             self.lease.former = Some(self.open_interface(settings)?.snapshot(&old)?);
         }
 
@@ -255,7 +244,6 @@ impl Renewal {
     fn apply(&mut self, settings: &DaemonSettings) -> Result<(), Error> {
         let is_ended = self.lease.state == State::Ended;
         if !is_ended && self.lease.former.is_none() && self.lease.link.is_some() {
-            // The interface needs no change, so only the file is updated.
             return store::save(&settings.socket, &self.lease);
         }
 

@@ -2,8 +2,7 @@
 //! or gateway.
 //!
 //! The interface has two kinds of routes. The routes from the old lease's DHCP options are replaced with the new
-//! lease's routes. All other routes, such as those from other plugins, are adapted to the new address and gateway. A
-//! *binding* is a leased address with its DHCP options.
+//! lease's routes. All other routes, such as those from other plugins, are adapted to the new address and gateway.
 
 use model::{DefaultRoute, Route};
 
@@ -22,7 +21,6 @@ pub(crate) struct Transition<'a> {
     pub(crate) link: u32,
     /// The configured metric for the lease's routes (`ipam.priority`), or 0 if none is configured.
     pub(crate) priority: u32,
-    /// The IPv4 default routes of the container's other interfaces.
     pub(crate) other_defaults: &'a [DefaultRoute],
 }
 

@@ -35,7 +35,7 @@ impl DaemonSettings {
     }
 
     /// Opens the network namespace of the container that has `lease`. Fails if the saved path has been reused for
-    /// another namespace, which a different inode reveals.
+    /// another namespace.
     pub(crate) fn open_netns_of(&self, lease: &Lease) -> io::Result<File> {
         let (file, inode) = self.open_netns(&lease.netns)?;
         if inode == lease.inode { Ok(file) } else { Err(io::Error::other("the container has ended")) }

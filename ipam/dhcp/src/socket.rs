@@ -15,12 +15,10 @@ pub(crate) fn log_file(socket: &Path) -> PathBuf {
     beside(socket, ".log")
 }
 
-/// Returns the directory with the lease files.
 pub(crate) fn leases_directory(socket: &Path) -> PathBuf {
     beside(socket, ".leases")
 }
 
-/// Returns the socket's path with `suffix` appended.
 fn beside(socket: &Path, suffix: &str) -> PathBuf {
     let mut name = socket.as_os_str().to_owned();
     name.push(suffix);

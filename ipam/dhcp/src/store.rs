@@ -14,10 +14,8 @@ use system::log;
 use crate::lease::Lease;
 use crate::socket::leases_directory;
 
-/// The extension of a lease file while it is being written.
 const TEMPORARY_EXTENSION: &str = "new";
 
-/// Returns the path of an attachment's lease file.
 pub(crate) fn path(socket: &Path, attachment: &AttachmentId) -> PathBuf {
     let AttachmentId { network, container, ifname } = attachment;
     leases_directory(socket).join(OwnerTag::short_hash(&format!("{network}\n{container}\n{ifname}")))
