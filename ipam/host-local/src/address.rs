@@ -15,7 +15,6 @@ const LAST_MAPPED: u128 = MAPPED | u32::MAX as u128;
 pub(crate) struct Address(pub(crate) u128);
 
 impl Address {
-    /// Whether this is an IPv4 address.
     pub(crate) fn is_v4(self) -> bool {
         self.0 >> 32 == MAPPED >> 32
     }

@@ -1,8 +1,5 @@
 //! ADD: chooses an address from each range set, and reserves it.
 //!
-//! A *range set* is one entry of `ipam.ranges`: a list of ranges that together supply one address. To *reserve* an
-//! address is to write a file that is named after the address. The file names a container's interface.
-//!
 //! Addresses are assigned round-robin, as in the reference plugin. [`Preferences`] can override that order, so that a
 //! restarted container gets its earlier address back.
 //!
@@ -32,8 +29,6 @@ const ATTEMPTS: usize = 4;
 const MAX_SKIPPED: usize = 1000;
 
 /// Whether a request for a static address affects which free address a later ADD assigns.
-///
-/// The search for a free address is round-robin: it begins after the address that was reserved last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NextSearch {
     /// The next search begins after the static address, as in the reference plugin. After a request for 10.1.0.50, it
@@ -43,7 +38,7 @@ pub(crate) enum NextSearch {
     Unchanged,
 }
 
-/// The exceptions to the round-robin order, which let a restarted container get its earlier address back.
+/// The exceptions to the round-robin order.
 ///
 /// ADD first tries the addresses that this container had before. It tries the addresses that other containers had
 /// before only if no other address is free.
@@ -59,9 +54,8 @@ impl Preferences {
     /// Splits the released addresses into two lists: the addresses that the container `identity` had earlier, and all
     /// others.
     ///
-    /// An address counts as the container's own if the last container that used it had the same id or the same name. A
-    /// match by id is preferred to a match by name alone. Among equal matches, the most recently released address comes
-    /// first.
+    /// An address counts as the container's own if its holder had the same id or the same name. A match by id is
+    /// preferred to a match by name alone. Among equal matches, the most recently released address comes first.
     pub(crate) fn new(holders: &Holders, identity: &Identity) -> Self {
         let (mut earlier, avoided): (Vec<&Holder>, Vec<&Holder>) =
             holders.released.iter().partition(|holder| holder.identity.matches(identity));
@@ -247,7 +241,7 @@ fn reserve_first<F: FileSystem>(
 
 /// Reserves the next free address after the range set's last reserved address. Skips the `avoided` addresses.
 ///
-/// For speed, the search uses `store.index`, a cache of which addresses have a reservation file.
+/// For speed, the search uses `store.index`.
 fn reserve_next<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     set_index: usize,
@@ -269,8 +263,8 @@ fn reserve_next<F: FileSystem>(
                 store.set_last_reserved(&last, address);
                 return Ok((range, address));
             }
-            // The address is already reserved, although the cache (`store.index`) lists it as free. Another program has
-            // written the reservation file without taking the lock. Rebuild the cache, and search again.
+            // The address is already reserved, although the index lists it as free. Another program has written the
+            // reservation file without taking the lock. Rebuild the index, and search again.
             Some(_) => store.rebuild_index()?,
             // The range set is full. Release the stale reservations from before the last reboot, and search again.
             None if store.release_old_reservations()? => {}
@@ -280,8 +274,7 @@ fn reserve_next<F: FileSystem>(
     Err(Error::Exhausted { set: set.to_string() })
 }
 
-/// Returns a range set's next free address after `last`. Skips the gateways. Also skips an address if `find_lan_user`
-/// reports that the host or its router has it.
+/// Returns a range set's next free address after `last`. Skips the gateways. Also skips the addresses of LAN users.
 ///
 /// The callback `first_unreserved(from, to)` must return the first address in `from..=to` that has no reservation.
 pub(crate) fn next_free(

@@ -1,9 +1,7 @@
 //! Determines when this host was booted. An address reservation from before the boot can be released, because its
 //! container cannot be running.
 //!
-//! Each reservation is a file, so its modification time shows its age. The boot time is calculated as the wall clock
-//! minus the uptime. That result shifts when the clock is adjusted, so this module also consults the kernel's boot id
-//! and the oldest file in /run.
+//! Each reservation is a file, so its modification time shows its age.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -43,15 +41,13 @@ pub(crate) struct Boot {
 }
 
 impl Boot {
-    /// Calculates when this host was booted.
     pub(crate) fn of_this_host() -> Self {
-        // The boot time is the wall clock minus the uptime. It must not come out too late, or a running container's
-        // reservation could seem older than the boot, and be released. So read the wall clock first: a pause between
-        // the two reads then only makes the result earlier.
+        // The boot time must not come out too late, or a running container's reservation could seem older than the
+        // boot, and be released. So read the wall clock first: a pause between the two reads then only makes the result
+        // earlier.
         let now = wall_clock();
         let time = now.saturating_sub(read_clock(ClockId::CLOCK_BOOTTIME));
-        // `stale_cutoff` needs a tmpfs, whose oldest file dates from early in this boot. Inside a container, /run may
-        // not be a tmpfs, so /dev is the fallback.
+        // Inside a container, /run may not be a tmpfs, so /dev is the fallback.
         Self { time, id: read_id().unwrap_or_default(), tmpfs_directories: &["/run", "/dev"] }
     }
 
@@ -61,7 +57,8 @@ impl Boot {
         Self { time, id: 1, tmpfs_directories: &[] }
     }
 
-    /// Whether `time`, a boot time that an earlier process has saved, is within one second of this boot's time.
+    /// Whether `time`, a boot time that an earlier process has saved, is this boot's time, within
+    /// [`BOOT_TIME_TOLERANCE`].
     pub(crate) fn is_at(&self, time: i64) -> bool {
         self.time.abs_diff(time) <= BOOT_TIME_TOLERANCE
     }
@@ -127,7 +124,6 @@ fn read_clock(clock: ClockId) -> i64 {
     clock_gettime(clock).map_or(0, |time| time.num_nanoseconds())
 }
 
-/// Converts seconds and nanoseconds to nanoseconds.
 pub(crate) fn nanoseconds(seconds: i64, rest: i64) -> i64 {
     seconds.saturating_mul(1_000_000_000).saturating_add(rest)
 }

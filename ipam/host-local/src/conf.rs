@@ -1,7 +1,4 @@
 //! Parses and validates the configuration of the IPAM plugin `host-local`.
-//!
-//! A *range* is a subnet, or a part of one, from which addresses are assigned. A *range set* is a list of ranges, and a
-//! container gets one address from each set. For example, a dual-stack network has one IPv4 set and one IPv6 set.
 
 use std::path::PathBuf;
 
@@ -19,7 +16,6 @@ use crate::store::{FindLanUser, Paths};
 /// The settings that ADD, CHECK and STATUS need.
 #[derive(Debug, Clone)]
 pub(crate) struct Conf {
-    /// The range sets. Each attachment gets one address from each set.
     pub(crate) sets: Vec<RangeSet>,
     /// The routes, which are copied to the result.
     pub(crate) routes: Vec<Route>,
@@ -27,11 +23,7 @@ pub(crate) struct Conf {
     pub(crate) resolv_conf: Option<PathBuf>,
     /// The static addresses that the runtime or the user requests, without duplicates.
     pub(crate) requested: Vec<Address>,
-    /// Whether a static address affects the choice of the next dynamic address.
-    ///
-    /// `host-local` assigns addresses round-robin. By default, if ADD reserves the static address 10.1.2.50, the next
-    /// search for a free address begins at 10.1.2.51. With the configuration key `cnm.dev/keep-next-address`, the next
-    /// search begins where it would have begun without that ADD. cnm's podman and Docker drivers set this key.
+    /// Whether a static address affects the choice of the next dynamic address ([`KEEP_NEXT_ADDRESS`]).
     pub(crate) next_search: NextSearch,
     /// Checks whether the host or its router uses an address, so that no container gets it. The check is active only if
     /// the containers are connected directly to the host's LAN.
@@ -53,8 +45,6 @@ impl Conf {
             }
         }
 
-        // The range sets come from three places: the runtime's `ipRanges`, the single range in `ipam.subnet`, and
-        // `ipam.ranges`.
         let mut sets = Vec::new();
         if let Some(runtime) = &runtime {
             read_sets(&runtime.list("ipRanges")?, &mut sets)?;
@@ -86,7 +76,7 @@ impl Conf {
 }
 
 /// Removes the addresses in `ipam.auxiliaryAddresses`, which other machines use, from the range sets. Fails if one of
-/// them is also in `requested`, the static addresses that the container asks for.
+/// them is also in `requested`.
 fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested: &[Address]) -> Result<(), Error> {
     let Some(addresses) = keys::AUXILIARY_ADDRESSES.get(ipam)? else { return Ok(()) };
     for (name, entry) in addresses.entries()? {

@@ -1,8 +1,6 @@
 //! The errors of the IPAM plugin `host-local`, and their CNI error codes.
 //!
 //! Errors that the reference plugin also reports keep its wording, because container runtimes match on these strings.
-//!
-//! A *range set* is one entry of the configuration key `ranges`. A container gets one address from each range set.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -20,7 +18,6 @@ pub const BROKEN_STORE: Code = Code::Other(103);
 /// CHECK does not find the reservation that ADD made.
 pub const DRIFT: Code = Code::Other(104);
 
-/// An error of host-local.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("{address} has been allocated to {container}, duplicate allocation is not allowed")]
@@ -55,7 +52,6 @@ impl Error {
         }
     }
 
-    /// Creates the error for a path that is unusable because of `reason`.
     pub(crate) fn broken(path: &Path, reason: &'static str) -> Self {
         Self::Broken { path: path.display().to_string(), reason }
     }
@@ -69,7 +65,6 @@ impl Error {
         }
     }
 
-    /// Returns the CNI error code.
     pub(crate) fn code(&self) -> Code {
         match self {
             Self::Duplicate { .. } => DUPLICATE,
@@ -85,7 +80,6 @@ impl Error {
     }
 }
 
-/// Joins the messages of several errors with semicolons.
 pub(crate) fn join(errors: &[Error]) -> String {
     let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
     texts.join("; ")

@@ -1,5 +1,5 @@
-//! The file operations of the plugin `host-local`, which stores each reserved address in a file. The operations form a
-//! trait, so that tests can make each of them fail.
+//! The file operations of the plugin `host-local`. The operations form a trait, so that tests can make each of them
+//! fail.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -34,7 +34,7 @@ impl From<fs::Metadata> for Stat {
     }
 }
 
-/// The system calls on files. The default methods make the real calls; tests override them to inject faults.
+/// The system calls on files. The default methods make the real calls.
 pub(crate) trait FileSystem {
     /// Opens the network's lock file, and creates it if it is missing.
     fn open_lock(&self, path: &Path) -> io::Result<File> {
@@ -48,7 +48,6 @@ pub(crate) trait FileSystem {
         system::lock::lock_file(file)
     }
 
-    /// Creates a directory and its parents.
     fn create_directory(&self, path: &Path) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(path)
     }
@@ -69,7 +68,6 @@ pub(crate) trait FileSystem {
         Ok(utimensat(AT_FDCWD, path, &TimeSpec::UTIME_OMIT, &time, UtimensatFlags::FollowSymlink)?)
     }
 
-    /// Opens a file to read it.
     fn open(&self, path: &Path) -> io::Result<File> {
         // `O_NONBLOCK`: if the path is a FIFO, open(2) must not wait for its writer.
         OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)
@@ -118,7 +116,6 @@ pub(crate) trait FileSystem {
         fs::rename(from, to)
     }
 
-    /// Deletes a file.
     fn delete(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
     }
@@ -134,7 +131,6 @@ pub(crate) trait FileSystem {
     }
 }
 
-/// The real file system of this host.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct HostFiles;
 

@@ -1,4 +1,4 @@
-//! Moves and deletes the files in which the networks of the default `dataDir` remember each address's last container.
+//! Moves and deletes the files in which the networks of the default `dataDir` list their holders.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! Remembers which container had each address last, so that a restarted or replaced container gets its address back.
 //!
-//! That container is the address's *holder*. The file `.<network>.ips` lists the holders, and only decides which free
-//! address ADD prefers. It reserves nothing, so a missing or damaged file never makes a CNI call fail.
+//! The file `.<network>.ips` lists the holders, and only decides which free address ADD prefers. It reserves nothing,
+//! so a missing or damaged file never makes a CNI call fail.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -14,7 +14,7 @@ use crate::address::Address;
 use crate::file_system::FileSystem;
 use crate::locked_store::LockedStore;
 
-/// The maximum number of released addresses that a network remembers, each with the container that had it last.
+/// The maximum number of released addresses that a network remembers.
 pub(crate) const MAX_RELEASED: usize = 1000;
 /// The maximum length of a saved container id or name, in characters. Longer values are truncated.
 const MAX_WORD: usize = 255;
@@ -90,7 +90,7 @@ pub enum RequestKind {
     Anonymous,
 }
 
-/// An address, and the container that has it or had it last. It is saved as a line like
+/// An address and its *holder*: the container that has the address, or had it last. It is saved as a line like
 /// `10.1.2.3 released named ID NAME`, followed by `restart` if the container has a restart policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holder {
@@ -134,10 +134,10 @@ impl fmt::Display for Holder {
     }
 }
 
-/// The current or last container of each address in a network. Each address has at most one entry.
+/// The holders of a network's addresses. Each address has at most one entry.
 #[derive(Debug, Default)]
 pub(crate) struct Holders {
-    /// The released addresses with their last containers, ordered from the oldest release to the newest.
+    /// The released addresses, ordered from the oldest release to the newest.
     pub(crate) released: Vec<Holder>,
     reserved: Vec<Holder>,
     /// Whether the file could not be read. It may then have other holders, and must not be replaced.
@@ -145,7 +145,7 @@ pub(crate) struct Holders {
 }
 
 impl Holders {
-    /// Reads from the network's `.ips` file which container has each address, or had it last.
+    /// Reads the network's `.ips` file.
     ///
     /// A reboot or GC frees addresses without updating this file, so the file may list a free address as reserved. Such
     /// addresses are treated as the most recently released ones.
@@ -170,14 +170,13 @@ impl Holders {
         holders
     }
 
-    /// Stores that ADD has reserved an address for a container.
+    /// Makes `identity` the holder of an address that ADD has reserved.
     pub(crate) fn reserve(&mut self, address: IpAddr, identity: &Identity, request_kind: RequestKind) {
         self.remove(address);
         self.reserved.push(Holder { address, identity: identity.clone(), request_kind, is_released: false });
     }
 
-    /// Stores that the reserved `address` belongs to the container `identity`, and replaces the identity that ADD has
-    /// stored. cnm's Docker driver needs this, because it learns a container's id only after ADD.
+    /// Makes `identity` the holder of the reserved `address`, in place of the identity that ADD has stored.
     pub(crate) fn identify(&mut self, address: IpAddr, identity: &Identity) {
         let request_kind = self.remove(address).map_or(RequestKind::Named, |holder| holder.request_kind);
         self.reserve(address, identity, request_kind);
@@ -204,7 +203,7 @@ impl Holders {
     }
 
     /// Writes the network's `.ips` file. It lists all reserved addresses and the [`MAX_RELEASED`] most recently
-    /// released ones, each with the container that has it or had it last.
+    /// released ones.
     pub(crate) fn write<F: FileSystem>(&self, store: &mut LockedStore<'_, F>) {
         if self.is_incomplete {
             return;

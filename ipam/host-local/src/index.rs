@@ -1,7 +1,7 @@
 //! The index of a network's reservations: a cache that says which addresses are reserved, and for which containers.
 //!
-//! The plugin `host-local` stores a network's reservations in a directory, with one file per reserved address. The
-//! index is a single file beside that directory, and saves the plugin from reading all these files on each call.
+//! The index is a single file beside the network's directory, and saves the plugin from reading all reservation files
+//! on each call.
 //!
 //! The index is used only while it matches the directory. After each change, the plugin sets the directory's
 //! modification time, and writes the same timestamp into the index. If a later call finds that the two timestamps
@@ -14,11 +14,6 @@
 //! - Another program ignores the directory's lock, and adds or removes a file while the plugin is running.
 //!
 //! So the plugin always reads an address's file before it reserves or releases the address.
-//!
-//! The index is a hash table with two kinds of entries:
-//!
-//! - A container entry maps the hash of a container id to one of the container's addresses.
-//! - A bitmap entry covers 128 consecutive addresses, and has a bit set for each reserved address.
 //!
 //! The index file consists of *pages* of 4 KiB. Page 0 is the header, and each other page is one bucket of the hash
 //! table. A call reads only the pages that it needs. Reading the whole table would be slow: each CNI call is a new
@@ -43,7 +38,7 @@ const MAGIC: u128 = u64::from_le_bytes(*b"cnmIPA\0\x02") as u128;
 /// The size of a page in the index file. A page has 127 entries and a checksum.
 const PAGE_SIZE: usize = 4096;
 
-/// An entry of the hash table, as `[key, value]`. There are two kinds:
+/// An entry of the index's hash table, as `[key, value]`. There are two kinds:
 ///
 /// - `[hash of a container id, address]` says that the address is reserved for the container.
 /// - `[address / 128, bitmap]` says which of 128 consecutive addresses are reserved, with one bit for each address.
@@ -69,7 +64,6 @@ impl Header {
     }
 }
 
-/// The index of one network's reservations.
 #[derive(Debug)]
 pub(crate) struct Index<'a, F> {
     files: &'a F,
@@ -103,7 +97,7 @@ pub(crate) struct EarlierIndex<'a, F> {
 
 impl<'a, F: FileSystem> Index<'a, F> {
     /// Builds an index in memory. `reservations` has one pair for each reservation file: the address, and the file's
-    /// content. `oldest_mtime` is the oldest modification time among the containers' reservation files.
+    /// content.
     pub(crate) fn new(files: &'a F, reservations: &[(Address, String)], oldest_mtime: i64) -> Self {
         // Plan about 16 reservations per page, which leaves room for later reservations.
         let page_count = (reservations.len() as u64 / 16).next_power_of_two().max(16);
@@ -217,8 +211,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
         None
     }
 
-    /// Stores that `address` is reserved. `content` is the text of the reservation file, which usually names the
-    /// container that has the address.
+    /// Marks `address` as reserved. `content` is the text of the reservation file.
     pub(crate) fn insert(&mut self, address: Address, content: &str) {
         if let Reservation::Container { id, .. } = Reservation::parse(content) {
             let key = container_key(id);
@@ -281,8 +274,7 @@ fn read_page(files: &impl FileSystem, file: &File, number: u64) -> Option<Vec<En
     (*saved_checksum == checksum(entries)).then(|| entries.iter().filter(|[_, value]| *value != 0).copied().collect())
 }
 
-/// Writes `entries` and their checksum to the page `number`. Omits each entry `[key, 0]`, because the value 0 marks an
-/// empty slot.
+/// Writes `entries` and their checksum to the page `number`. Omits each entry `[key, 0]`.
 ///
 /// Fails if the entries do not fit into the page. The next call of the plugin then builds a larger index.
 fn write_page(files: &impl FileSystem, file: &File, number: u64, entries: &[Entry]) -> io::Result<()> {

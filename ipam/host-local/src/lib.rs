@@ -1,17 +1,7 @@
 //! The IPAM plugin `host-local`: assigns addresses from ranges, and stores the reservations in files on this host.
 //!
-//! A *reservation* is a file that is named after an address, and contains a container id and an interface name. The
-//! plugin uses the same files and the same lock as the reference plugin, so both can work on one directory at the same
-//! time.
-//!
-//! The main modules are:
-//!
-//! - `conf` and `range` read the configuration.
-//! - `allocate` chooses an address.
-//! - `store` and `locked_store` read and write a network's reservations.
-//! - `index` caches the reservations in one file, so that ADD and DEL stay fast in a large network.
-//! - `holders` remembers each address's *holder*: the container that has the address or had it last. This lets a
-//!   restarted container get its address back.
+//! The plugin uses the same files and the same lock as the reference plugin, so both can work on one directory at the
+//! same time.
 //!
 //! The public functions let other parts of cnm, such as its Docker driver, use the reservations directly.
 
@@ -94,8 +84,8 @@ pub fn recent_containers(network: &str, time: Duration) -> Result<Vec<String>, E
     Ok(containers)
 }
 
-/// Returns a network's released addresses that are still free, each with its last container. The most recently released
-/// address comes first.
+/// Returns a network's released addresses that are still free, each with its holder. The most recently released address
+/// comes first.
 pub fn earlier_holders(network: &str) -> Result<Vec<Holder>, Error> {
     let Some(store) = open_default(network) else { return Ok(Vec::new()) };
     // Not `lock_existing`: a reboot may have deleted the network's directory, but not its holders.
@@ -104,8 +94,8 @@ pub fn earlier_holders(network: &str) -> Result<Vec<Holder>, Error> {
     Ok(released.into_iter().rev().filter(|holder| store.is_free(holder.address.into())).collect())
 }
 
-/// Stores which container has these reserved addresses, so that it gets them back after a restart. cnm's Docker driver
-/// needs this, because it learns a container's id only after ADD.
+/// Makes `identity` the holder of these reserved addresses, so that it gets them back after a restart. cnm's Docker
+/// driver needs this, because it learns a container's id only after ADD.
 pub fn set_holder(network: &str, addresses: impl Iterator<Item = IpAddr>, identity: &Identity) -> Result<(), Error> {
     let Some(store) = open_default(network) else { return Ok(()) };
     let Some(mut store) = store.lock_existing()? else { return Ok(()) };
@@ -129,12 +119,9 @@ pub fn forget_ipv6_holders(network: &str, containers: &[&Identity]) -> Result<()
     Ok(())
 }
 
-/// Executes ADD, and gives the container its earlier addresses back if they are free. `identity` is the container's id
-/// and name, by which its earlier addresses are found.
+/// Executes ADD, and gives the container its earlier addresses back if they are free. They are found by `identity`.
 ///
-/// `request_kind` is saved with each address. It says how the runtime has requested the address: for a known container,
-/// as a static address, or anonymously. cnm's Docker driver uses this later, when it has to guess which container is
-/// starting.
+/// `request_kind` is saved with each address.
 pub fn add_for(request: &Request, identity: &Identity, request_kind: RequestKind) -> Result<AddResult, Error> {
     add_with(request, |store, conf, attachment| {
         let mut holders = Holders::read(store);
@@ -184,7 +171,6 @@ impl Plugin for HostLocal {
     }
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
-        // With `ipam.args.stableAddresses`, a restarted container gets its earlier addresses back.
         if has_stable_addresses(request) {
             return add_for(request, &Identity::of_request(request), RequestKind::Named);
         }
@@ -198,8 +184,7 @@ impl Plugin for HostLocal {
         let Some(mut store) = store.lock_existing()? else { return Ok(()) };
         let attachment = request.attachment();
         let owned = store.owned_by(&attachment)?;
-        // If no reservation names this interface, release the container's reservations that name no interface. The
-        // reference plugin wrote such reservations before version 0.7.
+        // If no reservation names this interface, release the container's reservations that name no interface.
         let addresses = if owned.with_ifname.is_empty() { owned.without_ifname } else { owned.with_ifname };
         if has_stable_addresses(request) && !addresses.is_empty() {
             let identity = Identity::of_request(request);
@@ -273,11 +258,8 @@ impl Plugin for HostLocal {
         let valid: HashSet<(&str, &str)> =
             valid.iter().map(|attachment| (attachment.container.trim(), attachment.ifname.as_str())).collect();
         let valid_ids: HashSet<&str> = valid.iter().map(|(id, _)| *id).collect();
-        // Delete half-written files (`Incomplete`), and keep files with unknown content (`Other`), such as an
-        // administrator's note.
         store.retain(&mut |reservation, _| match reservation {
             Reservation::Incomplete => false,
-            // Before version 0.7, the reference plugin stored no interface name, so compare only the container id.
             Reservation::Container { id, ifname: "" } => valid_ids.contains(id),
             Reservation::Container { id, ifname } => valid.contains(&(id, ifname)),
             Reservation::Other => true,
@@ -297,7 +279,6 @@ impl Plugin for HostLocal {
     }
 }
 
-/// Returns the `Store` with the address reservations of a CNI request's network.
 fn open(request: &Request) -> Result<Store<HostFiles>, Error> {
     Ok(Store::on_host(paths(request)?))
 }

@@ -1,16 +1,7 @@
 //! Reads and changes a network's address reservations under the network's lock, for ADD, DEL, CHECK and GC.
 //!
-//! Each network has a directory. A *reservation* is a file in it that is named after an address. The file contains the
-//! container id and interface name that have the address.
-//!
-//! The *index* is a cache of all reservations, so that a call need not read every file. It stores the directory's
-//! modification time, and is valid only while the directory still has that time. An invalid index is rebuilt from the
-//! files.
-//!
-//! The files survive a reboot, but the containers do not. So the reservations from before the last boot are released
-//! when the network is first locked after the boot.
-//!
-//! A *range set* is one entry of `ipam.ranges`. A container gets one address from each range set.
+//! The reservation files survive a reboot, but the containers do not. So the reservations from before the last boot are
+//! released when the network is first locked after the boot.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -33,7 +24,7 @@ const REREAD_INTERVAL: u64 = 60_000_000_000;
 /// The maximum number of attempts to lock a network. An attempt fails if another program deletes the lock file.
 const MAX_LOCK_ATTEMPTS: usize = 100;
 
-/// The addresses that are reserved for one container interface.
+/// The addresses that are reserved for one attachment.
 #[derive(Debug, Default)]
 pub(crate) struct OwnedAddresses {
     /// The addresses whose reservation file has both the container id and the interface name.
@@ -43,8 +34,8 @@ pub(crate) struct OwnedAddresses {
     pub(crate) without_ifname: Vec<Address>,
 }
 
-/// A network's address reservations, while this process holds the network's lock. Dropping the value saves the index
-/// (the cache of the reservation files), and releases the lock.
+/// A network's address reservations, while this process holds the network's lock. Dropping the value saves the index,
+/// and releases the lock.
 #[derive(Debug)]
 pub(crate) struct LockedStore<'a, F: FileSystem> {
     store: &'a Store<F>,
@@ -57,9 +48,8 @@ pub(crate) struct LockedStore<'a, F: FileSystem> {
 }
 
 impl<F: FileSystem> Store<F> {
-    /// Releases the reservations that predate the last boot, and rebuilds the index (the cache of the reservation
-    /// files). This always happens when a network is first locked after a boot, because an index from an earlier boot
-    /// is invalid.
+    /// Releases the reservations that predate the last boot, and rebuilds the index. This always happens when a network
+    /// is first locked after a boot, because an index from an earlier boot is invalid.
     ///
     /// Normally, a file predates the boot if its timestamp is older than the boot. But if the clock was set back at
     /// boot, old files look new. The index file from the earlier boot reveals such files in two cases:
@@ -73,7 +63,6 @@ impl<F: FileSystem> Store<F> {
         let now = wall_clock();
         let mut earlier = Index::open_from_earlier_boot(files, &paths.index, directory, boot);
         self.retain(&mut |reservation, modified| {
-            // Keep every file that does not name a container.
             let Reservation::Container { id, .. } = reservation else { return true };
             let predates_boot = modified < cutoff
                 || earlier.as_mut().is_some_and(|earlier| {
@@ -118,9 +107,8 @@ impl<F: FileSystem> Store<F> {
 }
 
 impl<'a, F: FileSystem> LockedStore<'a, F> {
-    /// Creates the `LockedStore` after `lock` has been acquired, and opens the index (the cache of the reservation
-    /// files). If the index is missing or outdated, rebuilds it and releases the reservations from before the last
-    /// boot.
+    /// Creates the `LockedStore` after `lock` has been acquired, and opens the index. If the index is missing or
+    /// outdated, rebuilds it and releases the reservations from before the last boot.
     fn new(store: &'a Store<F>, lock: File) -> Result<Self, Error> {
         let Store { files, paths, boot, .. } = store;
         let directory = files.stat(&paths.directory).map_err(|source| Error::io("stat", &paths.directory, source))?;
@@ -137,7 +125,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         Ok(Self { store, directory, index, errors, _lock: lock })
     }
 
-    /// Returns the addresses that are reserved for a container interface. Unreadable files are skipped, and reported in
+    /// Returns the addresses that are reserved for an attachment. Unreadable files are skipped, and reported in
     /// `errors`.
     pub(crate) fn owned_by(&mut self, attachment: &AttachmentId) -> Result<OwnedAddresses, Error> {
         loop {
@@ -162,9 +150,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
                     Reservation::Incomplete | Reservation::Other => contradicts_index = true,
                 }
             }
-            // `index` caches the reservation files, but it can be wrong. For example, another program may overwrite a
-            // file. That does not change the directory's modification time, so the index still looks valid. If the
-            // index disagrees with a file or is damaged, rebuild it and search again, but only once.
+            // The index still looks valid after another program has overwritten a file. If the index disagrees with a
+            // file or is damaged, rebuild it and search again, but only once.
             let is_index_reliable = !contradicts_index && !self.index.is_damaged;
             if is_index_reliable || self.index.is_rebuilt() {
                 return Ok(owned);
@@ -173,14 +160,10 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         }
     }
 
-    /// Returns the function that checks whether a given address belongs to the host or its router. Such an address has
-    /// no reservation, but must not be given to a container.
     pub(crate) fn lan_user_finder(&self) -> FindLanUser {
         self.store.find_lan_user
     }
 
-    /// Checks whether the host or its router has `address`. Returns "the host" or "the host's router" for an error
-    /// message, or `None` if neither has it.
     pub(crate) fn find_lan_user(&self, address: Address) -> Result<Option<&'static str>, cni_protocol::Error> {
         (self.store.find_lan_user)(address.into())
     }
@@ -219,13 +202,13 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         }
     }
 
-    /// Reads all reservation files again, and rebuilds their cache (the index).
+    /// Reads all reservation files again, and rebuilds the index.
     pub(crate) fn rebuild_index(&mut self) -> Result<(), Error> {
         self.retain(&mut |_, _| true)
     }
 
     /// Reads all reservation files, and deletes the reservations for which `keep` returns false. Also rebuilds the
-    /// index, which caches these files.
+    /// index.
     ///
     /// The second argument of `keep` is the file's modification time, in nanoseconds since 1970.
     pub(crate) fn retain(&mut self, keep: &mut dyn FnMut(Reservation<'_>, i64) -> bool) -> Result<(), Error> {
@@ -243,7 +226,6 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         if self.index.oldest_mtime >= cutoff && wall_clock().abs_diff(self.index.built_at) < REREAD_INTERVAL {
             return Ok(false);
         }
-        // `Other` is a file that names no container, such as an administrator's note. It is never released.
         self.retain(&mut |reservation, modified| modified >= cutoff || reservation == Reservation::Other)?;
         Ok(true)
     }
@@ -256,8 +238,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         LastReserved { set, file, content }
     }
 
-    /// Saves `address` as the last reserved address of a range set (an entry of `ipam.ranges`). Errors are ignored,
-    /// because the saved address only decides where the next search for a free address begins.
+    /// Saves `address` as the last reserved address of a range set. Errors are ignored, because the saved address only
+    /// decides where the next search for a free address begins.
     pub(crate) fn set_last_reserved(&self, last: &LastReserved, address: Address) {
         let text = address.to_string();
         let _ignored = match &last.file {
@@ -268,13 +250,12 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         };
     }
 
-    /// Whether an address is free according to the index, the cache of the reservation files.
+    /// Whether an address is free according to the index.
     pub(crate) fn is_free(&mut self, address: Address) -> bool {
         self.index.next_free(address, address).is_some()
     }
 
-    /// Reads the lines that say which container had each address last. If an address has several lines, the last one is
-    /// the newest.
+    /// Reads the lines that list the holders. If an address has several lines, the last one is the newest.
     pub(crate) fn read_holders(&self) -> Result<String, Error> {
         let Store { files, paths, .. } = self.store;
         let mut content = Vec::new();
@@ -289,7 +270,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         Ok(String::from_utf8_lossy(&content).into_owned())
     }
 
-    /// Replaces the lines that say which container had each address last.
+    /// Replaces the lines that list the holders.
     pub(crate) fn write_holders(&mut self, content: &str) -> Result<(), Error> {
         let Store { files, paths, .. } = self.store;
         if let Some(holders) = &paths.persistent_holders {
@@ -308,8 +289,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
             }
         }
 
-        // `replace` changes the modification time of the network's directory, which invalidates the saved index (the
-        // cache of the reservation files). Mark the index as changed, so that `drop` saves it with the new time.
+        // `replace` changes the modification time of the network's directory, which invalidates the saved index. Mark
+        // the index as changed, so that `drop` saves it with the new time.
         self.index.is_changed = true;
         self.replace(&paths.holders, content).map_err(|error| Error::io("write", &paths.holders, error))
     }

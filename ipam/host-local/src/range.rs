@@ -1,9 +1,5 @@
 //! Validates the address ranges in `host-local`'s configuration, and defines the order in which their addresses are
 //! assigned.
-//!
-//! A *range* is the part of a subnet from `rangeStart` to `rangeEnd`. The key `ranges` lists *range sets*, each with
-//! one or more ranges. An attachment gets one address from each set, for example one IPv4 and one IPv6 address. The
-//! *reference plugin* is the CNI project's `host-local`, which this plugin replaces.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -21,7 +17,7 @@ pub(crate) struct RangeConf {
     pub(crate) gateway: Option<IpAddr>,
 }
 
-/// A validated address range, with defaults filled in.
+/// A validated range: the part of a subnet from `rangeStart` to `rangeEnd`, with defaults filled in.
 ///
 /// In the subnet 10.1.0.0/24, for example, `start` and `gateway` default to 10.1.0.1, and `end` to 10.1.0.254.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,7 +93,6 @@ impl Range {
         Ok(Self { subnet, start, end, gateway })
     }
 
-    /// Whether an address is in the range.
     pub(crate) fn contains(&self, address: Address) -> bool {
         (self.start..=self.end).contains(&address)
     }
@@ -123,7 +118,8 @@ impl fmt::Display for Range {
     }
 }
 
-/// Ranges of one address family. Each attachment gets one address from the set. There is at least one range.
+/// A *range set*: one entry of `ipam.ranges`, with ranges of one address family. Each attachment gets one address from
+/// the set. There is at least one range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RangeSet(Vec<Range>);
 
@@ -179,7 +175,6 @@ impl RangeSet {
         self.0.iter().find(|range| range.contains(address) && range.gateway != address).copied()
     }
 
-    /// Whether the set has IPv4 addresses.
     pub(crate) fn is_v4(&self) -> bool {
         self.0.first().is_some_and(|range| range.start.is_v4())
     }

@@ -1,12 +1,10 @@
 //! Formats and parses the content of a reservation file.
 //!
-//! `host-local` reserves an address by creating a file that is named after the address. The file names a container id
-//! and an interface name. The CNI project's `host-local` plugin uses the same format.
+//! The CNI project's `host-local` plugin uses the same format.
 
 use cni_protocol::AttachmentId;
 
-/// The separator between the container id and the interface name in a reservation file. The CNI project's `host-local`
-/// plugin uses the same separator.
+/// The separator between the container id and the interface name in a reservation file.
 const SEPARATOR: &str = "\r\n";
 
 /// Returns the content of a reservation file: the container id and the interface name, on two lines.
@@ -14,7 +12,7 @@ pub(crate) fn file_content(attachment: &AttachmentId) -> String {
     format!("{}{SEPARATOR}{}", attachment.container, attachment.ifname)
 }
 
-/// The parsed content of a reservation file, the file that `host-local` creates for each reserved address.
+/// The parsed content of a *reservation*: the file that `host-local` creates for a reserved address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reservation<'a> {
     /// The reservation file is empty or contains NUL bytes, because its writer was killed or the power failed. The
@@ -29,7 +27,6 @@ pub(crate) enum Reservation<'a> {
 }
 
 impl<'a> Reservation<'a> {
-    /// Parses the content of a reservation's file.
     pub(crate) fn parse(content: &'a str) -> Self {
         let content = content.trim();
         if content.is_empty() || content.contains('\0') {

@@ -1,8 +1,5 @@
 //! The CNI command STATUS for `host-local`: checks whether an ADD would find a free address. It never waits for the
 //! network's lock, and changes no file.
-//!
-//! Each reserved address is a file in the network's directory. The *index* is a cache file that lists these
-//! reservations.
 
 use std::io;
 use std::path::Path;
@@ -25,14 +22,12 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
     }
 
     let Store { files, paths, boot, find_lan_user } = store;
-    // Read the index (the cache of reserved addresses) only if the network's lock is free. A process that holds the
-    // lock may be writing the index. If the lock is not free, `directory` is `None`, and the index file is skipped.
+    // Read the index only if the network's lock is free. A process that holds the lock may be writing the index.
     let lock = files.open(&paths.lock).ok().filter(|lock| lock.try_lock_shared().is_ok());
     let directory = if lock.is_some() { files.stat(&paths.directory).ok() } else { None };
     let mut index = match directory.and_then(|directory| Index::open(files, &paths.index, &directory, boot)) {
         Some(index) => index,
-        // The index file cannot be used, so build an index in memory by reading all reservation files. `retain` deletes
-        // none of them, because the callback always returns `true`.
+        // The index file cannot be used, so build an index in memory by reading all reservation files.
         None => store.retain(&mut |_, _| true)?.0,
     };
     let index_predates_boot = || {

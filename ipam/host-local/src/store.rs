@@ -3,11 +3,10 @@
 //! The layout is the same as the reference plugin's. The directory `<dataDir>/<network>/` contains:
 //!
 //! - One file per reservation. It is named after the address, and contains the container's id and interface name.
-//! - `last_reserved_ip.<N>` for each range set (an entry of the configuration's `ranges`).
+//! - `last_reserved_ip.<N>` for each range set.
 //! - The file `lock`.
 //!
-//! cnm keeps two more files outside of that directory: an index of the reservations, and a list of the containers that
-//! last had each address.
+//! cnm keeps two more files outside of that directory: the index, and the list of holders.
 //!
 //! Reservations are not synced to the disk: after a power failure no container is running, so none of them is needed.
 
@@ -23,7 +22,6 @@ use crate::file_system::{FileSystem, HostFiles};
 use crate::index::Index;
 use crate::reservation::Reservation;
 
-/// The default of `dataDir`.
 pub(crate) const DATA_DIR: &str = model::keys::host_local::DATA_DIR.default();
 /// The directory for the files that must survive a reboot. podman's `tmpfiles.d` empties [`DATA_DIR`] at each boot.
 pub(crate) const PERSISTENT_DIR: &str = "/var/lib/cni";
@@ -32,24 +30,22 @@ pub(crate) const PERSISTENT_DIR: &str = "/var/lib/cni";
 const ENXIO: i32 = 6;
 
 /// The substitute content for a reservation file that cannot be read, for example because it is a directory or a
-/// socket. It parses as `Reservation::Other` (a file that names no container), so the address stays reserved.
+/// socket. It parses as `Reservation::Other`, so the address stays reserved.
 const UNREADABLE: &str = "not a readable file";
 
-/// Where the files of a network are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Paths {
-    /// The directory of the network.
     pub(crate) directory: PathBuf,
     /// The file for flock(2).
     pub(crate) lock: PathBuf,
-    /// The index file, a cache that saves reading all reservations. It is outside of the network's directory, because
-    /// the reference plugin reads every file in that directory.
+    /// The index file. It is outside of the network's directory, because the reference plugin reads every file in that
+    /// directory.
     pub(crate) index: PathBuf,
-    /// The file in `dataDir` that says which container had each address last.
+    /// The file in `dataDir` that lists the holders.
     pub(crate) holders: PathBuf,
     /// With the default `dataDir`, the file in [`PERSISTENT_DIR`] that takes the place of `holders`.
     pub(crate) persistent_holders: Option<PersistentFile>,
-    /// The temporary file for atomic writes: new content is written here, and the file is then renamed to its target.
+    /// The temporary file for atomic writes.
     pub(crate) temporary: PathBuf,
 }
 
@@ -87,12 +83,10 @@ impl Paths {
         })
     }
 
-    /// Returns the file of an address's reservation.
     pub(crate) fn reservation(&self, address: Address) -> PathBuf {
         self.directory.join(address.to_string())
     }
 
-    /// Returns the file with the last address that was reserved in a range set.
     pub(crate) fn last_reserved(&self, set: usize) -> PathBuf {
         self.directory.join(format!("last_reserved_ip.{set}"))
     }
@@ -162,8 +156,6 @@ impl<F: FileSystem> Store<F> {
     ) -> Result<(Index<'_, F>, Vec<Error>), Error> {
         let mut reservations = Vec::new();
         let mut errors = Vec::new();
-        // The modification time of the oldest container reservation that is kept. The index stores this time, so that
-        // later calls can tell whether a reservation may be from before the last boot.
         let mut oldest = i64::MAX;
 
         // `visit` returns the file's content if the address stays reserved, and `None` if the address is free.
