@@ -1,4 +1,4 @@
-//! Parses and validates the configuration of the IPAM plugin `static`, which assigns fixed addresses to a container.
+//! Parses and validates the configuration of the IPAM plugin `static`.
 //!
 //! The addresses normally come from `ipam.addresses` and from `CNI_ARGS`. If the runtime requests addresses in
 //! `runtimeConfig.ips` or `args.cni.ips`, only the requested addresses are used.
@@ -49,8 +49,7 @@ const fn ip(address: ipnet::IpNet, gateway: Option<std::net::IpAddr>) -> Ip {
     Ip { address, gateway, interface: None }
 }
 
-/// Returns the addresses in `runtimeConfig.ips`, or else in `args.cni.ips`. They replace the configured addresses.
-/// Returns `None` if both lists are empty.
+/// Returns the addresses in `runtimeConfig.ips`, or else in `args.cni.ips`. Returns `None` if both lists are empty.
 fn requested(request: &Request) -> Result<Option<Vec<Ip>>, Error> {
     for source in request.runtime_config()?.into_iter().chain(request.args_cni()?) {
         let list = source.list("ips")?;
