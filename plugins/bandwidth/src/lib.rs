@@ -1,10 +1,6 @@
 //! The CNI plugin `bandwidth`: limits the traffic between a container and the host, in both directions.
 //!
 //! This crate parses the configuration. `model::Shaping` computes the parameters of the kernel's queueing disciplines.
-//!
-//! The plugin does not change the kernel itself. Its method `adjust` returns a description of what ADD must set up,
-//! `cleanups` lists what DEL and GC must remove, and `needs` lists the kernel features that STATUS checks. The crate
-//! `lifecycle` does that work.
 
 #![forbid(unsafe_code)]
 
@@ -47,8 +43,7 @@ and subnets in the configuration take precedence.";
         };
         let endpoint = vec![Resource::Shaping(shaping)];
 
-        // A qdisc shapes only the packets that a link sends. So the container's outgoing packets, which the host's veth
-        // receives, are redirected through an ifb device. The result lists that device.
+        // The result lists the ifb device through which the container's outgoing packets are redirected.
         if egress.is_some() {
             let name = attachment.ifb_name();
             let mac = attachment.ifb_mac().to_string();
@@ -70,9 +65,7 @@ and subnets in the configuration take precedence.";
             features.push(KernelFeature::U32);
         }
         let need = Need::KernelFeatures(features);
-        // If the runtime passes the limits, a missing kernel feature affects only the containers that have limits. Wrap
-        // the need in `Need::ForSome`, so that STATUS reports code 51 (limited connectivity) instead of code 50 (not
-        // available).
+        // If the runtime passes the limits, a missing kernel feature affects only the containers that have limits.
         vec![if runtime_passes_limits { Need::ForSome(Box::new(need)) } else { need }]
     }
 
