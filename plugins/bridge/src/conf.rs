@@ -1,7 +1,6 @@
 //! Parses and checks the configuration of a bridge network.
 //!
-//! An *endpoint* is a container's interface in the network. The driver `vxlan-overlay` builds on a bridge network, and
-//! uses this parser, too.
+//! The driver `vxlan-overlay` builds on a bridge network, and uses this parser, too.
 
 use std::net::IpAddr;
 
@@ -40,7 +39,7 @@ pub enum OtherHosts {
     None,
     /// Other hosts learn the MAC address from the container's frames, so ADD sends gratuitous ARP.
     Learn,
-    /// A control plane, such as `overlay-agent`, advertises a container's MAC address to the other hosts.
+    /// A control plane advertises a container's MAC address to the other hosts.
     ///
     /// Each host's bridge answers ARP requests for remote containers itself, and does not forward gratuitous ARP. The
     /// ARP caches on other hosts would therefore miss a change of a MAC address. So in this mode, an IP address must
@@ -52,7 +51,6 @@ pub enum OtherHosts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the configuration has these independent switches")]
 pub struct Bridge {
-    /// The name of the bridge device.
     pub(crate) bridge: String,
     /// Whether the bridge must already exist. ADD then fails instead of creating it.
     pub(crate) unmanaged: bool,
@@ -77,7 +75,7 @@ pub struct Bridge {
     pub(crate) mtu: Option<u32>,
     pub(crate) hairpin: bool,
     pub(crate) promisc: bool,
-    /// Whether the container's bridge port is isolated: it exchanges no frames with other isolated ports.
+    /// Whether the container's bridge port is isolated.
     pub(crate) isolated_port: bool,
     /// Whether the container's frames are dropped if their source is not its own MAC address (`macspoofchk`).
     pub(crate) spoof_check: bool,
@@ -95,14 +93,12 @@ pub struct Bridge {
     pub(crate) vlan_filtering: bool,
     /// Whether the container's bridge port also stays in the default VLAN, 1 (`preserveDefaultVlan`).
     pub(crate) keep_default_vlan: bool,
-    /// Whether the network is internal: nothing is forwarded between the network and other interfaces. The reference
-    /// plugin does not have this key.
+    /// Whether the network is internal. The reference plugin does not have this key.
     pub(crate) internal: bool,
     /// Whether endpoints can reach each other (inter-container communication). The reference plugin does not have this
     /// key.
     pub(crate) icc: bool,
     pub(crate) other_hosts: OtherHosts,
-    /// The name of the IPAM plugin, such as `host-local`.
     pub(crate) ipam: Option<String>,
     /// The key `dns`, which replaces the DNS settings of the IPAM plugin.
     pub(crate) dns: Option<Dns>,
@@ -238,12 +234,7 @@ impl Bridge {
     }
 
     /// Returns the filter for connections from outside of the network. The filter depends on the gateway mode of
-    /// `family`.
-    ///
-    /// Returns `None` in two cases, in which no filter is needed:
-    /// - The network has no gateway mode, so it accepts all connections.
-    /// - The network is internal, so another rule drops all connections from outside.
-    ///
+    /// `family`. Without a mode, there is none.
     pub(crate) fn inbound(&self, family: Family) -> Option<Inbound> {
         match self.gateway_modes[family as usize]? {
             // An internal network needs no rule for inbound connections: another rule drops all its forwarded packets.

@@ -17,7 +17,6 @@ pub(crate) fn add_gateways_and_routes(network: &Bridge, ipam_result: &mut AddRes
     for ip in &mut ipam_result.ips {
         let family = Family::of(ip.address.addr());
         if network.is_gateway && !network.has_gateway(family) {
-            // This address family has the gateway mode `isolated`, in which the host has no address in the network.
             ip.gateway = None;
         } else if network.is_gateway && ip.gateway.is_none() {
             ip.gateway = first_address(ip.address);

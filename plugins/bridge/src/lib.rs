@@ -2,15 +2,6 @@
 //!
 //! One end of the veth pair is a port of the bridge, and the other end is the container's interface.
 //!
-//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. Three methods of
-//! the trait [`Driver`] return the descriptions:
-//!
-//! - `network` describes the bridge.
-//! - `endpoint` describes a container's veth pair.
-//! - `join` describes the addresses, routes and firewall rules for the IPAM plugin's result.
-//!
-//! The *sandbox* is the container's network namespace.
-//!
 //! The driver `vxlan-overlay` builds on this driver, and extends the bridge to other hosts (see [`OtherHosts`]).
 
 #![forbid(unsafe_code)]
@@ -71,7 +62,6 @@ It also reads the common keys ipam and dns.";
     }
 
     fn endpoint(&self, attachment: &AttachmentId, mac: Mac) -> Endpoint {
-        // `port` is the name of the veth pair's end on the host.
         let port = attachment.host_link();
         let mac = self.mac.unwrap_or(mac);
         let peer = Peer { name: attachment.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) };
@@ -111,8 +101,6 @@ It also reads the common keys ipam and dns.";
             interfaces: vec![host_interface(self.bridge.clone()), host_interface(attachment.host_link()), in_sandbox],
             ..ipam_result
         };
-        // Setting `Join::port` makes ADD wait until the container's bridge port forwards frames. Do not wait if the
-        // container's interface stays down (`disableContainerInterface`).
         let mut join = Join { port: (!self.stay_down).then(|| attachment.host_link()), ..Join::default() };
         if let Some(dns) = &self.dns {
             result.dns.clone_from(dns);
@@ -175,7 +163,6 @@ It also reads the common keys ipam and dns.";
     }
 }
 
-/// Returns the entry for a host interface in the `interfaces` of the CNI result.
 fn host_interface(name: String) -> Interface {
     Interface { name, ..Interface::default() }
 }
@@ -252,16 +239,12 @@ impl Bridge {
             {
                 Some(Mac::of_ip(address.addr().into()))
             }
-            // Always derive the MAC address in an overlay with a control plane like `overlay-agent`, except with DHCP.
-            // Such an overlay does not forward gratuitous ARP to other hosts. So the ARP caches there stay valid only
-            // if an IP address always has the same MAC address.
             (OtherHosts::ControlPlane, ips) if ipam != Some(PluginKind::Dhcp) => main_address(ips).map(Mac::of_ip),
             _ => None,
         }
     }
 
-    /// Returns the resources that make the host the network's gateway: the gateway addresses, and IP forwarding. All
-    /// containers of the network share them.
+    /// Returns the resources that make the host the network's gateway: the gateway addresses, and IP forwarding.
     fn gateway_resources(&self, ipam_result: &AddResult) -> Vec<SharedResource> {
         if !self.is_gateway {
             return Vec::new();
