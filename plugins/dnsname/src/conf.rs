@@ -1,5 +1,4 @@
-//! Parses the configuration of the plugin `dnsname`, and collects the DNS names under which other containers find the
-//! container.
+//! Parses the configuration of the plugin `dnsname`, and collects the container's DNS names.
 
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Command, Error, Request};
@@ -24,13 +23,9 @@ pub struct DnsName {
     pub(crate) domain: Option<String>,
     /// The key `internal`, if it is set: whether queries must not be forwarded to upstream servers.
     pub(crate) internal: Option<bool>,
-    /// The value of `runtimeConfig.gatewayOnly`. It is set if the container runtime has its own DNS server at
-    /// 127.0.0.11, as Docker does. `cnm-resolver` then leaves that address to the runtime, and answers only at the
-    /// gateway addresses and at 169.254.53.53.
+    /// The value of `runtimeConfig.gatewayOnly` ([`model::DnsEntry::gateway_only`]).
     pub(crate) gateway_only: bool,
-    /// Whether the command is ADD. The plugin reads the upstream DNS servers from prevResult only during ADD. Later
-    /// commands get ADD's final result, in which this plugin has replaced those servers with `cnm-resolver`'s
-    /// addresses.
+    /// Whether the command is ADD, the only one whose prevResult lists the upstream DNS servers.
     pub(crate) is_add: bool,
 }
 

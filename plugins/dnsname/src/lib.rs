@@ -1,11 +1,8 @@
-//! The CNI plugin `dnsname`: containers of a network find each other by name. They query the daemon `cnm-resolver` (the
-//! *resolver*) at 127.0.0.11. It forwards queries for other names to *upstream* servers.
+//! The CNI plugin `dnsname`: containers of a network find each other by name. They query the daemon `cnm-resolver` at
+//! 127.0.0.11. It forwards queries for other names to upstream servers.
 //!
 //! This crate only parses the configuration and describes a container's DNS entry. The crate `resolver-client` writes
 //! the entry to the files that the resolver reads, and starts the resolver.
-//!
-//! The plugin implements the trait [`Chained`]. The method `adjust` gets the previous plugin's result (prevResult), and
-//! returns the DNS entry that ADD must create. The method `cleanups` lists what DEL and GC must remove.
 
 #![forbid(unsafe_code)]
 
@@ -65,7 +62,6 @@ runtimeConfig, and cnm-resolver answers only at 169.254.53.53 and at the host's 
             names: self.names.clone(),
             domain: self.domain.clone(),
             addresses: result.ips.iter().map(|ip| ip.address.addr()).collect(),
-            // `None` keeps the upstream servers that the first ADD has saved.
             forward: knows_upstream.then(|| upstream.collect()),
             servers: gateways,
             internal,
@@ -94,11 +90,11 @@ runtimeConfig, and cnm-resolver answers only at 169.254.53.53 and at the host's 
     }
 }
 
-/// Infers from the routes and routing rules whether the network is internal, which means that containers cannot connect
-/// to the outside. `gateways` are the network's gateway addresses that this host has.
+/// Infers from the routes and routing rules whether the network is internal. `gateways` are the network's gateway
+/// addresses that this host has.
 ///
 /// This is the default for `dnsname`'s key `internal`. It has to be inferred because `dnsname` cannot read the
-/// configuration of the main plugin, such as `bridge`, where the user makes a network internal.
+/// configuration of the main plugin, where the user makes a network internal.
 fn is_internal(
     previous: &AddResult,
     attachment: &AttachmentId,
@@ -110,8 +106,8 @@ fn is_internal(
     }
     let has_host_link = previous.interfaces.iter().any(|interface| interface.sandbox.is_empty());
     if has_host_link && !gateways.is_empty() {
-        // The host is the network's gateway. The main plugin (such as `bridge`) creates policy routing rules for such a
-        // network only if the network is internal. So look for one of these rules.
+        // The host is the network's gateway. The main plugin creates policy routing rules for such a network only if
+        // the network is internal.
         return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&attachment.network)));
     }
     // The container has no route out of the network, and the host is not its gateway, so treat the network as internal.
@@ -122,7 +118,6 @@ fn is_internal(
 
 /// Returns the gateways in `previous` that are addresses of this host.
 fn gateways_on_host(previous: &AddResult, attachment: &AttachmentId, host: &dyn Host) -> Result<Vec<IpAddr>, Error> {
-    // Find the host's interface that leads to the container, such as the bridge.
     let Some(device) = host_device(previous, attachment, host)? else { return Ok(Vec::new()) };
     let Some(link) = host.link(&LinkName::Name(device))? else { return Ok(Vec::new()) };
     // List the link's addresses instead of looking up a local route: the kernel creates the route to a new IPv6 address
