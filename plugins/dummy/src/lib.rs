@@ -1,10 +1,5 @@
 //! The network driver `dummy`: each container gets an interface that drops all packets. The container has an IP
 //! address, but is not connected to anything.
-//!
-//! This crate only describes kernel objects; the crate `lifecycle` creates, checks and deletes them. The method
-//! `endpoint` describes the container's interface. The method `join` describes the interface's addresses and routes.
-//!
-//! In these methods, `sandbox` is the container's network namespace.
 
 #![forbid(unsafe_code)]
 
@@ -19,7 +14,6 @@ use model::{
 /// A dummy network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dummy {
-    /// The type of the IPAM plugin, such as `host-local`.
     ipam: Option<String>,
     dns: Dns,
 }
@@ -63,7 +57,6 @@ it. It reads the common keys ipam (required) and dns.";
         let interface =
             Interface { name: attachment.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
-        // All addresses belong to entry 0 of `result.interfaces`.
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
 
         // Skip IPv6 duplicate address detection: a dummy interface has no neighbours that could have the address.
