@@ -14,8 +14,7 @@ pub(crate) struct AttachedContainer {
     pub(crate) device: Option<String>,
     /// Whether the containers of the network can share firewall rules.
     ///
-    /// This requires that the main plugin, such as `bridge`, is cnm's. Only cnm's main plugins remove the shared rules
-    /// on the DEL of the network's last container.
+    /// This requires that the main plugin is cnm's ([`is_attached_by_cnm`]).
     pub(crate) shares_rules: bool,
 }
 
@@ -30,8 +29,6 @@ impl AttachedContainer {
         ingress: Ingress,
         host: &dyn Host,
     ) -> Result<Self, Error> {
-        // An address refers to its interface by an index into `prevResult.interfaces`. Check that the index is in
-        // range.
         for (position, ip) in result.ips.iter().enumerate() {
             let Some(index) = ip.interface else { continue };
             let count = result.interfaces.len();

@@ -1,5 +1,4 @@
-//! Parses the configuration of the plugin `firewall`, which lets a container's traffic pass on a host that drops
-//! forwarded packets by default.
+//! Parses the configuration of the plugin `firewall`.
 
 use std::path::Path;
 
@@ -15,15 +14,11 @@ const MAX_CHAIN_NAME: usize = 28;
 /// The plugin `firewall`, with its parsed and validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Firewall {
-    /// `backend`: how the rules that accept the containers' traffic are written, for example with nftables or iptables.
+    /// `backend`: how the rules that accept the containers' traffic are written.
     pub(crate) forwarding_backend: ForwardingBackend,
     /// `ingressPolicy`: which other containers may reach the network's containers.
     pub(crate) ingress: Ingress,
-    /// `acceptPublishedPorts`: whether cnm adds accept rules for published ports to a firewall whose policy or
-    /// catch-all rule would drop them.
-    ///
-    /// If `None`, the same key in `/etc/cni/cnm-firewall.json` applies. If that is unset too, the value is true unless
-    /// ufw is active.
+    /// `acceptPublishedPorts`: see [`model::Forwarding::accepts_published`].
     pub(crate) accepts_published: Option<bool>,
     /// `iptablesAdminChainName`: the chain for the administrator's own rules, which is evaluated first.
     pub(crate) admin_chain: String,

@@ -1,9 +1,5 @@
 //! The CNI plugin `firewall`: accepts the forwarded traffic of a container where firewall rules of other programs
 //! (Docker, kube-proxy) would drop it. With `ingressPolicy` it also isolates networks from each other.
-//!
-//! This crate changes nothing on the host. It parses the configuration, and describes the rules, which the crate
-//! `netfilter` then creates. The method `adjust` returns what ADD must set up for one container, and the method
-//! `cleanups` returns what DEL and GC must remove.
 
 #![forbid(unsafe_code)]
 
@@ -33,12 +29,8 @@ container. The host's settings are in /etc/cni/cnm-firewall.json.";
 
     fn adjust(&self, attachment: &AttachmentId, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
         let container = AttachedContainer::parse(&previous, attachment, self.ingress, host)?;
-        // `endpoint` collects the objects that ADD sets up for this container.
         let mut endpoint = Vec::new();
-        // If `ingressPolicy` is `isolated`, set the flag `isolated` on the container's bridge port.
-        //
-        // `shares_rules` is true if one of cnm's own plugins has attached the container to a shared device, such as a
-        // bridge. Only then is the port's name known to be `attachment.host_link()`.
+        // Only with `shares_rules` is the port's name known to be `attachment.host_link()`.
         if container.shares_rules && self.ingress == Ingress::Isolated {
             // Firewall rules alone cannot isolate the containers on one bridge: the rules see packets between two ports
             // of a bridge only if `bridge-nf-call-iptables` is 1.
