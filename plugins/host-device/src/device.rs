@@ -22,7 +22,6 @@ pub(crate) enum Device {
     Mac(Mac),
     /// Directory of a device in `/sys`.
     Directory(PathBuf),
-    /// PCI address.
     Pci(String),
 }
 

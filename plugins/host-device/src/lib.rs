@@ -1,9 +1,5 @@
 //! The network driver `host-device`: gives an interface of the host to a container, for example a network card or one
 //! of its virtual functions (SR-IOV). DEL gives it back.
-//!
-//! This crate only describes kernel objects; the crate `lifecycle` creates, checks and deletes them. The method
-//! [`Driver::endpoint`] describes the container's interface. Once the IPAM plugin has assigned addresses,
-//! [`Driver::join`] describes the addresses and routes. The *sandbox* is the container's network namespace.
 
 #![forbid(unsafe_code)]
 
@@ -23,7 +19,6 @@ pub struct HostDevice {
     name: String,
     /// A program in the container drives the card (DPDK), so the kernel has no interface for it.
     uses_dpdk: bool,
-    /// The type of the IPAM plugin, if the configuration has one.
     ipam: Option<String>,
     dns: Dns,
 }
@@ -42,8 +37,8 @@ It also reads the common keys ipam and dns.";
             Command::Add | Command::Check | Command::Status => Some(Device::of_request(request)?),
             Command::Del | Command::Gc | Command::Version => None,
         };
-        // Decide whether a DPDK program drives the device. For a PCI device, its kernel driver shows this. For any
-        // other device, the configuration key `DPDKMode` decides.
+        // For a PCI device, its kernel driver shows whether DPDK is used. For any other device, the configuration key
+        // `DPDKMode` decides.
         let dpdk_mode = keys::DPDK_MODE.read(&request.conf())?;
         let uses_dpdk = device.as_ref().is_some_and(|device| device.has_dpdk_driver().unwrap_or(dpdk_mode));
         let name = match device {
@@ -69,10 +64,8 @@ It also reads the common keys ipam and dns.";
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         if self.ipam.is_some() {
-            // The addresses belong to `interfaces[0]`, the only interface in the result.
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;
         }
-        // With DPDK, there is no interface to configure. Without an IPAM plugin, the interface is only brought up.
         let endpoint = match &self.ipam {
             _ if self.uses_dpdk => Vec::new(),
             Some(_) => link_resources(link, &result, Dad::Enabled),
