@@ -1,12 +1,5 @@
 //! The network driver `ipvlan`: each container gets an interface with its own IP addresses and the MAC address of a
 //! parent interface, such as the host's `eth0`.
-//!
-//! This crate only describes kernel objects. The crate `lifecycle` creates, checks and deletes them. Three methods
-//! return the descriptions:
-//!
-//! - `network` describes the parent interface, which all containers share.
-//! - `endpoint` describes the ipvlan interface in the container's network namespace (the *sandbox*).
-//! - `join` describes that interface's addresses and routes.
 
 #![forbid(unsafe_code)]
 
@@ -32,7 +25,6 @@ pub struct Ipvlan {
     mode: IpvlanMode,
     flag: IpvlanFlag,
     mtu: Option<u32>,
-    /// The type of the IPAM plugin, such as `host-local`.
     ipam: Option<String>,
     /// The result of the plugins before this one. Its addresses are used if there is no IPAM plugin.
     previous: AddResult,
@@ -50,11 +42,6 @@ interface, the parent. It also reads the common keys ipam and dns.";
         let command = request.command;
         let netns = if keys::LINK_IN_CONTAINER.read(&conf)? { Netns::Sandbox } else { Netns::Host };
         let previous = if command == Command::Add { request.prev_result()? } else { None };
-        // Choose the parent interface, in this order of preference:
-        // 1. the interface that the configuration names;
-        // 2. the interface in prevResult;
-        // 3. the interface of the default route.
-        //
         // Only ADD and STATUS look up the default route. With `linkInContainer`, the lookup must be done in the
         // container. STATUS has no container, so it then skips the lookup.
         let looks_up_default_route = command == Command::Add || (command == Command::Status && netns == Netns::Host);
@@ -114,13 +101,11 @@ interface, the parent. It also reads the common keys ipam and dns.";
         let ipam_result =
             if ipam_result.ips.is_empty() && self.ipam.is_none() { self.previous.clone() } else { ipam_result };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
-        // All addresses belong to the ipvlan interface, which has the index 0 in `result.interfaces`.
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
         Ok(Join { endpoint: announced_link_resources(&attachment.ifname, &result), result, ..Join::default() })
     }
 }
 
-/// Parses the key `mode` or `flag`.
 fn parse_word<T: FromStr<Err = &'static str>>(conf: &Node<'_>, key: &Key<Text>) -> Result<Option<T>, Error> {
     let text = key.read(conf)?;
     let key = key.name;
@@ -129,7 +114,7 @@ fn parse_word<T: FromStr<Err = &'static str>>(conf: &Node<'_>, key: &Key<Text>) 
     })
 }
 
-/// Returns the name of the only interface in prevResult. That interface is the parent if the configuration names none.
+/// Returns the name of the only interface in prevResult.
 fn only_interface(previous: &AddResult) -> Result<String, Error> {
     match &previous.interfaces[..] {
         [only] if !only.name.is_empty() => Ok(only.name.clone()),
