@@ -1,7 +1,4 @@
 //! The CNI plugin `loopback`: brings up `lo` in the container. containerd calls it for every container.
-//!
-//! This crate changes nothing itself. The method `endpoint` describes the wanted state of `lo`, and the crate
-//! `lifecycle` applies it. The method `join` describes the result of ADD.
 
 #![forbid(unsafe_code)]
 
@@ -26,14 +23,12 @@ It has no keys of its own.";
 
     fn endpoint(&self, _attachment: &AttachmentId, _mac: Mac) -> Endpoint {
         let lo = Resource::Up { netns: Netns::Sandbox, link: "lo".into() };
-        // As in the reference plugin, ADD fails if `lo` has any address other than a loopback address.
         Endpoint { link: None, resources: vec![Resource::OnlyLoopbackAddresses, lo] }
     }
 
     fn join(&self, _attachment: &AttachmentId, _sandbox: &str, _ipam_result: AddResult) -> Result<Join, Error> {
         Ok(match &self.previous {
             Some(previous) => Join { result: previous.clone(), ..Join::default() },
-            // List `lo` and its addresses in the result.
             None => Join { existing_links: Some(ExistingLinks::Loopback), ..Join::default() },
         })
     }
