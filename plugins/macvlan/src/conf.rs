@@ -50,7 +50,7 @@ pub struct Macvlan {
 }
 
 impl Macvlan {
-    /// Parses and checks a configuration. The parent defaults to the interface that has the default route.
+    /// Parses and checks a configuration.
     pub(crate) fn of_request(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
         let command = request.command;
@@ -128,7 +128,6 @@ impl Macvlan {
     }
 }
 
-/// Parses the key `mode`.
 fn mode(conf: &Node<'_>) -> Result<Option<MacvlanMode>, Error> {
     let text = keys::MODE.read(conf)?;
     text.parse().map(Some).map_err(|error| {

@@ -1,4 +1,4 @@
-//! Lets the host reach the containers (*endpoints*) of a macvlan network. The key `hostAccess` enables this.
+//! Lets the host reach the containers of a macvlan network. The key `hostAccess` enables this.
 //!
 //! The kernel does not pass frames between a macvlan and its parent. So the host cannot reach the containers through
 //! the parent, and needs a macvlan of its own.
@@ -21,7 +21,6 @@ use crate::Macvlan;
 /// `RT_SCOPE_LINK`: the containers are on the link, not behind a gateway.
 const SCOPE_LINK: u8 = 253;
 
-/// Describes the macvlan link `name`, through which the host reaches the network's containers.
 pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
     let sysctl = |key: &str, value: &str| (key.replace("LINK", name), value.to_owned());
     // Limit ARP on this macvlan to the macvlan's own address. By default, Linux would also use the parent interface's
@@ -38,7 +37,7 @@ pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
 }
 
 /// Describes what the host needs to reach a container: addresses on the host's macvlan `link`, and routes to the
-/// container's addresses `ips`. Appends them to `join`, which lists the kernel objects that ADD will create.
+/// container's addresses `ips`. Appends them to `join`.
 ///
 /// `host_addresses` is the value of the configuration key `hostAddress`.
 pub(crate) fn add_addresses_and_routes(
@@ -68,7 +67,7 @@ pub(crate) fn add_addresses_and_routes(
         // `force` replaces the link's earlier address, for example after `hostAddress` has changed.
         join.network.push(SharedResource::Address { link: link.to_owned(), address, force: true });
         join.endpoint.extend(container_ips.iter().map(|ip| {
-            // DEL finds this route by its metric, a hash of the container id and the interface name.
+            // DEL finds this route by its metric.
             let priority = attachment.route_metric();
             let scope = Some(SCOPE_LINK);
             let route = Route { priority, scope, ..Route::new(IpNet::from(ip.address.addr()), None) };

@@ -1,13 +1,5 @@
 //! The network driver `macvlan`: each container gets an interface with its own MAC address on the LAN of a parent
 //! interface, such as the host's `eth0`. The configuration calls the parent `master`.
-//!
-//! This crate only describes kernel objects; the crate `lifecycle` creates, checks and deletes them. Three methods of
-//! the trait `Driver` return the descriptions:
-//! - `network`: the links on the host that all containers share, such as the parent.
-//! - `endpoint`: the container's interface.
-//! - `join`: the container's addresses and routes, from the IPAM plugin's result.
-//!
-//! The *sandbox* is the container's network namespace.
 
 #![forbid(unsafe_code)]
 
@@ -23,7 +15,6 @@ use model::{
     Network, OwnerTag, Parent, Resource, SharedResource, network_group,
 };
 
-/// Index of the container's interface in the result's `interfaces`.
 const SANDBOX_INTERFACE: usize = 0;
 
 impl Driver for Macvlan {
@@ -100,9 +91,7 @@ MAC address. It also reads the common keys ipam and dns.";
                 // An internal network must not reach other networks, so drop default routes and routes via the gateway.
                 result.routes.retain(|route| !leaves_network(route, &result.ips));
             }
-            // Configure the link's addresses and routes, and let the kernel announce the addresses (gratuitous ARP) as
-            // soon as the link comes up. Unlike a bridge port, a macvlan passes frames from that moment on, so the
-            // announcement is not lost.
+            // Unlike a bridge port, a macvlan passes frames as soon as it is up, so the gratuitous ARP is not lost.
             join.endpoint.extend(announced_link_resources(link, &result));
             if self.host_access {
                 host_access::add_addresses_and_routes(
@@ -114,7 +103,6 @@ MAC address. It also reads the common keys ipam and dns.";
                 )?;
             }
         } else {
-            // Without an IPAM plugin, the link gets no addresses. Only bring it up.
             join.endpoint.push(Resource::Up { netns: Netns::Sandbox, link: link.clone() });
         }
         Ok(Join { result, ..join })
@@ -122,7 +110,6 @@ MAC address. It also reads the common keys ipam and dns.";
 }
 
 impl Macvlan {
-    /// Returns the parent of the endpoints' links, if it is known.
     fn parent(&self) -> Option<Parent> {
         match &self.uplink {
             Uplink::Parent(parent) => Some(parent.clone()),
@@ -137,8 +124,7 @@ impl Macvlan {
         format!("dm-{}", &OwnerTag::short_hash(&self.name)[..12])
     }
 
-    /// Returns the name of the macvlan that the option `hostAccess` creates on the host, so that the host and the
-    /// containers can reach each other.
+    /// Returns the name of the macvlan that the option `hostAccess` creates on the host.
     fn host_macvlan(&self) -> String {
         format!("mv-{}", &OwnerTag::short_hash(&self.name)[..12])
     }
