@@ -37,7 +37,6 @@ impl<const SIZE: usize> Arena<SIZE> {
         self.block.get().cast()
     }
 
-    /// Returns whether a pointer is in the block.
     fn contains(&self, pointer: *mut u8) -> bool {
         (self.base().addr()..self.base().addr() + SIZE).contains(&pointer.addr())
     }
@@ -107,7 +106,6 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
             // SAFETY: the pointer came from the system's allocator, with this layout.
             return unsafe { System.dealloc(pointer, layout) };
         }
-        // Only the most recent allocation can be reclaimed. Earlier allocations stay reserved until the process exits.
         let start = pointer.addr() - self.base().addr();
         let end = self.end(pointer, layout.size());
         // If this allocation is the most recent one, move `used` back to its start. Otherwise the exchange fails.

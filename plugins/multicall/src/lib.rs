@@ -20,7 +20,6 @@ static BUILT_IN_IPAM: &[&(dyn Plugin + Sync)] = &[&host_local::HostLocal, &stati
 pub fn run() -> ExitCode {
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
-    // `dhcp daemon` starts the DHCP client daemon instead of handling a CNI request.
     if arguments.next().is_some_and(|argument| argument == "daemon") && Path::new(&program).ends_with("dhcp") {
         return dhcp::run_daemon(arguments);
     }
@@ -49,6 +48,5 @@ pub fn run() -> ExitCode {
         &static_ipam::Static,
         &dhcp::Dhcp,
     ];
-    // `host-local-ipam` is an alias of `host-local`.
     serve_by_name(plugins, &[("host-local-ipam", "host-local")])
 }
