@@ -1,11 +1,4 @@
 //! The CNI plugin `none`, Docker's network "none": the container has the interface `lo` only.
-//!
-//! This crate changes nothing in the kernel. It only describes the desired state, by implementing the trait `Driver`:
-//!
-//! - `Driver::endpoint` requires that `lo` is up, and that no other interface is up.
-//! - `Driver::join` makes the result of ADD list `lo`.
-//!
-//! The crate `lifecycle` acts on this description: it brings `lo` up in ADD, and verifies the state in CHECK.
 
 #![forbid(unsafe_code)]
 
