@@ -17,8 +17,7 @@ const MAX_CHAIN_NAME: usize = 28;
 /// because every port adds nftables set elements on every host.
 const MAX_INGRESS_PORTS: usize = 20_000;
 
-/// The range from which nerdctl picks host ports automatically. Before 2.1.6, nerdctl detects used ports only in
-/// iptables rules.
+/// The range from which nerdctl picks host ports automatically.
 const NERDCTL_PORTS: RangeInclusive<u16> = 49_153..=60_999;
 
 /// The plugin `portmap`, with its parsed and validated configuration.
@@ -26,8 +25,7 @@ const NERDCTL_PORTS: RangeInclusive<u16> = 49_153..=60_999;
 pub struct Portmap {
     /// The firewall backend that publishes the ports. `None` if no rules have to be created.
     pub(crate) backend: Option<Backend>,
-    /// Whether the ports are published in iptables as well as in nftables. nerdctl before 2.1.6 needs this copy,
-    /// because it reads only the iptables rules to find out which host ports are in use.
+    /// Whether the ports are published in iptables as well as in nftables, for the ports in [`NERDCTL_PORTS`].
     pub(crate) copies_to_iptables: bool,
     /// Which packets to the published ports are masqueraded. The configuration keys `snat` and `masqAll` select this.
     pub(crate) masquerade: Hairpin,
@@ -41,7 +39,6 @@ pub struct Portmap {
     pub(crate) ingress: bool,
     /// Whether ADD accepts a host port that another container already uses ([`model::Publication::may_wait`]).
     pub(crate) may_wait: bool,
-    /// Whether a port that cannot be published causes an error or a warning, or is skipped silently.
     pub(crate) on_unusable_port: OnUnusablePort,
 }
 
@@ -158,7 +155,7 @@ impl Portmap {
 ///
 /// By default, ADD succeeds: the port stays with the other container, and passes to the new container when the other
 /// one is deleted. ADD fails instead in two cases:
-/// - The key `cnm.dev/strict-ports` is set. `cnm connect` and cnm's Docker and podman drivers set it.
+/// - The key `cnm.dev/strict-ports` is set.
 /// - The caller is nerdctl. nerdctl refuses used ports itself, but it looks for them only in the iptables rules. So it
 ///   can miss the ports that cnm publishes with nftables.
 fn refuses_used_ports(request: &Request) -> Result<bool, Error> {
@@ -192,7 +189,7 @@ fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Er
         .with_details("publish fewer ports, or set hostIP to publish them only on the container's host"))
 }
 
-/// Refuses the keys that cannot be combined with `ingress`, which publishes the ports on all hosts of an overlay.
+/// Refuses the keys that cannot be combined with `ingress`.
 ///
 /// - `conditionsV4` and `conditionsV6` restrict which packets reach a port. The other hosts do not get this
 ///   configuration, so they could not apply the restrictions.

@@ -1,8 +1,4 @@
 //! The CNI plugin `portmap`: publishes ports of a container on the host, like `docker run -p`.
-//!
-//! This crate changes nothing itself. It parses the configuration and describes the published ports, and the crate
-//! `netfilter` creates the rules. The method `adjust` returns what ADD must set up, and the method `cleanups` returns
-//! what DEL and GC must remove.
 
 #![forbid(unsafe_code)]
 
@@ -40,18 +36,13 @@ runtimeConfig.portMappings: [{hostPort, containerPort, protocol (tcp, udp, sctp)
             let msg =
                 format!("prevResult.ips: {} has no IP address, so its ports cannot be published", attachment.ifname);
             let advice = "the plugin before portmap must give the container an address: see its \"ipam\"";
-            // `report` normally prints only a warning, and ADD succeeds. It returns the error if the caller insists
-            // that all ports are published, as `cnm connect` does.
             self.on_unusable_port.report(Error::config(msg).with_details(advice))?;
             return Ok(Adjustment { result: previous, ..Adjustment::default() });
         }
 
         let ports = mappings::select(&self.mappings, &targets, self.on_unusable_port)?;
-        // `device` is the host's interface that leads to the container, usually the bridge.
         let device = host_device(&previous, attachment, host).map_err(|error| Error::internal(error.to_string()))?;
 
-        // `network` collects the objects that the network's containers share, and `endpoint` this container's own
-        // objects.
         let mut network = Vec::new();
         let mut endpoint = Vec::new();
         for target in targets {
@@ -72,7 +63,6 @@ runtimeConfig.portMappings: [{hostPort, containerPort, protocol (tcp, udp, sctp)
                 may_wait: self.may_wait,
             };
             network.extend(route_localnet(&publication));
-            // Before 2.1.6, nerdctl looks for used ports only in iptables, so it needs a copy of the rules there.
             if self.copies_to_iptables {
                 let copy = Publication { backend: Backend::Iptables, ..publication.clone() };
                 endpoint.push(Resource::Firewall(Intent::Publish(publication)));
@@ -103,9 +93,8 @@ runtimeConfig.portMappings: [{hostPort, containerPort, protocol (tcp, udp, sctp)
 
 /// Describes the setup inside a container whose ports are published on all hosts (`ingress`).
 ///
-/// When another host forwards a connection to this container, it DNATs the connection to an *ingress address*: a
-/// virtual address that stands for the container. So the container needs NAT rules that redirect such connections to
-/// its real address. It also needs routes for the replies.
+/// When another host forwards a connection to this container, it DNATs the connection to an ingress address. So the
+/// container needs NAT rules that redirect such connections to its real address. It also needs routes for the replies.
 fn ingress_resources(attachment: &AttachmentId, previous: &AddResult) -> [Resource; 2] {
     let ips = addresses_of(previous, &attachment.ifname);
     let sources = ips.iter().map(|ip| Source { address: ip.address, gateway: ip.gateway }).collect();

@@ -1,7 +1,4 @@
 //! Parses `runtimeConfig.portMappings`, the ports that the container runtime wants to publish.
-//!
-//! [`parse`] reads the mappings, and [`select`] keeps those that fit the container's address families. A mapping that
-//! cannot be published is called *unusable*. [`OnUnusablePort`] decides whether such a mapping is an error.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -43,7 +40,6 @@ impl OnUnusablePort {
         })
     }
 
-    /// Returns `error`, prints it as a warning, or ignores it.
     pub(crate) fn report(self, error: Error) -> Result<(), Error> {
         match self {
             Self::Refuse => return Err(error),
@@ -56,8 +52,8 @@ impl OnUnusablePort {
 
 /// Parses and validates `runtimeConfig.portMappings`. Duplicates are removed.
 pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
-    // `defaultHostIP` is the host address for mappings that have no `hostIP`. Treat 0.0.0.0 as unset, because in Docker
-    // this value is the default, and means all IPv4 and IPv6 addresses.
+    // Treat a `defaultHostIP` of 0.0.0.0 as unset, because in Docker this value is the default, and means all IPv4 and
+    // IPv6 addresses.
     let default_host_ip =
         parse_host_ip(&request.conf(), keys::DEFAULT_HOST_IP.name)?.filter(|host| *host != Ipv4Addr::UNSPECIFIED);
     let Some(runtime) = request.runtime_config()? else { return Ok(Vec::new()) };
@@ -102,7 +98,6 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
     Ok(mappings)
 }
 
-/// Returns whether nerdctl has sent the request.
 pub(crate) fn is_nerdctl(request: &Request) -> bool {
     request.args.contains("NERDCTL_CNI_DHCP_HOSTNAME=")
 }
