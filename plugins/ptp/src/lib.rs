@@ -1,9 +1,5 @@
 //! The network driver `ptp`: a veth pair connects each container to the host, without a bridge. The host has a route to
 //! each container, and is the containers' gateway.
-//!
-//! This crate only describes kernel objects; the crate `lifecycle` creates, checks and deletes them. The method
-//! [`Driver::endpoint`] describes the veth pair. Once the IPAM plugin has returned its result, [`Driver::join`]
-//! describes the addresses, routes and masquerading. The *sandbox* is the container's network namespace.
 
 #![forbid(unsafe_code)]
 
@@ -37,8 +33,7 @@ pub struct Ptp {
     dns: Option<Dns>,
     /// The subnets in `unreachableSubnetsFile`, such as a Kubernetes cluster's pod subnets.
     ///
-    /// For each subnet, ADD creates an `unreachable` route with a very high metric on the host. If the real route to
-    /// the subnet is missing, this route keeps the packets from leaking through the default route.
+    /// For each subnet, ADD creates a [`Route::unreachable`] on the host.
     unreachable_subnets: Vec<IpNet>,
 }
 
@@ -82,7 +77,6 @@ the containers. It also reads the common keys ipam (required) and dns.";
         // Set `accept_ra` to 0 before the link is up, so that a container's router advertisements cannot configure the
         // host.
         let initial_sysctls = vec![(format!("net/ipv6/conf/{host_end}/accept_ra"), "0".to_owned())];
-        // The link group (`ip link show group`) marks the veth as an endpoint of this network.
         let group = network_group(&attachment.network);
         let link = LinkSpec { mtu: self.mtu, group, initial_sysctls, ..LinkSpec::veth(&host_end, peer) };
         Endpoint { link: Some(link), resources: vec![Resource::Up { netns: Netns::Host, link: host_end }] }
@@ -94,12 +88,10 @@ the containers. It also reads the common keys ipam (required) and dns.";
         let in_sandbox =
             Interface { name: attachment.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![host, in_sandbox], ..ipam_result };
-        // In the result, assign all addresses to the container's end of the veth pair, which is `interfaces[1]`.
         assign_interface(&mut result, self.ipam.as_deref(), 1)?;
         if let Some(dns) = &self.dns {
             result.dns.clone_from(dns);
         }
-        // If the IPAM plugin names no gateway, use the first address of the subnet.
         for ip in &mut result.ips {
             ip.gateway = ip.gateway.or_else(|| first_address(ip.address));
         }
@@ -184,9 +176,8 @@ fn routes_of_address(ip: &Ip) -> Option<[Route; 2]> {
     ])
 }
 
-/// Returns whether a next hop is in one of the container's subnets, but is not a gateway. With `ptp`, only the gateway
-/// is on-link, and the rest of the subnet is routed through it. So the kernel accepts a route via such a hop only with
-/// the flag `onlink`.
+/// Returns whether a next hop is in one of the container's subnets, but is not a gateway. The kernel accepts a route
+/// via such a hop only with the flag `onlink`.
 fn needs_onlink(hop: IpAddr, ipam_result: &AddResult) -> bool {
     ipam_result.ips.iter().any(|ip| ip.address.contains(&hop))
         && ipam_result.ips.iter().all(|ip| ip.gateway != Some(hop))
