@@ -1,9 +1,5 @@
 //! The CNI plugin `sbr`, source-based routing: a container with several interfaces sends each packet through the
 //! interface that has the packet's source address.
-//!
-//! This crate changes nothing in the kernel itself. It parses the configuration, and implements the trait `Chained`:
-//! the method `adjust` describes the routing that ADD must set up, and `cleanups` lists what DEL must remove. The crate
-//! `lifecycle` makes these changes.
 
 #![forbid(unsafe_code)]
 
@@ -34,7 +30,6 @@ impl Chained for SourceRouter {
 sbr: source-based routing. If a packet's source address belongs to the interface, the packet leaves
 through that interface. By default, each address gets an unused routing table, and the interface's
 routes are moved there. List sbr after the plugin that creates the interface.";
-    /// The error message for a call without prevResult.
     const UNCHAINED: &'static str = "This plugin must be called as chained plugin";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
@@ -89,7 +84,6 @@ impl SourceRouter {
     }
 }
 
-/// Parses the key `gateways`.
 fn parse_gateways(conf: &Node<'_>) -> Result<Vec<IpAddr>, Error> {
     let list = keys::GATEWAYS.read(conf)?.iter().map(Node::as_ip).collect::<Result<Vec<_>, _>>()?;
     let ipv4_count = list.iter().filter(|gateway| gateway.is_ipv4()).count();
