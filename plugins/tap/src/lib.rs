@@ -1,10 +1,5 @@
 //! The network driver `tap`: each container gets a tap device, which a program in the container opens. A virtual
 //! machine in the container uses the tap as its network card.
-//!
-//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes:
-//!
-//! - `endpoint` describes the tap device in the container's network namespace (the *sandbox*).
-//! - `join` adds the addresses and routes from the IPAM plugin's result.
 
 #![forbid(unsafe_code)]
 
@@ -71,7 +66,6 @@ It also reads the common keys ipam and dns.";
         let link = LinkSpec {
             netns: Netns::Sandbox,
             master: self.bridge.clone(),
-            // Prefer the MAC address that the user has requested (`self.mac`). The parameter `mac` is only a default.
             mac: Some(self.mac.unwrap_or(mac)),
             mtu: self.mtu,
             group: network_group(&attachment.network),
@@ -85,10 +79,7 @@ It also reads the common keys ipam and dns.";
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         let resources = if self.ipam.is_some() {
-            // All addresses belong to the tap, which has the index 0 in `result.interfaces`.
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;
-            // The tap gets the addresses and routes in `result`. The kernel announces the addresses to the tap's
-            // neighbours when the link comes up.
             announced_link_resources(link, &result)
         } else {
             vec![Resource::Up { netns: Netns::Sandbox, link: link.clone() }]
