@@ -16,7 +16,6 @@ use regex_lite::Regex;
 /// The path of the sysctl allowlist. As with the reference plugin, it cannot be configured.
 const ALLOWLIST: &str = "/etc/cni/tuning/allowlist.conf";
 
-/// The regular expressions in the allowlist file.
 pub(crate) struct Allowlist(Vec<Regex>);
 
 impl Allowlist {
@@ -44,7 +43,6 @@ impl Allowlist {
         Ok(Self(lines.map(compile).collect::<Result<_, _>>()?))
     }
 
-    /// Fails if the sysctl `key` is not allowed.
     pub(crate) fn check(&self, key: &str) -> Result<(), Error> {
         if self.0.iter().any(|line| line.is_match(key)) {
             return Ok(());

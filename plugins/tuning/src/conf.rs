@@ -1,6 +1,5 @@
-//! Parses the configuration of the plugin `tuning`, which sets a container's sysctls and the attributes of its
-//! interface, such as the MTU. Most keys can also be given in the object `args.cni`, which overrides the top-level
-//! keys.
+//! Parses the configuration of the plugin `tuning`. Most keys can also be given in the object `args.cni`, which
+//! overrides the top-level keys.
 
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Command, Error, Request};
@@ -28,7 +27,6 @@ pub struct Tuner {
     pub(crate) directory: String,
 }
 
-/// Parses and validates the configuration in `request`.
 pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     let conf = request.conf();
     let directory = keys::DATA_DIR.read(&conf)?.to_owned();
@@ -105,8 +103,8 @@ fn sysctl_entries<'a>(sources: &[&Node<'a>]) -> Result<Vec<SysctlEntry<'a>>, Err
 
 /// Returns the paths and values of the sysctls.
 ///
-/// An entry of `args.cni` overrides the configuration's entry. Within either of the two, it is an error to spell one
-/// sysctl in two ways (`net.core.somaxconn`, `net/core/somaxconn`), because it is unclear which value is meant.
+/// Within one source, it is an error to spell one sysctl in two ways (`net.core.somaxconn`, `net/core/somaxconn`),
+/// because it is unclear which value is meant.
 fn parse_sysctls(entries: &[SysctlEntry<'_>], ifname: &str) -> Result<Vec<(String, String)>, Error> {
     let mut sysctls: Vec<ParsedSysctl> = Vec::with_capacity(entries.len());
     for SysctlEntry { source, key, value } in entries {

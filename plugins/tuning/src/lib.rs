@@ -1,8 +1,4 @@
 //! The CNI plugin `tuning`: sets sysctls of a container and attributes of its interface, such as MAC and MTU.
-//!
-//! This crate parses the configuration, but does not change the kernel. The method `adjust` returns a description of
-//! what ADD must set up for the container's interface, and `cleanups` lists what DEL and GC must undo. The crate
-//! `lifecycle` does that work: it saves the original attributes, changes them, and restores them on DEL.
 
 #![forbid(unsafe_code)]
 
@@ -33,7 +29,6 @@ regular expression that may match any part of the name. To allow exactly one sys
     fn adjust(&self, attachment: &AttachmentId, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
         let Self { sysctls, attributes, unreachable, directory } = self;
         let mut result = previous;
-        // Update the container's interface in the result, so that it shows the new MAC address and MTU.
         let is_tuned_link =
             |link: &&mut cni_protocol::Interface| link.name == attachment.ifname && !link.sandbox.is_empty();
         for link in result.interfaces.iter_mut().filter(is_tuned_link) {
@@ -48,8 +43,8 @@ regular expression that may match any part of the name. To allow exactly one sys
             attributes: *attributes,
             directory: directory.clone(),
         };
-        // An `unreachable` route does not disappear with the interface, so DEL must delete it. To let DEL recognise the
-        // route, its metric is a hash of the container id and the interface name.
+        // An `unreachable` route does not disappear with the interface, so DEL must delete it. DEL recognises the route
+        // by its metric.
         let routes = unreachable
             .iter()
             .map(|subnet| Route { priority: attachment.route_metric(), ..Route::new(subnet.trunc(), None) });
