@@ -1,9 +1,6 @@
 //! The network driver `vlan`: the container gets an IEEE 802.1Q VLAN interface on a parent interface (the key
 //! `master`), with the parent's MAC address. The kernel allows only one interface per parent and VLAN id, so a network
 //! can have only one container on each host.
-//!
-//! This crate only describes the kernel objects that a container needs. The crate `lifecycle` creates, checks and
-//! deletes them.
 
 #![forbid(unsafe_code)]
 
@@ -57,13 +54,11 @@ same MAC address. Only one container per host can join each VLAN; for more, use 
         self.ipam.as_deref()
     }
 
-    /// Describes what the network needs: an existing parent interface.
     fn network(&self) -> Network {
         let master = |Parent { name, netns }: &Parent| SharedResource::Parent {
             netns: *netns,
             name: name.clone(),
             mtu: self.mtu,
-            // ADD does not create a missing parent.
             created_as: None,
         };
         Network {
@@ -73,7 +68,6 @@ same MAC address. Only one container per host can join each VLAN; for more, use 
         }
     }
 
-    /// Describes the VLAN interface in the container's network namespace (`Netns::Sandbox`).
     fn endpoint(&self, attachment: &AttachmentId, _mac: Mac) -> Endpoint {
         let link = LinkSpec {
             netns: Netns::Sandbox,
@@ -85,16 +79,12 @@ same MAC address. Only one container per host can join each VLAN; for more, use 
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
-    /// Describes the container's addresses and routes, and the result of ADD. `sandbox` is the path of the container's
-    /// network namespace.
     fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let link = &attachment.ifname;
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         let endpoint = if self.ipam.is_some() {
-            // All addresses belong to entry 0 of `result.interfaces`.
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;
-            // Add the addresses and routes, and announce the addresses to the neighbours (gratuitous ARP).
             announced_link_resources(link, &result)
         } else {
             vec![Resource::Up { netns: Netns::Sandbox, link: link.clone() }]
