@@ -1,8 +1,5 @@
 //! The CNI plugin `vrf`: puts a container's interface into a VRF. Each VRF has its own routing table, so a container
 //! can be in several networks whose subnets overlap.
-//!
-//! The plugin implements the trait [`Chained`], and changes nothing in the kernel itself. The method `adjust` describes
-//! what ADD must set up for the container's interface. The method `cleanups` lists what DEL and GC must remove.
 
 #![forbid(unsafe_code)]
 
@@ -41,8 +38,6 @@ vrf: puts a container's interface into a VRF. List it after the plugin that crea
     }
 
     fn adjust(&self, attachment: &AttachmentId, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
-        // Collect the interface's addresses and routes from prevResult. The kernel deletes routes and IPv6 addresses
-        // when an interface joins a VRF, so they must be restored afterwards.
         let ipam_result = AddResult { ips: addresses_of(&previous, &attachment.ifname), ..previous.clone() };
         let mut addresses = Vec::new();
         let mut routes = Vec::new();
