@@ -1,12 +1,10 @@
 //! The plugin's requests to `overlay-agent`. The agent checks that this host's settings for an overlay match the other
 //! hosts' settings, and tells the plugin which addresses it may assign to containers.
 //!
-//! Each host assigns addresses from its own ranges of the overlay's subnets, called *host subnets*. The agent reserves
-//! them by announcing a *claim* to the other hosts. It also saves the claim in a state file, which the plugin reads
-//! while the agent is stopped.
+//! The agent claims this host's host subnets. It saves the claim in a state file, which the plugin reads while the
+//! agent is stopped.
 //!
-//! If the agent has never run, the plugin derives the host subnet from the last bits of the *tunnel address*, at which
-//! this host receives VXLAN packets. For example, the host 192.0.2.7 takes 10.94.7.0/24 out of 10.94.0.0/16.
+//! If the agent has never run, the plugin derives the host subnet from the last bits of the tunnel address.
 
 use std::io;
 use std::net::IpAddr;
@@ -40,15 +38,13 @@ pub(crate) struct LocalSettings<'a> {
     pub(crate) subnets: Option<&'a Subnets>,
 }
 
-/// What `overlay-agent` returns after it has accepted this host's settings for an overlay ([`LocalSettings::ask`]). If
-/// the agent does not run, the plugin fills in the fields from the agent's state file.
+/// What `overlay-agent` returns after it has accepted this host's settings for an overlay ([`LocalSettings::ask`]).
 pub(crate) struct Response {
     /// Whether the agent has answered. If not, the other fields are from its state file.
     pub(crate) has_answered: bool,
-    /// COMPAT(0.1.0-beta): whether the agent is from an old release that lists the allowed senders of VXLAN packets in
-    /// outdated nftables sets. This plugin's firewall rules do not read those sets.
+    /// COMPAT(0.1.0-beta): whether the agent is from an old release ([`upgrade::has_old_firewall_layout`]).
     pub(crate) has_old_firewall_layout: bool,
-    /// The address ranges (host subnets) that the agent has reserved for this host's containers.
+    /// The host subnets that the agent has reserved for this host's containers.
     ///
     /// `None` if there is no reservation, for example because the agent has never run. The plugin then uses the ranges
     /// in the configuration, or derives ranges from this host's tunnel address.
@@ -58,8 +54,8 @@ pub(crate) struct Response {
 }
 
 impl LocalSettings<'_> {
-    /// Asks `overlay-agent` to check the network for conflicts with other hosts, and to return the address ranges for
-    /// this host's containers (its host subnets).
+    /// Asks `overlay-agent` to check the network for conflicts with other hosts, and to return this host's host
+    /// subnets.
     ///
     /// If the agent is stopped:
     ///
@@ -137,11 +133,8 @@ impl LocalSettings<'_> {
             && context.host.link(&device).map_err(kernel_error)?.is_none())
     }
 
-    /// Reads the address ranges that are reserved for this host's containers (its host subnets) from the agent's state
-    /// file. Used while the agent is stopped.
-    ///
-    /// `None` means that no reservation applies. The caller then uses the configured ranges, or computes ranges from
-    /// this host's tunnel address.
+    /// Reads this host's host subnets from the agent's state file. Used while the agent is stopped. `None` has the same
+    /// meaning as in [`Response::host_subnets`].
     ///
     /// # Errors
     /// If this host needs a reservation but has none yet, or if another host may have taken its ranges over.
@@ -170,15 +163,14 @@ impl LocalSettings<'_> {
             return Ok(None);
         }
 
-        // This host has no usable reservation. That is an error only for ADD and STATUS.
+        // A missing reservation is an error only for ADD and STATUS.
         let code = match request.command {
             Command::Add => Code::TryAgain,
             Command::Status => Code::NotAvailable,
             Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
         };
-        // Do not fail if the agent has never run on this host. With `None`, the caller derives the address ranges from
-        // the tunnel address. To find out whether the agent has run, look for its state file `id`, in which it stores
-        // the host's id.
+        // Do not fail if the agent has never run on this host. To find out whether the agent has run, look for its
+        // state file `id`, in which it stores the host's id.
         if read_state_file(request, context, "id")?.is_none() {
             return Ok(None);
         }
@@ -208,7 +200,6 @@ fn parse_tunnel_address(saved: &str) -> Option<IpAddr> {
     tunnel.ip("address").ok().flatten()
 }
 
-/// Sends a request to the agent, and returns the line of its response.
 fn send(context: &Context<'_>, request: &AgentRequest) -> io::Result<String> {
     (context.overlay_agent)(&serde_json::to_string(request)?)
 }
@@ -242,7 +233,7 @@ fn parse_saved_host_subnets(content: &str) -> Result<Option<HostSubnets>, Error>
     Ok(if is_valid { host_subnets } else { None })
 }
 
-/// Parses this host's reserved address ranges (host subnets) and gateways from the agent's response or state file.
+/// Parses this host's host subnets and gateways from the agent's response or state file.
 fn parse_host_subnets(response: &Node<'_>) -> Result<Option<HostSubnets>, Error> {
     let Some(host) = response.object("hostParts")? else { return Ok(None) };
     Ok(Some(HostSubnets {

@@ -1,11 +1,4 @@
 //! Parses the configuration of `vxlan-overlay`.
-//!
-//! The *underlay* is the network between the hosts, and a host's *tunnel address* is where it receives VXLAN packets. A
-//! *host subnet* is a range of the overlay's subnet from which only one host assigns container addresses.
-//! `overlay-agent` *claims* host subnets: it reserves them for this host, and announces that to the other hosts.
-//!
-//! A *control plane* is a daemon that finds the other hosts and their containers: `overlay-agent` (the default), or an
-//! EVPN daemon. Without one, the configuration names the other hosts or a multicast group.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -39,8 +32,8 @@ pub struct Overlay {
     /// The interface in the configuration key `underlay`, or the WireGuard device of an encrypted network. `None`
     /// otherwise.
     pub(crate) underlay: Option<String>,
-    /// The interface that has this host's tunnel address (the source address of its VXLAN packets). `None` if the
-    /// address is on `lo` or on a dummy device, because other hosts' packets do not arrive there.
+    /// The interface that has this host's tunnel address. `None` if the address is on `lo` or on a dummy device,
+    /// because other hosts' packets do not arrive there.
     pub(crate) local_device: Option<String>,
     /// The interfaces on which the firewall expects VXLAN packets:
     ///
@@ -77,7 +70,7 @@ pub struct Overlay {
     pub(crate) skip_ip_forward: bool,
 }
 
-/// Checks that no other key conflicts with `ingress`, which publishes the containers' ports on every host.
+/// Checks that no other key conflicts with `ingress`.
 fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Option<&Subnets>) -> Result<(), Error> {
     // `ingress` needs a separate address range for each host. That can be checked only for host-local. Any other IPAM
     // plugin (`subnets` is `None`) is trusted to give each host its own range.
@@ -126,8 +119,6 @@ impl Overlay {
         let bridge = bridge.with_mtu(Some(tunnel.mtu)).with_other_hosts(other_hosts);
 
         let pod_network = keys::POD_NETWORK.read(&conf)?;
-        // Give each host its own address range in the overlay's subnets. This is done if the configuration sets
-        // `ipam.hostPrefix`, or if the network has a control plane.
         let division = Division {
             local: tunnel.vxlan.local,
             peers: &tunnel.peers.hosts(),
@@ -143,7 +134,7 @@ impl Overlay {
         }
 
         // So far, `subnets` has been computed without asking `overlay-agent`, which may have reserved other address
-        // ranges for this host. If the agent's response lists any ranges, compute `subnets` again from them.
+        // ranges for this host.
         let response = tunnel.ask_agent(request, context, subnets.as_ref())?;
         let claimed = response.as_ref().and_then(|response| response.host_subnets.as_ref());
         if claimed.is_some() {
@@ -298,8 +289,7 @@ impl Tunnel {
         settings.ask(request, context).map(Some)
     }
 
-    /// Returns the interfaces on which the firewall accepts VXLAN packets from any sender, until `overlay-agent` has
-    /// given the firewall the list of the overlay's hosts. Usually there are none; see [`Overlay::sender_devices`].
+    /// Returns the value of [`Overlay::sender_devices`].
     fn sender_devices(&self, conf: &Node<'_>, response: Option<&Response>) -> Result<Vec<String>, Error> {
         let interfaces = &self.underlay.interfaces;
         // COMPAT(0.1.0-beta): that release's agent writes the allowed VXLAN senders to nftables sets that the current
@@ -348,7 +338,6 @@ fn refuse_bridge_only_keys(conf: &Node<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the boolean `runtimeConfig.KEY`, or `false` if it is missing.
 fn runtime_flag(request: &Request, key: &str) -> Result<bool, Error> {
     request.runtime_config()?.map_or(Ok(false), |node| node.flag(key))
 }

@@ -1,5 +1,4 @@
-//! Errors of the plugin `vxlan-overlay`: for a missing underlay, and for a failed request to the kernel. The underlay
-//! is the host's interface or address through which VXLAN packets reach the other hosts.
+//! Errors of the plugin `vxlan-overlay`: for a missing underlay, and for a failed request to the kernel.
 
 use cni_protocol::{Code, Command, Error};
 use model::KernelError;
@@ -25,7 +24,6 @@ pub(crate) fn not_found(command: Command, text: &str) -> Error {
     )
 }
 
-/// Converts the error of a failed request to the kernel into an internal CNI error.
 pub(crate) fn kernel_error(error: KernelError) -> Error {
     Error::internal(error.to_string())
 }

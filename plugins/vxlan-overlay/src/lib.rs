@@ -2,17 +2,13 @@
 //! hosts.
 //!
 //! Each host has a Linux bridge for its containers, like a network of the plugin `bridge`. A VXLAN device is one more
-//! port of this bridge. It sends frames for containers on other hosts through any IP network (the underlay).
+//! port of this bridge. It sends frames for containers on other hosts through any IP network.
 //!
 //! The kernel must know on which host each remote container runs. There are three ways to provide that information:
 //!
-//! - A *control plane*, `overlay-agent` or an EVPN daemon, writes FDB and neighbour entries for the remote containers.
+//! - A control plane writes FDB and neighbour entries for the remote containers.
 //! - With the key `peers` or `group`, frames are flooded to all hosts, and the kernel learns from the traffic.
 //! - The keys `fdb` and `neighbours` list all containers.
-//!
-//! This file only describes the kernel objects, by adding to the descriptions of the plugin `bridge`. `network` returns
-//! the objects that all local containers share, `endpoint` returns one container's interface, and `join` returns the
-//! objects that depend on the container's IP addresses. The crate `lifecycle` creates the objects.
 
 #![forbid(unsafe_code)]
 
@@ -86,10 +82,8 @@ It also reads the bridge plugin's keys, except vlan, vlanTrunk and promiscMode."
             initial_sysctls: vec![(format!("net/ipv6/conf/{vxlan_name}/disable_ipv6"), "1".to_owned())],
             ..LinkSpec::new(&vxlan_name, LinkKind::Vxlan(self.vxlan))
         };
-        // Set the flags of the VXLAN device's bridge port. They depend on how the bridge finds remote containers:
-        // - With `peers` or `group`, the bridge learns them from their traffic.
-        // - With a control plane or static lists, the bridge has FDB and neighbour entries for them. So it needs no
-        //   learning, and can answer ARP and ND requests itself (`suppress`).
+        // With a control plane or static lists, the bridge has FDB and neighbour entries for the remote containers. So
+        // it needs no learning, and can answer ARP and ND requests itself (`suppress`).
         let flags = PortFlags {
             isolated: self.bridge.isolates_ports(),
             suppress: !self.peers.learns(),
@@ -101,9 +95,9 @@ It also reads the bridge plugin's keys, except vlan, vlanTrunk and promiscMode."
             .resources
             .extend([SharedResource::Link(vxlan), SharedResource::Port { link: vxlan_name.clone(), flags }]);
 
-        // With a control plane (`overlay-agent` or EVPN), this plugin writes FDB and neighbour entries only for the
-        // local containers, on the bridge. The control plane advertises these entries to the other hosts, and writes
-        // the entries for the remote containers.
+        // With a control plane, this plugin writes FDB and neighbour entries only for the local containers, on the
+        // bridge. The control plane advertises these entries to the other hosts, and writes the entries for the remote
+        // containers.
         //
         // Without a control plane, this plugin writes the entries for the remote hosts and containers that its
         // configuration lists.
@@ -120,8 +114,6 @@ It also reads the bridge plugin's keys, except vlan, vlanTrunk and promiscMode."
             ]);
         }
 
-        // If the underlay is a VPN and the VPN goes down, VXLAN packets would leak out through the default route.
-        // `unreachable` routes to the VPN's subnets prevent that.
         network.resources.extend(self.vpn_unreachable_routes.iter().cloned().map(SharedResource::Unreachable));
         // Bring the VXLAN device up last. A concurrent ADD that finds the device up can then rely on it being
         // configured.
@@ -146,8 +138,7 @@ It also reads the bridge plugin's keys, except vlan, vlanTrunk and promiscMode."
         endpoint.resources.push(Resource::Firewall(Intent::SeparateOverlays { device }));
 
         let Vxlan { port, vni, group, .. } = self.vxlan;
-        // Choose the senders whose VXLAN packets the firewall accepts. With a multicast group the hosts are unknown, so
-        // any sender on the underlay interface is accepted.
+        // With a multicast group the hosts are unknown, so any sender on the underlay interface is accepted.
         let from = match (&self.underlay, self.peers.control_plane()) {
             (Some(device), _) if group.is_some() => VxlanSenders::Device(device.clone()),
             (_, Some(control_plane)) => VxlanSenders::Dynamic { control_plane, devices: self.sender_devices.clone() },
@@ -159,9 +150,6 @@ It also reads the bridge plugin's keys, except vlan, vlanTrunk and promiscMode."
 
     fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let mut join = self.join_bridge(attachment, sandbox, ipam_result)?;
-        // With `skipIpForward`, do not enable `net.ipv4.ip_forward`. cnm passes this flag when it creates an overlay's
-        // links by connecting a temporary, empty sandbox. That can happen before Docker starts. If Docker found
-        // forwarding already enabled, it would not protect the host by setting the FORWARD chain's policy to DROP.
         if self.skip_ip_forward {
             join.network.retain(|resource| !matches!(resource, SharedResource::IpForwarding { family: Family::V4 }));
         }
@@ -212,8 +200,6 @@ impl Overlay {
             return self.bridge.join(attachment, sandbox, ipam_result);
         }
 
-        // The bridge needs its IPv6 gateway address, so compute the network's shared resources from the whole IPAM
-        // result. Compute the container's resources from the IPAM result's IPv4 addresses and routes only.
         let network = self.bridge.join(attachment, sandbox, ipam_result.clone())?.network;
         ipam_result.ips.retain(|ip| ip.address.addr().is_ipv4());
         ipam_result.routes.retain(|route| route.dst.addr().is_ipv4());

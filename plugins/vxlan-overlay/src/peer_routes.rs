@@ -1,4 +1,4 @@
-//! Looks up the routes to the *peers*, the hosts that the configuration lists, and the smallest MTU on these routes.
+//! Looks up the routes to the hosts that the configuration lists, and the smallest MTU on these routes.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -54,7 +54,6 @@ pub(crate) fn path_mtu(
 
         let mut route_mtu = Some(route.mtu).filter(|&mtu| mtu != 0);
         if route_mtu.is_none() {
-            // A multipath route lists its further outgoing interfaces in `others`.
             for link in std::iter::once(&route.link).chain(&route.others) {
                 let mtu = match mtu_by_link.entry(*link) {
                     Entry::Occupied(occupied) => *occupied.get(),

@@ -1,4 +1,4 @@
-//! Parses the configuration keys that say how this host finds the other hosts of an overlay (its *peers*). From these
+//! Parses the configuration keys that say how this host finds the other hosts of an overlay (its peers). From these
 //! keys, it derives the FDB and neighbour entries that the kernel needs to reach the peers' containers.
 
 use std::collections::HashSet;
@@ -21,7 +21,7 @@ pub(crate) enum Peers {
     /// The configuration lists all containers. Nothing is flooded or learned, and the bridge answers ARP and neighbour
     /// discovery itself.
     Static {
-        /// Each container's MAC address, with the IP address at which its host receives VXLAN packets (VTEP).
+        /// Each container's MAC address, with its host's tunnel address.
         fdb: Vec<(Mac, IpAddr)>,
         /// The IP and MAC addresses of the containers.
         neighbours: Vec<Neighbour>,
@@ -85,7 +85,6 @@ impl Peers {
         }
     }
 
-    /// Returns the multicast group that the VXLAN device joins.
     pub(crate) const fn group(&self) -> Option<IpAddr> {
         if let Self::Group(group) = self { Some(*group) } else { None }
     }
@@ -104,7 +103,6 @@ impl Peers {
         }
     }
 
-    /// Returns the daemon that advertises where containers are, if there is one.
     pub(crate) const fn control_plane(&self) -> Option<ControlPlane> {
         if let Self::ControlPlane(daemon) = self { Some(*daemon) } else { None }
     }
@@ -152,8 +150,8 @@ pub(crate) fn is_set(conf: &Node<'_>, key: &str) -> bool {
     conf.get(key).is_ok_and(|value| value.is_some_and(|value| !value.is_null()))
 }
 
-/// Checks that `address` can be another host's VXLAN address (VTEP). `node` is the JSON value that contains the
-/// address, and is used for the error message.
+/// Checks that `address` can be another host's tunnel address. `node` is the JSON value that contains the address, and
+/// is used for the error message.
 fn check_vtep(node: &Node<'_>, address: IpAddr) -> Result<IpAddr, Error> {
     if address.is_multicast() || address.is_unspecified() || address.is_loopback() {
         return Err(node.invalid("expected the address of another host"));
@@ -173,7 +171,6 @@ fn required_ip(node: &Node<'_>, key: &str) -> Result<IpAddr, Error> {
     node.ip(key)?.ok_or_else(|| node.missing(key, "expected an IP address"))
 }
 
-/// Parses `controlPlane`; `None` if it is missing.
 fn parse_control_plane(conf: &Node<'_>) -> Result<Option<ControlPlane>, Error> {
     match keys::CONTROL_PLANE.get(conf)? {
         None => Ok(None),
@@ -183,7 +180,7 @@ fn parse_control_plane(conf: &Node<'_>) -> Result<Option<ControlPlane>, Error> {
     }
 }
 
-/// Parses the key `fdb`: each container's MAC address, with the VXLAN address (VTEP) of its host.
+/// Parses the key `fdb`: each container's MAC address, with its host's tunnel address.
 fn parse_fdb(conf: &Node<'_>) -> Result<Vec<(Mac, IpAddr)>, Error> {
     let mut fdb: Vec<(Mac, IpAddr)> = Vec::new();
     for entry in keys::FDB.read(conf)? {

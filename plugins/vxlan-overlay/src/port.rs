@@ -30,7 +30,6 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
         // recognised by its VNI 0, uses both families.
         let has_same_family = other.vni == 0 || other.local.is_ipv4() == local.is_ipv4();
         let advice = format!("delete {} if nothing needs it", device.name);
-        // A device with a flag such as `external` or `gbp` cannot share its UDP port with cnm's devices.
         if has_same_family && device.up && device.has_exclusive_port {
             return refuse(
                 format!("the VXLAN device {}, which does not share its port with other devices", device.name),

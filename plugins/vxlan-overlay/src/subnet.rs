@@ -1,14 +1,13 @@
 //! Divides an overlay's subnets between its hosts, so that all hosts can have the same configuration.
 //!
-//! Each host assigns container addresses only from its own ranges, its *host subnets*. Normally `overlay-agent`
-//! *claims* them: it reserves them for this host, and announces that to the other hosts. Without the agent, a host
-//! subnet is derived from the last bits of the host's VXLAN tunnel address ([`model::preferred_host_subnet`]).
+//! Normally `overlay-agent` claims this host's host subnets. Without the agent, a host subnet is derived from the last
+//! bits of the host's VXLAN tunnel address ([`model::preferred_host_subnet`]).
 //!
 //! [`Division::apply`] rewrites the configuration of the IPAM plugin host-local accordingly. For example, with the
 //! subnet 10.94.0.0/16 and the host subnet 10.94.7.0/24, host-local gets the range from 10.94.7.1 to 10.94.7.254.
 //!
-//! A subnet is divided if the configuration sets `hostPrefix`, or if the network has a *control plane* (`overlay-agent`
-//! or EVPN). But if the user has chosen this host's range with `rangeStart` or `rangeEnd`, that range is kept.
+//! A subnet is divided if the configuration sets `hostPrefix`, or if the network has a control plane. But if the user
+//! has chosen this host's range with `rangeStart` or `rangeEnd`, that range is kept.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -24,7 +23,7 @@ use model::{Mac, default_host_prefix, preferred_host_subnet};
 /// The keys of `ipam` that describe a range.
 const RANGE_KEYS: [&str; 5] = [SUBNET.name, RANGE_START.name, RANGE_END.name, GATEWAY.name, HOST_PREFIX.name];
 
-/// The address ranges (host subnets) that `overlay-agent` has reserved for this host's containers.
+/// The host subnets that `overlay-agent` has reserved for this host's containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HostSubnets {
     pub(crate) subnets: Vec<IpNet>,
@@ -46,13 +45,12 @@ impl HostSubnets {
 /// The subnets of the network, and the host subnets from which this host assigns addresses.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Subnets {
-    /// The subnets of the network.
     pub(crate) network: Vec<IpNet>,
     /// The address ranges from which this host assigns container addresses:
     ///
     /// - For each subnet in `divided`, this host's share of it.
     /// - For each other subnet, the configured range (`rangeStart` to `rangeEnd`) as CIDR blocks. These ranges are left
-    ///   out if the network has no control plane (`overlay-agent` or EVPN).
+    ///   out if the network has no control plane.
     pub(crate) host: Vec<IpNet>,
     /// The subnets that are divided between the hosts, each with the prefix length of one host's range.
     pub(crate) divided: Vec<(IpNet, u8)>,
@@ -67,8 +65,7 @@ pub(crate) struct Division<'a> {
     pub(crate) local: IpAddr,
     /// The tunnel addresses of the other hosts that the configuration lists.
     pub(crate) peers: &'a [IpAddr],
-    /// Whether the network has a control plane (`overlay-agent` or EVPN). A subnet is then divided between the hosts
-    /// even without the key `hostPrefix`.
+    /// Whether the network has a control plane.
     pub(crate) has_control_plane: bool,
     /// Whether the host is the gateway of its containers.
     pub(crate) is_gateway: bool,
@@ -78,8 +75,7 @@ pub(crate) struct Division<'a> {
     /// 10.42.1.0/24, which is the node's `podCIDR`. In other networks, such a range is reported as the many small CIDR
     /// blocks that cover it exactly.
     pub(crate) pod_network: bool,
-    /// The ranges that `overlay-agent` has reserved for this host. With `None`, they are derived from the tunnel
-    /// address.
+    /// The ranges that `overlay-agent` has reserved for this host.
     pub(crate) claimed: Option<&'a HostSubnets>,
 }
 
@@ -117,8 +113,8 @@ impl Division<'_> {
         Ok(Some(subnets))
     }
 
-    /// Converts a configured range into the host-local ranges from which this host assigns addresses, and records their
-    /// subnets in `subnets`.
+    /// Converts a configured range into the host-local ranges from which this host assigns addresses, and adds their
+    /// subnets to `subnets`.
     ///
     /// Each returned range keeps the overlay's whole `subnet`, and is limited only by `rangeStart` and `rangeEnd`. So a
     /// container that moves here from another host can still request its old address.
@@ -130,17 +126,15 @@ impl Division<'_> {
         let gateway = GATEWAY.get(range)?;
         let prefix = HOST_PREFIX.get_in(range, 1..=128_u8)?;
 
-        // Keep the range as configured if the user has set its bounds, or if the subnet need not be divided between the
-        // hosts.
         let has_bounds = start.is_some() || end.is_some();
         let wants_division = prefix.is_some() || self.has_control_plane;
         if has_bounds || !wants_division {
-            // If the network has a control plane (`overlay-agent` or EVPN), each host needs its own gateway address.
-            // `rangeStart` differs between the hosts, so use it as the gateway unless `gateway` is set.
+            // If the network has a control plane, each host needs its own gateway address. `rangeStart` differs between
+            // the hosts, so use it as the gateway unless `gateway` is set.
             let host_gateway = if self.has_control_plane && self.is_gateway { start } else { None };
             if self.has_control_plane {
-                // Record the range, so that `overlay-agent` can detect another host that assigns the same addresses.
-                // That happens if both hosts ran `cnm network create` with the same `--ip-range`.
+                // List the range, so that `overlay-agent` can detect another host that assigns the same addresses. That
+                // happens if both hosts ran `cnm network create` with the same `--ip-range`.
                 let first = start.unwrap_or(subnet.network());
                 let last = end.unwrap_or(subnet.broadcast());
                 if self.pod_network
@@ -154,8 +148,6 @@ impl Division<'_> {
             return Ok(vec![range_conf(subnet, start, end, gateway.or(host_gateway))]);
         }
 
-        // Divide the subnet. Use the ranges that `overlay-agent` has reserved in it for this host. If there are none,
-        // derive a range from the tunnel address.
         let subnet = subnet.trunc();
         let prefix = check_host_prefix(range, subnet, prefix)?;
         subnets.divided.push((subnet, prefix));
@@ -187,7 +179,7 @@ impl Division<'_> {
         claimed.iter().copied().find(|address| subnet.contains(address)).or_else(|| first_address(host_subnet))
     }
 
-    /// Derives this host's range of `subnet` (its host subnet) from the last bits of its tunnel address.
+    /// Derives this host's host subnet of `subnet` from the last bits of its tunnel address.
     ///
     /// # Errors
     /// If another host would get the same host subnet.
@@ -221,7 +213,6 @@ fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Res
     Ok(prefix)
 }
 
-/// The advice for the error that two hosts derive the same host subnet from their tunnel addresses.
 const OVERLAP_ADVICE: &str = "the last bits of a host's IP address select its range, and both hosts' addresses end in \
     the same bits; use a larger subnet, increase hostPrefix, or set rangeStart and rangeEnd on one of the hosts";
 
@@ -268,7 +259,6 @@ fn free_ranges(host_subnet: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
     ranges
 }
 
-/// Returns `address` plus `offset`.
 fn offset_address(address: IpAddr, offset: i8) -> IpAddr {
     match address {
         IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits().wrapping_add_signed(offset.into())).into(),
@@ -285,7 +275,6 @@ fn last_address(host_subnet: IpNet) -> IpAddr {
     }
 }
 
-/// Builds the JSON object for one range in host-local's configuration.
 fn range_conf(subnet: IpNet, start: Option<IpAddr>, end: Option<IpAddr>, gateway: Option<IpAddr>) -> Json {
     let mut members = vec![(SUBNET.name.to_owned(), Json::String(subnet.to_string()))];
     for (key, address) in [(RANGE_START.name, start), (RANGE_END.name, end), (GATEWAY.name, gateway)] {

@@ -1,11 +1,7 @@
 //! Finds this host's address and interface for the VXLAN packets, and the MTU between the hosts.
 //!
-//! The *underlay* is the network between the hosts. The *tunnel address* is this host's address in the underlay, and
-//! the *peers* are the hosts that the configuration lists.
-//!
 //! The configuration key `local` sets the tunnel address. The key `underlay` names either an interface or the tunnel
-//! address. [`UnderlayConf`] holds these keys, and [`UnderlayConf::resolve`] combines them with the host's addresses
-//! and routes into an [`Underlay`].
+//! address.
 //!
 //! If `underlay` names an interface, the VXLAN device is normally *bound* to it, and sends all packets through it. With
 //! the key `encrypted`, the interface is the WireGuard device that the daemon `overlay-agent` creates.
@@ -160,8 +156,6 @@ impl UnderlayConf {
         let path_mtu = path_mtu(request, host, &routes)?;
         let local_device = Some(local_device).filter(reaches_other_hosts);
 
-        // Find the interfaces that lead to the other hosts. The default routes are the last resort, for a host that has
-        // no route to any peer (`path_mtu` is `None`).
         let interfaces = match bound_device.as_ref().or(local_device.as_ref()) {
             Some(device) => vec![device.clone()],
             None if path_mtu.is_none() => default_route_links(host)?,
@@ -311,7 +305,6 @@ fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(
     Err(not_found(command, "`underlay` is not set, and this host has no default route"))
 }
 
-/// Returns the interfaces of the default routes.
 fn default_route_links(host: &dyn Host) -> Result<Vec<Link>, Error> {
     let routes = host.default_routes().map_err(kernel_error)?;
     let indexes: BTreeSet<u32> = routes.iter().map(|route| route.link).collect();
@@ -319,7 +312,6 @@ fn default_route_links(host: &dyn Host) -> Result<Vec<Link>, Error> {
     links.filter_map(Result::transpose).collect()
 }
 
-/// Returns the interface that has `address`, or `None` if no interface of this host has it.
 fn device_with_address(host: &dyn Host, address: IpAddr) -> Result<Option<Link>, Error> {
     match host.route_to(address).map_err(kernel_error)? {
         Some(route) if route.local => {

@@ -10,12 +10,10 @@ pub(crate) fn has_old_firewall_layout(response: &Node<'_>) -> bool {
     response.number("firewallLayout", 0..=u32::MAX).ok().flatten() < Some(FIREWALL_LAYOUT)
 }
 
-/// Returns whether this host still uses host subnets that were chosen by cnm 0.1.0-beta. A *host subnet* is the range
-/// of an overlay's subnet from which one host assigns addresses.
+/// Returns whether this host still uses host subnets that were chosen by cnm 0.1.0-beta.
 ///
-/// 0.1.0-beta computes a host subnet from the host's tunnel address, without reserving it through `overlay-agent`. For
-/// example, the host 192.0.2.7 gets 10.94.7.0/24 out of 10.94.0.0/16. This host can keep that range, because the other
-/// hosts avoid it even without a reservation.
+/// 0.1.0-beta computes a host subnet from the host's tunnel address, without reserving it through `overlay-agent`. This
+/// host can keep that range, because the other hosts avoid it even without a reservation.
 ///
 /// `divided` lists the overlay's subnets, each with the prefix length of its host subnets, such as 10.94.0.0/16 and 24.
 /// For each subnet, this function computes the host subnet that 0.1.0-beta would choose. It returns `true` if the
