@@ -1,4 +1,4 @@
-//! The binary `overlay-agent`: the daemon on each host that is the control plane of VXLAN overlay networks.
+//! The binary `overlay-agent`.
 
 use std::process::ExitCode;
 
