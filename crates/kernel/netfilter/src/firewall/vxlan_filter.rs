@@ -13,6 +13,12 @@ use super::HostFirewall;
 use crate::nftables::vxlan_senders;
 
 impl HostFirewall {
+    /// Whether [`Self::restore_vxlan_filter`] has found an intact filter for `overlay-agent` in an overlay.
+    #[must_use]
+    pub fn is_agent_overlay(&self, network: &str) -> bool {
+        self.agent_overlays.iter().any(|name| name == network)
+    }
+
     /// Restores an overlay's VXLAN filter (the rules that drop VXLAN packets from unknown senders), if another program
     /// has deleted it.
     ///
@@ -32,7 +38,7 @@ impl HostFirewall {
         uses_agent: bool,
     ) -> Result<(), KernelError> {
         self.upgrade()?;
-        let was_intact = self.agent_overlays.iter().any(|name| name == network);
+        let was_intact = self.is_agent_overlay(network);
         if !vxlan_senders::needs_install(self.required_nft()?, network, &[filter_intent(vxlan, Vec::new())])? {
             // The rules are intact. Remember this overlay, so that a later call restores the rules if they get deleted.
             if !was_intact {

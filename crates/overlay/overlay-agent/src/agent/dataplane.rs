@@ -160,6 +160,7 @@ impl Dataplane {
         self.kernel.claimed_networks = cluster.claims().keys().copied().collect();
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();
+        cluster.agent_overlays = self.kernel.agent_overlays();
 
         // Shortly after the agent's start, keep a host's old DNS names until its complete list of containers has
         // arrived.

@@ -97,15 +97,10 @@ impl Members {
 }
 
 impl Decision<'_> {
-    /// Returns the settings of the hosts that are known to have the overlay, including this host.
-    fn existing_copies(&self) -> impl Iterator<Item = &HostDefinition<'_>> {
-        let own = self.own.iter().filter(|own| !self.entry.removes(&own.network, own.id));
-        self.others.iter().chain(own).filter(|copy| copy.exists())
-    }
-
     /// Returns the existing copies that do not conflict with `network`.
     fn copies_like(&self, network: &OverlayDefinition) -> impl Iterator<Item = &HostDefinition<'_>> {
-        self.existing_copies().filter(move |copy| copy.network.conflict(network).is_none())
+        let own = self.own.iter().filter(|own| !self.entry.removes(&own.network, own.id));
+        self.others.iter().chain(own).filter(move |copy| copy.exists() && copy.network.conflict(network).is_none())
     }
 
     /// Returns the definition, unless it may be outdated and no host uses it. The entry is then *vacant*: any host may
@@ -115,14 +110,18 @@ impl Decision<'_> {
         (self.entry.authoritative().is_some() || self.copies_like(definition).next().is_some()).then_some(definition)
     }
 
-    /// Finds a running host that comes before a host with `network` in filling a vacant entry, because more hosts share
-    /// its settings. This keeps one wrong file from becoming the definition only because its host is the fastest.
+    /// Finds another host that comes before a host with `network` in filling a vacant entry, because more running hosts
+    /// share its settings. This keeps one wrong file from becoming the definition only because its host is the fastest.
+    /// In a tie, `internal` wins, and then `encrypted`.
     fn find_rival(&self, network: &OverlayDefinition) -> Option<(&str, Difference)> {
-        let count_running = |network| self.copies_like(network).filter(|copy| !copy.is_down).count();
-        let own_count = count_running(network);
-        self.existing_copies().find_map(|copy| {
+        let rank = |network: &OverlayDefinition| {
+            let running_hosts = self.copies_like(network).filter(|copy| !copy.is_down).count();
+            (running_hosts, network.is_internal() == Some(true), network.encrypted)
+        };
+        let own_rank = rank(network);
+        self.others.iter().filter(|copy| copy.exists()).find_map(|copy| {
             let difference = network.conflict(&copy.network)?;
-            (count_running(&copy.network) > own_count).then_some((copy.host, difference))
+            (rank(&copy.network) > own_rank).then_some((copy.host, difference))
         })
     }
 

@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 use agent_protocol::{OverlayDefinition, Vni};
 
 use super::Cluster;
-use super::announcements::Claim;
+use super::announcements::{Claim, HostDefinition};
 use super::catalog::{Edit, Entry, Removal};
 use super::decision::{Decision, rank_details};
-use super::members::{ANSWER_TIMEOUT, Members};
+use super::members::Members;
 use crate::clock::unix_time;
 
 /// How often, in seconds, the hosts that have a network rewrite its entry in the catalog (the cluster's replicated list
@@ -162,11 +162,9 @@ impl Cluster {
     /// Returns the names of the networks for which this host may write an entry.
     fn own_networks(&self) -> BTreeSet<String> {
         let mut names: BTreeSet<String> = self.claims.iter().map(|(_, claim)| claim.network.name.clone()).collect();
-        // A network has links but no claim if its containers were connected while no agent ran. New links are skipped,
-        // because ADD may be about to mark them as another control plane's.
-        for (_, network) in self.subscriptions.local().filter(|(_, network)| network.gossip.age() >= ANSWER_TIMEOUT) {
+        // A network has links but no claim if its containers were connected while no agent ran.
+        for name in &self.agent_overlays {
             // Links do not show whether they are older than a removal, so they never undo one.
-            let name = &network.local.definition.name;
             let is_removed = self.members.removed_here.contains_key(name)
                 || self.members.catalog.0.get(name).is_some_and(|entry| entry.removal.is_some());
             if !is_removed {
@@ -232,7 +230,11 @@ impl Cluster {
 
     /// Whether this host must use the cluster's definition when it creates the network `name`.
     pub(crate) fn is_binding(&self, name: &str) -> bool {
-        matches!(self.members.decide(name), Decision { definition: Some(_), may_replace: false, .. })
+        let Decision { definition, own, others, may_replace, .. } = self.members.decide(name);
+        if definition.is_some() {
+            return !may_replace;
+        }
+        own.is_none() && !self.members.removed_here.contains_key(name) && others.iter().any(HostDefinition::exists)
     }
 
     /// Returns the definitions of the cluster's networks. Like [`Cluster::find_network`], it omits the networks that

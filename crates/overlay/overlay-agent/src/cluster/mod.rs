@@ -88,6 +88,8 @@ pub struct Cluster {
     view: View,
     /// When to read the other hosts' states next, and when to send this host's changes.
     schedule: Schedule,
+    /// The names of this host's overlays that are known not to use EVPN.
+    pub(crate) agent_overlays: Vec<String>,
 }
 
 impl Cluster {
@@ -127,7 +129,7 @@ impl Cluster {
         }
         members.proven_seeds = state.proven_seeds;
         let subscriptions = Subscriptions::new(schedule.wake.clone());
-        Ok(Self { members, subscriptions, claims, view: View::default(), schedule })
+        Ok(Self { members, subscriptions, claims, view: View::default(), schedule, agent_overlays: Vec::new() })
     }
 
     /// Returns what the next agent process needs for its start.

@@ -49,6 +49,8 @@ pub(crate) trait HostTables: Debug + Send + Sync {
     fn set_tunnel_address(&mut self, device: u32, address: IpAddr) -> Result<(), KernelError>;
     /// Returns the networks whose FDB entries are written by another control plane, such as FRR with EVPN.
     fn foreign_overlays(&mut self) -> Result<Vec<Vni>, KernelError>;
+    /// Whether [`HostTables::set_senders`] has found the firewall rules for this agent in a network.
+    fn is_agent_overlay(&self, network: &str) -> bool;
     /// Returns the nftables generation, which changes with each transaction.
     fn firewall_generation(&mut self) -> Option<u32>;
     /// Makes the firewall accept a network's VXLAN packets from `senders.hosts`. These hosts replace the previous list.
@@ -119,6 +121,10 @@ impl HostTables for KernelTables {
 
     fn foreign_overlays(&mut self) -> Result<Vec<Vni>, KernelError> {
         self.firewall.overlays_of_other_control_planes()
+    }
+
+    fn is_agent_overlay(&self, network: &str) -> bool {
+        self.firewall.is_agent_overlay(network)
     }
 
     fn firewall_generation(&mut self) -> Option<u32> {

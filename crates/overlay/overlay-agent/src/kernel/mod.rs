@@ -243,6 +243,13 @@ impl OverlayTables {
         self.write_senders()
     }
 
+    /// Returns the names of the overlays whose firewall rules show that they use this agent. After a flush of the
+    /// firewall, [`OverlayTables::update`] returns EVPN networks, too.
+    pub(crate) fn agent_overlays(&self) -> Vec<String> {
+        let names = self.senders.iter().map(|senders| &senders.network);
+        names.filter(|name| self.host.is_agent_overlay(name)).cloned().collect()
+    }
+
     fn write_senders(&mut self) -> Vec<String> {
         let errors = self.senders.iter().filter_map(|senders| self.host.set_senders(senders).err());
         errors.map(|error| error.to_string()).collect()

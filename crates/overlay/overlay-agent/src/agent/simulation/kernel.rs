@@ -48,6 +48,8 @@ pub(in crate::agent) struct KernelState {
     pub(in crate::agent) path_mtu: Option<usize>,
     /// Whether the firewall lists all overlays as belonging to another control plane, so that the agent ignores them.
     pub(in crate::agent) has_foreign_overlays: bool,
+    /// Whether ADD has installed the overlays' firewall rules for EVPN, and not for the agent.
+    pub(in crate::agent) uses_evpn: bool,
     /// How often the agent has set or deleted an entry.
     pub(in crate::agent) writes: usize,
     /// The queues of the raw UDP sockets on which the agent receives other hosts' tests of its VXLAN port.
@@ -381,6 +383,10 @@ impl HostTables for Kernel {
     fn foreign_overlays(&mut self) -> Result<Vec<Vni>, KernelError> {
         let state = self.state();
         Ok(if state.has_foreign_overlays { state.overlays.keys().copied().collect() } else { Vec::new() })
+    }
+
+    fn is_agent_overlay(&self, _: &str) -> bool {
+        !self.state().uses_evpn
     }
 
     fn firewall_generation(&mut self) -> Option<u32> {

@@ -99,9 +99,20 @@ fn hosts_that_are_cut_off_together_share_a_new_network() {
         cut_off(simulation, 2).await;
         create(simulation, 2, 0, NEW_PORT).await;
         sleep(SECOND).await;
-        assert_eq!(find(simulation, 3, 0).await.0.unwrap().port, NEW_PORT);
+        let (network, is_binding) = find(simulation, 3, 0).await;
+        assert_eq!((network.unwrap().port, is_binding), (NEW_PORT, true));
         assert_eq!(admit(simulation, 3, NEW_PORT).await, Ok(()));
         assert!(admit(simulation, 3, OLD_PORT).await.is_err());
+    });
+}
+
+/// The agent is not notified if the user edits the network's file, or if podman removes the network.
+#[test]
+fn a_host_that_is_cut_off_can_change_a_new_network_that_only_it_has() {
+    with_containers(2, async |simulation| {
+        cut_off(simulation, 1).await;
+        create(simulation, 1, 0, OLD_PORT).await;
+        assert_eq!(admit(simulation, 1, NEW_PORT).await, Ok(()));
     });
 }
 

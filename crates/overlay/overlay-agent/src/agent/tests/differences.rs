@@ -6,6 +6,7 @@ use agent_protocol::{AdmitRequest, LinkSettings};
 use ipnet::IpNet;
 use tokio::time::sleep;
 
+use super::files::find;
 use super::{NONE, SECOND, VNI, connect, disconnect, problems, with_containers};
 use crate::agent::simulation::{OverlayLinks, RemoteTables, Simulation, address, gateway, subnet};
 
@@ -70,6 +71,7 @@ fn a_network_is_checked_before_the_first_container_gets_an_address() {
     with_containers(4, async |simulation| {
         disconnect(simulation, 3, 0);
         sleep(SECOND).await;
+        assert_eq!(find(simulation, 3).await.0.unwrap().vni, VNI);
         let settings = simulation.add_request(3, VNI, subnet(VNI)).definition;
         let range_of = |host| IpNet::new(gateway(VNI, host).addr(), 24).unwrap().trunc();
         let check = async |vni, settings: &LinkSettings, range: IpNet, local: IpAddr| {

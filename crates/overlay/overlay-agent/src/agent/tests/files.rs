@@ -54,7 +54,7 @@ async fn stop_containers(simulation: &Simulation) {
     sleep(SECOND).await;
 }
 
-async fn find(simulation: &Simulation, host: usize) -> (Option<OverlayDefinition>, bool) {
+pub(super) async fn find(simulation: &Simulation, host: usize) -> (Option<OverlayDefinition>, bool) {
     match simulation.ask(host, Request::Find { name: network_name(VNI) }).await {
         Response::Network { network, binding } => (network, binding),
         response => panic!("{response:?} is no network"),
@@ -99,6 +99,42 @@ fn one_wrong_file_is_refused_if_all_hosts_had_containers_before_their_agents() {
             assert_eq!(saved_definition(simulation, 3).await["port"], right_port);
         });
     }
+}
+
+#[test]
+fn of_two_hosts_that_had_a_network_before_their_agents_the_protected_one_wins() {
+    for (internal, encrypted) in [(true, false), (false, true)] {
+        simulate(0, 3, async |simulation| {
+            let open = OverlayDefinition {
+                internal: Some(false),
+                options: Some([].into()),
+                ..OverlayDefinition::default().with_request(&request(simulation, 0, PORT))
+            };
+            let protected = OverlayDefinition { internal: Some(internal), encrypted, ..open.clone() };
+            simulation.ask(0, Request::Define(open)).await;
+            // The agent of the protected host is the slower one.
+            sleep(SECOND * 3 / 2).await;
+            simulation.start(1).await;
+            simulation.ask(1, Request::Define(protected.clone())).await;
+            sleep(SECOND * 6).await;
+            assert_eq!(find(simulation, 2).await, (Some(protected), true));
+        });
+    }
+}
+
+#[test]
+fn an_evpn_network_gets_no_entry_even_after_a_flush_of_the_firewall() {
+    with_hosts(2, async |simulation| {
+        simulation.kernels[0].state().uses_evpn = true;
+        connect(simulation, 0, 0);
+        // The flush deletes the firewall's list of the EVPN networks, and a repair restores it.
+        for is_listed in [true, false, true] {
+            simulation.kernels[0].state().has_foreign_overlays = is_listed;
+            simulation.reload(0);
+            sleep(SECOND * 5).await;
+        }
+        assert_eq!(find(simulation, 1).await, (None, false));
+    });
 }
 
 #[test]
