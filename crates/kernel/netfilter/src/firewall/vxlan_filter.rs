@@ -10,6 +10,12 @@ use super::HostFirewall;
 use crate::nftables::vxlan_senders;
 
 impl HostFirewall {
+    /// Whether [`Self::restore_vxlan_filter`] has found an intact filter for `overlay-agent` in an overlay.
+    #[must_use]
+    pub fn is_agent_overlay(&self, network: &str) -> bool {
+        self.agent_overlays.iter().any(|name| name == network)
+    }
+
     /// Restores an overlay's VXLAN filter, if another program has deleted it.
     ///
     /// Restores the filter only if the overlay is known to use `overlay-agent`, because an EVPN overlay needs a
@@ -28,7 +34,7 @@ impl HostFirewall {
         uses_agent: bool,
     ) -> Result<(), KernelError> {
         self.upgrade()?;
-        let was_intact = self.agent_overlays.iter().any(|name| name == network);
+        let was_intact = self.is_agent_overlay(network);
         if !vxlan_senders::needs_install(self.required_nft()?, network, &[filter_intent(vxlan, Vec::new())])? {
             if !was_intact {
                 self.agent_overlays.push(network.to_owned());

@@ -157,6 +157,7 @@ impl Dataplane {
         self.kernel.claimed_networks = cluster.claims().keys().copied().collect();
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();
+        cluster.agent_overlays = self.kernel.agent_overlays();
 
         let keeps = |vtep| self.kernel.keeps_stale_entries(vtep);
         let names_result = names::write_remote(&*self.names, &networks, cluster.remote(), &self.round_trips, keeps);
