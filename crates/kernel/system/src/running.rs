@@ -164,13 +164,6 @@ impl RunningProcess {
         }
     }
 
-    /// Whether the process has ended.
-    #[must_use]
-    pub fn has_ended(&self) -> bool {
-        // A pidfd becomes readable when its process exits.
-        poll(&mut [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1)
-    }
-
     /// Ends the process with a signal, and waits until it has ended.
     ///
     /// # Errors

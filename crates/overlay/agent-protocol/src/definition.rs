@@ -98,12 +98,6 @@ pub struct CreateFlags {
 }
 
 impl OverlayDefinition {
-    /// Creates a definition with `vni`, and with the name, port, subnets and encryption from `settings`.
-    #[must_use]
-    pub fn new(vni: Vni, settings: &LinkSettings) -> Self {
-        Self::default().with_links(vni, settings)
-    }
-
     /// Returns this definition with the given VNI, and with the name, port, subnets and encryption from `settings`. The
     /// MTU in `settings` is ignored.
     #[must_use]

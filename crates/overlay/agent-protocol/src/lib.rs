@@ -226,25 +226,6 @@ pub enum LocalSource {
 }
 
 impl AdmitRequest {
-    /// Creates a request to check an overlay's settings and this host's VXLAN address `local`. The request reserves no
-    /// address range.
-    #[must_use]
-    pub const fn new(vni: Vni, definition: LinkSettings, local: IpAddr) -> Self {
-        Self {
-            vni,
-            definition,
-            local,
-            local_source: None,
-            host_subnets: Vec::new(),
-            host_prefixes: BTreeMap::new(),
-            requested: BTreeSet::new(),
-            claim: false,
-            connected: false,
-            ingress: false,
-            internal: None,
-        }
-    }
-
     /// Returns the address ranges that the network's configuration sets explicitly for this host, with `rangeStart` and
     /// `rangeEnd`.
     #[must_use]

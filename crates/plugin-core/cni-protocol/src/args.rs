@@ -60,11 +60,6 @@ impl CniArgs {
     pub fn get(&self, key: &str) -> Option<&str> {
         self.pairs.iter().rev().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
     }
-
-    /// Returns all key-value pairs, in the order given.
-    pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.pairs.iter().map(|(key, value)| (key.as_str(), value.as_str()))
-    }
 }
 
 fn parse_bool(pair: &str, value: &str) -> Result<bool, Error> {
@@ -111,7 +106,7 @@ mod tests {
             assert_eq!(CniArgs::parse(text, &["IP"]).expect("accepted").get("IP"), ip, "{text}");
         }
         let args = CniArgs::parse("A=1;;B=2;IgnoreUnknown=1", &[]).expect("accepted");
-        assert_eq!(args.pairs().collect::<Vec<_>>(), [("A", "1"), ("B", "2"), ("IgnoreUnknown", "1")]);
+        assert_eq!(["A", "B", "IgnoreUnknown"].map(|key| args.get(key)), ["1", "2", "1"].map(Some));
     }
 
     /// The expected texts were printed by Debian's host-local 1.1.1.

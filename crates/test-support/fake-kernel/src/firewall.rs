@@ -231,6 +231,18 @@ impl Firewall for FakeFirewall {
         Ok(())
     }
 
+    fn can_forward(&mut self, backend: ForwardingBackend) -> Result<(), KernelError> {
+        match (backend, self.preferred()) {
+            (ForwardingBackend::Nftables, _) => self.usable(Backend::Nftables),
+            (ForwardingBackend::Iptables, _) => self.usable(Backend::Iptables),
+            (ForwardingBackend::Auto, preferred) => self.usable(preferred),
+            (ForwardingBackend::Firewalld, _) => Err(KernelError::other(
+                "use firewalld",
+                "it is not running; start it (systemctl start firewalld), or choose another backend",
+            )),
+        }
+    }
+
     fn has_outdated_rules(&mut self, network: &str) -> Result<bool, KernelError> {
         Ok(self.outdated.contains(network))
     }

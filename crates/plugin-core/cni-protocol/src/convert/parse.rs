@@ -4,7 +4,7 @@
 //! keys, and reads fields that are newer than the result's `cniVersion`. It does not compare `ips[].version` ("4" or
 //! "6") with the address's family.
 
-use crate::json::{Json, Node};
+use crate::json::Node;
 use crate::{AddResult, Code, Dns, Error, Interface, Ip, Route, Version};
 
 impl AddResult {
@@ -17,14 +17,6 @@ impl AddResult {
     /// `Code::Decoding` or `Code::InvalidConfig`, with the path of the invalid value.
     pub fn parse(node: &Node<'_>, default: Version) -> Result<Self, Error> {
         if version_of(node, default)? < Version::V0_3_0 { parse_ip4_and_ip6(node) } else { parse_lists(node) }
-    }
-
-    /// Parses the result that another plugin printed, like [`AddResult::parse`].
-    ///
-    /// # Errors
-    /// `Code::Decoding` or `Code::InvalidConfig`, with the path of the invalid value.
-    pub fn from_text(text: &[u8], default: Version) -> Result<Self, Error> {
-        Self::parse(&Node::root(&Json::parse(text)?), default)
     }
 }
 

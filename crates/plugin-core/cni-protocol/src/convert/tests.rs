@@ -127,7 +127,7 @@ const HOST_LOCAL_0_2_0: &str = r#"{
 }"#;
 
 fn parse(text: &str, default: Version) -> Result<AddResult, Error> {
-    AddResult::from_text(text.as_bytes(), default)
+    AddResult::parse(&Node::root(&Json::parse(text.as_bytes())?), default)
 }
 
 fn compact(result: &AddResult, version: Version) -> String {

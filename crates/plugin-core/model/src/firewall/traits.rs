@@ -32,18 +32,7 @@ pub trait Firewall {
     ///
     /// # Errors
     /// Says what is missing, and how to install or enable it.
-    fn can_forward(&mut self, backend: ForwardingBackend) -> Result<(), KernelError> {
-        match (backend, self.preferred()) {
-            (ForwardingBackend::Nftables, _) => self.usable(Backend::Nftables),
-            (ForwardingBackend::Iptables, _) => self.usable(Backend::Iptables),
-            (ForwardingBackend::Auto, preferred) => self.usable(preferred),
-            // An implementation that can talk to firewalld must override this method.
-            (ForwardingBackend::Firewalld, _) => Err(KernelError::other(
-                "use firewalld",
-                "it is not running; start it (systemctl start firewalld), or choose another backend",
-            )),
-        }
-    }
+    fn can_forward(&mut self, backend: ForwardingBackend) -> Result<(), KernelError>;
 
     /// Fails if the settings file `/etc/cni/cnm-firewall.json` is invalid. The file controls the accept rules in other
     /// programs' firewalls.

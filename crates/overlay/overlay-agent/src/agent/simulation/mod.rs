@@ -40,6 +40,7 @@ pub(super) use kernel::{Kernel, OverlayLinks, RemoteTables};
 use machine::SimulatedMachine;
 use mesh::Mesh;
 use names::Names;
+pub(super) use plugin::check_request;
 
 pub(super) const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 

@@ -1,5 +1,6 @@
 //! What the plugin `vxlan-overlay` does on a simulated host.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use agent_protocol::{AdmitRequest, HostSubnets, LinkSettings, Request, Response, VXLAN_PORT};
@@ -10,12 +11,29 @@ use super::addresses::network_name;
 use super::kernel::OverlayLinks;
 use crate::networks::Vni;
 
+/// Returns a request to check an overlay's settings and the host's VXLAN address `local`. It claims no host subnet.
+pub(in crate::agent) fn check_request(vni: Vni, definition: LinkSettings, local: IpAddr) -> AdmitRequest {
+    AdmitRequest {
+        vni,
+        definition,
+        local,
+        local_source: None,
+        host_subnets: Vec::new(),
+        host_prefixes: BTreeMap::new(),
+        requested: BTreeSet::new(),
+        claim: false,
+        connected: false,
+        ingress: false,
+        internal: None,
+    }
+}
+
 impl Simulation {
     /// Returns the request of an ADD on `host`, for a network with `/26` host subnets.
     pub(in crate::agent) fn add_request(&self, host: usize, vni: Vni, subnet: IpNet) -> AdmitRequest {
         let name = network_name(vni);
         let settings = LinkSettings { name, port: VXLAN_PORT, mtu: 1450, subnets: [subnet].into(), encrypted: false };
-        let request = AdmitRequest::new(vni, settings, self.kernels[host].state().vtep());
+        let request = check_request(vni, settings, self.kernels[host].state().vtep());
         AdmitRequest { host_prefixes: [(subnet, 26)].into(), claim: true, ..request }
     }
 

@@ -1,12 +1,12 @@
 //! What a host may conclude from the silence of other hosts.
 
-use agent_protocol::{AdmitRequest, LinkSettings, Request, Response};
+use agent_protocol::{LinkSettings, Request, Response};
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::definitions::{create, find, name, remove, vni};
 use super::{SECOND, with_containers};
-use crate::agent::simulation::{Simulation, address, simulate};
+use crate::agent::simulation::{Simulation, address, check_request, simulate};
 use crate::clock::unix_time;
 
 const OLD_PORT: u16 = 4000;
@@ -15,7 +15,7 @@ const NEW_PORT: u16 = 4001;
 /// Asks whether a host may use the first network with `port`, as `network create` and ADD do.
 async fn admit(simulation: &Simulation, host: usize, port: u16) -> Result<(), String> {
     let settings = LinkSettings { name: name(0), port, mtu: 1450, subnets: [].into(), encrypted: false };
-    simulation.admit(host, AdmitRequest::new(vni(0), settings, address(host))).await.map(drop)
+    simulation.admit(host, check_request(vni(0), settings, address(host))).await.map(drop)
 }
 
 async fn remove_host(simulation: &Simulation, host: usize) -> Result<(), String> {

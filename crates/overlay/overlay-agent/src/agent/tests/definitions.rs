@@ -27,7 +27,7 @@ pub(super) async fn create(simulation: &Simulation, host: usize, number: u8, por
     let version = current.map_or(1, |current| current.version.unwrap() + u64::from(current.port != port));
 
     let definition = LinkSettings { name: name(number), port, mtu: 1450, subnets: [].into(), encrypted: false };
-    let mut network = OverlayDefinition::new(vni(number), &definition);
+    let mut network = OverlayDefinition::default().with_links(vni(number), &definition);
     network.version = Some(version);
     network.options = Some(BTreeMap::new());
     network.created = Some(unix_time());

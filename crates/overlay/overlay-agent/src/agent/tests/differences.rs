@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::files::find;
 use super::{NONE, SECOND, VNI, connect, disconnect, problems, with_containers};
-use crate::agent::simulation::{OverlayLinks, RemoteTables, Simulation, address, gateway, subnet};
+use crate::agent::simulation::{OverlayLinks, RemoteTables, Simulation, address, check_request, gateway, subnet};
 
 /// Creates the network of a host again, with a container, and without asking the agent.
 async fn recreate(simulation: &Simulation, host: usize, links: OverlayLinks) {
@@ -75,7 +75,7 @@ fn a_network_is_checked_before_the_first_container_gets_an_address() {
         let settings = simulation.add_request(3, VNI, subnet(VNI)).definition;
         let range_of = |host| IpNet::new(gateway(VNI, host).addr(), 24).unwrap().trunc();
         let check = async |vni, settings: &LinkSettings, range: IpNet, local: IpAddr| {
-            let request = AdmitRequest { host_subnets: vec![range], ..AdmitRequest::new(vni, settings.clone(), local) };
+            let request = AdmitRequest { host_subnets: vec![range], ..check_request(vni, settings.clone(), local) };
             simulation.admit(3, request).await.map(drop)
         };
         let (range, own) = (range_of(3), address(3));

@@ -398,8 +398,17 @@ mod tests {
         let settings =
             LinkSettings { name: "web".into(), port: 4789, mtu: 1450, subnets: [subnet].into(), encrypted: false };
         let request = AdmitRequest {
+            vni: 94,
+            definition: settings,
+            local: [192, 0, 2, 7].into(),
+            local_source: None,
+            host_subnets: Vec::new(),
             host_prefixes: [(subnet, 24)].into(),
-            ..AdmitRequest::new(94, settings, [192, 0, 2, 7].into())
+            requested: [].into(),
+            claim: false,
+            connected: false,
+            ingress: false,
+            internal: None,
         };
         let usage = Usage { local: None, admitted: 0, cluster: ClusterAddresses::Hosts(Vec::new()) };
         let (mut claims, mut rivals, start) = (Claims::default(), KnownHosts::default(), Instant::now());
