@@ -113,11 +113,6 @@ pub trait Plugin {
     /// Returns the introduction of `--help`: what the plugin does.
     fn help(&self) -> &'static str;
 
-    /// Returns the CNI versions that the plugin supports.
-    fn versions(&self) -> &'static [Version] {
-        Version::ALL
-    }
-
     /// ADD: attaches a container to the network.
     ///
     /// # Errors

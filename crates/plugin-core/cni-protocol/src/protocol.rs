@@ -105,7 +105,7 @@ pub fn respond(
 /// version.
 fn version_lines(plugin: &dyn Plugin) -> String {
     let name = plugin.name();
-    let versions: Vec<&str> = plugin.versions().iter().map(|version| version.as_str()).collect();
+    let versions: Vec<&str> = Version::ALL.iter().map(|version| version.as_str()).collect();
     format!(
         "CNI {name} plugin v{REFERENCE_VERSION}+cnm{OWN_VERSION}\nCNI protocol versions supported: {}\n",
         versions.join(", ")
@@ -125,20 +125,19 @@ fn handle(
     let is_repair = command == REPAIR;
     let environment = env::read(if is_repair { Command::Check.as_str() } else { command }, variable)?;
     if environment.command == Ok(Command::Version) {
-        return Ok(Reply::success(print_versions(plugin.versions())));
+        return Ok(Reply::success(print_versions()));
     }
 
-    let request = Request { is_repair, ..read_request(plugin, environment, stdin)? };
+    let request = Request { is_repair, ..read_request(environment, stdin)? };
     let outcome = if is_repair { plugin.repair(&request).map(|()| String::new()) } else { run(plugin, &request) };
     Ok(outcome.map_or_else(|error| Reply::failure(&error, Some(request.version)), Reply::success))
 }
 
 /// Returns the reply to VERSION, on one line. Its `cniVersion` is the newest version that the plugin supports.
-fn print_versions(supported: &[Version]) -> String {
-    let newest = supported.last().copied().unwrap_or(Version::NEWEST);
-    let list = supported.iter().map(|version| Json::from(version.as_str())).collect();
+fn print_versions() -> String {
+    let list = Version::ALL.iter().map(|version| Json::from(version.as_str())).collect();
     let answer = Json::Object(vec![
-        ("cniVersion".to_owned(), newest.as_str().into()),
+        ("cniVersion".to_owned(), Version::NEWEST.as_str().into()),
         ("supportedVersions".to_owned(), Json::Array(list)),
     ]);
     format!("{answer}\n")
@@ -146,11 +145,7 @@ fn print_versions(supported: &[Version]) -> String {
 
 /// Reads the configuration from stdin, and builds the request. Validates the network name first, then the command, then
 /// `cniVersion`. The CNI project's Go library uses the same order.
-fn read_request(
-    plugin: &dyn Plugin,
-    environment: Environment,
-    stdin: &mut dyn FnMut() -> io::Result<Vec<u8>>,
-) -> Result<Request, Error> {
+fn read_request(environment: Environment, stdin: &mut dyn FnMut() -> io::Result<Vec<u8>>) -> Result<Request, Error> {
     let Environment { command, container_id, netns, ifname, args, path, netns_override } = environment;
     let stdin = stdin().map_err(|error| Error::new(Code::Io, format!("error reading from stdin: {error}")))?;
     let conf = parse_conf(&stdin).map_err(|error| error.context("error unmarshall network config"))?;
@@ -163,7 +158,7 @@ fn read_request(
     let command =
         command.map_err(|name| Error::new(Code::InvalidEnvironment, format!("unknown CNI_COMMAND: {name}")))?;
     let version = root.string("cniVersion").map_err(|error| error.context("decoding version from network config"))?;
-    let version = check_version(command, version.unwrap_or_default(), plugin.versions())?;
+    let version = check_version(command, version.unwrap_or_default())?;
     Ok(Request {
         command,
         container_id,
@@ -204,7 +199,7 @@ fn run(plugin: &dyn Plugin, request: &Request) -> Result<String, Error> {
         Command::Gc => plugin.gc(request, &request.valid_attachments()?).map(|()| String::new()),
         Command::Status => plugin.status(request).map(|()| String::new()),
         // Not reached: `handle` replies to VERSION before it reads the configuration.
-        Command::Version => Ok(print_versions(plugin.versions())),
+        Command::Version => Ok(print_versions()),
     }
 }
 

@@ -12,28 +12,23 @@ use crate::{Code, Command, Error, Version};
 /// # Errors
 /// `Code::IncompatibleVersion` if this version does not have the command, or the plugin does not support the version.
 /// `Code::Decoding` if the command is CHECK, GC or STATUS and `text` is not a version.
-pub(crate) fn check_version(command: Command, text: &str, supported: &[Version]) -> Result<Version, Error> {
+pub(crate) fn check_version(command: Command, text: &str) -> Result<Version, Error> {
     if let Some(since) = available_since(command) {
         let config = parse_numbers(text)?;
         if config < parse_numbers(since.as_str())? {
             return Err(incompatible(format!("config version does not allow {command}")));
         }
-        let supported =
-            supported.iter().map(|version| parse_numbers(version.as_str())).collect::<Result<Vec<_>, _>>()?;
-        if supported.iter().all(|version| *version < config) {
+        if parse_numbers(Version::NEWEST.as_str())? < config {
             return Err(incompatible(format!("plugin version does not allow {command}")));
         }
     }
 
     let text = if text.is_empty() { Version::V0_1_0.as_str() } else { text };
-    match Version::from_text(text) {
-        Some(version) if supported.contains(&version) => Ok(version),
-        _ => {
-            let list = quote_list(supported.iter().map(|version| version.as_str()));
-            let details = format!("config is {}, plugin supports {list}", quote(text));
-            Err(incompatible("incompatible CNI versions".to_owned()).with_details(details))
-        }
-    }
+    Version::from_text(text).ok_or_else(|| {
+        let list = quote_list(Version::ALL.iter().map(|version| version.as_str()));
+        let details = format!("config is {}, plugin supports {list}", quote(text));
+        incompatible("incompatible CNI versions".to_owned()).with_details(details)
+    })
 }
 
 /// Returns the first CNI version that has the command. `None` if libcni requires no minimum version for the command.
@@ -80,17 +75,17 @@ mod tests {
     use super::*;
 
     fn error_of(command: Command, text: &str) -> (u32, String) {
-        let error = check_version(command, text, Version::ALL).expect_err("refused");
+        let error = check_version(command, text).expect_err("refused");
         (error.code.number(), error.to_string())
     }
 
     #[test]
     fn add_and_del_support_every_version() {
         for version in Version::ALL {
-            assert_eq!(check_version(Command::Add, version.as_str(), Version::ALL), Ok(*version));
-            assert_eq!(check_version(Command::Del, version.as_str(), Version::ALL), Ok(*version));
+            assert_eq!(check_version(Command::Add, version.as_str()), Ok(*version));
+            assert_eq!(check_version(Command::Del, version.as_str()), Ok(*version));
         }
-        assert_eq!(check_version(Command::Add, "", Version::ALL), Ok(Version::V0_1_0));
+        assert_eq!(check_version(Command::Add, ""), Ok(Version::V0_1_0));
     }
 
     #[test]
@@ -100,8 +95,6 @@ mod tests {
             let expected = format!("incompatible CNI versions; config is \"{text}\", plugin supports {list}");
             assert_eq!(error_of(Command::Add, text), (1, expected));
         }
-        let old = check_version(Command::Add, "", &[Version::V0_4_0, Version::V1_0_0]).expect_err("refused");
-        assert_eq!(old.details, r#"config is "0.1.0", plugin supports ["0.4.0" "1.0.0"]"#);
     }
 
     #[test]
@@ -110,7 +103,7 @@ mod tests {
             [(Command::Check, Version::V0_4_0), (Command::Gc, Version::V1_1_0), (Command::Status, Version::V1_1_0)]
         {
             for version in Version::ALL {
-                let admitted = check_version(command, version.as_str(), Version::ALL);
+                let admitted = check_version(command, version.as_str());
                 if *version >= since {
                     assert_eq!(admitted, Ok(*version));
                 } else {
@@ -124,8 +117,6 @@ mod tests {
             assert_eq!(error_of(command, ""), (1, format!("config version does not allow {command}")));
             assert_eq!(error_of(command, "9.9.9"), (1, format!("plugin version does not allow {command}")));
         }
-        let old = check_version(Command::Gc, "1.1.0", &[Version::V1_0_0]).expect_err("refused");
-        assert_eq!(old.msg, "plugin version does not allow GC");
     }
 
     /// The expected texts were printed by Debian's host-local 1.1.1.

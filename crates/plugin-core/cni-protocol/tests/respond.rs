@@ -18,7 +18,6 @@ struct Fake {
     addresses: bool,
     /// If set, every call of the plugin fails with this error.
     error: Option<Error>,
-    versions: Option<&'static [Version]>,
 }
 
 impl Fake {
@@ -38,10 +37,6 @@ impl Plugin for Fake {
 
     fn help(&self) -> &'static str {
         "for tests"
-    }
-
-    fn versions(&self) -> &'static [Version] {
-        self.versions.unwrap_or(Version::ALL)
     }
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
@@ -121,9 +116,6 @@ fn version_does_not_read_the_configuration() {
     let reply = respond(&Fake::default(), &variable, &mut closed);
     let all = "{\"cniVersion\":\"1.1.0\",\"supportedVersions\":[\"0.1.0\",\"0.2.0\",\"0.3.0\",\"0.3.1\",\"0.4.0\",\"1.0.0\",\"1.1.0\"]}\n";
     assert_eq!(reply, Reply::success(all.to_owned()));
-    let fewer = Fake { versions: Some(&[Version::V0_4_0, Version::V1_0_0]), ..Fake::default() };
-    let reply = respond(&fewer, &variable, &mut closed);
-    assert_eq!(reply.stdout, "{\"cniVersion\":\"1.0.0\",\"supportedVersions\":[\"0.4.0\",\"1.0.0\"]}\n");
 }
 
 #[test]
