@@ -31,11 +31,6 @@ const SHORTEST_IPV4_PREFIX: u8 = 16;
 /// Neighbouring IPv6 `podCIDRs` are never merged into a subnet larger than a /48.
 const SHORTEST_IPV6_PREFIX: u8 = 48;
 
-/// Whether `route` is an `unreachable` route that `cnm-kubernetes` or `ptp` has added for the cluster's pods.
-pub(crate) fn is_pod_subnet_route(route: &Route) -> bool {
-    route.is_last_resort_of(NETWORK)
-}
-
 /// Computes the subnets that get an `unreachable` route on the node `local`. They cover the `podCIDRs` of all `nodes`.
 ///
 /// `previous` is the result of the last call. Its subnets are kept, so that the `podCIDRs` of deleted nodes stay
@@ -115,7 +110,7 @@ pub(crate) fn common_supernet(first: IpNet, second: IpNet, shortest_prefix: u8) 
 /// Adds an `unreachable` route for each of the pods' `subnets` that lacks one, and then deletes the outdated routes.
 /// Returns the number of changes.
 pub(crate) fn synchronize(kernel: &mut Linux, subnets: &[IpNet], main_routes: &[Route]) -> anyhow::Result<usize> {
-    let existing = Vec::from_iter(main_routes.iter().filter(|route| is_pod_subnet_route(route)));
+    let existing = Vec::from_iter(main_routes.iter().filter(|route| route.is_last_resort_of(NETWORK)));
     let mut additions = Vec::new();
     for subnet in subnets {
         let route = Route::unreachable(NETWORK, *subnet);

@@ -13,17 +13,9 @@ use crate::{call, repaired};
 /// the command needs them, and then lets the crate `lifecycle` do the work.
 pub struct ChainedPlugin<C>(PhantomData<fn() -> C>);
 
-impl<C: Chained> ChainedPlugin<C> {
-    /// Creates the CNI plugin for the chained plugin `C`.
-    #[must_use]
-    pub const fn new() -> Self {
-        Self(PhantomData)
-    }
-}
-
 impl<C: Chained> Default for ChainedPlugin<C> {
     fn default() -> Self {
-        Self::new()
+        Self(PhantomData)
     }
 }
 

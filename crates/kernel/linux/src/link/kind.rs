@@ -29,7 +29,7 @@ pub(super) fn write(data: &mut Batch, kind: &LinkKind) {
         LinkKind::Bridge { vlan_filtering: true } => data.u8(IFLA_BR_VLAN_FILTERING, 1),
         LinkKind::Vxlan(vxlan) => vxlan::write(data, vxlan),
         LinkKind::Macvlan { mode, broadcast_queue, broadcast_cutoff } => {
-            data.u32(IFLA_MACVLAN_MODE, mode.number());
+            data.u32(IFLA_MACVLAN_MODE, *mode as u32);
             if let Some(length) = broadcast_queue {
                 data.u32(IFLA_MACVLAN_BC_QUEUE_LEN, *length);
             }
@@ -38,9 +38,9 @@ pub(super) fn write(data: &mut Batch, kind: &LinkKind) {
             }
         }
         LinkKind::Ipvlan { mode, flag } => {
-            data.attribute(IFLA_IPVLAN_MODE, &mode.number().to_ne_bytes());
+            data.attribute(IFLA_IPVLAN_MODE, &(*mode as u16).to_ne_bytes());
             if *flag != IpvlanFlag::Bridge {
-                data.attribute(IFLA_IPVLAN_FLAGS, &flag.number().to_ne_bytes());
+                data.attribute(IFLA_IPVLAN_FLAGS, &(*flag as u16).to_ne_bytes());
             }
         }
         LinkKind::Vlan { id } => data.attribute(IFLA_VLAN_ID, &id.to_ne_bytes()),

@@ -320,10 +320,10 @@ mod tests {
         let attachment = AttachmentId::new("web", "c0ffee", "eth0");
         let comment = attachment.container_comment();
         assert_eq!(OwnerTag::read(&comment), Some(attachment.tag()));
-        assert_eq!(OwnerTag::read_container_hash(&comment), Some(OwnerTag::short_hash("c0ffee").as_str()));
+        assert_eq!(OwnerTag::read_hash(&comment), Some(OwnerTag::short_hash("c0ffee").as_str()));
         assert!(comment.ends_with(", net: web, if: eth0, id: c0ffee"), "{comment}");
-        assert_eq!(OwnerTag::read_container_hash(&attachment.comment()), None);
-        assert_eq!(OwnerTag::read_container_hash(""), None);
+        assert_eq!(OwnerTag::read_hash(&attachment.comment()), None);
+        assert_eq!(OwnerTag::read_hash(""), None);
     }
 
     #[test]

@@ -51,13 +51,6 @@ impl OwnerTag {
         (is_hash(network) && is_hash(endpoint)).then(|| Self { network: network.into(), endpoint: endpoint.into() })
     }
 
-    /// Reads the hash of the container id from a firewall comment made by `KernelNames::container_comment`. `None` if
-    /// no hash follows the comment's tag.
-    #[must_use]
-    pub fn read_container_hash(comment: &str) -> Option<&str> {
-        Self::read_hash(comment)
-    }
-
     /// Reads `HASH` from a firewall comment of the form `TAG HASH, net: …`. `None` if no hash follows the tag.
     ///
     /// [`OwnerTag::shared_comment_with_hash`] and `KernelNames::container_comment` make such comments.

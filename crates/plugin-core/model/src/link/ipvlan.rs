@@ -16,16 +16,10 @@ pub enum IpvlanMode {
 impl IpvlanMode {
     const ALL: [Self; 3] = [Self::L2, Self::L3, Self::L3s];
 
-    /// Returns the kernel's `IPVLAN_MODE_*` value for this mode.
-    #[must_use]
-    pub const fn number(self) -> u16 {
-        self as u16
-    }
-
     /// Converts one of the kernel's `IPVLAN_MODE_*` values to a mode.
     #[must_use]
     pub fn of_number(number: u16) -> Option<Self> {
-        Self::ALL.into_iter().find(|mode| mode.number() == number)
+        Self::ALL.into_iter().find(|mode| *mode as u16 == number)
     }
 
     /// Returns the mode's name in configurations and in `ip link`.
@@ -61,16 +55,10 @@ pub enum IpvlanFlag {
 impl IpvlanFlag {
     const ALL: [Self; 3] = [Self::Bridge, Self::Private, Self::Vepa];
 
-    /// Returns the kernel's `IPVLAN_F_*` value for this flag; 0 for `Bridge`.
-    #[must_use]
-    pub const fn number(self) -> u16 {
-        self as u16
-    }
-
     /// Converts one of the kernel's `IPVLAN_F_*` values to a flag; 0 becomes `Bridge`.
     #[must_use]
     pub fn of_number(number: u16) -> Option<Self> {
-        Self::ALL.into_iter().find(|flag| flag.number() == number)
+        Self::ALL.into_iter().find(|flag| *flag as u16 == number)
     }
 
     /// Returns the flag's name in configurations and in `ip link`.

@@ -21,16 +21,10 @@ pub enum MacvlanMode {
 impl MacvlanMode {
     const ALL: [Self; 5] = [Self::Private, Self::Vepa, Self::Bridge, Self::Passthru, Self::Source];
 
-    /// Returns the kernel's `MACVLAN_MODE_*` value for this mode.
-    #[must_use]
-    pub const fn number(self) -> u32 {
-        self as u32
-    }
-
     /// Converts one of the kernel's `MACVLAN_MODE_*` values to a mode. Returns `None` for an unknown value.
     #[must_use]
     pub fn of_number(number: u32) -> Option<Self> {
-        Self::ALL.into_iter().find(|mode| mode.number() == number)
+        Self::ALL.into_iter().find(|mode| *mode as u32 == number)
     }
 
     /// Returns the mode's name in configurations and in `ip link`.

@@ -205,7 +205,7 @@ impl Entry {
     }
 
     pub(super) fn has_same_container(&self, other: &Self) -> bool {
-        OwnerTag::read_container_hash(&self.comment) == OwnerTag::read_container_hash(&other.comment)
+        OwnerTag::read_hash(&self.comment) == OwnerTag::read_hash(&other.comment)
     }
 
     /// Converts the entry to a [`PublishedPort`], which error messages print in the form `10.0.0.1:80/tcp`.
