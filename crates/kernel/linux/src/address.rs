@@ -2,13 +2,13 @@
 
 use ipnet::IpNet;
 use model::{Address, KernelError, Netns};
-use netlink::{Batch, Message, flags, read_u32};
+use netlink::{Batch, Message, flags, read_ip, read_u32};
 use nix::libc::{
     IFA_ADDRESS, IFA_BROADCAST, IFA_F_NODAD, IFA_F_NOPREFIXROUTE, IFA_FLAGS, IFA_LOCAL, RT_SCOPE_LINK, RTM_DELADDR,
     RTM_GETADDR, RTM_NEWADDR,
 };
 
-use crate::rtnetlink::{family, parse_ip};
+use crate::rtnetlink::family;
 use crate::sockets::Sockets;
 
 /// Length of `struct ifaddrmsg`.
@@ -69,7 +69,7 @@ fn parse(message: &Message<'_>) -> Option<(u32, IpNet)> {
     let scope = header[3];
     let link = read_u32(&header[4..]);
     // Prefer `IFA_LOCAL`: on a point-to-point link, `IFA_ADDRESS` is the peer's address.
-    let ip = parse_ip(attributes.find(IFA_LOCAL).or_else(|| attributes.find(IFA_ADDRESS))?)?;
+    let ip = read_ip(attributes.find(IFA_LOCAL).or_else(|| attributes.find(IFA_ADDRESS))?)?;
     if ip.is_ipv6() && scope == RT_SCOPE_LINK {
         return None;
     }

@@ -2,7 +2,7 @@
 //! change that fails does not stop the others.
 
 use model::{Change, KernelError, LinkName, Netns};
-use netlink::{Batch, Refusal};
+use netlink::{Batch, Refusal, refused};
 use nix::errno::Errno;
 use nix::libc::{
     IFF_ALLMULTI, IFF_PROMISC, IFF_UP, IFLA_ADDRESS, IFLA_GROUP, IFLA_IFALIAS, IFLA_MASTER, IFLA_MTU, IFLA_TXQLEN,
@@ -11,7 +11,7 @@ use system::trace::Trace;
 
 use crate::link::{self, bridge_port};
 use crate::neighbour::Origin;
-use crate::sockets::{Sockets, refused};
+use crate::sockets::Sockets;
 use crate::{address, neighbour, route, rule, tc};
 
 /// The maximum number of changes that are sent at once. The kernel replies to each change, and a socket's receive

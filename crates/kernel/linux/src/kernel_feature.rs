@@ -15,11 +15,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use model::{KernelError, KernelFeature, Netns};
-use netlink::Batch;
+use netlink::{Batch, refused};
 use nix::errno::Errno;
 use system::process::{self, Call, Limits};
 
-use crate::sockets::{Sockets, refused};
+use crate::sockets::Sockets;
 use crate::{link, tc};
 
 /// The sysctl with the path of the program that the kernel runs to load a module; empty if automatic loading is off.
@@ -61,7 +61,7 @@ fn has_kind(sockets: &mut Sockets, what: &str, request: impl FnOnce(&mut Batch))
     match sockets.send(Netns::Host, what, request)? {
         Err(refusal) if refusal.errno == Errno::EINVAL as i32 => Ok(true),
         Err(refusal) if refusal.errno == Errno::ENOENT as i32 => Ok(false),
-        Err(refusal) => Err(refused(what.to_owned(), refusal)),
+        Err(refusal) => Err(refused(what, refusal)),
         Ok(()) => Err(KernelError::other(
             what,
             "the kernel has unexpectedly accepted an invalid test request; please report this as a bug in cnm, \

@@ -6,13 +6,13 @@
 use std::net::IpAddr;
 
 use model::{FdbEntry, KernelError, Mac, Neighbour, Netns};
-use netlink::{Attributes, Batch, Message, Netlink, Refusal, flags, read_u16, read_u32};
+use netlink::{Attributes, Batch, Message, Netlink, Refusal, flags, read_ip, read_u16, read_u32};
 use nix::libc::{
     NDA_DST, NDA_IFINDEX, NDA_LLADDR, NTF_MASTER, NTF_SELF, NUD_NOARP, NUD_PERMANENT, NUD_REACHABLE, RTM_DELNEIGH,
     RTM_GETNEIGH, RTM_NEWNEIGH,
 };
 
-use crate::rtnetlink::{AF_BRIDGE, family, parse_ip};
+use crate::rtnetlink::{AF_BRIDGE, family};
 use crate::sockets::Sockets;
 
 /// The flag `extern_learn`, for entries that a control plane such as `overlay-agent` writes.
@@ -186,7 +186,7 @@ fn parse_mac(attributes: Attributes<'_>) -> Option<Mac> {
 }
 
 fn parse_entry(header: &[u8], attributes: Attributes<'_>, mac: Mac) -> Option<ListedEntry> {
-    let ip = attributes.find(NDA_DST).and_then(parse_ip);
+    let ip = attributes.find(NDA_DST).and_then(read_ip);
     let state = read_u16(&header[8..]);
     let flags = header[10];
     let is_fdb_entry = header[0] == AF_BRIDGE;

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use model::{DefaultRoute, Family, KernelError, Netns, Route, RouteLookup};
-use netlink::{Attributes, Batch, Message, Netlink, Refusal, flags, read_u16, read_u32};
+use netlink::{Attributes, Batch, Message, Netlink, Refusal, flags, read_ip, read_u16, read_u32, refused};
 use nix::errno::Errno;
 use nix::libc::{
     RT_TABLE_LOCAL, RT_TABLE_MAIN, RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_MULTIPATH, RTA_OIF, RTA_PREFSRC,
@@ -15,8 +15,8 @@ use nix::libc::{
     RTPROT_BOOT, RTPROT_KERNEL, RTPROT_UNSPEC,
 };
 
-use crate::rtnetlink::{AF_INET6, family, offset, parse_ip};
-use crate::sockets::{Sockets, refused};
+use crate::rtnetlink::{AF_INET6, family, offset};
+use crate::sockets::Sockets;
 
 /// Length of `struct rtmsg`.
 pub(crate) const HEADER: usize = 12;
@@ -227,7 +227,7 @@ fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     let prefix_length = header[offset::DST_LEN];
     let scope = header[offset::SCOPE];
     let unspecified = if family == AF_INET6 { IpAddr::from([0u8; 16]) } else { IpAddr::from([0u8; 4]) };
-    let dst = attributes.find(RTA_DST).and_then(parse_ip).unwrap_or(unspecified);
+    let dst = attributes.find(RTA_DST).and_then(read_ip).unwrap_or(unspecified);
     let table = attributes.find(RTA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32);
     let Ok(dst) = IpNet::new(dst, prefix_length) else { return Vec::new() };
     if header[offset::TYPE] != type_of(index) || table == u32::from(RT_TABLE_LOCAL) {
@@ -245,7 +245,7 @@ fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
             dst,
             gateway,
             onlink,
-            source: attributes.find(RTA_PREFSRC).and_then(parse_ip),
+            source: attributes.find(RTA_PREFSRC).and_then(read_ip),
             link,
             priority: attributes.find(RTA_PRIORITY).map_or(0, read_u32),
             table: Some(table),
@@ -268,14 +268,14 @@ pub(crate) fn next_hops(header: &[u8], attributes: Attributes<'_>) -> Vec<NextHo
     let Some(mut rest) = attributes.find(RTA_MULTIPATH) else {
         let link = attributes.find(RTA_OIF).map_or(0, read_u32);
         let onlink = read_u32(&header[offset::FLAGS..]) & u32::from(RTNH_F_ONLINK) != 0;
-        return vec![NextHop { link, gateway: attributes.find(RTA_GATEWAY).and_then(parse_ip), onlink }];
+        return vec![NextHop { link, gateway: attributes.find(RTA_GATEWAY).and_then(read_ip), onlink }];
     };
 
     let mut next_hops = Vec::new();
     // Each next hop is a `struct rtnexthop` (length, flags, hops, index of the link) with attributes.
     while rest.len() >= NEXT_HOP_HEADER {
         let length = usize::from(read_u16(rest)).clamp(NEXT_HOP_HEADER, rest.len());
-        let gateway = Attributes::inside(&rest[NEXT_HOP_HEADER..length]).find(RTA_GATEWAY).and_then(parse_ip);
+        let gateway = Attributes::inside(&rest[NEXT_HOP_HEADER..length]).find(RTA_GATEWAY).and_then(read_ip);
         next_hops.push(NextHop { link: read_u32(&rest[4..]), gateway, onlink: rest[2] & RTNH_F_ONLINK != 0 });
         rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
     }

@@ -7,14 +7,14 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use model::{Family, KernelError, Netns, Route};
-use netlink::{Attributes, Batch, Message, Refusal, read_text, read_u32};
+use netlink::{Attributes, Batch, Message, Refusal, read_ip, read_text, read_u32};
 use nix::libc::{
     EINVAL, EXDEV, RT_TABLE_LOCAL, RT_TABLE_MAIN, RTA_DST, RTA_IIF, RTA_MARK, RTA_PRIORITY, RTA_SRC, RTA_TABLE,
     RTM_GETROUTE, RTM_GETRULE, RTM_NEWROUTE, RTM_NEWRULE, RTN_BLACKHOLE, RTN_PROHIBIT, RTN_UNREACHABLE,
 };
 
 use crate::route::{HEADER, NextHop, RTM_F_FIB_MATCH, next_hops};
-use crate::rtnetlink::{AF_INET, AF_INET6, family, offset, parse_ip};
+use crate::rtnetlink::{AF_INET, AF_INET6, family, offset};
 use crate::rule::{FR_ACT_TO_TBL, FRA_FWMARK, FRA_FWMASK, FRA_IIFNAME, FRA_PRIORITY};
 use crate::sockets::Sockets;
 use crate::sysctl;
@@ -285,7 +285,7 @@ fn parse_common(header: &[u8], attributes: Attributes<'_>) -> Option<CommonField
         AF_INET6 => IpAddr::from([0u8; 16]),
         _ => return None,
     };
-    let net = |kind, length| IpNet::new(attributes.find(kind).and_then(parse_ip).unwrap_or(unspecified), length).ok();
+    let net = |kind, length| IpNet::new(attributes.find(kind).and_then(read_ip).unwrap_or(unspecified), length).ok();
     let table = attributes.find(RTA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32);
     Some(CommonFields {
         src: net(RTA_SRC, header[offset::SRC_LEN])?,

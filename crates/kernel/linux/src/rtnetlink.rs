@@ -29,12 +29,3 @@ pub(crate) const fn family(address: IpAddr) -> u8 {
         IpAddr::V6(_) => AF_INET6,
     }
 }
-
-/// Parses the value of an attribute as an IP address. `None` if it has neither 4 nor 16 bytes.
-pub(crate) fn parse_ip(value: &[u8]) -> Option<IpAddr> {
-    match value.len() {
-        4 => <[u8; 4]>::try_from(value).ok().map(Into::into),
-        16 => <[u8; 16]>::try_from(value).ok().map(Into::into),
-        _ => None,
-    }
-}

@@ -10,11 +10,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use model::{KernelError, Netns, RoutingRule, RuleAction, SourceRule};
-use netlink::{Batch, Message, flags, read_text, read_u32};
+use netlink::{Batch, Message, flags, read_ip, read_text, read_u32};
 use nix::errno::Errno;
 use nix::libc::{RTM_DELRULE, RTM_GETRULE, RTM_NEWRULE, RTPROT_KERNEL};
 
-use crate::rtnetlink::{AF_INET, AF_INET6, family, offset, parse_ip};
+use crate::rtnetlink::{AF_INET, AF_INET6, family, offset};
 use crate::sockets::Sockets;
 
 /// Length of `struct fib_rule_hdr`.
@@ -97,7 +97,7 @@ pub(crate) fn parse(message: &Message<'_>) -> Option<RoutingRule> {
     Some(RoutingRule {
         priority: attributes.find(FRA_PRIORITY).map_or(0, read_u32),
         iif: attributes.find(FRA_IIFNAME).map(read_text).unwrap_or_default(),
-        dst: IpNet::new(attributes.find(FRA_DST).and_then(parse_ip).unwrap_or(unspecified), header[offset::DST_LEN])
+        dst: IpNet::new(attributes.find(FRA_DST).and_then(read_ip).unwrap_or(unspecified), header[offset::DST_LEN])
             .ok()?,
         action,
         network: attributes.find(FRA_FWMARK).map_or(0, read_u32),
@@ -139,7 +139,7 @@ pub(crate) fn list_for_sources(sockets: &mut Sockets) -> Result<Vec<SourceRule>,
 
 fn parse_for_source(message: &Message<'_>) -> Option<SourceRule> {
     let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
-    let source = attributes.find(FRA_SRC).and_then(parse_ip)?;
+    let source = attributes.find(FRA_SRC).and_then(read_ip)?;
     let table = attributes.find(FRA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32);
     let is_single =
         header[offset::SRC_LEN] == IpNet::from(source).prefix_len() && header[offset::ACTION] == FR_ACT_TO_TBL;

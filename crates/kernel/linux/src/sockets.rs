@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::fd::RawFd;
 
 use model::{KernelError, Netns};
-use netlink::{Batch, Message, Netlink, Refusal};
+use netlink::{Batch, Message, Netlink, Refusal, refused};
 use nix::errno::Errno;
 
 use crate::netns::{self, Sandbox, SandboxNetns};
@@ -152,10 +152,4 @@ fn no_sandbox() -> KernelError {
         "enter the container's network namespace",
         "it does not exist any more; the container has probably ended, so start it again",
     )
-}
-
-/// Converts the kernel's refusal of a netlink request to an error. `what` names the operation, such as "list
-/// addresses".
-pub(crate) fn refused(what: String, refusal: Refusal) -> KernelError {
-    KernelError::new(what, refusal.errno, refusal.message)
 }

@@ -1,12 +1,6 @@
-//! Converts netlink errors, and collects the errors of a cleanup that continues after a failure.
+//! Collects the errors of a cleanup that continues after a failure.
 
 use model::KernelError;
-use netlink::Refusal;
-
-/// Converts the kernel's refusal of a netlink message to an error.
-pub(crate) fn refused(what: impl Into<String>, refusal: Refusal) -> KernelError {
-    KernelError::new(what, refusal.errno, refusal.message)
-}
 
 /// The errors of a cleanup that continues after a failure.
 #[derive(Debug, Default)]

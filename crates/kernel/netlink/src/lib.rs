@@ -13,7 +13,9 @@ mod message;
 mod socket;
 
 pub use batch::Batch;
-pub use message::{Attributes, Message, Refusal, acknowledgement, messages, read_text, read_u16, read_u32};
+pub use message::{
+    Attributes, Message, Refusal, acknowledgement, messages, read_ip, read_text, read_u16, read_u32, refused,
+};
 pub use socket::{GENERIC, NETFILTER, Netlink, ROUTE};
 
 /// Flags of messages (`nlmsg_flags`).

@@ -1,6 +1,9 @@
 //! Decodes netlink messages and their attributes.
 
 use std::io;
+use std::net::IpAddr;
+
+use model::KernelError;
 
 use crate::flags;
 
@@ -115,6 +118,11 @@ impl From<io::Error> for Refusal {
     }
 }
 
+/// Converts the kernel's refusal to an error. `what` names the operation, such as "list addresses".
+pub fn refused(what: impl Into<String>, refusal: Refusal) -> KernelError {
+    KernelError::new(what, refusal.errno, refusal.message)
+}
+
 /// Parses an acknowledgement or error (`NLMSG_ERROR`) or the end of a dump (`NLMSG_DONE`). `None` for other messages.
 pub fn acknowledgement(message: &Message<'_>) -> Option<Result<(), Refusal>> {
     if message.kind != NLMSG_ERROR && message.kind != NLMSG_DONE {
@@ -159,4 +167,13 @@ pub fn read_u16(value: &[u8]) -> u16 {
 pub fn read_text(value: &[u8]) -> String {
     let end = value.iter().position(|&byte| byte == 0).unwrap_or(value.len());
     String::from_utf8_lossy(&value[..end]).into_owned()
+}
+
+/// Reads the value of an attribute as an IP address. `None` if it has neither 4 nor 16 bytes.
+pub fn read_ip(value: &[u8]) -> Option<IpAddr> {
+    match value.len() {
+        4 => <[u8; 4]>::try_from(value).ok().map(Into::into),
+        16 => <[u8; 16]>::try_from(value).ok().map(Into::into),
+        _ => None,
+    }
 }

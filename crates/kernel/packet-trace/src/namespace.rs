@@ -168,7 +168,7 @@ impl Namespace {
     /// Lists the resolved neighbours, and the forwarding entries of bridges and VXLAN devices.
     pub(crate) fn neighbour_tables(&self) -> Result<Vec<ListedEntry>, Error> {
         let listed = self.run(|| neighbour::list_all(&mut Netlink::open(netlink::ROUTE)?))?;
-        listed.map_err(|refusal| model::KernelError::new("list neighbours", refusal.errno, refusal.message).into())
+        listed.map_err(|refusal| netlink::refused("list neighbours", refusal).into())
     }
 
     /// Returns a firewall rule as iptables or nft prints it.

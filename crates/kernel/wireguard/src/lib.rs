@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use ipnet::IpNet;
 use model::KernelError;
-use netlink::{Attributes, Batch, Message, Netlink, Refusal, flags, read_u16};
+use netlink::{Attributes, Batch, Message, Netlink, Refusal, flags, read_ip, read_u16, refused};
 
 pub use key::{KEY_SIZE, PublicKey};
 
@@ -235,14 +235,8 @@ fn parse_peer(attributes: Attributes<'_>) -> Option<(PublicKey, Peer)> {
 }
 
 fn parse_allowed_ip(entry: Attributes<'_>) -> Option<IpNet> {
-    let octets = entry.find(WGALLOWEDIP_A_IPADDR)?;
-    let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
-    let address = v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()?;
+    let address = read_ip(entry.find(WGALLOWEDIP_A_IPADDR)?)?;
     IpNet::new(address, *entry.find(WGALLOWEDIP_A_CIDR_MASK)?.first()?).ok()
-}
-
-fn refused(what: impl Into<String>, refusal: Refusal) -> KernelError {
-    KernelError::new(what, refusal.errno, refusal.message)
 }
 
 fn parse_key(attributes: Attributes<'_>, kind: u16) -> Option<[u8; KEY_SIZE]> {

@@ -1,11 +1,10 @@
 //! Adds an alternative name (altname) to a link, like `ip link property add`. Needs Linux 5.5 (`RTM_NEWLINKPROP`).
 
 use model::KernelError;
-use netlink::{Netlink, flags};
+use netlink::{Netlink, flags, refused};
 use nix::libc::IFLA_IFNAME;
 
 use super::message::header;
-use crate::sockets::refused;
 
 const RTM_NEWLINKPROP: u16 = 108;
 /// `IFLA_PROP_LIST` with `NLA_F_NESTED`, which the kernel requires for this attribute.

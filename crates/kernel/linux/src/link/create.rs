@@ -8,7 +8,7 @@
 //!   host, so the link may have to be created under a temporary name.
 
 use model::{CreatedLink, KernelError, Link, LinkKind, LinkName, LinkSpec, Netns, Tap};
-use netlink::{Batch, Message, Refusal};
+use netlink::{Batch, Message, Refusal, refused};
 use nix::errno::Errno;
 use system::trace::Trace;
 
@@ -17,7 +17,7 @@ use super::message::{self, References};
 use super::offload;
 use super::tap::OpenTap;
 use crate::netns_id;
-use crate::sockets::{Sockets, refused};
+use crate::sockets::Sockets;
 
 /// Creates a link. If the name is taken, the error is `EEXIST` and nothing has changed.
 pub(crate) fn create(sockets: &mut Sockets, spec: &LinkSpec) -> Result<CreatedLink, KernelError> {

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 
 use model::{KernelError, Link, LinkName, Mac, Netns, QdiscChange, Tap};
-use netlink::{Batch, Message, flags};
+use netlink::{Batch, Message, flags, refused};
 use nix::libc::{self, IFLA_IFNAME, RTM_NEWLINK, RTM_SETLINK};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, bind, socket};
@@ -19,7 +19,7 @@ use super::list::get;
 use super::message::{VETH_INFO_PEER, header, parse};
 use super::tap::OpenTap;
 use crate::rtnetlink::AF_INET6;
-use crate::sockets::{Sockets, refused};
+use crate::sockets::Sockets;
 use crate::tc;
 
 /// The beginning of the temporary link's name. A random number follows.
@@ -185,5 +185,5 @@ fn bring_up(sockets: &mut Sockets, name: &str) -> Result<u32, KernelError> {
 
 /// Sends a batch of netlink requests. Fails if the kernel refuses the last request, and ignores the other replies.
 fn send(sockets: &mut Sockets, requests: impl FnOnce(&mut Batch)) -> Result<(), KernelError> {
-    sockets.send(Netns::Host, OPERATION, requests)?.map_err(|refusal| refused(OPERATION.into(), refusal))
+    sockets.send(Netns::Host, OPERATION, requests)?.map_err(|refusal| refused(OPERATION, refusal))
 }

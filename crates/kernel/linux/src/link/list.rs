@@ -4,13 +4,13 @@
 //! listed from that cache instead of by a netlink dump.
 
 use model::{ALL_LINKS, KernelError, Link, LinkName, Netns};
-use netlink::{Batch, Message};
+use netlink::{Batch, Message, refused};
 use nix::errno::Errno;
 use nix::libc::{IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER};
 
 use super::cache;
 use super::message::{parse, request_all, request_one};
-use crate::sockets::{Sockets, open_rtnetlink, refused};
+use crate::sockets::{Sockets, open_rtnetlink};
 
 /// Looks up one link by its name or index. `None` if there is no such link.
 pub(crate) fn get(sockets: &mut Sockets, netns: Netns, name: &LinkName) -> Result<Option<Link>, KernelError> {
@@ -82,7 +82,7 @@ pub(crate) fn group_exists(sockets: &mut Sockets, master: u32, group: u32) -> Re
         socket.receive(read).map_err(|error| KernelError::io(what(), &error))?;
     }
     match end {
-        Some(Err(refusal)) => Err(refused(what().into(), refusal)),
+        Some(Err(refusal)) => Err(refused(what(), refusal)),
         Some(Ok(())) | None => Ok(found),
     }
 }

@@ -3,14 +3,14 @@
 use std::os::fd::AsRawFd;
 
 use model::{KernelError, LinkName, Netns};
-use netlink::Batch;
+use netlink::{Batch, refused};
 use nix::errno::Errno;
 use system::trace::Trace;
 
 use super::list::get;
 use super::message;
 use crate::netns_id;
-use crate::sockets::{Sockets, refused};
+use crate::sockets::Sockets;
 
 /// Moves the link `index` from the host into the sandbox or back, and renames it to `name`.
 pub(crate) fn move_link(sockets: &mut Sockets, from: Netns, index: u32, name: &str) -> Result<(), KernelError> {

@@ -7,14 +7,14 @@ use std::borrow::Cow;
 use std::os::fd::AsRawFd;
 
 use model::{KernelError, Link, LinkInOtherNetns, Netns, SearchResult};
-use netlink::{Batch, Message, flags};
+use netlink::{Batch, Message, flags, refused};
 use nix::errno::Errno;
 use nix::libc::{IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_TARGET_NETNSID, RTM_DELLINK, RTM_GETLINK};
 
 use super::cache;
 use super::message::{header, parse};
 use crate::netns_id;
-use crate::sockets::{Sockets, refused};
+use crate::sockets::Sockets;
 
 /// Searches the network namespaces other than the host's, and returns the first link for which `wanted` returns `true`.
 /// `kind` limits the search to one link type, such as `macvlan`.

@@ -3,9 +3,7 @@
 use std::net::IpAddr;
 
 use model::Vxlan;
-use netlink::{Attributes, Batch, read_u32};
-
-use crate::rtnetlink::parse_ip;
+use netlink::{Attributes, Batch, read_ip, read_u32};
 
 const IFLA_VXLAN_ID: u16 = 1;
 const IFLA_VXLAN_GROUP: u16 = 2;
@@ -44,7 +42,7 @@ pub(super) fn write_local(data: &mut Batch, address: IpAddr) {
 
 /// Parses the settings of a VXLAN device. If the device has no local address, `local` is 0.0.0.0.
 pub(super) fn parse(data: Attributes<'_>) -> Vxlan {
-    let address = |v4, v6| data.find(v4).or_else(|| data.find(v6)).and_then(parse_ip);
+    let address = |v4, v6| data.find(v4).or_else(|| data.find(v6)).and_then(read_ip);
     let port = data.find(IFLA_VXLAN_PORT).and_then(|value| value.try_into().ok());
     Vxlan {
         vni: data.find(IFLA_VXLAN_ID).map_or(0, read_u32),

@@ -13,12 +13,11 @@ use std::net::{IpAddr, SocketAddr};
 use model::errno::{EINVAL, ENOENT};
 use model::{Family, KernelError, Protocol};
 
-use netlink::{self, Attributes, Batch, Message, Refusal, flags};
+use netlink::{self, Attributes, Batch, Message, Refusal, flags, refused};
 use system::trace::Trace;
 
 pub use self::pods::TrackedConnection;
 pub use self::single::Connection;
-use crate::errors::refused;
 use crate::socket::NetfilterSocket;
 use crate::wire::{be32, nfproto};
 

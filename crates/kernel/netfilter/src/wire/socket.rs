@@ -9,10 +9,9 @@ use std::sync::Arc;
 
 use model::KernelError;
 use model::errno::{EBUSY, EEXIST, EINVAL, ENOENT, ERANGE, ERESTART};
-use netlink::{self, Attributes, Batch, Message, Refusal, flags};
+use netlink::{self, Attributes, Batch, Message, Refusal, flags, refused};
 use system::trace::Trace;
 
-use crate::errors::refused;
 use crate::socket::NetfilterSocket;
 use crate::wire::attributes::*;
 use crate::wire::cache;

@@ -10,7 +10,7 @@ use linux::neighbour::{self, ListedEntry};
 use model::errno::{ENODEV, ENOENT};
 use model::{ALL_LINKS, Kernel as _, KernelError, Link, Netns, RoutingRule, Vxlan};
 use netfilter::HostFirewall;
-use netlink::{Netlink, Refusal};
+use netlink::{Netlink, refused};
 
 use super::entry::Change;
 use crate::networks::Vni;
@@ -138,9 +138,4 @@ impl HostTables for KernelTables {
         self.firewall.restore_vxlan_filter(&mut self.linux, network, *vxlan, *uses_agent)?;
         self.firewall.set_vxlan_hosts(network, vxlan.port, vxlan.vni, hosts)
     }
-}
-
-/// Converts the kernel's refusal of a netlink message to an error. `what` names the failed operation.
-pub(crate) fn refused(what: impl Into<String>, refusal: Refusal) -> KernelError {
-    KernelError::new(what, refusal.errno, refusal.message)
 }

@@ -17,6 +17,7 @@ use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use model::{AttachmentId, Family, Hairpin, KernelNames, OwnerTag, Protocol, Publication, PublishedPort};
+use netlink::read_ip;
 
 use crate::nftables::definition::hash_to_key;
 use crate::nftables::port_maps::{PUBLISHERS, maps};
@@ -266,8 +267,8 @@ impl Entry {
 
         Some(Self {
             host_port,
-            host: parse_address(host).filter(|host| !host.is_unspecified()),
-            target: parse_address(target)?,
+            host: read_ip(host).filter(|host| !host.is_unspecified()),
+            target: read_ip(target)?,
             target_port: u16::from_be_bytes([port[0], port[1]]),
             device: netlink::read_text(device),
             conditional: flags & CONDITIONAL_FLAG != 0,
@@ -325,11 +326,6 @@ enum Clients {
     All,
     /// Only the clients in the entry's network. Their packets arrive on the interface [`Entry::device`].
     SameNetwork,
-}
-
-fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
-    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 /// Returns all nftables elements for one host port: the elements that store its `entries`, and the elements for DNAT
