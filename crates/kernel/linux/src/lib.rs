@@ -17,6 +17,7 @@ pub mod named_netns;
 pub mod neighbour;
 mod netns;
 mod netns_id;
+mod proc_net;
 mod route;
 mod router_solicitation;
 pub mod routing_table;
@@ -32,6 +33,7 @@ pub use kernel::Linux;
 pub use link::{Injector, add_alternative_name, set_tunnel_address};
 pub use monitor::{HostChange, HostMonitor};
 pub use netns::{Sandbox, SandboxError, netns_cookie, netns_of_socket, netns_paths_of_processes, run_in_netns_of};
+pub use proc_net::parse_socket_address;
 pub use route::{find_lan_user, is_own_address, outside_address};
 pub use router_solicitation::solicit_routers;
 

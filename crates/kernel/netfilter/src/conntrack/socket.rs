@@ -147,22 +147,22 @@ impl Conntrack {
     /// Deletes all connections whose client or server has one of these addresses.
     pub fn delete_connections_of(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), KernelError> {
         let is_wanted = |flow: &Flow| addresses.contains(&flow.source) || addresses.contains(&flow.reply_source.ip());
-        let flows = self.dump_all(|flow| Some(flow).filter(is_wanted))?;
+        let flows = self.dump_all(|message| parse_flow(message).filter(is_wanted))?;
         self.delete(&flows)
     }
 
     /// Returns the addresses of the clients and servers of all connections.
     pub fn addresses(&mut self) -> Result<BTreeSet<IpAddr>, KernelError> {
-        Ok(self.dump_all(|flow| Some([flow.source, flow.reply_source.ip()]))?.into_iter().flatten().collect())
+        let pairs = self.dump_all(|message| parse_flow(message).map(|flow| [flow.source, flow.reply_source.ip()]))?;
+        Ok(pairs.into_iter().flatten().collect())
     }
 
-    /// Dumps the connections of both address families, and collects the values that `select` returns for them.
-    fn dump_all<T>(&mut self, select: impl Fn(Flow) -> Option<T>) -> Result<Vec<T>, KernelError> {
+    /// Dumps the connections of both address families, and collects the values that `parse` returns for them.
+    fn dump_all<T>(&mut self, parse: impl Fn(&Message<'_>) -> Option<T>) -> Result<Vec<T>, KernelError> {
         let write_request = |batch: &mut Batch| {
             batch.message(GET, flags::DUMP, &[0; HEADER]);
         };
-        let collect =
-            |selected: &mut Vec<T>, message: Message<'_>| selected.extend(parse_flow(&message).and_then(&select));
+        let collect = |selected: &mut Vec<T>, message: Message<'_>| selected.extend(parse(&message));
         self.socket.dump(write_request, collect).map_err(explain_failed_dump)
     }
 

@@ -85,19 +85,9 @@ fn listeners(hop: &Hop<'_>, protocol: Protocol) -> Vec<IpAddr> {
 /// Parses a line of `/proc/net/tcp` or `/proc/net/udp`. Returns the local address of a socket that has no peer.
 fn parse_listener(line: &str) -> Option<SocketAddr> {
     let mut columns = line.split_whitespace().skip(1);
-    let (address, port) = columns.next()?.split_once(':')?;
+    let local = columns.next()?;
     if !columns.next()?.ends_with(":0000") {
         return None;
     }
-
-    // The address is printed as 32-bit words in the host's byte order.
-    let mut bytes = Vec::new();
-    for start in (0..address.len()).step_by(8) {
-        bytes.extend(u32::from_str_radix(address.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
-    }
-    let address = match <[u8; 16]>::try_from(&bytes[..]) {
-        Ok(ipv6) => IpAddr::from(ipv6).to_canonical(),
-        Err(_) => IpAddr::from(<[u8; 4]>::try_from(&bytes[..]).ok()?),
-    };
-    Some(SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?))
+    linux::parse_socket_address(local)
 }

@@ -50,16 +50,10 @@ impl TrackedConnection {
 impl Conntrack {
     /// Returns the connections whose client or server has one of these addresses.
     pub fn connections_of(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<Vec<TrackedConnection>, KernelError> {
-        let write_request = |batch: &mut Batch| {
-            batch.message(GET, flags::DUMP, &[0; HEADER]);
-        };
         let is_wanted = |entry: &TrackedConnection| {
             addresses.contains(&entry.flow.source) || addresses.contains(&entry.flow.reply_source.ip())
         };
-        let collect = |entries: &mut Vec<TrackedConnection>, message: Message<'_>| {
-            entries.extend(parse_entry(&message).filter(is_wanted));
-        };
-        self.socket.dump(write_request, collect).map_err(explain_failed_dump)
+        self.dump_all(|message| parse_entry(message).filter(is_wanted))
     }
 
     /// Deletes entries. Ignores connections that have ended meanwhile.

@@ -97,25 +97,10 @@ fn parse_connections(table: &str, first_client_port: u16, addresses: &BTreeSet<I
 fn parse_socket(line: &str) -> Option<Socket> {
     let mut fields = line.split_whitespace().skip(1);
     Some(Socket {
-        local: parse_address(fields.next()?)?,
-        remote: parse_address(fields.next()?)?,
+        local: linux::parse_socket_address(fields.next()?)?,
+        remote: linux::parse_socket_address(fields.next()?)?,
         state: u8::from_str_radix(fields.next()?, 16).ok()?,
     })
-}
-
-/// Parses an address and a port. The kernel prints each four bytes of the address as a number in host byte order.
-fn parse_address(text: &str) -> Option<SocketAddr> {
-    let (digits, port) = text.split_once(':')?;
-    let mut octets = Vec::new();
-    for start in (0..digits.len()).step_by(8) {
-        octets.extend(u32::from_str_radix(digits.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
-    }
-    let address = match <[u8; 4]>::try_from(octets.as_slice()) {
-        Ok(ipv4) => IpAddr::from(ipv4),
-        // An IPv6 socket shows an IPv4 connection with addresses like `::ffff:10.244.0.2`.
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(octets.as_slice()).ok()?).to_canonical(),
-    };
-    Some(SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?))
 }
 
 #[cfg(test)]
