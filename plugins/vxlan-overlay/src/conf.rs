@@ -8,7 +8,7 @@ use cni_protocol::{Code, Command, Error, Request};
 use model::configuration::{container_name, is_deleting};
 use model::keys::bridge::{ICC, INTERNAL, PROMISC_MODE, VLAN, VLAN_TRUNK};
 use model::keys::vxlan_overlay as keys;
-use model::{Context, ControlPlane, LinkKind, LinkName, Mac, Route, Vxlan};
+use model::{Context, ControlPlane, LinkKind, LinkName, Mac, Route, Vxlan, address_bits};
 
 use crate::agent::{LocalSettings, Response, tunnel_address};
 use crate::errors::kernel_error;
@@ -210,10 +210,7 @@ impl Overlay {
         if self.has_gateway_per_host() {
             // Unless `overlay-agent` has chosen a MAC address, derive one from the last four bytes of this host's
             // tunnel address.
-            let last_bytes = match self.vxlan.local {
-                IpAddr::V4(address) => address.to_bits(),
-                IpAddr::V6(address) => address.to_bits() as u32,
-            };
+            let last_bytes = address_bits(self.vxlan.local) as u32;
             return self.claimed_gateway_mac.unwrap_or(Mac::of_gateway(last_bytes));
         }
         // All hosts share the gateway, so derive a locally administered (0x02) address from the VNI.

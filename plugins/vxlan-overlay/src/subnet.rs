@@ -9,7 +9,7 @@
 //! A subnet is divided if the configuration sets `hostPrefix`, or if the network has a control plane. But if the user
 //! has chosen this host's range with `rangeStart` or `rangeEnd`, that range is kept.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Error, Request};
@@ -18,7 +18,7 @@ use model::interface::first_address;
 use model::keys::host_local::{GATEWAY, RANGE_END, RANGE_START, RANGES, SUBNET};
 use model::keys::vxlan_overlay::HOST_PREFIX;
 use model::plugin_kind::PluginKind;
-use model::{Mac, default_host_prefix, preferred_host_subnet};
+use model::{Mac, default_host_prefix, offset_address, preferred_host_subnet};
 
 /// The keys of `ipam` that describe a range.
 const RANGE_KEYS: [&str; 5] = [SUBNET.name, RANGE_START.name, RANGE_END.name, GATEWAY.name, HOST_PREFIX.name];
@@ -257,13 +257,6 @@ fn free_ranges(host_subnet: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
         ranges.push((first, last));
     }
     ranges
-}
-
-fn offset_address(address: IpAddr, offset: i8) -> IpAddr {
-    match address {
-        IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits().wrapping_add_signed(offset.into())).into(),
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits().wrapping_add_signed(offset.into())).into(),
-    }
 }
 
 /// Returns the last address of a host subnet that a container can get. For IPv4 this skips the very last address, which

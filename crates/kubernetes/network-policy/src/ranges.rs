@@ -1,9 +1,10 @@
 //! Turns the `ipBlock`s and ports of NetworkPolicies into ranges that do not overlap, because nftables sets refuse
 //! overlapping ranges.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
+use model::offset_address;
 
 /// Sorts inclusive ranges, and joins those that overlap.
 pub(crate) fn merge<T: Ord + Copy>(mut ranges: Vec<(T, T)>) -> Vec<(T, T)> {
@@ -30,22 +31,15 @@ pub(crate) fn subtract(subnet: IpNet, exceptions: &[IpNet]) -> Vec<(IpAddr, IpAd
     let mut start = subnet.network();
     for (first, last) in holes {
         if start < first {
-            ranges.push((start, offset(first, -1)));
+            ranges.push((start, offset_address(first, -1)));
         }
         if last == subnet.broadcast() {
             return ranges;
         }
-        start = offset(last, 1);
+        start = offset_address(last, 1);
     }
     ranges.push((start, subnet.broadcast()));
     ranges
-}
-
-fn offset(address: IpAddr, distance: i32) -> IpAddr {
-    match address {
-        IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits().wrapping_add_signed(distance)).into(),
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits().wrapping_add_signed(distance.into())).into(),
-    }
 }
 
 #[cfg(test)]

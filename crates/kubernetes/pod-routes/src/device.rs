@@ -14,7 +14,8 @@ use linux::Linux;
 use model::errno::EOPNOTSUPP;
 use model::interface::first_address;
 use model::{
-    Address, Change, Kernel, KernelFeature, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, Vxlan, network_group,
+    Address, Change, Family, Kernel, KernelFeature, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, Vxlan,
+    network_group,
 };
 use wireguard::{KEY_SIZE, PublicKey, WireGuard};
 
@@ -33,11 +34,7 @@ pub(crate) const VNI: u32 = 245;
 const WIREGUARD_PORT: u16 = 4796;
 
 // The sizes of a tunnel packet's headers, in bytes.
-const IPV4_HEADER: u32 = 20;
-const IPV6_HEADER: u32 = 40;
 const UDP_HEADER: u32 = 8;
-const VXLAN_HEADER: u32 = 8;
-const ETHERNET_HEADER: u32 = 14;
 const WIREGUARD_HEADER_AND_TAG: u32 = 32;
 
 impl Advertisement {
@@ -60,12 +57,10 @@ impl Mode {
 
     /// Returns how many bytes the tunnel adds to each packet. `address` is this node's underlay address.
     pub(crate) const fn overhead(self, address: IpAddr) -> u32 {
-        let ip_header = if address.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };
-        let tunnel_headers = match self {
-            Self::Wireguard => WIREGUARD_HEADER_AND_TAG,
-            _ => VXLAN_HEADER + ETHERNET_HEADER,
-        };
-        ip_header + UDP_HEADER + tunnel_headers
+        match self {
+            Self::Wireguard => Family::of(address).ip_header_length() as u32 + UDP_HEADER + WIREGUARD_HEADER_AND_TAG,
+            _ => Vxlan::overhead(address),
+        }
     }
 }
 

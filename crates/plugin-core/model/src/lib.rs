@@ -27,6 +27,7 @@ mod shaping;
 mod tuning;
 mod upgrade;
 
+pub use addressing::arithmetic::{address_bits, offset_address};
 pub use addressing::family::Family;
 pub use addressing::host_subnet::{default_host_prefix, other_host_subnets, preferred_host_subnet};
 pub use addressing::ingress::{IngressTarget, ingress_address, ingress_addresses, ingress_subnet, is_ingress_address};

@@ -1,10 +1,11 @@
 //! Chooses subnets for new networks.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 
 use cni_protocol::Error;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use model::Family;
+use model::interface::first_address;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
@@ -83,10 +84,7 @@ impl Pool {
 
 /// Returns the first address after a subnet, or `None` if the subnet is at the end of the address space.
 fn address_after(subnet: IpNet) -> Option<IpAddr> {
-    match subnet.broadcast() {
-        IpAddr::V4(last) => last.to_bits().checked_add(1).map(|next| Ipv4Addr::from_bits(next).into()),
-        IpAddr::V6(last) => last.to_bits().checked_add(1).map(|next| Ipv6Addr::from_bits(next).into()),
-    }
+    first_address(subnet.broadcast().into())
 }
 
 /// Returns an overlay's default IPv4 subnet. It is derived from a hash of the network's name, so that every host

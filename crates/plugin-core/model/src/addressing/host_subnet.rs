@@ -5,6 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
+use super::arithmetic::address_bits;
+
 /// Returns the default prefix length of the host subnets of an overlay's `subnet`.
 ///
 /// The default yields 256 host subnets for IPv4 and 65,536 for IPv6: for example, an IPv4 /16 is divided into /24s. A
@@ -24,7 +26,7 @@ pub fn default_host_prefix(subnet: IpNet) -> u8 {
 /// divided into /24s, the host 192.0.2.7 prefers 10.94.7.0/24.
 #[must_use]
 pub fn preferred_host_subnet(subnet: IpNet, prefix: u8, host: IpAddr) -> IpNet {
-    nth_host_subnet(subnet, prefix, bits(host))
+    nth_host_subnet(subnet, prefix, address_bits(host))
 }
 
 /// Returns all host subnets of `subnet` except `first`, starting after `first` and wrapping around. They have the same
@@ -33,7 +35,7 @@ pub fn other_host_subnets(subnet: IpNet, first: IpNet) -> impl Iterator<Item = I
     let prefix = first.prefix_len();
     // Drop the host bits of `first`'s address. The low bits of the result are `first`'s position in `subnet`. The high
     // bits are `subnet`'s prefix, which `nth_host_subnet` ignores.
-    let index = bits(first.network()) >> (first.max_prefix_len() - prefix).min(127);
+    let index = address_bits(first.network()) >> (first.max_prefix_len() - prefix).min(127);
     let count = 1_u128.checked_shl(u32::from(prefix.saturating_sub(subnet.prefix_len()))).unwrap_or(u128::MAX);
     (1..count).map(move |offset| nth_host_subnet(subnet, prefix, index.wrapping_add(offset)))
 }
@@ -43,19 +45,12 @@ fn nth_host_subnet(subnet: IpNet, prefix: u8, index: u128) -> IpNet {
     let index_bits = prefix.saturating_sub(subnet.prefix_len());
     let index = if index_bits >= 128 { index } else { index & ((1 << index_bits) - 1) };
     let offset = index.checked_shl(u32::from(subnet.max_prefix_len() - prefix)).unwrap_or_default();
-    let address = bits(subnet.network()) | offset;
+    let address = address_bits(subnet.network()) | offset;
     let address = match subnet {
         IpNet::V4(_) => IpAddr::from(Ipv4Addr::from_bits(u32::try_from(address).unwrap_or_default())),
         IpNet::V6(_) => IpAddr::from(Ipv6Addr::from_bits(address)),
     };
     IpNet::new_assert(address, prefix)
-}
-
-fn bits(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => address.to_bits().into(),
-        IpAddr::V6(address) => address.to_bits(),
-    }
 }
 
 #[cfg(test)]

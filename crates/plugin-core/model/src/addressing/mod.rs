@@ -1,5 +1,6 @@
 //! Types and calculations for addresses.
 
+pub(crate) mod arithmetic;
 pub(crate) mod family;
 pub(crate) mod host_subnet;
 pub(crate) mod ingress;

@@ -2,12 +2,12 @@
 
 use std::net::IpAddr;
 
+use crate::Family;
+
 // The lengths of the headers in a VXLAN packet, in bytes.
 const ETHERNET_HEADER: u32 = 14;
 const VXLAN_HEADER: u32 = 8;
 const UDP_HEADER: u32 = 8;
-const IPV4_HEADER: u32 = 20;
-const IPV6_HEADER: u32 = 40;
 
 /// The settings of a VXLAN device. cnm sets them when it creates the device. The only later change is that
 /// `overlay-agent` may replace the address `local`.
@@ -34,7 +34,7 @@ impl Vxlan {
     /// `local` is the source address of the outer packets. Its family determines the length of the outer IP header.
     #[must_use]
     pub const fn overhead(local: IpAddr) -> u32 {
-        let ip_header = if local.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };
+        let ip_header = Family::of(local).ip_header_length() as u32;
         ETHERNET_HEADER + VXLAN_HEADER + UDP_HEADER + ip_header
     }
 

@@ -7,10 +7,10 @@
 //! split into 256 ranges, of size /12. The host subnet 10.94.7.0/24 has the index 7, so its host gets the range with
 //! the index 7, which is 240.112.0.0/12.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
-use model::{Family, ingress_addresses};
+use model::{Family, address_bits, ingress_addresses};
 
 use crate::cluster::announcements::Claim;
 
@@ -50,10 +50,7 @@ pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
 /// Returns a subnet's address without its host bits, as a number: 10.94.7.0/24 gives 0x0a5e07. If an IPv6 prefix is
 /// longer than 32 bits, returns its last 32 bits.
 fn prefix_bits(subnet: IpNet) -> u32 {
-    let address = match subnet.network() {
-        IpAddr::V4(address) => address.to_bits().into(),
-        IpAddr::V6(address) => address.to_bits(),
-    };
+    let address = address_bits(subnet.network());
     address.checked_shr((subnet.max_prefix_len() - subnet.prefix_len()).into()).unwrap_or_default() as u32
 }
 
