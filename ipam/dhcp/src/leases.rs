@@ -30,9 +30,6 @@ use crate::renewal::Renewal;
 use crate::settings::DaemonSettings;
 use crate::store;
 
-/// The CNI error code for a lease that is missing, has ended or differs from prevResult.
-pub(crate) const DRIFT: Code = Code::Other(100);
-
 /// An attachment's entry in the table of leases, with the locks that protect its lease.
 #[derive(Debug, Default)]
 struct Slot {
@@ -232,11 +229,11 @@ impl Leases {
             // the file again, so that the message can say what is wrong with it.
             let damage = store::read(&store::path(&self.settings.socket, attachment)).err();
             let cause = damage.map(|error| format!(": {error}")).unwrap_or_default();
-            return Err(Error::new(DRIFT, msg + &cause)
+            return Err(Error::new(Code::DRIFT, msg + &cause)
                 .with_details("`cnm repair` requests the lease from the DHCP server again"));
         };
         match renewal.problem() {
-            Some(problem) => Err(Error::new(DRIFT, format!("dhcp: {problem}"))
+            Some(problem) => Err(Error::new(Code::DRIFT, format!("dhcp: {problem}"))
                 .with_details("the daemon keeps trying, see: journalctl -t cni-dhcp")),
             None => Ok(renewal.lease.binding.address),
         }

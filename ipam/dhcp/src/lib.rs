@@ -33,7 +33,6 @@ use model::interface::addresses_of;
 use crate::conf::{DhcpConf, socket};
 use crate::daemon_client::DaemonClient;
 pub use crate::daemon_client::start_daemon;
-use crate::leases::DRIFT;
 use crate::protocol::{DaemonRequest, LeaseRequest, RepairRequest};
 
 pub use command::run as run_daemon;
@@ -84,7 +83,7 @@ fn compare_address(response: &Json, previous_ips: &[Ip], ifname: &str) -> Result
     }
     let msg =
         format!("dhcp: the server has changed the address of {ifname} from {} to {address}", first.address.addr());
-    Err(Error::new(DRIFT, msg)
+    Err(Error::new(Code::DRIFT, msg)
         .with_details("the runtime still has the old address; run `cnm repair`, or restart the container"))
 }
 

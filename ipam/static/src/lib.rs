@@ -9,9 +9,6 @@ use cni_protocol::{AddResult, AttachmentId, Code, Error, Plugin, Request};
 
 use crate::conf::Conf;
 
-/// The CNI error code for a prevResult that differs from the configuration.
-const DRIFT: Code = Code::Other(100);
-
 /// The IPAM plugin `static`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Static;
@@ -49,7 +46,7 @@ impl Plugin for Static {
                 previous.ips.iter().find(|previous_ip| previous_ip.address.addr() == ip.address.addr())
             else {
                 let msg = format!("static: the address {} is not in prevResult", ip.address);
-                return Err(Error::new(DRIFT, msg).with_details(
+                return Err(Error::new(Code::DRIFT, msg).with_details(
                     "the container was connected with other addresses; restart the container to apply this address",
                 ));
             };
@@ -59,7 +56,7 @@ impl Plugin for Static {
                 let address = ip.address.addr();
                 let ifname = &request.ifname;
                 let msg = format!("static: Failed to match addr {address} on interface {ifname}");
-                return Err(Error::new(DRIFT, msg).with_details(
+                return Err(Error::new(Code::DRIFT, msg).with_details(
                     "the gateway in prevResult differs from the configured gateway; restart the container to \
                      apply the configured one",
                 ));

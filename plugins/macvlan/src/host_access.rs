@@ -18,9 +18,6 @@ use model::{
 
 use crate::Macvlan;
 
-/// `RT_SCOPE_LINK`: the containers are on the link, not behind a gateway.
-const SCOPE_LINK: u8 = 253;
-
 pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
     let sysctl = |key: &str, value: &str| (key.replace("LINK", name), value.to_owned());
     // Limit ARP on this macvlan to the macvlan's own address. By default, Linux would also use the parent interface's
@@ -69,7 +66,7 @@ pub(crate) fn add_addresses_and_routes(
         join.endpoint.extend(container_ips.iter().map(|ip| {
             // DEL finds this route by its metric.
             let priority = attachment.route_metric();
-            let scope = Some(SCOPE_LINK);
+            let scope = Some(Route::SCOPE_LINK);
             let route = Route { priority, scope, ..Route::new(IpNet::from(ip.address.addr()), None) };
             Resource::Route { netns: Netns::Host, link: link.to_owned(), route }
         }));

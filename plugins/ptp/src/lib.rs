@@ -17,8 +17,6 @@ use model::{
 
 /// The wildcard with which firewall rules match all host-side veths. [`KernelNames::host_link`] generates their names.
 const HOST_LINK_PATTERN: &str = "veth*";
-/// `RT_SCOPE_LINK`: the destination is on-link.
-const SCOPE_LINK: u8 = 253;
 /// `RT_SCOPE_HOST`, which the reference plugin gives the host's routes to containers.
 const SCOPE_HOST: u8 = 254;
 
@@ -171,7 +169,7 @@ fn routes_of_address(ip: &Ip) -> Option<[Route; 2]> {
     let gateway = ip.gateway?;
     let source = Some(ip.address.addr());
     Some([
-        Route { source, scope: Some(SCOPE_LINK), ..Route::new(IpNet::from(gateway), None) },
+        Route { source, scope: Some(Route::SCOPE_LINK), ..Route::new(IpNet::from(gateway), None) },
         Route { source, ..Route::new(ip.address.trunc(), Some(gateway)) },
     ])
 }

@@ -3,15 +3,11 @@
 use cni_protocol::{Code, Command, Error};
 use model::KernelError;
 
-/// The CNI error code with which CHECK reports that the host's state does not match the configuration. The crate
-/// `lifecycle` uses the same code.
-pub(crate) const CHECK_FAILED: Code = Code::Other(100);
-
 /// Returns the error code for a missing interface or address. ADD gets "try again", because either can appear later.
 pub(crate) const fn not_found_code(command: Command) -> Code {
     match command {
         Command::Status => Code::NotAvailable,
-        Command::Check => CHECK_FAILED,
+        Command::Check => Code::DRIFT,
         Command::Add | Command::Del | Command::Gc | Command::Version => Code::TryAgain,
     }
 }

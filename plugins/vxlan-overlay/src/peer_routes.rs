@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use cni_protocol::{Code, Command, Error, Request};
 use model::{Host, LinkName, RouteLookup};
 
-use crate::errors::{CHECK_FAILED, kernel_error};
+use crate::errors::kernel_error;
 use crate::peers::Peers;
 
 /// Looks up the route to each peer, skipping multicast addresses. The map has `None` for a peer without a route.
@@ -44,7 +44,7 @@ pub(crate) fn path_mtu(
             let text = format!("peers: this host has no route to {peer}");
             let advice = "add a route to that host, or correct its address in peers";
             match request.command {
-                Command::Check => return Err(Error::new(CHECK_FAILED, text).with_details(advice)),
+                Command::Check => return Err(Error::new(Code::DRIFT, text).with_details(advice)),
                 Command::Status if request.asks_for_all_problems() => {
                     return Err(Error::new(Code::LimitedConnectivity, text).with_details(advice));
                 }

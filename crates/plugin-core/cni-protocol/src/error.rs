@@ -36,6 +36,10 @@ pub enum Code {
 }
 
 impl Code {
+    /// The error code for a difference that CHECK has found. The CNI spec lets plugins define their own codes from 100
+    /// upwards. Runtimes do not interpret such a code, and read only the message.
+    pub const DRIFT: Self = Self::Other(100);
+
     /// Returns the numeric `code` of the JSON error object.
     #[must_use]
     pub const fn number(self) -> u32 {

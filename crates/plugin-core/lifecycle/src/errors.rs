@@ -6,17 +6,13 @@ use std::fmt::Display;
 use cni_protocol::{Code, Error};
 use model::{Change, Kernel, KernelError, Netns};
 
-/// The error code for a difference that CHECK has found. The CNI spec lets plugins define their own codes from 100
-/// upwards. Runtimes do not interpret such a code, and read only the message.
-pub(crate) const DRIFT: Code = Code::Other(100);
-
 /// The advice in the error message for a kernel whose bridges cannot filter VLANs.
 pub(crate) const NO_VLAN_FILTERING: &str =
     "remove the keys vlan and vlanTrunk from the network, or boot a kernel that has CONFIG_BRIDGE_VLAN_FILTERING";
 
 /// Returns the error with which CHECK reports that `object` differs from its wanted state.
 pub(crate) fn drift(object: impl Display, difference: impl Display) -> Error {
-    Error::new(DRIFT, format!("{object} {difference}"))
+    Error::new(Code::DRIFT, format!("{object} {difference}"))
 }
 
 /// Returns the error with which CHECK reports that `object` does not exist.
@@ -25,11 +21,11 @@ pub(crate) fn missing(object: impl Display) -> Error {
 }
 
 /// Converts the result of checking an object to a `bool`: `true` if the object is missing or differs from its wanted
-/// state (error code [`DRIFT`]), and `false` if it is correct. Any other error is passed on.
+/// state (error code [`Code::DRIFT`]), and `false` if it is correct. Any other error is passed on.
 pub(crate) fn is_different(checked: Result<(), Error>) -> Result<bool, Error> {
     match checked {
         Ok(()) => Ok(false),
-        Err(error) if error.code == DRIFT => Ok(true),
+        Err(error) if error.code == Code::DRIFT => Ok(true),
         Err(error) => Err(error),
     }
 }

@@ -125,15 +125,13 @@ pub fn sandbox_sysctl(key: &str, value: &str) -> Resource {
     Resource::Sysctl(Sysctl::optional(Netns::Sandbox, key, value))
 }
 
-/// `RT_SCOPE_LINK`. Destinations with this scope or a higher one are on the link, not behind a gateway.
-const SCOPE_LINK: u8 = 253;
-
 /// Returns the next hop of a route, or `None` if the destination is directly on the link.
 ///
 /// The next hop is the route's `gw`. A route without `gw` uses the first gateway in `ips` that has the route's address
 /// family, unless the route's scope says that the destination is on the link.
 fn next_hop(route: &cni_protocol::Route, ips: &[Ip]) -> Option<IpAddr> {
-    if route.gw.is_none() && route.scope.is_some_and(|scope| scope >= SCOPE_LINK) {
+    // Destinations with the scope `link` or a higher one are on the link, not behind a gateway.
+    if route.gw.is_none() && route.scope.is_some_and(|scope| scope >= Route::SCOPE_LINK) {
         return None;
     }
     let mut gateways = ips.iter().filter_map(|ip| ip.gateway);

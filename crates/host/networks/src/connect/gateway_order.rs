@@ -22,9 +22,6 @@ use cni_runtime::sandbox::Sandbox;
 
 use crate::connect::endpoint_options::gateway_priority;
 
-/// The error code for default routes in the wrong order. The plugins' CHECK reports differences with the same code.
-const DIFFERENCE: Code = Code::Other(100);
-
 /// The interfaces of a sandbox that are connected to networks, with the priorities of their gateways.
 pub(crate) struct GatewayOrder<'a> {
     sandbox: Sandbox,
@@ -77,7 +74,7 @@ impl<'a> GatewayOrder<'a> {
                         "the default route of {other} takes precedence over the default route of {preferred}, although \
                          {preferred} has the higher --gw-priority"
                     );
-                    return Ok(Some(Error::new(DIFFERENCE, msg)));
+                    return Ok(Some(Error::new(Code::DRIFT, msg)));
                 }
             }
         }

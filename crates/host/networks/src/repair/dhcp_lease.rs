@@ -8,9 +8,6 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use model::interface::addresses_of;
 
-/// The error code with which CHECK reports a difference from the expected state.
-const DIFFERENCE: Code = Code::Other(100);
-
 /// A saved result that no longer matches its DHCP lease.
 pub(crate) struct ChangedLease {
     /// The saved result, updated to the lease's address and routes.
@@ -64,5 +61,5 @@ pub(crate) fn find_change(runtime: &Runtime, saved: &SavedResult) -> Result<Opti
     let result = serde_json::from_str(&current_json)
         .map_err(|error| Error::internal(format!("cannot save the new DHCP lease: {error}")))?;
     let saved = SavedResult { result: Some(result), ..saved.clone() };
-    Ok(Some(ChangedLease { saved, difference: Error::new(DIFFERENCE, msg) }))
+    Ok(Some(ChangedLease { saved, difference: Error::new(Code::DRIFT, msg) }))
 }

@@ -14,9 +14,6 @@ use crate::advice::explain;
 use crate::errors::{apply_all, is_different, missing};
 use crate::session::Session;
 
-/// `RT_SCOPE_LINK`: the scope of a route whose destinations are reached directly, without a gateway.
-const SCOPE_LINK: u8 = 253;
-
 /// What to do if a link already has an address that conflicts with a new address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnConflict {
@@ -137,7 +134,7 @@ pub(super) fn repair(session: &mut Session<'_>, netns: Netns, name: &str, addres
     let index = session.index(netns, name)?;
     apply_all(session.kernel, netns, &[Change::AddAddress(LinkName::Index(index), address)], &[EEXIST])?;
     if netns == Netns::Host && is_different(check_prefix_route(session, name, index, address.net))? {
-        let scope = address.net.addr().is_ipv4().then_some(SCOPE_LINK);
+        let scope = address.net.addr().is_ipv4().then_some(Route::SCOPE_LINK);
         let route = Route { link: index, scope, ..Route::new(address.net.trunc(), None) };
         session.queue(netns, Change::AddRoute(route));
     }

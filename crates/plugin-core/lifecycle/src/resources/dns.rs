@@ -1,9 +1,8 @@
 //! Registers a container's names with the host's DNS server and checks them, for the plugin `dnsname`.
 
-use cni_protocol::Error;
+use cni_protocol::{Code, Error};
 use model::DnsEntry;
 
-use crate::errors::DRIFT;
 use crate::session::Session;
 
 pub(super) fn add(session: &mut Session<'_>, entry: &DnsEntry) -> Result<(), Error> {
@@ -14,5 +13,5 @@ pub(super) fn add(session: &mut Session<'_>, entry: &DnsEntry) -> Result<(), Err
 
 pub(super) fn check(session: &mut Session<'_>, entry: &DnsEntry) -> Result<(), Error> {
     let difference = session.kernel.dns_server()?.compare(entry)?;
-    difference.map_or(Ok(()), |difference| Err(Error::new(DRIFT, difference)))
+    difference.map_or(Ok(()), |difference| Err(Error::new(Code::DRIFT, difference)))
 }

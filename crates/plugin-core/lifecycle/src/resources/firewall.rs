@@ -1,10 +1,10 @@
 //! Installs, checks and repairs the firewall rules of an endpoint.
 
-use cni_protocol::Error;
+use cni_protocol::{Code, Error};
 use model::errno::{EADDRINUSE, EEXIST};
 use model::{AttachmentId, HostLock, Intent, Kernel, KernelError, LinkName, LockMode, LockableKernel, Netns, Resource};
 
-use crate::errors::{DRIFT, is_different};
+use crate::errors::is_different;
 use crate::session::Session;
 use crate::stale_rules::{self, DeleteUnproven};
 
@@ -122,7 +122,7 @@ pub(crate) fn check(kernel: &mut dyn Kernel, attachment: &AttachmentId, intents:
         return Ok(());
     }
     let differences = kernel.firewall().compare(attachment, intents)?;
-    differences.into_iter().next().map_or(Ok(()), |difference| Err(Error::new(DRIFT, difference)))
+    differences.into_iter().next().map_or(Ok(()), |difference| Err(Error::new(Code::DRIFT, difference)))
 }
 
 /// Installs an endpoint's firewall rules again if any is missing, different or outdated.

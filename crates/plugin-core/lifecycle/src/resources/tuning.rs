@@ -15,7 +15,7 @@ use model::{
     Tuning,
 };
 
-use crate::errors::{DRIFT, Failures};
+use crate::errors::Failures;
 use crate::session::Session;
 
 fn find_link(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<Option<Link>, KernelError> {
@@ -120,7 +120,8 @@ pub(crate) fn remove_invalid(
 pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Error> {
     let kernel = &mut *session.kernel;
     let differs = |what: String, wanted: &dyn Display, actual: &dyn Display| {
-        Err(Error::new(DRIFT, format!("Error: Tuning {what} is {wanted}, current value is {actual}")).with_details(
+        let msg = format!("Error: Tuning {what} is {wanted}, current value is {actual}");
+        Err(Error::new(Code::DRIFT, msg).with_details(
             "the value was changed in the container or in the tuning plugin's configuration; restart the container to \
              apply the configured value",
         ))
@@ -135,7 +136,7 @@ pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
     let attachment = &tuning.attachment;
     let name = &attachment.ifname;
     let link = find_link(kernel, attachment)?.ok_or_else(|| {
-        Error::new(DRIFT, format!("Cannot find container link {name}"))
+        Error::new(Code::DRIFT, format!("Cannot find container link {name}"))
             .with_details("the container's interface was deleted or renamed; restart the container")
     })?;
     let Attributes { mac, mtu, promisc, allmulti, txqlen } = tuning.attributes;

@@ -75,6 +75,9 @@ pub struct Route {
 }
 
 impl Route {
+    /// `RT_SCOPE_LINK`: the scope of a route whose destinations are reached directly, without a gateway.
+    pub const SCOPE_LINK: u8 = 253;
+
     /// Returns a route to `dst` via `gateway`. All other fields are unset.
     #[must_use]
     pub const fn new(dst: IpNet, gateway: Option<IpAddr>) -> Self {
