@@ -10,7 +10,7 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::published_ports::accept_published_ports_of;
 use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
-use model::keys::{self, bandwidth};
+use model::keys::{self, bandwidth, macvlan, tuning};
 
 use crate::new_network::safety_options::{find_conflicting_names, opening_key};
 
@@ -40,26 +40,29 @@ pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
 pub fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
     // A network's `bytes` have been parsed before.
     let document = Json::parse(&network.bytes).unwrap_or(Json::Null);
-    // Another project's plugin may have a key of the same name.
-    let is_known = |plugin: &&Plugin| {
-        !matches!(plugin.kind(), PluginKind::Other | PluginKind::Multus | PluginKind::ForeignMultiHost)
-    };
-    let plugins: Vec<&Plugin> = network.plugins.iter().filter(is_known).collect();
 
     let mut mistakes = Vec::new();
     for (key, readers) in &safety_keys() {
-        if let Some(place) = find_wrong_place(&document, &plugins, key, readers) {
+        if let Some(place) = find_wrong_place(network, &document, key, readers) {
             let error = Error::config(format!("the key {key} has no effect {place}"));
             mistakes
                 .push(error.with_details(format!("move it beside \"type\" of the plugin {}", readers.join(" or "))));
         }
-        mistakes.extend(readers.iter().filter_map(|reader| check_values(&plugins, reader, key)));
+        for reader in readers {
+            let entries: Vec<&Plugin> = network.plugins.iter().filter(|plugin| plugin.name == *reader).collect();
+            if *key == tuning::UNREACHABLE.name {
+                // The routes of several entries add up, so the entries may differ.
+                mistakes.extend(entries.chunks(1).find_map(|entry| check_values(entry, reader, key)));
+            } else {
+                mistakes.extend(check_values(&entries, reader, key));
+            }
+        }
         if let Some([first, second]) = find_conflicting_names(&network.metadata.options, key) {
             let error = Error::config(format!("{first} and {second} are the same option, but have different values"));
             mistakes.push(error.with_details("create the network again with only one of them"));
         }
     }
-    if !document.values_of("isolate").is_empty() {
+    if has_value(&document, "isolate") && is_known(network.main_plugin().kind()) {
         let error = Error::config("the key isolate has no effect beside \"name\"");
         mistakes.push(error.with_details("set \"gatewayModeIPv4\": \"nat\" in the network's first plugin instead"));
     }
@@ -68,40 +71,70 @@ pub fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
     mistakes
 }
 
+/// Whether cnm knows a plugin's keys. Another project's plugin may have a key of the same name.
+const fn is_known(kind: PluginKind) -> bool {
+    !matches!(kind, PluginKind::Other | PluginKind::Multus | PluginKind::ForeignMultiHost)
+}
+
+fn is_empty(value: &Json) -> bool {
+    *value == Json::Null || *value == Json::from("")
+}
+
+fn has_value(object: &Json, key: &str) -> bool {
+    !object.values_of(key).into_iter().all(is_empty)
+}
+
 /// Describes a place that has `key`, although only the plugins `readers` read it. `document` is the whole conflist.
-fn find_wrong_place(document: &Json, plugins: &[&Plugin], key: &str, readers: &[&str]) -> Option<String> {
-    let has_key = |object: &Json| !object.values_of(key).is_empty();
-    let find_nested =
-        |object: &Json| NESTED_OBJECTS.into_iter().find(|name| object.values_of(name).into_iter().any(has_key));
-    if has_key(document) {
+fn find_wrong_place(network: &NetworkConfig, document: &Json, key: &str, readers: &[&str]) -> Option<String> {
+    let is_reader = |plugin: &Plugin| readers.contains(&plugin.name.as_str());
+    // Objects like `args` may have any content. Their key is meant for a reader only if the network has one.
+    let has_reader = network.plugins.iter().any(is_reader);
+
+    if has_value(document, key) && (has_reader || is_known(network.main_plugin().kind())) {
         return Some("beside \"name\"".to_owned());
     }
-    if let Some(name) = find_nested(document) {
+    if has_reader && let Some(name) = find_nested(document, key) {
         return Some(format!("in \"{name}\""));
     }
 
-    for plugin in plugins {
-        if has_key(&plugin.conf) && !readers.contains(&plugin.name.as_str()) {
+    for plugin in network.plugins.iter().filter(|plugin| is_known(plugin.kind())) {
+        if has_value(&plugin.conf, key) && !is_reader(plugin) {
             return Some(format!("in the plugin {}", plugin.name));
         }
-        if let Some(name) = find_nested(&plugin.conf) {
+        if has_reader && let Some(name) = find_nested(&plugin.conf, key) {
             return Some(format!("in \"{name}\" of the plugin {}", plugin.name));
         }
     }
     None
 }
 
-/// Returns a message if `key` is empty in the plugin `reader`, or has different values there. A plugin that is listed
-/// twice needs the same value in both places.
-fn check_values(plugins: &[&Plugin], reader: &str, key: &str) -> Option<Error> {
-    let lists: Vec<Vec<&Json>> =
-        plugins.iter().filter(|plugin| plugin.name == reader).map(|plugin| plugin.conf.values_of(key)).collect();
+/// Returns the name of the nested object of `object` that has `key`. Skips the `ipam` of another project's plugin.
+fn find_nested(object: &Json, key: &str) -> Option<&'static str> {
+    for name in NESTED_OBJECTS {
+        for nested in object.values_of(name) {
+            let is_foreign = match nested.values_of("type").last() {
+                Some(Json::String(plugin)) => !is_known(PluginKind::from_name(plugin)),
+                _ => false,
+            };
+            if has_value(nested, key) && !is_foreign {
+                return Some(name);
+            }
+        }
+    }
+    None
+}
+
+/// Returns a message if `key` is empty in the `entries` of the plugin `reader`, or has different values there. A plugin
+/// that is listed twice needs the same value in both places.
+fn check_values(entries: &[&Plugin], reader: &str, key: &str) -> Option<Error> {
+    let lists: Vec<Vec<&Json>> = entries.iter().map(|plugin| plugin.conf.values_of(key)).collect();
     let first = *lists.iter().flatten().next()?;
     if lists.iter().any(|values| values.is_empty() || values.iter().any(|value| *value != first)) {
         let error = Error::config(format!("the plugin {reader} is given different values of the key {key}"));
         return Some(error.with_details("list the plugin and the key only once"));
     }
-    if *first == Json::Null || *first == Json::from("") {
+    let has_synonym = key == macvlan::PARENT.name && has_value(&entries[0].conf, macvlan::MASTER.name);
+    if is_empty(first) && !has_synonym {
         let error = Error::config(format!("the key {key} of the plugin {reader} is empty, and so has no effect"));
         return Some(error.with_details("give it a value, or remove it"));
     }
@@ -163,13 +196,37 @@ mod tests {
                 (String::new(), format!(r#"{{{set} "type": "ptp"}}"#), "no effect in the plugin ptp"),
                 (String::new(), plugin(&format!(r#""ipam": {{"{key}": false}},"#)), "no effect in \"ipam\""),
                 (String::new(), plugin(&format!(r#"{set} "{upper}": true,"#)), "different values"),
-                (String::new(), format!("{}, {}", plugin(""), plugin(&set)), "different values"),
                 (String::new(), plugin(&format!(r#""{key}": "","#)), "is empty"),
                 (String::new(), plugin(&format!(r#""{key}": null,"#)), "is empty"),
             ] {
                 let found = mistakes(&keys, &plugins);
                 assert!(found.len() == 1 && found[0].contains(expected), "{keys} {plugins}: {found:?}");
             }
+
+            let found = mistakes("", &format!("{}, {}", plugin(""), plugin(&set)));
+            assert_eq!(found.concat().contains("different values"), *key != "unreachable", "{key}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn a_safety_key_is_reported_in_host_local_and_beside_the_name_of_a_network_without_its_reader() {
+        assert_eq!(mistakes("", r#"{"type": "bridge", "ipam": {"type": "host-local", "vrf": "a"}}"#).len(), 1);
+        assert_eq!(mistakes(r#""internal": true, "isolate": true,"#, r#"{"type": "ptp"}"#).len(), 2);
+        assert_eq!(mistakes(r#""ingress": true,"#, r#"{"type": "calico"}, {"type": "portmap"}"#).len(), 1);
+    }
+
+    #[test]
+    fn valid_configurations_with_the_name_of_a_safety_key_are_not_reported() {
+        for (keys, plugins) in [
+            ("", r#"{"type": "macvlan", "ipam": {"type": "acme", "parent": "pool"}}"#),
+            ("", r#"{"type": "bridge", "ipam": {"type": "acme", "vrf": "blue"}}"#),
+            ("", r#"{"type": "bridge", "args": {"flag": "a"}}"#),
+            (r#""args": {"parent": "team"},"#, r#"{"type": "bridge"}"#),
+            (r#""flag": 1, "isolate": true,"#, r#"{"type": "acme"}, {"type": "portmap"}"#),
+            ("", r#"{"type": "ptp", "parent": "", "vrf": null}"#),
+            ("", r#"{"type": "macvlan", "master": "eth0", "parent": ""}"#),
+        ] {
+            assert_eq!(mistakes(keys, plugins), [""; 0], "{keys} {plugins}");
         }
     }
 
