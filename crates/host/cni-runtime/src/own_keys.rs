@@ -31,7 +31,7 @@ fn is_used_in(key: &Declaration, conf: &Node<'_>) -> bool {
     match node.value() {
         Json::Null => false,
         Json::Bool(flag) => !is_off(&flag.to_string()),
-        Json::Number(_) => true,
+        Json::Number(number) => !is_off(&number.to_string()),
         Json::String(string) => !string.is_empty() && !is_off(string),
         Json::Array(items) => !items.is_empty(),
         Json::Object(members) => !members.is_empty(),

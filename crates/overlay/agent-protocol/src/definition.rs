@@ -7,12 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use model::keys::{self, Safety, Scope};
 use serde::{Deserialize, Serialize};
 
 use crate::{AdmitRequest, Difference, LinkSettings, Vni};
 
-/// The driver options that restrict who can reach an overlay's containers.
-const SAFETY_OPTIONS: [&str; 4] = ["icc", "isolate", "gatewayModeIPv4", "gatewayModeIPv6"];
+/// Whether an advertised driver option restricts who can reach an overlay's containers.
+fn is_safety_option(name: &str) -> bool {
+    match keys::read_by("vxlan-overlay").into_iter().find(|key| key.name == name) {
+        Some(key) => key.safety == Some(Safety::Restricts) && matches!(key.option, Some(Scope::Cluster(_))),
+        None => name == "isolate",
+    }
+}
 
 /// The definition of an overlay: everything that `cnm network create` needs to create the same network on another host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -168,10 +174,10 @@ impl OverlayDefinition {
         self.subnets.iter().all(|here| other.subnets.iter().any(|there| here.contains(there) || there.contains(here)))
     }
 
-    /// Returns the `SAFETY_OPTIONS`, or `None` if the definition's options are unknown.
+    /// Returns the safety options, or `None` if the definition's options are unknown.
     fn safety_options(&self) -> Option<BTreeMap<String, String>> {
         let mut options = self.options.clone()?;
-        options.retain(|name, _| SAFETY_OPTIONS.contains(&name.as_str()));
+        options.retain(|name, _| is_safety_option(name));
         Some(options)
     }
 
@@ -221,6 +227,21 @@ impl OverlayDefinition {
             // COMPAT(0.2.0): versions before 0.3.0 omit the field `internal`, so use the flag `--internal` instead.
             (None, Some(Creator::Cnm(flags))) => Some(flags.internal),
             (internal, _) => internal,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_options_that_restrict_access_are_safety_options() {
+        for name in ["icc", "isolate", "gatewayModeIPv4", "gatewayModeIPv6"] {
+            assert!(is_safety_option(name), "{name}");
+        }
+        for name in ["ipMasq", "no_default_route", "egressRate", "underlay"] {
+            assert!(!is_safety_option(name), "{name}");
         }
     }
 }

@@ -68,4 +68,32 @@ mod tests {
         let expected = [("icc", "false"), ("no_default_route", "true"), ("egressRate", "10000000")];
         assert_eq!(cluster_options(&map(&options)), map(&expected));
     }
+
+    #[test]
+    fn options_are_advertised_with_the_names_and_defaults_of_the_releases() {
+        for (name, default, other) in [
+            ("no_default_route", "false", "true"),
+            ("isolate", "true", "false"),
+            ("icc", "true", "false"),
+            ("ipMasq", "true", "false"),
+            ("gatewayModeIPv4", "nat", "routed"),
+            ("gatewayModeIPv6", "nat", "routed"),
+            ("ingressRate", "0", "8"),
+            ("ingressBurst", "0", "8"),
+            ("egressRate", "0", "8"),
+            ("egressBurst", "0", "8"),
+        ] {
+            let options = |value: &str| BTreeMap::from([(name.to_owned(), value.to_owned())]);
+            assert!(cluster_options(&options(default)).is_empty(), "{name}");
+            assert_eq!(cluster_options(&options(other)), options(other));
+        }
+    }
+
+    #[test]
+    fn a_joining_host_finds_each_option_by_its_advertised_name() {
+        for option in OPTIONS.iter().filter(|option| matches!(option.scope, Scope::Cluster(_))) {
+            let name = option.canonical_name();
+            assert!(option.names.contains(&name), "add {name:?} to the key's `option_names`");
+        }
+    }
 }

@@ -6,14 +6,11 @@ use std::collections::BTreeMap;
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
-use model::keys::{bridge, macvlan, vxlan_overlay};
+use model::keys::{Safety, ValueType, bridge};
 
 use super::driver::Driver;
+use super::options::Setting::{Chained, Key};
 use super::options::{OPTIONS, find_option, parse_flag};
-
-/// The plugin keys of the boolean options that give more access if they are true, as an empty value makes them.
-const PERMISSIVE_FLAGS: [&str; 4] =
-    [bridge::ICC.name, bridge::IP_MASQ.name, vxlan_overlay::INGRESS.name, macvlan::HOST_ACCESS.name];
 
 /// Collects the options of a command line, in which the last value of an option counts. A value is `None` if the
 /// option has no `=`.
@@ -51,9 +48,15 @@ pub fn collect_options(
     Ok(options)
 }
 
+/// Whether an option is a boolean that gives more access if it is true, as an empty value makes it.
 fn is_permissive_flag(name: &str) -> bool {
     let mut options = OPTIONS.iter().filter(|option| option.names.contains(&name));
-    options.any(|option| option.setting.key().is_some_and(|key| PERMISSIVE_FLAGS.contains(&key)))
+    options.any(|option| match option.setting {
+        Key(key) | Chained(_, key) if key.value_type == ValueType::Flag => {
+            key.safety == Some(Safety::Opens) || [bridge::ICC.name, bridge::IP_MASQ.name].contains(&key.name)
+        }
+        _ => false,
+    })
 }
 
 fn mean_the_same(first: &str, second: &str) -> bool {
@@ -101,6 +104,16 @@ mod tests {
     use model::keys::Scope;
 
     use super::*;
+
+    #[test]
+    fn only_the_flags_that_give_more_access_are_permissive() {
+        for name in ["com.docker.network.bridge.enable_icc", "ipMasq", "ingress", "hostAccess"] {
+            assert!(is_permissive_flag(name), "{name}");
+        }
+        for name in ["encrypted", "isolate", "vrf"] {
+            assert!(!is_permissive_flag(name), "{name}");
+        }
+    }
 
     /// A new option that each host sets itself must be added to one of the two lists.
     #[test]
