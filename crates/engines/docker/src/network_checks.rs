@@ -6,6 +6,7 @@ use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
+use model::keys::bridge::IP_MASQ;
 use networks::create::checks::complete_subnets;
 use networks::new_network::error::Cause;
 use networks::new_network::{Driver, Families, INTERFACE_PREFIX, NewNetwork, cluster_options};
@@ -112,7 +113,7 @@ pub(crate) fn check_inherited_options(requested: &DockerNetwork, with_inherited:
     // they restrict outbound traffic.
     let requested = cluster_options(&requested.options);
     let with_inherited = cluster_options(&with_inherited.options);
-    for option in ["no_default_route", "ipMasq"].into_iter().filter(|option| !requested.contains_key(*option)) {
+    for option in ["no_default_route", IP_MASQ.name].into_iter().filter(|option| !requested.contains_key(*option)) {
         if let Some(value) = with_inherited.get(option) {
             let msg = format!(
                 "network {name} has {option}={value}, but that has no effect in Docker, because its containers \

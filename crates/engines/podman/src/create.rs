@@ -7,6 +7,7 @@ use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::{Metadata, Origin};
 use cni_runtime::runtime::Runtime;
+use model::keys::bridge::MTU;
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
 use networks::create::checks::{
@@ -118,7 +119,7 @@ fn validate_and_complete(
         // Save the MTU as 0, which means "choose it later". When `setup` connects the first container, it derives the
         // MTU from the uplink (the interface with the default route). Choosing the MTU here would be wrong for rootless
         // podman, which runs `setup` in another network namespace with a different uplink.
-        document.set_option("mtu", "0");
+        document.set_option(MTU.name, "0");
     }
 
     networks::create::checks::check_name_length(&new.name)?;

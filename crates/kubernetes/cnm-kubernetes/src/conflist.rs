@@ -7,6 +7,9 @@
 
 use cni_runtime::plugin_kind::PluginKind;
 use ipnet::IpNet;
+use model::keys::host_local::{RANGES, RESOLV_CONF, SUBNET};
+use model::keys::ptp::MTU;
+use model::keys::vxlan_overlay::ENCRYPTED;
 use pod_routes::{NETWORK, OverlaySettings};
 use serde_json::{Map, Value};
 
@@ -44,12 +47,12 @@ pub(crate) fn plugin_kind(plugin: &Value) -> PluginKind {
 
 /// Returns a plugin's MTU, or `None` if it is missing or invalid.
 pub(crate) fn plugin_mtu(plugin: &Value) -> Option<u32> {
-    plugin["mtu"].as_u64()?.try_into().ok()
+    plugin[MTU.name].as_u64()?.try_into().ok()
 }
 
 /// Sets a plugin's MTU.
 pub(crate) fn set_plugin_mtu(plugin: &mut Value, mtu: u32) {
-    plugin["mtu"] = mtu.into();
+    plugin[MTU.name] = mtu.into();
 }
 
 /// Replaces the MTU of the first `interface_count` interfaces in a CNI result. An interface that has no key `mtu` is
@@ -63,19 +66,19 @@ pub(crate) fn replace_result_mtus(result: &mut Map<String, Value>, interface_cou
 
 /// Returns the path in the main plugin's `ipam.resolvConf`.
 pub(crate) fn resolv_conf(configuration: &Value) -> Option<&str> {
-    configuration["plugins"][0]["ipam"]["resolvConf"].as_str()
+    configuration["plugins"][0]["ipam"][RESOLV_CONF.name].as_str()
 }
 
 /// Sets the main plugin's `ipam.resolvConf`. The configuration must have a main plugin.
 pub(crate) fn set_resolv_conf(configuration: &mut Value, path: &str) {
-    configuration["plugins"][0]["ipam"]["resolvConf"] = path.into();
+    configuration["plugins"][0]["ipam"][RESOLV_CONF.name] = path.into();
 }
 
 /// Returns one subnet for each range set in the main plugin's `ipam.ranges`: the `subnet` of the set's first range. A
 /// set without such a subnet yields an empty string. Returns `None` if `ipam.ranges` is not a list.
 pub(crate) fn subnets(configuration: &Value) -> Option<Vec<&str>> {
-    let range_sets = configuration["plugins"][0]["ipam"]["ranges"].as_array()?;
-    Some(range_sets.iter().map(|set| set[0]["subnet"].as_str().unwrap_or_default()).collect())
+    let range_sets = configuration["plugins"][0]["ipam"][RANGES.name].as_array()?;
+    Some(range_sets.iter().map(|set| set[0][SUBNET.name].as_str().unwrap_or_default()).collect())
 }
 
 /// Like [`subnets`], but parses the subnets, and skips the invalid ones.
@@ -92,7 +95,7 @@ pub fn parse_overlay_settings(configuration: &Value) -> Option<OverlaySettings> 
     }
     let subnets = valid_subnets(configuration)?;
     let mtu = plugin_mtu(plugin).and_then(|mtu| mtu.try_into().ok());
-    Some(OverlaySettings { subnets, encrypted: plugin["encrypted"] == true, mtu })
+    Some(OverlaySettings { subnets, encrypted: plugin[ENCRYPTED.name] == true, mtu })
 }
 
 /// Whether the main plugins of two configurations have the same IPAM ranges.

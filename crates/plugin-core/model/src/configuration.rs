@@ -6,7 +6,7 @@ use cni_protocol::json::Node;
 use cni_protocol::{Command, Error, Request};
 
 use crate::keys::types::{Number, Text};
-use crate::keys::{Key, bridge};
+use crate::keys::{Key, bridge, host_local};
 use crate::{Backend, Context, Mac, Route};
 
 /// The MTUs that an Ethernet link can have (`ETH_MIN_MTU`, `ETH_MAX_MTU`), in bytes.
@@ -154,7 +154,8 @@ pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
     }
 
     // Ignore parse errors: the IPAM plugin has already accepted `ipam.routes`, and may use another format for it.
-    let entries = request.ipam().ok().flatten().and_then(|ipam| ipam.list("routes").ok()).unwrap_or_default();
+    let entries =
+        request.ipam().ok().flatten().and_then(|ipam| host_local::ROUTES.read(&ipam).ok()).unwrap_or_default();
     let mut configured = entries.iter().filter_map(|entry| cni_protocol::Route::parse(entry).ok());
     route.gateway.is_some() && configured.any(|entry| entry.dst.prefix_len() == 0 && entry.gw == route.gateway)
 }

@@ -21,6 +21,7 @@ use cni_runtime::runtime::Runtime;
 use cni_runtime::views::OverlaySettings;
 use ipnet::IpNet;
 use model::default_host_prefix;
+use model::keys::vxlan_overlay::{CONTROL_PLANE, ENCRYPTED, HOST_PREFIX, INGRESS, MTU, PORT, UNDERLAY, VNI};
 use serde::Deserialize;
 
 use crate::cluster::{agent, agent_files};
@@ -53,7 +54,7 @@ struct NetworksResponse {
 /// same name. Does nothing if there is no such overlay, or if `overlay-agent` is not running.
 pub fn inherit_options(new: &mut NewNetwork) {
     // An EVPN overlay does not use `overlay-agent`, so the cluster has no definition of it.
-    if new.driver != Driver::Overlay || new.options.get("controlPlane").is_some_and(|name| name == "evpn") {
+    if new.driver != Driver::Overlay || new.options.get(CONTROL_PLANE.name).is_some_and(|name| name == "evpn") {
         return;
     }
     if let Some(network) = find(&new.name) {
@@ -226,19 +227,19 @@ pub(crate) fn copy_missing_settings(new: &mut NewNetwork, network: OverlayDefini
 
     // Only values that differ from the defaults become options. The default VNI is a hash of the network's name.
     if network.vni != derived_vni(&network.name) {
-        set_missing_option(new, "vni", network.vni.to_string());
+        set_missing_option(new, VNI.name, network.vni.to_string());
     }
     if network.port != VXLAN_PORT {
-        set_missing_option(new, "port", network.port.to_string());
+        set_missing_option(new, PORT.name, network.port.to_string());
     }
     if let Some(mtu) = network.mtu {
-        set_missing_option(new, "mtu", mtu.to_string());
+        set_missing_option(new, MTU.name, mtu.to_string());
     }
     if network.encrypted {
-        set_missing_option(new, "encrypted", "true".to_owned());
+        set_missing_option(new, ENCRYPTED.name, "true".to_owned());
     }
     if network.ingress {
-        set_missing_option(new, "ingress", "true".to_owned());
+        set_missing_option(new, INGRESS.name, "true".to_owned());
     }
     for (name, value) in options.unwrap_or_default() {
         set_missing_option(new, &name, value);
@@ -249,7 +250,7 @@ pub(crate) fn copy_missing_settings(new: &mut NewNetwork, network: OverlayDefini
     if let Some((_, prefix)) = custom_host_prefix
         && new.subnets.iter().all(|new| network.subnets.contains(&new.subnet))
     {
-        set_missing_option(new, "hostPrefix", prefix.to_string());
+        set_missing_option(new, HOST_PREFIX.name, prefix.to_string());
     }
     if new.subnets.is_empty() {
         new.subnets = network.subnets.into_iter().map(NewSubnet::from).collect();
@@ -334,7 +335,8 @@ fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creat
     let copy = copy.conflist().ok()?;
     // Other hosts cannot copy the option `underlay` if its value is this host's IP address. They can copy an interface
     // name.
-    let has_own_address = network.metadata.options.get("underlay").is_some_and(|name| name.parse::<IpAddr>().is_ok());
+    let has_own_address =
+        network.metadata.options.get(UNDERLAY.name).is_some_and(|name| name.parse::<IpAddr>().is_ok());
     (copy.has_same_plugins(&conflist) && !has_own_address).then_some(creator)
 }
 

@@ -80,7 +80,7 @@ impl NewNetwork {
 
         let not_in_subnet_error =
             |what: &str, address: &IpAddr| Error::config(format!("{what} {address} is not in the subnet {subnet}"));
-        let mut conf = json!({"subnet": subnet.to_string()});
+        let mut conf = json!({host_local::SUBNET.name: subnet.to_string()});
         if let Some(gateway) = gateway {
             if self.driver == Driver::Overlay {
                 let msg = format!("gateway {gateway}: an overlay has no common gateway");
