@@ -14,9 +14,9 @@
 //! period. So rules belong to networks rather than endpoints wherever possible, and most DELs delete nothing.
 
 use ipnet::IpNet;
-use model::{AttachmentId, Family, KernelNames, OwnerTag};
+use model::{AttachmentId, KernelNames, OwnerTag};
 
-use crate::wire::{DataType, Element, Hook, Key, Reply, Rule, Selector, Set, Step, Table, TableFamily, Value, Verdict};
+use crate::wire::{DataType, Element, Hook, Key, Reply, Rule, Set, Step, Table, TableFamily, Value, Verdict};
 
 /// cnm's table for IP packets.
 pub(crate) const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
@@ -53,12 +53,6 @@ pub(crate) const fn set(name: &'static str, key: &'static [DataType]) -> Set {
 /// Defines a map in table `inet cnm` from a key to a chain.
 pub(crate) const fn map(name: &'static str, key: &'static [DataType]) -> Set {
     Set { value: Value::Verdict, ..set(name, key) }
-}
-
-/// Returns two rules that look up a packet's output interface: in the map `v4` for IPv4, and in `v6` for IPv6.
-pub(super) fn look_up_output(v4: &'static Set, v6: &'static Set, comment: &str) -> Vec<Rule> {
-    let rule = |(family, set)| Rule::default().family(family).lookup(&[Selector::OIFNAME], set).comment(comment);
-    [(Family::V4, v4), (Family::V6, v6)].map(rule).to_vec()
 }
 
 /// The map that lists the owners of each shared chain: the networks and endpoints that need the chain. No rule uses

@@ -12,11 +12,9 @@
 
 use model::{Family, Inbound};
 
-use crate::nftables::definition::{
-    Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, look_up_output, map,
-};
+use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map};
 use crate::nftables::port_maps::match_published_ports;
-use crate::wire::{DataType, Element, Hook, Rule, Set, Verdict};
+use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
 /// Maps an IPv4 packet's output bridge to the chain that enforces the bridge's gateway mode.
 static CHAINS_BY_OUTPUT4: Set = map("gateway_mode4", &[DataType::Ifname]);
@@ -30,40 +28,40 @@ pub(crate) static BASE: Base = Base {
     chains: || {
         // Every mode allows the packets of established connections, so they skip the map lookup.
         let mut rules = vec![Rule::default().established().verdict(Verdict::Return).comment("every mode accepts them")];
-        rules.extend(look_up_output(&CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6, "to a network with a gateway mode"));
+        for (family, map) in [(Family::V4, &CHAINS_BY_OUTPUT4), (Family::V6, &CHAINS_BY_OUTPUT6)] {
+            let rule = Rule::default().family(family).lookup(&[Selector::OIFNAME], map);
+            rules.push(rule.comment("to a network with a gateway mode"));
+        }
         vec![Chain::with_hook("gateway-mode-forward", Hook::FORWARD, rules)]
     },
 };
 
 /// The IPv4 chain of a bridge in the gateway mode `nat` ([`Inbound::HostPorts`]).
-pub(crate) static NAT4: ChainKind =
-    kind("gateway-mode4-nat", nat_rules, |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT4)]);
+pub(crate) static NAT4: ChainKind = ChainKind {
+    prefix: "gateway-mode4-nat",
+    scope: Scope::Interface,
+    base: &BASE,
+    rules: |chain| allow_only(common_matches(chain)),
+    elements: |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT4)],
+    purpose: "apply the gateway mode of {device}",
+    conflict: "chain {other} (used by {networks}) applies another gateway mode; \"gatewayModeIPv4\" and \
+               \"gatewayModeIPv6\" must be the same for all networks on a bridge, and cannot change while \
+               containers are connected",
+};
 pub(crate) static NAT6: ChainKind =
-    kind("gateway-mode6-nat", nat_rules, |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT6)]);
+    ChainKind { prefix: "gateway-mode6-nat", elements: |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT6)], ..NAT4 };
 /// The IPv4 chain of a bridge in the gateway mode `routed` ([`Inbound::PublishedPorts`]).
-pub(crate) static ROUTED4: ChainKind = kind(
-    "gateway-mode4-routed",
-    |chain| routed_rules(chain, Family::V4),
-    |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT4)],
-);
-pub(crate) static ROUTED6: ChainKind = kind(
-    "gateway-mode6-routed",
-    |chain| routed_rules(chain, Family::V6),
-    |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT6)],
-);
+pub(crate) static ROUTED4: ChainKind =
+    ChainKind { prefix: "gateway-mode4-routed", rules: |chain| routed_rules(chain, Family::V4), ..NAT4 };
+pub(crate) static ROUTED6: ChainKind =
+    ChainKind { prefix: "gateway-mode6-routed", rules: |chain| routed_rules(chain, Family::V6), ..NAT6 };
 /// The IPv4 chain of a bridge that has the gateway mode `nat` and `trustedInterfaces`. Clients on a trusted interface
 /// may also connect to a published port directly at the container's address. The chain's name lists the trusted
 /// interfaces.
-pub(crate) static TRUSTED4: ChainKind = kind(
-    "gateway-mode4-trusted",
-    |chain| trusted_rules(chain, Family::V4),
-    |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT4)],
-);
-pub(crate) static TRUSTED6: ChainKind = kind(
-    "gateway-mode6-trusted",
-    |chain| trusted_rules(chain, Family::V6),
-    |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT6)],
-);
+pub(crate) static TRUSTED4: ChainKind =
+    ChainKind { prefix: "gateway-mode4-trusted", rules: |chain| trusted_rules(chain, Family::V4), ..NAT4 };
+pub(crate) static TRUSTED6: ChainKind =
+    ChainKind { prefix: "gateway-mode6-trusted", rules: |chain| trusted_rules(chain, Family::V6), ..NAT6 };
 
 /// Returns the chain that enforces the gateway mode `mode` for the bridge `device`, or `None` if the mode allows all
 /// connections. `trusted` is the network's `trustedInterfaces`, which matter only in the mode `nat`.
@@ -79,10 +77,6 @@ pub(crate) fn chain(device: &str, mode: Inbound, family: Family, trusted: &[Stri
     };
     let arguments = if mode == Inbound::HostPorts { trusted } else { &[] };
     Some(SharedChain::of_device(kind, device).with_arguments(arguments.iter().cloned()))
-}
-
-fn nat_rules(chain: &SharedChain) -> Vec<Rule> {
-    allow_only(common_matches(chain))
 }
 
 /// Returns the rules of the mode `nat` for a bridge with trusted interfaces, which `chain.arguments` lists.
@@ -122,23 +116,4 @@ fn allow_only(allowed: Vec<Rule>) -> Vec<Rule> {
     let mut rules: Vec<Rule> = allowed.into_iter().map(|rule| rule.verdict(Verdict::Return)).collect();
     rules.push(Rule::default().verdict(Verdict::Drop).comment("other connections from outside"));
     rules
-}
-
-/// Returns the template for the chains of one gateway mode and IP family.
-const fn kind(
-    prefix: &'static str,
-    rules: fn(&SharedChain) -> Vec<Rule>,
-    elements: fn(&SharedChain) -> Vec<Element>,
-) -> ChainKind {
-    ChainKind {
-        prefix,
-        scope: Scope::Interface,
-        base: &BASE,
-        rules,
-        elements,
-        purpose: "apply the gateway mode of {device}",
-        conflict: "chain {other} (used by {networks}) applies another gateway mode; \"gatewayModeIPv4\" and \
-                   \"gatewayModeIPv6\" must be the same for all networks on a bridge, and cannot change while \
-                   containers are connected",
-    }
 }

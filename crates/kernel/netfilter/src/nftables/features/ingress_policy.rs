@@ -39,13 +39,10 @@ pub(crate) static SAME_BRIDGE: ChainKind = ChainKind {
         let inside = Rule::default().oifname(&chain.device).verdict(Verdict::Return);
         vec![inside.comment("inside of the network"), drop_to_bridges("to another network with an ingressPolicy")]
     },
-    ..ISOLATED_KIND
+    ..ISOLATED
 };
 /// Defines the chain that enforces the policy `isolated` for one bridge.
-pub(crate) static ISOLATED: ChainKind = ISOLATED_KIND;
-
-/// The value of [`ISOLATED`], and the template for [`SAME_BRIDGE`].
-const ISOLATED_KIND: ChainKind = ChainKind {
+pub(crate) static ISOLATED: ChainKind = ChainKind {
     prefix: "ingress-isolated",
     scope: Scope::Interface,
     base: &POLICY_BASE,

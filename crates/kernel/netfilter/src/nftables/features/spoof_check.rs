@@ -9,17 +9,13 @@
 
 use model::{AttachmentId, KernelNames, Mac};
 
-use crate::nftables::definition::{BRIDGE, Base, Chain};
-use crate::wire::{DataType, Element, Hook, Key, Rule, Selector, Set, Value, Verdict};
+use crate::nftables::definition::{BRIDGE, Base, Chain, set};
+use crate::wire::{DataType, Element, Hook, Key, Rule, Selector, Set, Verdict};
 
 /// Pairs of a bridge port and the only source MAC address that frames from this port may have.
-static ALLOWED_SOURCES: Set = bridge_set("macspoofchk_sources", &[DataType::Ifname, DataType::Ether]);
+static ALLOWED_SOURCES: Set = Set { table: BRIDGE, ..set("macspoofchk_sources", &[DataType::Ifname, DataType::Ether]) };
 /// The bridge ports of the containers with `macspoofchk`. Frames from other ports may have any source MAC address.
-static CHECKED_PORTS: Set = bridge_set("macspoofchk_ports", &[DataType::Ifname]);
-
-const fn bridge_set(name: &'static str, key: &'static [DataType]) -> Set {
-    Set { table: BRIDGE, name, key, value: Value::None, intervals: false, anonymous_id: 0 }
-}
+static CHECKED_PORTS: Set = Set { table: BRIDGE, ..set("macspoofchk_ports", &[DataType::Ifname]) };
 
 /// The two sets of `macspoofchk`. Each element belongs to one attachment, and is deleted with that attachment.
 pub(crate) const SETS: [&Set; 2] = [&ALLOWED_SOURCES, &CHECKED_PORTS];

@@ -46,11 +46,6 @@ fn wanted_entries(attachment: &AttachmentId, publications: &[&Publication]) -> E
     wanted
 }
 
-/// Returns the sets and chains that all published ports share.
-fn required_base() -> RequiredObjects {
-    RequiredObjects::of_bases(&[&BASE])
-}
-
 /// Returns the elements that store the port `ranges` of the attachment `tag` in the map `publishers`.
 fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first_index: usize) -> impl Iterator<Item = Element> {
     ranges.iter().zip(first_index..).map(move |(range, index)| range.element(tag, index))
@@ -67,7 +62,7 @@ pub(crate) fn install(
 ) -> Result<Vec<Redirection>, KernelError> {
     let wanted = wanted_entries(attachment, publications);
     let tag = attachment.tag();
-    let base = required_base();
+    let base = RequiredObjects::of_bases(&[&BASE]);
     let may_wait = publications.iter().all(|publication| publication.may_wait);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut published = Vec::with_capacity(ports.len());
@@ -343,7 +338,7 @@ pub(crate) fn compare(
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut differences = Vec::new();
     for _ in 0..MAX_COMPARISONS {
-        let registry = Registry::read(nft, &required_base(), &attachment.tag(), 0, &ports)?;
+        let registry = Registry::read(nft, &RequiredObjects::of_bases(&[&BASE]), &attachment.tag(), 0, &ports)?;
         differences = compare_entries(nft, &wanted, &registry)?;
         // If the generation has changed, a concurrent transaction may have caused the differences, so compare again.
         if differences.is_empty() || nft.generation()? == registry.snapshot.generation {
