@@ -280,8 +280,7 @@ impl PodRules {
         }
 
         // Skip the packets that kube-proxy has marked. kube-proxy's own rules masquerade them and clear the mark.
-        let mark = KUBE_PROXY_MARK.to_ne_bytes().to_vec();
-        let marked = Rule::default().compare_masked(Selector::MARK, mark.clone(), Operator::Equal, mark);
+        let marked = Rule::default().has_all_bits(Selector::MARK, KUBE_PROXY_MARK.to_ne_bytes().to_vec());
         rules.push(leave_chain(marked, "kube-proxy masquerades it, and removes its mark"));
         rules.extend(self.match_pod_destinations(&Verdict::Goto(TO_PODS_CHAIN.into())));
         rules

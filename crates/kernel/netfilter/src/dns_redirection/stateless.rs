@@ -86,16 +86,14 @@ fn port_unreachable_rule(address: IpAddr, socket: SocketAddr) -> Rule {
     const ICMP_HEADER: u32 = 8;
     // The offset of the checksum in the ICMP header. The kernel updates the checksum when it rewrites a field.
     const CHECKSUM_OFFSET: Option<u32> = Some(2);
-    const IPPROTO_ICMP: u8 = 1;
-    const IPPROTO_ICMPV6: u8 = 58;
     const ICMP_DEST_UNREACH: u8 = 3;
     const ICMPV6_DEST_UNREACH: u8 = 1;
-    let icmp = if address.is_ipv6() { IPPROTO_ICMPV6 } else { IPPROTO_ICMP };
+    let family = Family::of(address);
     let unreachable = if address.is_ipv6() { ICMPV6_DEST_UNREACH } else { ICMP_DEST_UNREACH };
 
     // An ICMP error quotes the query's IP header and the UDP header after it. Locate the quoted destination: the
     // address is the last field of the IP header, and the port is at offset 2 of the UDP header.
-    let ip_header_length = u32::from(Family::of(address).ip_header_length());
+    let ip_header_length = u32::from(family.ip_header_length());
     let address_length = if address.is_ipv6() { 16 } else { 4 };
     let daddr = Selector::Payload {
         base: TRANSPORT_HEADER,
@@ -104,7 +102,7 @@ fn port_unreachable_rule(address: IpAddr, socket: SocketAddr) -> Rule {
     };
     let dport = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header_length + 2, length: 2 };
 
-    let icmp_error = Rule::default().family(Family::of(address)).l4proto(icmp).is(Selector::ICMP_TYPE, [unreachable]);
+    let icmp_error = Rule::default().family(family).icmp(family).is(Selector::ICMP_TYPE, [unreachable]);
     let quoting_query = icmp_error.is(daddr, octets(socket.ip())).is(dport, socket.port().to_be_bytes());
     let restored =
         quoting_query.set(daddr, octets(address), CHECKSUM_OFFSET).set(dport, DNS_PORT.to_be_bytes(), CHECKSUM_OFFSET);

@@ -128,12 +128,12 @@ impl HostFirewall {
         table: Option<&Reply>,
     ) {
         let ZoneSetting { zone, requires_firewalld } = zone_setting(intents);
-        let handle = match table.and_then(Reply::table_handle) {
-            Some(handle) => handle,
+        let handle = match table {
+            Some(Reply::Table { handle, .. }) => *handle,
             // With its iptables backend, firewalld runs without an nftables table. So if the network's configuration
             // demands firewalld, queue the subnets anyway, with 0 in place of the table's handle.
-            None if requires_firewalld => 0,
-            None => return,
+            _ if requires_firewalld => 0,
+            _ => return,
         };
         self.planned_members.push(ZoneMembers {
             network: network.to_owned(),

@@ -56,7 +56,6 @@ pub(super) fn link_elements(direction: Direction, link: &str, chain: &str) -> [E
 
 /// Returns the base chains and [`REFUSE`]. `link_group` is the link group of the pods' interfaces on the node.
 pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
-    const ICMPV6: u8 = 58;
     const NEIGHBOUR_SOLICITATION: u8 = 135;
     const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
     let rule = Rule::default;
@@ -76,7 +75,7 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
 
     let mut input = vec![established.clone()];
     for kind in [NEIGHBOUR_SOLICITATION, NEIGHBOUR_ADVERTISEMENT] {
-        let discovery = rule().family(Family::V6).l4proto(ICMPV6).is(Selector::ICMP_TYPE, [kind]);
+        let discovery = rule().family(Family::V6).icmp(Family::V6).is(Selector::ICMP_TYPE, [kind]);
         input.push(accept(discovery, "neighbour discovery"));
     }
     input.push(egress.clone());

@@ -99,6 +99,8 @@ impl Selector {
     }
 }
 
+/// `NFT_NAT_SNAT`: the NAT type that changes the source.
+const SNAT: u32 = 0;
 /// `NFT_NAT_DNAT`: the NAT type that changes the destination.
 const DNAT: u32 = 1;
 
@@ -357,27 +359,11 @@ impl Expression {
                 const NF_NAT_RANGE_PROTO_RANDOM_FULLY: u32 = 1 << 4;
                 write_numbers(&[(NFTA_MASQ_FLAGS, NF_NAT_RANGE_PROTO_RANDOM_FULLY)]);
             }
-            Self::Snat { family } => {
-                const SNAT: u32 = 0;
-                write_numbers(&[
-                    (NFTA_NAT_TYPE, SNAT),
-                    (NFTA_NAT_FAMILY, nfproto(*family).into()),
-                    (NFTA_NAT_REG_ADDR_MIN, FIRST_REGISTER),
-                ]);
-            }
-            Self::DnatAddress { family } => write_numbers(&[
-                (NFTA_NAT_TYPE, DNAT),
-                (NFTA_NAT_FAMILY, nfproto(*family).into()),
-                (NFTA_NAT_REG_ADDR_MIN, FIRST_REGISTER),
-            ]),
+            Self::Snat { family } => write_nat(data, SNAT, *family),
+            Self::DnatAddress { family } => write_nat(data, DNAT, *family),
             Self::Dnat { family } => {
-                let port = register(if family.is_v6() { 16 } else { 4 });
-                write_numbers(&[
-                    (NFTA_NAT_TYPE, DNAT),
-                    (NFTA_NAT_FAMILY, nfproto(*family).into()),
-                    (NFTA_NAT_REG_ADDR_MIN, FIRST_REGISTER),
-                    (NFTA_NAT_REG_PROTO_MIN, port),
-                ]);
+                write_nat(data, DNAT, *family);
+                data.be32(NFTA_NAT_REG_PROTO_MIN, register(if family.is_v6() { 16 } else { 4 }));
             }
             Self::Counter => {
                 data.attribute(NFTA_COUNTER_BYTES, &0u64.to_be_bytes());
@@ -391,6 +377,13 @@ impl Expression {
             }
         }
     }
+}
+
+/// Writes the attributes of a `nat` expression that takes the new address from the first register.
+fn write_nat(data: &mut Batch, nat_type: u32, family: Family) {
+    data.be32(NFTA_NAT_TYPE, nat_type);
+    data.be32(NFTA_NAT_FAMILY, nfproto(family).into());
+    data.be32(NFTA_NAT_REG_ADDR_MIN, FIRST_REGISTER);
 }
 
 /// `NFPROTO_IPV4` or `NFPROTO_IPV6`.

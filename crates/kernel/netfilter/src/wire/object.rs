@@ -138,21 +138,18 @@ pub(crate) enum Verdict {
     Goto(String),
 }
 
-// The verdict codes: `NF_DROP`, `NF_ACCEPT`, `NFT_JUMP`, `NFT_GOTO` and `NFT_RETURN`.
-const DROP: i32 = 0;
-const ACCEPT: i32 = 1;
-const JUMP: i32 = -3;
-const GOTO: i32 = -4;
-const RETURN: i32 = -5;
+const NFT_JUMP: u32 = (-3i32).cast_unsigned();
+const NFT_GOTO: u32 = (-4i32).cast_unsigned();
+const NFT_RETURN: u32 = (-5i32).cast_unsigned();
 
 impl Verdict {
-    const fn code(&self) -> i32 {
+    const fn code(&self) -> u32 {
         match self {
-            Self::Drop => DROP,
-            Self::Accept => ACCEPT,
-            Self::Jump(_) => JUMP,
-            Self::Goto(_) => GOTO,
-            Self::Return => RETURN,
+            Self::Drop => NF_DROP,
+            Self::Accept => NF_ACCEPT,
+            Self::Jump(_) => NFT_JUMP,
+            Self::Goto(_) => NFT_GOTO,
+            Self::Return => NFT_RETURN,
         }
     }
 
@@ -165,13 +162,13 @@ impl Verdict {
     }
 
     /// Parses a verdict. Returns `None` for verdicts that cnm never writes.
-    pub(super) fn read(code: i32, chain: Option<String>) -> Option<Self> {
+    pub(super) fn read(code: u32, chain: Option<String>) -> Option<Self> {
         match (code, chain) {
-            (DROP, _) => Some(Self::Drop),
-            (ACCEPT, _) => Some(Self::Accept),
-            (JUMP, Some(chain)) => Some(Self::Jump(chain)),
-            (GOTO, Some(chain)) => Some(Self::Goto(chain)),
-            (RETURN, _) => Some(Self::Return),
+            (NF_DROP, _) => Some(Self::Drop),
+            (NF_ACCEPT, _) => Some(Self::Accept),
+            (NFT_JUMP, Some(chain)) => Some(Self::Jump(chain)),
+            (NFT_GOTO, Some(chain)) => Some(Self::Goto(chain)),
+            (NFT_RETURN, _) => Some(Self::Return),
             _ => None,
         }
     }
@@ -180,7 +177,7 @@ impl Verdict {
     pub(super) fn write(&self, batch: &mut Batch, kind: u16) {
         batch.nest(kind, |data| {
             data.nest(NFTA_DATA_VERDICT, |verdict| {
-                verdict.be32(NFTA_VERDICT_CODE, self.code().cast_unsigned());
+                verdict.be32(NFTA_VERDICT_CODE, self.code());
                 if let Some(chain) = self.chain() {
                     verdict.text(NFTA_VERDICT_CHAIN, chain);
                 }

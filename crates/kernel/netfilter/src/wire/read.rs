@@ -219,10 +219,7 @@ pub(crate) fn expressions(rule: Attributes<'_>) -> impl Iterator<Item = (&[u8], 
 pub(crate) fn verdict(data: Attributes<'_>) -> Option<Verdict> {
     // `NFTA_IMMEDIATE_DATA` has the same number as `NFTA_SET_ELEM_DATA`, so it also finds the data of a map element.
     let verdict = Attributes::inside(Attributes::inside(data.find(NFTA_IMMEDIATE_DATA)?).find(NFTA_DATA_VERDICT)?);
-    Verdict::read(
-        verdict.find(NFTA_VERDICT_CODE).map(be32)?.cast_signed(),
-        verdict.find(NFTA_VERDICT_CHAIN).map(read_text),
-    )
+    Verdict::read(verdict.find(NFTA_VERDICT_CODE).map(be32)?, verdict.find(NFTA_VERDICT_CHAIN).map(read_text))
 }
 
 /// Parses the name and the type of a set from `NFT_MSG_NEWSET`.

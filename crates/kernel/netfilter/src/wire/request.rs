@@ -38,11 +38,6 @@ impl Reply {
         *self != Self::Absent
     }
 
-    /// Returns the table's handle, or `None` if the reply is not a table.
-    pub(crate) const fn table_handle(&self) -> Option<u64> {
-        if let Self::Table { handle, .. } = self { Some(*handle) } else { None }
-    }
-
     pub(crate) fn element(self) -> Option<Element> {
         if let Self::Element(element) = self { Some(element) } else { None }
     }

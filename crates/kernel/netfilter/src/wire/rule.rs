@@ -64,6 +64,11 @@ impl Rule {
         self.compare_masked(selector, mask, Operator::NotEqual, zero)
     }
 
+    /// `<selector> & <mask> == <mask>`.
+    pub(crate) fn has_all_bits(self, selector: Selector, mask: Vec<u8>) -> Self {
+        self.compare_masked(selector, mask.clone(), Operator::Equal, mask)
+    }
+
     /// `meta nfproto ipv4` or `ipv6`.
     pub(crate) fn family(self, family: Family) -> Self {
         self.is(Selector::NFPROTO, [nfproto(family)])
@@ -72,6 +77,13 @@ impl Rule {
     /// `meta l4proto <number>`.
     pub(crate) fn l4proto(self, number: u8) -> Self {
         self.is(Selector::L4PROTO, [number])
+    }
+
+    /// `meta l4proto icmp` or `ipv6-icmp`.
+    pub(crate) fn icmp(self, family: Family) -> Self {
+        const IPPROTO_ICMP: u8 = 1;
+        const IPPROTO_ICMPV6: u8 = 58;
+        self.l4proto(if family.is_v6() { IPPROTO_ICMPV6 } else { IPPROTO_ICMP })
     }
 
     /// Matches if the packet property `selector` differs from `bytes`, as in `meta l4proto != 6`.
@@ -214,12 +226,7 @@ impl Rule {
         const RST: u8 = 4;
         const REPLY: u8 = 1;
         const IPS_DYING: u32 = 1 << 9;
-        let reset = self.l4proto(Protocol::Tcp.number()).compare_masked(
-            Selector::TCP_FLAGS,
-            vec![RST],
-            Operator::Equal,
-            vec![RST],
-        );
+        let reset = self.l4proto(Protocol::Tcp.number()).has_all_bits(Selector::TCP_FLAGS, vec![RST]);
         reset.is(Selector::CT_DIRECTION, [REPLY]).has_any_bit(Selector::CT_STATUS, IPS_DYING.to_ne_bytes().to_vec())
     }
 

@@ -59,8 +59,7 @@ impl Step {
     pub(super) fn write(&self, batch: &mut Batch) {
         const NEW: u16 = flags::CREATE | flags::EXCL;
         let (kind, flags, table) = match self {
-            Self::AddTable(table, _) => (MessageType::NewTable, flags::CREATE, *table),
-            Self::AddOwnedTable(table) => (MessageType::NewTable, flags::CREATE, *table),
+            Self::AddTable(table, _) | Self::AddOwnedTable(table) => (MessageType::NewTable, flags::CREATE, *table),
             Self::DeleteTable(table) => (MessageType::DelTable, 0, *table),
             Self::AddSet(set) => (MessageType::NewSet, flags::CREATE, set.table),
             Self::DeleteSet(table, _) => (MessageType::DelSet, 0, *table),

@@ -85,7 +85,7 @@ fn jump_to_admin() -> Rule {
 fn forward_rules() -> Vec<Rule> {
     const SYN_FLAG: u8 = 2;
     let loopback = Rule::default().address(Selector::saddr(Family::V4), LOOPBACK, Operator::Equal).family(Family::V4);
-    let syn = Rule::default().compare_masked(Selector::TCP_FLAGS, vec![SYN_FLAG], Operator::Equal, vec![SYN_FLAG]);
+    let syn = Rule::default().has_all_bits(Selector::TCP_FLAGS, vec![SYN_FLAG]);
     vec![
         loopback.verdict(Verdict::Drop).comment(FORGED_LOOPBACK),
         jump_to_admin(),

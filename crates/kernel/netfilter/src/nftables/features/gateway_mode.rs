@@ -92,10 +92,8 @@ fn trusted_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
 /// Returns the rules of the mode `routed`. It allows everything that the mode `nat` allows, plus ICMP, and connections
 /// to a published port directly at the container's address.
 fn routed_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
-    const ICMP: u8 = 1;
-    const ICMPV6: u8 = 58;
     let mut allowed = common_matches(chain);
-    allowed.push(Rule::default().l4proto(if family.is_v6() { ICMPV6 } else { ICMP }).comment("ping, and errors"));
+    allowed.push(Rule::default().icmp(family).comment("ping, and errors"));
     allowed.extend(
         match_published_ports(family).map(|rule| rule.comment("to a published port at the container's address")),
     );

@@ -2,6 +2,8 @@
 //!
 //! Without this rule, a container could announce itself as the IPv6 router of the other containers on its bridge.
 
+use model::Family;
+
 use crate::nftables::definition::{BRIDGE, Base, Chain};
 use crate::wire::{Hook, Operator, Rule, Selector, Verdict};
 
@@ -13,7 +15,6 @@ pub(crate) static BASE: Base = Base {
     chains: || {
         // The EtherType of IPv6.
         const IPV6: [u8; 2] = [0x86, 0xdd];
-        const ICMPV6: u8 = 58;
         const ROUTER_ADVERTISEMENT: u8 = 134;
         // Recognise a container's packet by the link group of its input interface. cnm puts each endpoint's link into a
         // group whose three highest bits are 010 (see `model::network_group`). nft(8) lists this match as
@@ -22,7 +23,7 @@ pub(crate) static BASE: Base = Base {
         const MASK: u32 = 0xe000_0000;
         let rule = Rule::default()
             .is(Selector::PROTOCOL, IPV6)
-            .l4proto(ICMPV6)
+            .icmp(Family::V6)
             .is(Selector::ICMP_TYPE, [ROUTER_ADVERTISEMENT])
             .compare_masked(Selector::IIFGROUP, MASK.to_ne_bytes().into(), Operator::Equal, GROUPS.to_ne_bytes().into())
             .verdict(Verdict::Drop)
