@@ -7,19 +7,17 @@ mod pods;
 mod single;
 
 use std::collections::BTreeSet;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use model::errno::{EINVAL, ENOENT};
 use model::{Family, KernelError, Protocol};
-
-use netlink::{self, Attributes, Batch, Message, Refusal, flags, refused};
+use netlink::{Attributes, Batch, Message, Refusal, flags, read_ip, refused};
 use system::trace::Trace;
 
 pub use self::pods::TrackedConnection;
 pub use self::single::Connection;
 use crate::socket::NetfilterSocket;
-use crate::wire::{be32, nfproto};
+use crate::wire::{HEADER, be32, nfproto};
 
 /// The number of netfilter's conntrack subsystem (`NFNL_SUBSYS_CTNETLINK`). It is the upper byte of a message type.
 const SUBSYSTEM: u16 = 1;
@@ -27,8 +25,6 @@ const SUBSYSTEM: u16 = 1;
 const GET: u16 = SUBSYSTEM << 8 | 1;
 /// The type of the message that deletes a conntrack entry (`IPCTNL_MSG_CT_DELETE`).
 const DELETE: u16 = SUBSYSTEM << 8 | 2;
-/// The length of `struct nfgenmsg`.
-const HEADER: usize = 4;
 
 // The top-level attributes of a conntrack entry.
 const CTA_TUPLE_ORIG: u16 = 1;
@@ -118,7 +114,7 @@ impl Conntrack {
         let single_port = if ports.len() == 1 { ports.first() } else { None };
 
         let write_request = |batch: &mut Batch| {
-            batch.message(GET, flags::DUMP, &header(family));
+            batch.list(GET, &header(family));
             // `CTA_TUPLE_ORIG` has the values to search for, and `CTA_FILTER` says which of them the kernel compares.
             batch.nest(CTA_TUPLE_ORIG, |tuple| {
                 tuple.nest(CTA_TUPLE_PROTO, |transport| {
@@ -159,16 +155,14 @@ impl Conntrack {
 
     /// Dumps the connections of both address families, and collects the values that `parse` returns for them.
     fn dump_all<T>(&mut self, parse: impl Fn(&Message<'_>) -> Option<T>) -> Result<Vec<T>, KernelError> {
-        let write_request = |batch: &mut Batch| {
-            batch.message(GET, flags::DUMP, &[0; HEADER]);
-        };
+        let write_request = |batch: &mut Batch| batch.list(GET, &[0; HEADER]);
         let collect = |selected: &mut Vec<T>, message: Message<'_>| selected.extend(parse(&message));
         self.socket.dump(write_request, collect).map_err(explain_failed_dump)
     }
 
     /// Deletes connections. Ignores connections that have ended meanwhile.
     pub(crate) fn delete(&mut self, flows: &[Flow]) -> Result<(), KernelError> {
-        let io = |error: &io::Error| KernelError::io("delete connections", error);
+        let io = |error| KernelError::io("delete connections", &error);
         for chunk in flows.chunks(DELETIONS_PER_SEND) {
             let mut batch = self.socket.batch();
             for flow in chunk {
@@ -181,7 +175,7 @@ impl Conntrack {
             }
 
             let trace = Trace::start();
-            let replies = self.socket.exchange(&batch, |_| {}).map_err(|error| io(&error))?;
+            let replies = self.socket.exchange(&batch, |_| {}).map_err(io)?;
             trace.print([format!("delete {} tracked connections", chunk.len())]);
             for reply in replies {
                 if let Err(refusal) = reply
@@ -238,14 +232,13 @@ impl Tuple {
         let tuple = Attributes::inside(bytes);
         let addresses = Attributes::inside(tuple.find(CTA_TUPLE_IP)?);
         let transport = Attributes::inside(tuple.find(CTA_TUPLE_PROTO)?);
-        let v4 = |kind| Some(IpAddr::from(<[u8; 4]>::try_from(addresses.find(kind)?).ok()?));
-        let v6 = |kind| Some(IpAddr::from(<[u8; 16]>::try_from(addresses.find(kind)?).ok()?));
+        let address = |v4, v6| addresses.find(v4).or_else(|| addresses.find(v6)).and_then(read_ip);
         let port = |kind| {
             transport.find(kind).and_then(|bytes| bytes.first_chunk::<2>().copied()).map_or(0, u16::from_be_bytes)
         };
 
-        let source = v4(CTA_IP_V4_SRC).or_else(|| v6(CTA_IP_V6_SRC))?;
-        let destination = v4(CTA_IP_V4_DST).or_else(|| v6(CTA_IP_V6_DST))?;
+        let source = address(CTA_IP_V4_SRC, CTA_IP_V6_SRC)?;
+        let destination = address(CTA_IP_V4_DST, CTA_IP_V6_DST)?;
         Some(Self {
             protocol: *transport.find(CTA_PROTO_NUM)?.first()?,
             source: SocketAddr::new(source, port(CTA_PROTO_SRC_PORT)),

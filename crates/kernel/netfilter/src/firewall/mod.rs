@@ -31,7 +31,7 @@ use crate::errors::Errors;
 use crate::foreign::forward_accept::has_accept_rules;
 use crate::foreign::{backends, zones};
 use crate::iptables::masquerade::{self, Masqueraded};
-use crate::iptables::tables::has_chain;
+use crate::iptables::tables::{NAT, has_chain};
 use crate::nftables::upgrade::{has_outdated_rules, overlays, upgrade_all};
 use crate::nftables::{reference, ruleset, vxlan_senders};
 
@@ -299,7 +299,7 @@ impl HostFirewall {
     fn has_reference_masquerading(&mut self, attachment: &AttachmentId) -> Result<bool, KernelError> {
         let mut nft = self.nft()?;
         let by_nftables = nft.as_mut().map_or(Ok(false), |nft| reference::has_masquerading(nft, attachment))?;
-        Ok(by_nftables || has_chain(nft, "nat", &attachment.masquerade_chain())?)
+        Ok(by_nftables || has_chain(nft, NAT, &attachment.masquerade_chain())?)
     }
 }
 

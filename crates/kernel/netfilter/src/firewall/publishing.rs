@@ -11,7 +11,7 @@ use crate::firewall::host::{HostFirewall, explain_missing_feature};
 use crate::firewall::ingress::check_ingress_enabled;
 use crate::iptables;
 use crate::iptables::host_ports::dnat_chain;
-use crate::iptables::tables::has_chain;
+use crate::iptables::tables::{NAT, has_chain};
 use crate::nftables::{self, reference};
 use crate::redirection::Redirection;
 
@@ -89,7 +89,7 @@ impl HostFirewall {
             // Report no differences if the attachment has rules in the format of the reference plugin `portmap`. That
             // plugin may have published the ports before cnm was installed.
             if !differences.is_empty()
-                && (reference::has_ports(nft, attachment)? || has_chain(Some(nft), "nat", &dnat_chain(attachment))?)
+                && (reference::has_ports(nft, attachment)? || has_chain(Some(nft), NAT, &dnat_chain(attachment))?)
             {
                 differences.clear();
             }

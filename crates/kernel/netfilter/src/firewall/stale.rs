@@ -16,15 +16,13 @@ use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
 use crate::foreign::iptables_accept;
 use crate::foreign::marker_chains::{existing_accepts, parse_comment};
 use crate::foreign::other_tables::{self, ForwardChain};
-use crate::iptables::tables::{FILTER, Iptables, find_iptables_variants};
+use crate::iptables::tables::{FILTER, Iptables, NAT, find_iptables_variants};
 use crate::iptables::{cni_forward, host_ports, masquerade};
 use crate::nftables::definition::CHAIN_OWNERS;
 use crate::nftables::features::forward_filter::FIREWALL_OWNERS;
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::{ENDPOINT_SETS, ingress, owners, ports, ruleset};
 use crate::wire::Nft;
-
-const NAT: &str = "nat";
 
 impl HostFirewall {
     /// Lists the networks, endpoints, containers and subnets that have rules. Implements [`Firewall::rule_owners`].

@@ -1,8 +1,10 @@
 //! Encodes and decodes iptables matches and targets (*extensions*) as the kernel's C structures
 //! (`linux/netfilter/xt_*.h`). `iptables-nft` embeds these structures in nf_tables rules.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
 use model::{Family, Protocol};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use netlink::read_ip;
 
 use crate::iptables::rule::{Match, Target};
 use crate::wire::octets;
@@ -75,10 +77,8 @@ fn u32_at(data: &[u8], offset: usize) -> Option<u32> {
 }
 
 fn address_at(data: &[u8], offset: usize, family: Family) -> Option<IpAddr> {
-    Some(match family {
-        Family::V6 => Ipv6Addr::from(<[u8; 16]>::try_from(data.get(offset..offset + 16)?).ok()?).into(),
-        Family::V4 => Ipv4Addr::from(<[u8; 4]>::try_from(data.get(offset..offset + 4)?).ok()?).into(),
-    })
+    let length = if family.is_v6() { 16 } else { 4 };
+    read_ip(data.get(offset..offset + length)?)
 }
 
 /// Encodes the iptables match `--dport PORT` for TCP, UDP or SCTP. Returns `None` for any other protocol.

@@ -30,11 +30,11 @@ use std::collections::HashSet;
 use model::{AttachmentId, KernelError, Publication, RuleOwner, attachment_of_iptables_comment};
 
 pub(crate) use self::chains::dnat_chain;
-use self::chains::{HOSTPORT_DNAT, NAT, OLD_SNAT, RAW, old_snat_chain, parse_redirection};
+use self::chains::{HOSTPORT_DNAT, OLD_SNAT, RAW, old_snat_chain, parse_redirection};
 use self::planner::Planner;
 use crate::iptables::change::Change;
 use crate::iptables::rule::{Rule, Target};
-use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all, find_iptables_variants};
+use crate::iptables::tables::{Iptables, NAT, RequiredRule, Tables, change_all, find_iptables_variants};
 use crate::redirection::Redirection;
 use crate::wire::Nft;
 

@@ -17,10 +17,9 @@ use model::{AttachmentId, Family, KernelError, KernelNames, RuleOwner, attachmen
 
 use crate::iptables::change::Change;
 use crate::iptables::rule::{Rule, comment};
-use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all, find_iptables_variants};
+use crate::iptables::tables::{Iptables, NAT, RequiredRule, Tables, change_all, find_iptables_variants};
 use crate::wire::Nft;
 
-const NAT: &str = "nat";
 const POSTROUTING: &str = "POSTROUTING";
 
 /// The container addresses to masquerade, and at most one `outbound` source address per family. Without an outbound

@@ -13,7 +13,7 @@ use crate::iptables::rule::{Condition, Match, Rule, Target};
 use crate::wire::attributes::*;
 use crate::wire::{
     self, ESTABLISHED_RELATED, Expression, FIRST_REGISTER, Hook, HookPoint, IPS_DST_NAT, NETWORK_HEADER, Nft, Operator,
-    Request, Selector, Step, Table, TableFamily, Verdict, be32, expressions, rule_handle,
+    Request, Selector, Step, Table, TableFamily, Verdict, be32, data_value, expressions, rule_handle,
 };
 
 /// Returns the hook of a built-in iptables chain that cnm uses, or `None` for other chains. With `iptables-nft`, a
@@ -212,9 +212,8 @@ impl<'a> Parser<'a> {
 
     /// Reads the mask of a `bitwise` expression. Returns `None` if the expression also flips bits.
     fn set_mask(&mut self, data: Attributes<'a>) -> Option<()> {
-        let inside = |kind| data.find(kind).and_then(|value| Attributes::inside(value).find(NFTA_DATA_VALUE));
-        self.mask = Some(inside(NFTA_BITWISE_MASK)?);
-        inside(NFTA_BITWISE_XOR)?.iter().all(|byte| *byte == 0).then_some(())
+        self.mask = Some(data_value(data, NFTA_BITWISE_MASK)?);
+        data_value(data, NFTA_BITWISE_XOR)?.iter().all(|byte| *byte == 0).then_some(())
     }
 
     /// Combines a `cmp` expression with the preceding load and mask into an iptables match, and adds it to the rule.
@@ -224,7 +223,7 @@ impl<'a> Parser<'a> {
             NFT_CMP_NEQ => true,
             _ => return None,
         };
-        let bytes = Attributes::inside(data.find(NFTA_CMP_DATA)?).find(NFTA_DATA_VALUE)?;
+        let bytes = data_value(data, NFTA_CMP_DATA)?;
         let mask = self.mask.take();
         let loaded = self.loaded.take()?;
         let family = self.family;

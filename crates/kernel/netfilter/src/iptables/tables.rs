@@ -26,6 +26,7 @@ use crate::iptables::rule::Rule;
 use crate::wire::{ChainState, Nft, Request};
 
 pub(crate) const FILTER: &str = "filter";
+pub(crate) const NAT: &str = "nat";
 
 /// Where in its chain a missing rule is added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

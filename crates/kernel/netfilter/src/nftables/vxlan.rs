@@ -16,13 +16,10 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 
 use model::errno::EEXIST;
-use model::{ControlPlane, Family, KernelError};
+use model::{ControlPlane, Family, KernelError, Protocol};
 
 use crate::nftables::definition::{Base, Chain, INET, set};
 use crate::wire::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Step, Verdict};
-
-/// `IPPROTO_UDP`.
-const UDP: u8 = 17;
 
 /// The list of this host's overlays, keyed by UDP port and VNI. Each element's comment names the overlay's network.
 ///
@@ -41,7 +38,7 @@ pub(super) static BASE: Base = Base {
     // This chain is created empty. `Overlay::create` adds its rules.
     empty_chains: &[DISPATCH_CHAIN],
     chains: || {
-        let rule = Rule::default().l4proto(UDP).verdict(Verdict::Jump(DISPATCH_CHAIN.into()));
+        let rule = Rule::default().l4proto(Protocol::Udp.number()).verdict(Verdict::Jump(DISPATCH_CHAIN.into()));
         vec![Chain::with_hook("vxlan-prerouting", Hook::RAW, vec![rule.comment("VXLAN packets to this host")])]
     },
 };
@@ -137,7 +134,7 @@ impl Overlay {
 
     /// Returns the rule that matches this overlay's UDP port and VNI, and jumps to the overlay's chain.
     pub(super) fn jump(self) -> Rule {
-        let port = Rule::default().l4proto(UDP).is(Selector::DPORT, self.port.to_be_bytes());
+        let port = Rule::default().port(Protocol::Udp, Selector::DPORT, self.port);
         // The match covers four bytes: the 24-bit VNI, and the reserved byte after it, which must be 0. A packet with a
         // non-zero reserved byte evades this rule, but that is harmless: the kernel's VXLAN driver drops it.
         let rule = port.is(Selector::VNI, (self.vni << 8).to_be_bytes());

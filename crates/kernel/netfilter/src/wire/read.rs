@@ -200,7 +200,7 @@ fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
 }
 
 /// Returns the `NFTA_DATA_VALUE` that is nested in the attribute `kind`.
-fn data_value(attributes: Attributes<'_>, kind: u16) -> Option<&[u8]> {
+pub(crate) fn data_value(attributes: Attributes<'_>, kind: u16) -> Option<&[u8]> {
     Attributes::inside(attributes.find(kind)?).find(NFTA_DATA_VALUE)
 }
 

@@ -6,7 +6,6 @@ use model::{AttachmentId, KernelNames, Protocol};
 use crate::iptables::rule::{Match, Rule, Target};
 use crate::redirection::Redirection;
 
-pub(super) const NAT: &str = "nat";
 pub(super) const RAW: &str = "raw";
 /// The chain that jumps to the chain of each container.
 pub(super) const HOSTPORT_DNAT: &str = "CNI-HOSTPORT-DNAT";
@@ -16,9 +15,6 @@ pub(super) const HOSTPORT_SETMARK: &str = "CNI-HOSTPORT-SETMARK";
 pub(super) const HOSTPORT_MASQ: &str = "CNI-HOSTPORT-MASQ";
 /// The chain that jumps to each container's SNAT chain. Only reference plugins before 0.7 create it.
 pub(super) const OLD_SNAT: &str = "CNI-HOSTPORT-SNAT";
-
-/// The protocols, in the order in which the reference plugin writes their rules.
-pub(super) const PROTOCOLS: [Protocol; 3] = [Protocol::Sctp, Protocol::Tcp, Protocol::Udp];
 
 /// Returns the name of the chain that holds a container's DNAT rules for its published ports in one network.
 pub(crate) fn dnat_chain(attachment: &AttachmentId) -> String {
@@ -45,7 +41,7 @@ pub(super) fn parse_redirection(rule: &Rule) -> Option<Redirection> {
         .iter()
         .find_map(|rule_match| if let Match::DestinationPort(port) = rule_match { Some(*port) } else { None })?;
     Some(Redirection {
-        protocol: PROTOCOLS.into_iter().find(|protocol| Some(protocol.number()) == rule.protocol)?,
+        protocol: Protocol::of_number(rule.protocol?)?,
         port,
         host: rule.destination.as_ref().map(|destination| destination.value.addr()),
         target,

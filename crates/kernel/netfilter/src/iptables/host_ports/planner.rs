@@ -12,12 +12,10 @@ use ipnet::IpNet;
 use model::errno::{EADDRINUSE, ENOENT};
 use model::{AttachmentId, Family, Hairpin, KernelError, KernelNames, Publication, PublishedPort, SetMark};
 
-use super::chains::{
-    HOSTPORT_DNAT, HOSTPORT_MASQ, HOSTPORT_SETMARK, NAT, PROTOCOLS, RAW, dnat_chain, parse_redirection,
-};
+use super::chains::{HOSTPORT_DNAT, HOSTPORT_MASQ, HOSTPORT_SETMARK, RAW, dnat_chain, parse_redirection};
 use crate::iptables::change::{Change, ListedRule};
-use crate::iptables::rule::{Condition, Match, Rule, Target, comment, comment_with_ellipsis, quote};
-use crate::iptables::tables::{Place, RequiredRule, Tables};
+use crate::iptables::rule::{Condition, Match, PROTOCOLS, Rule, Target, comment, comment_with_ellipsis, quote};
+use crate::iptables::tables::{NAT, Place, RequiredRule, Tables};
 use crate::redirection::{HostPort, Redirection};
 
 /// How many ports the match `multiport` accepts.

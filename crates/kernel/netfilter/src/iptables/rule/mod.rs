@@ -7,6 +7,7 @@ mod text;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::IpNet;
+use model::Protocol;
 
 use crate::foreign::chain_default::Effect;
 
@@ -84,8 +85,8 @@ pub(crate) enum Target {
     Other(String),
 }
 
-/// Numbers and names of the protocols that have ports.
-const PROTOCOLS: [(u8, &str); 3] = [(6, "tcp"), (17, "udp"), (132, "sctp")];
+/// The protocols that have ports, in the order in which the reference plugin `portmap` writes their rules.
+pub(super) const PROTOCOLS: [Protocol; 3] = [Protocol::Sctp, Protocol::Tcp, Protocol::Udp];
 
 impl Rule {
     pub(crate) fn jump(&self) -> Option<&str> {

@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::fmt::{self, Display, Formatter};
 
+use model::Protocol;
+
 use crate::iptables::rule::{Condition, Match, PROTOCOLS, Rule, Target};
 
 impl Rule {
@@ -37,7 +39,7 @@ impl Rule {
             ("-o", [interface]) => self.out_interface = Some(Condition { is_negated, value: (*interface).to_owned() }),
             // `Rule` cannot represent a negation of the remaining options, so treat such an option as unknown.
             (..) if is_negated => return None,
-            ("-p", [name]) => self.protocol = Some(PROTOCOLS.iter().find(|(_, known)| known == name)?.0),
+            ("-p", [name]) => self.protocol = Some(PROTOCOLS.iter().find(|known| known.as_str() == *name)?.number()),
             ("-m", [name, option, value]) => self.matches.push(Match::parse(name, option, value)?),
             ("-g", [chain]) => self.target = Some(Target::Goto((*chain).to_owned())),
             ("-j", values) => self.target = Some(Target::parse(values)?),
@@ -199,10 +201,8 @@ impl Display for Rule {
         write_option(f, "-d", destination.as_ref())?;
         write_option(f, "-i", in_interface.as_ref())?;
         write_option(f, "-o", out_interface.as_ref())?;
-        let protocol = protocol.map(|number| {
-            let known = PROTOCOLS.iter().find(|(known, _)| *known == number);
-            known.map_or_else(|| number.to_string(), |(_, name)| (*name).to_owned())
-        });
+        let protocol = protocol
+            .map(|number| Protocol::of_number(number).map_or_else(|| number.to_string(), |known| known.to_string()));
         if let Some(name) = &protocol {
             write!(f, " -p {name}")?;
         }

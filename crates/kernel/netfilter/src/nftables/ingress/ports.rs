@@ -19,10 +19,10 @@
 //! transactions. So the changes are ordered such that each transaction leaves working rules.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::IpAddr;
 
 use model::errno::{EBUSY, EEXIST, ENOENT};
 use model::{Family, KernelError, Protocol, is_ingress_address};
+use netlink::read_ip;
 
 use crate::nftables::definition::{INET, map};
 use crate::nftables::ingress::chains::{PortChain, TARGET_PORTS, TRANSACTION_STEPS, port_chains, port_key};
@@ -263,8 +263,6 @@ fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, 
 /// another host, the address is an ingress address.
 fn is_remote(element: &Element) -> bool {
     let address = element.key.get(DataType::Ifname.length()..).unwrap_or_default();
-    let v4 = || address.get(..4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok()).map(IpAddr::from);
-    let v6 = || address.get(..16).and_then(|bytes| <[u8; 16]>::try_from(bytes).ok()).map(IpAddr::from);
-    let is_v6 = element.set.name == maps(Family::V6).hairpins.name;
-    (if is_v6 { v6() } else { v4() }).is_some_and(is_ingress_address)
+    let length = if element.set.name == maps(Family::V6).hairpins.name { 16 } else { 4 };
+    address.get(..length).and_then(read_ip).is_some_and(is_ingress_address)
 }

@@ -9,11 +9,12 @@
 //! netlink: it finds the chain by its name, and the jump rules by their comment.
 
 use model::{AttachmentId, Family, KernelError, KernelNames, OwnerTag, Publication};
+use system::programs;
 
 use crate::nftables::definition::INET;
 use crate::nftables::port_maps::CONDITIONAL_CHAIN;
+use crate::redirection::Redirection;
 use crate::wire::{Nft, Request, Step};
-use system::programs;
 
 pub(super) fn chain_name(tag: &OwnerTag) -> String {
     format!("published-{tag}")
@@ -61,20 +62,16 @@ pub(crate) fn install(
 
 /// Returns the nft commands that add the DNAT rules for one container address, and the conditional jump to them.
 fn rules_script(attachment: &AttachmentId, publication: &Publication) -> String {
-    let target = publication.target.addr();
     let chain = chain_name(&attachment.tag());
-    let family = Family::of(target);
+    let family = Family::of(publication.target.addr());
     let (ip_keyword, nfproto) = if family.is_v6() { ("ip6", "ipv6") } else { ("ip", "ipv4") };
 
     let mut text = String::new();
-    for port in publication.ports.iter().filter(|port| port.is_of(family)) {
-        let host = port.address().map(|host| format!("{ip_keyword} daddr {host} ")).unwrap_or_default();
-        let destination = std::net::SocketAddr::new(target, port.target_port);
-        let protocol = port.protocol;
-        let number = port.port;
+    for Redirection { protocol, port, host, target } in Redirection::of(publication) {
+        let host = host.map(|host| format!("{ip_keyword} daddr {host} ")).unwrap_or_default();
         text.push_str(&format!(
-            "add rule inet cnm {chain} meta nfproto {nfproto} {host}{protocol} dport {number} \
-             dnat {ip_keyword} to {destination}\n"
+            "add rule inet cnm {chain} meta nfproto {nfproto} {host}{protocol} dport {port} \
+             dnat {ip_keyword} to {target}\n"
         ));
     }
 
@@ -124,10 +121,7 @@ pub(crate) fn compare(
     if publications.len() > jump_handles(nft, &attachment.tag())?.len() {
         return Ok(vec![format!("a rule of chain {CONDITIONAL_CHAIN} of {INET} that jumps to {chain} is missing")]);
     }
-    let ports = publications.iter().flat_map(|publication| {
-        let family = Family::of(publication.target.addr());
-        publication.ports.iter().filter(move |port| port.is_of(family))
-    });
+    let ports = publications.into_iter().flat_map(Redirection::of);
     if ports.count() > nft.rules(INET, &chain)?.len() {
         return Ok(vec![format!("chain {chain} of {INET} has lost rules")]);
     }
