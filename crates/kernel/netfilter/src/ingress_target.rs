@@ -10,7 +10,7 @@
 
 use model::{Family, IngressTarget, KernelError, ingress_addresses};
 
-use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step, Table, TableFamily};
+use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step, Table, TableFamily, octets};
 
 /// Returns the nftables table that holds the DNAT rules for the container's interface `link`.
 ///
@@ -51,7 +51,7 @@ pub fn set(target: &IngressTarget) -> Result<(), KernelError> {
 fn rules(target: &IngressTarget) -> impl Iterator<Item = Rule> {
     target.addresses.iter().map(|address| {
         let family = Family::of(*address);
-        let address = crate::wire::octets(*address);
+        let address = octets(*address);
         Rule::default()
             .iifname(&target.link)
             .daddr(ingress_addresses(family))

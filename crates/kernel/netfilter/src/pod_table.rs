@@ -10,7 +10,7 @@
 //! The rules depend on this node's settings ([`PodRules`]). The other nodes' addresses and directly routed subnets are
 //! elements of nftables sets ([`PodElements`]), so a node can usually join or leave without a change of the rules.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::LazyLock;
 
@@ -22,7 +22,7 @@ use crate::nftables::definition::{Chain, set};
 use crate::nftables::modules::commit_on_node;
 use crate::wire::{
     DataType, Element, Expression, FIRST_REGISTER, Hook, HookPoint, Key, MAX_STEPS, Nft, Operator, Request, Rule,
-    Selector, Set, Step, Table, TableFamily, Verdict, octets,
+    Selector, Set, Step, Table, TableFamily, Verdict, octets, read_rule,
 };
 
 const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-pods" };
@@ -104,7 +104,7 @@ impl PodElements {
 }
 
 /// Elements of several nftables sets, as a map from `(set name, element bytes)` to the set that holds the element.
-type Keys = std::collections::BTreeMap<(&'static str, Vec<u8>), &'static Set>;
+type Keys = BTreeMap<(&'static str, Vec<u8>), &'static Set>;
 
 /// The table `inet cnm-pods`, in the network namespace of the thread that opened it.
 #[derive(Debug)]
@@ -161,7 +161,7 @@ impl PodTable {
     /// not its expressions.
     fn has_rules(&mut self, chains: &[Chain]) -> Result<bool, KernelError> {
         let expected = chains.iter().flat_map(|chain| chain.rules.iter().map(|rule| (&chain.name, &rule.comment)));
-        let existing = self.nft.list_rules(TABLE, None, crate::wire::read_rule)?;
+        let existing = self.nft.list_rules(TABLE, None, read_rule)?;
         Ok(existing.iter().map(|rule| (&rule.chain, &rule.comment)).eq(expected))
     }
 

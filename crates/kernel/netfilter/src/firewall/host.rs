@@ -5,7 +5,6 @@
 //! cnm calls `compare` and then `install` on the same `HostFirewall`. Fields such as `has_differences` pass the
 //! findings from one step to the next.
 
-use crate::foreign::settings::FirewallSettings;
 use model::errno::{EAFNOSUPPORT, EINVAL, ENOENT, EOPNOTSUPP};
 use model::{AttachmentId, Backend, Family, Intent, KernelError, RuleConflict};
 use nix::libc::EPROTONOSUPPORT;
@@ -13,9 +12,10 @@ use nix::libc::EPROTONOSUPPORT;
 use crate::conntrack::IsOwnAddress;
 use crate::foreign::firewalld::ZoneMembers;
 use crate::foreign::forward_accept::ForwardAccept;
-use crate::foreign::iptables_accept;
+use crate::foreign::iptables_accept::{self, SubnetState};
 use crate::foreign::marker_chains::has_other_accept_setting;
 use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
+use crate::foreign::settings::FirewallSettings;
 use crate::iptables::programs;
 use crate::nftables::definition::INET;
 use crate::nftables::ruleset::InstallFindings;
@@ -239,7 +239,7 @@ impl HostFirewall {
         // The host may also need accept rules in iptables-legacy. `create_in_legacy` must know whether an earlier ADD
         // has already added them.
         let is_new = findings.has_new_chains || findings.had_loaded_owners;
-        let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
+        let state = if is_new { SubnetState::New } else { SubnetState::Known };
         iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin_chain, state)?;
         if !accepts.is_empty() {
             self.plan_zone(&attachment.network, intents, &accepts, last_replies.last());

@@ -20,7 +20,6 @@ pub use host::HostFirewall;
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-use crate::foreign::settings::FirewallSettings;
 use model::errno::EEXIST;
 use model::{
     AttachmentId, Backend, Firewall, ForwardingBackend, Intent, KernelError, KernelNames, OwnerTag, PluginRules,
@@ -29,10 +28,12 @@ use model::{
 
 use crate::errors::Errors;
 use crate::foreign::forward_accept::has_accept_rules;
+use crate::foreign::settings::FirewallSettings;
 use crate::foreign::{backends, zones};
 use crate::iptables::masquerade::{self, Masqueraded};
 use crate::iptables::tables::{NAT, has_chain};
 use crate::nftables::upgrade::{has_outdated_rules, overlays, upgrade_all};
+use crate::nftables::vxlan::Overlay;
 use crate::nftables::{reference, ruleset, vxlan_senders};
 
 impl Firewall for HostFirewall {
@@ -268,7 +269,7 @@ impl HostFirewall {
     /// (`VxlanSenders::Dynamic`). The caller need not hold the host lock.
     pub fn set_vxlan_hosts(&mut self, network: &str, port: u16, vni: u32, hosts: &[IpAddr]) -> Result<(), KernelError> {
         self.upgrade()?;
-        vxlan_senders::set_hosts(self.required_nft()?, network, (port, vni), hosts)
+        vxlan_senders::set_hosts(self.required_nft()?, network, Overlay { port, vni }, hosts)
     }
 
     /// Creates the missing nftables or iptables rules for `intents`.

@@ -14,7 +14,6 @@
 
 use std::collections::HashSet;
 
-use crate::foreign::settings::FirewallSettings;
 use model::{
     AttachmentId, Backend, Firewall, Forwarding, ForwardingBackend, Intent, KernelError, KernelNames, LockMode,
     OwnerTag,
@@ -25,11 +24,13 @@ use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::firewalld::{self, Member};
 use crate::foreign::forward_accept::{ForwardAccept, has_accept_rules};
+use crate::foreign::iptables_accept::{self, SubnetState};
 use crate::foreign::marker_chains::{
     ACCEPT_BESIDE_IPTABLES, accepts, has_other_accept_setting, marker_chains_of, owner_element, setting_requests,
 };
 use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
-use crate::foreign::{iptables_accept, zones};
+use crate::foreign::settings::FirewallSettings;
+use crate::foreign::zones;
 use crate::iptables::cni_forward;
 use crate::iptables::programs::{Program, has_legacy_table};
 use crate::nftables::RequiredObjects;
@@ -136,12 +137,7 @@ impl HostFirewall {
             steps.extend(iptables_accept::create(nft, &in_iptables, &replies, &forwarding.admin_chain)?);
             Ok((Some(generation), steps))
         })?;
-        iptables_accept::create_in_legacy(
-            nft,
-            &in_iptables,
-            &forwarding.admin_chain,
-            iptables_accept::SubnetState::Known,
-        )
+        iptables_accept::create_in_legacy(nft, &in_iptables, &forwarding.admin_chain, SubnetState::Known)
     }
 
     /// Installs the `firewall` plugin's accept rules if the plugin uses the backend iptables. For the backends nftables

@@ -304,7 +304,7 @@ fn plan_deletion(tables: &mut Tables<'_>, accepts: &[&ForwardAccept]) -> Result<
     let mut changes = iptables_inbound::plan_deletion(tables, accepts)?;
     for ForwardAccept { chain, .. } in accepts {
         if tables.has_chain(FILTER, chain)? {
-            let jumps = tables.jumps(FILTER, &[CNI_FORWARD], chain)?.into_iter();
+            let jumps = tables.jumps(FILTER, CNI_FORWARD, chain)?.into_iter();
             changes.extend(jumps.map(|jump| Change::Delete(FILTER, jump)));
             changes.push(Change::DeleteChain(FILTER, chain.clone()));
         }

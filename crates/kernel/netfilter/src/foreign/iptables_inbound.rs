@@ -21,12 +21,12 @@
 //! - cnm's firewall setting `acceptPublishedPorts` is false.
 //! - That setting is unset, and ufw is active.
 
-use crate::foreign::settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{Family, KernelError};
 
 use crate::foreign::chain_default::{ChainDefault, Effect};
 use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, InboundConnections, UFW_CHAIN, UFW6_CHAIN};
+use crate::foreign::settings::FirewallSettings;
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::rule::{Condition, Match, Rule, Target, comment};
@@ -283,7 +283,7 @@ pub(crate) fn plan_deletion(tables: &mut Tables<'_>, accepts: &[&ForwardAccept])
     let (mut jumps, remaining_jumps): (Vec<_>, Vec<_>) =
         tables.rules(FILTER, INBOUND, &|_| true)?.into_iter().partition(is_deleted);
     if remaining_jumps.is_empty() && tables.has_chain(FILTER, INBOUND)? {
-        jumps.extend(tables.jumps(FILTER, &[FORWARD], INBOUND)?);
+        jumps.extend(tables.jumps(FILTER, FORWARD, INBOUND)?);
         chains.push(INBOUND.to_owned());
     }
     let jumps = jumps.into_iter().map(|jump| Change::Delete(FILTER, jump));

@@ -13,12 +13,12 @@
 
 use std::slice::Iter;
 
-use crate::foreign::settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{AttachmentId, Forwarding, Ingress, KernelError, KernelNames, OwnerTag, ingress_addresses};
 
 use crate::foreign::firewalld::Member;
 use crate::foreign::forward_accept::{COMMENT_PREFIX, ForwardAccept, InboundConnections, SettingChain};
+use crate::foreign::settings::FirewallSettings;
 use crate::nftables::definition::{ChainKind, INET, Scope, SharedChain, hash_to_key};
 use crate::nftables::features::forward_filter::{FIREWALL_OWNERS, FIREWALLD_SUBNETS, MINIMAL_BASE};
 use crate::nftables::features::ingress_policy::{ISOLATED, SAME_BRIDGE};

@@ -7,12 +7,12 @@
 //! VPN's kill switch, which containers must not bypass. The lists `allowedTables` and `forbiddenTables` in
 //! `cnm-firewall.json` override this guess.
 
-use crate::foreign::settings::FirewallSettings;
 use model::{Family, KernelError};
 
 use crate::foreign::chain_default::{ChainDefault, Effect};
 use crate::foreign::forward_accept::{FORWARD, ForwardAccept, InboundConnections};
 use crate::foreign::marker_chains::with_settings;
+use crate::foreign::settings::FirewallSettings;
 use crate::nftables::definition::INET;
 use crate::wire::{
     Hook, ListedChain, ListedRule, Nft, Operator, Request, Rule, Selector, Step, Table, TableFamily, Verdict,

@@ -12,12 +12,12 @@
 
 use std::collections::HashSet;
 
-use crate::foreign::settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{AttachmentId, Family, Forwarding, Ingress, KernelError, KernelNames, OwnerTag};
 
 use crate::foreign::forward_accept::{ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD, ForwardAccept};
 use crate::foreign::iptables_inbound::{self, Correction, IptablesForward};
+use crate::foreign::settings::FirewallSettings;
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{Program, candidate_variants};

@@ -51,7 +51,7 @@ fn plan_deletion(
         if tables.has_chain(NAT, &chain)? {
             let rules = tables.rules(NAT, &chain, &|_| true)?;
             deleted.extend(rules.iter().filter_map(|listed| parse_redirection(&listed.rule)));
-            let jumps = tables.jumps(NAT, &[from], &chain)?.into_iter();
+            let jumps = tables.jumps(NAT, from, &chain)?.into_iter();
             changes.extend(jumps.map(|jump| Change::Delete(NAT, jump)));
             changes.push(Change::DeleteChain(NAT, chain));
         }

@@ -64,7 +64,7 @@ fn plan_deletion(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> R
     };
 
     let (mut to_delete, remaining_jumps): (Vec<_>, Vec<_>) = tables
-        .jumps(NAT, &[POSTROUTING], chain)?
+        .jumps(NAT, POSTROUTING, chain)?
         .into_iter()
         .partition(|jump| addresses.is_empty() || addresses.iter().any(|address| is_for(&jump.rule, address)));
     // The container's chain is unused once no jump from POSTROUTING remains. Ignore jumps from other chains, which

@@ -224,23 +224,19 @@ impl<'a> Tables<'a> {
 
     /// Lists the rules that jump to the chain `target`. These rules must be deleted before `target` can be deleted.
     ///
-    /// With netlink, only `source_chains` are searched, because reading a whole table is slow. If another chain also
+    /// With netlink, only `source_chain` is searched, because reading a whole table is slow. If another chain also
     /// jumps to `target`, the kernel refuses to delete `target`. [`Iptables::change`] then starts again with the output
     /// of `iptables-save`, in which this function searches all chains.
     pub(crate) fn jumps(
         &mut self,
         table: &'static str,
-        source_chains: &[&str],
+        source_chain: &str,
         target: &str,
     ) -> Result<Vec<ListedRule>, KernelError> {
         if matches!(self, Self::Saved { .. }) {
             return self.all_rules(table, &|rule| rule.jump() == Some(target));
         }
-        let mut jumps = Vec::new();
-        for chain in source_chains {
-            jumps.extend(self.list(table, Some(chain), &[target], &|_| true)?);
-        }
-        Ok(jumps)
+        self.list(table, Some(source_chain), &[target], &|_| true)
     }
 
     /// Lists the rules for which `keep` returns true, in one chain or in the whole table. If `jump_targets` is not

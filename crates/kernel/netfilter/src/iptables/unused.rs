@@ -35,7 +35,7 @@ fn plan_deletion(tables: &mut Tables<'_>, admin: &str) -> Result<Vec<Change>, Ke
         return Ok(Vec::new());
     }
 
-    let jumps = tables.jumps(FILTER, &[FORWARD], CNI_FORWARD)?;
+    let jumps = tables.jumps(FILTER, FORWARD, CNI_FORWARD)?;
     let mut changes: Vec<Change> = jumps.into_iter().map(|jump| Change::Delete(FILTER, jump)).collect();
     changes.push(Change::DeleteChain(FILTER, CNI_FORWARD.to_owned()));
     if has_admin {

@@ -26,7 +26,7 @@ pub(crate) mod reference;
 mod required;
 pub(crate) mod ruleset;
 pub(crate) mod upgrade;
-mod vxlan;
+pub(crate) mod vxlan;
 pub(crate) mod vxlan_senders;
 
 pub(crate) use required::{ENDPOINT_SETS, RequiredObjects};

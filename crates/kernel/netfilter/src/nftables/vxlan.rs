@@ -45,11 +45,11 @@ pub(super) static BASE: Base = Base {
 
 /// The fields of a VXLAN packet that identify its overlay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Overlay {
+pub(crate) struct Overlay {
     /// UDP port.
-    pub(super) port: u16,
+    pub(crate) port: u16,
     /// VXLAN network identifier.
-    pub(super) vni: u32,
+    pub(crate) vni: u32,
 }
 
 /// The sets with the allowed senders of one overlay.

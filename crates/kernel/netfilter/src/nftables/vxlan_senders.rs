@@ -179,13 +179,7 @@ fn replace_senders(existing: &[Element], senders: &[Element]) -> Vec<Step> {
 ///
 /// The caller needs no lock against a concurrent DEL. If DEL removes the overlay in the meantime, the kernel refuses
 /// the update.
-pub(crate) fn set_hosts(
-    nft: &mut Nft,
-    network: &str,
-    (port, vni): (u16, u32),
-    hosts: &[IpAddr],
-) -> Result<(), KernelError> {
-    let overlay = Overlay { port, vni };
+pub(crate) fn set_hosts(nft: &mut Nft, network: &str, overlay: Overlay, hosts: &[IpAddr]) -> Result<(), KernelError> {
     let dynamic_comments =
         [ControlPlane::OverlayAgent, ControlPlane::Evpn].map(|control_plane| dynamic_comment(network, control_plane));
     // A lookup uses only the key, so the element's comment can be empty.

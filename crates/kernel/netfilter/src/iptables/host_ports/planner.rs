@@ -181,7 +181,7 @@ impl<'a> Planner<'a> {
         }
 
         if tables.has_chain(NAT, &self.chain)? {
-            let old = tables.jumps(NAT, &[HOSTPORT_DNAT], &self.chain)?;
+            let old = tables.jumps(NAT, HOSTPORT_DNAT, &self.chain)?;
             changes.extend(old.into_iter().map(|jump| Change::Delete(NAT, jump)));
             changes.push(Change::Flush(NAT, self.chain.clone()));
         }
@@ -291,7 +291,7 @@ impl<'a> Planner<'a> {
             }
             if is_same_container_and_port {
                 existing.has_default_route |= has_default_route;
-                let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], chain)?.into_iter();
+                let jumps = tables.jumps(NAT, HOSTPORT_DNAT, chain)?.into_iter();
                 existing.interface_jumps.extend(jumps.filter(|jump| jump.rule.in_interface.is_some()));
             }
         }
@@ -312,7 +312,7 @@ impl<'a> Planner<'a> {
                     rule.matches.iter().find(|rule_match| matches!(rule_match, Match::DestinationPorts(_))).cloned(),
                 )
             };
-            let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], &self.chain)?;
+            let jumps = tables.jumps(NAT, HOSTPORT_DNAT, &self.chain)?;
             let exists =
                 |required: &RequiredRule| jumps.iter().any(|jump| packets(&jump.rule) == packets(&required.rule));
             missing.retain(|required| required.chain != HOSTPORT_DNAT || !exists(required));

@@ -158,7 +158,7 @@ fn check_finds_missing_jumps_of_ports_with_conditions() {
     let planner = Planner::new(&attachment, &conditional);
     let mut tables = Tables::parse("");
     publish(&mut tables, &attachment, &conditional).unwrap();
-    let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], &dnat_chain(&attachment)).unwrap();
+    let jumps = tables.jumps(NAT, HOSTPORT_DNAT, &dnat_chain(&attachment)).unwrap();
     tables.apply(jumps.iter().map(|jump| Change::Delete(NAT, jump.clone())).collect());
     let printed = jumps[1..].iter().map(|jump| Rule::parse(&jump.rule.to_string().replace("--source", "-s")));
     tables.apply(printed.map(|rule| Change::Append(NAT, HOSTPORT_DNAT.into(), rule)).collect());

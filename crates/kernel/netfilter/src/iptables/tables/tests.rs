@@ -61,7 +61,7 @@ fn what_iptables_save_prints_is_parsed() {
     assert_eq!(tables.texts("nat", "A"), ["-j ACCEPT"]);
     assert_eq!(tables.texts("filter", "A"), Vec::<String>::new());
     assert_eq!(tables.all_rules("nat", &|_| true).unwrap().len(), 2);
-    assert_eq!(tables.jumps("nat", &[], "A").unwrap()[0].rule.to_string(), " -m limit --limit 5/sec -j A");
+    assert_eq!(tables.jumps("nat", "", "A").unwrap()[0].rule.to_string(), " -m limit --limit 5/sec -j A");
     assert!(tables.may_drop("filter", "FORWARD") && tables.may_drop("nat", "POSTROUTING"));
     assert!(!tables.may_drop("raw", "PREROUTING") && !tables.may_drop("mangle", "FORWARD"));
 }
@@ -87,7 +87,7 @@ fn missing_rules_are_created_with_their_chains() {
     );
     tables.apply(changes);
     assert_eq!(tables.missing(required).unwrap(), []);
-    let jump = tables.jumps("nat", &[], "NEW").unwrap().remove(0);
+    let jump = tables.jumps("nat", "", "NEW").unwrap().remove(0);
     let changes = [Change::Delete("nat", jump), Change::DeleteChain("nat", "NEW".into())];
     assert_eq!(Change::script(&changes), "*nat\n-D POSTROUTING -s 10.0.0.0/8 -j NEW\n-F NEW\n-X NEW\nCOMMIT\n");
 }

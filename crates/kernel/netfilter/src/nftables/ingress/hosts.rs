@@ -18,8 +18,8 @@ use model::{Family, KernelError, Mac};
 
 use crate::nftables::definition::{BRIDGE, Base, Chain};
 use crate::wire::{
-    DataType, Element, Expression, FIRST_REGISTER, Hook, Key, MAX_STEPS, Nft, Rule, Selector, Set, Step, Value,
-    register,
+    DataType, Element, Expression, FIRST_REGISTER, Hook, Key, MAX_STEPS, Nft, Request, Rule, Selector, Set, Step,
+    Value, register,
 };
 
 /// The map that finds the forwarding host, to which a container's response must return.
@@ -98,7 +98,7 @@ pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelErro
     while !is_complete {
         nft.transact(|nft| {
             let generation = nft.generation()?;
-            if !nft.ask(&[crate::wire::Request::Chain(BRIDGE, "ingress-hosts-prerouting")])?.replies[0].exists() {
+            if !nft.ask(&[Request::Chain(BRIDGE, "ingress-hosts-prerouting")])?.replies[0].exists() {
                 is_complete = true;
                 return Ok((None, Vec::new()));
             }

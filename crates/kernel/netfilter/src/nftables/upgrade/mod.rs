@@ -21,10 +21,10 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::path::Path;
 
-use crate::foreign::settings::UPGRADE_STAMP;
 use model::{Family, KernelError, OwnerTag};
 
 use crate::foreign::firewalld::Member;
+use crate::foreign::settings::UPGRADE_STAMP;
 use crate::foreign::{marker_chains, other_tables};
 use crate::nftables::definition::{
     BRIDGE, Base, CHAIN_OWNERS, COMPATIBLE_VERSIONS, Chain, ChainKind, INET, SharedChain, VERSION,
