@@ -23,6 +23,5 @@ pub mod runtime;
 pub mod sandbox;
 pub mod version_response;
 pub mod views;
-pub mod warning;
 
 pub use model::plugin_kind;

@@ -21,7 +21,6 @@ use crate::batch::Batch;
 use crate::cache::{Cache, SavedResult};
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::published_ports::Certainty;
-use crate::warning::{Warning, WarningHandler};
 
 /// The default of `NETCONFPATH`.
 const CONFIG_DIR: &str = "/etc/cni/net.d";
@@ -44,7 +43,7 @@ pub struct Runtime {
     pub cache: Cache,
     /// The plugin processes that are reused between calls. `None` unless [`Runtime::batched`] has created this runtime.
     batch: Option<Arc<Mutex<Batch>>>,
-    warning_handler: Option<WarningHandler>,
+    warning_handler: Option<fn(&str)>,
 }
 
 /// The `CNI_*` variables that name a container and its interface. All are empty for GC and STATUS.
@@ -74,23 +73,26 @@ impl Runtime {
     }
 
     /// Passes the warnings of this runtime and its copies to `handler`. Without a handler, warnings are discarded.
+    ///
+    /// The handler gets each warning at once. If warnings were part of an action's return value, they would be lost
+    /// when the action fails later. Yet a warning often explains such a failure.
     #[must_use]
-    pub fn with_warning_handler(self, handler: impl Fn(Warning) + Send + Sync + 'static) -> Self {
-        Self { warning_handler: Some(WarningHandler(Arc::new(handler))), ..self }
+    pub fn with_warning_handler(self, handler: fn(&str)) -> Self {
+        Self { warning_handler: Some(handler), ..self }
     }
 
-    /// Reports a [`Warning::Problem`] to the caller.
+    /// Reports that something is wrong, although the action continues.
     pub fn warn(&self, message: impl Display) {
-        self.report(Warning::Problem(message.to_string()));
+        self.report(&format!("warning: {message}"));
     }
 
-    /// Reports a [`Warning::Note`] to the caller.
+    /// Reports that the action does something that the user may not expect, although nothing is wrong.
     pub fn note(&self, message: impl Display) {
-        self.report(Warning::Note(message.to_string()));
+        self.report(&format!("note: {message}"));
     }
 
-    fn report(&self, warning: Warning) {
-        if let Some(WarningHandler(handler)) = &self.warning_handler {
+    fn report(&self, warning: &str) {
+        if let Some(handler) = self.warning_handler {
             handler(warning);
         }
     }
