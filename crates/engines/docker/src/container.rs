@@ -139,7 +139,7 @@ fn apply_container_info(runtime: &Runtime, listed: &SavedResult, container: &Con
 
     // A repair calls the plugins with the updated saved result, so they add the missing names and ports.
     let repaired = repair(runtime, &Locator::default(), &saved, RepairMode::Everything)
-        .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
+        .and_then(|report| join_errors(&report.errors));
     let repaired = repaired.and(add_link_local_addresses(&saved, container));
     // Write the saved result only after the plugins have run, because saving removes the key `STARTING_UNTIL` from the
     // file. That key shows `cnm check` that this update is unfinished. `cnm check` waits for an unfinished update, or

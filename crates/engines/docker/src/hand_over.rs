@@ -123,9 +123,7 @@ pub(crate) fn finish(runtime: &Runtime, saved: &mut SavedResult) -> Result<(), E
     }
 
     let report = repair(runtime, &Locator::default(), saved, RepairMode::Differences)?;
-    if !report.errors.is_empty() {
-        return Err(join_errors(&report.errors));
-    }
+    join_errors(&report.errors)?;
     order_gateways(saved, &runtime.saved_results()?)?;
 
     saved.capabilities.insert(HANDED_OVER.into(), json!(true));

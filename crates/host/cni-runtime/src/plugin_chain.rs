@@ -267,12 +267,10 @@ pub fn detach(runtime: &Runtime, saved: &SavedResult) -> Result<(), Error> {
     let runtime = &runtime.for_detaching(&network, saved);
     let chain = PluginChain::new(runtime, &network, saved)?;
     let errors = chain.del(&network.plugins, chain.add_result().as_ref());
-    if errors.is_empty() {
-        return runtime.cache.remove(saved);
-    }
     let SavedResult { id: AttachmentId { network, ifname, .. }, netns, .. } = saved;
     let context = format!("{ifname} of {} is not completely disconnected from {network}", short_name(netns));
-    Err(join_errors(&errors).context(context))
+    join_errors(&errors).map_err(|error| error.context(context))?;
+    runtime.cache.remove(saved)
 }
 
 /// Returns the network configuration that was saved with an attachment, or else the network's current configuration.
@@ -297,13 +295,13 @@ pub fn parse_result(result: &Object, default: Version) -> Result<AddResult, Erro
     AddResult::parse(&Node::root(&Json::parse(json!(result).to_string().as_bytes())?), default)
 }
 
-/// Combines errors into one error that has the first error's code and all messages.
-pub fn join_errors(errors: &[Error]) -> Error {
-    if let [error] = errors {
-        return error.clone();
+/// Combines errors into one error that has the first error's code and all messages. `Ok` if there are none.
+pub fn join_errors(errors: &[Error]) -> Result<(), Error> {
+    match errors {
+        [] => Ok(()),
+        [error] => Err(error.clone()),
+        [first, ..] => Err(Error::new(first.code, Vec::from_iter(errors.iter().map(ToString::to_string)).join("\n"))),
     }
-    let code = errors.first().map_or(Code::Internal, |error| error.code);
-    Error::new(code, errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
 }
 
 /// Whether ADD has failed because of an invalid configuration, and the DEL that rolls it back has failed with the same

@@ -57,7 +57,7 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
             errors.push(error.context(format!("network {}", network.name)));
         }
     }
-    if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
+    join_errors(&errors)
 }
 
 /// Returns the overlays to set up even without a local container.
@@ -110,7 +110,7 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
         // alone is not enough, because it does not look at other firewalls if cnm's own nftables table is complete.
         let errors = repair(runtime, &Locator::default(), &saved, RepairMode::HostOnly)
             .map_or_else(|error| vec![error], |report| report.errors);
-        detach(runtime, &saved).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })
+        detach(runtime, &saved).and(join_errors(&errors))
     });
     joined.and(named_netns::remove(&name).map_err(|error| sandbox_error("delete", &error)))
 }

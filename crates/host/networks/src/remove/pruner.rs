@@ -85,7 +85,8 @@ impl Report {
     }
 
     fn or_errors(self, errors: &[Error]) -> Result<Self, Error> {
-        if errors.is_empty() { Ok(self) } else { Err(join_errors(errors).context(format!("network {}", self.network))) }
+        join_errors(errors).map_err(|error| error.context(format!("network {}", self.network)))?;
+        Ok(self)
     }
 
     /// Whether pruning has found nothing in the network: neither an attachment nor an unused link.
