@@ -21,7 +21,7 @@ use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
-use networks::create::checks::{check_bridge, check_bursts, check_configuration, check_unlisted_networks, has_dns};
+use networks::create::checks::{check_bursts, check_configuration, check_conflicts, has_dns};
 use networks::engines::multi_engine;
 use networks::new_network::NewNetwork;
 use networks::remove::{IfInUse, remove_network};
@@ -296,9 +296,7 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
         // Docker joins the existing overlay, so skip the remaining steps, which are for a new overlay.
         return network.write().map(|()| cni);
     }
-    check_unlisted_networks(runtime, &cni, &networks)?;
-    check_bridge(&cni, &networks)?;
-    definitions::check_against_cluster(runtime, &cni)?;
+    check_conflicts(runtime, &cni, &networks)?;
     // Let the plugins check the configuration again. During `CreateNetwork`, the network's short id stood in for its
     // name. `overlay-agent` needs the real name to compare the new settings with the settings of the overlay's running
     // containers.

@@ -8,9 +8,7 @@ use cni_runtime::runtime::Runtime;
 use model::keys::bridge::MTU;
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
-use networks::create::checks::{
-    check_bridge, check_bursts, check_configuration, check_unlisted_networks, complete_subnets, has_dns,
-};
+use networks::create::checks::{check_bursts, check_configuration, check_conflicts, complete_subnets, has_dns};
 use networks::create::defaults::{Choices, Defaults};
 use networks::engines::multi_engine;
 use networks::new_network::error::NetworkError;
@@ -128,9 +126,7 @@ fn validate_and_complete(
         multi_engine::check_same_overlay_settings(&config, existing)?;
         return Ok(document.into_json());
     }
-    check_unlisted_networks(runtime, &config, &networks)?;
-    check_bridge(&config, &networks)?;
-    definitions::check_against_cluster(runtime, &config)?;
+    check_conflicts(runtime, &config, &networks)?;
     check_configuration(runtime, &config)?;
     warn_of_missing_cluster(runtime, &config);
     definitions::define(&config);

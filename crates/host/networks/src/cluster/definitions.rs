@@ -83,7 +83,7 @@ pub fn list_all(runtime: &Runtime) -> Vec<OverlayDefinition> {
 ///
 /// # Errors
 /// If the cluster has an overlay with the same name but different settings, or if the running agent does not say.
-pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+pub(crate) fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
     if let Some(new) = definition(network)
         && let Some(current) = find_binding(name)?

@@ -9,6 +9,7 @@ use model::Family;
 use model::keys::bridge::BRIDGE;
 use serde_json::json;
 
+use crate::cluster::definitions;
 use crate::cni_status::{check_plugins, is_invalid_configuration, safety_keys};
 use crate::create::pool::{derived_overlay_subnet, derived_ula};
 use crate::create::settings::CreateSettings;
@@ -33,12 +34,20 @@ pub fn check_name_length(name: &str) -> Result<(), Error> {
         .with_details(format!("use at most {MAX_NAME_LENGTH}, because it becomes a part of file names")))
 }
 
+/// Checks a new network for conflicts with this host's `networks`, with the files that this list lacks, and with the
+/// cluster's overlays.
+pub fn check_conflicts(runtime: &Runtime, new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
+    check_unlisted_networks(runtime, new, networks)?;
+    check_bridge(new, networks)?;
+    definitions::check_against_cluster(runtime, new)
+}
+
 /// The VLAN of a bridge port for which no VLAN is configured.
 const DEFAULT_VLAN: u16 = 1;
 
 /// Checks that no existing network uses the new network's bridge. A new network may share a bridge if it has a VLAN of
 /// its own, or `mode=unmanaged`.
-pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
+fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
     let conf = new.driver_conf();
     let Some(name) = conf.bridge() else { return Ok(()) };
     if conf.is_unmanaged()? {
@@ -60,11 +69,7 @@ pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(
 
 /// Checks that the new network's name and bridge are not in a file that `networks` lacks: a file of nerdctl, or an
 /// invalid file. Two networks of one name would share their address reservations and firewall rules.
-pub fn check_unlisted_networks(
-    runtime: &Runtime,
-    new: &NetworkConfig,
-    networks: &[NetworkConfig],
-) -> Result<(), Error> {
+fn check_unlisted_networks(runtime: &Runtime, new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
     let unlisted = Unlisted::read(runtime, networks)?;
     // Docker's driver saves a network before it learns the network's name, so the file may be the new network's own.
     if let Some(file) = unlisted.find_file(&new.name).filter(|file| *file != new.file.as_path()) {

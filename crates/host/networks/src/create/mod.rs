@@ -20,7 +20,7 @@ use crate::cluster::definitions;
 use crate::cni_status::default_bridge;
 use crate::cni_status::host_addresses::check_host_addresses;
 use crate::cni_status::{check_plugins, is_invalid_configuration, safety_keys};
-use crate::create::checks::{check_bridge, check_bursts, check_unlisted_networks, complete_subnets, has_dns};
+use crate::create::checks::{check_bursts, check_conflicts, complete_subnets, has_dns};
 use crate::create::defaults::{Choices, Defaults};
 use crate::new_network::error::NetworkError;
 use crate::new_network::options::{families, replace_key_with_option};
@@ -125,9 +125,7 @@ fn create_with_defaults(
     }
     store::conflist::check_not_pod_network(&runtime.config_dir, &file)?;
 
-    check_unlisted_networks(runtime, &network, &networks)?;
-    check_bridge(&network, &networks)?;
-    definitions::check_against_cluster(runtime, &network)?;
+    check_conflicts(runtime, &network, &networks)?;
     let is_ready = check_host(runtime, flags, driver, &network, defaults)?;
 
     store::conflist::write(&file, &conflist)?;
