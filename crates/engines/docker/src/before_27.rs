@@ -16,13 +16,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::SavedResult;
+use cni_runtime::cache::{START_TIMEOUT, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
 use linux::named_netns;
 use model::AttachmentId;
 use networks::connect::attach::Connector;
-use networks::store::docker::START_TIMEOUT;
 use serde_json::Value;
 
 use crate::hand_over::{move_to_host, temporary_name};

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use cni_protocol::{AttachmentId, Code, Error};
-use cni_runtime::cache::{Object, STARTING_UNTIL, SavedResult, unix_time};
+use cni_runtime::cache::{Object, START_TIMEOUT, STARTING_UNTIL, SavedResult, unix_time};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_chain::detach;
 use cni_runtime::runtime::{Runtime, lock_network};
@@ -18,7 +18,7 @@ use linux::named_netns;
 use model::{LockMode, Mac};
 use networks::connect::attach::Connector;
 use networks::connect::endpoint_options::{IFNAME, SYSCTLS, with_sysctls};
-use networks::store::docker::{self as docker_store, DockerNetwork, GATEWAY_ONLY, IPV4_ONLY, START_TIMEOUT};
+use networks::store::docker::{self as docker_store, DockerNetwork, GATEWAY_ONLY, IPV4_ONLY};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

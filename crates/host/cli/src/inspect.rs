@@ -12,7 +12,7 @@ use cni_runtime::views::{AddressRange, StaticAddress};
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
 use model::interface::first_address;
 use model::{AttachmentId, Family};
-use networks::properties::{DEFAULT_IPAM, driver, has_family, ipam_driver, is_internal, scope};
+use networks::properties::{DEFAULT_IPAM, driver, has_family, ipam_driver, scope};
 use serde_json::{Map, Value, json};
 
 use crate::output::Length;
@@ -36,7 +36,7 @@ pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length:
         "Scope": docker_scope(network),
         "IPv4": has_family(network, Family::V4).to_string(),
         "IPv6": has_family(network, Family::V6).to_string(),
-        "Internal": is_internal(network).to_string(),
+        "Internal": network.driver_conf().is_internal().to_string(),
         "Labels": labels.join(","),
         // The labels again, as a map, in which a template's `{{.Label "KEY"}}` looks up a single label.
         LABEL: metadata.labels,
@@ -64,7 +64,7 @@ pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&SavedResult]
             "Options": metadata.ipam_options,
             "Config": ipam_configs(network),
         },
-        "Internal": is_internal(network),
+        "Internal": network.driver_conf().is_internal(),
         "Attachable": true,
         "Ingress": false,
         "ConfigFrom": {"Network": ""},

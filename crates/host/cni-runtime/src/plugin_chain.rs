@@ -57,10 +57,6 @@ impl<'a> PluginChain<'a> {
         Ok(Self { runtime, network, version: network.known_version()?, saved, variables })
     }
 
-    fn call(&self, command: &str, plugin: &Plugin, prev_result: Option<&Object>) -> Result<Vec<u8>, Error> {
-        self.send(command, plugin, &self.request(plugin, prev_result))
-    }
-
     /// Runs a plugin with `request` on its stdin, and returns its stdout.
     pub(crate) fn send(&self, command: &str, plugin: &Plugin, request: &Value) -> Result<Vec<u8>, Error> {
         self.runtime.call(command, plugin, request, &self.variables)
@@ -191,7 +187,7 @@ impl<'a> PluginChain<'a> {
 
         let result = self.add_result();
         for plugin in &self.network.plugins {
-            self.call(Command::Check.as_str(), plugin, result.as_ref())?;
+            self.send(Command::Check.as_str(), plugin, &self.request(plugin, result.as_ref()))?;
         }
         Ok(true)
     }

@@ -18,8 +18,7 @@ use crate::configuration::NetworkConfig;
 use crate::endpoint::{LinkState, Locator};
 use crate::own_keys::{self, OwnKey};
 use crate::plugin_kind::PluginKind;
-pub use crate::runtime::UNIQUE_PLUGIN;
-use crate::runtime::{Runtime, is_copy_of_unique_plugin};
+use crate::runtime::{Runtime, UNIQUE_PLUGIN, is_copy_of_unique_plugin};
 
 /// Whose binary `CNI_PATH` has for a plugin's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -36,11 +36,6 @@ pub fn scope(network: &NetworkConfig) -> &'static str {
     }
 }
 
-/// Whether the network is internal, as with Docker's `--internal`.
-pub fn is_internal(network: &NetworkConfig) -> bool {
-    network.driver_conf().is_internal()
-}
-
 /// Whether the network's containers get addresses of this IP family.
 ///
 /// The result is based on the subnets and static addresses in the configuration. If the configuration has neither, the

@@ -14,12 +14,10 @@ use cni_runtime::id::short_id;
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::short_name;
-use networks::cluster::definitions;
+use networks::cluster::definitions::{self, OverlayRemoval};
 use networks::create::remote_overlays::{self, is_remote_overlay};
 use networks::properties::{driver, scope};
-use networks::remove::{
-    IfInUse, OverlayRemoval, check_has_no_file, check_removable, remove_network, remove_without_file,
-};
+use networks::remove::{IfInUse, check_has_no_file, check_removable, remove_network, remove_without_file};
 use networks::store::{self, podman::is_manageable_here};
 use networks::text::readable::Readable;
 use serde_json::{Value, json};

@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
-use cni_runtime::plugin_choice::UNIQUE_PLUGIN;
+use cni_runtime::runtime::UNIQUE_PLUGIN;
 use networks::repair::mark_endpoints::REPLACED;
 use system::file::{self, copy_identity};
 use system::programs::is_own_binary;

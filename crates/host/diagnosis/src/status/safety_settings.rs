@@ -16,7 +16,6 @@ use networks::cluster::definitions::is_agent_overlay;
 use networks::cni_status::safety_keys;
 use networks::new_network::Conflist;
 use networks::new_network::safety_options::opening_key;
-use networks::properties::is_internal;
 use networks::upgrade::ufw_rules::OverridableRules;
 
 /// Checks the settings of `networks`, and the host's firewall settings.
@@ -125,5 +124,5 @@ fn examine_allow_lists(
 fn has_accept_rules(network: &NetworkConfig) -> bool {
     let conf = network.driver_conf();
     let has_gateway_mode = Family::BOTH.into_iter().any(|family| conf.gateway_mode(family).is_some());
-    !is_internal(network) && (network.has_plugin(PluginKind::Firewall) || has_gateway_mode)
+    !conf.is_internal() && (network.has_plugin(PluginKind::Firewall) || has_gateway_mode)
 }

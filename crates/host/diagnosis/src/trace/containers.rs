@@ -15,7 +15,6 @@ use cni_runtime::id::is_prefix_of;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::runtime::Runtime;
 use linux::named_netns;
-use networks::properties::is_internal;
 use networks::store::engine_containers::EngineContainer;
 use packet_trace::{Container, Namespace, Source};
 use system::running::processes_named;
@@ -50,7 +49,7 @@ impl Containers {
                 internal_network: Some(saved.id.network.clone()),
             });
             container.addresses.extend(saved.ips().filter(|address| !address.is_loopback()));
-            if !network_of(runtime, saved).is_ok_and(|network| is_internal(&network)) {
+            if !network_of(runtime, saved).is_ok_and(|network| network.driver_conf().is_internal()) {
                 container.internal_network = None;
             }
         }

@@ -21,7 +21,6 @@ use crate::cluster::{agent, agent_files};
 use crate::new_network::options::names_of;
 use crate::new_network::safety_options::{may_be_copied, opening_key};
 use crate::new_network::{Conflist, Driver, NewNetwork, NewSubnet, cluster_options, derived_vni};
-use crate::properties::is_internal;
 use crate::store;
 
 /// The two names of the driver option that sets the MTU.
@@ -310,7 +309,7 @@ fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creat
     let mut options = network.metadata.options.clone();
     options.retain(|name, value| opening_key(name, value).is_none());
     let creator = Creator::Cnm(CreateFlags {
-        internal: is_internal(network),
+        internal: network.driver_conf().is_internal(),
         disable_dns: !network.has_plugin(PluginKind::Dnsname),
         dns: network.driver_conf().nameservers(),
         options,
@@ -353,7 +352,7 @@ pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
         host_prefixes,
         encrypted,
         ingress,
-        internal: Some(is_internal(network)),
+        internal: Some(network.driver_conf().is_internal()),
         options: (network.metadata.origin != Origin::Other).then(|| cluster_options(&network.metadata.options)),
         ..OverlayDefinition::default()
     })

@@ -17,7 +17,7 @@ use model::{Family, Kernel, Netns};
 use system::docker_start::must_delay_ipv6_forwarding;
 
 use crate::new_network::Conflist;
-use crate::properties::{has_family, is_internal};
+use crate::properties::has_family;
 
 /// Fails if the network has IPv6, IPv6 forwarding is still off, and Docker is starting. `cnm-ingress.service` and
 /// `cnm repair --watch` retry after this error.
@@ -43,7 +43,8 @@ pub(super) fn without_ip_forward(runtime: &Runtime, network: &NetworkConfig) -> 
 
 /// Enables IPv4 forwarding on all present and future links, if the host is the network's gateway.
 pub(super) fn enable_ipv4_on_links(network: &NetworkConfig) -> Result<(), Error> {
-    if !network.driver_conf().is_gateway() || is_internal(network) || !has_family(network, Family::V4) {
+    let conf = network.driver_conf();
+    if !conf.is_gateway() || conf.is_internal() || !has_family(network, Family::V4) {
         return Ok(());
     }
 

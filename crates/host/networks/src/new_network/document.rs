@@ -9,7 +9,7 @@ use std::path::Path;
 use cni_protocol::Error;
 use cni_protocol::json::{Json, same_key};
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::metadata::{CNM, CREATED_BY, DOCKER_ID, PODMAN_ID};
+use cni_runtime::metadata::{CNM, CREATED_BY};
 use cni_runtime::plugin_kind::PluginKind;
 use model::keys::{host_local, portmap, tuning};
 use serde_json::{Map, Value, json};
@@ -141,18 +141,9 @@ impl Conflist {
         }
     }
 
-    /// Marks the network as created by podman, and saves podman's `id` for it. Also saves the user's `options`, so that
-    /// `cnm network inspect` can show them.
-    pub(crate) fn mark_created_by_podman(&mut self, id: &str, options: &BTreeMap<String, String>) {
-        self.mark_created_by_engine(PODMAN_ID, id, options);
-    }
-
-    /// Like `mark_created_by_podman`, but for Docker.
-    pub(crate) fn mark_created_by_docker(&mut self, id: &str, options: &BTreeMap<String, String>) {
-        self.mark_created_by_engine(DOCKER_ID, id, options);
-    }
-
-    fn mark_created_by_engine(&mut self, id_key: &str, id: &str, options: &BTreeMap<String, String>) {
+    /// Marks the network as created by podman or Docker, by saving the engine's `id` for it under `id_key`. Also saves
+    /// the user's `options`, so that `cnm network inspect` can show them.
+    pub(crate) fn mark_created_by_engine(&mut self, id_key: &str, id: &str, options: &BTreeMap<String, String>) {
         self.json[id_key] = json!(id);
         // cnm reads every network's options from `podman_options`, a key that podman 4 defined. So use that key for
         // Docker's networks, too.

@@ -20,7 +20,6 @@ use packet_trace::{Cause, CauseKind, HostProbes, Namespace, Protocol, Verdict};
 use serde::Serialize;
 
 use self::cut_off::CutOff;
-use crate::properties::is_internal;
 
 /// Which published ports are probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +80,7 @@ pub fn run(networks: &[NetworkConfig], saved_results: &[SavedResult], ports: Pro
     }
     let probed = Namespace::host().and_then(|host| {
         let mut prober = Prober { host: &host, sender: None, saved_results, results: &mut results };
-        for network in networks.iter().filter(|network| !is_internal(network)) {
+        for network in networks.iter().filter(|network| !network.driver_conf().is_internal()) {
             prober.probe_network(network)?;
         }
         prober.probe_ports(networks, ports)

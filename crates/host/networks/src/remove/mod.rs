@@ -20,8 +20,7 @@ use linux::Linux;
 use model::{AttachmentId, LockMode};
 use system::progress;
 
-use crate::cluster::definitions;
-pub use crate::cluster::definitions::OverlayRemoval;
+use crate::cluster::definitions::{self, OverlayRemoval};
 use crate::cni_status::is_invalid_configuration;
 use crate::engines::multi_engine;
 use crate::properties::has_pod_routes;

@@ -10,8 +10,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cni_protocol::{Code, Error};
+use cni_runtime::cache::START_TIMEOUT;
 use cni_runtime::configuration::{Directory, NetworkConfig};
 use cni_runtime::id::short_id;
+use cni_runtime::metadata::DOCKER_ID;
 use cni_runtime::plugin_kind::PluginKind;
 use ipnet::IpNet;
 use serde::de::DeserializeOwned;
@@ -43,7 +45,6 @@ pub const DOCKERS_PORTS: &str = "dockerPortMappings";
 pub const PLACEHOLDER: &str = "docker-";
 /// The made-up interface name of a [placeholder](PLACEHOLDER).
 pub const PLACEHOLDER_IFNAME: &str = "address";
-pub use cni_runtime::cache::START_TIMEOUT;
 
 /// The saved settings of a Docker network that uses the driver `cnm-overlay`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,7 +109,7 @@ impl DockerNetwork {
         conflist.publish_only_ingress_ports();
         conflist.add_capability(PluginKind::Overlay, IPV4_ONLY);
         conflist.add_capability(PluginKind::Dnsname, GATEWAY_ONLY);
-        conflist.mark_created_by_docker(&self.id, &self.options);
+        conflist.mark_created_by_engine(DOCKER_ID, &self.id, &self.options);
         let network = conflist.to_network(config_dir)?;
         Ok(NetworkConfig { file: self.file(), ..network })
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use cni_protocol::Error;
+use cni_runtime::metadata::PODMAN_ID;
 use cni_runtime::runtime::{is_rootless_podman, state_directory};
 use ipnet::IpNet;
 use model::interface::first_address;
@@ -181,7 +182,7 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
     }
 
     let mut conflist = new.conflist()?;
-    conflist.mark_created_by_podman(&network.id, &user_options);
+    conflist.mark_created_by_engine(PODMAN_ID, &network.id, &user_options);
     // COMPAT(0.1.0-beta): that release did not save `mtu=0`, so its networks keep the kernel's default MTU.
     conflist.choose_postponed_mtu();
     if is_rootless_podman() {
