@@ -124,9 +124,7 @@ pub(crate) fn is_docker_endpoint(network: &NetworkConfig, saved: &SavedResult) -
 pub(crate) fn disconnect(runtime: &Runtime, network: &NetworkConfig, saved: &SavedResult) -> Result<(), Error> {
     let _locks = (lock_network(&network.name, LockMode::Exclusive)?, lock(&saved.netns)?);
     // Another process may have disconnected the endpoint during the wait for the locks.
-    let is_same =
-        |current: &SavedResult| current.id.network == saved.id.network && current.id.ifname == saved.id.ifname;
-    if let Some(current) = find_in_cache(runtime, &saved.id.container, is_same)? {
+    if let Some(current) = find_in_cache(runtime, &saved.id.container, |current| current.id == saved.id)? {
         detach(runtime, &current)?;
     }
     before_27::remove_temporary_netns(&saved.id.container)?;

@@ -84,7 +84,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         check_inherited_options(&new, &with_inherited)?;
         new.options = with_inherited.options;
     } else {
-        check_subnets_are_free(runtime, &network.name, &new, &networks)?;
+        check_subnets_are_free(runtime, &new, &networks)?;
     }
 
     check_configuration(runtime, &network)?;

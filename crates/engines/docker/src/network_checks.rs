@@ -62,7 +62,6 @@ pub(crate) fn check_one_subnet_per_family(subnets: &[IpNet]) -> Result<(), Error
 
 pub(crate) fn check_subnets_are_free(
     runtime: &Runtime,
-    name: &str,
     new: &DockerNetwork,
     networks: &[NetworkConfig],
 ) -> Result<(), Error> {
@@ -70,10 +69,10 @@ pub(crate) fn check_subnets_are_free(
         v4: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv4())),
         v6: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv6())),
     };
-    let subnets = new.to_new_network().subnets;
+    let NewNetwork { name, subnets, .. } = new.to_new_network();
     // `complete_subnets` checks the subnets for overlaps. It would also choose a subnet for an enabled IP family that
     // has none, which is not wanted here. That is why `families` disables each family without a subnet.
-    match complete_subnets(runtime, name, Driver::Overlay, subnets, families, networks) {
+    match complete_subnets(runtime, &name, Driver::Overlay, subnets, families, networks) {
         Ok(_) => Ok(()),
         // The original error suggests omitting `--subnet` to get a free subnet. With Docker, an overlay requires
         // `--subnet`, so replace that suggestion.

@@ -127,7 +127,7 @@ fn containers_by_port(
     ports
 }
 
-fn protocol_name(number: u8) -> String {
+pub(crate) fn protocol_name(number: u8) -> String {
     Protocol::of_number(number).map_or_else(|| number.to_string(), |known| known.to_string())
 }
 

@@ -3,10 +3,10 @@
 //! Each host is drawn with its containers in each network.
 
 use agent_protocol::status::{self, Status};
-use model::Protocol;
 
 use super::content::{BrokenPath, Container, GraphHost, GraphNetwork};
 use crate::hosts::round_trip;
+use crate::ingress_ports::protocol_name;
 use crate::output::Length;
 
 /// Returns this host with its `networks`, followed by the other hosts. [`Length::Short`] truncates long container
@@ -75,8 +75,7 @@ fn describe_container(entry: &status::EndpointStatus) -> Container {
     let endpoint = &entry.endpoint;
     let mut ports = Vec::new();
     for port in &endpoint.ports {
-        let protocol =
-            Protocol::of_number(port.protocol).map_or_else(|| port.protocol.to_string(), |known| known.to_string());
+        let protocol = protocol_name(port.protocol);
         ports.push(format!("{}→{}/{protocol}", port.port, port.target.port()));
     }
     // A container with IPv4 and IPv6 has each port twice.

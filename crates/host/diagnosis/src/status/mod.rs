@@ -25,7 +25,6 @@ use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
-use model::OVERLAY_AGENT_SOCKET;
 use model::{Problem, Severity};
 use serde::Serialize;
 use system::process::is_root;
@@ -37,7 +36,6 @@ pub use self::findings::Findings;
 use self::findings::network_problem;
 use networks::cluster::{agent, definitions};
 use networks::create::remote_overlays;
-use networks::daemon_socket::Listener;
 use networks::default_drop::{ChainPorts, default_drop_chains};
 use networks::engines::multi_engine;
 use networks::probes::{self, ProbedPorts, Probes};
@@ -303,7 +301,7 @@ impl Report {
     fn add_cluster(&mut self, networks: &[NetworkConfig]) -> bool {
         let is_needed = !matches!(Path::new(CONFIG_FILE).try_exists(), Ok(false))
             || networks.iter().any(definitions::is_agent_overlay)
-            || matches!(Listener::at(Path::new(OVERLAY_AGENT_SOCKET)), Listener::Running(_));
+            || agent::is_running();
         let state = match is_needed.then(agent::examine_hosts) {
             None => "not needed",
             Some(Ok(status)) => {

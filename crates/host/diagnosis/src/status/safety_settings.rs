@@ -6,8 +6,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::published_ports::accept_published_ports_of;
-use model::{ACCEPT_PUBLISHED_PORTS, Family};
-use model::{Problem, Severity};
+use model::{ACCEPT_PUBLISHED_PORTS, Family, Problem, Severity};
 use netfilter::settings::{FILE, FirewallSettings};
 
 use super::cluster::Coverage;

@@ -229,10 +229,7 @@ impl ArgumentResolver<'_> {
 fn resolve_name(client: Option<&Container>, name: &str) -> Result<Server, Error> {
     Ok(match resolve(client, name)? {
         Resolution::Found { addresses, source } => {
-            let list = system::message::short_list(
-                Vec::from_iter(addresses.iter().map(IpAddr::to_string)),
-                MAX_LISTED_ADDRESSES,
-            );
+            let list = system::message::short_list(&addresses, MAX_LISTED_ADDRESSES);
             Server::At(addresses, Some(format!("{source} resolves {name} to {list}")))
         }
         Resolution::Failed(cause) => Server::Unresolved(cause),

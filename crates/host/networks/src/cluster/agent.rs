@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use agent_protocol::status::Status;
 use agent_protocol::{CONFIG_FILE, NO_CLUSTER_ADVICE, ProblemJson, Request};
 use cni_protocol::{Code, Error};
-use model::Problem;
-use model::{FIREWALL_LAYOUT, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKET};
+use model::{FIREWALL_LAYOUT, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKET, Problem};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use system::daemon::has_systemd;
@@ -82,7 +81,7 @@ fn invalid_response(error: serde_json::Error) -> Error {
 }
 
 /// Whether a process listens on the agent's socket.
-pub(crate) fn is_running() -> bool {
+pub fn is_running() -> bool {
     matches!(Listener::at(Path::new(OVERLAY_AGENT_SOCKET)), Listener::Running(_))
 }
 

@@ -1,7 +1,6 @@
 //! Exchanges the definitions of overlays with the cluster, so that the same command creates the same network on each
 //! host.
 
-use std::fs;
 use std::net::IpAddr;
 use std::time::SystemTime;
 
@@ -275,8 +274,7 @@ pub fn define(network: &NetworkConfig) {
 /// `overlay-agent` was started. The modification time of the network's file serves as the creation time.
 pub(crate) fn define_existing(network: &NetworkConfig) {
     if let Some(overlay) = definition(network) {
-        let written = fs::metadata(&network.file).and_then(|file| file.modified());
-        send_definition(network, OverlayDefinition { created: written.ok().and_then(unix_time), ..overlay });
+        send_definition(network, OverlayDefinition { created: network.modified().and_then(unix_time), ..overlay });
     }
 }
 

@@ -17,9 +17,8 @@ use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::Runtime;
 
 use crate::cluster::definitions;
-use crate::cni_status::default_bridge;
 use crate::cni_status::host_addresses::check_host_addresses;
-use crate::cni_status::{check_plugins, is_invalid_configuration, safety_keys};
+use crate::cni_status::{check_plugins, default_bridge, is_invalid_configuration, safety_keys};
 use crate::create::checks::{check_bursts, check_conflicts, complete_subnets, has_dns};
 use crate::create::defaults::{Choices, Defaults};
 use crate::new_network::error::NetworkError;

@@ -55,8 +55,8 @@ impl Keep {
         Ok(Self { container_id: id.to_owned(), ifname: ifname.map(str::to_owned) })
     }
 
-    fn matches(&self, container_id: &str, ifname: &str) -> bool {
-        self.container_id == container_id && self.ifname.as_ref().is_none_or(|name| name == ifname)
+    fn matches(&self, id: &AttachmentId) -> bool {
+        self.container_id == id.container && self.ifname.as_ref().is_none_or(|name| *name == id.ifname)
     }
 }
 
@@ -270,8 +270,7 @@ impl<'a> Pruner<'a> {
 
     /// Whether `--keep` names the attachment, or its container is still connected and the user has not given `--all`.
     fn must_keep(&self, saved: &SavedResult) -> bool {
-        let AttachmentId { container, ifname, .. } = &saved.id;
-        if self.options.keep.iter().any(|keep| keep.matches(container, ifname)) {
+        if self.options.keep.iter().any(|keep| keep.matches(&saved.id)) {
             return true;
         }
         if self.options.all {
@@ -296,7 +295,7 @@ impl<'a> Pruner<'a> {
             entries.push(json!({"containerID": saved.id.container, "ifname": saved.id.ifname}));
         }
         for keep in &self.options.keep {
-            let is_listed = kept.iter().any(|saved| keep.matches(&saved.id.container, &saved.id.ifname));
+            let is_listed = kept.iter().any(|saved| keep.matches(&saved.id));
             if !is_listed {
                 let ifname = keep.ifname.as_deref().unwrap_or("eth0");
                 entries.push(json!({"containerID": keep.container_id, "ifname": ifname}));

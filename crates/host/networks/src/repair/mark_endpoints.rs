@@ -166,8 +166,6 @@ fn mark_endpoint(
     // Give the container's network namespace an id (nsid) on the host, as cnm's ADD does. When cnm later looks for a
     // marked link, it ignores namespaces without an nsid.
     kernel.assign_sandbox_id()?;
-    for result in kernel.apply(netns, &[set_alias]) {
-        result?;
-    }
+    kernel.apply(netns, &[set_alias]).into_iter().collect::<Result<(), _>>()?;
     Ok(Marking::Marked)
 }

@@ -28,8 +28,7 @@ use crate::connect::endpoint_options::saved_options;
 use crate::connect::gateway_order::GatewayOrder;
 use crate::engines::podman_copies;
 use crate::privileges::quote;
-use crate::store;
-use crate::{daemon_socket, held_ports, ingress};
+use crate::{daemon_socket, held_ports, ingress, store};
 
 /// The outcome of checking and repairing one attachment.
 pub enum Outcome {
