@@ -171,7 +171,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         }
         NetworkCommand::Repair(arguments) => {
             let repaired = run_batched(runtime, |runtime| repair::repair(runtime, &arguments, style));
-            if !arguments.dry_run && !arguments.watch {
+            if !arguments.dry_run {
                 name_files::update_all(runtime);
             }
             repaired

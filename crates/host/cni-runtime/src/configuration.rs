@@ -411,9 +411,6 @@ fn read_flag(conf: &Node<'_>, key: &str) -> Result<bool, Error> {
 fn choose_version(conf: &Node<'_>) -> Result<String, Error> {
     let cni_version = conf.text("cniVersion")?.unwrap_or_default();
     let cni_versions = conf.strings("cniVersions")?;
-    if cni_versions.is_empty() {
-        return Ok(cni_version.to_owned());
-    }
     let highest = cni_versions.into_iter().chain([cni_version]).filter_map(Version::from_text).max();
     Ok(highest.map_or_else(|| cni_version.to_owned(), |version| version.as_str().to_owned()))
 }

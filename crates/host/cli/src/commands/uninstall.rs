@@ -126,11 +126,9 @@ fn restore_replaced_plugins(runtime: &Runtime, installation: &Installation) -> R
 
 fn describe_containers(RevertReport { handed_over, to_restart, networks_to_change }: &RevertReport) -> String {
     let mut text = String::new();
-    text.extend(
-        handed_over
-            .iter()
-            .map(|connection| format!("handed over {} in {}\n", connection.container, connection.network)),
-    );
+    for connection in handed_over {
+        text += &format!("handed over {} in {}\n", connection.container, connection.network);
+    }
     if !to_restart.is_empty() {
         text += "warning: these containers still use cnm. Stop them, fix the problems listed below, and start \
                  them again:\n";

@@ -207,7 +207,7 @@ fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
 /// If no host answers before the timeout.
 pub fn wait_for_contact(token: &Token) -> Result<Status, Error> {
     let has_contact = |status: &Status| status.hosts.iter().any(|host| host.alive);
-    if wait_for_status(has_contact)?.is_some() {
+    if wait_for_status(has_contact)? {
         return agent::examine_hosts();
     }
 
@@ -367,18 +367,14 @@ fn start_agent(runtime: &Runtime) -> Result<Started, Error> {
     Ok(Started::Running)
 }
 
-/// Polls the agent until its status satisfies `is_wanted`. Returns `None` after the timeout.
+/// Polls the agent until its status satisfies `is_wanted`. Returns `false` after the timeout.
 ///
 /// # Errors
 /// If the agent still does not answer when the timeout expires.
-fn wait_for_status(is_wanted: impl Fn(&Status) -> bool) -> Result<Option<Status>, Error> {
-    let mut status = None;
-    wait_until(CONTACT_TIMEOUT, POLL_INTERVAL, || {
-        status = agent::ask(&Request::Status {}).ok().filter(&is_wanted);
-        status.is_some()
-    });
-    if status.is_some() {
-        return Ok(status);
+fn wait_for_status(is_wanted: impl Fn(&Status) -> bool) -> Result<bool, Error> {
+    let has_wanted_status = || agent::ask::<Status>(&Request::Status {}).is_ok_and(|status| is_wanted(&status));
+    if wait_until(CONTACT_TIMEOUT, POLL_INTERVAL, has_wanted_status) {
+        return Ok(true);
     }
-    Ok(Some(agent::status()?).filter(is_wanted))
+    Ok(is_wanted(&agent::status()?))
 }

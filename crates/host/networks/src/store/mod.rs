@@ -111,26 +111,21 @@ fn network_or_advice(runtime: &Runtime, argument: &str, advice: &str) -> Result<
 
     let names: Vec<&str> = networks.iter().map(|network| network.name.as_str()).collect();
     let msg = format!("there is no network {argument} in {}", runtime.config_dir.display());
-    if let Some(advice) = invalid_file_advice(runtime, argument) {
-        return Err(Error::config(msg).with_details(advice));
-    }
-    if runtime.cache.has_attachment_to(argument) {
-        let advice =
-            "containers still use this network; if its file is in another directory, set NETCONFPATH to that directory";
-        return Err(Error::config(msg).with_details(advice));
-    }
-    if let Some(engine) = engine_containers::engine_command(argument) {
-        let advice = format!("{argument} is a {engine} container, but this argument must be a network; {LIST_ADVICE}");
-        return Err(Error::config(msg).with_details(advice));
-    }
-    if !argument.contains('/') && named_netns::is_namespace(&named_netns::path(argument)) {
-        let advice = format!("{argument} is a sandbox, but this argument must be a network; {LIST_ADVICE}");
-        return Err(Error::config(msg).with_details(advice));
-    }
-    Err(Error::config(msg).with_details(match most_similar(argument, &names) {
-        Some(similar) => format!("did you mean {similar}? {LIST_ADVICE}"),
-        None => advice.to_owned(),
-    }))
+    let details = if let Some(details) = invalid_file_advice(runtime, argument) {
+        details
+    } else if runtime.cache.has_attachment_to(argument) {
+        "containers still use this network; if its file is in another directory, set NETCONFPATH to that directory"
+            .to_owned()
+    } else if let Some(engine) = engine_containers::engine_command(argument) {
+        format!("{argument} is a {engine} container, but this argument must be a network; {LIST_ADVICE}")
+    } else if !argument.contains('/') && named_netns::is_namespace(&named_netns::path(argument)) {
+        format!("{argument} is a sandbox, but this argument must be a network; {LIST_ADVICE}")
+    } else if let Some(similar) = most_similar(argument, &names) {
+        format!("did you mean {similar}? {LIST_ADVICE}")
+    } else {
+        advice.to_owned()
+    };
+    Err(Error::config(msg).with_details(details))
 }
 
 /// Returns the reason and the remedy if the network with this name or id is missing because its file is invalid.
