@@ -6,8 +6,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::published_ports::accept_published_ports_of;
-use model::{ACCEPT_PUBLISHED_PORTS, Family};
-use model::{Problem, Severity};
+use model::{ACCEPT_PUBLISHED_PORTS, Family, Problem, Severity};
 use netfilter::settings::{FILE, FirewallSettings};
 
 use super::cluster::Coverage;
@@ -16,7 +15,6 @@ use networks::cluster::definitions::is_agent_overlay;
 use networks::cni_status::safety_keys;
 use networks::new_network::Conflist;
 use networks::new_network::safety_options::opening_key;
-use networks::properties::is_internal;
 use networks::upgrade::ufw_rules::OverridableRules;
 
 /// Checks the settings of `networks`, and the host's firewall settings.
@@ -125,5 +123,5 @@ fn examine_allow_lists(
 fn has_accept_rules(network: &NetworkConfig) -> bool {
     let conf = network.driver_conf();
     let has_gateway_mode = Family::BOTH.into_iter().any(|family| conf.gateway_mode(family).is_some());
-    !is_internal(network) && (network.has_plugin(PluginKind::Firewall) || has_gateway_mode)
+    !conf.is_internal() && (network.has_plugin(PluginKind::Firewall) || has_gateway_mode)
 }

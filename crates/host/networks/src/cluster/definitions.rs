@@ -1,7 +1,6 @@
 //! Exchanges the definitions of overlays with the cluster, so that the same command creates the same network on each
 //! host.
 
-use std::fs;
 use std::net::IpAddr;
 use std::time::SystemTime;
 
@@ -21,7 +20,6 @@ use crate::cluster::{agent, agent_files};
 use crate::new_network::options::names_of;
 use crate::new_network::safety_options::{may_be_copied, opening_key};
 use crate::new_network::{Conflist, Driver, NewNetwork, NewSubnet, cluster_options, derived_vni};
-use crate::properties::is_internal;
 use crate::store;
 
 /// The two names of the driver option that sets the MTU.
@@ -83,7 +81,7 @@ pub fn list_all(runtime: &Runtime) -> Vec<OverlayDefinition> {
 ///
 /// # Errors
 /// If the cluster has an overlay with the same name but different settings, or if the running agent does not say.
-pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+pub(crate) fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
     if let Some(new) = definition(network)
         && let Some(current) = find_binding(name)?
@@ -276,8 +274,7 @@ pub fn define(network: &NetworkConfig) {
 /// `overlay-agent` was started. The modification time of the network's file serves as the creation time.
 pub(crate) fn define_existing(network: &NetworkConfig) {
     if let Some(overlay) = definition(network) {
-        let written = fs::metadata(&network.file).and_then(|file| file.modified());
-        send_definition(network, OverlayDefinition { created: written.ok().and_then(unix_time), ..overlay });
+        send_definition(network, OverlayDefinition { created: network.modified().and_then(unix_time), ..overlay });
     }
 }
 
@@ -310,7 +307,7 @@ fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creat
     let mut options = network.metadata.options.clone();
     options.retain(|name, value| opening_key(name, value).is_none());
     let creator = Creator::Cnm(CreateFlags {
-        internal: is_internal(network),
+        internal: network.driver_conf().is_internal(),
         disable_dns: !network.has_plugin(PluginKind::Dnsname),
         dns: network.driver_conf().nameservers(),
         options,
@@ -353,7 +350,7 @@ pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
         host_prefixes,
         encrypted,
         ingress,
-        internal: Some(is_internal(network)),
+        internal: Some(network.driver_conf().is_internal()),
         options: (network.metadata.origin != Origin::Other).then(|| cluster_options(&network.metadata.options)),
         ..OverlayDefinition::default()
     })
