@@ -26,7 +26,6 @@ use model::{
 use crate::errors::{Failures, apply_all};
 use crate::session::Session;
 use crate::veth::host_end;
-use ifb::Ifb;
 
 pub(super) use compare::check;
 pub(crate) use ifb::remove_invalid;
@@ -97,7 +96,7 @@ fn apply_or_find_conflict(kernel: &mut dyn Kernel, changes: &[Change]) -> Result
 }
 
 /// Returns the changes that set the limits, in order. `host_veth` is the index of the host-side veth.
-fn plan_changes(shaping: &Shaping, host_veth: u32, ifb: Option<&Ifb>) -> Vec<Change> {
+fn plan_changes(shaping: &Shaping, host_veth: u32, ifb: Option<&Link>) -> Vec<Change> {
     let on_link = |link: u32| move |change: QdiscChange| Change::Qdisc(LinkName::Index(link), change);
     let mut changes = Vec::new();
     if let (Some(limit), Some(ifb)) = (shaping.egress, ifb) {
@@ -182,14 +181,12 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Resu
     let mut failures = Failures::default();
     let ifb = failures.or_default(ifb::find(kernel, attachment));
     if let Some(host_veth) = failures.or_default(find_host_veth_index(kernel, attachment)) {
-        let mut changes = vec![QdiscChange::DeleteTbf, QdiscChange::DeleteHtb];
+        let mut changes = Vec::from(earlier::root_deletions(host_veth));
         // ADD creates the ingress qdisc only together with an ifb device. Without that device, any ingress qdisc
         // belongs to another program and must stay.
         if ifb.is_some() {
-            changes.push(QdiscChange::DeleteIngress);
+            changes.push(earlier::ingress_deletion(host_veth));
         }
-        let changes: Vec<Change> =
-            changes.into_iter().map(|change| Change::Qdisc(LinkName::Index(host_veth), change)).collect();
         failures.add(delete_all(kernel, &changes));
     }
     // After a failure, keep the ifb device: the next DEL deletes the ingress qdisc only if the device exists.

@@ -6,8 +6,7 @@ use model::{
     Change, IngressQdisc, Kernel, KernelError, KernelNames, Link, LinkName, QdiscChange, Qdiscs, RootQdisc, Shaping,
 };
 
-use super::delete_all;
-use super::ifb::{self, Ifb};
+use super::{delete_all, ifb};
 
 /// Deletes an earlier ADD's limits in the directions that `shaping` does not limit.
 pub(super) fn delete_omitted_limits(kernel: &mut dyn Kernel, shaping: &Shaping, host_veth: u32) -> Result<(), Error> {
@@ -54,7 +53,7 @@ pub(super) fn delete_conflicting_qdiscs(
     kernel: &mut dyn Kernel,
     shaping: &Shaping,
     host_veth: &Link,
-    ifb: Option<&Ifb>,
+    ifb: Option<&Link>,
     conflict: &KernelError,
 ) -> Result<(), Error> {
     let refuse = |link: &str, qdisc: String| {
@@ -91,10 +90,10 @@ fn is_foreign(ingress: &IngressQdisc) -> bool {
 }
 
 /// Returns the changes that delete a link's root qdisc if it is a tbf or an htb.
-fn root_deletions(link: u32) -> [Change; 2] {
+pub(super) fn root_deletions(link: u32) -> [Change; 2] {
     [QdiscChange::DeleteTbf, QdiscChange::DeleteHtb].map(|change| Change::Qdisc(LinkName::Index(link), change))
 }
 
-fn ingress_deletion(link: u32) -> Change {
+pub(super) fn ingress_deletion(link: u32) -> Change {
     Change::Qdisc(LinkName::Index(link), QdiscChange::DeleteIngress)
 }

@@ -16,19 +16,6 @@ use model::{
 
 use crate::deletion::delete_links_of_network;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Ifb {
-    pub(super) name: String,
-    pub(super) index: u32,
-    pub(super) up: bool,
-}
-
-impl Ifb {
-    fn of(link: &Link) -> Self {
-        Self { name: link.name.clone(), index: link.index, up: link.up }
-    }
-}
-
 /// Who has created a link: cnm, the reference plugin, or another program.
 ///
 /// cnm looks up an attachment's ifb device by name, but a matching name does not prove that the link belongs to the
@@ -60,8 +47,8 @@ fn creator(link: &Link, attachment: &AttachmentId) -> Creator {
 /// Creates an attachment's ifb device, or returns the existing device if an earlier ADD has created it.
 ///
 /// A new device is left down. The caller should add the qdisc before it brings the device up, because changing the
-/// qdisc of a device that is up takes some milliseconds.
-pub(super) fn create(kernel: &mut dyn Kernel, attachment: &AttachmentId, mtu: u32) -> Result<Ifb, Error> {
+/// qdisc of a device that is up takes some milliseconds. Of a new device, only the name and index are returned.
+pub(super) fn create(kernel: &mut dyn Kernel, attachment: &AttachmentId, mtu: u32) -> Result<Link, Error> {
     let spec = |name: String| LinkSpec {
         mtu: Some(mtu),
         mac: Some(attachment.ifb_mac()),
@@ -73,11 +60,11 @@ pub(super) fn create(kernel: &mut dyn Kernel, attachment: &AttachmentId, mtu: u3
     let mut refusal = None;
     for name in [attachment.ifb_name(), attachment.second_ifb_name()] {
         match kernel.create(&spec(name.clone())) {
-            Ok(created) => return Ok(Ifb { name, index: created.index, up: false }),
+            Ok(created) => return Ok(Link { name, index: created.index, ..Link::default() }),
             Err(error) if error.errno == EEXIST => {
                 let link = kernel.link(Netns::Host, &LinkName::Name(name))?;
                 if let Some(link) = link.filter(|link| creator(link, attachment) == Creator::ThisAttachment) {
-                    return Ok(Ifb::of(&link));
+                    return Ok(link);
                 }
                 refusal = Some(error);
             }
@@ -91,13 +78,13 @@ pub(super) fn create(kernel: &mut dyn Kernel, attachment: &AttachmentId, mtu: u3
 }
 
 /// Finds an attachment's ifb device. Prefers cnm's device to a device that the reference plugin has created.
-pub(super) fn find(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<Option<Ifb>, Error> {
+pub(super) fn find(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<Option<Link>, Error> {
     let mut reference = None;
     for name in [attachment.ifb_name(), attachment.second_ifb_name()] {
         let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name))? else { continue };
         match creator(&link, attachment) {
-            Creator::ThisAttachment => return Ok(Some(Ifb::of(&link))),
-            Creator::Reference => reference = Some(Ifb::of(&link)),
+            Creator::ThisAttachment => return Ok(Some(link)),
+            Creator::Reference => reference = Some(link),
             Creator::Other => {}
         }
     }
