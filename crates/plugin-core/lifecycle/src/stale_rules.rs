@@ -48,7 +48,7 @@ pub fn find_stale_rules(kernel: &mut dyn Kernel) -> Result<Vec<RuleOwnerId>, Err
 /// Deletes the firewall rules of networks, endpoints, containers and subnets that are gone. Returns whose rules were
 /// deleted.
 pub fn delete_stale_rules(kernel: &mut dyn LockableKernel) -> Result<Vec<RuleOwnerId>, Error> {
-    delete(kernel, DeleteUnproven::InCnmNetworks)
+    delete(kernel, DeleteUnproven::InCnmNetworks, &|_| true)
 }
 
 /// Deletes the firewall rules of the networks, endpoints, containers and subnets that are gone, and for which
@@ -57,18 +57,11 @@ pub fn delete_selected_stale_rules(
     kernel: &mut dyn LockableKernel,
     is_selected: &dyn Fn(&RuleOwnerId) -> bool,
 ) -> Result<Vec<RuleOwnerId>, Error> {
-    delete_selected(kernel, DeleteUnproven::InCnmNetworks, is_selected)
+    delete(kernel, DeleteUnproven::InCnmNetworks, is_selected)
 }
 
-/// Deletes all stale firewall rules, and returns whose rules were deleted.
+/// Deletes the stale firewall rules of the owners for which `is_selected` returns true, and returns these owners.
 pub(crate) fn delete(
-    kernel: &mut dyn LockableKernel,
-    delete_unproven: DeleteUnproven,
-) -> Result<Vec<RuleOwnerId>, Error> {
-    delete_selected(kernel, delete_unproven, &|_| true)
-}
-
-fn delete_selected(
     kernel: &mut dyn LockableKernel,
     delete_unproven: DeleteUnproven,
     is_selected: &dyn Fn(&RuleOwnerId) -> bool,

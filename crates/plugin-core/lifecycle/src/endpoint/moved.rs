@@ -77,11 +77,9 @@ fn find(kernel: &mut dyn Kernel, device: &str) -> Result<Link, Error> {
 /// Gives the endpoint's link back to the host, with its old name and settings.
 ///
 /// If another host link has taken the old name, the link stays in the sandbox, as with the reference plugin.
-pub(crate) fn give_back(kernel: &mut dyn LockableKernel, attachment: &AttachmentId, failures: &mut Failures) {
-    match HostLock::take(kernel, LockMode::Exclusive) {
-        Ok(mut lock) => failures.add(give_back_locked(lock.kernel(), attachment)),
-        Err(error) => failures.add(Err(error)),
-    }
+pub(crate) fn give_back(kernel: &mut dyn LockableKernel, attachment: &AttachmentId) -> Result<(), Error> {
+    let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
+    give_back_locked(lock.kernel(), attachment)
 }
 
 /// Does the work of [`give_back`]: moves the link of `attachment` back to the host, and restores its settings. The

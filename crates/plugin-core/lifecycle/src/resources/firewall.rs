@@ -67,14 +67,14 @@ pub(crate) fn install(
         Err(error) if matches!(error.errno, EEXIST | EADDRINUSE) => {
             // Ignore a failure to delete stale rules: another container's rules must not make this call fail.
             // `cnm repair` reports such failures.
-            let _ = stale_rules::delete(kernel, DeleteUnproven::InAllNetworks);
+            let _ = stale_rules::delete(kernel, DeleteUnproven::InAllNetworks, &|_| true);
             // Retry even if no rule was stale: a concurrent call may have deleted the conflicting rule.
             install_under_lock(kernel, attachment, intents)?;
         }
         Ok(()) if kernel.firewall().has_found_restored_rules() => {
             // A restored ruleset may contain stale rules. Ignore a failure to delete them, because this container's
             // rules are installed.
-            let _ = stale_rules::delete(kernel, DeleteUnproven::InCnmNetworks);
+            let _ = stale_rules::delete(kernel, DeleteUnproven::InCnmNetworks, &|_| true);
         }
         result => result?,
     }

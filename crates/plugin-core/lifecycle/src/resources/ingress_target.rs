@@ -17,10 +17,6 @@ use model::{AttachmentId, IngressTarget, Kernel};
 use crate::errors::missing;
 use crate::session::Session;
 
-pub(super) fn create(session: &mut Session<'_>, target: &IngressTarget) -> Result<(), Error> {
-    Ok(session.kernel.set_ingress_target(target)?)
-}
-
 pub(super) fn check(session: &mut Session<'_>, target: &IngressTarget) -> Result<(), Error> {
     if session.kernel.has_ingress_target(target)? {
         return Ok(());

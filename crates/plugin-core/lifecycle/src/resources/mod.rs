@@ -51,7 +51,7 @@ pub(crate) fn create_all(session: &mut Session<'_>, resources: &[Resource]) -> R
             Resource::Tuning(tuning) => tuning::apply(session, tuning)?,
             Resource::Shaping(shaping) => shaping::apply(session, shaping)?,
             Resource::SourceRouting(routing) => source_routing::create(session, routing)?,
-            Resource::IngressTarget(target) => ingress_target::create(session, target)?,
+            Resource::IngressTarget(target) => session.kernel.set_ingress_target(target)?,
             Resource::VrfPort(port) => vrf::join(session, port)?,
             Resource::Dns(entry) => dns::add(session, entry)?,
             Resource::BridgeEntries(entries) => bridge::entries::create(session, entries)?,

@@ -45,7 +45,7 @@ impl<D: Driver> Verbs<'_, D> {
         }
 
         match &endpoint.link {
-            Some(spec) if is_moved(spec) => moved::give_back(kernel, attachment, &mut failures),
+            Some(spec) if is_moved(spec) => failures.add(moved::give_back(kernel, attachment)),
             Some(spec) if spec.netns == Netns::Sandbox => {
                 in_sandbox::delete(kernel, attachment, spec, &driver.network(), &mut failures);
             }
@@ -96,7 +96,7 @@ pub(crate) fn undo<D: Driver>(
     }
 
     match driver.endpoint(attachment, Mac::PLACEHOLDER).link {
-        Some(spec) if is_moved(&spec) => moved::give_back(kernel, attachment, &mut failures),
+        Some(spec) if is_moved(&spec) => failures.add(moved::give_back(kernel, attachment)),
         Some(spec) if spec.netns == Netns::Sandbox => {
             in_sandbox::delete(kernel, attachment, &spec, &driver.network(), &mut failures);
         }
