@@ -53,14 +53,12 @@ impl Slot {
     }
 }
 
-/// The parameters of an ADD or REPAIR request, together with an open file for the container's network namespace.
-struct LeaseTarget {
-    attachment: AttachmentId,
-    path: String,
+/// An ADD or REPAIR request, together with an open file for the container's network namespace.
+struct LeaseTarget<'a> {
+    request: &'a LeaseRequest,
     netns: File,
     inode: u64,
     sent: Options,
-    priority: u32,
 }
 
 pub(crate) struct Leases {
@@ -139,8 +137,8 @@ impl Leases {
     /// ADD: gets an address from a server.
     pub(crate) fn add(&self, request: &LeaseRequest) -> Result<AddResult, Error> {
         let target = self.open_target(request)?;
-        self.change_slot(&target.attachment.clone(), |slot| {
-            let mut interface = Interface::open(&target.netns, &target.attachment.ifname, None)?;
+        self.change_slot(&request.attachment, |slot| {
+            let mut interface = Interface::open(&target.netns, &request.attachment.ifname, None)?;
             interface.bring_up()?;
             let link = interface.identity();
 
@@ -171,26 +169,24 @@ impl Leases {
         })
     }
 
-    /// Opens the container's network namespace, and collects the request's parameters. Adds a default DHCP client id if
-    /// the request has none.
-    fn open_target(&self, request: &LeaseRequest) -> Result<LeaseTarget, Error> {
-        let attachment = request.attachment.clone();
-        let path = request.netns.clone();
-        let opened = self.settings.open_netns(&path);
+    /// Opens the container's network namespace. Adds a default DHCP client id if the request has none.
+    fn open_target<'a>(&self, request: &'a LeaseRequest) -> Result<LeaseTarget<'a>, Error> {
+        let path = &request.netns;
+        let opened = self.settings.open_netns(path);
         let (netns, inode) = opened
             .map_err(|error| Error::new(Code::InvalidNetns, format!("failed to open netns {path:?}: {error}")))?;
 
         let mut sent = request.options.clone();
-        sent.entry(CLIENT_ID).or_insert_with(|| client_id(&attachment));
-        Ok(LeaseTarget { attachment, path, netns, inode, sent, priority: request.priority })
+        sent.entry(CLIENT_ID).or_insert_with(|| client_id(&request.attachment));
+        Ok(LeaseTarget { request, netns, inode, sent })
     }
 
     /// Gets a lease from a DHCP server. `wanted` is the interface's previous address, which the client asks for again.
-    fn acquire(&self, interface: Interface, target: &LeaseTarget, wanted: Option<Ipv4Addr>) -> Result<Ack, Error> {
+    fn acquire(&self, interface: Interface, target: &LeaseTarget<'_>, wanted: Option<Ipv4Addr>) -> Result<Ack, Error> {
         let client = interface.into_client(&target.sent)?;
         let timeouts = self.settings.timeouts;
-        let ack =
-            client.acquire(wanted, timeouts).map_err(|error| explain(&error, &target.attachment.ifname, timeouts))?;
+        let ifname = &target.request.attachment.ifname;
+        let ack = client.acquire(wanted, timeouts).map_err(|error| explain(&error, ifname, timeouts))?;
         if !ack.binding.has_subnet_mask() {
             let _ = client.release(ack.binding.address, ack.server);
             return Err(Error::internal("DHCP option Subnet Mask not found in DHCPACK").with_details(
@@ -201,15 +197,15 @@ impl Leases {
         Ok(ack)
     }
 
-    fn new_renewal(&self, target: LeaseTarget, link: LinkIdentity, state: State, ack: Ack) -> Renewal {
-        let LeaseTarget { attachment, path, netns, inode, sent, priority } = target;
+    fn new_renewal(&self, target: LeaseTarget<'_>, link: LinkIdentity, state: State, ack: Ack) -> Renewal {
+        let LeaseTarget { request, netns, inode, sent } = target;
         let Ack { binding, server, since } = ack;
         let lease = Lease {
-            attachment,
-            netns: path,
+            attachment: request.attachment.clone(),
+            netns: request.netns.clone(),
             inode,
             link: Some(link),
-            priority,
+            priority: request.priority,
             sent,
             state,
             binding,
@@ -273,7 +269,7 @@ impl Leases {
     /// is unconfirmed until a DHCP server acknowledges it.
     fn assume_lease(&self, request: &RepairRequest) -> Result<Renewal, Error> {
         let target = self.open_target(&request.lease)?;
-        let mut interface = Interface::open(&target.netns, &target.attachment.ifname, None)?;
+        let mut interface = Interface::open(&target.netns, &target.request.attachment.ifname, None)?;
         if request.wait {
             // COMPAT(0.1.0): bring the interface up, because that release brought it down when a lease ended.
             interface.bring_up()?;

@@ -33,17 +33,15 @@ pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
     LinkSpec { parent, mtu: network.mtu, up: true, initial_sysctls, ..LinkSpec::new(name, kind) }
 }
 
-/// Describes what the host needs to reach a container: addresses on the host's macvlan `link`, and routes to the
+/// Describes what the host needs to reach a container: addresses on the host's macvlan, and routes to the
 /// container's addresses `ips`. Appends them to `join`.
-///
-/// `host_addresses` is the value of the configuration key `hostAddress`.
 pub(crate) fn add_addresses_and_routes(
     join: &mut Join,
-    link: &str,
+    network: &Macvlan,
     attachment: &AttachmentId,
-    host_addresses: &[IpAddr],
     ips: &[Ip],
 ) -> Result<(), Error> {
+    let link = network.host_macvlan();
     for family in Family::BOTH {
         let container_ips: Vec<&Ip> = ips.iter().filter(|ip| Family::of(ip.address.addr()) == family).collect();
         if container_ips.is_empty() {
@@ -52,23 +50,23 @@ pub(crate) fn add_addresses_and_routes(
 
         // `hostAddress` may be omitted only in an internal network. Such a network has no router, so its gateway
         // address is free, and the host takes that address.
-        let address = if host_addresses.is_empty() {
+        let address = if network.host_addresses.is_empty() {
             container_ips.iter().find_map(|ip| ip.gateway)
         } else {
-            host_addresses.iter().copied().find(|address| Family::of(*address) == family)
+            network.host_addresses.iter().copied().find(|address| Family::of(*address) == family)
         };
         let Some(address) = address else { continue };
         check_address(address, &container_ips)?;
 
         let address = Address::without_dad(IpNet::from(address));
         // `force` replaces the link's earlier address, for example after `hostAddress` has changed.
-        join.network.push(SharedResource::Address { link: link.to_owned(), address, force: true });
+        join.network.push(SharedResource::Address { link: link.clone(), address, force: true });
         join.endpoint.extend(container_ips.iter().map(|ip| {
             // DEL finds this route by its metric.
             let priority = attachment.route_metric();
             let scope = Some(Route::SCOPE_LINK);
             let route = Route { priority, scope, ..Route::new(IpNet::from(ip.address.addr()), None) };
-            Resource::Route { netns: Netns::Host, link: link.to_owned(), route }
+            Resource::Route { netns: Netns::Host, link: link.clone(), route }
         }));
     }
     let host_has_address = !join.network.is_empty();

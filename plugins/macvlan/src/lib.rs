@@ -94,13 +94,7 @@ MAC address. It also reads the common keys ipam and dns.";
             // Unlike a bridge port, a macvlan passes frames as soon as it is up, so the gratuitous ARP is not lost.
             join.endpoint.extend(announced_link_resources(link, &result));
             if self.host_access {
-                host_access::add_addresses_and_routes(
-                    &mut join,
-                    &self.host_macvlan(),
-                    attachment,
-                    &self.host_addresses,
-                    &result.ips,
-                )?;
+                host_access::add_addresses_and_routes(&mut join, self, attachment, &result.ips)?;
             }
         } else {
             join.endpoint.push(Resource::Up { netns: Netns::Sandbox, link: link.clone() });
