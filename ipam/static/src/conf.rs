@@ -5,44 +5,34 @@
 
 use cni_protocol::address::{parse_cidr, parse_ip};
 use cni_protocol::json::Node;
-use cni_protocol::{Code, Dns, Error, Ip, Request, Route, Version};
+use cni_protocol::{AddResult, Code, Dns, Error, Ip, Request, Route, Version};
 use model::keys::static_ipam as keys;
 
-/// The addresses, routes and DNS settings that ADD returns.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Conf {
-    pub(crate) ips: Vec<Ip>,
-    pub(crate) routes: Vec<Route>,
-    pub(crate) dns: Dns,
-}
-
-impl Conf {
-    /// Reads `ipam`, `CNI_ARGS`, `args.cni` and `runtimeConfig`.
-    pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
-        let ipam = request.ipam()?.ok_or_else(|| {
-            Error::config("IPAM config missing 'ipam' key").with_details(
-                "the plugin `static` reads its settings from the object \"ipam\"; add that object to the network",
-            )
-        })?;
-        let ips = match requested(request)? {
-            Some(ips) => ips,
-            None => {
-                let mut ips = Vec::new();
-                for entry in keys::ADDRESSES.read(&ipam)? {
-                    ips.push(ip(entry.required_cidr("address")?, entry.ip("gateway")?));
-                }
-                ips.extend(addresses_from_cni_args(request)?);
-                ips
+/// Reads `ipam`, `CNI_ARGS`, `args.cni` and `runtimeConfig`, and returns the result of ADD.
+pub(crate) fn parse(request: &Request) -> Result<AddResult, Error> {
+    let ipam = request.ipam()?.ok_or_else(|| {
+        Error::config("IPAM config missing 'ipam' key").with_details(
+            "the plugin `static` reads its settings from the object \"ipam\"; add that object to the network",
+        )
+    })?;
+    let ips = match requested(request)? {
+        Some(ips) => ips,
+        None => {
+            let mut ips = Vec::new();
+            for entry in keys::ADDRESSES.read(&ipam)? {
+                ips.push(ip(entry.required_cidr("address")?, entry.ip("gateway")?));
             }
-        };
-        let v4 = ips.iter().filter(|ip| ip.address.addr().is_ipv4()).count();
-        if request.version < Version::V0_3_0 && (v4 > 1 || ips.len() - v4 > 1) {
-            let msg = format!("CNI version {} does not support more than 1 address per family", request.version);
-            return Err(Error::config(msg).with_details("set cniVersion to 0.3.0 or newer"));
+            ips.extend(addresses_from_cni_args(request)?);
+            ips
         }
-        let routes = keys::ROUTES.read(&ipam)?.iter().map(Route::parse).collect::<Result<_, _>>()?;
-        Ok(Self { ips, routes, dns: Dns::parse(&ipam)? })
+    };
+    let v4 = ips.iter().filter(|ip| ip.address.addr().is_ipv4()).count();
+    if request.version < Version::V0_3_0 && (v4 > 1 || ips.len() - v4 > 1) {
+        let msg = format!("CNI version {} does not support more than 1 address per family", request.version);
+        return Err(Error::config(msg).with_details("set cniVersion to 0.3.0 or newer"));
     }
+    let routes = keys::ROUTES.read(&ipam)?.iter().map(Route::parse).collect::<Result<_, _>>()?;
+    Ok(AddResult { interfaces: Vec::new(), ips, routes, dns: Dns::parse(&ipam)? })
 }
 
 const fn ip(address: ipnet::IpNet, gateway: Option<std::net::IpAddr>) -> Ip {

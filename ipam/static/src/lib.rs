@@ -7,8 +7,6 @@ mod conf;
 
 use cni_protocol::{AddResult, AttachmentId, Code, Error, Plugin, Request};
 
-use crate::conf::Conf;
-
 /// The IPAM plugin `static`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Static;
@@ -27,8 +25,7 @@ impl Plugin for Static {
     }
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
-        let Conf { ips, routes, dns } = Conf::parse(request)?;
-        Ok(AddResult { interfaces: Vec::new(), ips, routes, dns })
+        conf::parse(request)
     }
 
     fn del(&self, _request: &Request) -> Result<(), Error> {
@@ -36,7 +33,7 @@ impl Plugin for Static {
     }
 
     fn check(&self, request: &Request) -> Result<(), Error> {
-        let wanted = Conf::parse(request)?.ips;
+        let wanted = conf::parse(request)?.ips;
         let previous = request.prev_result()?.ok_or_else(|| {
             Error::config("Required prevResult missing")
                 .with_details("the container runtime must pass the result of ADD as prevResult")
@@ -70,7 +67,7 @@ impl Plugin for Static {
     }
 
     fn status(&self, request: &Request) -> Result<(), Error> {
-        Conf::parse(request).map(drop)
+        conf::parse(request).map(drop)
     }
 }
 
