@@ -84,9 +84,8 @@ pub(crate) trait FileSystem {
     }
 
     /// Returns the content of a newly opened file. If the file is smaller than 1 KiB, this needs only one read(2) call.
-    fn read(&self, file: &File) -> io::Result<Vec<u8>> {
+    fn read(&self, mut file: &File) -> io::Result<Vec<u8>> {
         let mut buffer = [0; 1024];
-        let mut file = file;
         let length = file.read(&mut buffer)?;
         let mut content = buffer[..length].to_vec();
         if length == buffer.len() {
@@ -96,8 +95,7 @@ pub(crate) trait FileSystem {
     }
 
     /// Writes to a new file.
-    fn write(&self, file: &File, content: &[u8]) -> io::Result<()> {
-        let mut file = file;
+    fn write(&self, mut file: &File, content: &[u8]) -> io::Result<()> {
         file.write_all(content)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The CNI project's `host-local` plugin uses the same format.
 
-use cni_protocol::AttachmentId;
+use cni_protocol::{AttachmentId, validate_container_id};
 
 /// The separator between the container id and the interface name in a reservation file.
 const SEPARATOR: &str = "\r\n";
@@ -33,9 +33,7 @@ impl<'a> Reservation<'a> {
             return Self::Incomplete;
         }
         let (id, ifname) = content.split_once(SEPARATOR).unwrap_or((content, ""));
-        let is_id = id.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
-        if is_id { Self::Container { id, ifname } } else { Self::Other }
+        if validate_container_id(id).is_ok() { Self::Container { id, ifname } } else { Self::Other }
     }
 
     /// Whether the reservation names both a container and an interface.

@@ -15,6 +15,8 @@ use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 
+use model::errno::ENXIO;
+
 use crate::address::Address;
 use crate::boot::Boot;
 use crate::error::Error;
@@ -25,9 +27,6 @@ use crate::reservation::Reservation;
 pub(crate) const DATA_DIR: &str = model::keys::host_local::DATA_DIR.default();
 /// The directory for the files that must survive a reboot. podman's `tmpfiles.d` empties [`DATA_DIR`] at each boot.
 pub(crate) const PERSISTENT_DIR: &str = "/var/lib/cni";
-
-/// The errno of open(2) on a Unix socket.
-const ENXIO: i32 = 6;
 
 /// The substitute content for a reservation file that cannot be read, for example because it is a directory or a
 /// socket. It parses as `Reservation::Other`, so the address stays reserved.
@@ -130,6 +129,7 @@ impl<F: FileSystem> Store<F> {
         match self.files.open(&path).and_then(|file| Ok((self.files.read(&file)?, file))) {
             Ok((content, file)) => Ok(Some((String::from_utf8_lossy(&content).into_owned(), Some(file)))),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            // open(2) fails with ENXIO on a Unix socket.
             Err(error) if error.kind() == ErrorKind::IsADirectory || error.raw_os_error() == Some(ENXIO) => {
                 Ok(Some((UNREADABLE.into(), None)))
             }
