@@ -75,14 +75,9 @@ pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
 pub(crate) fn save(socket: &Path, lease: &Lease) -> Result<(), Error> {
     let path = path(socket, &lease.attachment);
     let text = lease.to_json().map_err(|error| file_error("save", &path, error))?;
-    file::replace(
-        &path,
-        &path.with_extension(TEMPORARY_EXTENSION),
-        text.as_bytes(),
-        Access::Private,
-        Durability::Volatile,
-    )
-    .map_err(|error| file_error("save", &path, error))
+    let temporary = path.with_extension(TEMPORARY_EXTENSION);
+    file::replace(&path, &temporary, text.as_bytes(), Access::Private, Durability::Volatile)
+        .map_err(|error| file_error("save", &path, error))
 }
 
 /// Deletes an attachment's lease file, if it exists.

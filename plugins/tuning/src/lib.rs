@@ -6,7 +6,7 @@ mod allowlist;
 mod conf;
 mod sysctl;
 
-use cni_protocol::{AddResult, Error, Request};
+use cni_protocol::{AddResult, Error, Interface, Request};
 pub use conf::Tuner;
 use model::{Adjustment, AttachmentId, Chained, Cleanup, Context, Host, KernelNames, Resource, Route, Tuning};
 
@@ -29,8 +29,7 @@ regular expression that may match any part of the name. To allow exactly one sys
     fn adjust(&self, attachment: &AttachmentId, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
         let Self { sysctls, attributes, unreachable, directory } = self;
         let mut result = previous;
-        let is_tuned_link =
-            |link: &&mut cni_protocol::Interface| link.name == attachment.ifname && !link.sandbox.is_empty();
+        let is_tuned_link = |link: &&mut Interface| link.name == attachment.ifname && !link.sandbox.is_empty();
         for link in result.interfaces.iter_mut().filter(is_tuned_link) {
             if let Some(mac) = attributes.mac {
                 link.mac = mac.to_string();

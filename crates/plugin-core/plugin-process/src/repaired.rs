@@ -66,13 +66,8 @@ fn save_cleanups_in(directory: &str, attachment: &AttachmentId, cleanups: &[Clea
     listed.retain(|cleanup| !cleanups.contains(cleanup));
     let lines: String = cleanups.iter().chain(&listed).map(|cleanup| print(cleanup) + "\n").collect();
     let text = format!("{} {}\n{lines}", attachment.container, attachment.ifname);
-    file::replace(
-        &path,
-        &path.with_extension(TEMPORARY_EXTENSION),
-        text.as_bytes(),
-        Access::Private,
-        Durability::Volatile,
-    )
+    let temporary = path.with_extension(TEMPORARY_EXTENSION);
+    file::replace(&path, &temporary, text.as_bytes(), Access::Private, Durability::Volatile)
 }
 
 /// Removes the objects that REPAIR has listed for `attachment`, and then the file that lists them. Called by
