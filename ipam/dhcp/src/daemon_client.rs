@@ -92,7 +92,9 @@ impl DaemonClient<'_> {
     }
 
     fn start(&self) -> io::Result<()> {
-        let mut programs = self.cni_path.split(':').map(|directory| Path::new(directory).join("dhcp"));
+        // An empty entry would mean the current directory.
+        let directories = self.cni_path.split(':').filter(|directory| !directory.is_empty());
+        let mut programs = directories.map(|directory| Path::new(directory).join("dhcp"));
         let program = programs.find(|program| is_own_daemon(program));
         let program = program
             .ok_or_else(|| io::Error::new(ErrorKind::NotFound, "cnm's `dhcp` plugin was not found in CNI_PATH"))?;
