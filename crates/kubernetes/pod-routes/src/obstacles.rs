@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use linux::Linux;
-use model::{Kernel, LinkName, Netns, Route};
-use model::{Problem, Severity};
+use model::{Kernel, LinkName, Netns, Problem, Route, Severity};
 use system::message::and_more;
 
 use crate::entries::{NO_LINK, overrides_pod_route};

@@ -6,8 +6,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use model::Problem;
-use model::{Family, Mac, OwnerTag};
+use model::{Family, Mac, OwnerTag, Problem};
 use wireguard::PublicKey;
 
 use crate::node::{Advertisement, Mode, Node, TUNNEL_ADDRESS_ANNOTATION};

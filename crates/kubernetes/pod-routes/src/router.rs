@@ -10,8 +10,7 @@ use ipnet::IpNet;
 use linux::Linux;
 use linux::routing_table::RoutingTable;
 use model::pod_admission::SOCKET;
-use model::{Family, Kernel, Link, Netns, Route};
-use model::{Problem, Severity};
+use model::{Family, Kernel, Link, Netns, Problem, Route, Severity};
 use netfilter::pod_table::{PodRules, PodTable, VxlanEndpoint};
 use system::log;
 

@@ -9,9 +9,8 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use linux::Linux;
-use model::Problem;
-use model::Route;
 use model::interface::first_address;
+use model::{Problem, Route};
 
 use crate::device;
 use crate::node::{Node, Nodes};

@@ -5,8 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use agent_protocol::token;
-use agent_protocol::token::Token;
+use agent_protocol::token::{self, Token};
 use anyhow::{Context, ensure};
 use clap::Parser;
 use system::daemon::watch_binary;

@@ -11,8 +11,7 @@ use cni_runtime::plugin_chain::detach;
 use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
 use linux::{Linux, Sandbox};
-use model::Problem;
-use model::{Change, Kernel, KernelNames, LinkName, Netns};
+use model::{Change, Kernel, KernelNames, LinkName, Netns, Problem};
 use pod_routes::NETWORK;
 use system::log;
 

@@ -12,8 +12,7 @@ use std::path::Path;
 use cni_runtime::configuration::first_file;
 use cni_runtime::runtime::Runtime;
 use linux::Linux;
-use model::Problem;
-use model::{AttachmentId, Kernel, KernelNames, LinkName, Netns};
+use model::{AttachmentId, Kernel, KernelNames, LinkName, Netns, Problem};
 use pod_routes::NETWORK;
 use serde_json::Value;
 

@@ -12,9 +12,8 @@ use std::io;
 use std::net::IpAddr;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use model::Family;
 use model::interface::first_address;
-use model::{Problem, Severity};
+use model::{Family, Problem, Severity};
 use pod_routes::{Nodes, Path, Wiring};
 use system::message::and_more;
 

@@ -6,9 +6,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use model::Family;
-use model::Problem;
 use model::interface::first_address;
+use model::{Family, Problem};
 use pod_routes::{NETWORK, Nodes, PodCidrOverlap, Router, Update, policies};
 use system::log;
 

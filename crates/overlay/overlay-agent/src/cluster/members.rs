@@ -11,8 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_protocol::OverlayDefinition;
-use agent_protocol::Vni;
+use agent_protocol::{OverlayDefinition, Vni};
 use ipnet::IpNet;
 use rand::seq::SliceRandom;
 use tokio::sync::Notify;

@@ -25,9 +25,8 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use linux::Linux;
-use model::Problem;
 use model::errno::{EEXIST, ESRCH};
-use model::{Change, Kernel as _, KernelError, LinkName, Netns, Protocol, Route, is_ingress_address};
+use model::{Change, Kernel as _, KernelError, LinkName, Netns, Problem, Protocol, Route, is_ingress_address};
 use netfilter::{HeldPort, HostFirewall, IngressPorts};
 use tokio::time::Instant;
 
