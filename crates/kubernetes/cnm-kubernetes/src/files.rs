@@ -86,5 +86,5 @@ pub fn write(path: &str, content: &str, access: Access) -> anyhow::Result<()> {
 
 /// Deletes a file if it exists.
 pub fn remove(path: &str) -> anyhow::Result<()> {
-    system::file::remove(Path::new(path)).map(drop).with_context(|| format!("delete {path}"))
+    system::file::remove(Path::new(path)).with_context(|| format!("delete {path}"))
 }

@@ -1,7 +1,6 @@
 //! Builds the CNI configuration list with which the runtime connects the pods of a Kubernetes node.
 
 use ipnet::IpNet;
-use model::keys::ptp::UNREACHABLE_SUBNETS_FILE;
 use serde_json::{Value, json};
 
 /// The name of the pod network.
@@ -28,14 +27,4 @@ pub fn configuration(pod_cidrs: &[IpNet], mtu: u32) -> Value {
             {"type": "bandwidth", "capabilities": {"bandwidth": true}},
         ],
     })
-}
-
-/// Sets the `ptp` plugin's key `unreachableSubnetsFile` to the path `subnets_file`. `list` must come from
-/// [`configuration`].
-///
-/// The file lists the cluster's pod subnets, and `ptp` adds a fallback `unreachable` route for each of them on the
-/// node. The module `pod_subnets` explains why.
-pub(crate) fn with_unreachable_subnets(mut list: Value, subnets_file: &str) -> Value {
-    list["plugins"][0][UNREACHABLE_SUBNETS_FILE.name] = subnets_file.into();
-    list
 }

@@ -246,7 +246,7 @@ impl Router {
 
         // The nftables rules drop VXLAN packets from senders that are not nodes. So write the rules before bringing the
         // tunnel up.
-        self.changes += self.table.synchronize(&self.plan_rules(&local, &uplink, &wiring), &entries.elements)?;
+        self.changes += self.table.synchronize(&self.plan_rules(&uplink, &wiring), &entries.elements)?;
         self.changes += device::configure(kernel, &tunnel, mac, mtu, &local.pod_cidrs)?;
         for subnet in &local.pod_cidrs {
             lifecycle::enable_forwarding(kernel, Family::of(subnet.addr()))?;
@@ -322,19 +322,11 @@ impl Router {
 
         let firewall_inputs = FirewallInputs::new(&local.pod_cidrs, &peers);
         let links = Links { mode, tunnel: tunnel.index, uplink: uplink.link.index };
-        Ok(Wiring {
-            pod_cidrs: local.pod_cidrs.clone(),
-            mtu,
-            advertisement,
-            peers,
-            pod_subnets: self.pod_subnets.clone(),
-            links,
-            firewall_inputs,
-        })
+        Ok(Wiring { pod_cidrs: local.pod_cidrs.clone(), mtu, advertisement, peers, links, firewall_inputs })
     }
 
     /// Returns the settings from which the rules of the pod network's nftables table are built.
-    fn plan_rules(&self, local: &Node, uplink: &Uplink, wiring: &Wiring) -> PodRules {
+    fn plan_rules(&self, uplink: &Uplink, wiring: &Wiring) -> PodRules {
         let mode = self.settings.mode;
         let vxlan = VxlanEndpoint {
             address: uplink.source,
@@ -344,10 +336,10 @@ impl Router {
             is_used: wiring.firewall_inputs.has_tunnel,
         };
         PodRules {
-            pod_cidrs: local.pod_cidrs.clone(),
+            pod_cidrs: wiring.pod_cidrs.clone(),
             tunnel: mode.device(),
             vxlan: (mode != Mode::Wireguard).then_some(vxlan),
-            encrypted: if mode == Mode::Wireguard { wiring.pod_subnets.clone() } else { Vec::new() },
+            encrypted: if mode == Mode::Wireguard { self.pod_subnets.clone() } else { Vec::new() },
             direct_masks: wiring.firewall_inputs.direct_masks.clone(),
             unmasqueraded: self.settings.unmasqueraded.clone(),
         }

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
+use model::keys::ptp::UNREACHABLE_SUBNETS_FILE;
 use serde_json::Value;
 
-use crate::configuration::{configuration, with_unreachable_subnets};
+use crate::configuration::configuration;
 use crate::entries::Links;
 use crate::node::Advertisement;
 use crate::peer::{Path, Peer};
@@ -25,8 +26,6 @@ pub struct Wiring {
     pub advertisement: Advertisement,
     /// The other nodes with cnm, by name.
     pub peers: BTreeMap<String, Peer>,
-    /// The subnets of all pods of the cluster.
-    pub(crate) pod_subnets: Vec<IpNet>,
     pub(crate) links: Links,
     pub(crate) firewall_inputs: FirewallInputs,
 }
@@ -35,7 +34,11 @@ impl Wiring {
     /// Returns this node's CNI configuration list.
     #[must_use]
     pub fn configuration(&self) -> Value {
-        with_unreachable_subnets(configuration(&self.pod_cidrs, self.mtu), pod_subnets::FILE)
+        let mut list = configuration(&self.pod_cidrs, self.mtu);
+        // The file lists the cluster's pod subnets, and `ptp` adds a fallback `unreachable` route for each of them on
+        // the node. The module `pod_subnets` explains why.
+        list["plugins"][0][UNREACHABLE_SUBNETS_FILE.name] = pod_subnets::FILE.into();
+        list
     }
 }
 

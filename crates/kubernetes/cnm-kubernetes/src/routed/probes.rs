@@ -122,7 +122,7 @@ impl Probes {
 
         let mut problems = Vec::new();
         for transport in [Transport::Tunnel, Transport::DirectRoute] {
-            for family in [Family::V4, Family::V6] {
+            for family in Family::BOTH {
                 let is_in_group =
                     |target: &&ProbeTarget| target.transport == transport && Family::of(target.gateway) == family;
                 let mut unreachable = self.unreachable_targets().filter(is_in_group);

@@ -27,8 +27,6 @@ use system::lock::{HOST_LOCK, NETWORK_LOCKS, SANDBOX_LOCKS};
 use system::log;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::upgrade::PodNetwork;
-
 const USAGE: &str = "usage: cnm-kubernetes install DIRECTORY | run | ready | alive";
 /// The lock files that the manifest mounts from the node, so that this pod and the node's CNI plugins take the same
 /// locks.
@@ -74,13 +72,13 @@ async fn run(settings: &Settings) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
     prepare()?;
     let client = api::connect()?;
-    let pod_network = tokio::select! {
+    let overlay = tokio::select! {
         _ = terminate.recv() => return Ok(()),
-        pod_network = upgrade::choose_pod_network(settings, &client) => pod_network?,
+        overlay = upgrade::find_overlay_settings(settings, &client) => overlay?,
     };
-    match pod_network {
-        PodNetwork::Overlay(overlay) => upgrade::run(settings, overlay, client).await,
-        PodNetwork::Routed => routed::run(settings, &client, terminate).await,
+    match overlay {
+        Some(overlay) => upgrade::run(settings, overlay, client).await,
+        None => routed::run(settings, &client, terminate).await,
     }
 }
 

@@ -40,24 +40,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// liveness probe checks. A longer wait would therefore fail the probe.
 const LIST_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The kind of pod network that a node runs.
-pub(crate) enum PodNetwork {
-    /// The mode `overlay`: all pods share one `vxlan-overlay` network.
-    Overlay(OverlaySettings),
-    /// The modes `vxlan`, `direct` and `wireguard`: each node has a route to the other nodes' `podCIDRs`.
-    Routed,
-}
-
-/// Decides which kind of pod network this node runs.
-pub(crate) async fn choose_pod_network(settings: &Settings, client: &Client) -> anyhow::Result<PodNetwork> {
-    Ok(find_overlay_settings(settings, client).await?.map_or(PodNetwork::Routed, PodNetwork::Overlay))
-}
-
 /// Returns the overlay's subnets, MTU and encryption, or `None` if this node does not use the mode `overlay`.
 ///
 /// Looks first at the environment variables from cnm's manifest (`settings`), and at the CNI configuration that is
 /// installed on the node. Asks the Kubernetes API only if these two sources are not enough.
-async fn find_overlay_settings(settings: &Settings, client: &Client) -> anyhow::Result<Option<OverlaySettings>> {
+pub(crate) async fn find_overlay_settings(
+    settings: &Settings,
+    client: &Client,
+) -> anyhow::Result<Option<OverlaySettings>> {
     if !matches!(settings.mode, None | Some(Mode::Overlay)) {
         return Ok(None);
     }
