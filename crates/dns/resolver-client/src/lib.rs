@@ -79,8 +79,7 @@ impl DnsServer for HostDns {
 
         let tag = entry.attachment.tag().to_string();
         if let Some(path) = &self.sandbox {
-            let sandbox = SandboxFile::new(path, self.netns_cookie, file_name(name));
-            let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
+            let sandbox = SandboxFile::new(path, self.netns_cookie, file_name(name))?;
             let sandbox = match directory.read_sandbox(&tag)? {
                 Some(saved) if self.prefers_saved_path => saved,
                 // If both paths lead to the same namespace, keep the saved path, because the new one may be less
@@ -188,8 +187,7 @@ pub fn move_sandbox(attachment: &AttachmentId, path: &str) -> Result<(), KernelE
     }
 
     // `None`: the namespace's cookie is not known here.
-    let sandbox = SandboxFile::new(path, None, file_name(&attachment.network));
-    let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
+    let sandbox = SandboxFile::new(path, None, file_name(&attachment.network))?;
     directory.write_sandbox(&tag, &SandboxFile { has_own_resolver: true, ..sandbox })?;
     resolver::update(&directory, &tag)
 }

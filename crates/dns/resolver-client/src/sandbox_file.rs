@@ -36,8 +36,9 @@ pub struct SandboxFile {
 }
 
 impl SandboxFile {
-    pub(crate) fn new(path: &str, cookie: Option<u64>, network: String) -> io::Result<Self> {
-        Ok(Self { path: path.to_owned(), inode: fs::metadata(path)?.ino(), cookie, network, has_own_resolver: false })
+    pub(crate) fn new(path: &str, cookie: Option<u64>, network: String) -> Result<Self, KernelError> {
+        let metadata = fs::metadata(path).map_err(|error| KernelError::io(format!("open {path}"), &error))?;
+        Ok(Self { path: path.to_owned(), inode: metadata.ino(), cookie, network, has_own_resolver: false })
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {

@@ -49,18 +49,13 @@ pub(crate) struct FileVersion {
     ///
     /// This field makes sure that such a write is read later. Once the file is older, its `FileVersion` has `false`
     /// here, and so differs from the cached version. The resolver then reads the file once more.
-    is_recent: bool,
+    pub(crate) is_recent: bool,
 }
 
 impl FileVersion {
     /// Returns the version of the file at a path. `None` if it does not exist.
     pub(crate) fn of(path: &Path) -> Result<Option<Self>, KernelError> {
         Ok(unless_missing(path, fs::metadata(path))?.as_ref().map(Self::new))
-    }
-
-    /// Whether the file is old enough that any further change gets a different modification time.
-    pub(crate) const fn is_settled(self) -> bool {
-        !self.is_recent
     }
 
     fn new(metadata: &Metadata) -> Self {

@@ -323,12 +323,11 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> Result<bool, KernelError> {
     // The second and third columns of `/proc/net/udp` are the local and the remote `ADDRESS:PORT`, in hexadecimal. An
     // unconnected socket has only zeros in the remote column.
-    let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER_ADDRESS.octets()));
-    let is_foreign_port = |port: &str| u16::from_str_radix(port, 16).is_ok_and(|port| !LISTEN_PORTS.contains(&port));
+    let is_foreign = |local: SocketAddr| local.ip() == RESOLVER_ADDRESS && !LISTEN_PORTS.contains(&local.port());
     let sockets = resolver_client::read_file(Path::new("/proc/thread-self/net/udp"))?.unwrap_or_default();
     let has_socket = sockets.lines().any(|line| {
         let mut columns = line.split_whitespace().skip(1);
-        columns.next().and_then(|local| local.strip_prefix(&address)).is_some_and(is_foreign_port)
+        columns.next().and_then(linux::parse_socket_address).is_some_and(is_foreign)
             && columns.next() == Some("00000000:0000")
     });
 

@@ -144,7 +144,7 @@ impl Sandboxes {
     /// this function once per network.
     pub(crate) fn catch_up(&mut self) -> Vec<String> {
         // Do not trust a very recent modification time, because a further change could get the same time.
-        let settled = |path: PathBuf| FileVersion::of(&path).ok().flatten().filter(|version| version.is_settled());
+        let settled = |path: PathBuf| FileVersion::of(&path).ok().flatten().filter(|version| !version.is_recent);
         let versions = settled(self.directory.networks()).zip(settled(self.directory.sandboxes())).map(Into::into);
         if versions.is_some() && versions == self.caught_up {
             return Vec::new();
