@@ -365,11 +365,11 @@ fn derive_id(name: &str, address: IpAddr) -> HostId {
 
 /// Returns the VNIs for which `directory` has a file `VNI.json`.
 fn list_claims(directory: &Path) -> anyhow::Result<BTreeSet<Vni>> {
-    let entries = match fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+    let names = match file::file_names(directory) {
         Err(error) if is_missing(&error) => Vec::new(),
-        entries => entries.with_context(|| format!("cannot read {}", directory.display()))?,
+        names => names.with_context(|| format!("cannot read {}", directory.display()))?,
     };
-    Ok(entries.iter().filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".json")?.parse().ok()).collect())
+    Ok(names.iter().filter_map(|name| name.strip_suffix(".json")?.parse().ok()).collect())
 }
 
 /// Reads a file. Returns `None` if it does not exist.

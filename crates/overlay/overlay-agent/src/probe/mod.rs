@@ -12,8 +12,3 @@ pub(crate) mod paths;
 pub mod ping;
 pub(crate) mod port_test;
 pub(crate) mod sockets;
-
-/// The length of an IPv4 header without options.
-const IPV4_HEADER: usize = 20;
-/// The length of an IPv6 header without extension headers.
-const IPV6_HEADER: usize = 40;

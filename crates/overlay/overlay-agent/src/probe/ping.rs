@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::Family;
 use system::monitoring::echo;
 use tokio::task::JoinSet;
 use tokio::time::{self, Instant};
 
 use super::sockets::{Destination, KernelSockets, ProbeSocket, ProbeSockets};
-use super::{IPV4_HEADER, IPV6_HEADER};
 
 /// The pause before an echo request is repeated, because requests and replies can be lost.
 const INTERVAL: Duration = Duration::from_millis(150);
@@ -187,6 +187,6 @@ impl Pinger {
     }
 
     const fn ip_header_length(&self) -> usize {
-        if self.address.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER }
+        Family::of(self.address).ip_header_length() as usize
     }
 }

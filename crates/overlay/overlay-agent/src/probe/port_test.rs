@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_protocol::status::TestedPort;
+use model::Family;
 use nix::libc;
 use socket2::{Domain, SockFilter};
 use tokio::sync::broadcast::{self, error::RecvError};
@@ -22,7 +23,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;
 
 use super::sockets::{ProbeSocket, ProbeSockets};
-use super::{IPV4_HEADER, IPV6_HEADER};
 use crate::transport::GossipSocket;
 
 /// The timeout of a port test. It must be shorter than the five seconds that `cnm` waits for the agent's response.
@@ -45,6 +45,7 @@ const CONTROL_SIZE: u16 = MIN_SIZE - 1;
 pub(crate) const MAX_MTU: u16 = 9216;
 /// The MTU search ends when a probe that is one byte larger than the best size so far has been lost this many times.
 const MAX_LOSSES: usize = 4;
+const IPV4_HEADER: usize = Family::V4.ip_header_length() as usize;
 const UDP_HEADER: usize = 8;
 const VXLAN_HEADER: usize = 8;
 
@@ -269,7 +270,7 @@ impl PortTester {
     }
 
     async fn send(&self, size: u16) {
-        let ip_header = if self.address.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };
+        let ip_header = usize::from(Family::of(self.address.ip()).ip_header_length());
         let mut payload = Probe { size, ..self.probe }.encode();
         payload.resize(usize::from(size) - ip_header - UDP_HEADER, 0);
         // Retry once: if an earlier probe caused an ICMP error, send(2) returns that error instead of sending.
