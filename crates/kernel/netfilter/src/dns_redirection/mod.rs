@@ -139,8 +139,9 @@ impl DnsRedirection {
 
     /// Deletes the table `inet cnm-resolver` with the DNS redirection rules, if it exists.
     pub fn delete(&mut self) -> Result<(), KernelError> {
-        if self.method.take().is_some() {
+        if self.method.is_some() {
             self.nft.commit(&[Step::DeleteTable(TABLE)])?;
+            self.method = None;
         }
         Ok(())
     }

@@ -153,7 +153,13 @@ impl HostFirewall {
                 // still outdated.
                 let _ = upgrade_accepts(nft);
             }
-            upgrade::upgrade(nft, table)?;
+            if let Err(error) = upgrade::upgrade(nft, table) {
+                // Let the next call try again, because a daemon keeps its `HostFirewall`.
+                if error.is_temporary() {
+                    self.layout_replies = layout_replies;
+                }
+                return Err(error);
+            }
         }
         Ok(())
     }
