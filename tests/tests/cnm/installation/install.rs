@@ -96,6 +96,18 @@ fn list_files(host: &TestHost, directories: &str) -> BTreeSet<String> {
 }
 
 #[test]
+fn install_changes_nothing_if_the_plugins_binary_is_damaged() {
+    let host = host_with_other_plugins();
+    let before = list_files(&host, "/opt /usr/local");
+    for script in ["#!/bin/sh\n", "#!/bin/sh\necho bridge; exit 1\n"] {
+        host.write_file("/run/archive/cnm-plugins", script);
+        let install = host.try_run(&format!("{CNM} install"));
+        assert!(!install.status.success() && install.error_text().contains("unpack the archive again"), "{install:?}");
+        assert_eq!(list_files(&host, "/opt /usr/local"), before);
+    }
+}
+
+#[test]
 fn uninstall_keeps_what_others_have_written() {
     let host = host_with_other_plugins();
     let _one = host.sandbox("one");

@@ -300,5 +300,9 @@ fn find_plugins() -> Result<(PathBuf, String), Error> {
             "run `cnm install` from the unpacked archive; if you installed cnm as a package, skip `cnm install`",
         )
     })?;
+    if !output.status.success() || output.stdout.is_empty() {
+        let msg = format!("{} does not list its plugins ({})", binary.display(), output.status);
+        return Err(Error::internal(msg).with_details("the file may be damaged; unpack the archive again"));
+    }
     Ok((binary, String::from_utf8_lossy(&output.stdout).into_owned()))
 }
