@@ -143,7 +143,8 @@ impl HostFirewall {
         self.nft()?;
         let layout_replies = std::mem::take(&mut self.layout_replies);
         let Some(nft) = self.nft()? else { return Ok(()) };
-        for table in upgrade::outdated_tables(&layout_replies) {
+        let outdated: Vec<_> = upgrade::outdated_tables(&layout_replies).collect();
+        for table in outdated {
             if table == INET {
                 // Upgrade cnm's accept rules in other programs' firewalls first, and cnm's own table second. The
                 // outdated table is the only sign that an upgrade is due. If the table came first and the process were
