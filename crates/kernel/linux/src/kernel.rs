@@ -18,10 +18,11 @@ use nix::libc;
 use system::file::file_names;
 use system::lock::lock_host;
 
+use crate::link::netns_id;
 use crate::netns::{Sandbox, SandboxError, netns_paths_of_processes};
 use crate::sockets::Sockets;
 use crate::state_files::HostStateFiles;
-use crate::{address, change, kernel_feature, link, named_netns, neighbour, netns_id, route, rule, sysctl, tc};
+use crate::{address, change, kernel_feature, link, named_netns, neighbour, route, rule, sysctl, tc};
 
 /// Access to the running kernel.
 pub struct Linux {

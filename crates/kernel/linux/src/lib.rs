@@ -16,7 +16,6 @@ mod monitor;
 pub mod named_netns;
 pub mod neighbour;
 mod netns;
-mod netns_id;
 mod proc_net;
 mod route;
 mod router_solicitation;

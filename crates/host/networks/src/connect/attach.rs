@@ -16,7 +16,7 @@ use crate::connect::gateway_order::GatewayOrder;
 /// `Connector` exists, no other cnm process removes the network, or connects or disconnects the container.
 pub struct Connector<'a> {
     runtime: &'a Runtime,
-    /// All saved results of the container that is being connected, and possibly those of other containers.
+    /// All saved results of the container that is being connected, and possibly other containers' results.
     pub saved_results: Vec<SavedResult>,
     _locks: (File, Option<File>),
 }

@@ -28,7 +28,7 @@ const NSSWITCH_CONF: &str = "nsswitch.conf";
 const RESOLVER: &str = "127.0.0.11";
 
 /// Writes `resolv.conf` and `nsswitch.conf` for the network namespace at the path `netns`, or deletes these files if
-/// none of its attachments has a DNS server. `saved_results` may include those of other namespaces, which are ignored.
+/// none of its attachments has a DNS server. `saved_results` may include other namespaces' results, which are ignored.
 ///
 /// A failure causes only a warning, because the namespace's network interfaces work without these files.
 pub fn update<'a>(runtime: &Runtime, netns: &str, saved_results: impl IntoIterator<Item = &'a SavedResult>) {

@@ -22,7 +22,7 @@ use nix::libc::{RTM_DELLINK, RTM_NEWLINK, RTNLGRP_LINK, RTNLGRP_NSID};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 
 use super::message;
-use crate::netns_id;
+use super::netns_id;
 use crate::sockets::Sockets;
 
 /// Length of `struct nlmsghdr`.

@@ -14,9 +14,9 @@ use system::trace::Trace;
 
 use super::list::get;
 use super::message::{self, References};
+use super::netns_id;
 use super::offload;
 use super::tap::OpenTap;
-use crate::netns_id;
 use crate::sockets::Sockets;
 
 /// Creates a link. If the name is taken, the error is `EEXIST` and nothing has changed.

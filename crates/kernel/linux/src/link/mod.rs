@@ -13,6 +13,7 @@ mod kind;
 mod list;
 mod message;
 mod move_link;
+pub(crate) mod netns_id;
 mod offload;
 mod other_netns;
 mod tap;

@@ -9,7 +9,7 @@ use system::trace::Trace;
 
 use super::list::get;
 use super::message;
-use crate::netns_id;
+use super::netns_id;
 use crate::sockets::Sockets;
 
 /// Moves the link `index` from the host into the sandbox or back, and renames it to `name`.

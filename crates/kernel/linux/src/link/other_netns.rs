@@ -13,7 +13,7 @@ use nix::libc::{IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_TARGET_NETNSID, RTM_DELLINK,
 
 use super::cache;
 use super::message::{header, parse};
-use crate::netns_id;
+use super::netns_id;
 use crate::sockets::Sockets;
 
 /// Searches the network namespaces other than the host's, and returns the first link for which `wanted` returns `true`.
