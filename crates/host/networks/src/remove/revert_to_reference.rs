@@ -335,7 +335,7 @@ fn find_successor(path: &str, removed_directory: Option<&Path>, name: &str) -> S
     // If the plugin is in the directory of cnm's package, the runtime may be configured to search only that directory.
     // In that case, another project's binary in a different directory cannot be relied on as the successor.
     let is_packaged = removed_directory.is_some_and(|removed_directory| removed_directory.join(name).exists());
-    for directory in path.split(':').map(Path::new) {
+    for directory in path.split(':').filter(|directory| !directory.is_empty()).map(Path::new) {
         let binary = directory.join(name);
         let is_cnm_binary = match is_own_binary(&binary) {
             Ok(is_cnm_binary) => is_cnm_binary,
@@ -432,4 +432,16 @@ fn add_by_successor(
         added.and(deleted)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_entry_of_the_search_path_is_not_the_current_directory() {
+        // Tests run in the crate's directory.
+        assert!(matches!(find_successor(".", None, "Cargo.toml"), Successor::Foreign(_)));
+        assert!(matches!(find_successor("/nonexistent:", None, "Cargo.toml"), Successor::Unknown));
+    }
 }

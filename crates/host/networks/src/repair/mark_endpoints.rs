@@ -101,8 +101,8 @@ fn predates_replacement(
 /// plugin directory still has another project's binary of that name.
 fn time_of_replacement(runtime: &Runtime, name: &str) -> Result<Option<SystemTime>, Error> {
     let mut replacement_times = Vec::new();
-    let directories = runtime.path.split(':').chain(DEFAULT_CNI_PATH.split(':')).chain(BUNDLED_PLUGINS).map(Path::new);
-    for directory in directories {
+    let directories = runtime.path.split(':').chain(DEFAULT_CNI_PATH.split(':')).chain(BUNDLED_PLUGINS);
+    for directory in directories.filter(|directory| !directory.is_empty()).map(Path::new) {
         let binary = directory.join(name);
         if if_present(&binary, fs::metadata(&binary))?.is_none() {
             continue;
