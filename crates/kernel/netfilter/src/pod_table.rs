@@ -61,7 +61,7 @@ pub struct PodRules {
     pub tunnel: &'static str,
     /// Where this node receives VXLAN packets, which only other nodes may send. `None` with WireGuard, which
     /// authenticates its senders itself.
-    pub vxlan: Option<VxlanEndpoint>,
+    pub vxlan: Option<Vtep>,
     /// The subnets whose packets may enter and leave the node only through the tunnel. Empty without encryption.
     pub encrypted: Vec<IpNet>,
     /// The netmasks that occur among the directly routed subnets ([`PodElements::direct`]). Each netmask gets its own
@@ -73,7 +73,7 @@ pub struct PodRules {
 
 /// Where this node receives VXLAN packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VxlanEndpoint {
+pub struct Vtep {
     /// The node's address.
     pub address: IpAddr,
     /// The name of the interface with the node's address.
@@ -328,7 +328,7 @@ fn leave_chain(rule: Rule, reason: &str) -> Rule {
     rule.verdict(Verdict::Return).comment(reason)
 }
 
-impl VxlanEndpoint {
+impl Vtep {
     fn match_vxlan_port(&self) -> Rule {
         Rule::default().port(Protocol::Udp, Selector::DPORT, self.port)
     }

@@ -11,7 +11,7 @@ use linux::Linux;
 use linux::routing_table::RoutingTable;
 use model::pod_admission::SOCKET;
 use model::{Family, Kernel, Link, Netns, Problem, Route, Severity};
-use netfilter::pod_table::{PodRules, PodTable, VxlanEndpoint};
+use netfilter::pod_table::{PodRules, PodTable, Vtep};
 use system::log;
 
 use crate::device::{self, Uplink, VNI, VXLAN_DEVICE, WIREGUARD_DEVICE};
@@ -328,7 +328,7 @@ impl Router {
     /// Returns the settings from which the rules of the pod network's nftables table are built.
     fn plan_rules(&self, uplink: &Uplink, wiring: &Wiring) -> PodRules {
         let mode = self.settings.mode;
-        let vxlan = VxlanEndpoint {
+        let vxlan = Vtep {
             address: uplink.source,
             uplink: uplink.link.name.clone(),
             port: self.settings.port(),

@@ -31,9 +31,9 @@ pub(super) fn merge(vni: Vni, local: &NetworkAnnouncement, this_host: &Member, o
     let name = &local.definition.name;
     let mut problems = Vec::new();
     let mut remote = RemoteNetwork::default();
-    let mut owners = Owners::default();
+    let mut holders = AddressHolders::default();
 
-    owners.add(this_host, vni);
+    holders.add(this_host, vni);
     let own_settings = this_host.definition_of(name).map(|settings| settings.network).unwrap_or_default();
     for host in other_hosts {
         let Some(network) = host.networks.get(&vni) else { continue };
@@ -54,18 +54,18 @@ pub(super) fn merge(vni: Vni, local: &NetworkAnnouncement, this_host: &Member, o
         }
         remote.vteps.insert(network.vtep);
         remote.ingress.extend(network.ingress.map(|addresses| (network.vtep, addresses)));
-        owners.add(host, vni);
+        holders.add(host, vni);
     }
 
     // Resolve duplicates in favour of the newest endpoint. An older endpoint with the same IP address loses only that
     // address. An older endpoint with the same MAC address is omitted entirely.
-    for advertised @ AdvertisedEndpoint { host, mac, announcement } in &owners.endpoints {
+    for advertised @ AdvertisedEndpoint { host, mac, announcement } in &holders.endpoints {
         let addresses = announcement.endpoint.addresses.iter().copied();
         let addresses: BTreeSet<IpAddr> =
-            addresses.filter(|address| owners.addresses[address].is(advertised)).collect();
-        let has_mac = owners.macs[mac].is(advertised);
+            addresses.filter(|address| holders.addresses[address].is(advertised)).collect();
+        let has_mac = holders.macs[mac].is(advertised);
         if !has_mac || addresses != announcement.endpoint.addresses {
-            problems.push(owners.duplicate_address_problem(vni, name, this_host, advertised));
+            problems.push(holders.duplicate_address_problem(vni, name, this_host, advertised));
         }
         if has_mac && host.address != this_host.address {
             let endpoint = EndpointDetails { addresses, ..announcement.endpoint.clone() };
@@ -73,11 +73,12 @@ pub(super) fn merge(vni: Vni, local: &NetworkAnnouncement, this_host: &Member, o
         }
     }
 
-    // `owners.macs` and `owners.addresses` have one entry per distinct address, so a duplicate leaves them with fewer
+    // `holders.macs` and `holders.addresses` have one entry per distinct address, so a duplicate leaves them with fewer
     // entries than the number of advertised addresses.
-    let count: usize = owners.endpoints.iter().map(|advertised| advertised.announcement.endpoint.addresses.len()).sum();
-    let is_unique = owners.macs.len() == owners.endpoints.len() && owners.addresses.len() == count;
-    Merged { remote, addresses: is_unique.then(|| owners.addresses.into_keys().collect()), problems }
+    let count: usize =
+        holders.endpoints.iter().map(|advertised| advertised.announcement.endpoint.addresses.len()).sum();
+    let is_unique = holders.macs.len() == holders.endpoints.len() && holders.addresses.len() == count;
+    Merged { remote, addresses: is_unique.then(|| holders.addresses.into_keys().collect()), problems }
 }
 
 /// An endpoint, with the host that advertises it.
@@ -93,27 +94,27 @@ impl AdvertisedEndpoint<'_> {
         std::ptr::eq(self.announcement, endpoint.announcement)
     }
 
-    /// Unless a newer endpoint owns `address`, stores this endpoint as the owner.
-    fn insert_if_newest<K: Eq + Hash>(self, owners: &mut HashMap<K, Self>, address: K) {
-        let owner = owners.entry(address).or_insert(self);
+    /// Unless a newer endpoint has `address`, stores this endpoint as the holder.
+    fn insert_if_newest<K: Eq + Hash>(self, holders: &mut HashMap<K, Self>, address: K) {
+        let holder = holders.entry(address).or_insert(self);
         // If the sequence numbers are equal, the host's address and then the MAC address break the tie.
         if (self.announcement.sequence, self.host.address, self.mac)
-            > (owner.announcement.sequence, owner.host.address, owner.mac)
+            > (holder.announcement.sequence, holder.host.address, holder.mac)
         {
-            *owner = self;
+            *holder = self;
         }
     }
 }
 
-/// Maps each MAC and IP address to its owner: the newest of the endpoints that advertise the address.
+/// Maps each MAC and IP address to its holder: the newest of the endpoints that advertise the address.
 #[derive(Default)]
-struct Owners<'a> {
+struct AddressHolders<'a> {
     endpoints: Vec<AdvertisedEndpoint<'a>>,
     macs: HashMap<Mac, AdvertisedEndpoint<'a>>,
     addresses: HashMap<IpAddr, AdvertisedEndpoint<'a>>,
 }
 
-impl<'a> Owners<'a> {
+impl<'a> AddressHolders<'a> {
     fn add(&mut self, host: &'a Member, vni: Vni) {
         for (&mac, announcement) in host.endpoints.get(&vni).into_iter().flatten() {
             let advertised = AdvertisedEndpoint { host, mac, announcement };

@@ -212,17 +212,16 @@ pub(super) fn ports(
     let mut ports = IngressPorts::new();
     // The port numbers that each conflict affects.
     let mut conflicts: BTreeMap<Conflict<'_>, Vec<u16>> = BTreeMap::new();
-    // The name of the network that has got each port.
-    let mut owners: BTreeMap<(Protocol, u16), &str> = BTreeMap::new();
+    let mut network_by_port: BTreeMap<(Protocol, u16), &str> = BTreeMap::new();
     for (network, port, targets) in candidates {
         let (protocol, number) = port;
-        let taken_by = match owners.get(&port) {
-            Some(owner) => format!("the network {owner}, too"),
+        let taken_by = match network_by_port.get(&port) {
+            Some(name) => format!("the network {name}, too"),
             None if local_mappings(port).next().is_some() && local_mappings(port).all(|mapping| !mapping.ingress) => {
                 "a container of this host".to_owned()
             }
             None => {
-                owners.insert(port, network.name());
+                network_by_port.insert(port, network.name());
                 ports.insert(port, targets);
                 continue;
             }
@@ -380,14 +379,14 @@ mod tests {
     fn a_port_has_one_network_and_containers_of_this_host_keep_theirs() {
         let (one, two, remote) = (local("one", &["10.1.0.2:80"]), local("two", &["10.2.0.2:80"]), remote(&[]));
         let networks = [network(1, &one, &remote), network(2, &two, &remote)];
-        let owner = |held: &[HeldPort]| {
+        let device = |held: &[HeldPort]| {
             let (ports, problems) = ports(&networks, &BTreeMap::new(), held);
             (ports.get(&HTTP).map(|port| port.device.clone()), problems.len())
         };
-        assert_eq!(owner(&[]), (Some("ov1".into()), 1));
-        assert_eq!(owner(&[held("ov2", true)]), (Some("ov2".into()), 1));
-        assert_eq!(owner(&[held("cni0", false)]), (None, 2));
+        assert_eq!(device(&[]), (Some("ov1".into()), 1));
+        assert_eq!(device(&[held("ov2", true)]), (Some("ov2".into()), 1));
+        assert_eq!(device(&[held("cni0", false)]), (None, 2));
         // A container in both networks has published the port in both: `ov1` keeps it.
-        assert_eq!(owner(&[held("cni0", false), held("ov1", true)]), (Some("ov1".into()), 1));
+        assert_eq!(device(&[held("cni0", false), held("ov1", true)]), (Some("ov1".into()), 1));
     }
 }
