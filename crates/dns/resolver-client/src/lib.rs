@@ -175,7 +175,7 @@ pub fn follow_lease(
 
 /// Makes the resolver listen in a Docker container's final network namespace, which is at `path`.
 ///
-/// Docker before version 27 creates that namespace only after ADD, so ADD has opened the resolver's sockets in a
+/// Docker before version 28 creates that namespace only after ADD, so ADD has opened the resolver's sockets in a
 /// temporary namespace. Does nothing if the sockets have already moved, or if the attachment has no DNS names.
 pub fn move_sandbox(attachment: &AttachmentId, path: &str) -> Result<(), KernelError> {
     let directory = Directory::lock()?;

@@ -22,7 +22,7 @@ use networks::remove::prune::{PruneOptions, prune};
 use networks::store::docker as docker_store;
 
 use crate::api::{self, NetworkInfo};
-use crate::before_27;
+use crate::before_28;
 
 /// Disconnects deleted containers from Docker's networks, and releases their addresses.
 ///
@@ -42,7 +42,7 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
         // alone could miss a stopped container: the kernel destroys a deleted namespace with a delay, and until then
         // `prune` treats the container as running.
         let has_ended = |saved: &&SavedResult| {
-            !named_netns::is_namespace(Path::new(&saved.netns)) || before_27::is_unfinished(saved)
+            !named_netns::is_namespace(Path::new(&saved.netns)) || before_28::is_unfinished(saved)
         };
         let mut ended = attached_to(&saved_results, &network.name).filter(has_ended);
         let disconnected = ended.try_for_each(|saved| disconnect(runtime, network, saved));
@@ -58,7 +58,7 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
 /// starts containers.
 pub(crate) fn disconnect_ended(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     for saved in runtime.saved_results_of(&network.name)? {
-        // Docker before version 27 creates the namespace only after `Join`, so a container that is still starting may
+        // Docker before version 28 creates the namespace only after `Join`, so a container that is still starting may
         // not have one yet.
         if is_docker_endpoint(network, &saved)
             && !saved.capabilities.contains_key(STARTING_UNTIL)
@@ -127,7 +127,7 @@ pub(crate) fn disconnect(runtime: &Runtime, network: &NetworkConfig, saved: &Sav
     if let Some(current) = find_in_cache(runtime, &saved.id.container, |current| current.id == saved.id)? {
         detach(runtime, &current)?;
     }
-    before_27::remove_temporary_netns(&saved.id.container)?;
+    before_28::remove_temporary_netns(&saved.id.container)?;
     docker_store::delete(&docker_store::endpoint_path(&network.metadata.id, &saved.id.container))
 }
 

@@ -33,7 +33,7 @@ use serde_json::json;
 use crate::api::{self, ContainerInfo, NetworkInfo, PortBinding};
 use crate::clean_up::{disconnect_forgotten, find_saved_result, is_docker_endpoint};
 use crate::messages::EndpointRequest;
-use crate::{before_27, endpoint, hand_over};
+use crate::{before_28, endpoint, hand_over};
 
 /// Fetches a container's names and ports from Docker after `Join`, and passes them to the plugins. Containers on other
 /// hosts can then resolve the names. If the network has the option `ingress`, all hosts also publish the ports.
@@ -42,7 +42,7 @@ use crate::{before_27, endpoint, hand_over};
 /// If Docker does not answer, or a name or port cannot be added.
 pub(crate) fn update_after_join(runtime: &Runtime, request: &EndpointRequest) -> Result<(), Error> {
     let Some(saved) = find_saved_result(runtime, &request.id)? else { return Ok(()) };
-    let moved = before_27::move_dns_sockets(runtime, &saved);
+    let moved = before_28::move_dns_sockets(runtime, &saved);
     hand_over::wait_for_interface(runtime, &saved);
 
     let is_selected = |saved: &SavedResult| saved.id.container == request.id;

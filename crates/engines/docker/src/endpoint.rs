@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::addresses::{release_placeholder, reserve_placeholder};
-use crate::before_27;
+use crate::before_28;
 use crate::clean_up::find_saved_result;
 use crate::hand_over::{self, HANDED_OVER};
 use crate::messages::{DRIVER, EndpointRequest, Interface};
@@ -92,12 +92,12 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
         connector.remove_stale(&earlier)?;
     }
 
-    // Docker before version 27 creates the container's network namespace only after `Join`.
+    // Docker before version 28 creates the container's network namespace only after `Join`.
     let has_sandbox = named_netns::is_namespace(Path::new(netns));
     let ifname = match ifname {
         Some(ifname) => ifname,
         None if has_sandbox => hand_over::free_ifname(&connector.saved_results, netns)?,
-        None => before_27::free_ifname(&connector.saved_results, netns),
+        None => before_28::free_ifname(&connector.saved_results, netns),
     };
     cni_protocol::validate_ifname(&ifname)?;
     let saved = SavedResult {
@@ -113,7 +113,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
             // disabled.
             (IPV4_ONLY.into(), json!(addresses.iter().all(IpAddr::is_ipv4))),
             (STARTING_UNTIL.into(), json!(unix_time() + START_TIMEOUT.as_secs())),
-            // Before version 27, Docker chooses the right name, and the routes are restored with the DNS names.
+            // Before version 28, Docker chooses the right name, and the routes are restored with the DNS names.
             (HANDED_OVER.into(), json!(!has_sandbox)),
         ]),
         ..SavedResult::default()
@@ -123,7 +123,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
     let connected = if has_sandbox {
         hand_over::connect(&connector, &network, &saved)
     } else {
-        before_27::connect(runtime, &connector, &network, &saved)
+        before_28::connect(runtime, &connector, &network, &saved)
     };
     if connected.is_err() {
         reserve_again(runtime, &network, addresses);
@@ -164,7 +164,7 @@ pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Val
             reserve_again(runtime, network, saved.ips());
         }
     }
-    before_27::remove_temporary_netns(endpoint_id)?;
+    before_28::remove_temporary_netns(endpoint_id)?;
     docker_store::delete(&endpoint_file(request)).map(|()| json!({}))
 }
 

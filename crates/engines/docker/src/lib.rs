@@ -13,7 +13,7 @@
 mod addresses;
 mod advice;
 mod api;
-mod before_27;
+mod before_28;
 mod clean_up;
 mod container;
 mod endpoint;

@@ -76,7 +76,7 @@ fn examine_container(daemon: &api::DaemonInfo, endpoints: &[OldEndpoint<'_>]) ->
     let Some(container) = api::container(name, api::TIMEOUT)? else { return Ok(None) };
 
     // Docker knows none of a container's unnamed interfaces before a live restore, and one of them afterwards. It knows
-    // all interfaces of a container that it has started before version 27.
+    // all interfaces of a container that it has started before version 28.
     let interfaces = api::interfaces(&container.id)?;
     let known_count = endpoints.iter().filter(|endpoint| interfaces.contains(&endpoint.saved.id.ifname)).count();
     if known_count == endpoints.len() || (known_count == 0 && !daemon.live_restore_enabled) {

@@ -1,6 +1,6 @@
-//! Connects containers for Docker before version 27, which creates a container's network namespace too late for CNI.
+//! Connects containers for Docker before version 28, which creates a container's network namespace too late for CNI.
 //!
-//! Before version 27, Docker creates the container's namespace only after `Join`, and expects the driver to leave an
+//! Before version 28, Docker creates the container's namespace only after `Join`, and expects the driver to leave an
 //! interface on the host. But CNI plugins need a namespace. So the connection takes four steps:
 //!
 //! 1. The driver runs the plugins on a temporary namespace, which has the same name as the interface on the host.
@@ -63,7 +63,7 @@ pub(crate) fn connect(
     let AttachmentId { container: container_id, ifname, .. } = &saved.id;
     let prefix = ifname.strip_suffix(IFNAME_SUFFIX).ok_or_else(|| {
         Error::config(format!("the container's interface cannot have the name {ifname}")).with_details(
-            "Docker before version 27 numbers the interfaces itself, so the name must end with 0, like eth0",
+            "Docker before version 28 numbers the interfaces itself, so the name must end with 0, like eth0",
         )
     })?;
 
