@@ -2,7 +2,8 @@
 
 use cnm_tests::Host;
 
-use super::{DIRECTORY, Network, RESOLVER, servers};
+use super::server::assert_no_server;
+use super::{DIRECTORY, Network, RESOLVER};
 
 #[test]
 fn del_works_after_the_netns_was_deleted_and_can_be_repeated() {
@@ -59,5 +60,5 @@ fn gc_removes_the_names_of_other_containers() {
     one.sandbox.assert_resolves(RESOLVER, "one", &one.addresses());
     host.gc(&web.dns).succeeds_silently();
     assert_eq!(host.list_directory(DIRECTORY), [""; 0]);
-    assert_eq!(servers(&host), [0; 0]);
+    assert_no_server(&host);
 }

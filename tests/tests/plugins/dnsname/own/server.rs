@@ -12,8 +12,9 @@ pub(super) fn kill_servers(host: &Host) {
     assert_no_server(host);
 }
 
+/// Waits until the resolver has exited. It responds to the last DEL or GC first, which do not wait for its exit.
 #[track_caller]
-fn assert_no_server(host: &Host) {
+pub(super) fn assert_no_server(host: &Host) {
     eventually("no resolver runs", || if servers(host).is_empty() { Ok(()) } else { Err(String::new()) });
 }
 
