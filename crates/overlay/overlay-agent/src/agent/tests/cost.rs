@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{SECOND, VNI, connect};
 use crate::agent::simulation::{Simulation, container_address, container_id, network_name, simulate};
 
-const HOSTS: usize = 300;
+/// The simulation's time grows at least with the square of this number. 300 hosts need over 24 minutes and 13 GB.
+const HOSTS: usize = 100;
 const CONTAINERS: u16 = 50;
 /// How many new containers are measured together. One would be lost in the variation of the idle CPU time.
 const CHANGES: u16 = 900;
