@@ -229,22 +229,29 @@ fn chains(port: u16) -> Vec<Chain> {
         Rule::default()
             .l4proto(protocol.number())
             .set_port(protocol, Selector::DPORT, port)
-            .comment("port of cnm-resolver")
+            .comment("redirect the query to cnm-resolver's port")
     });
     let queries = Family::BOTH.map(|family| {
-        to_gateway(Rule::default(), family).verdict(Verdict::Goto(SELECT_SERVER.into())).comment("to a gateway")
+        to_gateway(Rule::default(), family)
+            .verdict(Verdict::Goto(SELECT_SERVER.into()))
+            .comment("choose the DNS server for a query to a network's gateway")
     });
     // The resolver identifies a container by its source address, so drop queries that fail the reverse path check. Only
     // UDP needs this check: a TCP connection cannot be opened from a forged address.
     let forged = Family::BOTH.map(|family| {
         let query = to_gateway(Rule::default().port(Protocol::Udp, Selector::DPORT, DNS_PORT), family);
-        query.not_by_reverse_path().verdict(Verdict::Drop).comment("the resolver knows containers by their address")
+        query
+            .not_by_reverse_path()
+            .verdict(Verdict::Drop)
+            .comment("drop queries from a forged address, by which cnm-resolver would identify the container")
     });
     let responses = Family::BOTH.into_iter().flat_map(|family| {
         PROTOCOLS.map(|protocol| {
             let response = Rule::default().port(protocol, Selector::SPORT, port).family(family);
             let response = response.lookup(&[Selector::saddr(family)], of_family(&GATEWAYS, family));
-            response.set_port(protocol, Selector::SPORT, DNS_PORT).comment("a response of cnm-resolver")
+            response
+                .set_port(protocol, Selector::SPORT, DNS_PORT)
+                .comment("give a response of cnm-resolver the source port 53")
         })
     });
 
@@ -276,17 +283,22 @@ fn select_server_rules(port: u16) -> Vec<Rule> {
     let mut rules = Vec::new();
     for protocol in PROTOCOLS {
         rules.push(
-            Rule::default().port(protocol, Selector::DPORT, port).verdict(Verdict::Drop).comment("only by port 53"),
+            Rule::default()
+                .port(protocol, Selector::DPORT, port)
+                .verdict(Verdict::Drop)
+                .comment("clients must reach cnm-resolver through port 53"),
         );
     }
     let other_port = Rule::default().differs(Selector::DPORT, DNS_PORT.to_be_bytes());
-    rules.push(other_port.verdict(Verdict::Accept).comment("no DNS query"));
+    rules.push(other_port.verdict(Verdict::Accept).comment("skip packets other than DNS queries"));
 
     let to_resolver = Verdict::Goto(TO_RESOLVER.into());
     for family in Family::BOTH {
         let addresses = [Selector::saddr(family), Selector::daddr(family)];
         let of_container = Rule::default().family(family).lookup(&addresses, of_family(&CONTAINERS, family));
-        rules.push(of_container.verdict(to_resolver.clone()).comment("a container of the network"));
+        rules.push(
+            of_container.verdict(to_resolver.clone()).comment("the network's local containers always get cnm-resolver"),
+        );
     }
     // The expression `socket transparent` serves as the test for another server on port 53, because it can match only
     // if a local socket would receive the packet. The expression's value, the socket's `IP_TRANSPARENT` option, is
@@ -296,9 +308,16 @@ fn select_server_rules(port: u16) -> Vec<Rule> {
             Expression::SocketTransparent,
             Expression::Compare { operator: Operator::Equal, bytes: vec![is_transparent] },
         ];
-        rules.push(Rule::default().then(socket).verdict(Verdict::Accept).comment("another DNS server listens"));
+        rules.push(
+            Rule::default()
+                .then(socket)
+                .verdict(Verdict::Accept)
+                .comment("leave other clients to another DNS server, if one listens on port 53"),
+        );
     }
-    rules.push(Rule::default().verdict(to_resolver).comment("the host, or a container on another host"));
+    rules.push(
+        Rule::default().verdict(to_resolver).comment("cnm-resolver answers the host, and containers on other hosts"),
+    );
     rules
 }
 
@@ -306,7 +325,7 @@ fn select_server_rules(port: u16) -> Vec<Rule> {
 /// lets traffic other than DNS skip the remaining rules.
 fn accept_other_ports(selector: Selector, ports: &[u16]) -> Rule {
     let rule = ports.iter().fold(Rule::default(), |rule, port| rule.differs(selector, port.to_be_bytes()));
-    rule.verdict(Verdict::Accept).comment("no DNS")
+    rule.verdict(Verdict::Accept).comment("skip packets other than DNS")
 }
 
 /// Appends `ip daddr @gateways4`, or the same for IPv6.

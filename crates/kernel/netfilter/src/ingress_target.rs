@@ -56,7 +56,7 @@ fn rules(target: &IngressTarget) -> impl Iterator<Item = Rule> {
             .iifname(&target.link)
             .daddr(ingress_addresses(family))
             .then([Expression::Immediate(address), Expression::DnatAddress { family }])
-            .comment("the address by which another host sends packets to this container")
+            .comment("translate an ingress address, which another host uses, to this container's address")
     })
 }
 

@@ -208,7 +208,7 @@ impl PodRules {
             let foreign =
                 Rule::default().family(family).address(Selector::saddr(family), *pod_cidr, Operator::NotEqual);
             let translated = foreign.then([Expression::Immediate(octets(gateway)), Expression::Snat { family }]);
-            Some(translated.comment(&format!("replies must come back to this node: {gateway}")))
+            Some(translated.comment(&format!("use the source {gateway}, so that responses return through this node")))
         });
         // Other nodes trust VXLAN packets that have this node's source address. If a pod crafts a VXLAN packet, another
         // program's source NAT (priority 100) could give it that address. So the chain `postrouting` runs earlier, at
@@ -259,8 +259,11 @@ impl PodRules {
     fn drop_clear_text(&self, interface: Selector, match_address: fn(Rule, IpNet) -> Rule) -> Vec<Rule> {
         // The kernel compares only the bytes of `POD_LINK_PREFIX`, without a terminating NUL. So the rule matches
         // `veth*`.
-        let mut rules = vec![leave_chain(Rule::default().is(interface, POD_LINK_PREFIX), "a pod of this node")];
-        for (name, reason) in [(self.tunnel, "encrypted"), ("lo", "this node")] {
+        let mut rules =
+            vec![leave_chain(Rule::default().is(interface, POD_LINK_PREFIX), "allow the traffic of this node's pods")];
+        for (name, reason) in
+            [(self.tunnel, "allow traffic in the encrypted tunnel"), ("lo", "allow this node's own traffic")]
+        {
             rules.push(leave_chain(Rule::default().is(interface, Key::default().ifname(name).into_bytes()), reason));
         }
         for subnet in &self.encrypted {
@@ -276,12 +279,13 @@ impl PodRules {
         if let Some(vxlan) = &self.vxlan {
             let forwarded =
                 vxlan.match_node_destination(vxlan.match_vxlan_port()).saddr_not_local().verdict(Verdict::Drop);
-            rules.push(forwarded.comment("after masquerading, they would seem to come from this node"));
+            rules
+                .push(forwarded.comment("do not forward VXLAN packets to nodes: masquerading would make them trusted"));
         }
 
         // Skip the packets that kube-proxy has marked. kube-proxy's own rules masquerade them and clear the mark.
         let marked = Rule::default().has_all_bits(Selector::MARK, KUBE_PROXY_MARK.to_ne_bytes().to_vec());
-        rules.push(leave_chain(marked, "kube-proxy masquerades it, and removes its mark"));
+        rules.push(leave_chain(marked, "skip packets that kube-proxy has marked for its own masquerading"));
         rules.extend(self.match_pod_destinations(&Verdict::Goto(TO_PODS_CHAIN.into())));
         rules
     }
@@ -292,18 +296,19 @@ impl PodRules {
         let to_pods = |rule: Rule, reason: &str| rule.verdict(verdict.clone()).comment(reason);
 
         let mut rules = Vec::new();
-        rules.extend(
-            self.pod_cidrs
-                .iter()
-                .map(|pod_cidr| leave_chain(Rule::default().daddr(*pod_cidr), "to a pod of this node")),
-        );
-        rules.push(to_pods(Rule::default().oifname(self.tunnel), &format!("through {}", self.tunnel)));
+        rules.extend(self.pod_cidrs.iter().map(|pod_cidr| {
+            leave_chain(Rule::default().daddr(*pod_cidr), "keep the source address of packets to this node's pods")
+        }));
+        rules.push(to_pods(
+            Rule::default().oifname(self.tunnel),
+            &format!("packets to other nodes' pods, through {}", self.tunnel),
+        ));
         // A set holds only the network addresses of subnets, so mask the destination address before the lookup.
         rules.extend(self.direct_masks.iter().map(|mask| {
             let family = Family::of(mask.addr());
             let load = Expression::Load(Selector::daddr(family), FIRST_REGISTER);
             let lookup = [load, Expression::Mask(octets(mask.netmask())), Expression::Lookup(direct_set(*mask))];
-            to_pods(Rule::default().family(family).then(lookup), "by a direct route")
+            to_pods(Rule::default().family(family).then(lookup), "packets to other nodes' pods, by a direct route")
         }));
         rules
     }
@@ -311,13 +316,17 @@ impl PodRules {
     /// Returns the rules that masquerade the pods' packets, except to other pods and to the `unmasqueraded` subnets.
     fn masquerading_rules(&self) -> Vec<Rule> {
         let mut rules = self.match_pod_destinations(&Verdict::Return);
-        let exempt = |subnet: &IpNet| leave_chain(Rule::default().daddr(*subnet), &format!("{subnet} is exempt"));
+        let exempt = |subnet: &IpNet| {
+            leave_chain(Rule::default().daddr(*subnet), &format!("do not masquerade packets to {subnet}"))
+        };
         rules.extend(self.unmasqueraded.iter().map(exempt));
         // Choose the source ports at random. Otherwise simultaneous connections of two pods can get the same port, and
         // lose a packet.
         let masquerade = |pod_cidr: &IpNet| Rule::default().saddr(*pod_cidr).then([Expression::MasqueradeRandomly]);
         rules.extend(
-            self.pod_cidrs.iter().map(|pod_cidr| masquerade(pod_cidr).comment("others see the node's address")),
+            self.pod_cidrs
+                .iter()
+                .map(|pod_cidr| masquerade(pod_cidr).comment("give packets that leave the cluster the node's address")),
         );
         rules
     }
@@ -352,23 +361,26 @@ impl Vtep {
         // - cnm's VXLAN filter is then in the input hook, where it does not see forwarded packets.
         // - The kernel's own check, which refuses to forward packets with a local source address, exists only for IPv4.
         if self.is_used || !family.is_v6() {
-            let reason = format!("from a node to {} on {}", self.address, self.uplink);
+            let reason = format!("allow VXLAN packets from a node to {} on {}", self.address, self.uplink);
             rules.push(from_node().iifname(&self.uplink).verdict(Verdict::Accept).comment(&reason));
         }
         if self.is_used {
             // A node's VXLAN packets may also arrive on an interface other than the uplink. Accept them if the route
             // back to that node goes through the same interface (reverse path check).
-            let reason = "from a node, by the interface of its route";
+            let reason = "allow VXLAN packets from a node, if the route to it uses this interface";
             rules.push(from_node().by_reverse_path().verdict(Verdict::Accept).comment(reason));
         }
         rules.extend([
             // Drop all other VXLAN packets to this node. Otherwise any sender could inject packets into the tunnel.
-            Rule::default().daddr_local().verdict(Verdict::Drop).comment("others would send packets into the tunnel"),
+            Rule::default()
+                .daddr_local()
+                .verdict(Verdict::Drop)
+                .comment("drop VXLAN packets of unknown senders, which would inject packets into the tunnel"),
             // Drop the VXLAN packets that this node would forward to another node. A pod could have given them this
             // node's source address, which the other node trusts.
             self.match_node_destination(Rule::default())
                 .verdict(Verdict::Drop)
-                .comment("a pod may forge the address of this node"),
+                .comment("do not forward VXLAN packets to nodes: a pod may forge this node's address"),
         ]);
         rules
     }

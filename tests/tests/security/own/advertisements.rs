@@ -1,5 +1,5 @@
-//! Router advertisements from containers must not reach other containers. The host still accepts its own router's
-//! advertisements.
+//! Router advertisements from containers must reach neither other containers nor the host. The host still accepts its
+//! own router's advertisements.
 
 use std::net::Ipv6Addr;
 
@@ -47,6 +47,34 @@ fn bridge_networks_drop_router_advertisements_of_containers() {
 fn overlays_drop_router_advertisements_of_containers() {
     let conf = Conf::new("vxlan-overlay", "blue").version("1.1.0").with("vni", 42).with("local", "127.0.0.1");
     assert_only_lan_router_accepted(&conf.with("mtu", 1450).subnet("10.1.2.0/24"), "ov42");
+}
+
+/// The sysctl `accept_ra=0` of cnm's bridge is no protection against a program that reads the advertisements itself.
+#[test]
+fn a_host_that_accepts_advertisements_gets_none_from_containers() {
+    for is_foreign_bridge in [false, true] {
+        let host = Host::new();
+        if is_foreign_bridge {
+            host.run("ip link add br-web up type bridge");
+        }
+        let conf = Conf::bridge("web").subnet("10.1.2.0/24");
+        let (attacker, _) = host.attach(&conf, "attacker");
+        let lan = host.sandbox("lan");
+        host.run("ip link add uplink up type veth peer name eth0 netns lan");
+        if is_foreign_bridge {
+            host.run("ip link set uplink master br-web");
+        }
+        host.run("sysctl -w net.ipv6.conf.br-web.accept_ra=2");
+        lan.run("ip link set eth0 up");
+
+        advertise(&attacker, FROM_CONTAINER);
+        advertise(&lan, FROM_LAN);
+        eventually("the host accepts the advertisement of the LAN's router", || {
+            let addresses = host.run("ip -6 -o address show scope global");
+            if addresses.contains("fd00:600d:") { Ok(()) } else { Err(addresses) }
+        });
+        assert_eq!(host.run("ip -6 address show to fd00:bad::/64"), "", "foreign bridge: {is_foreign_bridge}");
+    }
 }
 
 /// At boot, a container may start before the host has received its first advertisement. The container enables

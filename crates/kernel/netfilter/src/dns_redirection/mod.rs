@@ -128,7 +128,7 @@ impl DnsRedirection {
         if self.method.is_some() {
             steps.push(Step::DeleteTable(TABLE));
         }
-        steps.push(Step::AddTable(TABLE, "DNS questions are answered by cnm-resolver"));
+        steps.push(Step::AddTable(TABLE, "redirects DNS queries to cnm-resolver"));
         steps.extend([Step::AddSet(&SOCKETS4), Step::AddSet(&SOCKETS6)]);
         steps.extend(chains.iter().flat_map(Chain::create));
         steps.extend(wanted.into_iter().map(Step::AddElement));
@@ -211,7 +211,7 @@ fn chains(method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {
             .family(family)
             .lookup(&[Selector::daddr(family), Selector::L4PROTO, Selector::DPORT], map)
             .then([Expression::Dnat { family }])
-            .comment("to the resolver's socket in this sandbox")
+            .comment("redirect a DNS query to cnm-resolver's socket in this container")
     };
     // The first chain that redirects a connection wins, so run before the NAT chains of iptables (-100).
     let hook = Hook::nat(HookPoint::Output, -101);

@@ -65,7 +65,8 @@ pub(super) fn chains(targets: &DnsTargets) -> Vec<Chain> {
 fn query_rule(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
     let rule = Rule::default().daddr(address.into()).port(protocol, Selector::DPORT, DNS_PORT);
     let rule = rule.set_address(Selector::daddr(Family::of(address)), socket.ip());
-    rule.set_port(protocol, Selector::DPORT, socket.port()).comment("to the resolver's socket in this sandbox")
+    rule.set_port(protocol, Selector::DPORT, socket.port())
+        .comment("redirect a DNS query to cnm-resolver's socket in this container")
 }
 
 /// Returns the rule that changes a response's source from the resolver's `socket` to `address:53`. A client accepts a
@@ -73,7 +74,8 @@ fn query_rule(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
 fn response_rule(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
     let rule = Rule::default().saddr(socket.ip().into()).port(protocol, Selector::SPORT, socket.port());
     let rule = rule.set_address(Selector::saddr(Family::of(address)), address);
-    rule.set_port(protocol, Selector::SPORT, DNS_PORT).comment("from the address that was asked")
+    rule.set_port(protocol, Selector::SPORT, DNS_PORT)
+        .comment("give a DNS response the address to which the query was sent")
 }
 
 /// Returns the rule that makes a UDP query fail at once, instead of timing out, while the resolver is not running.
@@ -106,5 +108,5 @@ fn port_unreachable_rule(address: IpAddr, socket: SocketAddr) -> Rule {
     let quoting_query = icmp_error.is(daddr, octets(socket.ip())).is(dport, socket.port().to_be_bytes());
     let restored =
         quoting_query.set(daddr, octets(address), CHECKSUM_OFFSET).set(dport, DNS_PORT.to_be_bytes(), CHECKSUM_OFFSET);
-    restored.comment("the resolver is not running")
+    restored.comment("let a DNS query fail at once while cnm-resolver is not running")
 }

@@ -136,7 +136,7 @@ impl HostFirewall {
         nft.get_or_insert_with(open).as_mut().map_err(|error| error.clone())
     }
 
-    /// COMPAT(0.2.0): converts cnm's nftables tables to the current chains and sets, if they were created by 0.2.0 or
+    /// COMPAT(0.4.0): converts cnm's nftables tables to the current chains and sets, if they were created by 0.4.0 or
     /// an earlier release. ADD, DEL and GC call this before they read the tables; CHECK does not.
     pub fn upgrade(&mut self) -> Result<(), KernelError> {
         // Opening the socket fills `self.layout_replies`.
@@ -172,7 +172,7 @@ impl HostFirewall {
             return programs::check(Family::V4);
         }
         self.required_nft()?;
-        if kernel_version().is_some_and(|version| version < OLDEST_KERNEL) {
+        if is_old_kernel() {
             let message = "kernel 5.8 or newer is needed; use the iptables backend";
             return Err(KernelError::other("use nftables", message));
         }
@@ -191,7 +191,8 @@ impl HostFirewall {
         intents: &[Intent],
         settings: Option<&FirewallSettings>,
     ) -> Result<(), KernelError> {
-        let mut required = RequiredObjects::for_intents(attachment, intents);
+        let mut required = RequiredObjects::for_intents(attachment, &without_own_bridges_on_old_kernel(intents));
+        required.lists_rules = self.has_differences;
         // On a kernel without nf_tables, omit the optional rule that drops router advertisements instead of failing.
         if self.nft()?.is_none() {
             required.remove_router_advertisements();
@@ -286,12 +287,12 @@ impl HostFirewall {
         attachment: &AttachmentId,
         intents: &[Intent],
     ) -> Result<(), KernelError> {
-        let required = RequiredObjects::filter_beside_iptables(attachment, intents);
-        let is_supported = kernel_version().is_none_or(|version| version >= OLDEST_KERNEL);
-        if !is_supported {
+        if is_old_kernel() {
             return Ok(());
         }
 
+        let mut required = RequiredObjects::filter_beside_iptables(attachment, intents);
+        required.lists_rules = self.has_differences;
         match self.required_nft().and_then(|nft| ruleset::install(nft, &required)) {
             Ok(findings) => self.remember_findings(findings),
             Err(error) if error.is_temporary() => return Err(error),
@@ -350,6 +351,24 @@ pub(crate) fn explain_missing_feature(error: KernelError, nft: &mut Nft) -> Kern
         ENOENT => modules::check_available(nft).err().unwrap_or(error),
         _ => error,
     }
+}
+
+/// Returns a copy of `intents`. On an old kernel, which may lack `meta iifkind`, the copy asks for the rule against
+/// router advertisements that works on any bridge.
+fn without_own_bridges_on_old_kernel(intents: &[Intent]) -> Vec<Intent> {
+    let mut intents = intents.to_vec();
+    for intent in &mut intents {
+        if let Intent::DropRouterAdvertisements { own_bridge } = intent
+            && is_old_kernel()
+        {
+            *own_bridge = None;
+        }
+    }
+    intents
+}
+
+fn is_old_kernel() -> bool {
+    kernel_version().is_some_and(|version| version < OLDEST_KERNEL)
 }
 
 /// Returns the version of the running kernel: major, minor.

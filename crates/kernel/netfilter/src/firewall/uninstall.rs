@@ -4,7 +4,7 @@ use model::KernelError;
 
 use super::host::{ADMIN_CHAIN, HostFirewall};
 use crate::iptables::unused;
-use crate::nftables::definition::{BRIDGE, INET};
+use crate::nftables::definition::{INET, TABLES};
 use crate::nftables::features::forward_filter::ADMIN;
 use crate::wire::{Request, Step};
 
@@ -21,14 +21,13 @@ impl HostFirewall {
         // `None` means that this kernel has no nf_tables, so there are no tables to delete.
         let Some(nft) = self.nft()? else { return Ok(true) };
 
-        let view = nft.ask(&[Request::Table(INET), Request::Table(BRIDGE), Request::Chain(INET, ADMIN)])?;
-        let has_admin_rules = view.replies[2].exists() && !nft.rules(INET, ADMIN)?.is_empty();
+        let has_admin_rules = !nft.rules(INET, ADMIN)?.is_empty();
         let mut steps = Vec::new();
-        if view.replies[0].exists() && !has_admin_rules {
-            steps.push(Step::DeleteTable(INET));
-        }
-        if view.replies[1].exists() {
-            steps.push(Step::DeleteTable(BRIDGE));
+        for (table, reply) in TABLES.into_iter().zip(nft.ask(&TABLES.map(Request::Table))?.replies) {
+            let is_kept = table == INET && has_admin_rules;
+            if reply.exists() && !is_kept {
+                steps.push(Step::DeleteTable(table));
+            }
         }
         if !steps.is_empty() {
             nft.commit(&steps)?;

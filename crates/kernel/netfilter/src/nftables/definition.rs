@@ -16,32 +16,38 @@
 use ipnet::IpNet;
 use model::{AttachmentId, KernelNames, OwnerTag};
 
+use crate::nftables::former_comments::former_comment;
 use crate::wire::{DataType, Element, Hook, Key, Reply, Rule, Set, Step, Table, TableFamily, Value, Verdict};
 
 /// cnm's table for IP packets.
 pub(crate) const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
 /// cnm's table for bridged frames.
 pub(crate) const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm" };
+/// cnm's table for rules that IPv4 packets need not pass.
+pub(crate) const IP6: Table = Table { family: TableFamily::Ipv6, name: "cnm" };
+/// All tables that have a layout version.
+pub(crate) const TABLES: [Table; 3] = [INET, BRIDGE, IP6];
 /// The version of the layout: the chains, sets and rules in cnm's tables. Each table stores it as the name of an empty
 /// chain, because a table's comment cannot be changed.
 ///
 /// Any change of a chain, a set or a rule needs a new number. Otherwise hosts with running containers keep the old
 /// rules. If the change affects what `overlay-agent` writes, also increase [`model::FIREWALL_LAYOUT`].
-pub(crate) const VERSION: &str = "layout-4";
-/// COMPAT(0.2.0): the names of the empty chains that cnm 0.1.0 and 0.2.0 expect in cnm's tables.
+pub(crate) const VERSION: &str = "layout-5";
+/// COMPAT(0.4.0): the names of the empty chains that cnm 0.1.0 to 0.4.0 expect in cnm's tables.
 ///
 /// Each release looks for an empty chain that is named after its own layout version ([`VERSION`]). If that chain is
-/// missing, the release considers the table outdated, and replaces it. 0.1.0 and 0.2.0 can work with the current
+/// missing, the release considers the table outdated, and replaces it. These releases can work with the current
 /// tables, so the tables contain their chains, too.
-pub(super) const COMPATIBLE_VERSIONS: [&str; 2] = ["layout-2", "layout-3"];
-/// The comment on the tables `inet cnm` and `bridge cnm`.
+pub(super) const COMPATIBLE_VERSIONS: [&str; 3] = ["layout-2", "layout-3", "layout-4"];
+/// The comment on each of [`TABLES`].
 pub(super) const TABLE_COMMENT: &str = "container networks; made by cnm 0.4.0 or newer";
 
 /// Returns the steps that create one of cnm's tables with its version markers: one empty chain for [`VERSION`], and one
 /// for each of [`COMPATIBLE_VERSIONS`].
 pub(super) fn create_versioned_table(table: Table) -> impl Iterator<Item = Step> {
-    let chains =
-        COMPATIBLE_VERSIONS.into_iter().chain([VERSION]).map(move |name| Step::EnsureChain(table, name.into()));
+    // Earlier releases do not know the table `ip6 cnm`.
+    let compatible: &[&str] = if table == IP6 { &[] } else { &COMPATIBLE_VERSIONS };
+    let chains = compatible.iter().chain(&[VERSION]).map(move |name| Step::EnsureChain(table, (*name).into()));
     std::iter::once(Step::AddTable(table, TABLE_COMMENT)).chain(chains)
 }
 
@@ -85,7 +91,15 @@ impl Chain {
 
     /// Returns the steps that add the rules to the empty chain.
     pub(crate) fn add_rules(&self) -> impl Iterator<Item = Step> {
-        self.rules.iter().map(|rule| Step::AddRule(self.table, self.name.clone(), rule.clone()))
+        self.rules.iter().cloned().map(|mut rule| {
+            rule.former_comment = former_comment(&rule.comment);
+            Step::AddRule(self.table, self.name.clone(), rule)
+        })
+    }
+
+    /// Returns the steps that replace all rules of the existing chain.
+    pub(crate) fn replace_rules(&self) -> impl Iterator<Item = Step> {
+        std::iter::once(Step::FlushChain(self.table, self.name.clone())).chain(self.add_rules())
     }
 }
 

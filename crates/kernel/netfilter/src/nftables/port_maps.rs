@@ -128,9 +128,12 @@ pub(crate) static BASE: Base = Base {
         let jump = |reason| Rule::default().daddr_local().verdict(Verdict::Jump(PUBLISH.into())).comment(reason);
 
         // Label the connection before DNAT. The chain `publish-postrouting` masquerades only labelled connections.
-        let label = Rule::default().set_label(TO_HOST_LABEL).comment("for publish-postrouting");
-        let conditional =
-            Rule::default().verdict(Verdict::Jump(CONDITIONAL_CHAIN.into())).comment("ports with conditions");
+        let label = Rule::default()
+            .set_label(TO_HOST_LABEL)
+            .comment("label connections to the host's addresses, which publish-postrouting may masquerade");
+        let conditional = Rule::default()
+            .verdict(Verdict::Jump(CONDITIONAL_CHAIN.into()))
+            .comment("redirect ingress ports, and published ports with conditions");
         let rules = [vec![label, conditional], dnat_rules(Family::V4), dnat_rules(Family::V6)].concat();
 
         vec![
@@ -140,12 +143,12 @@ pub(crate) static BASE: Base = Base {
             Chain::with_hook(
                 "publish-prerouting",
                 Hook::nat(HookPoint::Prerouting, -99),
-                vec![jump("from others to an address of the host")],
+                vec![jump("look up published ports for connections to an address of the host")],
             ),
             Chain::with_hook(
                 "publish-output",
                 Hook::nat(HookPoint::Output, -99),
-                vec![jump("from the host to its own address")],
+                vec![jump("look up published ports for the host's connections to its own addresses")],
             ),
             // Runs before `ipmasq-postrouting`, because only the first source NAT of a connection counts.
             Chain::with_hook("publish-postrouting", Hook::nat(HookPoint::Postrouting, 99), masquerade_rules()),
@@ -172,7 +175,7 @@ const fn key_fields(interface: Selector, family: Family) -> [Selector; 4] {
 
 /// Returns the DNAT rules. The first match wins, so the most specific map comes first.
 fn dnat_rules(family: Family) -> Vec<Rule> {
-    const FROM_NETWORK: &str = "from another network of the container";
+    const FROM_NETWORK: &str = "redirect a published port to the container's address in the client's network";
     let maps = maps(family);
     let [interface, address, protocol, port] = key_fields(Selector::IIFNAME, family);
     let dnat = |key: &[Selector], map, reason| {
@@ -182,11 +185,11 @@ fn dnat_rules(family: Family) -> Vec<Rule> {
         // The input interface identifies the client's network (see `PortMaps::interface_ports`).
         dnat(&[interface, address, protocol, port], &maps.interface_host_ports, FROM_NETWORK),
         dnat(&[interface, protocol, port], &maps.interface_ports, FROM_NETWORK),
-        dnat(&[address, protocol, port], &maps.host_ports, "to a port with hostIP"),
+        dnat(&[address, protocol, port], &maps.host_ports, "redirect a port that is published at one address (hostIP)"),
         // Exempt addresses like 127.0.0.53 only after the look-ups for ports with a hostIP, so that a port can still be
         // published explicitly at such an address.
         loopback_exemption(family),
-        dnat(&[protocol, port], &maps.ports, "to a port of all addresses"),
+        dnat(&[protocol, port], &maps.ports, "redirect a port that is published at all addresses"),
     ]
 }
 
@@ -204,7 +207,7 @@ pub(super) fn loopback_exemption(family: Family) -> Rule {
             Operator::NotEqual,
         )
     };
-    rule.verdict(Verdict::Return).comment("other loopback addresses belong to programs of the host")
+    rule.verdict(Verdict::Return).comment("leave loopback addresses other than 127.0.0.1 to the host's programs")
 }
 
 /// Returns the rules that masquerade two kinds of connections to a published port:
@@ -220,32 +223,45 @@ fn masquerade_rules() -> Vec<Rule> {
         let output_key = key_fields(Selector::OIFNAME, family);
         let input_key = key_fields(Selector::IIFNAME, family);
         let hairpins = &maps(family).hairpins;
-        let redirected = || Rule::default().family(family).redirected().has_label(TO_HOST_LABEL);
+        let of_family = || Rule::default().family(family);
 
-        rules.push((redirected().lookup(&output_key, &maps(family).masqueraded), "masqAll"));
+        rules.push((
+            of_family().lookup(&output_key, &maps(family).masqueraded),
+            "masquerade every client of this published port (masqAll)",
+        ));
         // Packets from the container's own network arrive on the same interface through which the host reaches the
         // container, for example the network's bridge.
-        rules.push((redirected().lookup(&input_key, hairpins), "from the container's own network"));
+        rules.push((
+            of_family().lookup(&input_key, hairpins),
+            "masquerade clients in the container's network, so that responses pass the host (hairpin)",
+        ));
         // Masquerade connections from the container's own bridge if `bridge-nf-call-iptables` is on. Their packets are
         // then bridged after DNAT, and reach postrouting without an input interface (index 0), so a look-up by input
         // interface misses them. The host's own packets also have the index 0; `saddr_not_local` excludes them.
-        let bridged = redirected().is(Selector::IIF, [0; 4]).saddr_not_local();
+        let bridged = of_family().is(Selector::IIF, [0; 4]).saddr_not_local();
         rules.push((
             bridged.lookup(&output_key, hairpins),
-            "the same with bridge-nf-call-iptables, which hides the interface",
+            "masquerade hairpin clients whose interface bridge-nf-call-iptables hides",
         ));
         if !family.is_v6() {
             // Masquerade the host's own connections from 127.0.0.0/8, because the container cannot respond to such an
             // address. Only IPv4 needs this rule: the kernel never sends packets from ::1 to other interfaces.
-            let loopback = Rule::default().saddr(LOOPBACK).redirected().has_label(TO_HOST_LABEL);
-            rules.push((loopback.lookup(&output_key, hairpins), "from a loopback address of the host"));
+            let loopback = Rule::default().saddr(LOOPBACK);
+            rules.push((
+                loopback.lookup(&output_key, hairpins),
+                "masquerade clients at a loopback address, to which a container cannot respond",
+            ));
         }
     }
 
     // Let connections without DNAT leave the chain at its first rule, which saves them the look-ups.
-    let skip_unredirected =
-        Rule::default().not_redirected().verdict(Verdict::Return).comment("not to a published port");
-    let rules = rules.into_iter().map(|(rule, reason)| rule.then([Expression::Masquerade]).comment(reason));
+    let skip_unredirected = Rule::default()
+        .not_redirected()
+        .verdict(Verdict::Return)
+        .comment("skip connections that were not redirected to a published port");
+    // Compare the label last, because connections from other machines have it, too, and match no look-up.
+    let masquerade = |rule: Rule| rule.has_label(TO_HOST_LABEL).then([Expression::Masquerade]);
+    let rules = rules.into_iter().map(|(rule, reason)| masquerade(rule).comment(reason));
     std::iter::once(skip_unredirected).chain(rules).collect()
 }
 
@@ -269,7 +285,7 @@ fn input_rules() -> Vec<Rule> {
     let translated = Rule::default().daddr(LOOPBACK).translated().verdict(Verdict::Return);
     vec![
         drop_forged(Rule::default().saddr(LOOPBACK)),
-        translated.comment("NAT has set the address, for example in a response to 127.0.0.1"),
+        translated.comment("allow a loopback destination that NAT has set, as in a response to 127.0.0.1"),
         drop_forged(Rule::default().daddr(LOOPBACK)),
     ]
 }

@@ -19,20 +19,22 @@ use crate::nftables::{ingress, port_maps, vxlan};
 use crate::wire::{Element, Set};
 
 /// The base chains and sets of the firewall features.
-pub(super) static BASES: [&Base; 14] = [
+pub(super) static BASES: [&Base; 16] = [
     &masquerade::BASE,
     &isolation::BASE,
     &overlay::BASE,
     &forward_filter::MINIMAL_BASE,
+    &forward_filter::GATEWAY_MODE_BASE,
     &forward_filter::BASE,
     &ingress_policy::POLICY_BASE,
-    &gateway_mode::BASE,
     &port_maps::BASE,
     &ingress::BASE,
     &ingress::hosts::BASE,
     &ingress::LOCAL_PORTS_BASE,
     &vxlan::BASE,
-    &router_advertisements::BASE,
+    &router_advertisements::TO_PORTS,
+    &router_advertisements::TO_HOST,
+    &router_advertisements::TO_HOST_ON_OWN_BRIDGES,
     &spoof_check::BASE,
 ];
 
@@ -72,6 +74,10 @@ pub(super) fn endpoint_elements(attachment: &AttachmentId, intents: &[Intent]) -
     elements.flatten().collect()
 }
 
+fn contains_base(bases: &[&Base], base: &Base) -> bool {
+    bases.iter().any(|other| ptr::eq(*other, base))
+}
+
 /// The chains, sets and elements that must exist in cnm's tables to fulfil a plugin's intents.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RequiredObjects {
@@ -82,6 +88,9 @@ pub(crate) struct RequiredObjects {
     /// - Elements of the map `chain_users`.
     /// - Elements that belong to one endpoint, such as its permitted MAC address for `macspoofchk`.
     pub(crate) elements: Vec<Element>,
+    /// Whether to list the rules of each existing chain in order to find lost rules. A repair does that. ADD relies on
+    /// the chains' use counts, which is faster.
+    pub(crate) lists_rules: bool,
 }
 
 impl RequiredObjects {
@@ -125,7 +134,13 @@ impl RequiredObjects {
                 Intent::AcceptRouted(subnet) => {
                     required.add_network_chain(attachment, marker_chains::routed_chain(*subnet))
                 }
-                Intent::DropRouterAdvertisements => required.add_base(&router_advertisements::BASE),
+                Intent::DropRouterAdvertisements { own_bridge } => {
+                    required.add_base(&router_advertisements::TO_PORTS);
+                    required.add_base(match own_bridge {
+                        Some(_) => &router_advertisements::TO_HOST_ON_OWN_BRIDGES,
+                        None => &router_advertisements::TO_HOST,
+                    });
+                }
                 Intent::SpoofCheck { .. } => {
                     required.add_base(&spoof_check::BASE);
                     required.elements.extend(endpoint_elements(attachment, std::slice::from_ref(intent)));
@@ -152,11 +167,11 @@ impl RequiredObjects {
         }
     }
 
-    /// Stops requiring the chain that drops router advertisements, and returns whether the chain was required. Call
+    /// Stops requiring the chains that drop router advertisements, and returns whether they were required. Call
     /// this if the kernel lacks the nftables family `bridge`.
     pub(crate) fn remove_router_advertisements(&mut self) -> bool {
         let count = self.bases.len();
-        self.bases.retain(|base| !ptr::eq(*base, &router_advertisements::BASE));
+        self.bases.retain(|base| !contains_base(&router_advertisements::BASES, base));
         self.bases.len() < count
     }
 
@@ -172,13 +187,12 @@ impl RequiredObjects {
         if ptr::eq(base, &masquerade::BASE) || ptr::eq(base, &port_maps::BASE) {
             self.add_base(&forward_filter::BASE);
         }
-        if !self.bases.iter().any(|other| ptr::eq(*other, base)) {
+        if !contains_base(&self.bases, base) {
             self.bases.push(base);
         }
-        // `BASE` and `MINIMAL_BASE` both define the chain `firewall-forward`. If both are listed, keep only `BASE`,
-        // which has more rules.
-        if self.bases.iter().any(|other| ptr::eq(*other, &forward_filter::BASE)) {
-            self.bases.retain(|other| !ptr::eq(*other, &forward_filter::MINIMAL_BASE));
+        // All forms of the forward filter define the chain `firewall-forward`, so keep only the largest.
+        if let Some(largest) = forward_filter::FORMS.iter().rposition(|form| contains_base(&self.bases, form)) {
+            self.bases.retain(|other| !contains_base(&forward_filter::FORMS[..largest], other));
         }
     }
 

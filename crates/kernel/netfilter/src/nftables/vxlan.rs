@@ -39,7 +39,11 @@ pub(super) static BASE: Base = Base {
     empty_chains: &[DISPATCH_CHAIN],
     chains: || {
         let rule = Rule::default().l4proto(Protocol::Udp.number()).verdict(Verdict::Jump(DISPATCH_CHAIN.into()));
-        vec![Chain::with_hook("vxlan-prerouting", Hook::RAW, vec![rule.comment("VXLAN packets to this host")])]
+        vec![Chain::with_hook(
+            "vxlan-prerouting",
+            Hook::RAW,
+            vec![rule.comment("check the sender of UDP packets that belong to an overlay (VXLAN)")],
+        )]
     },
 };
 
@@ -105,28 +109,41 @@ impl Overlay {
         let accepted = [
             // Guard against forged source addresses with a reverse path check: the route back to the sender must use
             // the interface on which the packet has arrived.
-            (from_host(Family::V4, hosts4).by_reverse_path(), "from a host of the overlay"),
+            (
+                from_host(Family::V4, hosts4).by_reverse_path(),
+                "allow a known host of the overlay, if the route to it uses this interface",
+            ),
             // Skip the reverse path check for IPv6 packets that arrive on the underlay interface. The kernel allocates
             // memory for each IPv6 route look-up, so the check would cost a tenth of the throughput.
             (
                 from_host(Family::V6, hosts6).lookup(&[Selector::IIFNAME], underlays6),
-                "from a host of the overlay, by the usual interface",
+                "allow a known host of the overlay on the underlay interface",
             ),
-            (from_host(Family::V6, hosts6).by_reverse_path(), "from a host of the overlay"),
-            (Rule::default().lookup(&[Selector::IIFNAME], devices), "from any host behind the interface"),
+            (
+                from_host(Family::V6, hosts6).by_reverse_path(),
+                "allow a known host of the overlay, if the route to it uses this interface",
+            ),
+            (
+                Rule::default().lookup(&[Selector::IIFNAME], devices),
+                "allow any sender on an interface that the overlay trusts",
+            ),
         ];
 
         let mut rules = accepted.map(|(rule, reason)| rule.verdict(Verdict::Return).comment(reason)).to_vec();
         // The remaining packets are not from an allowed sender. Drop them if they are addressed to this host, because
         // they would inject frames into the overlay.
         let to_this_host = Rule::default().daddr_local().verdict(Verdict::Drop);
-        rules.push(to_this_host.comment("others would send frames into the overlay"));
+        rules.push(
+            to_this_host.comment("drop VXLAN packets of unknown senders, which would inject frames into the overlay"),
+        );
         // Drop the VXLAN packets that this host would forward to the overlay's other hosts, for example from a
         // container. Masquerading would give them this host's address, which the other hosts trust.
         for (family, set) in [(Family::V4, hosts4), (Family::V6, hosts6)] {
             let to_host = Rule::default().family(family).lookup(&[Selector::daddr(family)], set);
             rules.push(
-                to_host.verdict(Verdict::Drop).comment("after masquerading, they would seem to come from this host"),
+                to_host
+                    .verdict(Verdict::Drop)
+                    .comment("do not forward VXLAN packets to known hosts: masquerading would make them trusted"),
             );
         }
         Chain { table: INET, name: format!("vxlan-{}-{}", self.port, self.vni), hook: None, rules }
@@ -146,8 +163,8 @@ impl Overlay {
     pub(super) fn create(self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
         let chain = self.chain();
         let mut steps: Vec<Step> = Senders::of(self).sets().map(Step::AddSet).into();
-        steps.extend([Step::EnsureChain(INET, chain.name.clone()), Step::FlushChain(INET, chain.name.clone())]);
-        steps.extend(chain.add_rules());
+        steps.push(Step::EnsureChain(INET, chain.name.clone()));
+        steps.extend(chain.replace_rules());
         if !nft.rules(INET, DISPATCH_CHAIN)?.iter().any(|rule| rule.target() == Some(&chain.name)) {
             steps.push(Step::AddRule(INET, DISPATCH_CHAIN.into(), self.jump()));
         }

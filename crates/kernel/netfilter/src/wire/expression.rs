@@ -60,7 +60,7 @@ pub(crate) enum Selector {
 impl Selector {
     /// `meta protocol`: the frame's EtherType, such as IPv4 or ARP.
     pub(crate) const PROTOCOL: Self = Self::Meta(1);
-    pub(crate) const MARK: Self = Self::Meta(3);
+    pub(crate) const MARK: Self = Self::Meta(NFT_META_MARK);
     pub(crate) const IIF: Self = Self::Meta(4);
     pub(crate) const IIFNAME: Self = Self::Meta(6);
     pub(crate) const OIFNAME: Self = Self::Meta(7);
@@ -68,6 +68,8 @@ impl Selector {
     pub(crate) const L4PROTO: Self = Self::Meta(16);
     pub(crate) const IIFGROUP: Self = Self::Meta(21);
     pub(crate) const OIFGROUP: Self = Self::Meta(22);
+    /// `meta iifkind`: the type of the input interface, such as `bridge`.
+    pub(crate) const IIFKIND: Self = Self::Meta(26);
     pub(crate) const CT_STATE: Self = Self::Ct(0);
     pub(crate) const CT_DIRECTION: Self = Self::Ct(1);
     pub(crate) const CT_STATUS: Self = Self::Ct(2);
@@ -150,6 +152,8 @@ pub(crate) enum Expression {
     /// Sets conntrack labels on the packet's connection: `ct label set`. The first register holds the labels as a
     /// bitmask.
     SetLabels,
+    /// `meta mark set`, with the value in the first register.
+    SetMark,
     /// `meta nftrace set`, with the value in the first register.
     SetTrace,
     Verdict(Verdict),
@@ -194,7 +198,7 @@ impl Expression {
     /// Returns the kernel's name for this type of expression (`NFTA_EXPR_NAME`).
     pub(super) const fn name(&self) -> &'static str {
         match self {
-            Self::Load(Selector::Meta(_), _) | Self::SetTrace => "meta",
+            Self::Load(Selector::Meta(_), _) | Self::SetMark | Self::SetTrace => "meta",
             Self::Load(Selector::Ct(_) | Selector::CtOriginal(_), _) | Self::SetLabels => "ct",
             Self::Load(Selector::Payload { .. }, _) | Self::SetPayload { .. } => "payload",
             Self::SocketTransparent => "socket",
@@ -348,6 +352,7 @@ impl Expression {
                 data.nest(NFTA_IMMEDIATE_DATA, |value| value.attribute(NFTA_DATA_VALUE, bytes));
             }
             Self::SetLabels => write_numbers(&[(NFTA_CT_KEY, NFT_CT_LABELS), (NFTA_CT_SREG, FIRST_REGISTER)]),
+            Self::SetMark => write_numbers(&[(NFTA_META_KEY, NFT_META_MARK), (NFTA_META_SREG, FIRST_REGISTER)]),
             Self::SetTrace => write_numbers(&[(NFTA_META_KEY, NFT_META_NFTRACE), (NFTA_META_SREG, FIRST_REGISTER)]),
             Self::Verdict(verdict) => {
                 write_numbers(&[(NFTA_IMMEDIATE_DREG, NFT_REG_VERDICT)]);

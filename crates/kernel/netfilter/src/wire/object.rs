@@ -207,16 +207,17 @@ pub(super) fn comment_data(comment: &str) -> Vec<u8> {
 pub(super) const WRITER_MARK: u8 = 0xc3;
 
 /// Returns the value with the type `wanted` from an nftables object's user data, which is a list of type-length-value
-/// entries.
+/// entries. As in nft(8), the last entry of a type counts.
 pub(super) fn find_user_data(mut data: &[u8], wanted: u8) -> Option<&[u8]> {
+    let mut found = None;
     while let [kind, length, rest @ ..] = data {
-        let (value, others) = rest.split_at_checked(usize::from(*length))?;
+        let Some((value, others)) = rest.split_at_checked(usize::from(*length)) else { break };
         if *kind == wanted {
-            return Some(value);
+            found = Some(value);
         }
         data = others;
     }
-    None
+    found
 }
 
 /// Reads the comment in the user data of a rule or element.

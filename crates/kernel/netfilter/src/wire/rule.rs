@@ -21,6 +21,8 @@ pub(crate) struct Rule {
     /// The rule's comment, which `nft list` shows. It says why the rule exists, in at most 128 bytes. Empty if the rule
     /// has no comment.
     pub(crate) comment: String,
+    /// COMPAT(0.4.0): a second comment, which only earlier releases read (see `nftables::former_comments`).
+    pub(crate) former_comment: Option<&'static str>,
     /// The transport protocol (`-p` in iptables).
     protocol: Option<u8>,
 }
@@ -188,6 +190,12 @@ impl Rule {
         self.has_any_bit(Selector::CT_STATE, ESTABLISHED_RELATED.to_ne_bytes().to_vec())
     }
 
+    /// `ct state invalid,new,untracked`.
+    pub(crate) fn not_established(self) -> Self {
+        const INVALID_NEW_UNTRACKED: u32 = 1 | 8 | 64;
+        self.has_any_bit(Selector::CT_STATE, INVALID_NEW_UNTRACKED.to_ne_bytes().to_vec())
+    }
+
     /// `ct state new`.
     pub(crate) fn new_connection(self) -> Self {
         const NEW: u32 = 8;
@@ -313,7 +321,8 @@ impl Rule {
             });
         }
         if !self.comment.is_empty() {
-            batch.attribute(NFTA_RULE_USERDATA, &comment_data(&self.comment));
+            let former_comment = self.former_comment.map(comment_data).unwrap_or_default();
+            batch.attribute(NFTA_RULE_USERDATA, &[former_comment, comment_data(&self.comment)].concat());
         }
     }
 }

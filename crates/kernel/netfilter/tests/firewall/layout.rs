@@ -37,7 +37,7 @@ fn all_endpoints() -> Vec<(AttachmentId, Vec<Intent>)> {
     let web = vec![
         masquerade_on("cni0", "10.1.2.3/24"),
         masquerade_on("cni0", "fd00:1::3/64"),
-        Intent::DropRouterAdvertisements,
+        Intent::DropRouterAdvertisements { own_bridge: None },
         spoof("veth3", "02:00:00:00:00:03"),
         forward(3, ForwardingBackend::Nftables, Ingress::SameBridge, true),
         publish("10.1.2.3/24", "cni0", &["8080/tcp", "192.0.2.1:53/udp", "9/sctp"]),
@@ -146,7 +146,7 @@ fn add_upgrades_an_older_layout_for_all_networks() {
                 "nft delete rule inet cnm admin handle $(nft -a list chain inet cnm admin | sed -n 's/.*mine # handle //p')",
             );
             run("nft delete chain inet cnm mine");
-            let golden = std::fs::read_to_string(file("layout-4.nft")).unwrap();
+            let golden = std::fs::read_to_string(file("layout-5.nft")).unwrap();
             assert!(our_tables() == golden, "{}", our_tables());
         });
     }
@@ -166,7 +166,7 @@ fn add_upgrades_the_rules_of_layout_2_and_keeps_all_elements() {
         let mut firewall = HostFirewall::new(linux::is_own_address);
         firewall.install(&AttachmentId::new("new", "c0ffee", "eth0"), &[masquerade_on("cni8", "10.8.8.3/24")]).unwrap();
         firewall.remove_shared("new").unwrap();
-        let golden = std::fs::read_to_string(file("layout-4.nft")).unwrap();
+        let golden = std::fs::read_to_string(file("layout-5.nft")).unwrap();
         assert!(our_tables() == golden, "{}", our_tables());
     });
 }
@@ -251,7 +251,7 @@ fn the_overlays_of_a_running_agent_stay_until_it_is_restarted() {
         assert!(run("nft list set inet cnm vxlan_4789_45_hosts4").contains("{ 192.0.2.5 }"));
         connect_all(&mut agent);
         agent.remove_shared("agents").unwrap();
-        let golden = std::fs::read_to_string(file("layout-4.nft")).unwrap();
+        let golden = std::fs::read_to_string(file("layout-5.nft")).unwrap();
         assert!(our_tables() == golden, "{}", our_tables());
     });
     in_namespace(move || {

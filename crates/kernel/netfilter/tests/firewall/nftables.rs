@@ -143,7 +143,7 @@ fn check_names_deleted_objects_and_add_creates_them() {
         firewall.install(&attachment("a"), &all_intents(3)[3..]).unwrap();
         assert_eq!(ruleset(), complete);
         run("nft flush ruleset");
-        assert_eq!(firewall.compare(&attachment("a"), &all_intents(3)).unwrap().len(), 20);
+        assert_eq!(firewall.compare(&attachment("a"), &all_intents(3)).unwrap().len(), 21);
         firewall.install(&attachment("a"), &all_intents(3)).unwrap();
         assert_eq!(ruleset(), complete);
     });

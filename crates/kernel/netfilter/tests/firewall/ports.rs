@@ -275,7 +275,7 @@ fn check_names_missing_elements_and_add_creates_them() {
         firewall.install(&attachment("a"), &intents).unwrap();
         assert_eq!(firewall.compare(&attachment("a"), &intents).unwrap(), Vec::<String>::new());
         run("nft flush ruleset");
-        assert_eq!(firewall.compare(&attachment("a"), &intents).unwrap().len(), 11);
+        assert_eq!(firewall.compare(&attachment("a"), &intents).unwrap().len(), 12);
         firewall.install(&attachment("a"), &intents).unwrap();
         assert_eq!(ruleset(), complete);
         // DEL succeeds after another program has deleted some elements.

@@ -26,7 +26,7 @@ pub(crate) static POLICY_BASE: Base = Base {
     chains: || {
         let rule = Rule::default()
             .lookup(&[Selector::IIFNAME], &CHAINS_BY_INPUT)
-            .comment("from a network with an ingressPolicy");
+            .comment("apply the ingressPolicy of the source network");
         vec![Chain::with_hook("ingress-policy-forward", Hook::FORWARD, vec![rule])]
     },
 };
@@ -37,7 +37,10 @@ pub(crate) static SAME_BRIDGE: ChainKind = ChainKind {
     rules: |chain| {
         // Let a packet pass if it stays on this bridge. Otherwise the next rule would drop it.
         let inside = Rule::default().oifname(&chain.device).verdict(Verdict::Return);
-        vec![inside.comment("inside of the network"), drop_to_bridges("to another network with an ingressPolicy")]
+        vec![
+            inside.comment("allow traffic between the network's containers"),
+            drop_to_bridges("ingressPolicy same-bridge: drop packets to other networks that have a policy"),
+        ]
     },
     ..ISOLATED
 };
@@ -46,7 +49,9 @@ pub(crate) static ISOLATED: ChainKind = ChainKind {
     prefix: "ingress-isolated",
     scope: Scope::Interface,
     base: &POLICY_BASE,
-    rules: |_| vec![drop_to_bridges("to any network with an ingressPolicy, also this one")],
+    rules: |_| {
+        vec![drop_to_bridges("ingressPolicy isolated: drop packets to this network, and to others that have a policy")]
+    },
     elements: |chain| vec![chain.device_element(&CHAINS_BY_INPUT), chain.device_element(&POLICY_BRIDGES)],
     purpose: "apply the ingress policy",
     conflict: "chain {other} of {networks} applies another policy; \"ingressPolicy\" must be the same for all \

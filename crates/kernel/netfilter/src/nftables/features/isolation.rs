@@ -24,10 +24,10 @@ pub(crate) static BASE: Base = Base {
         let rules = vec![
             Rule::default()
                 .lookup(&[Selector::IIFNAME], &CHAINS_BY_INPUT)
-                .comment("from a network with internal or without icc"),
+                .comment("check packets from a network that is internal or has icc=false"),
             Rule::default()
                 .lookup(&[Selector::OIFNAME], &CHAINS_BY_OUTPUT)
-                .comment("to a network with internal or without icc"),
+                .comment("check packets to a network that is internal or has icc=false"),
         ];
         vec![Chain::with_hook("isolate-forward", Hook::FORWARD, rules)]
     },
@@ -36,17 +36,28 @@ pub(crate) static BASE: Base = Base {
 /// The chain for a network with `"internal": true`.
 pub(crate) static INTERNAL: ChainKind = kind("isolate-internal", |chain| {
     vec![
-        within_bridge(chain).verdict(Verdict::Return).comment("inside of the network"),
-        Rule::default().verdict(Verdict::Drop).comment("internal: no packets from and to others"),
+        within_bridge(chain).verdict(Verdict::Return).comment("allow traffic between the network's containers"),
+        Rule::default()
+            .verdict(Verdict::Drop)
+            .comment("the network is internal: drop packets from and to other interfaces"),
     ]
 });
 /// The chain for a network with `"icc": false`.
 pub(crate) static WITHOUT_ICC: ChainKind = kind("isolate-icc", |chain| {
-    vec![within_bridge(chain).verdict(Verdict::Drop).comment("icc is false: containers do not reach each other")]
+    vec![
+        within_bridge(chain)
+            .verdict(Verdict::Drop)
+            .comment("the network has icc=false: drop packets between its containers"),
+    ]
 });
 /// The chain for a network with both `"internal": true` and `"icc": false`.
-pub(crate) static INTERNAL_WITHOUT_ICC: ChainKind =
-    kind("isolate-all", |_| vec![Rule::default().verdict(Verdict::Drop).comment("internal, and icc is false")]);
+pub(crate) static INTERNAL_WITHOUT_ICC: ChainKind = kind("isolate-all", |_| {
+    vec![
+        Rule::default()
+            .verdict(Verdict::Drop)
+            .comment("the network is internal and has icc=false: drop all forwarded packets"),
+    ]
+});
 
 /// Returns a rule that matches the packets which both enter and leave by the chain's bridge.
 fn within_bridge(chain: &SharedChain) -> Rule {

@@ -32,11 +32,11 @@ pub(crate) static BASE: Base = Base {
     empty_chains: &[],
     chains: || {
         let multicast =
-            |net| Rule::default().daddr(net).verdict(Verdict::Return).comment("multicast is not masqueraded");
+            |net| Rule::default().daddr(net).verdict(Verdict::Return).comment("do not masquerade multicast packets");
         let lookup = |family: Family| {
             let set = if family.is_v6() { &SUBNETS6 } else { &SUBNETS4 };
             let rule = Rule::default().family(family).lookup(&[Selector::IIFNAME, Selector::saddr(family)], set);
-            rule.comment("from a subnet with ipMasq")
+            rule.comment("find the chain that masquerades the source subnet (ipMasq)")
         };
         let rules = vec![multicast(MULTICAST4), multicast(MULTICAST6), lookup(Family::V4), lookup(Family::V6)];
         vec![Chain::with_hook("ipmasq-postrouting", Hook::nat(HookPoint::Postrouting, 100), rules)]
@@ -49,7 +49,12 @@ pub(crate) static SUBNET: ChainKind = ChainKind {
     scope: Scope::Subnet,
     base: &BASE,
     rules: |chain| {
-        subnet_rules(chain, Rule::default().then([Expression::Masquerade]).comment("others see the host's address"))
+        subnet_rules(
+            chain,
+            Rule::default()
+                .then([Expression::Masquerade])
+                .comment("give packets that leave the subnet the host's address"),
+        )
     },
     elements,
     purpose: "masquerade",
@@ -64,7 +69,10 @@ pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
         let address = chain.arguments.first().and_then(|text| text.replace('_', ":").parse::<IpAddr>().ok());
         let Some(address) = address else { return Vec::new() };
         let snat = [Expression::Immediate(octets(address)), Expression::Snat { family: Family::of(address) }];
-        subnet_rules(chain, Rule::default().then(snat).comment("others see this address"))
+        subnet_rules(
+            chain,
+            Rule::default().then(snat).comment("give packets that leave the subnet the network's outbound address"),
+        )
     },
     ..SUBNET
 };
@@ -99,7 +107,10 @@ pub(crate) fn chain(device: &str, address: IpNet, outbound: Option<IpAddr>) -> S
 fn subnet_rules(chain: &SharedChain, source_nat: Rule) -> Vec<Rule> {
     // Skip NAT for packets that stay inside the subnet, so that a container sees its peer's real address.
     let inside = chain.subnet.map(|subnet| {
-        Rule::default().daddr(subnet).verdict(Verdict::Return).comment("containers see each other's addresses")
+        Rule::default()
+            .daddr(subnet)
+            .verdict(Verdict::Return)
+            .comment("keep the source address of packets that stay in the subnet")
     });
     inside.into_iter().chain([source_nat]).collect()
 }

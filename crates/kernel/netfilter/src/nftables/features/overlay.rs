@@ -17,7 +17,11 @@ pub(crate) static BASE: Base = Base {
     sets: &[&CHAIN_OWNERS, &CHAINS_BY_INPUT, &OVERLAY_BRIDGES],
     empty_chains: &[],
     chains: || {
-        let rules = vec![Rule::default().lookup(&[Selector::IIFNAME], &CHAINS_BY_INPUT).comment("from an overlay")];
+        let rules = vec![
+            Rule::default()
+                .lookup(&[Selector::IIFNAME], &CHAINS_BY_INPUT)
+                .comment("check packets from an overlay's bridge"),
+        ];
         vec![Chain::with_hook("overlays-forward", Hook::FORWARD, rules)]
     },
 };
@@ -31,11 +35,14 @@ pub(crate) static OVERLAY: ChainKind = ChainKind {
         vec![
             // Let a packet pass if it leaves through the same bridge. The next rule would drop it, because
             // `OVERLAY_BRIDGES` contains this bridge, too.
-            Rule::default().oifname(&chain.device).verdict(Verdict::Return).comment("inside of the overlay"),
+            Rule::default()
+                .oifname(&chain.device)
+                .verdict(Verdict::Return)
+                .comment("allow traffic that stays in the overlay"),
             Rule::default()
                 .lookup(&[Selector::OIFNAME], &OVERLAY_BRIDGES)
                 .verdict(Verdict::Drop)
-                .comment("to another overlay"),
+                .comment("drop packets from one overlay to another"),
         ]
     },
     elements: |chain| vec![chain.device_element(&CHAINS_BY_INPUT), chain.device_element(&OVERLAY_BRIDGES)],

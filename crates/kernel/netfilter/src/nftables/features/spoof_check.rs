@@ -30,11 +30,11 @@ pub(crate) static BASE: Base = Base {
             Rule::default()
                 .lookup(&[Selector::IIFNAME, Selector::ETHER_SADDR], &ALLOWED_SOURCES)
                 .verdict(Verdict::Return)
-                .comment("the container's own MAC address"),
+                .comment("macspoofchk: allow frames from the container's own MAC address"),
             Rule::default()
                 .lookup(&[Selector::IIFNAME], &CHECKED_PORTS)
                 .verdict(Verdict::Drop)
-                .comment("macspoofchk: other MAC addresses"),
+                .comment("macspoofchk: drop frames from a forged MAC address"),
         ];
         vec![Chain { table: BRIDGE, ..Chain::with_hook("macspoofchk-prerouting", Hook::RAW, rules) }]
     },

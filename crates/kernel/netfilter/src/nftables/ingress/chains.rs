@@ -169,7 +169,7 @@ impl PortChain<'_> {
             Expression::Map(&TARGET_PORTS, register(address_len)),
         ];
         let rule = if self.is_range() { rule.then(target_port) } else { rule };
-        rule.then([Expression::Dnat { family }]).comment("the containers that publish the port")
+        rule.then([Expression::Dnat { family }]).comment("load-balance between the containers that publish the port")
     }
 }
 

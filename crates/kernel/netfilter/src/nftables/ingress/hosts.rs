@@ -66,7 +66,7 @@ fn rule(family: Family) -> Rule {
             Expression::Lookup(hosts),
             Expression::SetPayload { field: Selector::ETHER_DADDR, checksum: None },
         ])
-        .comment("answers go to the host that has redirected the connection")
+        .comment("send a response back to the host that has forwarded the ingress connection")
 }
 
 /// A host in an overlay's routing mesh, with the data that is needed to send containers' responses back to it.

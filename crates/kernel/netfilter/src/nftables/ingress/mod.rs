@@ -44,7 +44,7 @@ pub(super) static BASE: Base = Base {
     chains: || {
         let rule = |(family, map)| {
             let rule = Rule::default().daddr(ingress_addresses(family)).lookup(&[Selector::OIFNAME], map);
-            rule.comment("to an overlay with ingress")
+            rule.comment("check packets to the ingress addresses of an overlay")
         };
         let rules = [(Family::V4, &CHAINS_BY_OUTPUT4), (Family::V6, &CHAINS_BY_OUTPUT6)].map(rule).into();
         vec![Chain::with_hook("ingress-addresses-forward", Hook::FORWARD, rules)]
@@ -70,7 +70,8 @@ pub(super) static LOCAL_PORTS_BASE: Base = Base {
             //   this label, because they run after DNAT and cannot see the original destination in the packet.
             // - It jumps to `CONDITIONAL_CHAIN`, which leads to the load-balancing rules.
             let rule = rule.set_label(TO_HOST_LABEL).verdict(Verdict::Jump(CONDITIONAL_CHAIN.into()));
-            let rule = rule.comment("before the container runtime's own rule for the port");
+            let rule =
+                rule.comment("load-balance an ingress port before the container runtime's own rule redirects it");
             // Priority -101 puts the chain just before the DNAT rules of iptables, which have priority -100.
             Chain::with_hook(name, Hook::nat(point, -101), vec![rule])
         };
@@ -97,7 +98,7 @@ const fn retried(name: &'static str, key: &'static [DataType]) -> Set {
 /// attempt.
 ///
 /// Only the first reset is dropped. Otherwise clients would hang whenever the agent is not running.
-static RETRY_BASE: Base = Base {
+pub(super) static RETRY_BASE: Base = Base {
     table: INET,
     sets: &[&RETRY_PORTS, &RETRIED4, &RETRIED6],
     empty_chains: &[],
@@ -108,7 +109,9 @@ static RETRY_BASE: Base = Base {
             // port until `overlay-agent` learns of the container.
             let refused = Rule::default().refusal().redirected().lookup(&[Selector::CT_ORIGINAL_DPORT], &RETRY_PORTS);
             let first = refused.family(family).once_per_key(&[Selector::daddr(family), Selector::DPORT], retried);
-            first.verdict(Verdict::Drop).comment("the client tries again, and gets a container that listens")
+            first
+                .verdict(Verdict::Drop)
+                .comment("drop a container's first refusal, so that the client's retry gets one that listens")
         };
         let rules = [(Family::V4, &RETRIED4), (Family::V6, &RETRIED6)].map(rule).into();
         // Priority -150 puts the chain after conntrack (-200), which must see the reset first.
@@ -130,11 +133,17 @@ pub(super) static ADDRESSES: ChainKind = ChainKind {
     rules: |chain| {
         let to_ingress_address = chain.subnet.map(|subnet| Rule::default().daddr(subnet)).unwrap_or_default();
         vec![
-            Rule::default().iifname(&chain.device).verdict(Verdict::Return).comment("inside of the overlay"),
-            Rule::default().redirected().verdict(Verdict::Return).comment("to a published port of the host"),
+            Rule::default()
+                .iifname(&chain.device)
+                .verdict(Verdict::Return)
+                .comment("allow traffic that stays in the overlay"),
+            Rule::default()
+                .redirected()
+                .verdict(Verdict::Return)
+                .comment("allow connections to a published port at the host's address"),
             to_ingress_address
                 .verdict(Verdict::Drop)
-                .comment("other machines would reach ports that are not published"),
+                .comment("drop direct packets to ingress addresses, which would reach unpublished ports"),
         ]
     },
     elements: |chain| {

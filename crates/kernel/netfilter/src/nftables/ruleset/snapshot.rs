@@ -6,6 +6,7 @@
 use model::KernelError;
 
 use crate::nftables::definition::{Base, Chain, SharedChain};
+use crate::nftables::former_comments::former_comment;
 use crate::nftables::required::RequiredObjects;
 use crate::wire::{Element, Nft, Reply, Request, Rule, Step, Table, View};
 
@@ -19,6 +20,8 @@ pub(crate) struct Snapshot {
     pub(crate) elements: Vec<(Element, Option<Element>)>,
     /// The kernel's replies to the additional `requests` that were passed to `look_up`.
     pub(crate) replies: Vec<Reply>,
+    /// See [`RequiredObjects::lists_rules`].
+    lists_rules: bool,
 }
 
 /// A required chain, and its state in the kernel.
@@ -55,7 +58,7 @@ pub(crate) fn look_up(
         bases.into_iter().map(|(base, chains)| (base, chains.into_iter().map(&mut take_snapshot).collect())).collect();
     let chains = chains.into_iter().map(take_snapshot).collect();
     let elements = elements.into_iter().map(|wanted| (wanted, replies.next().and_then(Reply::element))).collect();
-    Ok(Snapshot { generation, bases, chains, elements, replies: replies.collect() })
+    Ok(Snapshot { generation, bases, chains, elements, replies: replies.collect(), lists_rules: required.lists_rules })
 }
 
 impl Snapshot {
@@ -87,13 +90,18 @@ impl Snapshot {
     /// kernel counts one use for each rule in the chain, and one for each jump to the chain. For example, a chain that
     /// should have 3 rules and 1 jump to it has lost a rule if its use count is below 4.
     ///
-    /// This test can miss a lost rule, because jumps from other networks also raise the use count. CHECK notices such a
-    /// loss, because it lists the rules.
+    /// This test can miss a lost rule, because jumps from other networks also raise the use count. CHECK and a repair
+    /// notice such a loss, because they list the rules.
     fn plan_chain(&self, nft: &mut Nft, chain: &ChainSnapshot) -> Result<Vec<Step>, KernelError> {
         let ChainSnapshot { wanted, use_count: Some(use_count) } = chain else {
             return Ok(chain.wanted.create().collect());
         };
-        if *use_count as usize >= wanted.rules.len() + self.count_jumps(&wanted.name) {
+        let has_all_rules = if self.lists_rules {
+            compare_rules(nft, wanted.table, &wanted.name, &wanted.rules)?.is_none()
+        } else {
+            *use_count as usize >= wanted.rules.len() + self.count_jumps(&wanted.name)
+        };
+        if has_all_rules {
             return Ok(Vec::new());
         }
 
@@ -137,7 +145,10 @@ pub(crate) fn compare_rules(
     // Identify cnm's rules by their comments, and ignore rules that the administrator has added.
     let mut comments: Vec<String> = nft.rules(table, chain)?.into_iter().map(|rule| rule.comment).collect();
     for rule in rules {
-        let Some(index) = comments.iter().position(|comment| *comment == rule.comment) else {
+        // COMPAT(0.4.0): a daemon or plugin of an earlier release may have written the chain after the upgrade.
+        let former = former_comment(&rule.comment);
+        let is_same = |comment: &String| *comment == rule.comment || Some(comment.as_str()) == former;
+        let Some(index) = comments.iter().position(is_same) else {
             return Ok(Some(format!("chain {chain} of {table} has lost rules")));
         };
         comments.remove(index);

@@ -1,41 +1,66 @@
-//! Upgrades the nftables tables that cnm 0.1.0 or 0.2.0 has created.
+//! Upgrades the nftables tables that cnm 0.1.0 to 0.4.0 has created.
 //!
-//! The tables of these releases (layout versions 2 and 3) differ little from the current ones, so they are changed in
-//! place:
+//! The tables of these releases (layouts 2 to 4) differ little from the current ones, so they are changed in place.
+//! Sets keep their elements, and the chains get the current rules. The upgrade has three steps:
 //!
-//! - Chains and sets keep their names, and sets keep their elements.
-//! - Some base chains get new rules.
-//! - The chain `firewall-forward` needs sets of all masqueraded subnets, so the upgrade fills these sets.
+//! 1. One transaction replaces the chains that exist once per host.
+//! 2. Further transactions replace the rules of the networks' chains, which may be too many for one transaction.
+//! 3. The table gets the current layout version. If the upgrade is interrupted before that, the next call repeats it.
+
+use std::collections::HashMap;
 
 use model::KernelError;
 
-use crate::nftables::definition::{Base, INET, SharedChain, create_versioned_table};
-use crate::nftables::features::{forward_filter, gateway_mode, ingress_policy, masquerade, router_advertisements};
-use crate::nftables::required::{KINDS, RequiredObjects};
-use crate::nftables::upgrade::LOOPBACK_CHAIN;
+use crate::nftables::definition::{BRIDGE, Base, INET, SharedChain, VERSION, create_versioned_table};
+use crate::nftables::features::{forward_filter, ingress_policy, masquerade, router_advertisements};
+use crate::nftables::required::{BASES, KINDS, RequiredObjects};
+use crate::nftables::vxlan::Overlay;
 use crate::nftables::{ingress, port_maps};
 use crate::wire::{Nft, Step, Table};
 
-/// The firewall features that need an upgrade. A feature is listed if its base chains have changed since cnm 0.1.0, or
-/// if it depends on a feature whose base chains have changed.
-///
-/// [`plan`] upgrades only the listed features that are in use, which means that the table has one of their chains.
-static CHANGED: [&Base; 6] = [
-    &forward_filter::MINIMAL_BASE,
-    &gateway_mode::BASE,
-    &ingress::BASE,
-    &masquerade::BASE,
-    &port_maps::BASE,
-    &router_advertisements::BASE,
+/// The number of chains whose rules one transaction replaces. A transaction must fit into the socket's buffer.
+const CHAINS_PER_TRANSACTION: usize = 16;
+
+/// The base chains that only earlier layouts have: the table, the name, and the objects that do their work instead.
+static REMOVED_CHAINS: [(Table, &str, &[&Base]); 3] = [
+    (INET, "publish-loopback", &[&port_maps::BASE]),
+    (INET, "gateway-mode-forward", &[&forward_filter::GATEWAY_MODE_BASE]),
+    // The table does not show who has created the bridges, so protect the host on any bridge.
+    (BRIDGE, "router-advertisements-prerouting", &[&router_advertisements::TO_PORTS, &router_advertisements::TO_HOST]),
 ];
 
-/// Returns the steps that upgrade a table of cnm 0.1.0 or 0.2.0 in place. They replace the rules of outdated base
-/// chains, and create the missing chains and sets.
-pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError> {
+/// Maps the name of each chain that exists once per host to the objects that the host needs if it has the chain.
+pub(super) fn bases_by_chain(table: Table) -> HashMap<String, Vec<&'static Base>> {
+    let mut bases = HashMap::new();
+    for base in BASES.into_iter().chain([&ingress::RETRY_BASE]).filter(|base| base.table == table) {
+        for chain in (base.chains)() {
+            // Several forms of the forward filter have the same chain. The smallest form comes first.
+            bases.entry(chain.name).or_insert_with(|| vec![base]);
+        }
+    }
+    for (_, name, replacements) in REMOVED_CHAINS.iter().filter(|(old_table, ..)| *old_table == table) {
+        bases.insert((*name).to_owned(), replacements.to_vec());
+    }
+    bases
+}
+
+/// Upgrades a table in place.
+pub(super) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
+    nft.transact(|nft| Ok((Some(nft.generation()?), plan_bases(nft, table)?)))?;
+
+    let names = Vec::from_iter(nft.chains(Some(table))?.iter().map(|chain| chain.name.clone()));
+    for names in names.chunks(CHAINS_PER_TRANSACTION) {
+        nft.transact(|nft| Ok((Some(nft.generation()?), plan_network_chains(nft, table, names)?)))?;
+    }
+    nft.commit(&Vec::from_iter(create_versioned_table(table)))
+}
+
+/// Returns the steps that replace the chains that exist once per host, and that create the missing chains and sets.
+fn plan_bases(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError> {
     let existing = nft.chains(Some(table))?;
-    let exists = |name: &str| existing.iter().any(|chain| chain.name == name);
-    let is_used = |base: &&Base| base.table == table && (base.chains)().iter().any(|chain| exists(&chain.name));
-    let mut required = RequiredObjects::of_bases(&Vec::from_iter(CHANGED.into_iter().filter(is_used)));
+    let bases_by_chain = bases_by_chain(table);
+    let used = existing.iter().filter_map(|chain| bases_by_chain.get(&chain.name)).flatten();
+    let mut required = RequiredObjects::of_bases(&Vec::from_iter(used.copied()));
     // cnm 0.1.0 enforced the `firewall` plugin's `ingressPolicy` with rules in the chain `firewall-forward`. The
     // upgrade replaces all rules of that chain. So if any bridge has an ingress policy, also create the separate base
     // chain that enforces the policy in this release.
@@ -43,28 +68,48 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
         required.add_base(&ingress_policy::POLICY_BASE);
     }
 
-    let mut steps = Vec::from_iter(create_versioned_table(table));
-    // The earlier releases have a separate chain that drops packets with forged loopback addresses. Delete it, because
-    // other chains drop such packets in this release.
-    if exists(LOOPBACK_CHAIN) {
-        steps.push(Step::DeleteChain(table, LOOPBACK_CHAIN.into()));
-    }
+    // `firewall-forward` is deleted, too, because the kernel cannot change the priority of an existing chain.
+    let is_deleted =
+        |name: &str| name == forward_filter::CHAIN || REMOVED_CHAINS.iter().any(|(_, old, _)| *old == name);
+    let (deleted, kept): (Vec<_>, Vec<_>) = existing.iter().partition(|chain| is_deleted(&chain.name));
+    let mut steps = Vec::from_iter(deleted.iter().map(|chain| Step::DeleteChain(table, chain.name.clone())));
+    let mark_as_current = Step::EnsureChain(table, VERSION.into());
     for base in required.bases {
-        steps.extend(base.create_objects());
+        steps.extend(base.create_objects().filter(|step| *step != mark_as_current));
         for chain in (base.chains)() {
-            if !exists(&chain.name) {
+            if kept.iter().any(|existing| existing.name == chain.name) {
+                steps.extend(chain.replace_rules());
+            } else {
                 steps.extend(chain.create());
-            } else if chain.hook.is_some() {
-                steps.push(Step::FlushChain(table, chain.name.clone()));
-                steps.extend(chain.add_rules());
             }
         }
     }
 
-    // Take the masqueraded subnets from the names of the existing masquerading chains, like `ipmasq-cni0-10.1.2.0/24`.
-    let shared = existing.iter().filter_map(|chain| SharedChain::parse(&chain.name, &KINDS));
-    let filtered =
-        shared.filter(masquerade::is_masquerading_chain).filter_map(|chain| masquerade::filter_element(&chain));
-    steps.extend(filtered.map(Step::AddElement));
+    // Before layout 4, the forward filter had no sets of the masqueraded subnets. Take the subnets from the names of the
+    // masquerading chains, like `ipmasq-cni0-10.1.2.0/24`.
+    if !existing.iter().any(|chain| chain.name == forward_filter::SYN_CHAIN) {
+        let shared = existing.iter().filter_map(|chain| SharedChain::parse(&chain.name, &KINDS));
+        let filtered =
+            shared.filter(masquerade::is_masquerading_chain).filter_map(|chain| masquerade::filter_element(&chain));
+        steps.extend(filtered.map(Step::AddElement));
+    }
+    Ok(steps)
+}
+
+/// Returns the steps that replace the rules of the networks' chains among `names`. Skips a chain that a concurrent DEL
+/// has deleted.
+fn plan_network_chains(nft: &mut Nft, table: Table, names: &[String]) -> Result<Vec<Step>, KernelError> {
+    let mut steps = Vec::new();
+    for name in names {
+        let has_rules = !nft.rules(table, name)?.is_empty();
+        if !has_rules {
+            continue;
+        }
+        if let Some(overlay) = Overlay::parse(name) {
+            steps.extend(overlay.create(nft)?);
+        } else if let Some(chain) = SharedChain::parse(name, &KINDS) {
+            steps.extend(chain.chain().replace_rules());
+        }
+    }
     Ok(steps)
 }

@@ -1,15 +1,16 @@
 //! Upgrades the nftables tables that an earlier release of cnm has created.
 //!
 //! The old rules stay in the kernel when cnm's binary is replaced, and running containers depend on them. The first
-//! call that changes the firewall upgrades each table in one transaction, so no packet sees a partial ruleset.
+//! call that changes the firewall upgrades each table. No packet sees a partial ruleset meanwhile.
 //!
 //! Layouts are numbered independently of releases. Since layout 2, a table states its layout in the name of an empty
-//! chain, such as `layout-4`.
+//! chain, such as `layout-5`.
 //!
 //! - Layout 1 (cnm 0.1.0-alpha and 0.1.0-beta) is upgraded in this file. cnm's chains and sets are deleted and created
 //!   again. As an exception, a set of published ports is kept if its name and type have not changed.
-//! - Layout 2 (cnm 0.1.0) and layout 3 (cnm 0.2.0) are upgraded by the module `compatible`.
-//! - Layout 4 is the current layout.
+//! - Layout 2 (cnm 0.1.0), layout 3 (cnm 0.2.0) and layout 4 (cnm 0.3.0 and 0.4.0) are upgraded by the module
+//!   `compatible`.
+//! - Layout 5 is the current layout.
 //!
 //! The upgrade does not read the networks' configurations. It recreates the rules from the names of the old chains and
 //! sets.
@@ -17,7 +18,7 @@
 mod compatible;
 pub(crate) mod overlays;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -38,26 +39,22 @@ use crate::nftables::required::{BASES, KINDS, RequiredObjects};
 use crate::nftables::vxlan::Overlay;
 use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set, Step, Table, Value};
 
-/// The name prefix of the empty chain that states a table's layout, as in `layout-4`. Releases before 0.1.0 create no
+/// The name prefix of the empty chain that states a table's layout, as in `layout-5`. Releases before 0.1.0 create no
 /// such chain.
 const VERSION_PREFIX: &str = "layout-";
 
-/// The chain with which cnm 0.2.0 and older (table layouts 1 to 3) drop packets with forged loopback addresses.
-///
-/// The upgrade deletes this chain. The current layout drops such packets in other chains, so that forwarded packets
-/// have one chain fewer to pass.
-const LOOPBACK_CHAIN: &str = "publish-loopback";
-
+/// The tables that earlier releases have created.
 const TABLES: [Table; 2] = [INET, BRIDGE];
 
 /// The base chains that had other names before cnm 0.1.0: the table, the old name, and the current definition.
-static LAYOUT_1_CHAINS: [(Table, &str, &Base); 7] = [
+static LAYOUT_1_CHAINS: [(Table, &str, &Base); 8] = [
     (INET, "postrouting", &masquerade::BASE),
     (INET, "forward", &isolation::BASE),
-    (INET, "inbound", &gateway_mode::BASE),
+    (INET, "inbound", &forward_filter::GATEWAY_MODE_BASE),
     (INET, "between", &overlay::BASE),
     (INET, "firewall", &forward_filter::MINIMAL_BASE),
-    (BRIDGE, "router_advertisements", &router_advertisements::BASE),
+    (BRIDGE, "router_advertisements", &router_advertisements::TO_PORTS),
+    (BRIDGE, "router_advertisements", &router_advertisements::TO_HOST),
     (BRIDGE, "prerouting", &spoof_check::BASE),
 ];
 
@@ -156,7 +153,7 @@ pub(crate) fn upgrade_all(nft: &mut Nft) -> Result<(), KernelError> {
     tables.into_iter().try_for_each(|(table, _)| upgrade(nft, table))
 }
 
-/// Replaces the outdated chains and sets in one transaction: packets pass either the old rules or the new ones.
+/// Replaces the outdated chains and sets. Packets pass either the old rules of a chain or its new ones.
 pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
     if table == INET {
         // Upgrade the rules with which 0.1.0-beta filters VXLAN packets.
@@ -166,6 +163,7 @@ pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         overlays::upgrade(nft, overlays::Caller::Other)?;
     }
 
+    let mut is_changed_in_place = false;
     nft.transact(|nft| {
         let generation = nft.generation()?;
         let mut upgrade = Upgrade::default();
@@ -173,13 +171,14 @@ pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         // A table of layout 2 or later is changed in place. Only layout 1 needs its chains and sets replaced.
         if upgrade.has_compatible_version && !upgrade.has_layout_1_names {
             // Another process may have upgraded the table meanwhile.
-            let steps = if upgrade.has_current_version { Vec::new() } else { compatible::plan(nft, table)? };
-            return Ok((Some(generation), steps));
+            is_changed_in_place = !upgrade.has_current_version;
+            return Ok((None, Vec::new()));
         }
 
         upgrade.select_sets(nft, table)?;
         Ok((Some(generation), upgrade.plan(nft, table)?))
-    })
+    })?;
+    if is_changed_in_place { compatible::upgrade(nft, table) } else { Ok(()) }
 }
 
 /// Parses the name that a per-bridge or per-subnet chain has before cnm 0.1.0, such as `internal-cni0`.
@@ -198,8 +197,8 @@ fn parse_name(name: &str) -> Option<SharedChain> {
 struct Upgrade {
     /// Whether the table has the empty chain of the current layout ([`VERSION`]).
     has_current_version: bool,
-    /// Whether the table has the empty chain `layout-2` (cnm 0.1.0) or `layout-3` (cnm 0.2.0). A table of the current
-    /// layout has these chains as well, so that those releases can keep using the table.
+    /// Whether the table has one of the empty chains of [`COMPATIBLE_VERSIONS`]. A table of the current layout has
+    /// these chains as well, so that those releases can keep using the table.
     has_compatible_version: bool,
     /// Whether a chain still has a name that only cnm before 0.1.0 uses.
     has_layout_1_names: bool,
@@ -222,9 +221,7 @@ impl Upgrade {
     /// because the upgrade cannot recreate the rules that were added to them later. An example is the chain `admin`,
     /// which holds the administrator's own rules.
     fn select_chains(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
-        let bases = BASES.iter().filter(|base| base.table == table);
-        let current: HashMap<String, &'static Base> =
-            bases.flat_map(|base| (base.chains)().into_iter().map(|chain| (chain.name, *base))).collect();
+        let bases_by_chain = compatible::bases_by_chain(table);
         for ListedChain { name, .. } in nft.chains(Some(table))?.iter().cloned() {
             if name == VERSION || COMPATIBLE_VERSIONS.contains(&name.as_str()) {
                 self.has_current_version |= name == VERSION;
@@ -236,15 +233,15 @@ impl Upgrade {
                 continue;
             }
 
-            let renamed = LAYOUT_1_CHAINS
-                .iter()
-                .find(|(old_table, old_name, _)| (*old_table, *old_name) == (table, name.as_str()));
-            if let Some(base) = current.get(&name).copied().or(renamed.map(|(.., base)| *base)) {
-                self.new.add_base(base);
-            } else if parse_name(&name).is_none() && !name.starts_with(VERSION_PREFIX) && name != LOOPBACK_CHAIN {
+            let renamed =
+                LAYOUT_1_CHAINS.iter().filter(|(old_table, old_name, _)| *old_table == table && *old_name == name);
+            let mut bases = Vec::from_iter(renamed.map(|(.., base)| *base));
+            self.has_layout_1_names |= !bases.is_empty() || parse_layout_1_name(&name).is_some();
+            bases.extend(bases_by_chain.get(&name).into_iter().flatten());
+            if bases.is_empty() && parse_name(&name).is_none() && !name.starts_with(VERSION_PREFIX) {
                 continue;
             }
-            self.has_layout_1_names |= renamed.is_some() || parse_layout_1_name(&name).is_some();
+            bases.into_iter().for_each(|base| self.new.add_base(base));
             self.old_chains.push(name);
         }
         Ok(())
@@ -339,7 +336,7 @@ impl Upgrade {
 
     /// Returns the steps of the nftables transaction that deletes the old chains and sets, and creates the new ones.
     fn plan(self, nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError> {
-        let Self { old_chains, old_sets, new: RequiredObjects { bases, chains, elements }, overlays, .. } = self;
+        let Self { old_chains, old_sets, new: RequiredObjects { bases, chains, elements, .. }, overlays, .. } = self;
         let mut steps = Vec::new();
         // Flush first: the kernel refuses to delete a chain or a set that something still refers to.
         steps.extend(old_chains.iter().map(|name| Step::FlushChain(table, name.clone())));
@@ -354,8 +351,7 @@ impl Upgrade {
         }
         steps.extend(chains.iter().map(SharedChain::chain).flat_map(|chain| chain.create().collect::<Vec<_>>()));
         for chain in overlays.into_iter().map(Overlay::chain) {
-            steps.push(Step::FlushChain(table, chain.name.clone()));
-            steps.extend(chain.add_rules());
+            steps.extend(chain.replace_rules());
         }
 
         // Add each key only once per set: a duplicate would fail the transaction.
