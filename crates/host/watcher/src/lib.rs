@@ -8,12 +8,14 @@
 //! - `schedule` decides when the next round begins.
 //! - `round` checks and repairs the containers.
 //! - `failures` tracks the repairs that must be retried.
+//! - `presence` lets the plugins know that the watcher runs.
 //! - `foreign_rules` decides which stale rules to leave to other projects' plugins.
 
 mod events;
 mod failures;
 mod foreign_rules;
 mod polled;
+mod presence;
 mod round;
 mod schedule;
 
@@ -29,6 +31,7 @@ use system::{lock, log};
 use events::{CheckScope, Event, EventSummary, Monitors};
 use failures::{Failures, RepairTarget};
 use networks::repair::host;
+use presence::Presence;
 use round::{KnownAttachments, Round};
 use schedule::{RoundOutcome, Schedule};
 
@@ -56,7 +59,9 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     watch_binary(move |binary| drop(binary_sender.send(binary)));
     lock::set_timeout(LOCK_TIMEOUT);
 
-    let mut watcher = Watcher::new(runtime, network);
+    // The plugins may rely only on a watcher of all networks.
+    let presence = if network.is_none() { Some(start_presence()?) } else { None };
+    let mut watcher = Watcher::new(runtime, network, presence);
     loop {
         let timeout = watcher.next_round().saturating_duration_since(Instant::now());
         // A netlink notification interrupts this wait, but a changed file, a killed daemon or an upgraded `cnm` binary
@@ -85,6 +90,13 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     }
 }
 
+fn start_presence() -> Result<Presence, Error> {
+    Presence::start().map_err(|error| {
+        Error::internal(format!("cannot start the thread that waits for signals: {error}"))
+            .with_details("check the free memory and the task limit (TasksMax of cnm-repair.service)")
+    })
+}
+
 fn wait_for_kernel(monitors: &mut Monitors, timeout: Duration) -> Result<Vec<Event>, Error> {
     monitors.wait(timeout).map_err(|error| {
         Error::internal(format!("cannot read netlink notifications of link and firewall changes: {error}"))
@@ -97,6 +109,8 @@ struct Watcher<'a> {
     runtime: &'a Runtime,
     /// The name of the watched network, or `None` to watch all networks.
     network: Option<&'a str>,
+    /// `None` if only one network is watched.
+    presence: Option<Presence>,
     schedule: Schedule,
     /// What the events since the last check may have broken.
     summary: EventSummary,
@@ -108,13 +122,16 @@ struct Watcher<'a> {
     /// `last_damage`.
     checks_new_results: bool,
     is_first_round: bool,
+    /// Whether the plugins know that the watcher runs.
+    is_announced: bool,
 }
 
 impl<'a> Watcher<'a> {
-    fn new(runtime: &'a Runtime, network: Option<&'a str>) -> Self {
+    fn new(runtime: &'a Runtime, network: Option<&'a str>, presence: Option<Presence>) -> Self {
         Self {
             runtime,
             network,
+            presence,
             schedule: Schedule::new(Instant::now()),
             summary: EventSummary::default(),
             failures: Failures::default(),
@@ -122,6 +139,7 @@ impl<'a> Watcher<'a> {
             last_damage: None,
             checks_new_results: false,
             is_first_round: true,
+            is_announced: false,
         }
     }
 
@@ -147,6 +165,14 @@ impl<'a> Watcher<'a> {
         let mut summary = self.take_summary(start);
         if self.is_first_round || self.failures.is_due(&RepairTarget::Subscription) {
             self.subscribe(monitors, &mut summary);
+        }
+        if let Some(presence) = &self.presence
+            && monitors.watches_firewall()
+            && !self.is_announced
+        {
+            let result = presence.announce().map_err(Error::from);
+            self.is_announced = result.is_ok();
+            self.failures.record(RepairTarget::Presence, "take over the accept rules for iptables", result);
         }
         if summary.has_link_improved {
             self.failures.retry_soon();

@@ -54,6 +54,7 @@ impl Round<'_> {
     /// Checks and repairs the containers and networks that may be broken, and retries the failed repairs that are due.
     pub(super) fn run(mut self, known_attachments: &mut KnownAttachments) -> RoundOutcome {
         self.repair_host();
+        self.add_deferred_rules();
         let repaired = self.repair_containers(known_attachments);
 
         let new_overlays = self.follow_podman();
@@ -95,6 +96,20 @@ impl Round<'_> {
             let result = self.delete_stale_rules();
             self.failures.record(RepairTarget::StaleRules, "delete stale firewall rules", result);
         }
+    }
+
+    /// Adds the accept rules that the plugins have left to the watcher, if another program has begun to use iptables.
+    fn add_deferred_rules(&mut self) {
+        if self.network.is_some() {
+            return;
+        }
+        let result = HostFirewall::new(linux::is_own_address).complete_accept_rules();
+        if result == Ok(true) {
+            let causes = self.summary.describe_causes().map(|causes| format!(" {causes}")).unwrap_or_default();
+            log::info(format!("added the containers' accept rules to iptables{causes}"));
+        }
+        let task = "add the containers' accept rules to iptables";
+        self.failures.record(RepairTarget::DeferredRules, task, result.map(drop).map_err(Error::from));
     }
 
     fn delete_stale_rules(&self) -> Result<(), Error> {

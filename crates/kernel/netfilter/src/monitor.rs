@@ -14,7 +14,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use netlink::{Message, Netlink};
 use nix::libc::ENOBUFS;
 
-use crate::foreign::forward_accept::UFW_CHAIN;
+use crate::foreign::forward_accept::{DEFAULT_ADMIN_CHAIN, UFW_CHAIN};
 use crate::foreign::other_tables::FIREWALLD;
 use crate::nftables::definition::INET;
 use crate::notifications::NFTABLES_GROUP;
@@ -158,6 +158,8 @@ fn damage_of(
         Event::RuleDeleted(_) if table == FIREWALLD.name => Some(FirewallDamage::Possible),
         // A new rule jumps to `UFW_CHAIN`, which exists only while ufw is enabled. So ufw has become active.
         Event::RuleAdded(rule) if rule.target() == Some(UFW_CHAIN) => Some(FirewallDamage::Possible),
+        // The administrator's chain needs the jump from `FORWARD`, which may be deferred.
+        Event::ChainAdded(name) if name == DEFAULT_ADMIN_CHAIN => Some(FirewallDamage::Possible),
         // A rule was added to or deleted from a chain that filters forwarded packets:
         // - If the chain is another program's, cnm's accept rules there may be in the wrong position. They must come
         //   last, or directly before the chain's catch-all drop rule if there is one.

@@ -40,7 +40,7 @@ pub const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
 /// The lock file that keeps a `cnm` command from removing or pruning a network while another command connects a
 /// container to it. Each network has a byte-range lock in this file.
 ///
-/// The file also contains the locks that [`lock_zone_member`] takes for changes to firewalld zones.
+/// The file also contains the locks of [`lock_zone_member`] and [`lock_watcher`].
 pub const NETWORK_LOCKS: &str = "/run/cnm-networks.lock";
 /// Protects the files of the DNS server.
 const DNS_LOCK: &str = "/run/cnm-dns.lock";
@@ -99,18 +99,22 @@ enum IfHeld {
     Wait,
 }
 
-fn lock_byte(file: &File, offset: libc::off_t, mode: LockMode, if_held: IfHeld) -> io::Result<()> {
+fn byte_range(offset: libc::off_t, mode: LockMode) -> libc::flock {
     let kind = match mode {
         LockMode::Shared => libc::F_RDLCK,
         LockMode::Exclusive => libc::F_WRLCK,
     };
-    let range = libc::flock {
+    libc::flock {
         l_type: kind as libc::c_short,
         l_whence: libc::SEEK_SET as libc::c_short,
         l_start: offset,
         l_len: 1,
         l_pid: 0,
-    };
+    }
+}
+
+fn lock_byte(file: &File, offset: libc::off_t, mode: LockMode, if_held: IfHeld) -> io::Result<()> {
+    let range = byte_range(offset, mode);
     let command = match if_held {
         IfHeld::Wait => FcntlArg::F_OFD_SETLKW(&range),
         IfHeld::Fail => FcntlArg::F_OFD_SETLK(&range),
@@ -171,6 +175,39 @@ pub fn lock_network(name: &str, mode: LockMode) -> Result<File, KernelError> {
 pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
     // The name `zone …` cannot collide with a network's name, which never contains a space.
     lock_network(&format!("zone {name}"), LockMode::Exclusive)
+}
+
+/// Takes the lock by which the watcher shows that it watches this network namespace. Several watchers can hold it.
+///
+/// # Errors
+/// If the lock file cannot be opened.
+pub fn lock_watcher() -> Result<File, KernelError> {
+    open_and_lock(NETWORK_LOCKS, Lock::Byte(watcher_offset()?, LockMode::Shared))
+}
+
+/// Whether a process holds the lock of [`lock_watcher`].
+///
+/// # Errors
+/// After a temporary error. If the lock can never be read, the result is `false`: no watcher can have taken it.
+pub fn is_watcher_running() -> Result<bool, KernelError> {
+    let test = || {
+        let what = || format!("test a lock of {NETWORK_LOCKS}");
+        let file = File::open(NETWORK_LOCKS).map_err(|error| KernelError::io(what(), &error))?;
+        let mut range = byte_range(watcher_offset()?, LockMode::Exclusive);
+        fcntl(&file, FcntlArg::F_OFD_GETLK(&mut range)).map_err(|errno| KernelError::io(what(), &errno.into()))?;
+        Ok::<bool, KernelError>(range.l_type != libc::F_UNLCK as libc::c_short)
+    };
+    match test() {
+        Err(error) if !error.is_temporary() => Ok(false),
+        result => result,
+    }
+}
+
+/// Returns the byte of the watcher's lock. It depends on the network namespace, because several can share `/run`.
+fn watcher_offset() -> Result<libc::off_t, KernelError> {
+    const NAMESPACE: &str = "/proc/thread-self/ns/net";
+    let inode = fs::metadata(NAMESPACE).map_err(|error| KernelError::io(format!("stat {NAMESPACE}"), &error))?.ino();
+    Ok(byte_offset(network_group(&format!("watcher {inode}")).into()))
 }
 
 /// Locks an endpoint, so that cnm does not repair the endpoint's links and rules while a DEL deletes them.

@@ -4,6 +4,7 @@ mod damaged_state;
 mod faults;
 mod podman_files;
 mod saved_rules;
+mod unused_iptables;
 mod watch;
 
 use std::io::{Read, Write};

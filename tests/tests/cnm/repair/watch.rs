@@ -33,16 +33,17 @@ fn what_other_programs_delete_comes_back_and_is_logged() {
     let containers = two_containers(&host);
     let _servers = containers.each_ref().map(|container| container.echo_on(80));
     let port = host.links().into_iter().find(|link| link.name.starts_with("veth")).unwrap().name;
-    // The watcher also finds damage that happened before it started.
+    // The watcher also finds damage that happened before it started. The host uses iptables, so cnm has rules there.
     host.run("nft flush ruleset");
+    host.run("iptables -P FORWARD DROP");
     let watcher = Watcher::start(&host, "/run/conf");
     watcher.wait_for("repaired 2 connections in web: ");
 
     for (command, logged) in [
+        ("iptables -F", "in web after iptables deleted firewall rules"),
         ("nft flush ruleset", "2 connections in web after nft deleted the table cnm (any rules that you had added"),
         ("nft flush map inet cnm ports4", "2 connections in web after nft deleted firewall rules: portmap (CHECK)"),
         ("nft delete table inet cnm-gateway-dns", "in web after nft deleted firewall rules: dnsname (CHECK)"),
-        ("iptables -F", "in web after iptables deleted firewall rules"),
         (NEW_FIREWALL, "in web after nft changed the firewall"),
         ("nft flush chain inet filter forward", "in web after nft deleted firewall rules"),
         ("sysctl -w net.ipv4.ip_forward=0", "in web after forwarding was switched off"),

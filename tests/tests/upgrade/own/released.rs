@@ -1,5 +1,6 @@
 //! The upgrade from earlier releases.
 
+mod firewall;
 mod scale;
 
 use cnm_tests::cluster::{Agents, Cluster, Node, Plan};

@@ -11,7 +11,7 @@ use nix::libc::EPROTONOSUPPORT;
 
 use crate::conntrack::IsOwnAddress;
 use crate::foreign::firewalld::ZoneMembers;
-use crate::foreign::forward_accept::ForwardAccept;
+use crate::foreign::forward_accept::{DEFAULT_ADMIN_CHAIN, ForwardAccept};
 use crate::foreign::iptables_accept::{self, SubnetState};
 use crate::foreign::marker_chains::has_other_accept_setting;
 use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
@@ -21,6 +21,7 @@ use crate::nftables::definition::INET;
 use crate::nftables::ruleset::InstallFindings;
 use crate::nftables::{RequiredObjects, modules, ruleset, upgrade};
 use crate::upgrade::accepts::upgrade_accepts;
+use crate::upgrade::standby::convert_to_standby;
 use crate::wire::{Nft, Reply, cache};
 
 /// Installs, checks and deletes cnm's firewall rules on the host.
@@ -76,9 +77,6 @@ const NO_BRIDGE_FAMILY_ERRORS: [i32; 3] = [ENOENT, EOPNOTSUPP, EAFNOSUPPORT];
 
 /// The first kernel whose maps can hold values over 16 bytes, which cnm needs for an IPv6 address with a port.
 const OLDEST_KERNEL: (u32, u32) = (5, 8);
-
-/// The default name of the iptables chain for the administrator's rules.
-pub(crate) const ADMIN_CHAIN: &str = model::keys::firewall::IPTABLES_ADMIN_CHAIN_NAME.default();
 
 impl HostFirewall {
     /// Creates the firewall without opening a socket. `is_own_address` is needed to find the conntrack entries of
@@ -161,6 +159,10 @@ impl HostFirewall {
                 }
                 return Err(error);
             }
+            if table == INET {
+                // The standby rules need a chain of the new layout. Ignore an error: the old rules keep working.
+                let _ = convert_to_standby(nft);
+            }
         }
         Ok(())
     }
@@ -207,14 +209,9 @@ impl HostFirewall {
             required.remove_accepts();
         }
 
-        // `Intent::Forward` comes only from the `firewall` plugin. It names the iptables chain for the administrator's
-        // own rules.
-        let configured_admin_chain = intents.iter().find_map(|intent| match intent {
-            Intent::Forward(forwarding) => Some(forwarding.admin_chain.as_str()),
-            _ => None,
-        });
-        let is_firewall_plugin = configured_admin_chain.is_some();
-        let admin_chain = configured_admin_chain.unwrap_or(ADMIN_CHAIN);
+        // `Intent::Forward` comes only from the `firewall` plugin.
+        let is_firewall_plugin = intents.iter().any(|intent| matches!(intent, Intent::Forward(_)));
+        let admin_chain = admin_chain(intents);
         let accepts = required.accepts();
         let mut requests = iptables_accept::requests(&accepts);
         if !accepts.is_empty() {
@@ -334,7 +331,7 @@ impl HostFirewall {
         let mut differences = ruleset::compare(nft, &required)?;
         if !accepts.is_empty() {
             let replies = nft.ask(&iptables_accept::requests(&accepts))?.replies;
-            differences.extend(iptables_accept::compare(nft, &accepts, &replies)?);
+            differences.extend(iptables_accept::compare(nft, &accepts, &replies, admin_chain(intents))?);
             differences.extend(iptables_accept::compare_legacy(nft, &accepts)?);
             differences.extend(self.compare_zone(intents, &accepts)?);
         }
@@ -351,6 +348,15 @@ pub(crate) fn explain_missing_feature(error: KernelError, nft: &mut Nft) -> Kern
         ENOENT => modules::check_available(nft).err().unwrap_or(error),
         _ => error,
     }
+}
+
+/// Returns the name of the iptables chain for the administrator's own rules, which the plugin `firewall` can set.
+fn admin_chain(intents: &[Intent]) -> &str {
+    let configured = intents.iter().find_map(|intent| match intent {
+        Intent::Forward(forwarding) => Some(forwarding.admin_chain.as_str()),
+        _ => None,
+    });
+    configured.unwrap_or(DEFAULT_ADMIN_CHAIN)
 }
 
 /// Returns a copy of `intents`. On an old kernel, which may lack `meta iifkind`, the copy asks for the rule against

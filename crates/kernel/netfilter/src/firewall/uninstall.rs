@@ -2,7 +2,8 @@
 
 use model::KernelError;
 
-use super::host::{ADMIN_CHAIN, HostFirewall};
+use super::host::HostFirewall;
+use crate::foreign::forward_accept::DEFAULT_ADMIN_CHAIN;
 use crate::iptables::unused;
 use crate::nftables::definition::{INET, TABLES};
 use crate::nftables::features::forward_filter::ADMIN;
@@ -17,7 +18,7 @@ impl HostFirewall {
     pub fn delete_tables(&mut self) -> Result<bool, KernelError> {
         // The table `inet cnm` has the only list of the subnets that must still leave a firewalld zone.
         self.finish_zone_removals()?;
-        unused::delete_forward_chains(self.nft()?, ADMIN_CHAIN)?;
+        unused::delete_forward_chains(self.nft()?, DEFAULT_ADMIN_CHAIN)?;
         // `None` means that this kernel has no nf_tables, so there are no tables to delete.
         let Some(nft) = self.nft()? else { return Ok(true) };
 

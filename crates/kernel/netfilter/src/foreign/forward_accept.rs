@@ -12,6 +12,8 @@ pub(crate) const FORWARD: &str = "FORWARD";
 /// The iptables chain in which the CNI project's `firewall` plugin accepts the containers' packets. cnm uses the same
 /// chain. `FORWARD` jumps to it.
 pub(crate) const CNI_FORWARD: &str = "CNI-FORWARD";
+/// The default name of the iptables chain for the administrator's rules.
+pub(crate) const DEFAULT_ADMIN_CHAIN: &str = model::keys::firewall::IPTABLES_ADMIN_CHAIN_NAME.default();
 /// An iptables chain that exists only while ufw is active, so cnm uses it to detect ufw. cnm cannot rely on ufw's jumps
 /// in `FORWARD` for that, because `ufw disable` leaves them in place.
 pub(crate) const UFW_CHAIN: &str = "ufw-user-forward";
@@ -27,6 +29,9 @@ pub(crate) const ADMIN_COMMENT: &str = "CNI firewall plugin admin overrides";
 /// A complete comment looks like `cnm accept-cni0-10.1.2.0/24`. Its second word is the name of the subnet's marker
 /// chain.
 pub(crate) const COMMENT_PREFIX: &str = "cnm ";
+
+/// The number of subnets or addresses whose accept rules fit into one transaction, and so into the socket's buffer.
+pub(crate) const SUBNETS_PER_TRANSACTION: usize = 32;
 
 /// The rules that let one subnet's packets through another program's firewall. All containers in the subnet share these
 /// rules.

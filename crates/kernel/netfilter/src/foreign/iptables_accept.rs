@@ -4,35 +4,34 @@
 //! Normally, some accept rules come before the host's own rules in `FORWARD`, and some come after them:
 //!
 //! - Before the host's rules, cnm accepts the subnet's outgoing packets and their responses, as the reference plugin
-//!   `firewall` does. For this, each subnet has a chain `CNM-<hash>`, called the *subnet's chain*. `FORWARD` jumps to
-//!   `CNI-FORWARD`, which jumps to the subnet's chain.
+//!   `firewall` does. The module `subnet_chain` plans those rules.
 //! - After the host's rules, cnm accepts new connections to the subnet. The module `iptables_inbound` plans those
 //!   rules.
 //!
 //! The exception is a subnet whose `ForwardAccept::precedes_host_rules` is false. All of its accept rules come after
 //! the host's rules.
 //!
+//! While `FORWARD` of `iptables-nft` filters nothing, the rules are [deferred or on standby](super::iptables_standby).
+//!
 //! For `iptables-nft`, this module does not apply its changes. It returns them as steps, which the caller sends in its
 //! nf_tables transaction. Changes to `iptables-legacy` are applied at once.
 
 use model::{Family, KernelError};
+use system::lock::is_watcher_running;
 
-use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
-use crate::foreign::iptables_inbound::{self, INBOUND, IptablesForward, accept_rule, is_forbidden};
+use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
+use crate::foreign::iptables_inbound::{self, INBOUND, IptablesForward, is_forbidden};
+use crate::foreign::iptables_standby::{self, MarkingRules, Need, deferral_chain};
 use crate::foreign::marker_chains::{setting_requests, with_settings, with_settings_from_replies};
+use crate::foreign::subnet_chain::{self, Responses, SubnetChain};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward::entry_rules;
-use crate::iptables::nf_tables_variant;
-use crate::iptables::nf_tables_variant::nft_table;
+use crate::iptables::nf_tables_variant::{self, Encoding, nft_table};
 use crate::iptables::programs::{self, Program, Variant, has_legacy_table};
-use crate::iptables::rule::{Match, comment, quote};
-use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
-use crate::upgrade::outdated_rules::outdated_subnet_rules;
+use crate::iptables::tables::{FILTER, Iptables, RequiredRule, Tables};
+use crate::nftables::definition::INET;
+use crate::nftables::features::forward_filter::MARK_CHAIN;
 use crate::wire::{Nft, Reply, Request, Step};
-
-/// The use count of a subnet's chain `CNM-<hash>` when no rule is missing. The kernel counts the rules in a chain plus
-/// the jumps to it. This chain has two rules (for outgoing packets and for their responses), and one jump leads to it.
-const COMPLETE_USE_COUNT: usize = 3;
 
 /// Groups accept rules by address family, and omits a family without rules.
 fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&ForwardAccept>)> {
@@ -40,66 +39,117 @@ fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&Fo
     Family::BOTH.map(of_family).into_iter().filter(|(_, family_accepts)| !family_accepts.is_empty())
 }
 
-/// Returns the rules that accept a subnet's outgoing packets and their responses. These are two ACCEPT rules in the
-/// subnet's chain `CNM-<hash>`, and the jump from `CNI-FORWARD` to that chain.
-fn subnet_rules(accept: &ForwardAccept) -> [RequiredRule; COMPLETE_USE_COUNT] {
-    let ForwardAccept { device, subnet, chain, .. } = accept;
-    let device = device.as_ref().map(|device| format!(" -i {}", quote(device))).unwrap_or_default();
-    let responses = accept_rule(accept, Some(Match::Established));
-    [
-        RequiredRule::last(FILTER, chain, &format!("-s {subnet}{device} -j ACCEPT")),
-        RequiredRule { table: FILTER, chain: chain.clone(), place: Place::Last, rule: responses },
-        RequiredRule::last(FILTER, CNI_FORWARD, &format!("{} -j {chain}", comment(&accept.comment))),
-    ]
-}
-
-/// Returns the netlink requests whose replies [`compare`] needs. They look up these chains, in this order:
+/// Returns the netlink requests whose replies [`compare`] and [`create`] need. They look up these chains, in this order:
 ///
 /// 1. The chains that store the option `acceptPublishedPorts`.
 /// 2. ufw's chains for IPv4 and IPv6, which show whether the host uses ufw.
-/// 3. For each address family, `FORWARD` and the chain of each container subnet.
+/// 3. For each address family: `FORWARD`, `CNI-ADMIN`, the [`deferral_chain`], and the chain of each container subnet.
 pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
-    let requests = by_family(accepts).flat_map(|(family, family_accepts)| {
-        let chains = std::iter::once(FORWARD).chain(family_accepts.into_iter().map(|accept| accept.chain.as_str()));
-        chains.map(move |chain| Request::Chain(nft_table(family, FILTER), chain))
-    });
-    let ufw = Request::Chain(nft_table(Family::V4, FILTER), UFW_CHAIN);
-    let ufw6 = Request::Chain(nft_table(Family::V6, FILTER), UFW6_CHAIN);
-    setting_requests(accepts).into_iter().chain([ufw, ufw6]).chain(requests).collect()
+    let mut requests = setting_requests(accepts);
+    requests.push(Request::Chain(nft_table(Family::V4, FILTER), UFW_CHAIN));
+    requests.push(Request::Chain(nft_table(Family::V6, FILTER), UFW6_CHAIN));
+    for (family, family_accepts) in by_family(accepts) {
+        let table = nft_table(family, FILTER);
+        requests.push(Request::Chain(table, FORWARD));
+        requests.push(Request::Chain(table, DEFAULT_ADMIN_CHAIN));
+        requests.push(Request::Chain(INET, deferral_chain(family)));
+        requests.extend(family_accepts.into_iter().map(|accept| Request::Chain(table, &accept.chain)));
+    }
+    requests
 }
 
-/// Returns a message for each accept rule or chain that is missing or wrong in `iptables-nft`.
-///
-/// Reports nothing for a host that does not use iptables: it has neither the iptables binaries nor the chain `FORWARD`.
-/// On such a host, cnm must not create accept rules. They would become part of a saved nftables ruleset, and `nft -f`
-/// cannot load iptables rules unless iptables is installed.
-pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply]) -> Result<Vec<String>, KernelError> {
-    let mut replies = replies.iter();
-    // Read the replies in the order of `requests`.
-    let accepts = with_settings_from_replies(nft, accepts, &mut replies)?;
-    let has_ufw4 = replies.next().is_some_and(Reply::exists);
-    let has_ufw6 = replies.next().is_some_and(Reply::exists);
+/// The state of the accept rules of one address family in `iptables-nft`.
+struct FamilyState {
+    family: Family,
+    accepts: Vec<ForwardAccept>,
+    need: Need,
+    /// Whether the [`deferral_chain`] exists.
+    is_deferred: bool,
+    /// Whether a subnet has standby rules.
+    has_standby_rules: bool,
+    differences: Vec<String>,
+}
 
-    // The remaining replies describe, for each family, the chain `FORWARD` (`state`) and then each subnet's chain.
-    let mut states = replies.map(Reply::chain);
-    let mut differences = Vec::new();
+/// Compares the accept rules in `iptables-nft` with the rules that the host needs. `replies` are the kernel's replies
+/// to [`requests`].
+///
+/// Omits a family for which the host has neither the iptables binaries nor the chain `FORWARD`.
+fn examine(
+    nft: &mut Nft,
+    accepts: &[ForwardAccept],
+    replies: &[Reply],
+    admin_chain: &str,
+) -> Result<Vec<FamilyState>, KernelError> {
+    let mut replies = replies.iter();
+    let accepts = with_settings_from_replies(nft, accepts, &mut replies)?;
+    let mut chains = replies.map(Reply::chain);
+    let has_ufw4 = chains.next().flatten().is_some();
+    let has_ufw6 = chains.next().flatten().is_some();
+
+    let mut states = Vec::new();
     for (family, family_accepts) in by_family(&accepts) {
-        let state = states.next().flatten();
-        let use_counts = states
-            .by_ref()
-            .take(family_accepts.len())
-            .map(|state| state.unwrap_or_default().use_count as usize)
-            .collect();
-        if state.is_none() && programs::check(family).is_err() {
+        let forward_state = chains.next().flatten();
+        let has_default_admin_chain = chains.next().flatten().is_some();
+        let is_deferred = chains.next().flatten().is_some();
+        let subnet_states = chains.by_ref().take(family_accepts.len());
+        let use_counts = Vec::from_iter(subnet_states.map(|state| state.unwrap_or_default().use_count as usize));
+        if forward_state.is_none() && programs::check(family).is_err() {
             continue;
         }
 
         let tables = &mut Tables::Netlink { nft, family };
-        let mut forward =
-            IptablesForward::read_with_policy(tables, family, state.is_some_and(|state| state.has_policy_drop))?;
+        let mut forward = match forward_state {
+            Some(state) => IptablesForward::read_with_policy(tables, family, state.has_policy_drop)?,
+            None => IptablesForward::absent(family)?,
+        };
         forward.has_ufw = Some(has_ufw4 || has_ufw6);
-        let family_differences = find_differences(tables, &forward, &family_accepts, use_counts)?.into_iter();
-        differences.extend(family_differences.map(|difference| format!("{}: {difference}", nft_table(family, FILTER))));
+        let need = Need::find(forward_state.and(Some(&forward)), admin_chain, has_default_admin_chain)?;
+
+        let mut findings = Findings::default();
+        let needs_early_rules = family_accepts.iter().any(|accept| accept.precedes_host_rules);
+        if need != Need::Deferred {
+            findings = find_differences(tables, &forward, &family_accepts, use_counts)?;
+        } else if needs_early_rules && !is_deferred {
+            findings.differences.push(format!("chain {} of {INET} is missing", deferral_chain(family)));
+        }
+        let Findings { mut differences, on_standby } = findings;
+        differences.extend(compare_marking(nft, &on_standby)?);
+
+        let has_standby_rules = !on_standby.is_empty();
+        let accepts = family_accepts.into_iter().cloned().collect();
+        states.push(FamilyState { family, accepts, need, is_deferred, has_standby_rules, differences });
+    }
+    Ok(states)
+}
+
+/// Returns a message for each subnet whose standby rules wait for a mark that no rule sets.
+fn compare_marking(nft: &mut Nft, on_standby: &[&ForwardAccept]) -> Result<Vec<String>, KernelError> {
+    if on_standby.is_empty() {
+        return Ok(Vec::new());
+    }
+    let marking_rules = MarkingRules::read(nft)?;
+    let unmarked = on_standby.iter().filter(|accept| !marking_rules.contains(accept));
+    let describe = |accept: &&ForwardAccept| {
+        format!("chain {} needs the rule for {} in chain {MARK_CHAIN} of {INET}", accept.chain, accept.subnet)
+    };
+    Ok(unmarked.map(describe).collect())
+}
+
+/// Returns a message for each accept rule or chain that is missing or wrong in `iptables-nft`.
+pub(crate) fn compare(
+    nft: &mut Nft,
+    accepts: &[ForwardAccept],
+    replies: &[Reply],
+    admin_chain: &str,
+) -> Result<Vec<String>, KernelError> {
+    let mut differences = Vec::new();
+    for state in examine(nft, accepts, replies, admin_chain)? {
+        // `FORWARD` has appeared, but drops nothing yet. The watcher is about to add the deferred rules.
+        if state.is_deferred && state.need == Need::Standby && is_watcher_running()? {
+            continue;
+        }
+        let table = nft_table(state.family, FILTER);
+        differences.extend(state.differences.iter().map(|difference| format!("{table}: {difference}")));
     }
     Ok(differences)
 }
@@ -116,8 +166,9 @@ pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result
                     .map(|accept| tables.count_uses(FILTER, &accept.chain))
                     .collect::<Result<_, _>>()?;
                 let forward = IptablesForward::read(tables, family)?;
-                let family_differences = find_differences(tables, &forward, &family_accepts, use_counts)?.into_iter();
-                differences.extend(family_differences.map(|difference| format!("legacy iptables: {difference}")));
+                let findings = find_differences(tables, &forward, &family_accepts, use_counts)?;
+                differences
+                    .extend(findings.differences.iter().map(|difference| format!("legacy iptables: {difference}")));
             }
             Ok(())
         })?;
@@ -125,16 +176,26 @@ pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result
     Ok(differences)
 }
 
-/// Returns a message for each missing or wrong accept rule in one iptables variant (nft or legacy) and address family.
+/// The result of [`find_differences`].
+#[derive(Default)]
+struct Findings<'a> {
+    /// A message for each missing or wrong accept rule.
+    differences: Vec<String>,
+    /// The subnets that have standby rules.
+    on_standby: Vec<&'a ForwardAccept>,
+}
+
+/// Examines the accept rules in one iptables variant (nft or legacy) and address family.
 ///
 /// `use_counts` has one number for each subnet in `accepts`.
-fn find_differences(
+fn find_differences<'a>(
     tables: &mut Tables<'_>,
     forward: &IptablesForward,
-    accepts: &[&ForwardAccept],
+    accepts: &[&'a ForwardAccept],
     use_counts: Vec<usize>,
-) -> Result<Vec<String>, KernelError> {
-    let mut differences = Vec::new();
+) -> Result<Findings<'a>, KernelError> {
+    let mut findings = Findings::default();
+    let Findings { differences, on_standby } = &mut findings;
     if is_forbidden(accepts[0].family())? {
         // The host's setting `forbiddenTables` keeps cnm out of the table `filter`, so report any remaining accept
         // rules.
@@ -144,57 +205,69 @@ fn find_differences(
                 accepts[0].subnet
             ));
         }
-        return Ok(differences);
+        return Ok(findings);
     }
     if accepts.iter().any(|accept| accept.precedes_host_rules) && forward.jump_index(CNI_FORWARD).is_none() {
         differences.push(format!("the rule of chain {FORWARD} that leads to {CNI_FORWARD} is missing"));
     }
     for (accept, use_count) in accepts.iter().zip(use_counts).filter(|(accept, _)| accept.precedes_host_rules) {
-        let problem = match use_count {
-            0 => "is missing",
-            1..COMPLETE_USE_COUNT => "has lost rules",
-            // COMPAT(0.2.0): releases before 0.3.0 put a third rule into the chain, which accepts new connections. So
-            // if the use count is too high, look for that outdated rule. Any other extra rule is not reported.
-            _ if use_count == COMPLETE_USE_COUNT || outdated_subnet_rules(tables, accept)?.is_empty() => continue,
-            _ => "has an outdated rule that opens published ports before the host's own rules can block them",
-        };
-        differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
+        match SubnetChain::read(tables, accept, use_count)? {
+            SubnetChain::Complete(Responses::ByConntrack) => {}
+            SubnetChain::Complete(Responses::ByMark) => on_standby.push(accept),
+            SubnetChain::Faulty(problem) => {
+                differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
+            }
+        }
     }
     differences.extend(forward.plan_correction(tables, accepts)?.differences);
-    Ok(differences)
+    Ok(findings)
 }
 
 /// Returns the nf_tables changes that create the missing accept rules in `iptables-nft`. `replies` are the kernel's
-/// replies to the chain lookups from [`requests`].
-///
-/// The rules for outgoing packets and their responses, at the beginning of `FORWARD`, are created even if nothing drops
-/// packets yet, because a firewall may start later.
+/// replies to [`requests`].
 pub(crate) fn create(
     nft: &mut Nft,
     accepts: &[ForwardAccept],
     replies: &[Reply],
     admin_chain: &str,
 ) -> Result<Vec<Step>, KernelError> {
-    if compare(nft, accepts, replies)?.is_empty() {
-        return Ok(Vec::new());
-    }
-    let accepts = with_settings(nft, accepts)?;
-    plan_steps(nft, &accepts, &|tables, family_accepts| plan_creation(tables, family_accepts, admin_chain))
-}
-
-/// Returns the netlink messages that apply iptables changes to `iptables-nft`. The function `plan` computes the
-/// changes. It is called once for each address family, with that family's subnets from `accepts`.
-fn plan_steps(nft: &mut Nft, accepts: &[ForwardAccept], plan: &PlanSubnets<'_>) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
-    for (family, family_accepts) in by_family(accepts) {
-        let changes = plan(&mut Tables::Netlink { nft, family }, &family_accepts)?;
-        steps.extend(nf_tables_variant::steps(nft, family, &changes)?);
+    for state in examine(nft, accepts, replies, admin_chain)? {
+        // Standby rules work in a chain that filters, too, but not for responses that another program has marked.
+        let outgrows_standby = state.need == Need::Full && state.has_standby_rules;
+        if !state.differences.is_empty() || outgrows_standby {
+            steps.extend(plan_family(nft, state.family, &Vec::from_iter(&state.accepts), state.need, admin_chain)?);
+        }
     }
     Ok(steps)
 }
 
-/// A function that computes the iptables changes for the subnets of one address family.
-type PlanSubnets<'a> = dyn Fn(&mut Tables<'_>, &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> + 'a;
+/// Returns the nf_tables changes that give the subnets of one address family the rules that `need` names.
+pub(crate) fn plan_family(
+    nft: &mut Nft,
+    family: Family,
+    accepts: &[&ForwardAccept],
+    need: Need,
+    admin_chain: &str,
+) -> Result<Vec<Step>, KernelError> {
+    let (mut steps, responses, encoding) = match need {
+        Need::Deferred => return Ok(vec![Step::EnsureChain(INET, deferral_chain(family).into())]),
+        Need::Standby if !is_forbidden(family)? => {
+            let mut with_chain = accepts.to_vec();
+            with_chain.retain(|accept| accept.precedes_host_rules);
+            let mut steps = vec![iptables_standby::create_table(family)];
+            steps.extend(MarkingRules::read(nft)?.plan_creation(&with_chain));
+            (steps, Responses::ByMark, Encoding::Native)
+        }
+        Need::Standby | Need::Full => {
+            let steps = MarkingRules::read(nft)?.plan_deletion(accepts);
+            (steps, Responses::ByConntrack, Encoding::of_filter_table(nft, family)?)
+        }
+    };
+    let changes = plan_creation(&mut Tables::Netlink { nft, family }, accepts, responses, admin_chain)?;
+    steps.extend(nf_tables_variant::steps(nft, family, &changes, encoding)?);
+    Ok(steps)
+}
 
 /// Whether an earlier ADD has already set up a subnet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -230,7 +303,7 @@ pub(crate) fn create_in_legacy(
         Iptables::new(program, None).change(&[FILTER], &mut |tables| {
             let is_needed = is_new_in_default_variant || tables.may_drop(FILTER, FORWARD);
             if is_needed {
-                plan_creation(tables, &Vec::from_iter(&family_accepts), admin_chain)
+                plan_creation(tables, &Vec::from_iter(&family_accepts), Responses::ByConntrack, admin_chain)
             } else {
                 Ok(Vec::new())
             }
@@ -243,13 +316,15 @@ pub(crate) fn create_in_legacy(
 fn plan_creation(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],
+    responses: Responses,
     admin_chain: &str,
 ) -> Result<Vec<Change>, KernelError> {
     if is_forbidden(accepts[0].family())? {
         return plan_deletion(tables, accepts);
     }
     let needs_cni_forward = accepts.iter().any(|accept| accept.precedes_host_rules);
-    plan_correction(tables, accepts, if needs_cni_forward { entry_rules(admin_chain).into() } else { Vec::new() })
+    let shared_rules = if needs_cni_forward { entry_rules(admin_chain).into() } else { Vec::new() };
+    plan_correction(tables, accepts, responses, shared_rules)
 }
 
 /// Plans the changes that create or correct the subnets' accept rules.
@@ -262,17 +337,17 @@ fn plan_creation(
 pub(crate) fn plan_correction(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],
-    mut required_rules: Vec<RequiredRule>,
+    responses: Responses,
+    required_rules: Vec<RequiredRule>,
 ) -> Result<Vec<Change>, KernelError> {
     let mut changes = IptablesForward::read(tables, accepts[0].family())?.plan_correction(tables, accepts)?.changes;
-    required_rules
-        .extend(accepts.iter().filter(|accept| accept.precedes_host_rules).flat_map(|accept| subnet_rules(accept)));
-    let missing = tables.missing(required_rules)?;
-    changes.extend(tables.create(missing)?);
-    for accept in accepts {
-        // COMPAT(0.2.0): versions before 0.3.0 accepted new connections in the subnet's chain. Delete those rules.
-        changes.extend(outdated_subnet_rules(tables, accept)?.into_iter().map(|rule| Change::Delete(FILTER, rule)));
+    let mut missing = tables.missing(required_rules)?;
+    for accept in accepts.iter().filter(|accept| accept.precedes_host_rules) {
+        let correction = subnet_chain::plan_correction(tables, accept, responses)?;
+        changes.extend(correction.flush);
+        missing.extend(correction.missing);
     }
+    changes.extend(tables.create(missing)?);
     // Move the deletions to the end, because they would shift the positions of new rules.
     Change::move_deletions_to_end(&mut changes);
     Ok(changes)
@@ -296,7 +371,13 @@ pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Ste
         let mut iptables = Iptables::new(Program { variant: Variant::Legacy, family }, None);
         iptables.change(&[FILTER], &mut |tables| plan_deletion(tables, &family_accepts))?;
     }
-    plan_steps(nft, accepts, &plan_deletion)
+
+    let mut steps = MarkingRules::read(nft)?.plan_deletion(&Vec::from_iter(accepts));
+    for (family, family_accepts) in by_family(accepts) {
+        let changes = plan_deletion(&mut Tables::Netlink { nft, family }, &family_accepts)?;
+        steps.extend(nf_tables_variant::steps(nft, family, &changes, Encoding::Xtables)?);
+    }
+    Ok(steps)
 }
 
 /// Plans the changes that delete all accept rules of the subnets, both before and after the host's own rules.
@@ -325,14 +406,14 @@ mod tests {
         let accepts = ["10.1.2.0/24", "10.1.3.0/24"].map(accept);
         let accepts: Vec<&ForwardAccept> = accepts.iter().collect();
         let mut tables = Tables::parse("");
-        let changes = plan_creation(&mut tables, &accepts, "MINE").unwrap();
+        let changes = plan_creation(&mut tables, &accepts, Responses::ByConntrack, "MINE").unwrap();
         tables.apply(changes);
         assert!(tables.has_chain(FILTER, "MINE").unwrap() && tables.texts(FILTER, CNI_FORWARD).len() == 3);
-        assert_eq!(plan_creation(&mut tables, &accepts, "MINE").unwrap(), []);
+        assert_eq!(plan_creation(&mut tables, &accepts, Responses::ByConntrack, "MINE").unwrap(), []);
         let changes = plan_deletion(&mut tables, &accepts[..1]).unwrap();
         tables.apply(changes);
         assert!(!tables.has_chain(FILTER, &accepts[0].chain).unwrap());
-        assert_eq!(tables.texts(FILTER, &accepts[1].chain).len(), COMPLETE_USE_COUNT - 1);
+        assert_eq!(tables.texts(FILTER, &accepts[1].chain).len(), 2);
         assert_eq!(plan_deletion(&mut tables, &accepts[..1]).unwrap(), []);
     }
 }

@@ -59,6 +59,12 @@ impl IptablesForward {
         Self::read_with_policy(tables, family, has_policy_drop)
     }
 
+    /// Describes a chain `FORWARD` that does not exist.
+    pub(crate) fn absent(family: Family) -> Result<Self, KernelError> {
+        let default = ChainDefault::find(family, false, &[], &mut |_| Ok(Vec::new()))?;
+        Ok(Self { rules: Vec::new(), default, has_ufw: None })
+    }
+
     /// Reads the rules of the chain `FORWARD`, and finds its catch-all drop rule, if any. `has_policy_drop` says
     /// whether the chain's policy is `DROP`.
     pub(crate) fn read_with_policy(

@@ -14,7 +14,7 @@
 use std::slice::Iter;
 
 use ipnet::IpNet;
-use model::{AttachmentId, Forwarding, Ingress, KernelError, KernelNames, OwnerTag, ingress_addresses};
+use model::{AttachmentId, Family, Forwarding, Ingress, KernelError, KernelNames, OwnerTag, ingress_addresses};
 
 use crate::foreign::firewalld::Member;
 use crate::foreign::forward_accept::{COMMENT_PREFIX, ForwardAccept, InboundConnections, SettingChain};
@@ -157,6 +157,15 @@ pub(crate) fn parse_comment(comment: &str) -> Option<ForwardAccept> {
 pub(crate) fn existing_accepts(nft: &mut Nft) -> Result<Vec<ForwardAccept>, KernelError> {
     let chains = nft.chains(Some(INET))?;
     Ok(chains.iter().filter_map(|chain| accept_of(&SharedChain::parse(&chain.name, &ACCEPT_KINDS)?)).collect())
+}
+
+/// Returns the accept rules of one family for which iptables needs a [subnet's chain](super::subnet_chain). Omits the
+/// containers with `backend: iptables`, which have the reference plugin's rules instead.
+pub(crate) fn accepts_with_subnet_chain(nft: &mut Nft, family: Family) -> Result<Vec<ForwardAccept>, KernelError> {
+    let chains = nft.chains(Some(INET))?;
+    let markers = chains.iter().filter_map(|chain| SharedChain::parse(&chain.name, &[&ACCEPT, &ACCEPT_ALL]));
+    let accepts = markers.filter_map(|marker| accept_of(&marker));
+    Ok(accepts.filter(|accept| accept.family() == family && accept.precedes_host_rules).collect())
 }
 
 /// Returns one marker chain for each address of an attachment, for use with the `firewall` plugin's iptables backend.

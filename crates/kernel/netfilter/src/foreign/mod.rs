@@ -24,12 +24,11 @@
 //!
 //! 1. The chain `publish-prerouting` in `inet cnm` changes the destination to 10.1.2.3:80 (DNAT).
 //! 2. cnm's forward chains drop the packet if the network's settings forbid it. These chains are `firewall-forward`,
-//!    `isolate-forward`, `gateway-mode-forward`, `ingress-policy-forward`, `overlays-forward` and
-//!    `ingress-addresses-forward`. `firewall-forward` also jumps to the chain `admin`, which holds the administrator's
-//!    rules.
+//!    `isolate-forward`, `ingress-policy-forward`, `overlays-forward` and `ingress-addresses-forward`.
+//!    `firewall-forward` also jumps to the chain `admin`, which holds the administrator's rules.
 //! 3. In the chain `FORWARD` of iptables, the packet passes these rules:
 //!    - A jump to `CNI-FORWARD`, which jumps to the administrator's chain `CNI-ADMIN` and then to the subnet's chain
-//!      `CNM-<hash>` (see [`iptables_accept`]). The subnet's chain accepts only packets from the subnet and established
+//!      `CNM-<hash>` (see [`subnet_chain`]). The subnet's chain accepts only packets from the subnet and established
 //!      connections to it, so it does not match the client's first packet.
 //!    - The administrator's rules in `FORWARD`, such as bans of certain clients. They can drop the packet.
 //!    - A jump to `CNM-INBOUND`, which jumps to `CNM-IN-<hash>` (see [`iptables_inbound`]). There, a rule with
@@ -53,8 +52,10 @@ pub(crate) mod firewalld;
 pub(crate) mod forward_accept;
 pub(crate) mod iptables_accept;
 pub(crate) mod iptables_inbound;
+pub(crate) mod iptables_standby;
 pub(crate) mod marker_chains;
 pub(crate) mod other_tables;
 pub mod settings;
+pub(crate) mod subnet_chain;
 mod zone_cleanup;
 pub(crate) mod zones;

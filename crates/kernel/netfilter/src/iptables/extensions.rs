@@ -137,6 +137,10 @@ impl Match {
             Self::Mark(value, mask) => {
                 Extension::new("mark", 1, 16, &[(0, &value.to_ne_bytes()), (4, &mask.to_ne_bytes())])
             }
+            // The third field of `struct xt_mark_mtinfo1` inverts the match.
+            Self::OtherMark(value) => {
+                Extension::new("mark", 1, 16, &[(0, &value.to_ne_bytes()), (4, &[0xff; 4]), (8, &[1])])
+            }
             // `--dst-type LOCAL`: the field `dest` of `struct xt_addrtype_info_v1` is `1 << RTN_LOCAL`.
             Self::LocalDestination => Extension::new("addrtype", 1, 8, &[(2, &4u16.to_ne_bytes())]),
             Self::DestinationRange(first, last) => {
@@ -173,6 +177,7 @@ impl Match {
                     let ports = (0..usize::from(*data.get(1)?)).map(|index| u16_at(data, 2 + 2 * index));
                     Self::DestinationPorts(ports.collect::<Option<_>>()?)
                 }
+                b"mark" if data.get(8) == Some(&1) => Self::OtherMark(u32_at(data, 0)?),
                 b"mark" => Self::Mark(u32_at(data, 0)?, u32_at(data, 4)?),
                 b"addrtype" => Self::LocalDestination,
                 b"iprange" => {

@@ -13,7 +13,7 @@ use crate::iptables::rule::{Condition, Match, Rule, Target};
 use crate::wire::attributes::*;
 use crate::wire::{
     self, ESTABLISHED_RELATED, Expression, FIRST_REGISTER, Hook, HookPoint, IPS_DST_NAT, NETWORK_HEADER, Nft, Operator,
-    Request, Selector, Step, Table, TableFamily, Verdict, be32, data_value, expressions, rule_handle,
+    Request, Selector, Step, Table, TableFamily, Verdict, be32, data_value, expressions, rule_comment, rule_handle,
 };
 
 /// Returns the hook of a built-in iptables chain that cnm uses, or `None` for other chains. With `iptables-nft`, a
@@ -34,8 +34,32 @@ pub(crate) const fn nft_table(family: Family, name: &'static str) -> Table {
     Table { family: if family.is_v6() { TableFamily::Ipv6 } else { TableFamily::Ipv4 }, name }
 }
 
+/// How a rule's matches are written to nf_tables.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encoding {
+    /// As xtables structures, as `iptables-nft` does. nft(8) cannot save and load them unchanged.
+    Xtables,
+    /// As nft(8) does, for comments, marks and conntrack states. iptables can read the first two, but not the states.
+    Native,
+}
+
+impl Encoding {
+    /// Returns the encoding that the host's own rules in the table `filter` suggest. If they match conntrack natively,
+    /// nft(8) has written them, and iptables cannot read the table anyway.
+    pub(crate) fn of_filter_table(nft: &mut Nft, family: Family) -> Result<Self, KernelError> {
+        for chain in ["FORWARD", "INPUT"] {
+            let find_conntrack =
+                |rule: Attributes<'_>| expressions(rule).any(|(name, _)| name == b"ct\0").then_some(());
+            if !nft.list_rules(nft_table(family, "filter"), Some(chain), find_conntrack)?.is_empty() {
+                return Ok(Self::Native);
+            }
+        }
+        Ok(Self::Xtables)
+    }
+}
+
 /// Translates an iptables rule to nf_tables. Returns `None` if cnm cannot encode one of its options.
-pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
+pub(crate) fn to_nft(rule: &Rule, family: Family, encoding: Encoding) -> Option<wire::Rule> {
     let mut nft_rule = wire::Rule::default();
     for (device, selector) in [(&rule.in_interface, Selector::IIFNAME), (&rule.out_interface, Selector::OIFNAME)] {
         if let Some(condition) = device {
@@ -63,8 +87,16 @@ pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
     }
 
     for rule_match in &rule.matches {
-        let Extension { name, revision, data } = rule_match.to_kernel(rule.protocol)?;
-        nft_rule = nft_rule.then([Expression::Xtables { is_target: false, name, revision: revision.into(), data }]);
+        nft_rule = match (encoding, rule_match) {
+            (Encoding::Native, Match::Comment(text)) => nft_rule.comment(text),
+            (Encoding::Native, Match::OtherMark(mark)) => nft_rule.differs(Selector::MARK, mark.to_ne_bytes()),
+            (Encoding::Native, Match::Established) => nft_rule.established(),
+            (Encoding::Native, Match::Redirected) => nft_rule.redirected(),
+            _ => {
+                let Extension { name, revision, data } = rule_match.to_kernel(rule.protocol)?;
+                nft_rule.then([Expression::Xtables { is_target: false, name, revision: revision.into(), data }])
+            }
+        };
     }
     // `iptables-nft` gives every rule a counter.
     nft_rule = nft_rule.then([Expression::Counter]);
@@ -87,7 +119,12 @@ const fn operator<T>(condition: &Condition<T>) -> Operator {
 }
 
 /// Translates changes to the steps of a transaction. Fails if cnm cannot encode an option of a rule.
-pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result<Vec<Step>, KernelError> {
+pub(crate) fn steps(
+    nft: &mut Nft,
+    family: Family,
+    changes: &[Change],
+    encoding: Encoding,
+) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     for change in changes {
         let table = nft_table(family, change.table());
@@ -108,7 +145,7 @@ pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result
                     "it has an unknown option; this is a bug in cnm, please report it",
                 )
             };
-            to_nft(rule, family).ok_or_else(error)
+            to_nft(rule, family, encoding).ok_or_else(error)
         };
         match change {
             Change::CreateChain(_, chain) => {
@@ -150,6 +187,10 @@ pub(crate) fn list_rules(
 
         let mut parser = Parser { family, loaded: None, mask: None, rule: Rule::default() };
         expressions(attributes).for_each(|(name, data)| parser.add(name, data));
+        let comment = rule_comment(attributes);
+        if !comment.is_empty() {
+            parser.rule.matches.push(Match::Comment(comment));
+        }
         let chain = attributes.find(NFTA_RULE_CHAIN).map(read_text)?;
         let handle = rule_handle(attributes)?;
         keep(&parser.rule).then_some(ListedRule { chain, handle, rule: parser.rule })
@@ -244,6 +285,8 @@ impl<'a> Parser<'a> {
         if loaded == Selector::MARK && !is_negated {
             let number = |bytes: &[u8]| Some(u32::from_ne_bytes(bytes.try_into().ok()?));
             rule.matches.push(Match::Mark(number(bytes)?, mask.map_or(Some(u32::MAX), number)?));
+        } else if loaded == Selector::MARK && mask.is_none() {
+            rule.matches.push(Match::OtherMark(u32::from_ne_bytes(bytes.try_into().ok()?)));
         } else if let Selector::Ct(_) = loaded {
             // Saving and restoring the ruleset with nft(8) turns iptables' `-m conntrack` into a native `ct state` or
             // `ct status` match. Such a match is encoded as `value & mask != 0`, so reject any other comparison.
@@ -324,7 +367,7 @@ mod tests {
 
     #[test]
     fn only_rules_that_the_family_can_have_are_translated() {
-        let can = |text: &str, family| to_nft(&Rule::parse(text), family).is_some();
+        let can = |text: &str, family| to_nft(&Rule::parse(text), family, Encoding::Xtables).is_some();
         assert!(can("-s 10.0.0.0/8 -j ACCEPT", Family::V4) && !can("-s 10.0.0.0/8 -j ACCEPT", Family::V6));
         assert!(can("-d fd00::/8 -j ACCEPT", Family::V6) && !can("-d fd00::/8 -j ACCEPT", Family::V4));
         // The first matches every packet, the second none.
@@ -340,7 +383,7 @@ mod tests {
             ("-p udp", true),
             ("! -p udp", false),
             ("-m mark --mark 0x1", true),
-            ("-m mark ! --mark 0x1", false),
+            ("-m mark ! --mark 0x1/0x1", false),
             ("! -i cni0 ! -o cni0 ! -s 10.0.0.0/8", true),
             ("-i cni+", false),
         ];

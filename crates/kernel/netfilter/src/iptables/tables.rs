@@ -20,7 +20,7 @@ use model::{Family, KernelError};
 
 use crate::errors::Errors;
 use crate::iptables::change::{Change, ListedRule};
-use crate::iptables::nf_tables_variant::{self, hook, nft_table};
+use crate::iptables::nf_tables_variant::{self, Encoding, hook, nft_table};
 use crate::iptables::programs::{Program, Variant, candidate_variants};
 use crate::iptables::rule::Rule;
 use crate::wire::{ChainState, Nft, Request};
@@ -323,7 +323,7 @@ impl<'a> Iptables<'a> {
                 // Read the generation before `plan` runs, so that a concurrent change is detected.
                 let generation = nft.generation()?;
                 let changes = plan(&mut Tables::Netlink { nft, family }).inspect_err(|_| has_plan_failed = true)?;
-                Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes)?))
+                Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes, Encoding::Xtables)?))
             });
             // An error of the callback `plan` is final. After any other error, try again with `iptables-restore`.
             if result.is_ok() || has_plan_failed {

@@ -13,18 +13,16 @@ use ipnet::IpNet;
 use model::{Family, KernelError};
 
 use crate::errors::Errors;
-use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
+use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept, SUBNETS_PER_TRANSACTION};
 use crate::foreign::iptables_inbound::IptablesForward;
 use crate::foreign::marker_chains::existing_accepts;
+use crate::foreign::subnet_chain::Responses;
 use crate::foreign::{iptables_accept, other_tables};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward;
 use crate::iptables::tables::{FILTER, Tables, change_all, find_iptables_variants};
 use crate::upgrade::outdated_rules::{outdated_address_rules, outdated_subnet_rules};
 use crate::wire::Nft;
-
-/// The number of subnets or addresses per transaction. A transaction must fit into the socket's buffer.
-const SUBNETS_PER_TRANSACTION: usize = 32;
 
 /// Upgrades the accept rules that cnm versions before 0.3.0 have added to iptables and to other programs' nftables
 /// tables.
@@ -62,7 +60,11 @@ fn plan_subnet_upgrade(
             outdated.push(accept);
         }
     }
-    if outdated.is_empty() { Ok(Vec::new()) } else { iptables_accept::plan_correction(tables, &outdated, Vec::new()) }
+    if outdated.is_empty() {
+        Ok(Vec::new())
+    } else {
+        iptables_accept::plan_correction(tables, &outdated, Responses::ByConntrack, Vec::new())
+    }
 }
 
 /// Plans the iptables changes that replace at most `count` old accept rules for single container addresses.

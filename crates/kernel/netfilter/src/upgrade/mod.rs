@@ -4,3 +4,4 @@
 pub(crate) mod accepts;
 pub(crate) mod allow_lists;
 pub(crate) mod outdated_rules;
+pub(crate) mod standby;

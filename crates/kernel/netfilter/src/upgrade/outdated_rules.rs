@@ -20,9 +20,13 @@ pub(crate) fn outdated_subnet_rules(
     tables: &mut Tables<'_>,
     accept: &ForwardAccept,
 ) -> Result<Vec<ListedRule>, KernelError> {
+    tables.rules(FILTER, &accept.chain, &|rule| is_outdated_subnet_rule(accept, rule))
+}
+
+/// Whether `rule` is one of the rules that [`outdated_subnet_rules`] lists.
+pub(crate) fn is_outdated_subnet_rule(accept: &ForwardAccept, rule: &Rule) -> bool {
     // The rule exists in two forms: without a conntrack match, and with `--ctstate DNAT` (`Match::Redirected`).
-    let outdated = [None, Some(Match::Redirected)].map(|state| accept_rule(accept, state));
-    tables.rules(FILTER, &accept.chain, &|rule| outdated.contains(rule))
+    [None, Some(Match::Redirected)].into_iter().any(|state| *rule == accept_rule(accept, state))
 }
 
 /// Returns the rule that versions before 0.3.0 add to `CNI-FORWARD` to open the published ports of a container's

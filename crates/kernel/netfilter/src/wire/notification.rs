@@ -30,6 +30,8 @@ pub(crate) enum Event {
     ElementsDeleted {
         set: String,
     },
+    /// Another chain than those of [`Event::FilterChanged`] was created, or its policy was changed.
+    ChainAdded(String),
     /// A chain on the hook `forward` or `output` was created, or its policy was changed.
     FilterChanged(ListedChain),
     /// The end of a transaction, with the name of the program that has sent it.
@@ -63,7 +65,8 @@ impl Notification {
         } else if is(&[DelElement, DestroyElement]) {
             Event::ElementsDeleted { set: text(NFTA_SET_ELEM_LIST_SET) }
         } else if is(&[NewChain]) {
-            Event::FilterChanged(read::chain(message).filter(is_filter)?)
+            let chain = read::chain(message)?;
+            if is_filter(&chain) { Event::FilterChanged(chain) } else { Event::ChainAdded(chain.name) }
         } else if is(&[NewRule]) {
             Event::RuleAdded(read::rule(attributes)?)
         } else {

@@ -123,6 +123,11 @@ pub(crate) fn rule_handle(rule: Attributes<'_>) -> Option<u64> {
     Some(u64::from_be_bytes(rule.find(NFTA_RULE_HANDLE)?.try_into().ok()?))
 }
 
+/// Returns the comment in `NFTA_RULE_USERDATA`, or an empty string.
+pub(crate) fn rule_comment(rule: Attributes<'_>) -> String {
+    rule.find(NFTA_RULE_USERDATA).map(read_comment).unwrap_or_default()
+}
+
 /// Parses the attributes of `NFT_MSG_NEWRULE`.
 pub(crate) fn rule(attributes: Attributes<'_>) -> Option<ListedRule> {
     let last = expressions(attributes).last().filter(|(name, _)| name == b"immediate\0");
@@ -130,7 +135,7 @@ pub(crate) fn rule(attributes: Attributes<'_>) -> Option<ListedRule> {
     Some(ListedRule {
         chain: attributes.find(NFTA_RULE_CHAIN).map(read_text)?,
         handle: rule_handle(attributes)?,
-        comment: attributes.find(NFTA_RULE_USERDATA).map(read_comment).unwrap_or_default(),
+        comment: rule_comment(attributes),
         effect: effect(attributes, verdict.as_ref()),
         verdict,
     })

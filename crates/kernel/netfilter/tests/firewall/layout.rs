@@ -84,6 +84,11 @@ fn connect_all(firewall: &mut HostFirewall) {
     firewall.install(&AttachmentId::new("everywhere", "c0ffee", "eth0"), &ingress::overlay("ov45")).unwrap();
 }
 
+/// Lists cnm's tables without the rules that mark responses, which depend on the state of iptables.
+fn listed_layout() -> String {
+    our_tables().lines().filter(|line| !line.contains("meta mark set")).flat_map(|line| [line, "\n"]).collect()
+}
+
 fn file(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/firewall").join(name)
 }
@@ -93,7 +98,7 @@ fn file(name: &str) -> PathBuf {
 fn a_change_of_a_rule_needs_a_new_version_of_the_layout() {
     in_namespace(|| {
         connect_all(&mut HostFirewall::new(linux::is_own_address));
-        let listed = our_tables();
+        let listed = listed_layout();
         let version = listed.rsplit_once("chain layout-").unwrap().1.split(' ').next().unwrap();
         let golden = file(&format!("layout-{version}.nft"));
         if std::env::var_os("UPDATE_GOLDEN").is_some() && !golden.exists() {
@@ -147,28 +152,26 @@ fn add_upgrades_an_older_layout_for_all_networks() {
             );
             run("nft delete chain inet cnm mine");
             let golden = std::fs::read_to_string(file("layout-5.nft")).unwrap();
-            assert!(our_tables() == golden, "{}", our_tables());
+            assert!(listed_layout() == golden, "{}", our_tables());
         });
     }
 }
 
-/// Loads what 0.1.0 creates for [`connect_all`].
-fn load_second_layout() {
-    run(&format!("nft -f '{}'", file("layout-2.nft").display()));
-}
-
 #[test]
-fn add_upgrades_the_rules_of_layout_2_and_keeps_all_elements() {
-    in_namespace(|| {
-        load_second_layout();
-        assert_check_accepts_all();
+fn add_upgrades_the_rules_of_layouts_2_to_4_and_keeps_all_elements() {
+    for layout in 2..=4 {
+        in_namespace(move || {
+            run(&format!("nft -f '{}'", file(&format!("layout-{layout}.nft")).display()));
+            assert_check_accepts_all();
 
-        let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&AttachmentId::new("new", "c0ffee", "eth0"), &[masquerade_on("cni8", "10.8.8.3/24")]).unwrap();
-        firewall.remove_shared("new").unwrap();
-        let golden = std::fs::read_to_string(file("layout-5.nft")).unwrap();
-        assert!(our_tables() == golden, "{}", our_tables());
-    });
+            let mut firewall = HostFirewall::new(linux::is_own_address);
+            let new = [masquerade_on("cni8", "10.8.8.3/24")];
+            firewall.install(&AttachmentId::new("new", "c0ffee", "eth0"), &new).unwrap();
+            firewall.remove_shared("new").unwrap();
+            let golden = std::fs::read_to_string(file("layout-5.nft")).unwrap();
+            assert!(listed_layout() == golden, "layout {layout}: {}", our_tables());
+        });
+    }
 }
 
 #[test]
@@ -252,7 +255,7 @@ fn the_overlays_of_a_running_agent_stay_until_it_is_restarted() {
         connect_all(&mut agent);
         agent.remove_shared("agents").unwrap();
         let golden = std::fs::read_to_string(file("layout-5.nft")).unwrap();
-        assert!(our_tables() == golden, "{}", our_tables());
+        assert!(listed_layout() == golden, "{}", our_tables());
     });
     in_namespace(move || {
         without().remove_shared(&of_del.network).unwrap();
@@ -280,10 +283,10 @@ mod deb {
             in_namespace(move || {
                 let nft = format!("chroot '{}' /usr/sbin/nft", root.display());
                 run(&format!("mount -t tmpfs none '{}/tmp'", root.display()));
-                // A host without iptables: nft could not load rules for iptables.
-                run("mount --bind /dev/null \"$(readlink -f /usr/sbin/iptables-restore)\"");
                 let mut firewall = HostFirewall::new(linux::is_own_address);
                 connect_all(&mut firewall);
+                let on_own_bridge = Intent::DropRouterAdvertisements { own_bridge: Some("cni0".into()) };
+                firewall.install(&AttachmentId::new("web", "c0ffee", "eth0"), &[on_own_bridge]).unwrap();
                 ingress::write_as_agent(&mut firewall);
                 let listed = our_tables_by(&nft);
                 assert!(listed.contains("10752") || listed.contains("0x2a00"), "the vni 42 in {listed}");
@@ -291,7 +294,7 @@ mod deb {
                     return;
                 }
                 run(&format!("{nft} list ruleset >'{}/tmp/saved.nft'", root.display()));
-                run("nft 'delete table inet cnm; delete table bridge cnm'");
+                run("nft flush ruleset");
                 run(&format!("{nft} -f /tmp/saved.nft"));
                 assert_eq!(our_tables_by(&nft), listed, "{release}");
                 assert_check_accepts_all();

@@ -50,6 +50,8 @@ pub(crate) enum Match {
     DestinationPorts(Vec<u16>),
     /// `-m mark --mark VALUE/MASK`
     Mark(u32, u32),
+    /// `-m mark ! --mark VALUE`
+    OtherMark(u32),
     /// `-m addrtype --dst-type LOCAL`
     LocalDestination,
     /// `-m iprange --dst-range FIRST-LAST`

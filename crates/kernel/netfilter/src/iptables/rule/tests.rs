@@ -3,7 +3,7 @@
 use super::*;
 
 /// The rules of cnm and the reference plugins, as `iptables-save` prints them.
-pub(crate) const RULES: [&str; 24] = [
+pub(crate) const RULES: [&str; 25] = [
     " -s 10.1.2.3/32 -m comment --comment \"name: \\\"web\\\" id: \\\"c0ffee\\\"\" -j CNI-6fa081a84f4feb16e3c81d3f",
     " -d 10.1.2.0/24 -m comment --comment plain_text-1 -j ACCEPT",
     " ! -d 224.0.0.0/4 -m comment --comment \"it\\'s \\\\ quoted\" -j MASQUERADE",
@@ -19,6 +19,7 @@ pub(crate) const RULES: [&str; 24] = [
     " ! -d 224.0.0.0/4 -j SNAT --to-source 192.0.2.7",
     " ! -d ff00::/8 -j SNAT --to-source 2001:db8::7",
     " -m mark --mark 0x1 -j DROP",
+    " -m mark ! --mark 0x106c -j RETURN",
     " -d 127.0.0.0/8 ! -i lo -m comment --comment \"a guard\" -j DROP",
     " -i cni0 ! -o cni0 -j CNI-ISOLATION-STAGE-2",
     " -i cni0 -o cni0 -j DROP",

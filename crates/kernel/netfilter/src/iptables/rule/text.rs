@@ -61,6 +61,10 @@ impl Match {
                 let (value, mask) = parse_mark(mark)?;
                 Self::Mark(value, mask)
             }
+            ("mark", "! --mark", mark) => match parse_mark(mark)? {
+                (value, u32::MAX) => Self::OtherMark(value),
+                _ => return None,
+            },
             ("addrtype", "--dst-type", "LOCAL") => Self::LocalDestination,
             ("iprange", "--dst-range", range) => {
                 let (first, last) = range.split_once('-')?;
@@ -218,6 +222,7 @@ impl Display for Rule {
                 }
                 Match::Mark(value, u32::MAX) => write!(f, " -m mark --mark {value:#x}")?,
                 Match::Mark(value, mask) => write!(f, " -m mark --mark {value:#x}/{mask:#x}")?,
+                Match::OtherMark(value) => write!(f, " -m mark ! --mark {value:#x}")?,
                 Match::LocalDestination => f.write_str(" -m addrtype --dst-type LOCAL")?,
                 Match::DestinationRange(first, last) => write!(f, " -m iprange --dst-range {first}-{last}")?,
                 Match::Established => f.write_str(" -m conntrack --ctstate RELATED,ESTABLISHED")?,
