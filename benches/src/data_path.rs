@@ -1,9 +1,11 @@
 //! The CPU cost of traffic on one host, compared with the reference plugins and netavark, and with BIG TCP.
 
+use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path;
+use std::process::{Child, Stdio};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::libc::{NLM_F_ACK, NLM_F_REQUEST, RTM_SETLINK};
@@ -14,22 +16,39 @@ use crate::candidate::{Candidate, NumberedSandbox, Verb};
 use crate::cases::Paths;
 use crate::host::Host;
 use crate::network::{Chain, Implementation, Network};
-use crate::traffic::{self, Path, heading, row};
+use crate::process::Invocation;
+use crate::traffic::{self, Path, Rates, heading, row};
 
 /// The name of this benchmark case in the report.
 pub const CASE: &str = "packets on one host";
-/// The port that the first container of [`Chain::Podman`] publishes.
-const PUBLISHED: u16 = 20_000;
+/// The port that the first container of [`Chain::Podman`] publishes. Each further container publishes the next port.
+const FIRST_PORT: u16 = 20_000;
 /// The GSO and GRO size of a network card with BIG TCP.
 const BIG: u32 = 196_608;
+/// The number of containers on a usual host, and on a busy one.
+const USUAL: usize = 20;
+const BUSY: usize = 100;
+/// How often each set-up of a usual host is created. Equal hosts differ by up to 2 %, because of where their objects
+/// are in memory.
+const COPIES: usize = 5;
 
-/// A host with two containers, and another machine.
+/// A host with containers, and another machine. The traffic uses the two containers in the middle of the list.
 pub(crate) struct Site {
     pub(crate) host: Host,
     outside: Host,
-    /// The endpoints to disconnect at the end, which also stops the resolver.
-    connected: Vec<(Candidate, NumberedSandbox)>,
+    watcher: Option<Child>,
+    /// The endpoints to disconnect at the end, in order to stop the resolver.
+    with_resolver: Vec<(Candidate, NumberedSandbox)>,
 }
+
+/// One of the methods of [`Site`] that return a path.
+type SelectPath = fn(&Site) -> Result<Path>;
+
+const PATHS: [(&str, SelectPath); 3] = [
+    ("container to container", Site::neighbours),
+    ("masquerading", Site::masqueraded),
+    ("published port", Site::published),
+];
 
 /// Compares all set-ups, and returns a table. `netavark` is a shell command.
 ///
@@ -37,44 +56,111 @@ pub(crate) struct Site {
 /// If a set-up fails.
 pub fn run(paths: &Paths, netavark: &str) -> Result<String> {
     let (Some(ours), Some(reference)) = (&paths.ours, &paths.reference) else { return Ok(String::new()) };
-    let sites = [
-        Site::new()?.with_plugins(Implementation::Ours, ours, Chain::Podman)?,
-        Site::new()?.with_plugins(Implementation::Ours, ours, Chain::Podman)?,
-        Site::new()?.with_plugins(Implementation::Reference, reference, Chain::Podman)?,
-        Site::new()?.with_netavark(netavark)?,
-        Site::new()?.with_plugins(Implementation::Ours, ours, Chain::Names)?,
-        Site::new()?.with_big_tcp()?.with_plugins(Implementation::Ours, ours, Chain::Podman)?,
-    ];
-    let [ours, again, reference, netavark, names, big] = &sites;
+    let usual = compare_usual_hosts(ours, reference, netavark)?;
+    let busy = compare_busy_hosts(ours, reference)?;
+    Ok([usual, busy, compare_big_tcp(ours)?].concat())
+}
 
-    let comparisons = [
-        ("two equal set-ups, published port", ours.published()?, again.published()?),
-        ("container to container, against the reference plugins", ours.neighbours()?, reference.neighbours()?),
-        ("container to container with DNS, against netavark", names.neighbours()?, netavark.neighbours()?),
-        ("masquerading, against the reference plugins", ours.masqueraded()?, reference.masqueraded()?),
-    ];
-    let later = [
-        ("published port, against the reference plugins", ours.published()?, reference.published()?),
-        ("published port, against netavark", again.published()?, netavark.published()?),
-    ];
-    let last = [("published port with BIG TCP, against one without", big.published()?, ours.published()?)];
+fn compare_usual_hosts(ours: &path::Path, reference: &path::Path, netavark: &str) -> Result<String> {
+    let mut sites = Vec::new();
+    for _ in 0..COPIES {
+        sites.push([
+            Site::new(USUAL)?.with_cnm(ours, Chain::Podman)?,
+            Site::new(USUAL)?.with_cnm(ours, Chain::Podman)?,
+            Site::new(USUAL)?.with_plugins(Implementation::Ours, ours, Chain::Podman)?,
+            Site::new(USUAL)?.with_cnm(ours, Chain::Names)?,
+            Site::new(USUAL)?.with_plugins(Implementation::Reference, reference, Chain::Podman)?,
+            Site::new(USUAL)?.with_netavark(netavark)?,
+        ]);
+    }
 
-    // Each server needs port 80 for itself, so these groups cannot be measured together.
-    let mut table = heading(CASE);
-    for group in [Vec::from(comparisons), later.into(), last.into()] {
-        let names: Vec<&str> = group.iter().map(|(name, ..)| *name).collect();
-        let rates = traffic::measure(group.into_iter().flat_map(|(_, one, other)| [one, other]).collect())?;
-        table.extend(names.into_iter().zip(rates.chunks(2)).map(|(name, rates)| row(name, rates[0], rates[1])));
+    let mut table = heading(&format!("{CASE}, {USUAL} containers"));
+    for (name, select_path) in PATHS {
+        // The network with DNS has no published ports, so let its hosts repeat another path there.
+        let has_dns_row = name == PATHS[0].0;
+        let mut paths = Vec::new();
+        for [ours, again, unwatched, names, reference, netavark] in &sites {
+            paths.extend([select_path(ours)?, select_path(again)?, select_path(unwatched)?, names.neighbours()?]);
+            paths.extend([select_path(reference)?, select_path(netavark)?]);
+        }
+        let [ours, again, unwatched, names, reference, netavark] = medians_of_copies(&traffic::measure(paths)?);
+
+        table += &row(&format!("{name}, two equal set-ups"), ours, again);
+        table += &row(&format!("{name}, against the reference plugins"), ours, reference);
+        table += &row(&format!("{name}, against netavark"), ours, netavark);
+        table += &row(&format!("{name} without the watcher, against the reference"), unwatched, reference);
+        table += &row(&format!("{name} without the watcher, against netavark"), unwatched, netavark);
+        if has_dns_row {
+            table += &row(&format!("{name} with DNS, against netavark"), names, netavark);
+        }
     }
     Ok(table)
 }
 
+/// Returns the median rates of each of `N` set-ups. `rates` has all set-ups of the first copy, then those of the next.
+fn medians_of_copies<const N: usize>(rates: &[Rates]) -> [Rates; N] {
+    let median = |set_up: usize, kind: usize| {
+        let mut of_copies = Vec::from_iter(rates.iter().skip(set_up).step_by(N).map(|rates| rates[kind]));
+        of_copies.sort_by(f64::total_cmp);
+        of_copies[of_copies.len() / 2]
+    };
+    std::array::from_fn(|set_up| std::array::from_fn(|kind| median(set_up, kind)))
+}
+
+fn compare_busy_hosts(ours: &path::Path, reference: &path::Path) -> Result<String> {
+    let ours = Site::new(BUSY)?.with_cnm(ours, Chain::Podman)?;
+    let reference = Site::new(BUSY)?.with_plugins(Implementation::Reference, reference, Chain::Podman)?;
+
+    let mut table = heading(&format!("{CASE}, {BUSY} containers"));
+    for (name, select_path) in PATHS {
+        let rates = traffic::measure(vec![select_path(&ours)?, select_path(&reference)?])?;
+        table += &row(&format!("{name}, against the reference plugins"), rates[0], rates[1]);
+    }
+    Ok(table)
+}
+
+fn compare_big_tcp(ours: &path::Path) -> Result<String> {
+    let big = Site::new(2)?.with_big_tcp()?.with_cnm(ours, Chain::Podman)?;
+    let plain = Site::new(2)?.with_cnm(ours, Chain::Podman)?;
+    let rates = traffic::measure(vec![big.published()?, plain.published()?])?;
+    let comparison = row("published port with BIG TCP, against one without", rates[0], rates[1]);
+    Ok(heading(&format!("{CASE}, 2 containers")) + &comparison)
+}
+
 impl Site {
-    pub(crate) fn new() -> Result<Self> {
-        let (host, outside) = (Host::new(2)?, Host::new(0)?);
+    pub(crate) fn new(containers: usize) -> Result<Self> {
+        let (host, outside) = (Host::new(containers)?, Host::new(0)?);
         host.connect(&outside)?;
         host.script("file=/proc/sys/net/bridge/bridge-nf-call-iptables; test ! -e $file || echo 0 >$file", "")?;
-        Ok(Self { host, outside, connected: Vec::new() })
+        Ok(Self { host, outside, watcher: None, with_resolver: Vec::new() })
+    }
+
+    /// Starts the watcher, as an installation does, and connects the containers with the plugins in `directory`.
+    pub(crate) fn with_cnm(mut self, directory: &path::Path, chain: Chain) -> Result<Self> {
+        let arguments = vec!["repair".into(), "--watch".into()];
+        let environment =
+            vec![("NETCONFPATH".into(), "/run/networks".into()), ("CNI_PATH".into(), directory.display().to_string())];
+        let invocation = Invocation { program: directory.join("cnm"), arguments, environment, input: String::new() };
+        let mut command = invocation.command()?;
+        let watcher = self.watcher.insert(self.host.run(move || command.stderr(Stdio::piped()).spawn())??);
+
+        let mut log = BufReader::new(watcher.stderr.as_mut().context("the watcher has no log")?).lines();
+        let is_watching = log.any(|line| line.is_ok_and(|line| line.contains("is watching")));
+        ensure!(is_watching, "the watcher has ended");
+        self.with_plugins(Implementation::Ours, directory, chain)
+    }
+
+    /// Kills the watcher, which then adds no rules to iptables.
+    pub(crate) fn without_watcher(mut self) -> Self {
+        self.kill_watcher();
+        self
+    }
+
+    fn kill_watcher(&mut self) {
+        if let Some(mut watcher) = self.watcher.take() {
+            // Ignore errors: the watcher may have exited already.
+            let _ = watcher.kill().and_then(|()| watcher.wait());
+        }
     }
 
     pub(crate) fn with_plugins(
@@ -89,7 +175,9 @@ impl Site {
             let endpoint = NumberedSandbox { number, sandbox: sandbox.clone() };
             let add = candidate.operation(Verb::Add, &endpoint, None);
             self.host.run(move || add.run())??;
-            self.connected.push((candidate.clone(), endpoint));
+            if chain == Chain::Names {
+                self.with_resolver.push((candidate.clone(), endpoint));
+            }
         }
         Ok(self)
     }
@@ -97,7 +185,7 @@ impl Site {
     /// Connects the containers with netavark. aardvark-dns is left out, because it adds no rules to containers.
     fn with_netavark(self, netavark: &str) -> Result<Self> {
         for (number, sandbox) in (0..).zip(self.host.sandboxes()) {
-            let port = json!({"host_ip": "", "container_port": 80, "host_port": PUBLISHED + number, "range": 1, "protocol": "tcp"});
+            let port = json!({"host_ip": "", "container_port": 80, "host_port": FIRST_PORT + number, "range": 1, "protocol": "tcp"});
             let network = json!({
                 "name": "net", "id": "ab".repeat(32), "driver": "bridge", "network_interface": "podman1",
                 "subnets": [{"subnet": "10.88.0.0/16", "gateway": "10.88.0.1"}],
@@ -121,26 +209,34 @@ impl Site {
         Ok(self)
     }
 
+    /// Returns the number of the first of the two containers that the traffic uses.
+    fn middle(&self) -> usize {
+        self.host.sandboxes().len() / 2 - 1
+    }
+
     fn neighbours(&self) -> Result<Path> {
-        let port = 80;
-        let address = SocketAddrV4::new(Ipv4Addr::new(10, 88, 0, 3), port);
-        Ok(Path { client: self.host.netns(Some(0))?, server: self.host.netns(Some(1))?, address, port })
+        let server = self.middle() + 1;
+        // The first container has the address 10.88.0.2.
+        let address = SocketAddrV4::new(Ipv4Addr::new(10, 88, 0, u8::try_from(server + 2)?), 80);
+        let client = self.host.netns(Some(self.middle()))?;
+        Ok(Path { client, server: self.host.netns(Some(server))?, address, port: 80 })
     }
 
     fn masqueraded(&self) -> Result<Path> {
         let address = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 2), 80);
-        Ok(Path { client: self.host.netns(Some(0))?, server: self.outside.netns(None)?, address, port: 80 })
+        Ok(Path { client: self.host.netns(Some(self.middle()))?, server: self.outside.netns(None)?, address, port: 80 })
     }
 
     pub(crate) fn published(&self) -> Result<Path> {
-        let address = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), PUBLISHED);
-        Ok(Path { client: self.outside.netns(None)?, server: self.host.netns(Some(0))?, address, port: 80 })
+        let address = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), FIRST_PORT + u16::try_from(self.middle())?);
+        Ok(Path { client: self.outside.netns(None)?, server: self.host.netns(Some(self.middle()))?, address, port: 80 })
     }
 }
 
 impl Drop for Site {
     fn drop(&mut self) {
-        for (candidate, endpoint) in &self.connected {
+        self.kill_watcher();
+        for (candidate, endpoint) in &self.with_resolver {
             let del = candidate.operation(Verb::Del, endpoint, None);
             // Ignore errors: everything else ends with the namespaces.
             let _ = self.host.run(move || del.run());

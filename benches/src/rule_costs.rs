@@ -26,18 +26,20 @@ rules() {
 "#;
 
 /// What is deleted, and the script that does it.
-const DELETIONS: [(&str, &str); 12] = [
+const DELETIONS: [(&str, &str); 11] = [
     ("nothing", ""),
-    ("firewall-forward: the jump to admin", "rules firewall-forward 'jump admin'"),
+    (
+        "firewall-forward: the jumps to admin",
+        "rules firewall-forward 'jump admin'; rules firewall-forward-new 'jump admin'",
+    ),
     ("firewall-forward: forged loopback addresses", "rules firewall-forward 'RFC 1122'"),
-    ("firewall-forward: invalid packets", "rules firewall-forward masqueraded-invalid"),
-    ("firewall-forward: the MSS", "rules firewall-forward masqueraded-syn"),
+    ("firewall-forward: gateway modes and invalid packets", "rules firewall-forward 'goto firewall-forward-new'"),
+    ("firewall-forward: the MSS", "nft flush chain inet cnm masqueraded-syn"),
     ("firewall-forward: the whole chain", "chain firewall-forward"),
     ("publish: the jump to publish-conditional", "rules publish publish-conditional"),
     ("publish: the maps for hostIP and several networks", "rules publish '@(interface|host)_'"),
     ("publish-postrouting, and its label in publish", "rules publish publish-postrouting; chain publish-postrouting"),
     ("publish-loopback-prerouting", "chain publish-loopback-prerouting"),
-    ("router-advertisements-prerouting", "nft delete table bridge cnm"),
     ("ipmasq-postrouting", "chain ipmasq-postrouting"),
 ];
 
@@ -64,14 +66,15 @@ pub fn run(paths: &Paths) -> Result<String> {
 /// Returns the percent that each deletion saves, followed by the reference plugins. `shift` changes the order of the
 /// turns.
 fn measure_savings(ours: &Path, reference: &Path, shift: usize) -> Result<Vec<f64>> {
-    let with_cnm = || Site::new()?.with_plugins(Implementation::Ours, ours, Chain::Podman);
+    // Kill each watcher, because it would restore the deleted rules.
+    let with_cnm = || Site::new(2)?.with_cnm(ours, Chain::Podman).map(Site::without_watcher);
     let mut sites = vec![with_cnm()?];
     for (_, script) in DELETIONS {
         let site = with_cnm()?;
         site.host.script(&format!("{FUNCTIONS}{script}"), "")?;
         sites.push(site);
     }
-    sites.push(Site::new()?.with_plugins(Implementation::Reference, reference, Chain::Podman)?);
+    sites.push(Site::new(2)?.with_plugins(Implementation::Reference, reference, Chain::Podman)?);
 
     let shift = shift % sites.len();
     sites.rotate_left(shift);
