@@ -4,7 +4,7 @@
 //! *difference*. If one of cnm's plugins reports a difference, the plugin is called again with REPAIR, a command that
 //! cnm adds to CNI. Other projects' plugins get only CHECK.
 
-use cni_protocol::{Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
+use cni_protocol::{ALL_PROBLEMS, Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
 use model::{ACCEPT_PUBLISHED_PORTS, Netns};
 use serde_json::Value;
 use system::lock::lock_endpoint;
@@ -186,6 +186,7 @@ impl ChainRepair<'_> {
 
             let mut request = chain.request(plugin, result.as_ref());
             if is_cnm_plugin {
+                request[ALL_PROBLEMS] = true.into();
                 request[OWN_IPAM_ONLY] = true.into();
                 request[HOST_ONLY] = self.is_host_only.into();
             } else if self.is_host_only {

@@ -40,7 +40,7 @@ impl Linux {
     pub fn open(sandbox: Option<Sandbox>) -> Result<Self, KernelError> {
         Ok(Self {
             sockets: Sockets::open(sandbox)?,
-            firewall: HostFirewall::new(route::is_own_address),
+            firewall: HostFirewall::new(route::is_own_address).with_links(link::list_group),
             state_files: HostStateFiles,
             dns_server: None,
             lock: None,

@@ -31,6 +31,7 @@ pub use firewall::HostFirewall;
 pub use foreign::default_drop::DefaultDropChain;
 pub use foreign::settings;
 pub use gateway_dns::{GatewayClients, GatewayRedirection};
+pub use iptables::interfaces::ListLinks;
 pub use monitor::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use nftables::ingress::hosts::IngressHost;
 pub use nftables::ingress::targets::{IngressPorts, PortTargets};

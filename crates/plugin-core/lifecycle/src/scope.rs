@@ -1,5 +1,6 @@
 //! Selects how much of a container's networking CHECK compares and REPAIR restores.
 
+use cni_protocol::Request;
 use model::{Intent, Netns, Resource};
 
 /// The part of a container's networking that CHECK examines, or that `cnm repair` restores.
@@ -29,6 +30,24 @@ impl Scope {
             // those separately, against `prevResult`.
             Self::Essentials => matches!(resource, Resource::Firewall(Intent::Publish(_))),
         });
+    }
+}
+
+/// The firewall rules that CHECK expects a container to have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExpectedRules {
+    /// Only the rules that every release creates. A runtime may replace a container whose CHECK fails, so the
+    /// containers of earlier releases must pass.
+    OfEveryRelease,
+    /// All rules that ADD creates. `cnm repair` asks for them, and so gives older containers the rules that they lack.
+    All,
+}
+
+impl ExpectedRules {
+    /// Returns the rules that the caller of CHECK asks for.
+    #[must_use]
+    pub fn of_request(request: &Request) -> Self {
+        if request.asks_for_all_problems() { Self::All } else { Self::OfEveryRelease }
     }
 }
 

@@ -3,7 +3,9 @@
 use std::marker::PhantomData;
 
 use cni_protocol::{AddResult, AttachmentId, Error, Plugin, Request};
-use lifecycle::{Failures, add_chained, check_chained, check_needs, del_chained, gc_chained, repair_chained};
+use lifecycle::{
+    ExpectedRules, Failures, add_chained, check_chained, check_needs, del_chained, gc_chained, repair_chained,
+};
 use linux::{Linux, Sandbox};
 use model::{Chained, Isolation};
 
@@ -62,7 +64,8 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         let previous = required_prev_result::<C>(request)?;
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
-        check_chained(&plugin, &mut linux, &request.attachment(), previous, call::scope(request))
+        let expected = ExpectedRules::of_request(request);
+        check_chained(&plugin, &mut linux, &request.attachment(), previous, call::scope(request), expected)
     }
 
     fn repair(&self, request: &Request) -> Result<(), Error> {

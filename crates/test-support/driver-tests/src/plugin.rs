@@ -175,7 +175,15 @@ impl<C: Chained + Debug + Clone + Sync> TestedPlugin for TestedChainedPlugin<C> 
     }
 
     fn check(&self, call: Call<'_>, prev_result: &AddResult) -> Result<(), Error> {
-        lifecycle::check_chained(&self.0, call.kernel, call.attachment, prev_result.clone(), lifecycle::Scope::All)
+        let expected = lifecycle::ExpectedRules::All;
+        lifecycle::check_chained(
+            &self.0,
+            call.kernel,
+            call.attachment,
+            prev_result.clone(),
+            lifecycle::Scope::All,
+            expected,
+        )
     }
 
     fn repair(&self, call: Call<'_>, prev_result: &AddResult) -> Result<(), Error> {

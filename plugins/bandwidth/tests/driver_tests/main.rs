@@ -160,7 +160,8 @@ fn each_interface_of_a_container_has_its_own_ifb_device() {
     let name = |result: &AddResult| result.interfaces.last().unwrap().name.clone();
     assert_eq!((name(&one), name(&two)), (attachment(CONTAINER).ifb_name(), second.second_ifb_name()));
     let check = |kernel: &mut FakeKernel, attachment: &AttachmentId, result: &AddResult| {
-        lifecycle::check_chained(&*limiter, kernel, attachment, result.clone(), lifecycle::Scope::All)
+        let expected = lifecycle::ExpectedRules::All;
+        lifecycle::check_chained(&*limiter, kernel, attachment, result.clone(), lifecycle::Scope::All, expected)
     };
     check(kernel, &second, &two).unwrap();
     // GC keeps the device of the interface that is still valid.

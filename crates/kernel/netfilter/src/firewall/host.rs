@@ -16,6 +16,7 @@ use crate::foreign::iptables_accept::{self, SubnetState};
 use crate::foreign::marker_chains::has_other_accept_setting;
 use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
 use crate::foreign::settings::FirewallSettings;
+use crate::iptables::interfaces::ListLinks;
 use crate::iptables::programs;
 use crate::nftables::definition::INET;
 use crate::nftables::ruleset::InstallFindings;
@@ -66,6 +67,7 @@ pub struct HostFirewall {
     /// created. If so, `install` searches for chains that are left from the earlier setting.
     pub(crate) has_changed_accept_setting: bool,
     pub(crate) is_own_address: IsOwnAddress,
+    pub(crate) list_links: ListLinks,
     /// Whether firewalld is running. `None` until the first check.
     pub(crate) has_firewalld: Option<bool>,
 }
@@ -95,6 +97,7 @@ impl HostFirewall {
             has_new_owners: false,
             has_changed_accept_setting: false,
             is_own_address,
+            list_links: |_| Ok(Vec::new()),
             has_firewalld: None,
         }
     }

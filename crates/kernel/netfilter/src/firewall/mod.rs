@@ -31,11 +31,11 @@ use crate::errors::Errors;
 use crate::foreign::forward_accept::has_accept_rules;
 use crate::foreign::settings::FirewallSettings;
 use crate::foreign::{backends, zones};
+use crate::iptables::interfaces::{Interfaces, ListLinks};
 use crate::iptables::masquerade::{self, Masqueraded};
-use crate::iptables::tables::{NAT, has_chain};
 use crate::nftables::upgrade::{has_outdated_rules, overlays, upgrade_all};
 use crate::nftables::vxlan::Overlay;
-use crate::nftables::{reference, ruleset, vxlan_senders};
+use crate::nftables::{RequiredObjects, reference, ruleset, vxlan_senders};
 
 impl Firewall for HostFirewall {
     fn preferred(&mut self) -> Backend {
@@ -152,7 +152,7 @@ impl Firewall for HostFirewall {
         differences.extend(self.compare_ports(attachment, &other_intents)?);
 
         let missing = self.compare_nftables(attachment, &masquerading)?;
-        if !missing.is_empty() && !self.has_reference_masquerading(attachment)? {
+        if !missing.is_empty() && !self.has_reference_masquerading(attachment, &masquerading)? {
             differences.extend(missing);
         }
         let masqueraded = collect_masqueraded(&masquerading, |backend| backend == Backend::Iptables);
@@ -160,6 +160,20 @@ impl Firewall for HostFirewall {
             differences.extend(masquerade::compare(self.nft()?, attachment, &masqueraded)?);
         }
         differences.extend(contradictions);
+        self.has_differences |= !differences.is_empty();
+        Ok(differences)
+    }
+
+    fn compare_additions(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
+        // `compare` explains why these two cases are skipped.
+        let has_invalid_settings = has_accept_rules(intents) && FirewallSettings::read().is_err();
+        if has_invalid_settings || self.has_outdated_rules(&attachment.network)? {
+            return Ok(Vec::new());
+        }
+        let intents = self.resolve_auto_backends(intents);
+        let mut differences = self.compare_filter_beside_iptables(attachment, &intents)?;
+        differences.extend(self.compare_forwarding_additions(attachment, &intents)?);
+        differences.extend(self.compare_port_additions(attachment, &intents)?);
         self.has_differences |= !differences.is_empty();
         Ok(differences)
     }
@@ -173,6 +187,7 @@ impl Firewall for HostFirewall {
         self.upgrade()?;
         match plugin {
             PluginRules::Driver => {
+                let mut interfaces = Interfaces::new(&attachment.network, self.list_links);
                 let mut errors = Errors::default();
                 let mut nft = errors.ok_or_store(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
@@ -182,7 +197,7 @@ impl Firewall for HostFirewall {
                 // Delete the iptables masquerading rules even if the configured backend is nftables, because the
                 // backend may have changed since ADD.
                 let masqueraded = collect_masqueraded(known.unwrap_or_default(), |_| true);
-                errors.add(masquerade::remove(nft, attachment, &masqueraded.addresses));
+                errors.add(masquerade::remove(nft, attachment, &masqueraded.addresses, &mut interfaces));
                 errors.into_result()
             }
             PluginRules::Portmap => self.remove_ports(attachment),
@@ -210,9 +225,9 @@ impl Firewall for HostFirewall {
     ) -> Result<(), KernelError> {
         self.upgrade()?;
         let tags: HashSet<OwnerTag> = valid.iter().map(AttachmentId::tag).collect();
-        let containers: HashSet<&str> = valid.iter().map(|attachment| attachment.container.as_str()).collect();
         match plugin {
             PluginRules::Driver => {
+                let mut interfaces = Interfaces::new(network, self.list_links);
                 let mut errors = Errors::default();
                 let mut nft = errors.ok_or_store(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
@@ -226,10 +241,10 @@ impl Firewall for HostFirewall {
                     errors.add(zones::remove_leaving(nft, network));
                     errors.add(reference::remove_invalid(nft, network, &tags));
                 }
-                errors.add(masquerade::remove_invalid(nft, network, &|id| containers.contains(id)));
+                errors.add(masquerade::remove_invalid(nft, network, valid, &mut interfaces));
                 errors.into_result()
             }
-            PluginRules::Portmap => self.remove_invalid_ports(network, &tags, &containers),
+            PluginRules::Portmap => self.remove_invalid_ports(network, valid, &tags),
             PluginRules::Firewall => self.remove_invalid_forwarding(network, &tags),
         }
     }
@@ -248,6 +263,14 @@ impl Firewall for HostFirewall {
 }
 
 impl HostFirewall {
+    /// Lets the firewall list the containers' links. Without them, it cannot tell apart the iptables rules of a
+    /// container's interfaces in one network.
+    #[must_use]
+    pub fn with_links(mut self, list_links: ListLinks) -> Self {
+        self.list_links = list_links;
+        self
+    }
+
     /// Returns the VNIs of the overlays that `overlay-agent` does not manage, because they use another control plane,
     /// such as EVPN.
     pub fn overlays_of_other_control_planes(&mut self) -> Result<Vec<u32>, KernelError> {
@@ -296,12 +319,35 @@ impl HostFirewall {
         masquerade::install(self.nft()?, attachment, &masqueraded)
     }
 
+    /// Compares the nftables rules that a subnet gets even if iptables does its masquerading.
+    fn compare_filter_beside_iptables(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<Vec<String>, KernelError> {
+        let required = RequiredObjects::filter_beside_iptables(attachment, intents);
+        if required.is_empty() {
+            return Ok(Vec::new());
+        }
+        let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
+        let differences = ruleset::compare(nft, &required)?;
+        // ADD omits these rules if the kernel lacks their modules.
+        if differences.is_empty() || self.preferred() == Backend::Iptables {
+            return Ok(Vec::new());
+        }
+        Ok(differences)
+    }
+
     /// Whether the attachment has masquerading rules in the format of the CNI reference plugins, in nftables or in
     /// iptables.
-    fn has_reference_masquerading(&mut self, attachment: &AttachmentId) -> Result<bool, KernelError> {
+    fn has_reference_masquerading(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<bool, KernelError> {
         let mut nft = self.nft()?;
         let by_nftables = nft.as_mut().map_or(Ok(false), |nft| reference::has_masquerading(nft, attachment))?;
-        Ok(by_nftables || has_chain(nft, NAT, &attachment.masquerade_chain())?)
+        Ok(by_nftables || masquerade::exists(nft, attachment, &collect_masqueraded(intents, |_| true).addresses)?)
     }
 }
 

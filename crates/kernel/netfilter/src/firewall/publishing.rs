@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use model::errno::EADDRINUSE;
 use model::{AttachmentId, Backend, Intent, KernelError, KernelNames, OwnerTag, Publication};
 
 use crate::conntrack;
@@ -10,10 +11,10 @@ use crate::errors::Errors;
 use crate::firewall::host::{HostFirewall, explain_missing_feature};
 use crate::firewall::ingress::check_ingress_enabled;
 use crate::iptables;
-use crate::iptables::host_ports::dnat_chain;
-use crate::iptables::tables::{NAT, has_chain};
+use crate::iptables::interfaces::Interfaces;
 use crate::nftables::{self, reference};
 use crate::redirection::Redirection;
+use crate::wire::{Nft, Reply};
 
 /// Returns the requests to publish ports (`Intent::Publish`) that select this backend.
 fn publications(intents: &[Intent], backend: Backend) -> Vec<&Publication> {
@@ -31,37 +32,81 @@ pub(super) fn has_iptables_ports(intents: &[Intent]) -> bool {
 impl HostFirewall {
     /// Publishes ports, and deletes the conntrack entries that still lead to an old destination.
     pub(super) fn install_ports(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
-        let by_nftables = publications(intents, Backend::Nftables);
-        if !by_nftables.is_empty() {
-            let nft = self.required_nft()?;
-            for publication in by_nftables.iter().filter(|publication| publication.ingress) {
-                check_ingress_enabled(nft, publication)?;
+        let mut by_nftables = publications(intents, Backend::Nftables);
+        let mut by_iptables = Vec::new();
+        for publication in publications(intents, Backend::Iptables) {
+            match self.choose_backend(attachment, publication)? {
+                Backend::Nftables => by_nftables.push(publication),
+                Backend::Iptables => by_iptables.push(publication),
             }
-
-            let valid_redirections = nftables::ports::install(nft, attachment, &by_nftables)
-                .map_err(|error| explain_missing_feature(error, nft))?;
-            // With portmap's keys `conditionsV4` and `conditionsV6`, only matching packets may reach a port. Such ports
-            // need rules of their own.
-            nftables::ports::conditions::install(nft, attachment, &by_nftables)?;
-            let redirections: Vec<Redirection> = by_nftables.into_iter().flat_map(Redirection::of).collect();
-            conntrack::delete_misdirected(&redirections, &valid_redirections, self.is_own_address)?;
         }
 
-        for publication in publications(intents, Backend::Iptables) {
-            // Fail if another container already publishes one of the host ports with nftables. Skip this check if the
-            // publication allows waiting (`may_wait`): this container then takes over the port when the other container
-            // is deleted.
-            if !publication.may_wait
-                && let Some(nft) = self.nft()?
-            {
-                nftables::ports::check_ports_free(nft, attachment, publication)?;
-            }
-            let mut valid_redirections = iptables::host_ports::install(self.nft()?, attachment, publication)?;
+        if !by_nftables.is_empty() {
+            self.publish_with_nftables(attachment, &by_nftables)?;
+        }
+        let mut interfaces = Interfaces::new(&attachment.network, self.list_links);
+        for publication in by_iptables {
+            let mut valid_redirections =
+                iptables::host_ports::install(self.nft()?, attachment, publication, &mut interfaces)?;
             let redirections: Vec<Redirection> = Redirection::of(publication).collect();
             valid_redirections.extend_from_slice(&redirections);
             conntrack::delete_misdirected(&redirections, &valid_redirections, self.is_own_address)?;
         }
         Ok(())
+    }
+
+    /// Returns the backend for a publication that requests iptables.
+    ///
+    /// Packets pass iptables before cnm's nftables rules, so iptables would take a port away from a container that has
+    /// it with nftables. Such a port is an error, unless the publication may wait. It can wait only in nftables.
+    fn choose_backend(&mut self, attachment: &AttachmentId, publication: &Publication) -> Result<Backend, KernelError> {
+        let is_repair = self.has_differences;
+        let Some(nft) = self.nft()? else { return Ok(Backend::Iptables) };
+        let conflict = match nftables::ports::check_ports_free(nft, attachment, publication) {
+            Err(error) if error.errno == EADDRINUSE => error,
+            result => return result.map(|()| Backend::Iptables),
+        };
+
+        // The other container may be the one that waits. That is so if this container has its iptables rules, or if
+        // it has lost them.
+        let has_lost_rules = is_repair && !nftables::ports::exist(nft, &attachment.tag())?;
+        if iptables::host_ports::exist(Some(nft), attachment, &[publication])? {
+            return Ok(Backend::Iptables);
+        }
+        if !publication.may_wait {
+            return Err(conflict);
+        }
+        Ok(if has_lost_rules { Backend::Iptables } else { Backend::Nftables })
+    }
+
+    fn publish_with_nftables(
+        &mut self,
+        attachment: &AttachmentId,
+        publications: &[&Publication],
+    ) -> Result<(), KernelError> {
+        // Packets pass iptables first. So a container that may wait for a port in iptables does so without a check. A
+        // repair must restore the container's other ports, whoever has taken one of them.
+        let refuses_used_ports = !self.has_differences && publications.iter().any(|publication| !publication.may_wait);
+        let nft = self.required_nft()?;
+        for publication in publications.iter().filter(|publication| publication.ingress) {
+            check_ingress_enabled(nft, publication)?;
+        }
+
+        let requests = iptables::host_ports::requests();
+        let mut prepare = |nft: &mut Nft, replies: &[Reply]| {
+            if refuses_used_ports {
+                iptables::host_ports::check_ports_free(nft, replies, attachment, publications)?;
+            }
+            Ok(())
+        };
+        let valid_redirections = nftables::ports::install(nft, attachment, publications, &requests, &mut prepare)
+            .map_err(|error| explain_missing_feature(error, nft))?;
+        // With portmap's keys `conditionsV4` and `conditionsV6`, only matching packets may reach a port. Such ports
+        // need rules of their own.
+        nftables::ports::conditions::install(nft, attachment, publications)?;
+
+        let redirections: Vec<Redirection> = publications.iter().copied().flat_map(Redirection::of).collect();
+        conntrack::delete_misdirected(&redirections, &valid_redirections, self.is_own_address)
     }
 
     /// Returns the redirections of all published ports on this host, from both backends. Includes ports that wait for
@@ -89,7 +134,8 @@ impl HostFirewall {
             // Report no differences if the attachment has rules in the format of the reference plugin `portmap`. That
             // plugin may have published the ports before cnm was installed.
             if !differences.is_empty()
-                && (reference::has_ports(nft, attachment)? || has_chain(Some(nft), NAT, &dnat_chain(attachment))?)
+                && (reference::has_ports(nft, attachment)?
+                    || iptables::host_ports::exist(Some(nft), attachment, &by_nftables)?)
             {
                 differences.clear();
             }
@@ -99,6 +145,26 @@ impl HostFirewall {
             let missing = iptables::host_ports::compare(self.nft()?, attachment, publication)?;
             // Do not report missing iptables rules if nftables publishes the ports instead. The default backend depends
             // on the state of the host, so ADD may have used a different backend than this call does.
+            if !missing.is_empty() && !self.is_published_by_nftables(attachment, publication)? {
+                differences.extend(missing);
+            }
+        }
+        Ok(differences)
+    }
+
+    /// Like [`Self::compare_ports`], for the rules that the reference plugin or an earlier release does not create.
+    pub(super) fn compare_port_additions(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<Vec<String>, KernelError> {
+        let mut differences = Vec::new();
+        let by_nftables = publications(intents, Backend::Nftables);
+        if let Some(nft) = self.nft()? {
+            differences.extend(nftables::ports::conditions::compare_order(nft, attachment, &by_nftables)?);
+        }
+        for publication in publications(intents, Backend::Iptables) {
+            let missing = iptables::host_ports::compare_additions(self.nft()?, attachment, publication)?;
             if !missing.is_empty() && !self.is_published_by_nftables(attachment, publication)? {
                 differences.extend(missing);
             }
@@ -118,6 +184,7 @@ impl HostFirewall {
     /// Deletes an attachment's published ports from both backends. Also deletes the conntrack entries that lead to
     /// these ports.
     pub(super) fn remove_ports(&mut self, attachment: &AttachmentId) -> Result<(), KernelError> {
+        let mut interfaces = Interfaces::new(&attachment.network, self.list_links);
         let mut errors = Errors::default();
         let mut nft = errors.ok_or_store(self.nft()).flatten();
         let mut deleted = Vec::new();
@@ -125,28 +192,27 @@ impl HostFirewall {
             deleted = errors.ok_or_store(nftables::ports::delete(nft, &attachment.tag())).unwrap_or_default();
             errors.add(reference::delete_ports(nft, attachment));
         }
-        errors.add(iptables::host_ports::remove(nft, attachment, &mut deleted));
+        errors.add(iptables::host_ports::remove(nft, attachment, &mut interfaces, &mut deleted));
         errors.add(conntrack::delete_redirected(&deleted));
         errors.into_result()
     }
 
     /// For GC: deletes the published ports of all attachments of `network`, except the attachments in `valid`.
-    ///
-    /// `containers` has the container ids of the valid attachments. The iptables backend needs them, because its rules
-    /// name only the container, not the attachment.
+    /// `tags` has the tags of these attachments.
     pub(super) fn remove_invalid_ports(
         &mut self,
         network: &str,
-        valid: &HashSet<OwnerTag>,
-        containers: &HashSet<&str>,
+        valid: &[AttachmentId],
+        tags: &HashSet<OwnerTag>,
     ) -> Result<(), KernelError> {
+        let mut interfaces = Interfaces::new(network, self.list_links);
         let mut errors = Errors::default();
         let mut nft = errors.ok_or_store(self.nft()).flatten();
         let mut deleted = Vec::new();
         if let Some(nft) = &mut nft {
-            deleted = errors.ok_or_store(nftables::ports::remove_invalid(nft, network, valid)).unwrap_or_default();
+            deleted = errors.ok_or_store(nftables::ports::remove_invalid(nft, network, tags)).unwrap_or_default();
         }
-        errors.add(iptables::host_ports::remove_invalid(nft, network, &|id| containers.contains(id), &mut deleted));
+        errors.add(iptables::host_ports::remove_invalid(nft, network, valid, &mut interfaces, &mut deleted));
         errors.add(conntrack::delete_redirected(&deleted));
         errors.into_result()
     }

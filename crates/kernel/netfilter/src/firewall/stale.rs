@@ -16,6 +16,7 @@ use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
 use crate::foreign::iptables_accept;
 use crate::foreign::marker_chains::{existing_accepts, parse_comment};
 use crate::foreign::other_tables::{self, ForwardChain};
+use crate::iptables::interfaces::Interfaces;
 use crate::iptables::tables::{FILTER, Iptables, NAT, find_iptables_variants};
 use crate::iptables::{cni_forward, host_ports, masquerade};
 use crate::nftables::definition::CHAIN_OWNERS;
@@ -68,9 +69,10 @@ impl HostFirewall {
                 RuleOwnerId::Network(network) => errors.add(self.remove_shared(network)),
                 RuleOwnerId::Endpoint { tag, network } => errors.add(self.delete_endpoint(tag, network)),
                 RuleOwnerId::Container(attachment) => {
-                    errors.add(host_ports::remove(self.nft()?, attachment, &mut redirections));
-                    // An empty address list selects all of the container's interfaces in the network.
-                    errors.add(masquerade::remove(self.nft()?, attachment, &[]));
+                    // The whole container is gone, so it has no other interfaces whose rules would have to stay.
+                    let mut interfaces = Interfaces::new(&attachment.network, |_| Ok(Vec::new()));
+                    errors.add(host_ports::remove(self.nft()?, attachment, &mut interfaces, &mut redirections));
+                    errors.add(masquerade::remove(self.nft()?, attachment, &[], &mut interfaces));
                 }
                 RuleOwnerId::Subnet { comment, .. } => {
                     errors.add(delete_unmarked(self.required_nft()?, parse_comment(comment).as_slice()));

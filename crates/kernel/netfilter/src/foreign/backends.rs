@@ -199,6 +199,23 @@ impl HostFirewall {
         Ok(differences)
     }
 
+    /// Compares the rules that cnm's backend iptables creates in addition to the reference plugin's: the owner rules in
+    /// `CNM-FORWARD`, and the chains in `table inet cnm`.
+    pub(crate) fn compare_forwarding_additions(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<Vec<String>, KernelError> {
+        let mut differences = Vec::new();
+        for forwarding in forwardings_by_iptables(intents) {
+            differences.extend(cni_forward::compare_owner_rules(self.nft()?, attachment, forwarding)?);
+            if let Some(nft) = self.nft()? {
+                differences.extend(ruleset::compare(nft, &RequiredObjects::beside_iptables(attachment, forwarding))?);
+            }
+        }
+        Ok(differences)
+    }
+
     /// Whether the reference plugin has installed all accept rules for the intents, in iptables or firewalld.
     fn is_forwarded_by_reference(&mut self, intents: &[Intent]) -> Result<bool, KernelError> {
         for forwarding in forwardings(intents) {

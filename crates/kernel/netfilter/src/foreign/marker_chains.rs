@@ -168,9 +168,14 @@ pub(crate) fn accepts_with_subnet_chain(nft: &mut Nft, family: Family) -> Result
     Ok(accepts.filter(|accept| accept.family() == family && accept.precedes_host_rules).collect())
 }
 
-/// Returns one marker chain for each address of an attachment, for use with the `firewall` plugin's iptables backend.
+/// Returns the chains that the `firewall` plugin's iptables backend needs for an attachment: a marker chain for each
+/// address, and the chain for `ingressPolicy`.
+///
+/// iptables enforces the policy, too, but only between the bridges that use iptables. The nftables chain also isolates
+/// the bridge from networks with another backend.
 pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain> {
-    forwarding.addresses.iter().map(|address| accept_chain(&ACCEPT_BESIDE_IPTABLES, forwarding, *address)).collect()
+    let accept = |address: &IpNet| accept_chain(&ACCEPT_BESIDE_IPTABLES, forwarding, *address);
+    policy_chain(forwarding).into_iter().chain(forwarding.addresses.iter().map(accept)).collect()
 }
 
 /// Returns the marker chain for `address`. With `forwarding.shared`, the rules cover the address's whole subnet.
@@ -187,15 +192,18 @@ fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNe
 /// - A chain that enforces `ingressPolicy`, unless the policy is `open`.
 /// - A marker chain for each address.
 pub(crate) fn firewall_plugin_chains(forwarding: &Forwarding) -> Vec<SharedChain> {
-    let device = forwarding.device.as_deref();
-    let policy = match forwarding.ingress {
-        Ingress::Open => None,
-        Ingress::SameBridge => Some(&SAME_BRIDGE),
-        Ingress::Isolated => Some(&ISOLATED),
-    };
-    let policy = policy.zip(device).map(|(kind, device)| SharedChain::of_device(kind, device));
     let accept = |address: &IpNet| accept_chain(&ACCEPT, forwarding, *address);
-    policy.into_iter().chain(forwarding.addresses.iter().map(accept)).collect()
+    policy_chain(forwarding).into_iter().chain(forwarding.addresses.iter().map(accept)).collect()
+}
+
+/// Returns the chain that enforces `ingressPolicy`. `None` if the policy is `open`, or the interface is unknown.
+fn policy_chain(forwarding: &Forwarding) -> Option<SharedChain> {
+    let kind = match forwarding.ingress {
+        Ingress::Open => return None,
+        Ingress::SameBridge => &SAME_BRIDGE,
+        Ingress::Isolated => &ISOLATED,
+    };
+    Some(SharedChain::of_device(kind, forwarding.device.as_deref()?))
 }
 
 /// Returns an endpoint's element in the set `firewall_owners`.

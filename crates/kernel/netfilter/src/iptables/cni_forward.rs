@@ -43,7 +43,8 @@ pub(crate) fn entry_rules(admin: &str) -> [RequiredRule; 2] {
         // Insert the jump to `CNI-FORWARD` right after the jumps to the `KUBE-…` chains. Those chains must see a packet
         // first, so that kube-proxy can reject connections to a Service without pods, and kube-router can enforce
         // network policies. The end of `FORWARD` would be too late: its last rule may drop all packets.
-        RequiredRule { place: Place::AfterJumpsTo("KUBE-"), ..jump },
+        // The chain for `ingressPolicy` must come first, too, because `CNI-FORWARD` accepts what that chain would drop.
+        RequiredRule { place: Place::AfterJumpsTo(&["KUBE-", STAGE_1]), ..jump },
     ]
 }
 
@@ -169,6 +170,26 @@ impl FamilyForwarding<'_> {
         Ok(differences)
     }
 
+    /// Returns the attachment's rules that are missing in [`CNM_FORWARD`].
+    fn missing_owner_rules(
+        &self,
+        tables: &mut Tables<'_>,
+        attachment: &AttachmentId,
+    ) -> Result<Vec<RequiredRule>, KernelError> {
+        // If `ingressPolicy` isolates the bridge, the owner rule also names the bridge, so that DEL can tell which
+        // bridges still need their isolation rules.
+        let bridge = self.bridge().map(|bridge| format!("-o {} ", quote(bridge))).unwrap_or_default();
+        let comment = comment(&attachment.comment());
+        let mut missing = Vec::new();
+        for address in self.addresses() {
+            let owner_rule = RequiredRule::last(FILTER, CNM_FORWARD, &format!("-s {address} {bridge}{comment}"));
+            if tables.rules(FILTER, CNM_FORWARD, &|rule| *rule == owner_rule.rule)?.is_empty() {
+                missing.push(owner_rule);
+            }
+        }
+        Ok(missing)
+    }
+
     /// Returns the changes that create the attachment's missing rules, and correct the rules for its published ports.
     fn install(
         &self,
@@ -177,19 +198,9 @@ impl FamilyForwarding<'_> {
         settings: Option<&FirewallSettings>,
     ) -> Result<Vec<Change>, KernelError> {
         let mut rules = tables.missing(self.reference_rules())?;
-        // If `ingressPolicy` isolates the bridge, the owner rule also names the bridge, so that DEL can tell which
-        // bridges still need their isolation rules.
-        let bridge = self.bridge().map(|bridge| format!("-o {} ", quote(bridge))).unwrap_or_default();
-        let comment = comment(&attachment.comment());
-        let mut has_owner_rule = false;
-        for address in self.addresses() {
-            let owner_rule = RequiredRule::last(FILTER, CNM_FORWARD, &format!("-s {address} {bridge}{comment}"));
-            if tables.rules(FILTER, CNM_FORWARD, &|rule| *rule == owner_rule.rule)?.is_empty() {
-                rules.push(owner_rule);
-            } else {
-                has_owner_rule = true;
-            }
-        }
+        let owner_rules = self.missing_owner_rules(tables, attachment)?;
+        let has_owner_rule = owner_rules.len() < self.addresses().count();
+        rules.extend(owner_rules);
 
         // COMPAT(0.2.0): releases before 0.3.0 put the rules for published ports into `CNI-FORWARD`, and those rules
         // must be deleted. Searching for them is slow, so search only if the attachment was already listed in
@@ -335,6 +346,20 @@ pub(crate) fn compare(mut nft: Option<&mut Nft>, forwarding: &Forwarding) -> Res
         differences.extend(iptables.read(&[FILTER], |tables| of_family.compare(tables))?);
     }
     Ok(differences)
+}
+
+/// Describes the owner rules of an attachment that are missing.
+pub(crate) fn compare_owner_rules(
+    mut nft: Option<&mut Nft>,
+    attachment: &AttachmentId,
+    forwarding: &Forwarding,
+) -> Result<Vec<String>, KernelError> {
+    let mut missing = Vec::new();
+    for of_family in split_by_family(forwarding) {
+        let mut iptables = Iptables::host_default(of_family.family, nft.as_deref_mut());
+        missing.extend(iptables.read(&[FILTER], |tables| of_family.missing_owner_rules(tables, attachment))?);
+    }
+    Ok(missing.iter().map(RequiredRule::to_string).collect())
 }
 
 /// Whether an attachment has a complete set of rules from the CNI reference plugin `firewall`.

@@ -10,10 +10,11 @@
 //! The first rule is called the container's *jump*. The second marks connections from the container's own subnet for
 //! masquerading (hairpin NAT). The third redirects the connections to the container.
 //!
-//! cnm differs from the reference plugin in three ways:
+//! cnm differs from the reference plugin in four ways:
 //!
 //! - It drops packets from outside whose source or destination is a loopback address.
 //! - It does not redirect loopback addresses other than 127.0.0.1.
+//! - It lets a container publish ports on several interfaces in one network. They share the container's chain.
 //! - It lets a container publish the same host port in several networks.
 //!
 //! In that last case, the container has one address in each network, and DNAT must choose among them:
@@ -23,34 +24,66 @@
 //!   leave that way. If several networks provide a default route, the first of them is used.
 
 mod chains;
+mod container_chain;
+mod existing;
 mod planner;
 
 use std::collections::HashSet;
 
-use model::{AttachmentId, KernelError, Publication, RuleOwner, attachment_of_iptables_comment};
+use model::{AttachmentId, Family, KernelError, Publication, RuleOwner, attachment_of_iptables_comment};
 
-pub(crate) use self::chains::dnat_chain;
-use self::chains::{HOSTPORT_DNAT, OLD_SNAT, RAW, old_snat_chain, parse_redirection};
+use self::chains::{HOSTPORT_DNAT, OLD_SNAT, RAW, dnat_chain, old_snat_chain, parse_redirection};
+use self::container_chain::ContainerChain;
+use self::existing::ExistingPorts;
 use self::planner::Planner;
 use crate::iptables::change::Change;
+use crate::iptables::interfaces::{Interfaces, Selection};
 use crate::iptables::rule::{Rule, Target};
-use crate::iptables::tables::{Iptables, NAT, RequiredRule, Tables, change_all, find_iptables_variants};
+use crate::iptables::tables::{
+    Iptables, NAT, RequiredRule, Tables, change_all, find_iptables_variants, variant_requests, variants_of_replies,
+};
 use crate::redirection::Redirection;
-use crate::wire::Nft;
+use crate::wire::{Nft, Reply, Request};
 
-/// Returns the changes that delete a container's published ports in one network.
+/// Returns the changes that delete the ports which a container publishes at the `selected` addresses in one network.
 fn plan_deletion(
     tables: &mut Tables<'_>,
     attachment: &AttachmentId,
+    selected: &Selection,
     deleted: &mut Vec<Redirection>,
 ) -> Result<Vec<Change>, KernelError> {
+    let name = dnat_chain(attachment);
+    let mut chain = ContainerChain::read(tables, &name)?;
+    let deleted_before = deleted.len();
+    let selected_ports = chain.ports.extract_if(.., |port| selected.contains(port.redirection.target.ip().into()));
+    deleted.extend(selected_ports.map(|port| port.redirection));
+
+    if chain.ports.is_empty() {
+        return plan_chain_deletion(tables, attachment);
+    }
+    if deleted.len() == deleted_before {
+        return Ok(Vec::new());
+    }
+
+    // Rewrite the chain instead of deleting single rules. Two interfaces can have equal rules, and `iptables-restore`
+    // would delete the first of them.
+    let mut changes = vec![Change::Flush(NAT, name.clone())];
+    changes.extend(tables.create(chain.required_rules(&name))?);
+    for jump in tables.jumps(NAT, HOSTPORT_DNAT, &name)? {
+        if jump.chain == HOSTPORT_DNAT && !chain.ports.iter().any(|port| port.is_matched_by(&jump.rule)) {
+            changes.push(Change::Delete(NAT, jump));
+        }
+    }
+    Ok(changes)
+}
+
+/// Returns the changes that delete a container's chains in one network.
+fn plan_chain_deletion(tables: &mut Tables<'_>, attachment: &AttachmentId) -> Result<Vec<Change>, KernelError> {
     let mut changes = Vec::new();
     // Delete the container's DNAT chain. Also delete its SNAT chain, which exists only if a reference plugin before
     // version 0.7 has published the ports. `from` is the shared chain that jumps to `chain`.
     for (chain, from) in [(dnat_chain(attachment), HOSTPORT_DNAT), (old_snat_chain(attachment), OLD_SNAT)] {
         if tables.has_chain(NAT, &chain)? {
-            let rules = tables.rules(NAT, &chain, &|_| true)?;
-            deleted.extend(rules.iter().filter_map(|listed| parse_redirection(&listed.rule)));
             let jumps = tables.jumps(NAT, from, &chain)?.into_iter();
             changes.extend(jumps.map(|jump| Change::Delete(NAT, jump)));
             changes.push(Change::DeleteChain(NAT, chain));
@@ -59,15 +92,11 @@ fn plan_deletion(
     Ok(changes)
 }
 
-/// Returns the stale containers of `network` that still have rules for published ports.
-fn find_stale_attachments(
-    tables: &mut Tables<'_>,
-    network: &str,
-    keep: &dyn Fn(&str) -> bool,
-) -> Result<HashSet<AttachmentId>, KernelError> {
+/// Returns the containers of `network` that have rules for published ports.
+fn list_containers(tables: &mut Tables<'_>, network: &str) -> Result<HashSet<AttachmentId>, KernelError> {
     let prefix = format!("dnat name: {network:?} id: \"");
     let parse = |rule: &Rule| {
-        let id = rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"').filter(|id| !keep(id))?;
+        let id = rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"')?;
         // Another program's rule may have a similar comment, so also check that the rule jumps to the container's
         // chain. The chain's name depends only on the network and the container id, so pass an empty interface name.
         Some(AttachmentId::new(network, id, "")).filter(|attachment| rule.jump() == Some(&dnat_chain(attachment)))
@@ -76,24 +105,49 @@ fn find_stale_attachments(
     Ok(jumps.iter().filter_map(|jump| parse(&jump.rule)).collect())
 }
 
-/// Publishes a container's ports in one network.
+/// Publishes the ports of a container's interface. The ports of its other `interfaces` in the network stay.
 ///
-/// The container may already publish the same host ports in its other networks. If so, the function returns the DNAT
-/// rules for these ports in the other networks. The caller needs the rules when it deletes outdated conntrack entries:
-/// a connection that matches one of them is still valid.
+/// The container may already publish the same host ports on its other interfaces, in any network. If so, the function
+/// returns the DNAT rules for these ports. The caller needs the rules when it deletes outdated conntrack entries: a
+/// connection that matches one of them is still valid.
 pub(crate) fn install(
     nft: Option<&mut Nft>,
     attachment: &AttachmentId,
     publication: &Publication,
+    interfaces: &mut Interfaces<'_>,
 ) -> Result<Vec<Redirection>, KernelError> {
     let planner = Planner::new(attachment, publication);
     let mut other_redirections = Vec::new();
     Iptables::host_default(planner.family, nft).change(&[NAT, RAW], &mut |tables| {
-        let (changes, redirections) = planner.install(tables)?;
+        let (changes, redirections) = planner.install(tables, interfaces)?;
         other_redirections = redirections;
         Ok(changes)
     })?;
     Ok(other_redirections)
+}
+
+/// Returns the netlink requests for [`check_ports_free`].
+pub(crate) fn requests() -> [Request<'static>; 2] {
+    variant_requests(NAT, Some(HOSTPORT_DNAT))
+}
+
+/// Fails if another container has published one of the host ports of `publications` with iptables. `replies` are the
+/// kernel's replies to [`requests`].
+pub(crate) fn check_ports_free(
+    nft: &mut Nft,
+    replies: &[Reply],
+    attachment: &AttachmentId,
+    publications: &[&Publication],
+) -> Result<(), KernelError> {
+    for program in variants_of_replies(replies, NAT)? {
+        for publication in publications {
+            if Family::of(publication.target.addr()) == program.family {
+                let mut iptables = Iptables::new(program, Some(nft));
+                iptables.read(&[NAT], |tables| ExistingPorts::find(tables, attachment, publication))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns a message for each missing rule of the published ports.
@@ -105,6 +159,37 @@ pub(crate) fn compare(
     let planner = Planner::new(attachment, publication);
     let missing = Iptables::host_default(planner.family, nft).read(&[NAT, RAW], |tables| planner.missing(tables))?;
     Ok(missing.iter().map(RequiredRule::to_string).collect())
+}
+
+/// Like [`compare`], for the rules that the reference plugin or an earlier release does not create.
+pub(crate) fn compare_additions(
+    nft: Option<&mut Nft>,
+    attachment: &AttachmentId,
+    publication: &Publication,
+) -> Result<Vec<String>, KernelError> {
+    let planner = Planner::new(attachment, publication);
+    let mut iptables = Iptables::host_default(planner.family, nft);
+    let missing = iptables.read(&[NAT, RAW], |tables| planner.missing_additions(tables))?;
+    Ok(missing.iter().map(RequiredRule::to_string).collect())
+}
+
+/// Whether a variant of iptables redirects ports to the address of one of an attachment's `publications`, with the
+/// rules of any version of cnm or the reference plugin.
+pub(crate) fn exist(
+    mut nft: Option<&mut Nft>,
+    attachment: &AttachmentId,
+    publications: &[&Publication],
+) -> Result<bool, KernelError> {
+    let name = dnat_chain(attachment);
+    let targets = Selection::Only(publications.iter().map(|publication| publication.target).collect());
+    for program in find_iptables_variants(nft.as_deref_mut(), NAT, Some(&name))? {
+        let mut iptables = Iptables::new(program, nft.as_deref_mut());
+        let chain = iptables.read(&[NAT], |tables| ContainerChain::read(tables, &name))?;
+        if chain.ports.iter().any(|port| targets.contains(port.redirection.target.ip().into())) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Lists the DNAT rules of all containers' published ports, from both `iptables-legacy` and `iptables-nft`.
@@ -142,31 +227,42 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
     Ok(owners)
 }
 
-/// Deletes the rules of an attachment's published ports.
+/// Deletes the rules of an attachment's published ports. The ports of the container's other `interfaces` stay.
 ///
 /// Appends a `Redirection` to `deleted` for each deleted DNAT rule.
 pub(crate) fn remove(
     mut nft: Option<&mut Nft>,
     attachment: &AttachmentId,
+    interfaces: &mut Interfaces<'_>,
     deleted: &mut Vec<Redirection>,
 ) -> Result<(), KernelError> {
-    let programs = find_iptables_variants(nft.as_deref_mut(), NAT, Some(&dnat_chain(attachment)))?;
-    change_all(nft, &programs, NAT, |_, tables| plan_deletion(tables, attachment, deleted))
+    let chain = dnat_chain(attachment);
+    let programs = find_iptables_variants(nft.as_deref_mut(), NAT, Some(&chain))?;
+    change_all(nft, &programs, NAT, |_, tables| {
+        if !tables.has_chain(NAT, &chain)? {
+            return plan_chain_deletion(tables, attachment);
+        }
+        plan_deletion(tables, attachment, &interfaces.select_own(attachment)?, deleted)
+    })
 }
 
-/// Deletes the rules of published ports for the stale containers of `network`. `keep` gets a container id, and returns
-/// true if that container is still valid. `deleted` is as in [`remove`].
+/// Deletes the published ports of a network's attachments, except for the `valid` ones. `deleted` is as in [`remove`].
 pub(crate) fn remove_invalid(
     mut nft: Option<&mut Nft>,
     network: &str,
-    keep: &dyn Fn(&str) -> bool,
+    valid: &[AttachmentId],
+    interfaces: &mut Interfaces<'_>,
     deleted: &mut Vec<Redirection>,
 ) -> Result<(), KernelError> {
     let programs = find_iptables_variants(nft.as_deref_mut(), NAT, None)?;
     change_all(nft, &programs, NAT, |_, tables| {
-        let stale = find_stale_attachments(tables, network, keep)?;
-        let changes = stale.iter().map(|attachment| plan_deletion(tables, attachment, deleted));
-        Ok(changes.collect::<Result<Vec<_>, _>>()?.concat())
+        let mut changes = Vec::new();
+        for container in list_containers(tables, network)? {
+            if let Some(stale) = interfaces.select_stale(&container.container, valid)? {
+                changes.extend(plan_deletion(tables, &container, &stale, deleted)?);
+            }
+        }
+        Ok(changes)
     })
 }
 

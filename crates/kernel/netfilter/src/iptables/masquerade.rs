@@ -16,7 +16,8 @@ use ipnet::IpNet;
 use model::{AttachmentId, Family, KernelError, KernelNames, RuleOwner, attachment_of_iptables_comment};
 
 use crate::iptables::change::Change;
-use crate::iptables::rule::{Rule, comment};
+use crate::iptables::interfaces::{Interfaces, Selection};
+use crate::iptables::rule::{Rule, Target, comment};
 use crate::iptables::tables::{Iptables, NAT, RequiredRule, Tables, change_all, find_iptables_variants};
 use crate::wire::Nft;
 
@@ -51,22 +52,17 @@ fn required_rules(attachment: &AttachmentId, addresses: &[IpNet], outbound: Opti
     rules
 }
 
-/// Plans to stop masquerading a container's `addresses`, by deleting their jumps to the container's `chain`. An empty
-/// `addresses` means all of the container's addresses. If no jump from POSTROUTING remains, the chain is deleted, too.
-fn plan_deletion(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<Vec<Change>, KernelError> {
+/// Plans to stop masquerading the `selected` addresses of a container, by deleting their jumps to the container's
+/// `chain`. If no jump from POSTROUTING remains, the chain is deleted, too.
+fn plan_deletion(tables: &mut Tables<'_>, chain: &str, selected: &Selection) -> Result<Vec<Change>, KernelError> {
     if !tables.has_chain(NAT, chain)? {
         return Ok(Vec::new());
     }
-    let is_for = |rule: &Rule, address: &IpNet| {
-        let source = rule.source.as_ref().map(|source| source.value);
-        // The rule's source is the address, or its subnet if an old version of the reference plugin wrote the rule.
-        source == Some(address.addr().into()) || source == Some(address.trunc())
-    };
 
     let (mut to_delete, remaining_jumps): (Vec<_>, Vec<_>) = tables
         .jumps(NAT, POSTROUTING, chain)?
         .into_iter()
-        .partition(|jump| addresses.is_empty() || addresses.iter().any(|address| is_for(&jump.rule, address)));
+        .partition(|jump| jump.chain == POSTROUTING && selected.contains(source(&jump.rule)));
     // The container's chain is unused once no jump from POSTROUTING remains. Ignore jumps from other chains, which
     // `Tables::jumps` also returns when it reads the rules with `iptables-save` instead of netlink.
     let is_chain_unused = remaining_jumps.iter().all(|jump| jump.chain != POSTROUTING);
@@ -82,27 +78,28 @@ fn plan_deletion(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> R
     Ok(changes)
 }
 
-/// Returns the masquerading chains of a network's containers.
-fn unused_chains(
-    tables: &mut Tables<'_>,
-    network: &str,
-    keep: &dyn Fn(&str) -> bool,
-) -> Result<BTreeSet<String>, KernelError> {
+/// Returns a rule's source (`-s`), or 0.0.0.0/0 if it has none.
+fn source(rule: &Rule) -> IpNet {
+    rule.source.as_ref().map(|source| source.value).unwrap_or_default()
+}
+
+/// Returns the ids of a network's containers that have a masquerading chain.
+fn list_containers(tables: &mut Tables<'_>, network: &str) -> Result<BTreeSet<String>, KernelError> {
     // A rule's comment names its network and container, like `name: "web" id: "c0ffee"`.
     let prefix = format!("name: {network:?} id: \"");
     let container_id = |rule: &Rule| Some(rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"')?.to_owned());
-    let mut chains = BTreeSet::new();
-    for listed in tables.all_rules(NAT, &|rule| container_id(rule).is_some_and(|id| !keep(&id)))? {
+    let mut containers = BTreeSet::new();
+    for listed in tables.all_rules(NAT, &|rule| container_id(rule).is_some())? {
         let id = container_id(&listed.rule).unwrap_or_default();
         // The chain's name is derived only from the network and the container id, so pass an empty interface name.
-        let chain = AttachmentId::new(network, id, "").masquerade_chain();
+        let chain = AttachmentId::new(network, &id, "").masquerade_chain();
         // Another program's rule may have a similar comment, so check that the rule is in the container's chain or
         // jumps to it.
         if listed.chain == chain || listed.rule.jump() == Some(&chain) {
-            chains.insert(chain);
+            containers.insert(id);
         }
     }
-    Ok(chains)
+    Ok(containers)
 }
 
 fn of_family(addresses: &[IpNet], family: Family) -> Vec<IpNet> {
@@ -161,31 +158,69 @@ pub(crate) fn compare(
     Ok(differences)
 }
 
-/// Deletes an attachment's masquerading rules. If `addresses` is empty, also deletes the rules for the container's
-/// other interfaces in the network.
-pub(crate) fn remove(
+/// Whether a variant of iptables masquerades one of an attachment's `addresses`, with the rules of any version of cnm
+/// or the reference plugins.
+pub(crate) fn exists(
     mut nft: Option<&mut Nft>,
     attachment: &AttachmentId,
     addresses: &[IpNet],
+) -> Result<bool, KernelError> {
+    let chain = attachment.masquerade_chain();
+    let selected = Selection::Only(addresses.to_vec());
+    let is_source_nat = |rule: &Rule| matches!(rule.target, Some(Target::Masquerade | Target::Snat(_)));
+    for program in find_iptables_variants(nft.as_deref_mut(), NAT, Some(&chain))? {
+        let exists = Iptables::new(program, nft.as_deref_mut()).read(&[NAT], |tables| {
+            let has_jump =
+                tables.jumps(NAT, POSTROUTING, &chain)?.iter().any(|jump| selected.contains(source(&jump.rule)));
+            Ok(has_jump && !tables.rules(NAT, &chain, &is_source_nat)?.is_empty())
+        })?;
+        if exists {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Deletes an attachment's masquerading rules. The rules of the container's other `interfaces` stay. `known` are the
+/// attachment's addresses, as far as the caller knows them.
+pub(crate) fn remove(
+    mut nft: Option<&mut Nft>,
+    attachment: &AttachmentId,
+    known: &[IpNet],
+    interfaces: &mut Interfaces<'_>,
 ) -> Result<(), KernelError> {
     let chain = attachment.masquerade_chain();
     let programs = find_iptables_variants(nft.as_deref_mut(), NAT, Some(&chain))?;
     change_all(nft, &programs, NAT, |program, tables| {
-        plan_deletion(tables, &chain, &of_family(addresses, program.family))
+        if !tables.has_chain(NAT, &chain)? {
+            return Ok(Vec::new());
+        }
+        let known = of_family(known, program.family);
+        let selected = if known.is_empty() { interfaces.select_own(attachment)? } else { Selection::Only(known) };
+        plan_deletion(tables, &chain, &selected)
     })
 }
 
-/// Deletes the masquerading rules of a network's containers. Skips a container if `keep` returns true for its id.
+/// Deletes the masquerading rules of a network's attachments, except for the `valid` ones.
 pub(crate) fn remove_invalid(
     mut nft: Option<&mut Nft>,
     network: &str,
-    keep: &dyn Fn(&str) -> bool,
+    valid: &[AttachmentId],
+    interfaces: &mut Interfaces<'_>,
 ) -> Result<(), KernelError> {
     let programs = find_iptables_variants(nft.as_deref_mut(), NAT, None)?;
     change_all(nft, &programs, NAT, |_, tables| {
-        let chains = unused_chains(tables, network, keep)?;
-        let changes = chains.iter().map(|chain| plan_deletion(tables, chain, &[]));
-        Ok(changes.collect::<Result<Vec<_>, _>>()?.concat())
+        let jumps = tables.rules(NAT, POSTROUTING, &|rule| rule.jump().is_some())?;
+        let mut changes = Vec::new();
+        for container in list_containers(tables, network)? {
+            let Some(stale) = interfaces.select_stale(&container, valid)? else { continue };
+            let chain = AttachmentId::new(network, container, "").masquerade_chain();
+            let is_stale = |jump: &Rule| jump.jump() == Some(&chain) && stale.contains(source(jump));
+            if stale == Selection::ALL || jumps.iter().any(|jump| is_stale(&jump.rule)) {
+                changes.extend(plan_deletion(tables, &chain, &stale)?);
+            }
+        }
+        Ok(changes)
     })
 }
 

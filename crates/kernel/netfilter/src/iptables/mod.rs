@@ -8,6 +8,7 @@ pub(crate) mod change;
 pub(crate) mod cni_forward;
 mod extensions;
 pub(crate) mod host_ports;
+pub(crate) mod interfaces;
 pub(crate) mod masquerade;
 pub(crate) mod nf_tables_variant;
 pub(crate) mod programs;

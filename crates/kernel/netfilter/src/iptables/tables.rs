@@ -23,7 +23,7 @@ use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::{self, Encoding, hook, nft_table};
 use crate::iptables::programs::{Program, Variant, candidate_variants};
 use crate::iptables::rule::Rule;
-use crate::wire::{ChainState, Nft, Request};
+use crate::wire::{ChainState, Nft, Reply, Request};
 
 pub(crate) const FILTER: &str = "filter";
 pub(crate) const NAT: &str = "nat";
@@ -33,8 +33,8 @@ pub(crate) const NAT: &str = "nat";
 pub(crate) enum Place {
     First,
     Last,
-    /// After the last jump to a chain whose name has this prefix, or at the beginning if there is no such jump.
-    AfterJumpsTo(&'static str),
+    /// After the last jump to a chain whose name has one of these prefixes, or at the beginning if there is none.
+    AfterJumpsTo(&'static [&'static str]),
     /// After this number of rules.
     After(usize),
 }
@@ -56,7 +56,12 @@ impl RequiredRule {
 
     /// Returns a rule that is added at the end of a chain.
     pub(crate) fn last(table: &'static str, chain: &str, rule: &str) -> Self {
-        Self { place: Place::Last, ..Self::first(table, chain, rule) }
+        Self::append(table, chain, Rule::parse(rule))
+    }
+
+    /// Like [`RequiredRule::last`], for a parsed rule.
+    pub(crate) fn append(table: &'static str, chain: &str, rule: Rule) -> Self {
+        Self { table, chain: chain.to_owned(), place: Place::Last, rule }
     }
 }
 
@@ -206,9 +211,10 @@ impl<'a> Tables<'a> {
             changes.push(match place {
                 Place::First => Change::Insert(table, chain, rule),
                 Place::Last => Change::Append(table, chain, rule),
-                Place::AfterJumpsTo(prefix) => {
+                Place::AfterJumpsTo(prefixes) => {
                     let rules = self.rules(table, &chain, &|_| true)?;
-                    let is_jump = |listed: &ListedRule| listed.rule.jump().is_some_and(|to| to.starts_with(prefix));
+                    let has_prefix = |target: &str| prefixes.iter().any(|prefix| target.starts_with(prefix));
+                    let is_jump = |listed: &ListedRule| listed.rule.jump().is_some_and(has_prefix);
                     let number = rules.iter().rposition(is_jump).map_or(0, |index| index + 1);
                     insert_after(table, chain, &rules[..number], rule)
                 }
@@ -359,13 +365,23 @@ pub(crate) fn find_iptables_variants(
     table: &'static str,
     chain: Option<&str>,
 ) -> Result<Vec<Program>, KernelError> {
-    let requests = Family::BOTH.map(|family| {
+    let requests = variant_requests(table, chain);
+    let replies = nft.map_or(Ok(Vec::new()), |nft| nft.ask(&requests).map(|view| view.replies))?;
+    variants_of_replies(&replies, table)
+}
+
+/// Returns the netlink requests of [`find_iptables_variants`], for a caller that sends them in its own batch.
+pub(crate) fn variant_requests<'a>(table: &'static str, chain: Option<&'a str>) -> [Request<'a>; 2] {
+    Family::BOTH.map(|family| {
         let table = nft_table(family, table);
         chain.map_or(Request::Table(table), |chain| Request::Chain(table, chain))
-    });
-    let replies = nft.map_or(Ok(Vec::new()), |nft| nft.ask(&requests).map(|view| view.replies))?;
+    })
+}
+
+/// Returns the result of [`find_iptables_variants`]. `replies` are the kernel's replies to [`variant_requests`].
+pub(crate) fn variants_of_replies(replies: &[Reply], table: &str) -> Result<Vec<Program>, KernelError> {
     let mut found_in_nft = Vec::new();
-    for (family, reply) in Family::BOTH.into_iter().zip(&replies) {
+    for (family, reply) in Family::BOTH.into_iter().zip(replies) {
         if reply.exists() {
             found_in_nft.push(family);
         }

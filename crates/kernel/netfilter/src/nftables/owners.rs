@@ -14,7 +14,7 @@
 use std::ptr;
 
 use ipnet::IpNet;
-use model::{AttachmentId, Intent, KernelError, KernelNames, OwnerTag, RuleOwner};
+use model::{AttachmentId, ForwardingBackend, Intent, KernelError, KernelNames, OwnerTag, RuleOwner};
 
 use crate::foreign::forward_accept::InboundConnections;
 use crate::foreign::marker_chains;
@@ -75,7 +75,14 @@ pub(crate) fn find_contradicting(
     // An element of `chain_owners` is stale if it meets three conditions: it belongs to this endpoint or to its
     // network, no intent requires it, and some intent contradicts its chain.
     let tags = [OwnerTag::shared(&attachment.network), attachment.tag()];
-    let required_elements = RequiredObjects::for_intents(attachment, intents).elements;
+    let mut required_elements = RequiredObjects::for_intents(attachment, intents).elements;
+    for intent in intents {
+        if let Intent::Forward(forwarding) = intent
+            && forwarding.forwarding_backend == ForwardingBackend::Iptables
+        {
+            required_elements.extend(RequiredObjects::beside_iptables(attachment, forwarding).elements);
+        }
+    }
     let mut contradicting = Vec::from_iter(
         chain_owners
             .iter()

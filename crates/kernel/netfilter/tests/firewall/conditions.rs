@@ -34,9 +34,9 @@ fn only_packets_that_meet_the_conditions_reach_the_port() {
         assert_eq!(
             rules(":10"),
             [
-                "meta nfproto ipv4 tcp dport 80 dnat ip to 10.1.2.3:1080",
+                "ip daddr != 127.0.0.2-127.255.255.255 tcp dport 80 dnat ip to 10.1.2.3:1080",
                 "ip daddr 192.0.2.1 udp dport 53 dnat ip to 10.1.2.3:1053",
-                "meta nfproto ipv6 tcp dport 80 dnat ip6 to [fd00:1::3]:1080",
+                "ip6 daddr != ::1 tcp dport 80 dnat ip6 to [fd00:1::3]:1080",
             ]
             .map(str::to_owned)
         );

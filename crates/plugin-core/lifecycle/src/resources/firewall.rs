@@ -7,6 +7,7 @@ use model::{
     is_shared_group,
 };
 
+use crate::ExpectedRules;
 use crate::errors::is_different;
 use crate::session::Session;
 use crate::stale_rules::{self, DeleteUnproven};
@@ -128,11 +129,19 @@ fn install_under_lock(
 
 /// Compares an endpoint's wanted firewall rules (`intents`) with the installed rules, and fails with the first
 /// difference.
-pub(crate) fn check(kernel: &mut dyn Kernel, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), Error> {
+pub(crate) fn check(
+    kernel: &mut dyn Kernel,
+    attachment: &AttachmentId,
+    intents: &[Intent],
+    expected: ExpectedRules,
+) -> Result<(), Error> {
     if intents.is_empty() {
         return Ok(());
     }
-    let differences = kernel.firewall().compare(attachment, intents)?;
+    let mut differences = kernel.firewall().compare(attachment, intents)?;
+    if differences.is_empty() && expected == ExpectedRules::All {
+        differences = kernel.firewall().compare_additions(attachment, intents)?;
+    }
     differences.into_iter().next().map_or(Ok(()), |difference| Err(Error::new(Code::DRIFT, difference)))
 }
 
@@ -145,7 +154,7 @@ pub(crate) fn repair(
     // COMPAT(0.1.0-beta): a network that a release before 0.1.0 has set up lacks some of the current rules. `check`
     // tolerates that, but a repair must add the missing rules. So ask the firewall whether the network is that old.
     let is_outdated = !intents.is_empty() && kernel.firewall().has_outdated_rules(&attachment.network)?;
-    if is_outdated || is_different(check(kernel, attachment, intents))? {
+    if is_outdated || is_different(check(kernel, attachment, intents, ExpectedRules::All))? {
         install(kernel, attachment, intents)
     } else {
         Ok(())

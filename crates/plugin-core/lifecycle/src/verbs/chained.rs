@@ -10,12 +10,12 @@ use model::{
     Resource,
 };
 
-use crate::Scope;
 use crate::endpoint::on_host;
 use crate::errors::{Failures, after_cleanup};
 use crate::resources::routing::{source_routing, unreachable, vrf};
 use crate::resources::{self, firewall, ingress_target, shaping, tuning};
 use crate::session::{CallState, Session};
+use crate::{ExpectedRules, Scope};
 
 /// ADD: creates the kernel objects and firewall rules that a chained plugin needs for the container interface that
 /// `attachment` identifies. `previous` is prevResult, the result of the earlier plugins in the chain.
@@ -130,6 +130,7 @@ pub fn check_chained<C: Chained>(
     attachment: &AttachmentId,
     previous: AddResult,
     scope: Scope,
+    expected: ExpectedRules,
 ) -> Result<(), Error> {
     let is_from_reference_plugin = on_host::is_from_reference_plugin(&previous);
     let mut adjustment = plugin.adjust(attachment, previous, &RefCell::new(&mut *kernel))?;
@@ -154,7 +155,8 @@ pub fn check_chained<C: Chained>(
             publication.masquerade = Hairpin::Off;
         }
     }
-    firewall::check(session.kernel, attachment, &intents)
+    let expected = if is_from_reference_plugin { ExpectedRules::OfEveryRelease } else { expected };
+    firewall::check(session.kernel, attachment, &intents, expected)
 }
 
 /// REPAIR: restores a chained plugin's kernel objects and firewall rules if they are missing or have been changed.

@@ -11,7 +11,7 @@ use crate::prev_result::{previous_interface, previous_mac, replace_link_name, re
 use crate::resources::routing::route;
 use crate::resources::{self, firewall};
 use crate::session::{CallState, Session};
-use crate::{Scope, Verbs, upgrade};
+use crate::{ExpectedRules, Scope, Verbs, upgrade};
 
 impl<D: Driver> Verbs<'_, D> {
     /// Checks that the kernel objects of `attachment` match the network's configuration and prevResult
@@ -110,7 +110,11 @@ impl<D: Driver> Verbs<'_, D> {
         // (`macspoofchk`). The reference plugin keeps such rules in its own nftables table.
         intents.retain(|intent| reference_veth.is_none() || !matches!(intent, Intent::SpoofCheck { .. }));
         firewall::use_kernel_names(session, &mut intents)?;
-        firewall::check(session.kernel, attachment, &intents)
+        let expected = match request {
+            Some(request) if reference_veth.is_none() => ExpectedRules::of_request(request),
+            _ => ExpectedRules::OfEveryRelease,
+        };
+        firewall::check(session.kernel, attachment, &intents, expected)
     }
 }
 

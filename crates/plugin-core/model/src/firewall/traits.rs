@@ -101,6 +101,16 @@ pub trait Firewall {
     /// ([`Firewall::has_outdated_rules`]).
     fn compare(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<String>, KernelError>;
 
+    /// Like [`Firewall::compare`], for the rules that the reference plugins or an earlier release do not create. A
+    /// container that they have connected lacks these rules until its first repair.
+    fn compare_additions(
+        &mut self,
+        _attachment: &AttachmentId,
+        _intents: &[Intent],
+    ) -> Result<Vec<String>, KernelError> {
+        Ok(Vec::new())
+    }
+
     /// Deletes `plugin`'s rules for `attachment` from all firewall backends. This includes rules that the corresponding
     /// reference plugin has created.
     ///

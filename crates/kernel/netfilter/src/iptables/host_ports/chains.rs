@@ -16,8 +16,15 @@ pub(super) const HOSTPORT_MASQ: &str = "CNI-HOSTPORT-MASQ";
 /// The chain that jumps to each container's SNAT chain. Only reference plugins before 0.7 create it.
 pub(super) const OLD_SNAT: &str = "CNI-HOSTPORT-SNAT";
 
+/// An iptables comment in a container's DNAT chain. It says that the container has no default route through the
+/// chain's network.
+///
+/// ADD looks for this comment when the container publishes the same port on several networks, because outside clients
+/// should be forwarded through a network that has a default route.
+pub(super) const NO_DEFAULT_ROUTE: &str = "CNI portfwd no default route";
+
 /// Returns the name of the chain that holds a container's DNAT rules for its published ports in one network.
-pub(crate) fn dnat_chain(attachment: &AttachmentId) -> String {
+pub(super) fn dnat_chain(attachment: &AttachmentId) -> String {
     format!("CNI-DN-{}", chain_hash(attachment))
 }
 

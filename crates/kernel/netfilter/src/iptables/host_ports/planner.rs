@@ -5,28 +5,23 @@
 //! That happens when one container publishes a port on several networks, or when a container waits for a port that
 //! another container still publishes. [`Planner::install`] chooses the order.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::net::SocketAddr;
+use std::collections::HashSet;
 
 use ipnet::IpNet;
-use model::errno::{EADDRINUSE, ENOENT};
-use model::{AttachmentId, Family, Hairpin, KernelError, KernelNames, Publication, PublishedPort, SetMark};
+use model::errno::ENOENT;
+use model::{AttachmentId, Family, Hairpin, KernelError, KernelNames, Publication, SetMark};
 
-use super::chains::{HOSTPORT_DNAT, HOSTPORT_MASQ, HOSTPORT_SETMARK, RAW, dnat_chain, parse_redirection};
-use crate::iptables::change::{Change, ListedRule};
-use crate::iptables::rule::{Condition, Match, PROTOCOLS, Rule, Target, comment, comment_with_ellipsis, quote};
+use super::chains::{HOSTPORT_DNAT, HOSTPORT_MASQ, HOSTPORT_SETMARK, NO_DEFAULT_ROUTE, RAW, dnat_chain};
+use super::container_chain::{ContainerChain, PortRules, jump_ports};
+use super::existing::ExistingPorts;
+use crate::iptables::change::Change;
+use crate::iptables::interfaces::Interfaces;
+use crate::iptables::rule::{Condition, Match, PROTOCOLS, Rule, comment, comment_with_ellipsis, quote};
 use crate::iptables::tables::{NAT, Place, RequiredRule, Tables};
-use crate::redirection::{HostPort, Redirection};
+use crate::redirection::Redirection;
 
 /// How many ports the match `multiport` accepts.
 const MAX_MULTIPORT_PORTS: usize = 15;
-
-/// An iptables comment in a container's DNAT chain. It says that the container has no default route through the
-/// chain's network.
-///
-/// ADD looks for this comment when the container publishes the same port on several networks, because outside clients
-/// should be forwarded through a network that has a default route.
-pub(super) const NO_DEFAULT_ROUTE: &str = "CNI portfwd no default route";
 
 pub(super) struct Planner<'a> {
     attachment: &'a AttachmentId,
@@ -40,23 +35,23 @@ impl<'a> Planner<'a> {
         Self { attachment, publication, chain: dnat_chain(attachment), family: Family::of(publication.target.addr()) }
     }
 
-    fn ports(&self) -> impl Iterator<Item = &'a PublishedPort> {
-        let family = self.family;
-        self.publication.ports.iter().filter(move |port| port.is_of(family))
+    /// Returns the rules that drop packets with a loopback source or destination unless they arrive on `lo`.
+    ///
+    /// The kernel's own check is not enough: it runs only after DNAT, and `portmap` switches it off with
+    /// `route_localnet`, so that published ports work at 127.0.0.1.
+    fn forged_loopback_rules(&self) -> Vec<RequiredRule> {
+        if self.family.is_v6() {
+            return Vec::new();
+        }
+        let comment = comment("CNI portfwd loopback addresses do not come by wire");
+        let rule = |option| format!("{option} 127.0.0.0/8 ! -i lo {comment} -j DROP");
+        ["-d", "-s"].map(|option| RequiredRule::first(RAW, "PREROUTING", &rule(option))).into()
     }
 
     /// Returns the rules that all containers share.
     fn shared_rules(&self) -> Vec<RequiredRule> {
         let Publication { mark, masquerade, .. } = self.publication;
-        let mut rules = Vec::new();
-        if !self.family.is_v6() && *masquerade != Hairpin::Off {
-            // Drop packets with a loopback source or destination unless they arrive on `lo`. The kernel would normally
-            // drop them itself, but `portmap` sets `route_localnet` so that published ports work at 127.0.0.1.
-            let comment = comment("CNI portfwd loopback addresses do not come by wire");
-            rules.extend(["-d", "-s"].map(|option| {
-                RequiredRule::first(RAW, "PREROUTING", &format!("{option} 127.0.0.0/8 ! -i lo {comment} -j DROP"))
-            }));
-        }
+        let mut rules = self.forged_loopback_rules();
         // Add the rules for hairpin NAT: `CNI-HOSTPORT-SETMARK` marks a packet, and `CNI-HOSTPORT-MASQ` masquerades the
         // marked packets. If `externalSetMarkChain` is configured, another program's rules do both.
         if let SetMark::Bit(bit) = mark
@@ -76,9 +71,9 @@ impl<'a> Planner<'a> {
         rules
     }
 
-    /// Returns the rules of the container's chain `CNI-DN-<hash>`. For each port, they mark the packets that need
-    /// masquerading, and then apply DNAT.
-    fn container_rules(&self) -> Vec<RequiredRule> {
+    /// Returns this interface's part of the container's chain `CNI-DN-<hash>`. For each port, the rules mark the
+    /// packets that need masquerading, and then apply DNAT.
+    fn own_chain(&self) -> ContainerChain {
         let Publication { target, masquerade, mark, .. } = self.publication;
         let set_mark = match mark {
             SetMark::Bit(_) => HOSTPORT_SETMARK,
@@ -93,29 +88,44 @@ impl<'a> Planner<'a> {
             Hairpin::All => vec![String::new()],
         };
 
-        let mut rules = Vec::new();
-        let mut has_loopback_rule = false;
-        for port in self.ports() {
-            // `loopback_rule` exempts destinations like 127.0.0.53 from DNAT. It must not affect a port that is
-            // explicitly published at such an address with `hostIP`. So the chain has this order: the ports with a
-            // `hostIP`, then `loopback_rule`, then the other ports. `self.ports()` yields the ports with a `hostIP`
-            // first.
-            if port.address().is_none() && !has_loopback_rule {
-                rules.push(self.loopback_rule());
-                has_loopback_rule = true;
-            }
-            let destination = port.address().map(|host| format!("-d {} ", IpNet::from(host))).unwrap_or_default();
-            let packets = format!("{destination}-p {0} -m {0} --dport {1}", port.protocol, port.port);
-            rules.extend(sources.iter().map(|source| format!("{source}{packets} -j {set_mark}")));
-            let target = SocketAddr::new(target.addr(), port.target_port);
+        let mut chain = ContainerChain::default();
+        for redirection in Redirection::of(self.publication) {
+            let Redirection { protocol, port, host, target } = &redirection;
+            let destination = host.map(|host| format!("-d {} ", IpNet::from(host))).unwrap_or_default();
+            let packets = format!("{destination}-p {protocol} -m {protocol} --dport {port}");
+            let mut rules = Vec::from_iter(sources.iter().map(|source| format!("{source}{packets} -j {set_mark}")));
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
+            chain.ports.push(PortRules { redirection, rules: rules.iter().map(|rule| Rule::parse(rule)).collect() });
         }
-        // If all ports have a `hostIP`, the loop has not added `loopback_rule`. A network without a default route needs
-        // that rule anyway, because the rule carries the comment `NO_DEFAULT_ROUTE`.
-        if !self.publication.has_default_route && !has_loopback_rule {
-            rules.push(self.loopback_rule());
+        // If all ports have a `hostIP`, no address must be exempted. A network without a default route needs the rule
+        // anyway, because the rule carries the comment `NO_DEFAULT_ROUTE`.
+        if chain.ports.iter().any(|port| port.redirection.host.is_none()) || !self.publication.has_default_route {
+            chain.loopback_rule = Some(Rule::parse(&self.loopback_rule()));
         }
-        rules.iter().map(|rule| RequiredRule::last(NAT, &self.chain, rule)).collect()
+        chain
+    }
+
+    fn is_own(&self, port: &PortRules) -> bool {
+        port.redirection.target.ip() == self.publication.target.addr()
+    }
+
+    /// Returns the container's chain with this interface's ports in place of its earlier ones.
+    fn merge_chain(&self, old: ContainerChain) -> ContainerChain {
+        let own = self.own_chain();
+        let mut ports = Vec::new();
+        // Keep the order of the interfaces, because the first one gets the connections to a port that both publish.
+        // The chain has the ports with a `hostIP` apart from the others, so each of these groups has its own order.
+        for has_host_ip in [true, false] {
+            let is_in_group = |port: &&PortRules| port.redirection.host.is_some() == has_host_ip;
+            let mut old_ports = old.ports.iter().filter(is_in_group);
+            ports.extend(old_ports.by_ref().take_while(|port| !self.is_own(port)).cloned());
+            ports.extend(own.ports.iter().filter(is_in_group).cloned());
+            ports.extend(old_ports.filter(|port| !self.is_own(port)).cloned());
+        }
+        let has_other_interface = ports.len() > own.ports.len();
+        let loopback_rule =
+            if has_other_interface { own.loopback_rule.or(old.loopback_rule) } else { own.loopback_rule };
+        ContainerChain { ports, loopback_rule }
     }
 
     /// Returns the RETURN rule that exempts loopback destinations from DNAT: 127.0.0.2 to 127.255.255.255, or `::1`.
@@ -156,9 +166,65 @@ impl<'a> Planner<'a> {
         rules
     }
 
-    /// Returns the changes that publish the ports, replacing any earlier rules in the container's chain. Also returns
-    /// the DNAT targets that the same host ports have in the container's other networks.
-    pub(super) fn install(&self, tables: &mut Tables<'_>) -> Result<(Vec<Change>, Vec<Redirection>), KernelError> {
+    /// Returns copies of the [jumps](Self::jumps) that match only the clients in this network (`-i <interface>`).
+    fn interface_jumps(&self) -> Vec<RequiredRule> {
+        let Some(device) = &self.publication.device else { return Vec::new() };
+        // A rule cannot have `-i` twice.
+        if self.has_interface_condition() {
+            return Vec::new();
+        }
+        let mut jumps = self.jumps();
+        for jump in &mut jumps {
+            jump.place = Place::First;
+            jump.rule.in_interface = Some(Condition { is_negated: false, value: device.clone() });
+        }
+        jumps
+    }
+
+    fn has_interface_condition(&self) -> bool {
+        self.publication.conditions.iter().any(|word| word == "-i" || word.starts_with("--in-"))
+    }
+
+    /// Returns the `jumps` that do not exist.
+    fn missing_jumps(
+        &self,
+        tables: &mut Tables<'_>,
+        mut jumps: Vec<RequiredRule>,
+    ) -> Result<Vec<RequiredRule>, KernelError> {
+        if self.publication.conditions.is_empty() {
+            return tables.missing(jumps);
+        }
+        // iptables may print the matches from `conditionsV4` and `conditionsV6` differently from the configuration, so
+        // do not compare them.
+        let is_same = |required: &Rule, existing: &Rule| {
+            has_same_ports(required, existing)
+                && (self.has_interface_condition() || required.in_interface == existing.in_interface)
+        };
+        let existing = tables.jumps(NAT, HOSTPORT_DNAT, &self.chain)?;
+        jumps.retain(|required| !existing.iter().any(|jump| is_same(&required.rule, &jump.rule)));
+        Ok(jumps)
+    }
+
+    /// Returns the [interface jumps](Self::interface_jumps) that are needed beside the existing jumps, but missing.
+    fn missing_interface_jumps(
+        &self,
+        tables: &mut Tables<'_>,
+        existing: &ExistingPorts,
+    ) -> Result<Vec<RequiredRule>, KernelError> {
+        let is_first_network = self.publication.has_default_route && !existing.has_earlier_network;
+        if is_first_network || existing.is_used_by_other_container {
+            return Ok(Vec::new());
+        }
+        self.missing_jumps(tables, self.interface_jumps())
+    }
+
+    /// Returns the changes that publish the ports, replacing this interface's earlier rules. Also returns the DNAT
+    /// targets of the container's other interfaces.
+    pub(super) fn install(
+        &self,
+        tables: &mut Tables<'_>,
+        interfaces: &mut Interfaces<'_>,
+    ) -> Result<(Vec<Change>, Vec<Redirection>), KernelError> {
         if let SetMark::Chain(name) = &self.publication.mark
             && !tables.has_chain(NAT, name)?
         {
@@ -167,27 +233,55 @@ impl<'a> Planner<'a> {
             return Err(KernelError::new(format!("jump to chain {name} of table {NAT}"), ENOENT, message));
         }
 
-        let existing = self.find_existing_ports(tables)?;
-        let has_default_route = self.publication.has_default_route;
+        let existing = ExistingPorts::find(tables, self.attachment, self.publication)?;
         let mut changes = Vec::new();
-        // If two containers publish a host port, the container whose jump is first in `CNI-HOSTPORT-DNAT` gets the
-        // connections. Creating this container's jumps again could change that order, so keep existing jumps, and
-        // rewrite only this container's chain.
-        if existing.is_used_by_other_container && tables.missing(self.jumps())?.is_empty() {
-            let rules = [tables.missing(self.shared_rules())?, self.container_rules()].concat();
-            changes.push(Change::Flush(NAT, self.chain.clone()));
-            changes.extend(tables.create(rules)?);
-            return Ok((changes, existing.redirections));
-        }
-
+        let mut old_chain = ContainerChain::default();
+        let mut old_jumps = Vec::new();
         if tables.has_chain(NAT, &self.chain)? {
-            let old = tables.jumps(NAT, HOSTPORT_DNAT, &self.chain)?;
-            changes.extend(old.into_iter().map(|jump| Change::Delete(NAT, jump)));
+            old_chain = ContainerChain::read(tables, &self.chain)?;
+            old_jumps = tables.jumps(NAT, HOSTPORT_DNAT, &self.chain)?;
             changes.push(Change::Flush(NAT, self.chain.clone()));
         }
-
+        // A port that leads to another address is stale, unless another interface of the container has that address.
+        if !old_chain.ports.iter().all(|port| self.is_own(port)) {
+            let stale = interfaces.select_own(self.attachment)?;
+            old_chain.ports.retain(|port| self.is_own(port) || !stale.contains(port.redirection.target.ip().into()));
+        }
+        let chain = self.merge_chain(old_chain);
+        let other_ports = Vec::from_iter(chain.ports.iter().filter(|port| !self.is_own(port)));
         let mut rules = tables.missing(self.shared_rules())?;
-        rules.extend(self.container_rules());
+        rules.extend(chain.required_rules(&self.chain));
+
+        // If several containers or networks publish a host port, the first jump in `CNI-HOSTPORT-DNAT` gets the
+        // connections. Creating the jumps again could change that order, so keep them if they are complete.
+        let jumps = self.jumps();
+        let keeps_jumps = !old_jumps.is_empty() && tables.missing(jumps.clone())?.is_empty();
+        for old in old_jumps {
+            let is_own = jumps.iter().any(|jump| has_same_ports(&jump.rule, &old.rule));
+            let is_kept = if keeps_jumps {
+                chain.ports.iter().any(|port| port.is_matched_by(&old.rule))
+            } else {
+                !is_own && other_ports.iter().any(|port| port.is_matched_by(&old.rule))
+            };
+            if !is_kept {
+                changes.push(Change::Delete(NAT, old));
+            }
+        }
+        if keeps_jumps {
+            rules.extend(self.missing_interface_jumps(tables, &existing)?);
+        } else {
+            rules.extend(self.place_jumps(&existing, &mut changes));
+        }
+
+        changes.extend(tables.create(rules)?);
+        let redirections = other_ports.iter().map(|port| port.redirection.clone()).chain(existing.redirections);
+        Ok((changes, redirections.collect()))
+    }
+
+    /// Returns the jumps to add to `CNI-HOSTPORT-DNAT`, each with its place. If a jump of another network must move,
+    /// appends its deletion to `changes`.
+    fn place_jumps(&self, existing: &ExistingPorts, changes: &mut Vec<Change>) -> Vec<RequiredRule> {
+        let has_default_route = self.publication.has_default_route;
         // If the container publishes a port on several networks, outside clients should reach it through the network
         // that has its default route, because the responses leave that way. The first matching jump wins, so this
         // network's jumps go to the top of `CNI-HOSTPORT-DNAT` if all of these conditions hold:
@@ -199,12 +293,14 @@ impl<'a> Planner<'a> {
             && !existing.is_used_by_other_container
             && !existing.redirections.is_empty()
             && !existing.has_default_route;
-        let place = if takes_precedence { Place::First } else { Place::Last };
-        rules.extend(self.jumps().into_iter().map(|jump| RequiredRule { place, ..jump }));
+        // A port with conditions must precede another container's port without conditions, which matches all clients.
+        let is_first = takes_precedence || existing.is_shadowed;
+        let place = if is_first { Place::First } else { Place::Last };
+        let mut rules = Vec::from_iter(self.jumps().into_iter().map(|jump| RequiredRule { place, ..jump }));
         if takes_precedence {
             // Move the `-i <interface>` jumps of the container's other networks back to the top of `CNI-HOSTPORT-DNAT`.
             // Otherwise the new jump, which matches all clients, would also capture the clients in those networks.
-            for jump in existing.interface_jumps {
+            for jump in existing.interface_jumps.iter().cloned() {
                 changes.push(Change::Delete(NAT, jump.clone()));
                 rules.push(RequiredRule { table: NAT, chain: jump.chain, place, rule: jump.rule });
             }
@@ -219,139 +315,46 @@ impl<'a> Planner<'a> {
         let is_one_of_several = !existing.redirections.is_empty() || !has_default_route;
         // If another container also publishes the port, add no extra jumps: they would capture that container's
         // clients.
-        if let Some(device) = &self.publication.device
-            && is_one_of_several
-            && !existing.is_used_by_other_container
-        {
-            for mut jump in self.jumps() {
-                jump.place = Place::First;
-                jump.rule.in_interface = Some(Condition { is_negated: false, value: device.clone() });
-                rules.push(jump);
-            }
+        if is_one_of_several && !existing.is_used_by_other_container {
+            rules.extend(self.interface_jumps());
         }
-
-        changes.extend(tables.create(rules)?);
-        Ok((changes, existing.redirections))
+        rules
     }
 
-    /// Finds the existing rules for the host ports that this container wants to publish. They belong to the container's
-    /// other networks, or to other containers.
-    ///
-    /// Fails if another container already publishes one of the ports, except in two cases:
-    ///
-    /// - `Publication::may_wait` allows this container to wait for the port. It takes over the port when the other
-    ///   container is deleted.
-    /// - One of the two containers limits its ports with `conditionsV4` or `conditionsV6`.
-    fn find_existing_ports(&self, tables: &mut Tables<'_>) -> Result<ExistingPorts, KernelError> {
-        let mut wanted: HashMap<HostPort, Vec<&PublishedPort>> = HashMap::new();
-        for port in self.ports() {
-            let key = HostPort { family: self.family, protocol: port.protocol, port: port.port };
-            wanted.entry(key).or_default().push(port);
-        }
-
-        let numbers: HashSet<u16> = wanted.keys().map(|key| key.port).collect();
-        let is_wanted = |rule_match: &Match| match rule_match {
-            Match::DestinationPorts(ports) => ports.iter().any(|port| numbers.contains(port)),
-            _ => false,
-        };
-        let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| rule.matches.iter().any(is_wanted))?;
-
-        let mut chains: BTreeMap<&str, ChainJumps<'_>> = BTreeMap::new();
-        for rule in jumps.iter().map(|jump| &jump.rule) {
-            if let Some(chain) = rule.jump().filter(|chain| *chain != self.chain) {
-                let owner_comment = rule.comment().unwrap_or_default();
-                let summary = chains.entry(chain).or_insert(ChainJumps { owner_comment, has_unconditional: false });
-                summary.has_unconditional |= is_unconditional(rule);
-            }
-        }
-
-        // A jump's comment ends with a container id. That id shows whether the chain belongs to this container.
-        let container_suffix = format!("id: {:?}", self.attachment.container);
-        let mut existing = ExistingPorts::default();
-        for (chain, ChainJumps { owner_comment, has_unconditional }) in chains {
-            let rules = tables.rules(NAT, chain, &|_| true)?;
-            let has_default_route = rules.iter().all(|listed| listed.rule.comment() != Some(NO_DEFAULT_ROUTE));
-            let mut is_same_container_and_port = false;
-            for redirection in rules.iter().filter_map(|listed| parse_redirection(&listed.rule)) {
-                let mut same_port = wanted.get(&redirection.host_port()).into_iter().flatten();
-                let Some(port) = same_port.find(|port| share_host_address(&redirection, port)) else { continue };
-                if owner_comment.ends_with(&container_suffix) {
-                    existing.redirections.push(redirection);
-                    is_same_container_and_port = true;
-                } else if self.publication.may_wait {
-                    existing.is_used_by_other_container = true;
-                } else if has_unconditional && self.publication.conditions.is_empty() {
-                    let message = format!(
-                        "port {}/{} is published by another container ({owner_comment}); choose another hostPort or \
-                         hostIP, or remove that container; if it no longer exists, run `cnm prune NETWORK`",
-                        port.port, port.protocol
-                    );
-                    return Err(KernelError::new(format!("publish port {port} of the host"), EADDRINUSE, message));
-                }
-            }
-            if is_same_container_and_port {
-                existing.has_default_route |= has_default_route;
-                let jumps = tables.jumps(NAT, HOSTPORT_DNAT, chain)?.into_iter();
-                existing.interface_jumps.extend(jumps.filter(|jump| jump.rule.in_interface.is_some()));
-            }
-        }
-        Ok(existing)
-    }
-
+    /// Returns the missing rules, without those that the reference plugin or an earlier release does not create.
     pub(super) fn missing(&self, tables: &mut Tables<'_>) -> Result<Vec<RequiredRule>, KernelError> {
-        let mut missing = tables.missing([self.shared_rules(), self.container_rules(), self.jumps()].concat())?;
-        // Do not require the RETURN rule for loopback addresses: it is missing if the reference plugin has created the
-        // chain.
-        missing.retain(|required| required.rule.target != Some(Target::Return));
-        if !self.publication.conditions.is_empty() {
-            // iptables may print the matches from `conditionsV4` and `conditionsV6` differently from the configuration.
-            // So compare the rules in `CNI-HOSTPORT-DNAT` only by protocol and ports.
-            let packets = |rule: &Rule| {
-                (
-                    rule.protocol,
-                    rule.matches.iter().find(|rule_match| matches!(rule_match, Match::DestinationPorts(_))).cloned(),
-                )
-            };
-            let jumps = tables.jumps(NAT, HOSTPORT_DNAT, &self.chain)?;
-            let exists =
-                |required: &RequiredRule| jumps.iter().any(|jump| packets(&jump.rule) == packets(&required.rule));
-            missing.retain(|required| required.chain != HOSTPORT_DNAT || !exists(required));
+        let mut missing = tables.missing(self.shared_rules())?;
+        // COMPAT(0.4.0): without masquerading, that release does not drop packets with a forged loopback address.
+        if self.publication.masquerade == Hairpin::Off {
+            missing.retain(|required| required.table != RAW);
         }
+
+        // Search only this interface's ports, because another interface can have equal rules.
+        let chain = ContainerChain::read(tables, &self.chain)?;
+        let own_ports = chain.ports.iter().filter(|port| self.is_own(port));
+        let existing: HashSet<Rule> = own_ports.flat_map(|port| &port.rules).map(Rule::without_comments).collect();
+        let required = ContainerChain { loopback_rule: None, ..self.own_chain() }.required_rules(&self.chain);
+        missing.extend(required.into_iter().filter(|required| !existing.contains(&required.rule)));
+
+        missing.extend(self.missing_jumps(tables, self.jumps())?);
+        Ok(missing)
+    }
+
+    /// Returns the missing rules that [`Self::missing`] omits.
+    pub(super) fn missing_additions(&self, tables: &mut Tables<'_>) -> Result<Vec<RequiredRule>, KernelError> {
+        let mut required = self.forged_loopback_rules();
+        required.extend(self.own_chain().loopback_rule.map(|rule| RequiredRule::append(NAT, &self.chain, rule)));
+        let mut missing = tables.missing(required)?;
+
+        // Another container that has one of the ports is no error here.
+        let waiting = Publication { may_wait: true, ..self.publication.clone() };
+        let existing = ExistingPorts::find(tables, self.attachment, &waiting)?;
+        missing.extend(self.missing_interface_jumps(tables, &existing)?);
         Ok(missing)
     }
 }
 
-/// A summary of the rules in `CNI-HOSTPORT-DNAT` that jump to one container's chain.
-struct ChainJumps<'a> {
-    /// The iptables comment of the first rule that jumps to the chain. It names the chain's network and container.
-    owner_comment: &'a str,
-    /// Whether at least one rule that jumps to the chain matches packets only by their protocol and destination port.
-    has_unconditional: bool,
-}
-
-/// The existing rules for the host ports that a container wants to publish.
-#[derive(Debug, Default)]
-struct ExistingPorts {
-    /// The DNAT targets that the same host ports have in the container's other networks.
-    redirections: Vec<Redirection>,
-    /// Whether the container has a default route through another network on which it publishes the same host ports.
-    has_default_route: bool,
-    /// Whether another container already publishes one of the requested host ports. That container must keep the port,
-    /// so new jumps in `CNI-HOSTPORT-DNAT` must come after its jump.
-    is_used_by_other_container: bool,
-    /// The jumps with `-i <interface>` that the container's other networks have in `CNI-HOSTPORT-DNAT`. Such a jump
-    /// matches only the clients in one network, and leads to the DNAT rules for the container's address in that
-    /// network.
-    interface_jumps: Vec<ListedRule>,
-}
-
-fn is_unconditional(rule: &Rule) -> bool {
-    let Rule { source, destination, in_interface, out_interface, matches, .. } = rule;
-    (source, destination, in_interface, out_interface) == (&None, &None, &None, &None)
-        && matches.iter().all(|rule_match| matches!(rule_match, Match::Comment(_) | Match::DestinationPorts(_)))
-}
-
-/// Whether two published ports share a host address. A port without a host address is published at all addresses.
-fn share_host_address(redirection: &Redirection, port: &PublishedPort) -> bool {
-    redirection.host.is_none() || port.address().is_none() || redirection.host == port.address()
+/// Whether two rules in `CNI-HOSTPORT-DNAT` match the same protocol and ports.
+fn has_same_ports(one: &Rule, other: &Rule) -> bool {
+    one.protocol == other.protocol && jump_ports(one) == jump_ports(other)
 }

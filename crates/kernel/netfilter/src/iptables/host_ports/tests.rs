@@ -2,7 +2,7 @@
 
 use model::{AttachmentId, Backend, Hairpin, Protocol, PublishedPort, SetMark};
 
-use super::planner::NO_DEFAULT_ROUTE;
+use super::chains::NO_DEFAULT_ROUTE;
 use super::*;
 
 /// The rules that Debian's reference plugin creates for the same configuration.
@@ -54,7 +54,8 @@ fn publication(target: &str) -> Publication {
 
 /// Publishes ports. Fails if another container has one of them.
 fn publish(tables: &mut Tables<'_>, attachment: &AttachmentId, publication: &Publication) -> Result<(), KernelError> {
-    let (changes, _) = Planner::new(attachment, publication).install(tables)?;
+    let mut interfaces = Interfaces::new(&attachment.network, |_| Ok(Vec::new()));
+    let (changes, _) = Planner::new(attachment, publication).install(tables, &mut interfaces)?;
     tables.apply(changes);
     Ok(())
 }
@@ -83,20 +84,20 @@ fn rules_are_those_of_the_reference() {
     let before = listing(&mut ours, NAT);
     publish(&mut ours, &attachment, &publication).unwrap();
     assert_eq!(listing(&mut ours, NAT), before);
-    assert_eq!(
-        find_stale_attachments(&mut theirs, "web", &|_| false).unwrap(),
-        HashSet::from([AttachmentId::new("web", "c0ffee", "")])
-    );
-    assert_eq!(find_stale_attachments(&mut theirs, "web", &|id| id == "c0ffee").unwrap(), HashSet::new());
-    assert_eq!(find_stale_attachments(&mut theirs, "db", &|_| false).unwrap(), HashSet::new());
+    assert_eq!(list_containers(&mut theirs, "web").unwrap(), HashSet::from([AttachmentId::new("web", "c0ffee", "")]));
+    assert_eq!(list_containers(&mut theirs, "db").unwrap(), HashSet::new());
 }
 
 #[test]
 fn ports_are_deleted_by_names_alone() {
     let mut tables = Tables::parse(REFERENCE);
     let mut deleted = Vec::new();
-    assert_eq!(plan_deletion(&mut tables, &AttachmentId::new("web", "other", "eth0"), &mut deleted).unwrap(), []);
-    let changes = plan_deletion(&mut tables, &AttachmentId::new("web", "c0ffee", "eth7"), &mut deleted).unwrap();
+    assert_eq!(
+        plan_deletion(&mut tables, &AttachmentId::new("web", "other", "eth0"), &Selection::ALL, &mut deleted).unwrap(),
+        []
+    );
+    let changes =
+        plan_deletion(&mut tables, &AttachmentId::new("web", "c0ffee", "eth7"), &Selection::ALL, &mut deleted).unwrap();
     tables.apply(changes);
     assert_eq!(tables.texts(NAT, HOSTPORT_DNAT), Vec::<String>::new());
     assert!(!tables.has_chain(NAT, "CNI-DN-6fa081a84f4feb16e3c81").unwrap());
@@ -111,7 +112,9 @@ fn the_chains_of_old_reference_plugins_are_deleted() {
                -A CNI-HOSTPORT-SNAT -s 127.0.0.1/32 -d 10.1.2.2/32 -j CNI-SN-6fa081a84f4feb16e3c81\n\
                -A CNI-SN-6fa081a84f4feb16e3c81 -p tcp -m tcp --dport 80 -j MASQUERADE\nCOMMIT\n";
     let mut tables = Tables::parse(old);
-    let changes = plan_deletion(&mut tables, &AttachmentId::new("web", "c0ffee", "eth0"), &mut Vec::new()).unwrap();
+    let changes =
+        plan_deletion(&mut tables, &AttachmentId::new("web", "c0ffee", "eth0"), &Selection::ALL, &mut Vec::new())
+            .unwrap();
     tables.apply(changes);
     assert_eq!(listing(&mut tables, NAT), Vec::<String>::new());
     assert!(!tables.has_chain(NAT, "CNI-SN-6fa081a84f4feb16e3c81").unwrap());

@@ -67,12 +67,12 @@ fn a_second_interface_uses_the_same_chain() {
 fn the_chain_is_deleted_with_the_last_interface() {
     let mut tables = Tables::parse("");
     create(&mut tables, &attachment(), &["10.1.2.3/24", "10.9.0.3/16"]);
-    let first = nets(&["10.1.2.3/24"]);
+    let first = Selection::Only(nets(&["10.1.2.3/24"]));
     let changes = plan_deletion(&mut tables, CHAIN, &first).unwrap();
     assert!(matches!(&changes[..], [Change::Delete(..)]), "{changes:?}");
     tables.apply(changes);
     assert_eq!((tables.texts(NAT, CHAIN).len(), tables.texts(NAT, POSTROUTING).len()), (3, 1));
-    let changes = plan_deletion(&mut tables, CHAIN, &[]).unwrap();
+    let changes = plan_deletion(&mut tables, CHAIN, &Selection::ALL).unwrap();
     tables.apply(changes);
     assert!(!tables.has_chain(NAT, CHAIN).unwrap() && tables.texts(NAT, POSTROUTING).is_empty());
     assert_eq!(plan_deletion(&mut tables, CHAIN, &first).unwrap(), []);
@@ -90,8 +90,8 @@ fn rules_of_old_reference_plugins_are_deleted() {
          -A POSTROUTING -s 10.1.2.30/32 -j {CHAIN}\nCOMMIT\n"
     );
     let mut tables = Tables::parse(&saved);
-    assert_eq!(plan_deletion(&mut tables, CHAIN, &nets(&["10.1.3.3/24"])).unwrap(), []);
-    let changes = plan_deletion(&mut tables, CHAIN, &nets(&["10.1.2.3/24"])).unwrap();
+    assert_eq!(plan_deletion(&mut tables, CHAIN, &Selection::Only(nets(&["10.1.3.3/24"]))).unwrap(), []);
+    let changes = plan_deletion(&mut tables, CHAIN, &Selection::Only(nets(&["10.1.2.3/24"]))).unwrap();
     tables.apply(changes);
     assert_eq!(tables.texts(NAT, POSTROUTING), [format!("-s 10.1.2.30/32 -j {CHAIN}")]);
 }
@@ -103,6 +103,5 @@ fn containers_are_found_by_their_comments() {
     let mut tables = Tables::parse(saved);
     create(&mut tables, &attachment(), &["10.1.2.3/24"]);
     create(&mut tables, &AttachmentId::new("other", "x", "eth0"), &["10.1.2.4/24"]);
-    assert_eq!(unused_chains(&mut tables, "web", &|_| false).unwrap(), BTreeSet::from([CHAIN.to_owned()]));
-    assert_eq!(unused_chains(&mut tables, "web", &|id| id == "c0ffee").unwrap(), BTreeSet::new());
+    assert_eq!(list_containers(&mut tables, "web").unwrap(), BTreeSet::from(["c0ffee".to_owned()]));
 }

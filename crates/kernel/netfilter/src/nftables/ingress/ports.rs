@@ -29,14 +29,13 @@ use crate::nftables::ingress::chains::{PortChain, TARGET_PORTS, TRANSACTION_STEP
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::ingress::{LOCAL_PORTS, LOCAL_PORTS_BASE, RETRY_BASE, RETRY_PORTS};
 use crate::nftables::port_maps::{self, CONDITIONAL_CHAIN, maps};
+use crate::nftables::ports::conditions::INGRESS_LOOKUP_COMMENT;
 use crate::nftables::required::RequiredObjects;
 use crate::nftables::ruleset::look_up;
 use crate::wire::{DataType, Element, Key, Nft, Request, Rule, Selector, Set, Step, Verdict};
 
 /// Maps the protocol and number of an ingress port to the chain that load-balances the port's connections.
 static PORTS: Set = map("ingress_ports", &[DataType::Protocol, DataType::Port]);
-/// The comment of the rule that looks packets up in [`PORTS`]. The rule is recognised by this comment.
-const COMMENT: &str = "ports that all hosts of an overlay publish";
 /// How many times [`set`] starts again if a transaction fails because another program has changed the same chains or
 /// elements in the meantime.
 const MAX_RACE_RETRIES: usize = 3;
@@ -87,8 +86,9 @@ fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let snapshot = look_up(nft, &required, &[])?;
         let mut steps = snapshot.create_chains(nft)?;
-        if !nft.rules(INET, CONDITIONAL_CHAIN)?.iter().any(|rule| rule.comment == COMMENT) {
-            let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &PORTS).comment(COMMENT);
+        if !nft.rules(INET, CONDITIONAL_CHAIN)?.iter().any(|rule| rule.comment == INGRESS_LOOKUP_COMMENT) {
+            let rule =
+                Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &PORTS).comment(INGRESS_LOOKUP_COMMENT);
             // Add the rule at the end of the chain. The chain also has the rules for ports that `portmap` restricts
             // with `conditionsV4` or `conditionsV6`. These rules are more specific, and must match first.
             steps.extend([Step::AddSet(&PORTS), Step::AddRule(INET, CONDITIONAL_CHAIN.into(), rule)]);

@@ -14,7 +14,10 @@ use system::programs;
 use crate::nftables::definition::INET;
 use crate::nftables::port_maps::CONDITIONAL_CHAIN;
 use crate::redirection::Redirection;
-use crate::wire::{Nft, Request, Step};
+use crate::wire::{ListedRule, Nft, Request, Step};
+
+/// The comment of the rule in [`CONDITIONAL_CHAIN`] that looks up the ingress ports. The rule is recognised by it.
+pub(crate) const INGRESS_LOOKUP_COMMENT: &str = "ports that all hosts of an overlay publish";
 
 pub(super) fn chain_name(tag: &OwnerTag) -> String {
     format!("published-{tag}")
@@ -40,15 +43,28 @@ pub(crate) fn install(
 
     let chain = chain_name(&attachment.tag());
     let mut script = format!("add chain inet cnm {chain}\nflush chain inet cnm {chain}\n");
-    // Delete the jumps of an earlier ADD, so that they are not duplicated.
-    for handle in jump_handles(nft, &attachment.tag())? {
-        script.push_str(&format!("delete rule inet cnm {CONDITIONAL_CHAIN} handle {handle}\n"));
-    }
+    // Insert the jumps in place of those of an earlier ADD, so that the attachment keeps its precedence over other
+    // containers. They must also precede the look-up of the ingress ports, which matches all clients.
+    let rules = nft.rules(INET, CONDITIONAL_CHAIN)?;
+    let next_rule = rules.iter().find(|rule| is_jump_of(rule, &attachment.tag()) || is_ingress_lookup(rule));
+    let add_jump = match next_rule {
+        Some(rule) => format!("insert rule inet cnm {CONDITIONAL_CHAIN} position {}", rule.handle),
+        None => format!("add rule inet cnm {CONDITIONAL_CHAIN}"),
+    };
     for publication in publications {
-        script.push_str(&rules_script(attachment, publication));
+        script.push_str(&dnat_script(&chain, publication));
+        let comment = attachment.comment();
+        script.push_str(&format!("{add_jump} {} jump {chain} comment \"{comment}\"\n", matches(publication)));
     }
+    for rule in rules.iter().filter(|rule| is_jump_of(rule, &attachment.tag())) {
+        script.push_str(&format!("delete rule inet cnm {CONDITIONAL_CHAIN} handle {}\n", rule.handle));
+    }
+    run_nft(&script)
+}
 
-    let result = programs::find("nft", "nftables").and_then(|binary| programs::run(&binary, &["-f", "-"], &script));
+/// Runs nft(8) with a script that contains the user's conditions.
+fn run_nft(script: &str) -> Result<(), KernelError> {
+    let result = programs::find("nft", "nftables").and_then(|binary| programs::run(&binary, &["-f", "-"], script));
     result.map(|_| ()).map_err(|error| KernelError {
         message: format!(
             "{}; conditionsV4 and conditionsV6 must use nft syntax, with one word in each string, like \
@@ -60,34 +76,45 @@ pub(crate) fn install(
     })
 }
 
-/// Returns the nft commands that add the DNAT rules for one container address, and the conditional jump to them.
-fn rules_script(attachment: &AttachmentId, publication: &Publication) -> String {
-    let chain = chain_name(&attachment.tag());
-    let family = Family::of(publication.target.addr());
-    let (ip_keyword, nfproto) = if family.is_v6() { ("ip6", "ipv6") } else { ("ip", "ipv4") };
+/// Returns the nft commands that add the DNAT rules for one container address to `chain`.
+fn dnat_script(chain: &str, publication: &Publication) -> String {
+    // Without a `hostIP`, leave loopback addresses like 127.0.0.53 to programs of the host, as for all other ports.
+    let (ip, all_addresses) = match Family::of(publication.target.addr()) {
+        Family::V4 => ("ip", "!= 127.0.0.2-127.255.255.255"),
+        Family::V6 => ("ip6", "!= ::1"),
+    };
 
     let mut text = String::new();
     for Redirection { protocol, port, host, target } in Redirection::of(publication) {
-        let host = host.map(|host| format!("{ip_keyword} daddr {host} ")).unwrap_or_default();
+        let host = host.map_or_else(|| all_addresses.to_owned(), |host| host.to_string());
         text.push_str(&format!(
-            "add rule inet cnm {chain} meta nfproto {nfproto} {host}{protocol} dport {port} \
-             dnat {ip_keyword} to {target}\n"
+            "add rule inet cnm {chain} {ip} daddr {host} {protocol} dport {port} dnat {ip} to {target}\n"
         ));
     }
+    text
+}
 
+/// Returns the nft matches for the packets that meet a publication's conditions.
+fn matches(publication: &Publication) -> String {
+    let nfproto = if publication.target.addr().is_ipv6() { "ipv6" } else { "ipv4" };
     // Replace line breaks and semicolons, so that a condition cannot inject another command into the nft script.
     let conditions = publication.conditions.join(" ").replace(['\n', '\r', ';'], " ");
-    let comment = attachment.comment();
-    text.push_str(&format!(
-        "add rule inet cnm {CONDITIONAL_CHAIN} meta nfproto {nfproto} {conditions} jump {chain} comment \"{comment}\"\n"
-    ));
-    text
+    format!("meta nfproto {nfproto} {conditions}")
+}
+
+/// Whether a rule of [`CONDITIONAL_CHAIN`] jumps to the chain with an attachment's DNAT rules.
+fn is_jump_of(rule: &ListedRule, tag: &OwnerTag) -> bool {
+    OwnerTag::read(&rule.comment).as_ref() == Some(tag)
+}
+
+fn is_ingress_lookup(rule: &ListedRule) -> bool {
+    rule.comment == INGRESS_LOOKUP_COMMENT
 }
 
 /// Returns the handles of the rules that jump to the chain with an attachment's DNAT rules.
 fn jump_handles(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<u64>, KernelError> {
     let rules = nft.rules(INET, CONDITIONAL_CHAIN)?.into_iter();
-    Ok(rules.filter(|rule| OwnerTag::read(&rule.comment).as_ref() == Some(tag)).map(|rule| rule.handle).collect())
+    Ok(rules.filter(|rule| is_jump_of(rule, tag)).map(|rule| rule.handle).collect())
 }
 
 /// Deletes the chain of an attachment and the rules that jump to it.
@@ -126,4 +153,21 @@ pub(crate) fn compare(
         return Ok(vec![format!("chain {chain} of {INET} has lost rules")]);
     }
     Ok(Vec::new())
+}
+
+/// COMPAT(0.4.0): returns a message if an attachment's jump comes after the look-up of the ingress ports, where that
+/// release may have put it.
+pub(crate) fn compare_order(
+    nft: &mut Nft,
+    attachment: &AttachmentId,
+    publications: &[&Publication],
+) -> Result<Option<String>, KernelError> {
+    if with_conditions(publications).is_empty() {
+        return Ok(None);
+    }
+    let rules = nft.rules(INET, CONDITIONAL_CHAIN)?;
+    if !rules.iter().skip_while(|rule| !is_ingress_lookup(rule)).any(|rule| is_jump_of(rule, &attachment.tag())) {
+        return Ok(None);
+    }
+    Ok(Some(format!("chain {CONDITIONAL_CHAIN} of {INET} has the ingress ports before the ports with conditions")))
 }

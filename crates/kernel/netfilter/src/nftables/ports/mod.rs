@@ -27,7 +27,7 @@ use crate::nftables::ports::entry::{Entry, PortRange, publisher};
 use crate::nftables::ports::registry::{Entries, Registry, derive_elements, look_up_elements, plan_replacement};
 use crate::nftables::required::RequiredObjects;
 use crate::redirection::{HostPort, Redirection};
-use crate::wire::{Element, Nft};
+use crate::wire::{Element, Nft, Reply, Request};
 
 /// The maximum number of ports that one nftables transaction publishes or deletes. Each port needs about four netlink
 /// messages, and the whole transaction must fit into the socket's buffer (208 KiB).
@@ -51,7 +51,11 @@ fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first_index: usize) -> i
     ranges.iter().zip(first_index..).map(move |(range, index)| range.element(tag, index))
 }
 
-/// Publishes an attachment's ports.
+/// A callback that [`install`] calls before its first change. It gets the kernel's replies to that function's
+/// `requests`.
+pub(crate) type Prepare<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply]) -> Result<(), KernelError>;
+
+/// Publishes an attachment's ports. The `requests` for `prepare` are sent in the first netlink batch.
 ///
 /// Returns a redirection for each published port. If another attachment publishes one of the same host ports, that
 /// attachment's redirection is returned, too.
@@ -59,6 +63,8 @@ pub(crate) fn install(
     nft: &mut Nft,
     attachment: &AttachmentId,
     publications: &[&Publication],
+    requests: &[Request<'_>],
+    prepare: Prepare<'_>,
 ) -> Result<Vec<Redirection>, KernelError> {
     let wanted = wanted_entries(attachment, publications);
     let tag = attachment.tag();
@@ -66,6 +72,11 @@ pub(crate) fn install(
     let may_wait = publications.iter().all(|publication| publication.may_wait);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut published = Vec::with_capacity(ports.len());
+
+    let first_chunk = &ports[..ports.len().min(PORTS_PER_TRANSACTION)];
+    let first_registry = Registry::read_with(nft, &base, &tag, 0, first_chunk, requests)?;
+    prepare(nft, &first_registry.snapshot.replies)?;
+    let mut first_registry = Some(first_registry);
 
     // How many port ranges the map `publishers` lists for the attachment. This is 0 until the first chunk of ports has
     // been published.
@@ -80,7 +91,10 @@ pub(crate) fn install(
             // For the first chunk of ports, read all of the attachment's port ranges from the map `publishers`. For
             // later chunks, read only the last range, to detect a concurrent DEL: DEL deletes that range first.
             let first_range_index = usize::saturating_sub(range_count, 1);
-            let mut registry = Registry::read(nft, &base, &tag, first_range_index, chunk)?;
+            let mut registry = match first_registry.take() {
+                Some(registry) => registry,
+                None => Registry::read(nft, &base, &tag, first_range_index, chunk)?,
+            };
             if range_count == 0 {
                 if registry.listed_ports().any(|port| !wanted.contains_key(&port)) {
                     // An earlier ADD of this attachment has published other ports, and no DEL has followed. Delete the

@@ -57,16 +57,29 @@ impl Registry {
         first_range_index: usize,
         ports: &[HostPort],
     ) -> Result<Self, KernelError> {
+        Self::read_with(nft, required, tag, first_range_index, ports, &[])
+    }
+
+    /// Like [`Registry::read`], but also sends the caller's `other_requests`. Their replies are in `snapshot.replies`.
+    pub(super) fn read_with(
+        nft: &mut Nft,
+        required: &RequiredObjects,
+        tag: &OwnerTag,
+        first_range_index: usize,
+        ports: &[HostPort],
+        other_requests: &[Request<'_>],
+    ) -> Result<Self, KernelError> {
         let range_slot = |index: usize| PortRange::slot(tag, first_range_index + index);
         let mut slots: Vec<Element> = (0..PREFETCHED_RANGES).map(range_slot).collect();
         slots.extend(ports.iter().flat_map(|port| (0..PREFETCHED_PUBLISHERS).map(|index| slot(*port, index))));
         // This chain exists only if the attachment has ports with `conditionsV4` or `conditionsV6`.
         let conditional = conditions::chain_name(tag);
-        let mut requests = vec![Request::Chain(INET, &conditional)];
+        let mut requests = other_requests.to_vec();
+        requests.push(Request::Chain(INET, &conditional));
         requests.extend(slots.iter().map(Request::Element));
         let mut snapshot = ruleset::look_up(nft, required, &requests)?;
 
-        let mut replies = std::mem::take(&mut snapshot.replies).into_iter();
+        let mut replies = snapshot.replies.split_off(other_requests.len()).into_iter();
         let has_conditions = replies.next().is_some_and(|reply| reply.exists());
         let mut replies = replies.map(Reply::element);
         let ranges = read_slots(nft, replies.by_ref().take(PREFETCHED_RANGES).collect(), &range_slot)?;
