@@ -12,17 +12,23 @@ use crate::firewall::host::{HostFirewall, explain_missing_feature};
 use crate::firewall::ingress::check_ingress_enabled;
 use crate::iptables;
 use crate::iptables::interfaces::Interfaces;
+use crate::nftables::ports::direct::{self, DirectPorts};
 use crate::nftables::{self, reference};
 use crate::redirection::Redirection;
 use crate::wire::{Nft, Reply};
 
-/// Returns the requests to publish ports (`Intent::Publish`) that select this backend.
-fn publications(intents: &[Intent], backend: Backend) -> Vec<&Publication> {
+/// Returns the requests to publish ports (`Intent::Publish`).
+fn all_publications(intents: &[Intent]) -> Vec<&Publication> {
     let publications = intents.iter().filter_map(|intent| match intent {
-        Intent::Publish(publication) if publication.backend == backend => Some(publication),
+        Intent::Publish(publication) => Some(publication),
         _ => None,
     });
     publications.collect()
+}
+
+/// Returns the requests to publish ports that select this backend.
+fn publications(intents: &[Intent], backend: Backend) -> Vec<&Publication> {
+    all_publications(intents).into_iter().filter(|publication| publication.backend == backend).collect()
 }
 
 pub(super) fn has_iptables_ports(intents: &[Intent]) -> bool {
@@ -32,6 +38,10 @@ pub(super) fn has_iptables_ports(intents: &[Intent]) -> bool {
 impl HostFirewall {
     /// Publishes ports, and deletes the conntrack entries that still lead to an old destination.
     pub(super) fn install_ports(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
+        let all = all_publications(intents);
+        if all.is_empty() {
+            return Ok(());
+        }
         let mut by_nftables = publications(intents, Backend::Nftables);
         let mut by_iptables = Vec::new();
         for publication in publications(intents, Backend::Iptables) {
@@ -41,8 +51,12 @@ impl HostFirewall {
             }
         }
 
+        let direct_ports = DirectPorts::new(attachment, &all);
         if !by_nftables.is_empty() {
-            self.publish_with_nftables(attachment, &by_nftables)?;
+            self.publish_with_nftables(attachment, &by_nftables, &direct_ports)?;
+        } else if let Some(nft) = self.nft()? {
+            let replies = nft.ask(&direct_ports.requests())?.replies;
+            direct_ports.install(nft, &replies)?;
         }
         let mut interfaces = Interfaces::new(&attachment.network, self.list_links);
         for publication in by_iptables {
@@ -83,6 +97,7 @@ impl HostFirewall {
         &mut self,
         attachment: &AttachmentId,
         publications: &[&Publication],
+        direct_ports: &DirectPorts<'_>,
     ) -> Result<(), KernelError> {
         // Packets pass iptables first. So a container that may wait for a port in iptables does so without a check. A
         // repair must restore the container's other ports, whoever has taken one of them.
@@ -92,12 +107,14 @@ impl HostFirewall {
             check_ingress_enabled(nft, publication)?;
         }
 
-        let requests = iptables::host_ports::requests();
+        let iptables_requests = iptables::host_ports::requests();
+        let requests = [&iptables_requests[..], &direct_ports.requests()].concat();
         let mut prepare = |nft: &mut Nft, replies: &[Reply]| {
+            let (iptables_replies, direct_replies) = replies.split_at(iptables_requests.len());
             if refuses_used_ports {
-                iptables::host_ports::check_ports_free(nft, replies, attachment, publications)?;
+                iptables::host_ports::check_ports_free(nft, iptables_replies, attachment, publications)?;
             }
-            Ok(())
+            direct_ports.install(nft, direct_replies)
         };
         let valid_redirections = nftables::ports::install(nft, attachment, publications, &requests, &mut prepare)
             .map_err(|error| explain_missing_feature(error, nft))?;
@@ -149,6 +166,15 @@ impl HostFirewall {
                 differences.extend(missing);
             }
         }
+
+        let all = all_publications(intents);
+        let direct_ports = DirectPorts::new(attachment, &all);
+        if !all.is_empty()
+            && let Some(nft) = self.nft()?
+            && direct_ports.exist(nft)?
+        {
+            differences.extend(direct_ports.compare(nft)?);
+        }
         Ok(differences)
     }
 
@@ -160,8 +186,12 @@ impl HostFirewall {
     ) -> Result<Vec<String>, KernelError> {
         let mut differences = Vec::new();
         let by_nftables = publications(intents, Backend::Nftables);
-        if let Some(nft) = self.nft()? {
-            differences.extend(nftables::ports::conditions::compare_order(nft, attachment, &by_nftables)?);
+        let all = all_publications(intents);
+        if !all.is_empty()
+            && let Some(nft) = self.nft()?
+        {
+            differences.extend(DirectPorts::new(attachment, &all).compare(nft)?);
+            differences.extend(nftables::ports::conditions::find_outdated_rule(nft, attachment, &by_nftables)?);
         }
         for publication in publications(intents, Backend::Iptables) {
             let missing = iptables::host_ports::compare_additions(self.nft()?, attachment, publication)?;
@@ -190,6 +220,7 @@ impl HostFirewall {
         let mut deleted = Vec::new();
         if let Some(nft) = &mut nft {
             deleted = errors.ok_or_store(nftables::ports::delete(nft, &attachment.tag())).unwrap_or_default();
+            errors.add(direct::remove(nft, &attachment.tag()));
             errors.add(reference::delete_ports(nft, attachment));
         }
         errors.add(iptables::host_ports::remove(nft, attachment, &mut interfaces, &mut deleted));
@@ -211,6 +242,7 @@ impl HostFirewall {
         let mut deleted = Vec::new();
         if let Some(nft) = &mut nft {
             deleted = errors.ok_or_store(nftables::ports::remove_invalid(nft, network, tags)).unwrap_or_default();
+            errors.add(direct::remove_invalid(nft, network, tags));
         }
         errors.add(iptables::host_ports::remove_invalid(nft, network, valid, &mut interfaces, &mut deleted));
         errors.add(conntrack::delete_redirected(&deleted));

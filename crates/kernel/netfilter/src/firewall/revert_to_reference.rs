@@ -16,13 +16,16 @@ impl HostFirewall {
         // COMPAT(0.2.0): if that release or an earlier one has created the table, first convert it to the current
         // layout.
         self.upgrade()?;
-        self.nft()?.map_or(Ok(false), |nft| ports::exist(nft, &attachment.tag()))
+        let Some(nft) = self.nft()? else { return Ok(false) };
+        Ok(ports::exist(nft, &attachment.tag())? || ports::direct::has_chain(nft, &attachment.tag())?)
     }
 
     /// Deletes an attachment's published ports from `table inet cnm`. Keeps its iptables rules and conntrack entries.
     pub fn delete_ports_in_nftables(&mut self, attachment: &AttachmentId) -> Result<(), KernelError> {
         self.upgrade()?;
-        self.nft()?.map_or(Ok(()), |nft| ports::delete(nft, &attachment.tag()).map(drop))
+        let Some(nft) = self.nft()? else { return Ok(()) };
+        ports::delete(nft, &attachment.tag())?;
+        ports::direct::remove(nft, &attachment.tag())
     }
 
     /// Adds iptables rules in the reference plugins' format that masquerade an attachment's addresses. The attachment's

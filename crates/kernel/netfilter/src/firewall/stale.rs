@@ -51,6 +51,7 @@ impl HostFirewall {
 
         if let Some(nft) = self.nft()? {
             rule_owners.extend([ports::list_rule_owners(nft)?, owners::list(nft)?].concat());
+            rule_owners.extend(ports::direct::list_rule_owners(nft)?);
             rule_owners.extend(list_unmarked_subnets(nft, comments)?);
         }
         Ok(rule_owners)
@@ -143,6 +144,7 @@ impl HostFirewall {
 
         let Some(nft) = self.nft()? else { return Ok(()) };
         conntrack::delete_redirected(&ports::delete(nft, tag)?)?;
+        ports::direct::delete(nft, tag)?;
         ruleset::delete_elements(nft, &[&ENDPOINT_SETS[..], &[&FIREWALL_OWNERS]].concat(), &is_endpoint_tag)?;
         ruleset::delete_owners(nft, &is_endpoint_tag, &delete_accepts(network))
     }

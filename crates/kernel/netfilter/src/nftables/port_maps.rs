@@ -18,7 +18,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use DataType::{Ifname, Ipv4, Ipv6, Mark, Port, Protocol};
 
-use crate::nftables::definition::{Base, Chain, INET, set};
+use crate::nftables::definition::{Base, Chain, INET, map, set};
 use crate::nftables::features::forward_filter::{FORGED_LOOPBACK, LOOPBACK};
 use crate::wire::{DataType, Expression, Hook, HookPoint, Operator, Rule, Selector, Set, Value, Verdict};
 
@@ -58,6 +58,8 @@ pub(crate) struct PortMaps {
     ///
     /// An element has the same fields as in `hairpins`.
     pub(crate) masqueraded: Set,
+    /// Opens or closes ports at the container's own address (see `ports::direct`). The key is as in `hairpins`.
+    pub(crate) direct_ports: Set,
 }
 
 const fn data_map(name: &'static str, key: &'static [DataType], value: &'static [DataType]) -> Set {
@@ -72,6 +74,7 @@ static V4: PortMaps = PortMaps {
     interface_host_ports: data_map("interface_host_ports4", &[Ifname, Ipv4, Protocol, Port], &[Ipv4, Port]),
     hairpins: set("hairpins4", &[Ifname, Ipv4, Protocol, Port]),
     masqueraded: set("masqueraded4", &[Ifname, Ipv4, Protocol, Port]),
+    direct_ports: map("direct_ports4", &[Ifname, Ipv4, Protocol, Port]),
 };
 
 static V6: PortMaps = PortMaps {
@@ -82,6 +85,7 @@ static V6: PortMaps = PortMaps {
     interface_host_ports: data_map("interface_host_ports6", &[Ifname, Ipv6, Protocol, Port], &[Ipv6, Port]),
     hairpins: set("hairpins6", &[Ifname, Ipv6, Protocol, Port]),
     masqueraded: set("masqueraded6", &[Ifname, Ipv6, Protocol, Port]),
+    direct_ports: map("direct_ports6", &[Ifname, Ipv6, Protocol, Port]),
 };
 
 /// Lists each attachment's ranges of host ports, so that DEL finds them without listing all ports of the host.
@@ -113,6 +117,7 @@ pub(crate) static BASE: Base = Base {
         &V4.interface_host_ports,
         &V4.hairpins,
         &V4.masqueraded,
+        &V4.direct_ports,
         &V6.published,
         &V6.ports,
         &V6.host_ports,
@@ -120,6 +125,7 @@ pub(crate) static BASE: Base = Base {
         &V6.interface_host_ports,
         &V6.hairpins,
         &V6.masqueraded,
+        &V6.direct_ports,
         &PUBLISHERS,
     ],
     // `CONDITIONAL_CHAIN` is created without rules. The modules `ports::conditions` and `ingress::ports` add them.
@@ -293,9 +299,15 @@ fn input_rules() -> Vec<Rule> {
 /// Returns rules, without verdicts, that match packets whose destination is the container side of a published port:
 /// for `-p 8080:80`, the container's address and port 80.
 ///
-/// The rules look up the destination in the sets `hairpins` and `masqueraded`. A port that is published with
-/// `"snat": false` is in neither set, so the rules do not match it.
+/// The rules look up the destination in the sets `hairpins` and `masqueraded`. That is wrong for some ports,
+/// so [`apply_direct_ports`] must come first.
 pub(crate) fn match_published_ports(family: Family) -> [Rule; 2] {
     let rule = |set| Rule::default().family(family).lookup(&key_fields(Selector::OIFNAME, family), set);
     [rule(&maps(family).hairpins), rule(&maps(family).masqueraded)]
+}
+
+/// Returns the rule that applies the verdicts of the map `direct_ports4` or `direct_ports6`.
+pub(crate) fn apply_direct_ports(rule: Rule, family: Family) -> Rule {
+    let rule = rule.family(family).lookup(&key_fields(Selector::OIFNAME, family), &maps(family).direct_ports);
+    rule.comment("decide about published ports with conditions, a loopback hostIP, iptables, or without snat")
 }

@@ -12,7 +12,7 @@ use netlink::Batch;
 use crate::wire::attributes::*;
 use crate::wire::expression::{Expression, FIRST_REGISTER, Operator, Selector, nfproto, register};
 use crate::wire::object::{Verdict, comment_data};
-use crate::wire::set::{Key, Set, octets};
+use crate::wire::set::{Key, Set, Value, octets};
 
 /// An nftables rule to send to the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -297,6 +297,11 @@ impl Rule {
 
     pub(crate) fn verdict(self, verdict: Verdict) -> Self {
         self.then([Expression::Verdict(verdict)])
+    }
+
+    /// Whether the rule ends with a look-up in a verdict map.
+    pub(crate) fn has_verdict_map(&self) -> bool {
+        matches!(self.expressions.last(), Some(Expression::Lookup(set)) if set.value == Value::Verdict)
     }
 
     /// Returns the chain to which the rule jumps.

@@ -3,6 +3,7 @@
 use model::{Firewall, Intent, PluginRules, Publication};
 use netfilter::HostFirewall;
 
+use crate::ingress::{overlay, write_as_agent};
 use crate::namespace::{attachment, in_namespace, ruleset, run};
 use crate::ports::publish;
 
@@ -38,7 +39,7 @@ fn only_packets_that_meet_the_conditions_reach_the_port() {
                 "ip daddr 192.0.2.1 udp dport 53 dnat ip to 10.1.2.3:1053",
                 "ip6 daddr != ::1 tcp dport 80 dnat ip6 to [fd00:1::3]:1080",
             ]
-            .map(str::to_owned)
+            .map(|rule| format!("{rule} comment \"redirect a port with conditions\""))
         );
         let jumps = ["ip saddr 198.51.100.0/24 jump", "ip6 saddr 2001:db8::/32 jump"];
         assert_eq!(rules("jump published-"), jumps);
@@ -75,6 +76,19 @@ fn check_finds_missing_rules_of_conditions_and_add_creates_them() {
             firewall.install(&attachment("a"), &intents(3)).unwrap();
             assert_eq!(ruleset(), complete);
         }
+    });
+}
+
+/// The look-up of the ingress ports matches all clients, so it would hide a later port with conditions.
+#[test]
+fn ports_with_conditions_precede_the_ingress_ports() {
+    in_namespace(|| {
+        let mut firewall = HostFirewall::new(linux::is_own_address);
+        firewall.install(&attachment("a"), &overlay("ov94")).unwrap();
+        write_as_agent(&mut firewall);
+        firewall.install(&attachment("a"), &intents(3)).unwrap();
+        let chain = run("nft list chain inet cnm publish-conditional");
+        assert!(chain.rfind("jump published-").unwrap() < chain.find("@ingress_ports").unwrap(), "{chain}");
     });
 }
 

@@ -14,8 +14,8 @@ use model::{Family, Inbound};
 
 use crate::nftables::definition::{ChainKind, Scope, SharedChain};
 use crate::nftables::features::forward_filter::{GATEWAY_MODE_BASE, GATEWAY_MODES4, GATEWAY_MODES6};
-use crate::nftables::port_maps::match_published_ports;
-use crate::wire::{Rule, Verdict};
+use crate::nftables::port_maps::{apply_direct_ports, match_published_ports};
+use crate::wire::{Element, Key, Rule, Verdict};
 
 /// The IPv4 chain of a bridge in the gateway mode `nat` ([`Inbound::HostPorts`]).
 pub(crate) static NAT4: ChainKind = ChainKind {
@@ -60,11 +60,23 @@ pub(crate) fn chain(device: &str, mode: Inbound, family: Family, trusted: &[Stri
     Some(SharedChain::of_device(kind, device).with_arguments(arguments.iter().cloned()))
 }
 
+/// Returns the key of the map element that leads to the chain of a bridge's gateway mode.
+pub(crate) fn key(device: &str, family: Family) -> Element {
+    let map = if family.is_v6() { &GATEWAY_MODES6 } else { &GATEWAY_MODES4 };
+    Element::new(map, Key::default().ifname(device))
+}
+
+/// Whether the kernel's element for a [`key`] leads to a chain that allows published ports at the container's address.
+pub(crate) fn allows_direct(element: &Element) -> bool {
+    element.target().is_some_and(|name| SharedChain::parse(name, &[&ROUTED4, &ROUTED6, &TRUSTED4, &TRUSTED6]).is_some())
+}
+
 /// Returns the rules of the mode `nat` for a bridge with trusted interfaces, which `chain.arguments` lists.
 fn trusted_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
     const COMMENT: &str = "allow trusted interfaces to reach a published port at the container's address";
     let mut allowed = common_matches(chain);
     for interface in &chain.arguments {
+        allowed.push(apply_direct_ports(Rule::default().iifname(interface), family));
         allowed.extend(match_published_ports(family).map(|rule| rule.iifname(interface).comment(COMMENT)));
     }
     allow_only(allowed)
@@ -75,6 +87,7 @@ fn trusted_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
 fn routed_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
     let mut allowed = common_matches(chain);
     allowed.push(Rule::default().icmp(family).comment("allow ICMP, such as ping"));
+    allowed.push(apply_direct_ports(Rule::default(), family));
     allowed.extend(
         match_published_ports(family)
             .map(|rule| rule.comment("allow connections to a published port at the container's address")),
@@ -91,9 +104,11 @@ fn common_matches(chain: &SharedChain) -> Vec<Rule> {
     ]
 }
 
-/// Gives each `allowed` rule the verdict `return`, and appends a rule that drops all other packets.
+/// Gives each `allowed` rule the verdict `return`, unless the rule takes its verdict from a map. Appends a rule that
+/// drops all other packets.
 fn allow_only(allowed: Vec<Rule>) -> Vec<Rule> {
-    let mut rules: Vec<Rule> = allowed.into_iter().map(|rule| rule.verdict(Verdict::Return)).collect();
+    let allow = |rule: Rule| if rule.has_verdict_map() { rule } else { rule.verdict(Verdict::Return) };
+    let mut rules: Vec<Rule> = allowed.into_iter().map(allow).collect();
     rules.push(
         Rule::default()
             .verdict(Verdict::Drop)

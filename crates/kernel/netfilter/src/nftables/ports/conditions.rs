@@ -19,6 +19,8 @@ use crate::wire::{ListedRule, Nft, Request, Step};
 /// The comment of the rule in [`CONDITIONAL_CHAIN`] that looks up the ingress ports. The rule is recognised by it.
 pub(crate) const INGRESS_LOOKUP_COMMENT: &str = "ports that all hosts of an overlay publish";
 
+const DNAT_COMMENT: &str = "redirect a port with conditions";
+
 pub(super) fn chain_name(tag: &OwnerTag) -> String {
     format!("published-{tag}")
 }
@@ -63,7 +65,7 @@ pub(crate) fn install(
 }
 
 /// Runs nft(8) with a script that contains the user's conditions.
-fn run_nft(script: &str) -> Result<(), KernelError> {
+pub(super) fn run_nft(script: &str) -> Result<(), KernelError> {
     let result = programs::find("nft", "nftables").and_then(|binary| programs::run(&binary, &["-f", "-"], script));
     result.map(|_| ()).map_err(|error| KernelError {
         message: format!(
@@ -88,14 +90,15 @@ fn dnat_script(chain: &str, publication: &Publication) -> String {
     for Redirection { protocol, port, host, target } in Redirection::of(publication) {
         let host = host.map_or_else(|| all_addresses.to_owned(), |host| host.to_string());
         text.push_str(&format!(
-            "add rule inet cnm {chain} {ip} daddr {host} {protocol} dport {port} dnat {ip} to {target}\n"
+            "add rule inet cnm {chain} {ip} daddr {host} {protocol} dport {port} dnat {ip} to {target} \
+             comment \"{DNAT_COMMENT}\"\n"
         ));
     }
     text
 }
 
 /// Returns the nft matches for the packets that meet a publication's conditions.
-fn matches(publication: &Publication) -> String {
+pub(super) fn matches(publication: &Publication) -> String {
     let nfproto = if publication.target.addr().is_ipv6() { "ipv6" } else { "ipv4" };
     // Replace line breaks and semicolons, so that a condition cannot inject another command into the nft script.
     let conditions = publication.conditions.join(" ").replace(['\n', '\r', ';'], " ");
@@ -155,15 +158,21 @@ pub(crate) fn compare(
     Ok(Vec::new())
 }
 
-/// COMPAT(0.4.0): returns a message if an attachment's jump comes after the look-up of the ingress ports, where that
-/// release may have put it.
-pub(crate) fn compare_order(
+/// COMPAT(0.4.0): returns a message if an attachment's rules have a fault of that release:
+///
+/// - The DNAT rules redirect all loopback addresses. Such rules have no comment.
+/// - The jump comes after the look-up of the ingress ports.
+pub(crate) fn find_outdated_rule(
     nft: &mut Nft,
     attachment: &AttachmentId,
     publications: &[&Publication],
 ) -> Result<Option<String>, KernelError> {
     if with_conditions(publications).is_empty() {
         return Ok(None);
+    }
+    let chain = chain_name(&attachment.tag());
+    if nft.rules(INET, &chain)?.iter().any(|rule| rule.comment.is_empty()) {
+        return Ok(Some(format!("chain {chain} of {INET} also redirects loopback addresses like 127.0.0.53")));
     }
     let rules = nft.rules(INET, CONDITIONAL_CHAIN)?;
     if !rules.iter().skip_while(|rule| !is_ingress_lookup(rule)).any(|rule| is_jump_of(rule, &attachment.tag())) {

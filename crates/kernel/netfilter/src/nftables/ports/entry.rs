@@ -29,7 +29,7 @@ fn encode_index(index: usize) -> [u8; 4] {
     u32::try_from(index).unwrap_or(u32::MAX).to_ne_bytes()
 }
 
-fn add_port(key: Key, protocol: Protocol, port: u16) -> Key {
+pub(super) fn add_port(key: Key, protocol: Protocol, port: u16) -> Key {
     key.bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
 }
 

@@ -13,6 +13,7 @@
 //! traffic once the other container is deleted.
 
 pub(crate) mod conditions;
+pub(crate) mod direct;
 mod entry;
 mod registry;
 
