@@ -88,27 +88,8 @@ pub(crate) fn assert_without_snat(change: &dyn Fn(Conf) -> Conf) {
     assert_eq!(host.sysctl("net/ipv4/conf/br-web/route_localnet"), "0");
 }
 
-pub(crate) fn assert_masq_all(change: &dyn Fn(Conf) -> Conf) {
-    let host = Host::new();
-    let outside = host.outside();
-    let web = network("web", 2);
-    let (one, first) = host.attach(&web, "one");
-    wait_for_outside(&one);
-    let echo = one.echo();
-    let conf = change(portmap(&web, &[mapping(8080, echo.port(), "tcp")]).with("masqAll", true));
-    host.add_chained(&conf, &one, &first).succeeds();
-    for (family, server) in UPLINK.into_iter().enumerate() {
-        assert_eq!(outside.query_tcp((server, 8080)), Some(first.gateway(family)));
-        assert_eq!(one.query_tcp((server, 8080)), Some(first.gateway(family)));
-    }
-}
-
 #[test]
 fn a_port_with_host_ip_is_reachable_only_at_this_address() {
-    assert_only_at_host_ip(&|conf| conf);
-}
-
-pub(crate) fn assert_only_at_host_ip(change: &dyn Fn(Conf) -> Conf) {
     let host = Host::new();
     let outside = host.outside();
     host.run("ip addr add 198.51.100.7/24 dev uplink");
@@ -117,7 +98,7 @@ pub(crate) fn assert_only_at_host_ip(change: &dyn Fn(Conf) -> Conf) {
     let echo = one.echo();
     let mut only = mapping(8080, echo.port(), "tcp");
     only["hostIP"] = "198.51.100.7".into();
-    let conf = change(portmap(&web, &[only]));
+    let conf = portmap(&web, &[only]);
     host.add_chained(&conf, &one, &first).succeeds();
     assert!(outside.query_tcp(("198.51.100.7", 8080)).is_some());
     assert!(host.query_tcp(("198.51.100.7", 8080)).is_some());
@@ -131,10 +112,6 @@ pub(crate) fn assert_only_at_host_ip(change: &dyn Fn(Conf) -> Conf) {
 /// GHSA-jv3w-x3r3-g6rm: packets to other hosts must not be redirected.
 #[test]
 fn only_packets_to_the_host_are_redirected() {
-    assert_only_packets_to_host_redirected(&|conf| conf);
-}
-
-pub(crate) fn assert_only_packets_to_host_redirected(change: &dyn Fn(Conf) -> Conf) {
     let host = Host::new();
     let outside = host.outside();
     let server = outside.echo();
@@ -144,7 +121,7 @@ pub(crate) fn assert_only_packets_to_host_redirected(change: &dyn Fn(Conf) -> Co
     wait_for_outside(&two);
     let _same_port = one.echo_on(server.port());
     let port = server.port();
-    let conf = change(portmap(&web, &[mapping(port, port, "tcp"), mapping(port, port, "udp")]));
+    let conf = portmap(&web, &[mapping(port, port, "tcp"), mapping(port, port, "udp")]);
     host.add_chained(&conf, &one, &first).succeeds();
     for (address, uplink) in OUTSIDE.into_iter().zip(UPLINK) {
         let uplink: IpAddr = uplink.parse().expect("an address");

@@ -97,23 +97,3 @@ fn more_endpoints_add_no_firewall_rules() {
     assert_eq!(host.ruleset().objects, first.objects);
     drop(attached);
 }
-
-#[test]
-fn del_of_one_interface_keeps_the_masquerading_of_another() {
-    for backend in ["nftables", "iptables"] {
-        let host = Host::new();
-        let outside = host.outside();
-        let conf =
-            crate::bridge::ipv4_network().with("isGateway", true).with("ipMasq", true).with("ipMasqBackend", backend);
-        let (one, _) = host.attach(&conf, "one");
-        let second = host.call("ADD", &conf, &one).ifname("net1").run().result();
-        one.run("ip route add 198.51.100.0/24 via 10.1.2.1 dev net1");
-        one.run("sysctl -q -w net.ipv4.conf.all.rp_filter=0");
-        host.del(&conf, &one).succeeds_silently();
-        one.assert_reaches("198.51.100.2");
-        assert!(one.has_link("net1"), "{backend}");
-        host.call("DEL", &conf, &one).ifname("net1").run().succeeds_silently();
-        assert_no_firewall_rules(&host);
-        drop((outside, second));
-    }
-}

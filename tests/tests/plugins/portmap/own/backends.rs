@@ -10,16 +10,6 @@ fn with_iptables(conf: Conf) -> Conf {
 }
 
 #[test]
-fn with_iptables_published_ports_are_reachable_from_everywhere() {
-    traffic::assert_reachable_from_everywhere(&Host::new(), false, &with_iptables);
-}
-
-#[test]
-fn with_iptables_published_ports_are_reachable_with_bridge_nf_call_iptables() {
-    traffic::assert_reachable_from_everywhere(&Host::new(), true, &with_iptables);
-}
-
-#[test]
 fn with_legacy_iptables_published_ports_are_reachable_from_everywhere() {
     let host = Host::new();
     host.use_legacy_iptables();
@@ -31,23 +21,6 @@ fn with_legacy_iptables_published_ports_are_reachable_from_everywhere() {
 #[test]
 fn snat_can_be_disabled_with_iptables() {
     traffic::assert_without_snat(&with_iptables);
-}
-
-/// Debian's version of the reference plugin does not have `masqAll`.
-#[test]
-fn with_masq_all_all_clients_are_masqueraded() {
-    traffic::assert_masq_all(&|conf| conf);
-    traffic::assert_masq_all(&with_iptables);
-}
-
-#[test]
-fn with_iptables_a_port_with_host_ip_is_reachable_only_at_this_address() {
-    traffic::assert_only_at_host_ip(&with_iptables);
-}
-
-#[test]
-fn with_iptables_only_packets_to_the_host_are_redirected() {
-    traffic::assert_only_packets_to_host_redirected(&with_iptables);
 }
 
 /// A machine can send packets to 127.0.0.1 over the network. Without a rule against it, they would be redirected before

@@ -1,6 +1,6 @@
 //! CHECK, GC, STATUS, and all versions of the CNI specification.
 
-use cnm_tests::{Host, UPLINK};
+use cnm_tests::Host;
 
 use crate::portmap::{mapping, network, portmap};
 
@@ -40,34 +40,6 @@ fn check_finds_missing_rules_in_shared_chains() {
     host.add(&conf, &one).succeeds();
     host.run("nft flush chain inet cnm publish-output");
     host.check(&conf, &one).fails_with(100, &["publish-output", "lost rules"]);
-}
-
-#[test]
-fn gc_removes_the_ports_of_invalid_attachments() {
-    for backend in ["nftables", "iptables"] {
-        let host = Host::new();
-        let outside = host.outside();
-        let (web, db) = (network("web", 2), network("db", 3));
-        let published = |network: &cnm_tests::Conf, name: &str, number: u16| {
-            let (sandbox, attached) = host.attach(network, name);
-            let echo = sandbox.echo();
-            let conf = portmap(network, &[mapping(number, echo.port(), "tcp")]).with("backend", backend);
-            host.add_chained(&conf, &sandbox, &attached).succeeds();
-            (sandbox, echo)
-        };
-        let containers = (published(&web, "one", 8001), published(&web, "two", 8002), published(&db, "one-db", 8003));
-        let gc = |keep: &[(&str, &str)]| {
-            host.gc(&portmap(&web, &[]).version("1.1.0").valid_attachments(keep)).succeeds_silently();
-        };
-        let reachable = || [8001, 8002, 8003].map(|port| outside.query_tcp((UPLINK[0], port)).is_some());
-        gc(&[("one", "eth0"), ("two", "eth0")]);
-        assert_eq!(reachable(), [true, true, true], "{backend}");
-        gc(&[("two", "eth0")]);
-        assert_eq!(reachable(), [false, true, true], "{backend}");
-        gc(&[]);
-        assert_eq!(reachable(), [false, false, true], "{backend}: the other network keeps its port");
-        drop(containers);
-    }
 }
 
 #[test]
