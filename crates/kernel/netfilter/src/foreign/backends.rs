@@ -150,11 +150,13 @@ impl HostFirewall {
     ) -> Result<(), KernelError> {
         for forwarding in forwardings_by_iptables(intents) {
             cni_forward::install(self.nft()?, attachment, forwarding, settings)?;
+            let lists_rules = self.has_differences;
             if let Some(nft) = self.nft()? {
                 // firewalld or another program's nftables table can still drop a packet that iptables accepts, so the
                 // container needs accept rules there, too. First mark these rules for DEL and GC, by creating a marker
                 // chain.
-                let required = RequiredObjects::beside_iptables(attachment, forwarding);
+                let required =
+                    RequiredObjects { lists_rules, ..RequiredObjects::beside_iptables(attachment, forwarding) };
                 let findings = ruleset::install(nft, &required)?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
