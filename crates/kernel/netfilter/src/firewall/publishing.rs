@@ -11,6 +11,7 @@ use crate::errors::Errors;
 use crate::firewall::host::{HostFirewall, explain_missing_feature};
 use crate::firewall::ingress::check_ingress_enabled;
 use crate::iptables;
+use crate::iptables::host_ports::Occasion;
 use crate::iptables::interfaces::Interfaces;
 use crate::nftables::ports::direct::{self, DirectPorts};
 use crate::nftables::{self, reference};
@@ -59,9 +60,10 @@ impl HostFirewall {
             direct_ports.install(nft, &replies)?;
         }
         let mut interfaces = Interfaces::new(&attachment.network, self.list_links);
+        let occasion = if self.has_differences { Occasion::Repair } else { Occasion::Add };
         for publication in by_iptables {
             let mut valid_redirections =
-                iptables::host_ports::install(self.nft()?, attachment, publication, &mut interfaces)?;
+                iptables::host_ports::install(self.nft()?, attachment, publication, &mut interfaces, occasion)?;
             let redirections: Vec<Redirection> = Redirection::of(publication).collect();
             valid_redirections.extend_from_slice(&redirections);
             conntrack::delete_misdirected(&redirections, &valid_redirections, self.is_own_address)?;

@@ -30,7 +30,7 @@ use crate::foreign::marker_chains::{
 };
 use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
 use crate::foreign::settings::FirewallSettings;
-use crate::foreign::zones;
+use crate::foreign::{admin_jump, zones};
 use crate::iptables::cni_forward;
 use crate::iptables::programs::{Program, has_legacy_table};
 use crate::nftables::RequiredObjects;
@@ -44,6 +44,11 @@ pub(crate) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwardin
 
 fn forwardings_by_iptables(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     forwardings(intents).filter(|forwarding| forwarding.forwarding_backend == ForwardingBackend::Iptables)
+}
+
+/// Returns the requests for the backends nftables and firewalld, whose accept rules usually cover a whole subnet.
+fn forwardings_by_nftables(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
+    forwardings(intents).filter(|forwarding| forwarding.forwarding_backend != ForwardingBackend::Iptables)
 }
 
 /// Returns the container's addresses in the form in which the reference plugin adds them to a firewalld zone: as single
@@ -141,13 +146,19 @@ impl HostFirewall {
     }
 
     /// Installs the `firewall` plugin's accept rules if the plugin uses the backend iptables. For the backends nftables
-    /// and firewalld, this function does nothing, because `install_nftables` installs their rules.
+    /// and firewalld, `install_nftables` installs the rules, and this function only helps in a repair.
     pub(crate) fn install_forwarding(
         &mut self,
         attachment: &AttachmentId,
         intents: &[Intent],
         settings: Option<&FirewallSettings>,
     ) -> Result<(), KernelError> {
+        if self.has_differences {
+            for forwarding in forwardings_by_nftables(intents) {
+                admin_jump::restore(self.required_nft()?, forwarding)?;
+            }
+        }
+
         for forwarding in forwardings_by_iptables(intents) {
             cni_forward::install(self.nft()?, attachment, forwarding, settings)?;
             let lists_rules = self.has_differences;
@@ -201,14 +212,19 @@ impl HostFirewall {
         Ok(differences)
     }
 
-    /// Compares the rules that cnm's backend iptables creates in addition to the reference plugin's: the owner rules in
-    /// `CNM-FORWARD`, and the chains in `table inet cnm`.
+    /// Compares the rules that [`Self::compare_forwarding`] omits:
+    ///
+    /// - For the backend iptables, the owner rules in `CNM-FORWARD`, and the chains in `table inet cnm`.
+    /// - For the other backends, the jump to the administrator's chain.
     pub(crate) fn compare_forwarding_additions(
         &mut self,
         attachment: &AttachmentId,
         intents: &[Intent],
     ) -> Result<Vec<String>, KernelError> {
         let mut differences = Vec::new();
+        for forwarding in forwardings_by_nftables(intents) {
+            differences.extend(admin_jump::compare(self.required_nft()?, forwarding)?);
+        }
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(cni_forward::compare_owner_rules(self.nft()?, attachment, forwarding)?);
             if let Some(nft) = self.nft()? {

@@ -45,6 +45,7 @@
 //! [`backends`] runs ADD, CHECK and DEL of the plugin `firewall`. [`default_drop`] lists the chains that drop by
 //! default, for `cnm status` and `cnm upgrade`.
 
+mod admin_jump;
 pub(crate) mod backends;
 pub(crate) mod chain_default;
 pub(crate) mod default_drop;

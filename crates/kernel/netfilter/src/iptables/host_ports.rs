@@ -105,6 +105,14 @@ fn list_containers(tables: &mut Tables<'_>, network: &str) -> Result<HashSet<Att
     Ok(jumps.iter().filter_map(|jump| parse(&jump.rule)).collect())
 }
 
+/// Why ports are published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    Add,
+    /// The ports were published before, and some of their rules are missing.
+    Repair,
+}
+
 /// Publishes the ports of a container's interface. The ports of its other `interfaces` in the network stay.
 ///
 /// The container may already publish the same host ports on its other interfaces, in any network. If so, the function
@@ -115,11 +123,12 @@ pub(crate) fn install(
     attachment: &AttachmentId,
     publication: &Publication,
     interfaces: &mut Interfaces<'_>,
+    occasion: Occasion,
 ) -> Result<Vec<Redirection>, KernelError> {
     let planner = Planner::new(attachment, publication);
     let mut other_redirections = Vec::new();
     Iptables::host_default(planner.family, nft).change(&[NAT, RAW], &mut |tables| {
-        let (changes, redirections) = planner.install(tables, interfaces)?;
+        let (changes, redirections) = planner.install(tables, interfaces, occasion)?;
         other_redirections = redirections;
         Ok(changes)
     })?;

@@ -79,7 +79,7 @@ pub(super) fn port_conflict(site: &mut Site) {
     );
 
     site.disconnect("web");
-    site.check_with(site.host.plugins());
+    site.check();
     site.expect_traffic(
         "outside    host:8080  second:80  outside
          neighbour  host:8080  second:80  front",

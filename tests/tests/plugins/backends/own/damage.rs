@@ -5,11 +5,11 @@ use std::cell::RefCell;
 use std::collections::HashSet;
 use std::rc::Rc;
 
-use cnm_tests::Host;
+use cnm_tests::{Host, Plugins};
 use serde_json::{Value, json};
 
+use super::Setup;
 use super::site::Site;
-use super::{SITUATIONS, Setup};
 
 /// Parts of the descriptions of the objects whose loss CHECK does not report, and why. The traffic must not change.
 const UNREPORTED: &[(&str, &str)] = &[
@@ -153,40 +153,47 @@ fn delete_each(site: &Site, traffic: &str, tested: &mut HashSet<(usize, String)>
     failures
 }
 
-fn assert_each_object_is_restored(setup: Setup) {
+fn assert_each_object_is_restored(setup: Setup, situations: &[fn(&mut Site)]) {
     let tested = Rc::new(RefCell::new(HashSet::new()));
-    let failures = Rc::new(RefCell::new(Vec::new()));
-    for situation in SITUATIONS {
+    for situation in situations {
         let mut site = Site::new(setup);
         let tested = Rc::clone(&tested);
-        let failures = Rc::clone(&failures);
         site.examination = Some(Box::new(move |site, traffic| {
-            let new_failures = delete_each(site, traffic, &mut tested.borrow_mut());
-            new_failures.iter().for_each(|failure| eprintln!("{failure}"));
-            failures.borrow_mut().extend(new_failures);
+            let failures = delete_each(site, traffic, &mut tested.borrow_mut());
+            assert!(failures.is_empty(), "{}", failures.join("\n"));
         }));
         situation(&mut site);
-        site.disconnect_all();
+        site.disconnect_all(&Plugins::under_test());
     }
-    assert_eq!(failures.borrow().len(), 0, "failures, listed above");
 }
 
+/// The first situation has the most objects, and so gets tests of its own.
 mod slow {
-    use super::super::{IPTABLES, NFTABLES, Setup};
+    use super::super::{IPTABLES, NFTABLES, SITUATIONS, Setup};
     use super::assert_each_object_is_restored;
 
     #[test]
-    fn nftables() {
-        assert_each_object_is_restored(Setup::uniform(NFTABLES));
+    fn first_situation_with_nftables() {
+        assert_each_object_is_restored(Setup::uniform(NFTABLES), &SITUATIONS[..1]);
     }
 
     #[test]
-    fn iptables() {
-        assert_each_object_is_restored(Setup::uniform(IPTABLES));
+    fn first_situation_with_iptables() {
+        assert_each_object_is_restored(Setup::uniform(IPTABLES), &SITUATIONS[..1]);
     }
 
     #[test]
-    fn legacy_iptables() {
-        assert_each_object_is_restored(Setup::uniform(IPTABLES).legacy());
+    fn first_situation_with_legacy_iptables() {
+        assert_each_object_is_restored(Setup::uniform(IPTABLES).legacy(), &SITUATIONS[..1]);
+    }
+
+    #[test]
+    fn other_situations_with_nftables() {
+        assert_each_object_is_restored(Setup::uniform(NFTABLES), &SITUATIONS[1..]);
+    }
+
+    #[test]
+    fn other_situations_with_iptables() {
+        assert_each_object_is_restored(Setup::uniform(IPTABLES), &SITUATIONS[1..]);
     }
 }

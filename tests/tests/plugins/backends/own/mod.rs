@@ -9,6 +9,7 @@ mod released;
 mod site;
 mod situations;
 
+use cnm_tests::Plugins;
 use site::{Backends, Site};
 
 const NFTABLES: Backends = Backends::all("nftables");
@@ -54,7 +55,7 @@ impl Setup {
 fn run(setup: Setup, behaviour: fn(&mut Site)) {
     let mut site = Site::new(setup);
     behaviour(&mut site);
-    site.disconnect_all();
+    site.disconnect_all(&Plugins::under_test());
 }
 
 /// Defines a module of tests for each behaviour.

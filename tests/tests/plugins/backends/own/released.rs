@@ -1,29 +1,46 @@
-//! The situations after an upgrade from the last release.
+//! The situations after an upgrade from the last release, and after going back to it.
 
-use cnm_tests::Plugins;
+use cnm_tests::{Conf, Plugins};
 
 use super::site::Site;
-use super::{IPTABLES, NFTABLES, SITUATIONS, Setup};
+use super::{IPTABLES, NFTABLES, SITUATIONS, Setup, situations};
 
 /// A container passes a runtime's CHECK as it is, and a repair gives it the rules that it lacks.
 #[test]
 fn containers_of_0_4_0_pass_check_and_are_deleted_cleanly() {
     for backends in [NFTABLES, IPTABLES] {
         // 0.4.0 cannot connect two interfaces with iptables: the ports of the second replace those of the first.
-        let two_interfaces: fn(&mut Site) = super::situations::two_interfaces;
+        let two_interfaces: fn(&mut Site) = situations::two_interfaces;
         let is_possible =
             |situation| backends.portmap == "nftables" || !std::ptr::fn_addr_eq(situation, two_interfaces);
         for situation in SITUATIONS.iter().filter(|situation| is_possible(**situation)) {
             let mut site = Site::new(Setup::uniform(backends));
             site.connecting_plugins = Plugins::released("0.4.0");
             site.examination = Some(Box::new(|site, traffic| {
-                site.check_with(site.host.plugins());
+                site.check();
+                // The first call that may change the tables upgrades them, even the DEL of an unknown container.
+                let del = site.host.call_plugin("portmap", "DEL").conf(&Conf::new("portmap", "front"));
+                del.container("unknown").ifname("eth0").run().succeeds_silently();
+                site.check();
                 site.repair().expect("a repair");
                 site.expect_traffic(traffic);
-                site.check_with(&site.connecting_plugins);
             }));
             situation(&mut site);
-            site.disconnect_all();
+            site.disconnect_all(&Plugins::under_test());
+        }
+    }
+}
+
+/// The situations with `direct_ports4` are missing: the manual says to stop their containers before going back.
+#[test]
+fn release_0_4_0_deletes_the_containers_cleanly() {
+    for backends in [NFTABLES, IPTABLES] {
+        for situation in
+            [situations::two_networks, situations::two_interfaces, situations::conditions, situations::ingress_policies]
+        {
+            let mut site = Site::new(Setup::uniform(backends));
+            situation(&mut site);
+            site.disconnect_all(&Plugins::released("0.4.0"));
         }
     }
 }

@@ -206,9 +206,9 @@ impl Site {
     }
 
     /// Runs DEL without prevResult for all interfaces, and checks that no rule of a container or network is left.
-    pub(super) fn disconnect_all(&mut self) {
+    pub(super) fn disconnect_all(&mut self, plugins: &Plugins) {
         for (attachment, _) in std::mem::take(&mut self.connected) {
-            self.del(self.host.plugins(), &attachment, None);
+            self.del(plugins, &attachment, None);
         }
         assert_eq!(self.rules_of_containers(), [""; 0], "{:?}", self.setup);
     }
@@ -246,9 +246,9 @@ impl Site {
     }
 
     /// Checks that the CHECK of a runtime succeeds for all interfaces.
-    pub(super) fn check_with(&self, plugins: &Plugins) {
+    pub(super) fn check(&self) {
         for (attachment, conf) in self.plugin_calls() {
-            self.call(plugins, "CHECK", &conf, attachment).succeeds_silently();
+            self.call(self.host.plugins(), "CHECK", &conf, attachment).succeeds_silently();
         }
     }
 

@@ -37,6 +37,8 @@ pub(super) struct ExistingPorts {
     pub(super) is_shadowed: bool,
     /// Whether the jump of another network of the container precedes this network's jumps.
     pub(super) has_earlier_network: bool,
+    /// Whether another network of the container has no jumps with `-i <interface>`, and so is its first network.
+    pub(super) has_first_network: bool,
     /// The jumps with `-i <interface>` that the container's other networks have in `CNI-HOSTPORT-DNAT`. Such a jump
     /// matches only the clients in one network, and leads to the DNAT rules for the container's address in that
     /// network.
@@ -113,8 +115,10 @@ impl ExistingPorts {
             if is_same_container_and_port {
                 existing.has_default_route |= has_default_route;
                 existing.has_earlier_network |= is_earlier;
-                let jumps = tables.jumps(NAT, HOSTPORT_DNAT, chain)?.into_iter();
-                existing.interface_jumps.extend(jumps.filter(|jump| jump.rule.in_interface.is_some()));
+                let mut jumps = tables.jumps(NAT, HOSTPORT_DNAT, chain)?;
+                jumps.retain(|jump| jump.rule.in_interface.is_some());
+                existing.has_first_network |= jumps.is_empty();
+                existing.interface_jumps.extend(jumps);
             }
         }
         Ok(existing)

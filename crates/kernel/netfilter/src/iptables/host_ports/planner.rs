@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use model::errno::ENOENT;
 use model::{AttachmentId, Family, Hairpin, KernelError, KernelNames, Publication, SetMark};
 
+use super::Occasion;
 use super::chains::{HOSTPORT_DNAT, HOSTPORT_MASQ, HOSTPORT_SETMARK, NO_DEFAULT_ROUTE, RAW, dnat_chain};
 use super::container_chain::{ContainerChain, PortRules, jump_ports};
 use super::existing::ExistingPorts;
@@ -22,6 +23,14 @@ use crate::redirection::Redirection;
 
 /// How many ports the match `multiport` accepts.
 const MAX_MULTIPORT_PORTS: usize = 15;
+
+/// The place of a network among the networks in which a container publishes a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Rank {
+    First,
+    /// The network comes after the others, like one that is connected now.
+    New,
+}
 
 pub(super) struct Planner<'a> {
     attachment: &'a AttachmentId,
@@ -224,6 +233,7 @@ impl<'a> Planner<'a> {
         &self,
         tables: &mut Tables<'_>,
         interfaces: &mut Interfaces<'_>,
+        occasion: Occasion,
     ) -> Result<(Vec<Change>, Vec<Redirection>), KernelError> {
         if let SetMark::Chain(name) = &self.publication.mark
             && !tables.has_chain(NAT, name)?
@@ -256,6 +266,12 @@ impl<'a> Planner<'a> {
         // connections. Creating the jumps again could change that order, so keep them if they are complete.
         let jumps = self.jumps();
         let keeps_jumps = !old_jumps.is_empty() && tables.missing(jumps.clone())?.is_empty();
+        // Only the container's first network has no interface jumps. That shows which network was the first, even if
+        // another program has deleted its jumps.
+        let was_first_network = (occasion == Occasion::Repair || !old_jumps.is_empty())
+            && !existing.has_first_network
+            && old_jumps.iter().all(|old| old.rule.in_interface.is_none());
+        let rank = if was_first_network { Rank::First } else { Rank::New };
         for old in old_jumps {
             let is_own = jumps.iter().any(|jump| has_same_ports(&jump.rule, &old.rule));
             let is_kept = if keeps_jumps {
@@ -270,7 +286,7 @@ impl<'a> Planner<'a> {
         if keeps_jumps {
             rules.extend(self.missing_interface_jumps(tables, &existing)?);
         } else {
-            rules.extend(self.place_jumps(&existing, &mut changes));
+            rules.extend(self.place_jumps(&existing, rank, &mut changes));
         }
 
         changes.extend(tables.create(rules)?);
@@ -280,7 +296,7 @@ impl<'a> Planner<'a> {
 
     /// Returns the jumps to add to `CNI-HOSTPORT-DNAT`, each with its place. If a jump of another network must move,
     /// appends its deletion to `changes`.
-    fn place_jumps(&self, existing: &ExistingPorts, changes: &mut Vec<Change>) -> Vec<RequiredRule> {
+    fn place_jumps(&self, existing: &ExistingPorts, rank: Rank, changes: &mut Vec<Change>) -> Vec<RequiredRule> {
         let has_default_route = self.publication.has_default_route;
         // If the container publishes a port on several networks, outside clients should reach it through the network
         // that has its default route, because the responses leave that way. The first matching jump wins, so this
@@ -288,11 +304,11 @@ impl<'a> Planner<'a> {
         // - This network gives the container a default route.
         // - No other container publishes the port. Such a container would lose its clients.
         // - The container already publishes the port on other networks.
-        // - None of those networks gives the container a default route.
+        // - None of those networks gives the container a default route, or this network was connected before them.
         let takes_precedence = has_default_route
             && !existing.is_used_by_other_container
             && !existing.redirections.is_empty()
-            && !existing.has_default_route;
+            && (!existing.has_default_route || rank == Rank::First);
         // A port with conditions must precede another container's port without conditions, which matches all clients.
         let is_first = takes_precedence || existing.is_shadowed;
         let place = if is_first { Place::First } else { Place::Last };
@@ -312,10 +328,10 @@ impl<'a> Planner<'a> {
         //
         // A network without a default route gets the extra jumps even while it is the container's only network, because
         // a network that is connected later may put its own jumps first.
-        let is_one_of_several = !existing.redirections.is_empty() || !has_default_route;
+        let needs_interface_jumps = (!existing.redirections.is_empty() && rank == Rank::New) || !has_default_route;
         // If another container also publishes the port, add no extra jumps: they would capture that container's
         // clients.
-        if is_one_of_several && !existing.is_used_by_other_container {
+        if needs_interface_jumps && !existing.is_used_by_other_container {
             rules.extend(self.interface_jumps());
         }
         rules
