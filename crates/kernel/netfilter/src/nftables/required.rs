@@ -155,6 +155,12 @@ impl RequiredObjects {
         self.bases.is_empty() && self.elements.is_empty()
     }
 
+    /// Whether the forward filter is required, but not in its complete form.
+    pub(super) fn has_reduced_forward_filter(&self) -> bool {
+        let forms = [&forward_filter::MINIMAL_BASE, &forward_filter::GATEWAY_MODE_BASE];
+        self.bases.iter().any(|base| contains_base(&forms, base))
+    }
+
     pub(crate) fn accepts(&self) -> Vec<ForwardAccept> {
         marker_chains::accepts(&self.chains)
     }

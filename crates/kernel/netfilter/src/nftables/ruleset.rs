@@ -20,7 +20,8 @@ use self::snapshot::has_same_range_and_verdict;
 pub(super) use self::snapshot::{Snapshot, compare_rules, look_up};
 use crate::foreign::{marker_chains, other_tables};
 use crate::nftables::conflict::{chain_conflict, find_overlap, owner_conflict};
-use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
+use crate::nftables::definition::{CHAIN_OWNERS, INET, SharedChain};
+use crate::nftables::features::forward_filter;
 use crate::nftables::owners;
 use crate::nftables::required::RequiredObjects;
 use crate::wire::{Element, Nft, Reply, Request, Step};
@@ -74,6 +75,9 @@ pub(crate) fn install_with(
         }
 
         let mut steps = snapshot.create_chains(nft)?;
+        if !steps.is_empty() && required.has_reduced_forward_filter() {
+            steps = create_chains_with_installed_form(nft, required)?;
+        }
         for (wanted, existing) in snapshot.elements {
             steps.extend(plan_element(nft, wanted, existing, &steps)?);
         }
@@ -82,6 +86,18 @@ pub(crate) fn install_with(
         Ok((Some(snapshot.generation), steps))
     })?;
     Ok(findings)
+}
+
+/// Returns the steps that create the chains of `required`, with the largest form of the forward filter that the kernel
+/// has. Restoring a smaller form would delete the rules that other networks need, such as their gateway modes.
+fn create_chains_with_installed_form(nft: &mut Nft, required: &RequiredObjects) -> Result<Vec<Step>, KernelError> {
+    let mut required = required.clone();
+    for (chain, form) in forward_filter::SIGNS_OF_FORMS {
+        if nft.ask(&[Request::Chain(INET, chain)])?.replies[0].exists() {
+            required.add_base(form);
+        }
+    }
+    look_up(nft, &required, &[])?.create_chains(nft)
 }
 
 /// Returns the conflicts with existing chains and set elements that would make [`install`] fail. Changes nothing.

@@ -174,6 +174,24 @@ fn add_upgrades_the_rules_of_layouts_2_to_4_and_keeps_all_elements() {
     }
 }
 
+/// The plugin `firewall` needs only two rules of the chain, but other networks need the rest.
+#[test]
+fn the_repair_of_one_network_keeps_all_rules_of_the_forward_filter() {
+    in_namespace(|| {
+        connect_all(&mut HostFirewall::new(linux::is_own_address));
+        let complete = our_tables();
+        let handle = "$(nft -a list chain inet cnm firewall-forward | sed -n 's/.*jump admin.* # handle //p')";
+        run(&format!("nft delete rule inet cnm firewall-forward handle {handle}"));
+
+        let (attachment, intents) = all_endpoints().into_iter().find(|(id, _)| id.network == "sealed").unwrap();
+        let mut firewall = HostFirewall::new(linux::is_own_address);
+        let differences = firewall.compare(&attachment, &intents).unwrap();
+        assert_eq!(differences, ["chain firewall-forward of table inet cnm has lost rules"]);
+        firewall.install(&attachment, &intents).unwrap();
+        assert_eq!(our_tables(), complete);
+    });
+}
+
 #[test]
 fn del_and_gc_delete_what_an_older_version_has_created() {
     for by_gc in [false, true] {

@@ -57,6 +57,9 @@ pub(crate) static GATEWAY_MODES6: Set = map("gateway_mode6", &[DataType::Ifname]
 /// modules. If several forms are required, the last one is installed.
 pub(crate) static FORMS: [&Base; 3] = [&MINIMAL_BASE, &GATEWAY_MODE_BASE, &BASE];
 
+/// The forms other than the smallest, each with a chain that the smaller forms lack.
+pub(crate) static SIGNS_OF_FORMS: [(&str, &Base); 2] = [(NEW_CHAIN, &GATEWAY_MODE_BASE), (SYN_CHAIN, &BASE)];
+
 /// The forward filter for the plugin `firewall`. This form works on every kernel that has nf_tables.
 pub(crate) static MINIMAL_BASE: Base = Base {
     table: INET,
