@@ -1,0 +1,115 @@
+//! The elements of nftables sets and maps, with their netlink encoding.
+
+use std::fmt;
+
+use netlink::Batch;
+
+use super::{Key, Set};
+use crate::wire::attributes::*;
+use crate::wire::object::{Verdict, WRITER_MARK, comment_data, user_data};
+
+/// An element of a set or map.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Element {
+    pub(crate) set: &'static Set,
+    pub(crate) key: Vec<u8>,
+    /// If the element is a range, its last key. `key` is then the first key.
+    pub(crate) end: Option<Vec<u8>>,
+    /// The value of the element in a verdict map. `None` in other sets and maps.
+    pub(crate) verdict: Option<Verdict>,
+    /// The value of the element in a map of the kind [`Value::Data`]. Empty in other sets and maps.
+    pub(crate) data: Vec<u8>,
+    /// The comment, in at most 128 bytes. Empty for no comment.
+    pub(crate) comment: String,
+    /// Whether the element has the private user data by which cnm recognises elements that it has written itself.
+    /// `nft list` omits that data, so this is false for an element that `nft -f` has restored from a saved ruleset.
+    pub(crate) has_writer_mark: bool,
+}
+
+/// How much of an element a netlink message contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::wire) enum ElementPart {
+    /// Only the key, which is enough to get or delete the element.
+    Key,
+    /// The key, the value and the comment.
+    Whole,
+}
+
+impl Element {
+    /// Returns an element of `set` that has this key, but no value and no comment.
+    pub(crate) fn new(set: &'static Set, key: Key) -> Self {
+        Self {
+            set,
+            key: key.into_bytes(),
+            end: None,
+            verdict: None,
+            data: Vec::new(),
+            comment: String::new(),
+            has_writer_mark: false,
+        }
+    }
+
+    /// Returns the chain to which the element jumps.
+    pub(crate) fn target(&self) -> Option<&str> {
+        self.verdict.as_ref().and_then(Verdict::chain)
+    }
+
+    /// Whether two elements have the same key in the same set.
+    pub(crate) fn has_same_key(&self, other: &Self) -> bool {
+        self.set.name == other.set.name && self.key == other.key
+    }
+
+    /// Whether the key ranges of two elements overlap. In a concatenated key, the ranges of all parts must overlap.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        let end = self.end.as_ref().unwrap_or(&self.key);
+        let other_end = other.end.as_ref().unwrap_or(&other.key);
+        let mut at = 0;
+        self.set.key.iter().all(|part| {
+            let bytes = at..at + part.length();
+            at = bytes.end;
+            self.key.get(bytes.clone()) <= other_end.get(bytes.clone())
+                && other.key.get(bytes.clone()) <= end.get(bytes)
+        })
+    }
+
+    /// Writes the element's netlink attributes, except the table's name.
+    pub(in crate::wire) fn write(&self, batch: &mut Batch, part: ElementPart) {
+        batch.text(NFTA_SET_ELEM_LIST_SET, self.set.name);
+        if self.set.anonymous_id != 0 {
+            batch.be32(NFTA_SET_ELEM_LIST_SET_ID, self.set.anonymous_id);
+        }
+        batch.nest(NFTA_SET_ELEM_LIST_ELEMENTS, |list| {
+            list.nest(NFTA_LIST_ELEM, |element| {
+                element.nest(NFTA_SET_ELEM_KEY, |key| key.attribute(NFTA_DATA_VALUE, &self.key));
+                if let Some(end) = &self.end {
+                    element.nest(NFTA_SET_ELEM_KEY_END, |key| key.attribute(NFTA_DATA_VALUE, end));
+                }
+                if part == ElementPart::Whole {
+                    if let Some(verdict) = &self.verdict {
+                        verdict.write(element, NFTA_SET_ELEM_DATA);
+                    }
+                    if !self.data.is_empty() {
+                        element.nest(NFTA_SET_ELEM_DATA, |data| data.attribute(NFTA_DATA_VALUE, &self.data));
+                    }
+                    if !self.comment.is_empty() {
+                        let mut data = comment_data(&self.comment);
+                        if self.has_writer_mark {
+                            data.extend(user_data(WRITER_MARK, &[]));
+                        }
+                        element.attribute(NFTA_SET_ELEM_USERDATA, &data);
+                    }
+                }
+            });
+        });
+    }
+}
+
+impl fmt::Display for Element {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.set.show_key(&self.key))?;
+        match &self.end {
+            Some(end) => write!(f, " - {}", self.set.show_key(end)),
+            None => Ok(()),
+        }
+    }
+}
