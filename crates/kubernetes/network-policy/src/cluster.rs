@@ -306,6 +306,11 @@ impl Cluster {
         self.likeliest_pod(address).filter(|pod| pod.is_on_this_node).map(|pod| &pod.id)
     }
 
+    /// Returns an upper bound for the number of addresses that pods and gateways have.
+    pub(crate) fn address_count(&self) -> usize {
+        self.pods_by_address.len() + self.local_addresses.len() + self.gateways.len()
+    }
+
     /// Whether a pod of any node has `address`.
     #[must_use]
     pub fn is_pod_address(&self, address: IpAddr) -> bool {

@@ -68,8 +68,10 @@ impl<'a> Evaluator<'a> {
     fn meets(&self, condition: &Condition, peer: IpAddr, connection: PodConnection) -> bool {
         let port = connection.server.port();
         match condition {
-            Condition::Peers(_) => self.has_member(condition, (peer, 0)),
-            Condition::NamedPort(protocol, _) => {
+            Condition::Peers(_) | Condition::NamedPort(..) | Condition::Union(_) => {
+                let Some(protocol) = condition.named_port_protocol() else {
+                    return self.has_member(condition, (peer, 0));
+                };
                 protocol.number() == connection.protocol && self.has_member(condition, (connection.server.ip(), port))
             }
             Condition::AddressRanges(ranges) => ranges.iter().any(|&(first, last)| (first..=last).contains(&peer)),

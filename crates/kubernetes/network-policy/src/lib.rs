@@ -11,6 +11,7 @@ mod claim;
 mod cluster;
 mod evaluator;
 mod group;
+mod index;
 mod pod;
 mod policy;
 mod ranges;

@@ -60,7 +60,7 @@ pub(crate) struct Pod {
 }
 
 /// The name and protocol of a container port. A NetworkPolicy may refer to a port by its name instead of its number.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PortName {
     pub(crate) protocol: Protocol,
     pub(crate) name: String,

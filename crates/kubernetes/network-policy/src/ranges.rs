@@ -19,6 +19,34 @@ pub(crate) fn merge<T: Ord + Copy>(mut ranges: Vec<(T, T)>) -> Vec<(T, T)> {
     merged
 }
 
+/// Whether `value` is in one of the inclusive `ranges`, which [`merge`] must have sorted and joined.
+pub(crate) fn contain<T: Ord + Copy>(ranges: &[(T, T)], value: T) -> bool {
+    let position = ranges.partition_point(|(_, last)| *last < value);
+    ranges.get(position).is_some_and(|(first, _)| *first <= value)
+}
+
+/// Returns the 17 aligned ranges that contain `port`, from the smallest to the largest. The size of an *aligned* range
+/// is a power of two, and its first port is a multiple of its size, as with the addresses of a subnet.
+pub(crate) fn aligned_around(port: u16) -> impl Iterator<Item = (u16, u16)> {
+    let masks = (0..=u16::BITS).map(|bits| ((1u32 << bits) - 1) as u16);
+    masks.map(move |mask| (port & !mask, port | mask))
+}
+
+/// Splits an inclusive range of ports into as few aligned ranges as possible.
+pub(crate) fn split_aligned((first, last): (u16, u16)) -> Vec<(u16, u16)> {
+    let mut parts = Vec::new();
+    let mut start = first;
+    loop {
+        let fitting = aligned_around(start).take_while(|range| range.0 == start && range.1 <= last);
+        let end = fitting.last().map_or(start, |range| range.1);
+        parts.push((start, end));
+        if end >= last {
+            return parts;
+        }
+        start = end + 1;
+    }
+}
+
 /// Returns the ranges of the addresses that are in `subnet`, but in none of the `exceptions`.
 pub(crate) fn subtract(subnet: IpNet, exceptions: &[IpNet]) -> Vec<(IpAddr, IpAddr)> {
     if exceptions.iter().any(|exception| exception.contains(&subnet)) {
@@ -51,6 +79,13 @@ mod tests {
         let exceptions = ["0.0.0.0/8", "10.0.0.0/8", "10.1.0.0/16", "11.0.0.0/8", "128.0.0.0/1", "::/0"];
         let ranges = subtract("0.0.0.0/0".parse().unwrap(), &exceptions.map(|subnet| subnet.parse().unwrap()));
         assert_eq!(format!("{ranges:?}"), "[(1.0.0.0, 9.255.255.255), (12.0.0.0, 127.255.255.255)]");
+    }
+
+    #[test]
+    fn a_port_range_is_split_into_aligned_ranges() {
+        assert_eq!(split_aligned((3, 17)), [(3, 3), (4, 7), (8, 15), (16, 17)]);
+        assert_eq!(split_aligned((0, u16::MAX)), [(0, u16::MAX)]);
+        assert_eq!(split_aligned((u16::MAX, u16::MAX)), [(u16::MAX, u16::MAX)]);
     }
 
     #[test]

@@ -14,18 +14,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use kube_core::SelectorExt;
-use model::pod_policy::{Changes, Condition, Direction, Filter, Member, Ruleset};
+use model::pod_policy::{Changes, Condition, Direction, Filter, Index, Member, Ruleset, UnionParts};
 
 use crate::cluster::Cluster;
 use crate::group::{Group, PodSelector};
-use crate::pod::{Labels, Pod};
+use crate::index::{self, Draft};
+use crate::pod::{Labels, Pod, PortName};
 use crate::policy::Policy;
+use crate::ranges;
 
 /// Keeps the ruleset of one [`Cluster`] up to date.
 #[derive(Debug, Default)]
 pub struct Translator {
     ruleset: Ruleset,
-    /// The group of each address set in `ruleset.members`.
+    /// The group of each address set in `ruleset.members`, except for the unions.
     groups: BTreeMap<Condition, Group>,
 }
 
@@ -59,23 +61,24 @@ impl Translator {
         changes
     }
 
-    /// Adds one address to the groups to which it belongs, and removes it from all other groups. Records each addition
-    /// and removal in `changes`.
+    /// Adds one address to the groups and unions to which it belongs, and removes it from all others. Records each
+    /// addition and removal in `changes`.
     fn update_address(&mut self, info: &AddressInfo<'_>, changes: &mut Changes) {
-        let all_ports = (info.address, 0)..=(info.address, u16::MAX);
-        // Both maps are sorted and have the same keys, so `zip` pairs each group with its members.
-        for (group, (condition, members)) in self.groups.values().zip(&mut self.ruleset.members) {
+        let mut sets = self.ruleset.members.iter_mut();
+        let mut memberships = Vec::new();
+        // Both maps are sorted, and have the same keys up to the unions, which come last. So `zip` pairs each group
+        // with its members.
+        for (group, (condition, members)) in self.groups.values().zip(&mut sets) {
             let wanted = info.members_in(group);
-            let outdated = members.range(all_ports.clone()).filter(|member| !wanted.contains(member));
-            for member in Vec::from_iter(outdated.copied()) {
-                members.remove(&member);
-                changes.removed.push((condition.clone(), member));
-            }
-            for member in wanted {
-                if members.insert(member) {
-                    changes.added.push((condition.clone(), member));
-                }
-            }
+            replace_members(condition, members, info.address, &wanted, changes);
+            memberships.extend(wanted.into_iter().map(|member| (condition, member)));
+        }
+
+        for (condition, members) in sets {
+            let Condition::Union(parts) = condition else { continue };
+            let included = memberships.iter().filter(|(part, member)| is_in_union(parts, part, *member));
+            let wanted = Vec::from_iter(included.map(|(_, member)| *member));
+            replace_members(condition, members, info.address, &wanted, changes);
         }
     }
 
@@ -84,41 +87,115 @@ impl Translator {
     /// Also adds the address sets that the new filters need to `ruleset.members`, and deletes the unused sets.
     fn update_filters(&mut self, cluster: &Cluster) {
         self.groups.clear();
-        // Pods that are selected by the same policies share a filter. The key of `shared` is the direction and the
-        // policies' names. The value is these policies and the pods' host-side interface names.
-        let mut shared: BTreeMap<_, (Vec<&Policy>, BTreeSet<String>)> = BTreeMap::new();
-        for (link, sandbox) in &cluster.sandboxes {
-            let Some(namespace) = cluster.namespaces.get(&sandbox.pod.name.namespace) else { continue };
-            let pod = cluster.find_pod(&sandbox.pod);
-            for direction in Direction::BOTH {
-                let mut policies = Vec::from_iter(namespace.policies.values());
-                policies.retain(|policy| policy.permits.contains_key(&direction));
-                // If the API has not reported the pod, its labels are unknown, and any of these policies might select
-                // it. To be safe, give the pod a filter that allows nothing.
-                let denies_all = pod.is_none() && !policies.is_empty();
-                policies.retain(|policy| pod.is_some_and(|pod| policy.selected_pods.pod_labels.matches(&pod.labels)));
-                if denies_all || !policies.is_empty() {
-                    let policy_names = Vec::from_iter(policies.iter().map(|policy| policy.full_name.clone()));
-                    let (_, links) = shared.entry((direction, policy_names)).or_insert((policies, BTreeSet::new()));
-                    links.insert(link.clone());
-                }
-            }
-        }
-
-        for ((direction, policy_names), (policies, links)) in shared {
+        let mut filters = Vec::new();
+        for (key, (policies, links)) in select_policies(cluster) {
             let mut permits = Vec::new();
             for policy in policies {
-                permits.extend_from_slice(&policy.permits[&direction]);
+                permits.extend_from_slice(&policy.permits[&key.direction]);
                 self.groups.extend(policy.groups.clone());
             }
-            self.ruleset.filters.insert(Arc::new(Filter { direction, policies: policy_names, permits }), links);
+            let filter = Filter { direction: key.direction, policies: key.policy_names, permits, index: None };
+            filters.push((filter, key.named_ports, links));
         }
 
-        self.ruleset.members.retain(|condition, _| self.groups.contains_key(condition));
+        let members = &mut self.ruleset.members;
+        members.retain(|condition, _| self.groups.contains_key(condition) || matches!(condition, Condition::Union(_)));
         for (condition, group) in &self.groups {
-            self.ruleset.members.entry(condition.clone()).or_insert_with(|| find_members(cluster, group));
+            members.entry(condition.clone()).or_insert_with(|| find_members(cluster, group));
+        }
+
+        let drafts = filters.iter().map(|(filter, named_ports, _)| Draft::new(filter, named_ports, &self.groups));
+        let indexes = index::build(&Vec::from_iter(drafts), members, cluster.address_count());
+        self.update_unions(&indexes);
+        for ((filter, _, links), index) in filters.into_iter().zip(indexes) {
+            self.ruleset.filters.entry(Arc::new(Filter { index, ..filter })).or_default().extend(links);
         }
     }
+
+    /// Adds the unions of `indexes` to `ruleset.members`, and deletes all other unions.
+    fn update_unions(&mut self, indexes: &[Option<Index>]) {
+        let members = &mut self.ruleset.members;
+        let used = BTreeSet::from_iter(indexes.iter().flatten().flat_map(|index| &index.conditions));
+        members.retain(|condition, _| !matches!(condition, Condition::Union(_)) || used.contains(condition));
+        for condition in used {
+            if let Condition::Union(parts) = condition
+                && !members.contains_key(condition)
+            {
+                let mut union = Vec::new();
+                for (part, ranges) in parts.iter() {
+                    union.extend(members[part].iter().filter(|member| is_within(ranges.as_deref(), **member)));
+                }
+                members.insert(condition.clone(), BTreeSet::from_iter(union));
+            }
+        }
+    }
+}
+
+/// What local pods must have in common to share a filter.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct FilterKey<'a> {
+    direction: Direction,
+    policy_names: Vec<String>,
+    /// The pods' named ports, because an index has their numbers. Empty for egress.
+    named_ports: &'a [(PortName, u16)],
+}
+
+/// Returns the policies of each filter that the node needs, and the host-side interfaces of the filter's pods.
+fn select_policies(cluster: &Cluster) -> BTreeMap<FilterKey<'_>, (Vec<&Policy>, BTreeSet<String>)> {
+    let mut shared = BTreeMap::new();
+    for (link, sandbox) in &cluster.sandboxes {
+        let Some(namespace) = cluster.namespaces.get(&sandbox.pod.name.namespace) else { continue };
+        let pod = cluster.find_pod(&sandbox.pod);
+        for direction in Direction::BOTH {
+            let mut policies = Vec::from_iter(namespace.policies.values());
+            policies.retain(|policy| policy.permits.contains_key(&direction));
+            // If the API has not reported the pod, its labels are unknown, and any of these policies might select it.
+            // To be safe, give the pod a filter that allows nothing.
+            let denies_all = pod.is_none() && !policies.is_empty();
+            policies.retain(|policy| pod.is_some_and(|pod| policy.selected_pods.pod_labels.matches(&pod.labels)));
+            if denies_all || !policies.is_empty() {
+                let policy_names = Vec::from_iter(policies.iter().map(|policy| policy.full_name.clone()));
+                let named_ports: &[_] = match (pod, direction) {
+                    (Some(pod), Direction::Ingress) => &pod.named_ports,
+                    _ => &[],
+                };
+                let key = FilterKey { direction, policy_names, named_ports };
+                let (_, links) = shared.entry(key).or_insert((policies, BTreeSet::new()));
+                links.insert(link.clone());
+            }
+        }
+    }
+    shared
+}
+
+/// Replaces those `members` of `condition` that have `address` by `wanted`, and records the difference in `changes`.
+fn replace_members(
+    condition: &Condition,
+    members: &mut BTreeSet<Member>,
+    address: IpAddr,
+    wanted: &[Member],
+    changes: &mut Changes,
+) {
+    let outdated = members.range((address, 0)..=(address, u16::MAX)).filter(|member| !wanted.contains(member));
+    for member in Vec::from_iter(outdated.copied()) {
+        members.remove(&member);
+        changes.removed.push((condition.clone(), member));
+    }
+    for &member in wanted {
+        if members.insert(member) {
+            changes.added.push((condition.clone(), member));
+        }
+    }
+}
+
+/// Whether `member`, which is a member of `condition`, belongs to the union of `parts` for that reason.
+fn is_in_union(parts: &UnionParts, condition: &Condition, member: Member) -> bool {
+    parts.get(condition).is_some_and(|ranges| is_within(ranges.as_deref(), member))
+}
+
+/// Whether a member's address is in `ranges`. Without ranges, every address is.
+fn is_within(ranges: Option<&[(IpAddr, IpAddr)]>, (address, _): Member) -> bool {
+    ranges.is_none_or(|ranges| ranges::contain(ranges, address))
 }
 
 /// Searches the cluster for all addresses that belong to `group`.
@@ -162,10 +239,7 @@ impl<'a> AddressInfo<'a> {
     fn members_in(&self, group: &Group) -> Vec<Member> {
         let is_member = match group {
             Group::Pods(selector) => self.selected_pod(selector).is_some(),
-            Group::Gateways(ranges) => {
-                let is_in_ranges = |address| ranges.iter().any(|(first, last)| first <= address && address <= last);
-                self.node_addresses.iter().any(is_in_ranges)
-            }
+            Group::Gateways(blocks) => self.node_addresses.iter().any(|address| ranges::contain(blocks, *address)),
             Group::NamedPort(selector, wanted) => {
                 let ports = self.selected_pod(selector).into_iter().flat_map(|pod| &pod.named_ports);
                 return ports.filter(|(name, _)| name == wanted).map(|(_, port)| (self.address, *port)).collect();

@@ -75,6 +75,24 @@ pub enum Condition {
     AddressRanges(Vec<(IpAddr, IpAddr)>),
     /// The connection has this protocol, and its destination port is in one of these ranges.
     PortRanges(Protocol, Vec<(u16, u16)>),
+    /// The connection meets one of several conditions. They are all `Peers`, or all `NamedPort` with one protocol. Only
+    /// an [`Index`] has this condition, and [`Ruleset::members`] lists its members.
+    Union(Arc<UnionParts>),
+}
+
+/// The conditions of a [`Condition::Union`]. If a condition has address ranges, only its members in them count.
+pub type UnionParts = BTreeMap<Condition, Option<Vec<(IpAddr, IpAddr)>>>;
+
+impl Condition {
+    /// Returns the protocol of a named port, or of a union of named ports. Returns `None` for other conditions.
+    #[must_use]
+    pub fn named_port_protocol(&self) -> Option<Protocol> {
+        match self {
+            Self::NamedPort(protocol, _) => Some(*protocol),
+            Self::Union(parts) => parts.keys().next()?.named_port_protocol(),
+            Self::Peers(_) | Self::AddressRanges(_) | Self::PortRanges(..) => None,
+        }
+    }
 }
 
 /// The IP address of a pod or node that matches a [`Condition`], and a port number.
@@ -102,6 +120,29 @@ pub struct Filter {
     pub policies: Vec<String>,
     /// The allow rules of all policies that select the pod.
     pub permits: Vec<Permit>,
+    /// A faster form of `permits`, if there are many.
+    pub index: Option<Index>,
+}
+
+/// The permits of a [`Filter`], arranged by destination port. An index allows the same connections as the permits, but
+/// the number of conditions that it checks for a connection does not depend on the number of permits.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Index {
+    /// The conditions to which the other fields refer.
+    pub conditions: Vec<Condition>,
+    /// What is allowed without a numbered port: peers that may use any port, and the named ports of egress rules.
+    pub without_port: Allowed,
+    /// For each protocol, what is allowed in each inclusive range of ports. The ranges do not overlap.
+    pub ports: BTreeMap<Protocol, BTreeMap<(u16, u16), Allowed>>,
+}
+
+/// The connections that one entry of an [`Index`] allows.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Allowed {
+    /// All connections.
+    All,
+    /// The connections that meet one of the conditions at these positions in [`Index::conditions`].
+    AnyOf(BTreeSet<usize>),
 }
 
 /// The packet filters and address sets with which one node enforces all NetworkPolicies.
@@ -109,7 +150,8 @@ pub struct Filter {
 pub struct Ruleset {
     /// Maps each filter to the pods that it applies to. A pod is identified by the name of its interface on the host.
     pub filters: BTreeMap<Arc<Filter>, BTreeSet<String>>,
-    /// The addresses that currently match each [`Condition::Peers`] and [`Condition::NamedPort`] in the filters.
+    /// The addresses that currently match each [`Condition::Peers`], [`Condition::NamedPort`] and
+    /// [`Condition::Union`] in the filters.
     pub members: BTreeMap<Condition, BTreeSet<Member>>,
 }
 

@@ -5,17 +5,21 @@
 //!
 //! The rules' comments name the policies. `cnm trace` reads these comments to show which policy has allowed or refused
 //! a packet ([`Decision`]).
+//!
+//! If the filter has an index, the chain first jumps to the index's chain, which decides. An index does not know which
+//! policy has allowed a packet, so cnm's test packets go on to the permits' rules. All other packets skip these rules.
 
 use std::collections::BTreeMap;
 
 use model::pod_policy::{Condition, Direction, Filter};
 use model::{Family, KernelError};
 
-use super::layout::{REFUSE, TABLE};
+use super::index;
+use super::layout::{PROBE_TTLS, REFUSE, TABLE, ttl_selector};
 use super::sets::ConditionSets;
 use crate::nftables::definition::Chain;
 use crate::tracer::MatchedRule;
-use crate::wire::{Nft, Rule, Verdict};
+use crate::wire::{Nft, Operator, Rule, Verdict};
 
 /// The longest comment that nft(8) can load from a saved ruleset.
 const MAX_COMMENT: usize = 127;
@@ -35,7 +39,7 @@ pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, Con
     let finish = |rule: Rule, verdict, comment: &str| {
         rule.verdict(verdict).comment(comment.get(..MAX_COMMENT).unwrap_or(comment))
     };
-    let mut rules = Vec::new();
+    let mut rules = if filter.index.is_some() { use_index(number) } else { Vec::new() };
     for permit in &filter.permits {
         for family in Family::BOTH {
             let mut rule = Rule::default().family(family);
@@ -55,6 +59,20 @@ pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, Con
         rules.push(refuse("the pod is unknown to the Kubernetes API"));
     }
     Chain { table: TABLE, name: chain_name(filter, number), hook: None, rules }
+}
+
+/// Returns the rules that let the index of the filter with this `number` decide.
+fn use_index(number: u32) -> Vec<Rule> {
+    let jump = Rule::default().verdict(Verdict::Jump(index::chain_name(number)));
+    let mut rules = vec![jump.comment("check all policies of the pod at once, and drop what none of them allows")];
+    for (operator, ttl) in [(Operator::Less, *PROBE_TTLS.start()), (Operator::Greater, *PROBE_TTLS.end())] {
+        for family in Family::BOTH {
+            let ordinary = Rule::default().family(family).compare(ttl_selector(family), operator, vec![ttl]);
+            let comment = "a policy allows it; only the test packets of cnm trace go on, to find the policy's rule";
+            rules.push(ordinary.verdict(Verdict::Return).comment(comment));
+        }
+    }
+    rules
 }
 
 /// What the policies of one pod have decided about a traced packet.

@@ -9,6 +9,8 @@
 //! - `postrouting` applies the egress rules of the pod that opens a connection (the client), and then the ingress rules
 //!   of the pod that receives it (the server).
 
+use std::ops::RangeInclusive;
+
 use model::Family;
 use model::pod_policy::Direction;
 
@@ -26,6 +28,9 @@ pub(super) const POSTROUTING: &str = "postrouting";
 /// The TTL or hop limit with which cnm sends its test packets, so that the metrics need not count them. Other packets
 /// start with 64, 128 or 255. A packet mark would not survive the way from a pod to its node.
 pub const PROBE_TTL: u8 = 77;
+/// The TTLs with which the test packets reach the chains. A packet is forwarded at most by the client's node and by the
+/// server's node.
+pub(super) const PROBE_TTLS: RangeInclusive<u8> = PROBE_TTL - 2..=PROBE_TTL;
 
 /// Maps the host-side interface of a pod to the chain with the ingress rules of the pod's NetworkPolicies.
 ///
@@ -41,6 +46,14 @@ static EGRESS: Set = Set { table: TABLE, ..map("egress_filters", &[DataType::Ifn
 static SAME_POD: Set = Set { table: TABLE, ..set("same_pod", &[DataType::Ifname; 2]) };
 /// The sets and maps whose keys are the interfaces of pods.
 pub(super) static LINK_SETS: [&Set; 3] = [&INGRESS, &EGRESS, &SAME_POD];
+
+/// Returns the name of a numbered set, or of a chain of an index, like `peers4-3`.
+///
+/// COMPAT(0.4.0): the separator is a hyphen. After a downgrade, 0.4.0 deletes all objects whose names end like `_3`,
+/// chains first. The kernel would refuse that, because an index's maps refer to chains, which refer to sets.
+pub(super) fn numbered_name(prefix: &str, number: u32) -> String {
+    format!("{prefix}-{number}")
+}
 
 /// Returns the two set elements that enable filtering for a pod in one `direction`. `link` is the name of the pod's
 /// host-side interface.
@@ -60,23 +73,23 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
     let rule = Rule::default;
     let accept = |rule: Rule, reason| rule.verdict(Verdict::Accept).comment(reason);
-    let established = accept(rule().established(), "policies decide only about new connections");
-    let egress = rule().lookup(&[Selector::IIFNAME], &EGRESS).comment("the client's policies");
+    let established = accept(rule().established(), "NetworkPolicies apply only to new connections");
+    let egress = rule().lookup(&[Selector::IIFNAME], &EGRESS).comment("apply the egress policies of the client pod");
 
     let mut refuse = drop_probes();
     refuse.extend([
-        rule().new_connection().then([Expression::Counter]).comment("for the metrics"),
-        rule().verdict(Verdict::Drop).comment("no NetworkPolicy allows it"),
+        rule().new_connection().then([Expression::Counter]).comment("count refused connections for the metrics"),
+        rule().verdict(Verdict::Drop).comment("no NetworkPolicy allows this connection"),
     ]);
 
     // A pod's source address is forged if the node's route to that address does not lead back to the pod's interface.
     let forged = rule().is(Selector::IIFGROUP, link_group.to_ne_bytes()).not_by_reverse_path();
-    let prerouting = vec![forged.verdict(Verdict::Drop).comment("a pod must use its own address")];
+    let prerouting = vec![forged.verdict(Verdict::Drop).comment("a pod must not forge its source address")];
 
     let mut input = vec![established.clone()];
     for kind in [NEIGHBOUR_SOLICITATION, NEIGHBOUR_ADVERTISEMENT] {
         let discovery = rule().family(Family::V6).icmp(Family::V6).is(Selector::ICMP_TYPE, [kind]);
-        input.push(accept(discovery, "neighbour discovery"));
+        input.push(accept(discovery, "IPv6 neighbour discovery is always allowed"));
     }
     input.push(egress.clone());
 
@@ -90,7 +103,7 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
         // one of the node's addresses. This rule misses neighbour discovery packets, which the previous rule accepts.
         accept(rule().is(Selector::IIF, [0; 4]).saddr_local(), "a node always reaches its pods"),
         egress,
-        rule().lookup(&[Selector::OIFNAME], &INGRESS).comment("the server's policies"),
+        rule().lookup(&[Selector::OIFNAME], &INGRESS).comment("apply the ingress policies of the server pod"),
     ];
 
     let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
@@ -105,15 +118,17 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     ]
 }
 
+/// Returns `ip ttl` or `ip6 hoplimit`.
+pub(super) const fn ttl_selector(family: Family) -> Selector {
+    Selector::Payload { base: NETWORK_HEADER, offset: if family.is_v6() { 7 } else { 8 }, length: 1 }
+}
+
 /// Returns the rules that drop cnm's test packets before they reach the counter of refused connections.
 fn drop_probes() -> Vec<Rule> {
     let mut rules = Vec::new();
     for family in Family::BOTH {
-        let offset = if family.is_v6() { 7 } else { 8 };
-        let ttl = Selector::Payload { base: NETWORK_HEADER, offset, length: 1 };
-        // A packet is forwarded at most by the client's node and by the server's node.
-        for hops in 0..=2 {
-            let probe = Rule::default().family(family).is(ttl, [PROBE_TTL - hops]);
+        for ttl in PROBE_TTLS.rev() {
+            let probe = Rule::default().family(family).is(ttl_selector(family), [ttl]);
             rules.push(probe.verdict(Verdict::Drop).comment("no NetworkPolicy allows this test packet of cnm"));
         }
     }

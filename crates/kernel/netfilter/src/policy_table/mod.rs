@@ -2,8 +2,8 @@
 //!
 //! The caller passes a `Ruleset`, which has two kinds of parts:
 //!
-//! - A `Filter` becomes a numbered chain, like `ingress_7`.
-//! - A `Condition` becomes numbered sets, like `peers4_3`.
+//! - A `Filter` becomes a numbered chain, like `ingress_7`. Its index, if it has one, becomes further chains and maps.
+//! - A `Condition` becomes numbered sets, like `peers4-3`.
 //!
 //! The table's base chains are the same for all policies. They look the pod's interface (link) up in a verdict map,
 //! which sends the packet to the chain of the pod's filter.
@@ -18,6 +18,7 @@
 
 mod ended;
 mod filter;
+mod index;
 mod layout;
 mod sets;
 
@@ -29,13 +30,14 @@ use model::pod_policy::{Changes, Condition, Filter, Ruleset};
 
 pub use self::ended::blocking_time;
 pub use self::filter::Decision;
+use self::index::{IndexObjects, PeerChainKey};
 pub use self::layout::PROBE_TTL;
 use self::layout::{LINK_SETS, POSTROUTING, REFUSE, TABLE};
 use self::sets::ConditionSets;
 use crate::nftables::definition::Chain;
 use crate::nftables::modules::commit_on_node;
 use crate::wire::attributes::NFTA_COUNTER_PACKETS;
-use crate::wire::{Element, Nft, Reply, Request, Step, expressions};
+use crate::wire::{Element, Nft, Reply, Request, Set, Step, expressions};
 
 /// The name of the nftables table that enforces NetworkPolicies: `cnm-policy`.
 pub const NAME: &str = TABLE.name;
@@ -75,6 +77,8 @@ struct WrittenObjects {
     sets: BTreeMap<Condition, ConditionSets>,
     /// Maps each `Filter` to the number in the name of its nftables chain, such as 7 for `ingress_7`.
     chains: BTreeMap<Arc<Filter>, u32>,
+    /// The number of each peer chain of the filters' indexes.
+    peer_chains: BTreeMap<PeerChainKey, u32>,
 }
 
 impl PolicyTable {
@@ -172,10 +176,9 @@ impl PolicyTable {
 
         let used_numbers = written.numbers();
         let unused = |(name, number)| (!used_numbers.contains(&number)).then_some(name);
-        let mut deletions = Vec::new();
-        deletions.extend(old_chains.into_iter().filter_map(unused).map(|name| Step::DeleteChain(TABLE, name)));
-        deletions.extend(old_sets.into_iter().filter_map(unused).map(|name| Step::DeleteSet(TABLE, name)));
-        self.commit(&deletions)
+        let unused_chains = old_chains.into_iter().filter_map(unused).collect();
+        let unused_sets = old_sets.into_iter().filter_map(unused).collect();
+        self.commit(&plan_deletions(unused_chains, unused_sets))
     }
 
     /// Creates the sets and chains that `ruleset` needs and that are not in `written` yet, and adds them to `written`.
@@ -209,8 +212,27 @@ impl PolicyTable {
             sets.elements(condition, ruleset).map(Step::AddElement).try_for_each(&mut push)?;
             written.sets.insert(condition.clone(), sets);
         }
+
+        let mut old_peer_chains = std::mem::take(&mut written.peer_chains);
+        for index in ruleset.filters.keys().filter_map(|filter| index_objects(filter, &written.sets)) {
+            let mut missing = index.peer_chains();
+            written.peer_chains.extend(missing.keys().filter_map(|key| old_peer_chains.remove_entry(key)));
+            missing.retain(|key, _| !written.peer_chains.contains_key(key));
+            for ((key, positions), number) in missing.into_iter().zip(&mut free_numbers) {
+                index.peer_chain(positions, number).create().try_for_each(&mut push)?;
+                written.peer_chains.insert(key, number);
+            }
+        }
+
         let new_filters = Vec::from_iter(ruleset.filters.keys().filter(|filter| !written.chains.contains_key(*filter)));
         for (filter, number) in new_filters.into_iter().zip(free_numbers) {
+            if let Some(index) = index_objects(filter, &written.sets) {
+                for (map, elements) in index.port_maps(number, &written.peer_chains) {
+                    push(Step::AddSet(map))?;
+                    elements.into_iter().map(Step::AddElement).try_for_each(&mut push)?;
+                }
+                index.chain(number).create().try_for_each(&mut push)?;
+            }
             filter::chain(filter, number, &written.sets).create().try_for_each(&mut push)?;
             written.chains.insert(Arc::clone(filter), number);
         }
@@ -272,18 +294,38 @@ impl PolicyTable {
             }
         }
         for (condition, sets) in &written.sets {
-            let mut existing =
-                BTreeSet::from_iter(self.nft.elements(sets.all())?.into_iter().map(|element| element.key));
-            let has_all = sets.elements(condition, ruleset).all(|element| existing.remove(&element.key));
-            if !has_all || !existing.is_empty() {
+            if !has_elements(&mut self.nft, sets.all(), sets.elements(condition, ruleset))? {
                 return Ok(Integrity::Damaged);
             }
         }
-        if !self.plan_links(&written, ruleset)?.is_empty() {
+        if !self.has_indexes(&written)? || !self.plan_links(&written, ruleset)?.is_empty() {
             return Ok(Integrity::Damaged);
         }
         self.written = Some(written);
         Ok(Integrity::Intact)
+    }
+
+    /// Whether the kernel has the chains and port maps of all indexes in `written`.
+    fn has_indexes(&mut self, written: &WrittenObjects) -> Result<bool, KernelError> {
+        let mut unchecked = written.peer_chains.clone();
+        for (filter, number) in &written.chains {
+            let Some(index) = index_objects(filter, &written.sets) else { continue };
+            let mut chains = vec![index.chain(*number)];
+            for (key, positions) in index.peer_chains() {
+                chains.extend(unchecked.remove(&key).map(|number| index.peer_chain(positions, number)));
+            }
+            for chain in &chains {
+                if !has_rules(&mut self.nft, chain)? {
+                    return Ok(false);
+                }
+            }
+            for (map, elements) in index.port_maps(*number, &written.peer_chains) {
+                if !has_elements(&mut self.nft, &[map], elements.into_iter())? {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
     }
 
     /// Returns how many connection attempts (packets with `ct state new`) the policies have dropped. The counter
@@ -307,17 +349,48 @@ impl PolicyTable {
 impl WrittenObjects {
     /// Returns the numbers that the names of these sets and chains use, such as 7 for `ingress_7`.
     fn numbers(&self) -> BTreeSet<u32> {
-        self.sets.values().map(|sets| sets.number).chain(self.chains.values().copied()).collect()
+        let chains = self.chains.values().chain(self.peer_chains.values());
+        self.sets.values().map(|sets| sets.number).chain(chains.copied()).collect()
     }
 }
 
-/// Returns the names that end with a number, like `ingress_7`, each with its number.
+fn index_objects<'a>(filter: &'a Filter, sets: &BTreeMap<Condition, ConditionSets>) -> Option<IndexObjects<'a>> {
+    Some(IndexObjects::new(filter.index.as_ref()?, filter.direction, sets))
+}
+
+/// Returns the steps that delete these chains and sets. The kernel refuses to delete an object to which another one
+/// refers, so the order matters.
+fn plan_deletions(mut chains: Vec<String>, sets: Vec<String>) -> Vec<Step> {
+    // Empty the port maps first. Before Linux 6.4, a deleted map holds on to its chains until after the transaction.
+    let port_maps = sets.iter().filter(|name| index::is_port_map(name));
+    let mut steps = Vec::from_iter(port_maps.map(|name| Step::FlushSet(TABLE, name.clone())));
+
+    // A filter's chain jumps to its index's chain, so delete that one later.
+    chains.sort_by_key(|name| index::is_index_chain(name));
+    steps.extend(chains.into_iter().map(|name| Step::DeleteChain(TABLE, name)));
+    steps.extend(sets.into_iter().map(|name| Step::DeleteSet(TABLE, name)));
+    steps
+}
+
+/// Returns the names that end with a number, like `ingress_7` or `peers4-3`, each with its number.
 fn parse_numbered_names(names: impl Iterator<Item = String>) -> Vec<(String, u32)> {
     let with_number = |name: String| {
-        let number = name.rsplit_once('_')?.1.parse().ok()?;
+        let number = name.rsplit_once(['_', '-'])?.1.parse().ok()?;
         Some((name, number))
     };
     names.filter_map(with_number).collect()
+}
+
+/// Whether `sets` have exactly these `elements` in the kernel. Of a range, only the first key is compared.
+fn has_elements(
+    nft: &mut Nft,
+    sets: &[&'static Set],
+    mut elements: impl Iterator<Item = Element>,
+) -> Result<bool, KernelError> {
+    let mut existing =
+        BTreeMap::from_iter(nft.elements(sets)?.into_iter().map(|element| (element.key, element.verdict)));
+    let has_all = elements.all(|element| existing.remove(&element.key) == Some(element.verdict));
+    Ok(has_all && existing.is_empty())
 }
 
 /// Whether the chain in the kernel has the same rules as `chain`. Only the rules' comments are compared.

@@ -5,10 +5,10 @@
 //!
 //! Each condition has a number N, which is part of the names of its sets. There are four kinds of sets:
 //!
-//! - `peers4_N` has the addresses of the pods that a selector matches.
-//! - `named_port4_N` has pairs of a pod's address and the number that a named port has in that pod.
-//! - `blocks4_N` has the address ranges of an `ipBlock`.
-//! - `ports_N` has port ranges, and serves both address families.
+//! - `peers4-N` has the addresses of the pods that a selector matches, or one of several selectors.
+//! - `named_port4-N` has pairs of a pod's address and the number that a named port has in that pod.
+//! - `blocks4-N` has the address ranges of an `ipBlock`.
+//! - `ports-N` has port ranges, and serves both address families.
 //!
 //! The sets for IPv6 have a 6 in their names instead of the 4.
 
@@ -19,10 +19,10 @@ use std::sync::{Mutex, PoisonError};
 use model::Family;
 use model::pod_policy::{Condition, Direction, Member, Ruleset};
 
-use super::layout::TABLE;
+use super::layout::{TABLE, numbered_name};
 use crate::nftables::definition::set;
 use crate::wire::DataType::{self, Ipv4, Ipv6, Port};
-use crate::wire::{Element, Key, Rule, Selector, Set};
+use crate::wire::{Element, Key, Rule, Selector, Set, octets};
 
 /// The nftables sets for one condition of a NetworkPolicy rule.
 #[derive(Debug, Clone, Copy)]
@@ -34,23 +34,19 @@ pub(super) struct ConditionSets {
 
 impl ConditionSets {
     pub(super) fn new(condition: &Condition, number: u32) -> Self {
+        let is_named_port = condition.named_port_protocol().is_some();
         let by_family = Family::BOTH.map(|family| {
             let (prefix, key): (_, &'static [DataType]) = match (condition, family) {
-                (Condition::Peers(_), Family::V4) => ("peers4", &[Ipv4]),
-                (Condition::Peers(_), Family::V6) => ("peers6", &[Ipv6]),
-                (Condition::NamedPort(..), Family::V4) => ("named_port4", &[Ipv4, Port]),
-                (Condition::NamedPort(..), Family::V6) => ("named_port6", &[Ipv6, Port]),
-                // cnm's netlink code can create a set of ranges only if the key is a concatenation of several fields.
-                // These sets need just one field, so their key repeats it, as in `ip saddr . ip saddr`.
-                (Condition::AddressRanges(_), Family::V4) => ("blocks4", &[Ipv4; 2]),
-                (Condition::AddressRanges(_), Family::V6) => ("blocks6", &[Ipv6; 2]),
-                // The key is the port twice, and the rule matches the protocol separately. The obvious key,
-                // `meta l4proto . th dport`, would keep `nft -f` from restoring a saved ruleset: when nft 1.0.6 loads a
-                // rule with that look-up, new kernels refuse the rule.
-                (Condition::PortRanges(..), _) => ("ports", &[Port; 2]),
+                (Condition::AddressRanges(_), Family::V4) => ("blocks4", &[Ipv4]),
+                (Condition::AddressRanges(_), Family::V6) => ("blocks6", &[Ipv6]),
+                (Condition::PortRanges(..), _) => ("ports", &[Port]),
+                (_, Family::V4) if is_named_port => ("named_port4", &[Ipv4, Port]),
+                (_, Family::V6) if is_named_port => ("named_port6", &[Ipv6, Port]),
+                (_, Family::V4) => ("peers4", &[Ipv4]),
+                (_, Family::V6) => ("peers6", &[Ipv6]),
             };
             let intervals = matches!(condition, Condition::AddressRanges(_) | Condition::PortRanges(..));
-            intern(format!("{prefix}_{number}"), |name| Set { table: TABLE, intervals, ..set(name, key) })
+            intern(numbered_name(prefix, number), |name| Set { table: TABLE, intervals, ..set(name, key) })
         });
         Self { number, by_family }
     }
@@ -78,47 +74,55 @@ impl ConditionSets {
         condition: &'a Condition,
         ruleset: &'a Ruleset,
     ) -> Box<dyn Iterator<Item = Element> + 'a> {
-        let range = |set, first: Key, last: Key| Element { end: Some(last.into_bytes()), ..Element::new(set, first) };
         match condition {
-            Condition::Peers(_) | Condition::NamedPort(..) => {
+            Condition::Peers(_) | Condition::NamedPort(..) | Condition::Union(_) => {
                 Box::new(ruleset.members[condition].iter().map(move |member| self.element(*member)))
             }
-            Condition::AddressRanges(ranges) => Box::new(ranges.iter().map(move |&(first, last)| {
-                let key = |address| Key::default().address(address).address(address);
-                range(self.set_for(first), key(first), key(last))
-            })),
-            Condition::PortRanges(_, ranges) => Box::new(ranges.iter().map(move |&(first, last)| {
-                let key = |port: u16| Key::default().bytes(&port.to_be_bytes()).bytes(&port.to_be_bytes());
-                range(self.by_family[0], key(first), key(last))
-            })),
+            Condition::AddressRanges(ranges) => Box::new(
+                ranges
+                    .iter()
+                    .map(move |&(first, last)| Element::range(self.set_for(first), octets(first), octets(last))),
+            ),
+            Condition::PortRanges(_, ranges) => {
+                Box::new(ranges.iter().map(move |range| port_range(self.by_family[0], *range)))
+            }
         }
     }
 
     /// Appends the set look-up that tests `condition` to a rule for packets of `family`.
     pub(super) fn look_up(self, rule: Rule, condition: &Condition, direction: Direction, family: Family) -> Rule {
         let set = self.by_family[family as usize];
-        let peer = if direction == Direction::Ingress { Selector::saddr(family) } else { Selector::daddr(family) };
-        match condition {
-            Condition::Peers(_) => rule.lookup(&[peer], set),
-            Condition::NamedPort(protocol, _) => {
-                rule.l4proto(protocol.number()).lookup(&[Selector::daddr(family), Selector::DPORT], set)
-            }
-            Condition::AddressRanges(_) => rule.lookup(&[peer; 2], set),
-            Condition::PortRanges(protocol, _) => rule.l4proto(protocol.number()).lookup(&[Selector::DPORT; 2], set),
+        if let Condition::PortRanges(protocol, _) = condition {
+            return rule.l4proto(protocol.number()).lookup(&[Selector::DPORT], set);
         }
+        if let Some(protocol) = condition.named_port_protocol() {
+            return rule.l4proto(protocol.number()).lookup(&[Selector::daddr(family), Selector::DPORT], set);
+        }
+        let peer = if direction == Direction::Ingress { Selector::saddr(family) } else { Selector::daddr(family) };
+        rule.lookup(&[peer], set)
     }
 }
 
-/// Returns the conditions of all allow rules in `ruleset`, without duplicates.
+/// Returns the element of `set` for an inclusive range of ports.
+pub(super) fn port_range(set: &'static Set, (first, last): (u16, u16)) -> Element {
+    Element::range(set, first.to_be_bytes().into(), last.to_be_bytes().into())
+}
+
+/// Returns the conditions of all allow rules and indexes in `ruleset`, without duplicates.
 pub(super) fn conditions(ruleset: &Ruleset) -> BTreeSet<&Condition> {
-    ruleset.filters.keys().flat_map(|filter| &filter.permits).flat_map(|permit| &permit.conditions).collect()
+    let mut conditions = BTreeSet::new();
+    for filter in ruleset.filters.keys() {
+        conditions.extend(filter.permits.iter().flat_map(|permit| &permit.conditions));
+        conditions.extend(filter.index.iter().flat_map(|index| &index.conditions));
+    }
+    conditions
 }
 
 /// Returns the definition of the set `name` as a `'static` reference. The first call for a name creates the definition
 /// with `define` and leaks it; later calls return the same definition.
 ///
-/// The leaked memory does not grow without limit, because new sets reuse the names of deleted sets, like `peers4_7`.
-fn intern(name: String, define: impl FnOnce(&'static str) -> Set) -> &'static Set {
+/// The leaked memory does not grow without limit, because new sets reuse the names of deleted sets, like `peers4-7`.
+pub(super) fn intern(name: String, define: impl FnOnce(&'static str) -> Set) -> &'static Set {
     static SETS: Mutex<BTreeMap<String, &'static Set>> = Mutex::new(BTreeMap::new());
     let mut sets = SETS.lock().unwrap_or_else(PoisonError::into_inner);
     sets.entry(name).or_insert_with_key(|name| Box::leak(Box::new(define(name.clone().leak()))))

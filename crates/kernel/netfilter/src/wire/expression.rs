@@ -37,6 +37,8 @@ pub(crate) const TRANSPORT_HEADER: u32 = 2;
 pub(crate) enum Operator {
     Equal = NFT_CMP_EQ,
     NotEqual = NFT_CMP_NEQ,
+    Less = NFT_CMP_LT,
+    Greater = NFT_CMP_GT,
 }
 
 /// A value of a packet or its connection that a rule can load.

@@ -245,6 +245,10 @@ pub(super) fn elements(set: &'static Set, message: &Message<'_>) -> Vec<Element>
 }
 
 fn element(set: &'static Set, attributes: Attributes<'_>) -> Option<Element> {
+    // Skip the end of a range. Its key may be the same as that of the next range's start.
+    if attributes.find(NFTA_SET_ELEM_FLAGS).map_or(0, be32) & NFT_SET_ELEM_INTERVAL_END != 0 {
+        return None;
+    }
     let value = |kind| data_value(attributes, kind).map(<[u8]>::to_vec);
     let user_data = attributes.find(NFTA_SET_ELEM_USERDATA).unwrap_or_default();
     Some(Element {

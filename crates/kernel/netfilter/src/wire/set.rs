@@ -128,7 +128,8 @@ pub(crate) struct Set {
     pub(crate) name: &'static str,
     pub(crate) key: &'static [DataType],
     pub(crate) value: Value,
-    /// Whether an element can be a range of keys. If the key has several parts, this needs Linux 5.6.
+    /// Whether an element can be a range of keys. If the key has several parts, this needs Linux 5.6, and the time of a
+    /// look-up grows with the number of elements. With one part, a look-up is a binary search.
     pub(crate) intervals: bool,
     /// The id of an anonymous set within its transaction, or 0 for a named set. An anonymous set belongs to a single
     /// rule.
@@ -177,6 +178,11 @@ impl Set {
         if let Value::Data(parts) = self.value { show(parts, data) } else { String::new() }
     }
 
+    /// Whether the elements are ranges whose key has several parts.
+    const fn has_concatenated_ranges(&self) -> bool {
+        self.intervals && self.key.len() > 1
+    }
+
     /// Returns the set's flags and data types as the kernel stores them.
     pub(crate) fn stored_type(&self) -> SetType {
         // These constants are the kernel's `NFT_SET_*` flags, except `VERDICT`, which is the type `NFT_DATA_VERDICT`.
@@ -192,13 +198,15 @@ impl Set {
             Value::Timeout(_) => TIMEOUT_DYNAMIC,
         };
         let anonymous_flags = if self.anonymous_id == 0 { 0 } else { ANONYMOUS_CONSTANT };
+        let interval_flag = if self.intervals { INTERVAL } else { 0 };
+        let concatenation_flag = if self.has_concatenated_ranges() { CONCATENATION } else { 0 };
         // nft(8) reads the key's byte order from the set's user data. Without that information, it would list interface
         // names and numbers with their bytes reversed. `KEY_BYTE_ORDER` is the type of this user data entry, and the
         // entry's value is 1 for host byte order.
         const KEY_BYTE_ORDER: u8 = 0;
         let is_host_order = matches!(self.key, [DataType::Ifname | DataType::Integer]);
         SetType {
-            flags: anonymous_flags | kind | if self.intervals { INTERVAL | CONCATENATION } else { 0 },
+            flags: anonymous_flags | kind | interval_flag | concatenation_flag,
             key: type_of(self.key),
             value: match self.value {
                 Value::None | Value::Timeout(_) => 0,
@@ -224,7 +232,7 @@ impl Set {
             batch.attribute(NFTA_SET_TIMEOUT, &(seconds * 1000).to_be_bytes());
             batch.nest(NFTA_SET_DESC, |description| description.be32(NFTA_SET_DESC_SIZE, MAX_DYNAMIC_ELEMENTS));
         }
-        if self.intervals {
+        if self.has_concatenated_ranges() {
             // The kernel matches each part of a concatenated key against a separate range, so it must know the length
             // of each part.
             batch.nest(NFTA_SET_DESC, |description| {

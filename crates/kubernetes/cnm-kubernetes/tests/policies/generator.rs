@@ -24,12 +24,19 @@ const SUBNETS: [[&str; 2]; 8] = [
 
 pub(crate) struct Generator {
     pub(crate) random: Random,
+    /// How many narrow rules each policy gets in each direction, in addition to its other rules.
+    narrow_rules: usize,
 }
 
 impl Generator {
     pub(crate) fn new(seed: u64) -> Self {
         // Small seeds would all begin with similar numbers.
-        Self { random: Random((seed + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15)) }
+        Self { random: Random((seed + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15)), narrow_rules: 0 }
+    }
+
+    /// Returns a generator whose policies have so many rules that each filter gets an index.
+    pub(crate) fn with_many_rules(seed: u64) -> Self {
+        Self { narrow_rules: 9, ..Self::new(seed) }
     }
 
     pub(crate) fn namespace(&mut self, name: &str) -> Value {
@@ -61,6 +68,13 @@ impl Generator {
         let mut spec = json!({"podSelector": self.selector()});
         self.add_list(&mut spec, "ingress", |this| this.rule("from"));
         self.add_list(&mut spec, "egress", |this| this.rule("to"));
+        for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
+            for _ in 0..self.narrow_rules {
+                let mut rules = spec[direction].as_array().cloned().unwrap_or_default();
+                rules.push(json!({peers: [self.peer()], "ports": [self.port()]}));
+                spec[direction] = rules.into();
+            }
+        }
         let types = self.random.choose::<&[&str]>(&[&[], &["Ingress"], &["Egress"], &["Ingress", "Egress"]]);
         if !types.is_empty() {
             spec["policyTypes"] = json!(types);

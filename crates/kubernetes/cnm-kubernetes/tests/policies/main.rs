@@ -7,6 +7,7 @@ mod cluster;
 mod daemon;
 mod gaps;
 mod generator;
+mod index;
 mod packets;
 mod pods;
 mod probes;

@@ -2,6 +2,8 @@
 //!
 //! `CNM_SEED` is the first seed, and `CNM_SEED_COUNT` the number of seeds.
 
+use std::ops::Range;
+
 use cnm_kubernetes::policy::Enforcer;
 use cnm_tests::{Namespace, Random};
 use pod_routes::Mode;
@@ -16,16 +18,31 @@ const STEPS: usize = 6;
 
 #[test]
 fn random_policies_allow_what_the_specification_allows() {
-    let variable = |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first = variable("CNM_SEED", 1);
-    for seed in first..first + variable("CNM_SEED_COUNT", 3) {
+    for seed in seeds() {
         run_seed(seed, [Mode::Direct, Mode::Vxlan][seed as usize % 2]);
     }
 }
 
+#[test]
+fn random_policies_allow_the_same_through_an_index() {
+    for seed in seeds() {
+        eprintln!("CNM_SEED={seed}");
+        run(Generator::with_many_rules(seed), Mode::Direct);
+    }
+}
+
+fn seeds() -> Range<u64> {
+    let variable = |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let first = variable("CNM_SEED", 1);
+    first..first + variable("CNM_SEED_COUNT", 3)
+}
+
 pub(crate) fn run_seed(seed: u64, mode: Mode) {
     eprintln!("CNM_SEED={seed}");
-    let mut generator = Generator::new(seed);
+    run(Generator::new(seed), mode);
+}
+
+fn run(mut generator: Generator, mode: Mode) {
     let mut cluster = Cluster::new(mode);
     for name in NAMESPACES {
         cluster.apply(&generator.namespace(name));

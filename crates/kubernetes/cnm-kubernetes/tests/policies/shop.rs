@@ -70,6 +70,19 @@ pub(crate) fn egress_policy(app: &str, peers: Value) -> Value {
     policy(app, "Egress", json!({"to": peers}))
 }
 
+/// Adds so many rules to a policy that its pods' filter gets an index. The new rules allow no pod.
+pub(crate) fn with_index(mut policy: Value) -> Value {
+    for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
+        if let Some(rules) = policy["spec"].get_mut(direction).and_then(Value::as_array_mut) {
+            for number in 0..9 {
+                let ports = json!([{"port": PORT, "endPort": PORT + number}]);
+                rules.push(json!({peers: [peer(&format!("absent{number}"))], "ports": ports}));
+            }
+        }
+    }
+    policy
+}
+
 fn policy(app: &str, policy_type: &str, mut rule: Value) -> Value {
     let direction = policy_type.to_lowercase();
     rule["ports"] = json!([{"port": PORT}, {"port": PORT, "protocol": "UDP"}]);

@@ -8,7 +8,7 @@ use pod_routes::Mode;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Machine};
-use crate::shop::{PORT, Shop, assert_arrives, bind, egress_policy, ingress_policy, peer, pod, send};
+use crate::shop::{PORT, Shop, assert_arrives, bind, egress_policy, ingress_policy, peer, pod, send, with_index};
 
 /// Returns the names of the table's chains or sets.
 fn names(machine: &Machine, kind: &str) -> Vec<String> {
@@ -40,18 +40,28 @@ fn the_table_exists_only_while_a_policy_exists() {
 
 #[test]
 fn updates_and_restarts_never_open_or_cut_anything() {
+    assert_updates_never_open_or_cut_anything(|_, policy| policy);
+}
+
+#[test]
+fn updates_of_an_index_never_open_or_cut_anything() {
+    assert_updates_never_open_or_cut_anything(|step, policy| if step % 4 == 1 { policy } else { with_index(policy) });
+}
+
+/// `adjust` gets the number of each step and its policy. It must leave the policy of the last step, 209, as it is.
+fn assert_updates_never_open_or_cut_anything(adjust: fn(usize, Value) -> Value) {
     let mut shop = Shop::new(0);
     let sockets =
         [0, 1].map(|family| [&shop.server, &shop.client, &shop.stranger].map(|pod| bind(pod, pod.addresses[family])));
     let variants = [client_blocks(&shop), json!([peer("nobody"), peer("client")]), json!([peer("client")])];
-    let count_objects = |machine: &Machine| ["chain", "set"].map(|kind| names(machine, kind).len());
+    let count_objects = |machine: &Machine| ["chain", "set", "map"].map(|kind| names(machine, kind).len());
     let before = count_objects(&shop.cluster.nodes[0]);
 
     let cluster = &mut shop.cluster;
     thread::scope(|scope| {
         let updates = scope.spawn(|| {
             for (step, peers) in variants.iter().cycle().take(210).enumerate() {
-                cluster.apply(&ingress_policy("server", peers.clone()));
+                cluster.apply(&adjust(step, ingress_policy("server", peers.clone())));
                 if step % 5 == 0 {
                     cluster.restart_daemon(0);
                 }
@@ -100,17 +110,45 @@ fn an_inspection_undoes_the_changes_of_other_programs() {
     }
 }
 
+#[test]
+fn an_inspection_restores_an_index() {
+    let mut shop = Shop::new(1);
+    shop.cluster.apply(&with_index(ingress_policy("server", json!([peer("client")]))));
+    let machine = &shop.cluster.nodes[0];
+    for script in [
+        "flush chain TABLE INDEX",
+        "flush map TABLE PORTS",
+        "flush map TABLE PORTS; add element TABLE PORTS { 255 : return }",
+        "flush chain TABLE PEERS",
+        "flush table TABLE",
+    ] {
+        eprintln!("{script}");
+        let find = |kind, prefix| names(machine, kind).into_iter().find(|name| name.starts_with(prefix)).unwrap();
+        let old_index = find("chain", "index");
+        let script = script
+            .replace("TABLE", "inet cnm-policy")
+            .replace("INDEX", &old_index)
+            .replace("PORTS", &find("map", "udp_ports"))
+            .replace("PEERS", &find("chain", "port_peers"));
+        let _ = machine.host.start("nft", &[&script]).finish().expect_success();
+        machine.with_enforcer(Enforcer::inspect);
+        assert_ne!(find("chain", "index"), old_index);
+        shop.assert_access([true, false]);
+    }
+}
+
 /// Returns a shop whose node 0 has each kind of set.
 fn shop_with_all_kinds_of_sets() -> Shop {
     let mut shop = Shop::new(0);
-    shop.cluster.apply(&ingress_policy("server", client_blocks(&shop)));
+    shop.cluster.apply(&with_index(ingress_policy("server", client_blocks(&shop))));
     shop.server.object["spec"]["containers"] = json!([{"ports": [{"name": "web", "containerPort": PORT}]}]);
     shop.cluster.apply(&shop.server.object);
 
     let mut policy = egress_policy("client", json!([peer("server"), {"ipBlock": {"cidr": "::/0"}}]));
     policy["metadata"]["name"] = "n".repeat(253).into();
     policy["spec"]["egress"][0]["ports"] = json!([{"port": "web"}, {"protocol": "UDP"}]);
-    shop.cluster.apply(&policy);
+    shop.cluster.apply(&with_index(policy));
+    shop.cluster.apply(&with_index(egress_policy("server", json!([]))));
     shop
 }
 
@@ -137,4 +175,48 @@ fn a_saved_ruleset_can_be_loaded_and_taken_over() {
     shop.assert_access([true, false]);
     shop.cluster.apply(&ingress_policy("server", json!([peer("stranger")])));
     shop.assert_access([false, true]);
+}
+
+#[test]
+fn the_table_can_be_taken_over_by_release_0_4_0() {
+    let shop = shop_with_all_kinds_of_sets();
+    let machine = &shop.cluster.nodes[0];
+    // That release switches the pods to its own chains. Then it deletes the names that end like `_7`, in this order.
+    let mut script = "flush map inet cnm-policy ingress_filters; flush map inet cnm-policy egress_filters".to_owned();
+    for kind in ["chain", "set", "map"] {
+        let is_numbered = |name: &String| name.rsplit_once('_').is_some_and(|(_, end)| end.parse::<u32>().is_ok());
+        for name in names(machine, kind).into_iter().filter(is_numbered) {
+            script += &format!("; delete {kind} inet cnm-policy {name}");
+        }
+    }
+    let _ = machine.host.start("nft", &[&script]).finish().expect_success();
+}
+
+/// Needs `scripts/debian-nft`.
+mod deb {
+    use std::path::{Path, PathBuf};
+
+    use super::*;
+
+    #[test]
+    fn every_version_of_nft_loads_its_own_listing_of_the_policies() {
+        let default_target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target");
+        let target = std::env::var_os("CARGO_TARGET_DIR").map_or(default_target, PathBuf::from);
+        for release in ["bullseye", "bookworm", "trixie", "sid"] {
+            let root = target.join("nft").join(release);
+            assert!(root.exists(), "nft of Debian {release} is missing; run: scripts/debian-nft");
+            let shop = shop_with_all_kinds_of_sets();
+            let host = &shop.cluster.nodes[0].host;
+            let nft = format!("chroot {} /usr/sbin/nft", root.display());
+            let list = || host.run(&format!("{nft} --stateless list table inet cnm-policy"));
+
+            let listing = list();
+            host.run(&format!("mount -t tmpfs none {}/tmp", root.display()));
+            host.write_file(&format!("{}/tmp/saved.nft", root.display()), format!("{listing}\n"));
+            host.run("nft delete table inet cnm-policy");
+            host.run(&format!("{nft} -f /tmp/saved.nft"));
+            assert_eq!(list(), listing, "{release}");
+            shop.assert_access([true, false]);
+        }
+    }
 }

@@ -15,8 +15,8 @@ use crate::specification::{Connection, Party};
 
 #[test]
 fn an_update_equals_a_new_translation_and_reports_each_change() {
-    for seed in 0..20 {
-        let mut generator = Generator::new(seed);
+    for seed in 0..30 {
+        let mut generator = if seed < 20 { Generator::new(seed) } else { Generator::with_many_rules(seed) };
         let mut cluster = Cluster::new("node0");
         let mut sandboxes = BTreeMap::new();
         let mut translator = Translator::default();
@@ -31,7 +31,8 @@ fn an_update_equals_a_new_translation_and_reports_each_change() {
 
             assert_eq!(changes.have_filters_changed, previous.filters != ruleset.filters);
             let permits = previous.filters.keys().flat_map(|filter| &filter.permits);
-            let used = Vec::from_iter(permits.flat_map(|permit| &permit.conditions));
+            let mut used = Vec::from_iter(permits.flat_map(|permit| &permit.conditions));
+            used.extend(previous.filters.keys().flat_map(|filter| &filter.index).flat_map(|index| &index.conditions));
             assert!(previous.members.keys().all(|condition| used.contains(&condition)), "a group has no set");
             for (condition, member) in &changes.removed {
                 assert!(previous.members.get_mut(condition).unwrap().remove(member));

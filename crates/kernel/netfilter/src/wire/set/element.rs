@@ -13,7 +13,8 @@ use crate::wire::object::{Verdict, WRITER_MARK, comment_data, user_data};
 pub(crate) struct Element {
     pub(crate) set: &'static Set,
     pub(crate) key: Vec<u8>,
-    /// If the element is a range, its last key. `key` is then the first key.
+    /// If the element is a range, its last key. `key` is then the first key. If the key has only one part, an element
+    /// that was read from the kernel lacks this value.
     pub(crate) end: Option<Vec<u8>>,
     /// The value of the element in a verdict map. `None` in other sets and maps.
     pub(crate) verdict: Option<Verdict>,
@@ -49,6 +50,11 @@ impl Element {
         }
     }
 
+    /// Returns an element of `set` for the keys from `first` to `last`, inclusive. The keys are not padded.
+    pub(crate) fn range(set: &'static Set, first: Vec<u8>, last: Vec<u8>) -> Self {
+        Self { key: first, end: Some(last), ..Self::new(set, Key::default()) }
+    }
+
     /// Returns the chain to which the element jumps.
     pub(crate) fn target(&self) -> Option<&str> {
         self.verdict.as_ref().and_then(Verdict::chain)
@@ -81,7 +87,9 @@ impl Element {
         batch.nest(NFTA_SET_ELEM_LIST_ELEMENTS, |list| {
             list.nest(NFTA_LIST_ELEM, |element| {
                 element.nest(NFTA_SET_ELEM_KEY, |key| key.attribute(NFTA_DATA_VALUE, &self.key));
-                if let Some(end) = &self.end {
+                if let Some(end) = &self.end
+                    && self.set.has_concatenated_ranges()
+                {
                     element.nest(NFTA_SET_ELEM_KEY_END, |key| key.attribute(NFTA_DATA_VALUE, end));
                 }
                 if part == ElementPart::Whole {
@@ -100,8 +108,28 @@ impl Element {
                     }
                 }
             });
+
+            // If the key has only one part, the kernel stores the end of a range as a second element, whose key is the
+            // first one after the range. A range that includes the highest key has no such element.
+            if !self.set.has_concatenated_ranges()
+                && let Some(next) = self.end.as_deref().and_then(next_key)
+            {
+                list.nest(NFTA_LIST_ELEM, |element| {
+                    element.nest(NFTA_SET_ELEM_KEY, |key| key.attribute(NFTA_DATA_VALUE, &next));
+                    element.be32(NFTA_SET_ELEM_FLAGS, NFT_SET_ELEM_INTERVAL_END);
+                });
+            }
         });
     }
+}
+
+/// Adds 1 to a big-endian key. Returns `None` for the highest key.
+fn next_key(key: &[u8]) -> Option<Vec<u8>> {
+    let position = key.iter().rposition(|byte| *byte != u8::MAX)?;
+    let mut next = key.to_vec();
+    next[position] += 1;
+    next[position + 1..].fill(0);
+    Some(next)
 }
 
 impl fmt::Display for Element {
