@@ -1,8 +1,8 @@
 //! Builds the [`Index`] of each filter that has many permits.
 //!
 //! An index leads from the destination port to the peers that are allowed there. Many groups of peers are joined into a
-//! *union*, which the kernel checks by one look-up. But a union is a copy of its groups' addresses, so two measures keep
-//! the copies few:
+//! *union*, which the kernel checks by one look-up. But a union is a copy of its groups' addresses, so two measures
+//! keep the copies few:
 //!
 //! - A permit is filed under the aligned port ranges that make up its ports, and not under each port. A port is in 17
 //!   aligned ranges, however many ranges of the policies overlap there.

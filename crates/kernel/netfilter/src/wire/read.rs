@@ -245,7 +245,7 @@ pub(super) fn elements(set: &'static Set, message: &Message<'_>) -> Vec<Element>
 }
 
 fn element(set: &'static Set, attributes: Attributes<'_>) -> Option<Element> {
-    // Skip the end of a range. Its key may be the same as that of the next range's start.
+    // Skip the end of a range. The next range may start with the same key.
     if attributes.find(NFTA_SET_ELEM_FLAGS).map_or(0, be32) & NFT_SET_ELEM_INTERVAL_END != 0 {
         return None;
     }

@@ -41,7 +41,7 @@ fn port(number: u16) -> Value {
     json!({"port": 1000 + 2 * number})
 }
 
-/// Returns a range of ports that overlaps with those of all other policies.
+/// Returns a range of ports that overlaps with the ranges of all other policies.
 fn range(number: u16) -> Value {
     json!({"port": 1000 + number, "endPort": 2000 + number})
 }
