@@ -1,6 +1,5 @@
 //! Tests of single plugins on one host, with a module for each plugin.
 
-mod backends;
 mod bandwidth;
 mod bridge;
 mod dhcp;

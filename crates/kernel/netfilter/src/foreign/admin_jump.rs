@@ -50,7 +50,7 @@ pub(crate) fn restore(nft: &mut Nft, forwarding: &Forwarding) -> Result<(), Kern
             Iptables::new(program, None).change(&[FILTER], &mut plan)?;
             continue;
         }
-        // `Iptables::change` would write the comment as an extension of iptables, which a table on standby must not have.
+        // `Iptables::change` would write the comment as an iptables extension, which a standby table must not have.
         let family = program.family;
         nft.transact(|nft| {
             let generation = nft.generation()?;

@@ -33,7 +33,7 @@ use std::collections::HashSet;
 use model::{AttachmentId, Family, KernelError, Publication, RuleOwner, attachment_of_iptables_comment};
 
 use self::chains::{HOSTPORT_DNAT, OLD_SNAT, RAW, dnat_chain, old_snat_chain, parse_redirection};
-use self::container_chain::ContainerChain;
+use self::container_chain::{ContainerChain, PortRules};
 use self::existing::ExistingPorts;
 use self::planner::Planner;
 use crate::iptables::change::Change;
@@ -54,14 +54,14 @@ fn plan_deletion(
 ) -> Result<Vec<Change>, KernelError> {
     let name = dnat_chain(attachment);
     let mut chain = ContainerChain::read(tables, &name)?;
-    let deleted_before = deleted.len();
-    let selected_ports = chain.ports.extract_if(.., |port| selected.contains(port.redirection.target.ip().into()));
-    deleted.extend(selected_ports.map(|port| port.redirection));
+    let is_selected = |port: &mut PortRules| selected.contains(port.redirection.target.ip().into());
+    let selected_ports = Vec::from_iter(chain.ports.extract_if(.., is_selected));
+    deleted.extend(selected_ports.iter().map(|port| port.redirection.clone()));
 
     if chain.ports.is_empty() {
         return plan_chain_deletion(tables, attachment);
     }
-    if deleted.len() == deleted_before {
+    if selected_ports.is_empty() {
         return Ok(Vec::new());
     }
 
@@ -70,7 +70,8 @@ fn plan_deletion(
     let mut changes = vec![Change::Flush(NAT, name.clone())];
     changes.extend(tables.create(chain.required_rules(&name))?);
     for jump in tables.jumps(NAT, HOSTPORT_DNAT, &name)? {
-        if jump.chain == HOSTPORT_DNAT && !chain.ports.iter().any(|port| port.is_matched_by(&jump.rule)) {
+        let is_matched = |port: &PortRules| port.is_matched_by(&jump.rule);
+        if jump.chain == HOSTPORT_DNAT && selected_ports.iter().any(is_matched) && !chain.ports.iter().any(is_matched) {
             changes.push(Change::Delete(NAT, jump));
         }
     }

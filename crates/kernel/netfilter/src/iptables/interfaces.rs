@@ -62,7 +62,7 @@ impl<'a> Interfaces<'a> {
         Ok(self.listed.as_deref().unwrap_or_default())
     }
 
-    /// For ADD and DEL: selects all addresses of `attachment`'s container except those of its other interfaces.
+    /// For ADD and DEL: selects all addresses that no other interface of `attachment`'s container has.
     pub(crate) fn select_own(&mut self, attachment: &AttachmentId) -> Result<Selection, KernelError> {
         let is_other_interface =
             |id: &AttachmentId| id.container == attachment.container && id.ifname != attachment.ifname;

@@ -1,5 +1,6 @@
 //! Features that the reference plugin does not have.
 
+mod backends;
 mod bad_input;
 mod collect;
 mod crash;

@@ -19,7 +19,7 @@ struct ChainJumps<'a> {
     owner_comment: &'a str,
     /// Whether at least one rule that jumps to the chain matches packets only by their protocol and destination port.
     has_unconditional: bool,
-    /// Whether a jump without `-i` precedes those of the attachment that is being published.
+    /// Whether a jump without `-i` precedes the jumps of the attachment that is being published.
     is_earlier: bool,
 }
 

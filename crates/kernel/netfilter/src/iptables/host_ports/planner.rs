@@ -274,10 +274,14 @@ impl<'a> Planner<'a> {
         let rank = if was_first_network { Rank::First } else { Rank::New };
         for old in old_jumps {
             let is_own = jumps.iter().any(|jump| has_same_ports(&jump.rule, &old.rule));
-            let is_kept = if keeps_jumps {
-                chain.ports.iter().any(|port| port.is_matched_by(&old.rule))
+            let matches_other_interface = other_ports.iter().any(|port| port.is_matched_by(&old.rule));
+            let is_kept = if is_own {
+                keeps_jumps
+            } else if chain.ports.iter().any(|port| port.is_matched_by(&old.rule)) {
+                keeps_jumps || matches_other_interface
             } else {
-                !is_own && other_ports.iter().any(|port| port.is_matched_by(&old.rule))
+                // The jump may be for a port that another interface publishes only in the other address family.
+                !other_ports.is_empty()
             };
             if !is_kept {
                 changes.push(Change::Delete(NAT, old));

@@ -45,7 +45,7 @@ pub(crate) fn install(
 
     let chain = chain_name(&attachment.tag());
     let mut script = format!("add chain inet cnm {chain}\nflush chain inet cnm {chain}\n");
-    // Insert the jumps in place of those of an earlier ADD, so that the attachment keeps its precedence over other
+    // Insert the jumps in place of an earlier ADD's jumps, so that the attachment keeps its precedence over other
     // containers. They must also precede the look-up of the ingress ports, which matches all clients.
     let rules = nft.rules(INET, CONDITIONAL_CHAIN)?;
     let next_rule = rules.iter().find(|rule| is_jump_of(rule, &attachment.tag()) || is_ingress_lookup(rule));

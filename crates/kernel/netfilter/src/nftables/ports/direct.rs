@@ -24,7 +24,7 @@ use crate::nftables::features::gateway_mode;
 use crate::nftables::port_maps::maps;
 use crate::nftables::ports::conditions;
 use crate::nftables::ports::entry::add_port;
-use crate::nftables::ports::registry::{look_up_elements, plan_replacement};
+use crate::nftables::ports::registry::{find_existing, look_up_elements, plan_steps};
 use crate::redirection::Redirection;
 use crate::wire::{DataType, Element, Key, MAX_STEPS, Nft, Reply, Request, Rule, Step, Verdict};
 
@@ -103,7 +103,7 @@ impl<'a> DirectPorts<'a> {
         self.publications.iter().copied().filter(is_conditional).collect()
     }
 
-    /// Creates the attachment's exceptions, in place of those of an earlier ADD. Call it before the ports are
+    /// Creates the attachment's exceptions, and deletes its outdated ones. Call it before the ports are
     /// published, so that a port is never open to more clients than it should be.
     pub(crate) fn install(&self, nft: &mut Nft, replies: &[Reply]) -> Result<(), KernelError> {
         let tag = self.attachment.tag();
@@ -123,7 +123,8 @@ impl<'a> DirectPorts<'a> {
             steps.push(Step::AddRule(INET, self.chain.clone(), Rule::default().verdict(Verdict::Drop)));
         }
         let earlier = if has_chain { list_elements_of(nft, &tag)? } else { Vec::new() };
-        steps.extend(plan_replacement(nft, earlier, required, true)?);
+        let existing = find_existing(nft, earlier, &required)?;
+        steps.extend(plan_steps(existing, required));
         steps.chunks(MAX_STEPS).try_for_each(|chunk| nft.commit(chunk))?;
         if conditional.is_empty() {
             return Ok(());

@@ -155,15 +155,23 @@ pub(super) fn plan_replacement(
     after: Vec<Element>,
     is_uncertain: bool,
 ) -> Result<Vec<Step>, KernelError> {
-    let mut existing: HashMap<_, Element> = before.into_iter().map(|element| (identity(&element), element)).collect();
-    if is_uncertain {
-        for new in &after {
-            existing.entry(identity(new)).or_insert_with(|| new.clone());
-        }
-        let replies = look_up_elements(nft, existing.values())?.into_iter().flatten();
-        existing = replies.map(|element| (identity(&element), element)).collect();
-    }
+    let existing = if is_uncertain { find_existing(nft, before, &after)? } else { before };
+    Ok(plan_steps(existing, after))
+}
 
+/// Returns the kernel's elements for the keys in `before` and `after`.
+pub(super) fn find_existing(
+    nft: &mut Nft,
+    before: Vec<Element>,
+    after: &[Element],
+) -> Result<Vec<Element>, KernelError> {
+    let keys: HashMap<_, &Element> = before.iter().chain(after).map(|element| (identity(element), element)).collect();
+    Ok(look_up_elements(nft, keys.into_values())?.into_iter().flatten().collect())
+}
+
+/// Returns the steps that replace the `existing` elements with the elements in `after`.
+pub(super) fn plan_steps(existing: Vec<Element>, after: Vec<Element>) -> Vec<Step> {
+    let mut existing: HashMap<_, Element> = existing.into_iter().map(|element| (identity(&element), element)).collect();
     let mut steps = Vec::with_capacity(existing.len() + after.len());
     for new in after {
         match existing.remove(&identity(&new)) {
@@ -175,5 +183,5 @@ pub(super) fn plan_replacement(
         }
     }
     steps.extend(existing.into_values().map(Step::DeleteElement));
-    Ok(steps)
+    steps
 }

@@ -9,7 +9,7 @@ use super::{IPTABLES, NFTABLES, SITUATIONS, Setup, situations};
 #[test]
 fn containers_of_0_4_0_pass_check_and_are_deleted_cleanly() {
     for backends in [NFTABLES, IPTABLES] {
-        // 0.4.0 cannot connect two interfaces with iptables: the ports of the second replace those of the first.
+        // 0.4.0 cannot connect two interfaces with iptables: the ports of the second replace the first one's.
         let two_interfaces: fn(&mut Site) = situations::two_interfaces;
         let is_possible =
             |situation| backends.portmap == "nftables" || !std::ptr::fn_addr_eq(situation, two_interfaces);
@@ -39,6 +39,8 @@ fn release_0_4_0_deletes_the_containers_cleanly() {
             [situations::two_networks, situations::two_interfaces, situations::conditions, situations::ingress_policies]
         {
             let mut site = Site::new(Setup::uniform(backends));
+            // If `FORWARD` drops nothing, cnm marks responses with rules that 0.4.0 does not know.
+            site.drop_forwarded_packets();
             situation(&mut site);
             site.disconnect_all(&Plugins::released("0.4.0"));
         }

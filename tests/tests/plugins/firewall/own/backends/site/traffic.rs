@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use cnm_tests::Namespace;
 
 use super::Site;
-use crate::backends::own::probes::{self, CLOSED, Probe, Protocol, Server};
+use crate::firewall::own::backends::probes::{self, CLOSED, Probe, Protocol, Server};
 
 impl Site {
     /// Returns a message for each connection whose result is not the one in `traffic`.

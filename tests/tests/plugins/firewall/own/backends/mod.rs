@@ -1,4 +1,5 @@
-//! Runs the tables in `situations` and `changes` with each choice of backends.
+//! The firewall's behaviour, written once in `situations` and `changes`, and tested with real traffic for nftables,
+//! iptables and mixtures of them.
 //!
 //! To add a behaviour, write a function in one of these two modules, and list it at the end of this file.
 

@@ -32,7 +32,7 @@ pub(crate) struct Attachment {
     pub(super) network: &'static str,
     subnets: Vec<&'static str>,
     mappings: Vec<Value>,
-    /// Further keys. All plugins get them, and each ignores those of the others.
+    /// Further keys. All plugins get them, and each ignores the other plugins' keys.
     keys: Map<String, Value>,
     /// The client that portmap's conditions exclude.
     excluded_client: Option<&'static str>,
