@@ -129,7 +129,9 @@ pub(super) fn forward_chain_that_drops(site: &mut Site) {
     );
 }
 
+/// The host drops forwarded packets, so that the policies must hold against the complete accept rules.
 pub(super) fn ingress_policies(site: &mut Site) {
+    site.drop_forwarded_packets();
     site.filter_bridged_frames();
     let same_bridge = json!({ "ingressPolicy": "same-bridge" });
     let isolated = json!({ "ingressPolicy": "isolated" });
