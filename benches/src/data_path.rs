@@ -97,7 +97,7 @@ fn compare_usual_hosts(ours: &path::Path, reference: &path::Path, netavark: &str
     Ok(table)
 }
 
-/// Returns the median rates of each of `N` set-ups. `rates` has all set-ups of the first copy, then those of the next.
+/// Returns the median rates of each of `N` set-ups. `rates` has the set-ups of one copy after the other.
 fn medians_of_copies<const N: usize>(rates: &[Rates]) -> [Rates; N] {
     let median = |set_up: usize, kind: usize| {
         let mut of_copies = Vec::from_iter(rates.iter().skip(set_up).step_by(N).map(|rates| rates[kind]));

@@ -40,7 +40,9 @@ impl Ruleset {
     #[must_use]
     pub fn regular_chains(&self) -> Vec<String> {
         let always_exists = |key: &str| {
-            [" layout-", " masqueraded-", " vxlan-overlays", " admin"].iter().any(|name| key.contains(name))
+            let names =
+                [" layout-", " masqueraded-", " vxlan-overlays", " admin", " firewall-forward-", " mark-responses"];
+            names.iter().any(|name| key.contains(name))
         };
         let is_regular =
             |key: &str, value: &Value| key.contains(" chain ") && !always_exists(key) && value["hook"].is_null();

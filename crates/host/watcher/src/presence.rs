@@ -1,5 +1,5 @@
-//! Shows the plugins that the watcher runs, so that they can defer their accept rules in iptables. Adds these rules when
-//! the watcher is stopped.
+//! Shows the plugins that the watcher runs, so that they can defer their accept rules in iptables. Adds these rules
+//! when the watcher is stopped.
 
 use std::fs::File;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,7 +12,7 @@ use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 use system::{lock, log};
 
-/// The watcher's lock, which `system::lock::is_watcher_running` tests. `None` until [`Presence::announce`] has succeeded.
+/// The watcher's lock, which `system::lock::is_watcher_running` tests. `None` before [`Presence::announce`].
 #[derive(Clone, Default)]
 pub(super) struct Presence(Arc<Mutex<Option<File>>>);
 

@@ -73,7 +73,7 @@ fn without_the_watcher_standby_rules_let_only_the_containers_connections_pass() 
 }
 
 #[test]
-fn check_reports_standby_rules_that_cannot_work_and_add_corrects_them() {
+fn check_reports_standby_rules_that_cannot_work_and_a_repair_corrects_them() {
     let host = Host::new();
     let site = Site::new(&host);
     let intact = host.run("iptables -S");
@@ -83,7 +83,7 @@ fn check_reports_standby_rules_that_cannot_work_and_add_corrects_them() {
     for damage in ["nft flush chain inet cnm mark-responses", without_mark, without_return] {
         host.write_file("/run/damage", damage);
         host.assert_check_fails_after("sh /run/damage", &site.firewall, &site.container, &["CNM-"]);
-        host.add(&site.firewall, &site.container).succeeds();
+        host.call("REPAIR", &site.firewall, &site.container).run().succeeds_silently();
         host.check(&site.firewall, &site.container).succeeds_silently();
         assert_eq!(host.run("iptables -S"), intact, "{damage}");
     }

@@ -7,7 +7,7 @@ use system::lock::lock_host;
 
 use super::host::HostFirewall;
 use crate::foreign::forward_accept::{DEFAULT_ADMIN_CHAIN, FORWARD, SUBNETS_PER_TRANSACTION};
-use crate::foreign::iptables_accept;
+use crate::foreign::iptables_accept::{self, Depth};
 use crate::foreign::iptables_inbound::IptablesForward;
 use crate::foreign::iptables_standby::{MarkingRules, Need, TABLE_COMMENT, deferral_chain, has_only_subnet_chains};
 use crate::foreign::marker_chains::accepts_with_subnet_chain;
@@ -78,7 +78,7 @@ fn complete(nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
     for accepts in accepts.chunks(SUBNETS_PER_TRANSACTION) {
         nft.transact(|nft| {
             let view = nft.ask(&iptables_accept::requests(accepts))?;
-            let steps = iptables_accept::create(nft, accepts, &view.replies, DEFAULT_ADMIN_CHAIN)?;
+            let steps = iptables_accept::create(nft, accepts, &view.replies, DEFAULT_ADMIN_CHAIN, Depth::Rules)?;
             has_added_rules |= !steps.is_empty();
             Ok((Some(view.generation), steps))
         })?;

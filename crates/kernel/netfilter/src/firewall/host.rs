@@ -12,7 +12,7 @@ use nix::libc::EPROTONOSUPPORT;
 use crate::conntrack::IsOwnAddress;
 use crate::foreign::firewalld::ZoneMembers;
 use crate::foreign::forward_accept::{DEFAULT_ADMIN_CHAIN, ForwardAccept};
-use crate::foreign::iptables_accept::{self, SubnetState};
+use crate::foreign::iptables_accept::{self, Depth, SubnetState};
 use crate::foreign::marker_chains::has_other_accept_setting;
 use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
 use crate::foreign::settings::FirewallSettings;
@@ -225,10 +225,11 @@ impl HostFirewall {
 
         // Create cnm's own rules and the accept rules in iptables-nft in one transaction. `install_with` plans cnm's
         // own rules. For the accept rules, it sends `requests` to the kernel, and calls the closure with the replies.
+        let depth = if self.has_differences { Depth::Rules } else { Depth::UseCounts };
         let mut last_replies = Vec::new();
         let mut plan_iptables_accepts = |nft: &mut Nft, replies: &[Reply]| {
             last_replies = replies.to_vec();
-            iptables_accept::create(nft, &accepts, replies, admin_chain)
+            iptables_accept::create(nft, &accepts, replies, admin_chain, depth)
         };
         let nft = self.required_nft()?;
         let mut result = ruleset::install_with(nft, &required, &requests, &mut plan_iptables_accepts);

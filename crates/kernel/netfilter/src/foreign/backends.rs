@@ -24,7 +24,7 @@ use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::firewalld::{self, Member};
 use crate::foreign::forward_accept::{ForwardAccept, has_accept_rules};
-use crate::foreign::iptables_accept::{self, SubnetState};
+use crate::foreign::iptables_accept::{self, Depth, SubnetState};
 use crate::foreign::marker_chains::{
     ACCEPT_BESIDE_IPTABLES, accepts, has_other_accept_setting, marker_chains_of, owner_element, setting_requests,
 };
@@ -139,7 +139,7 @@ impl HostFirewall {
             marker_chains.retain(|chain| chain.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
             in_iptables = accepts(&marker_chains);
             let replies = nft.ask(&iptables_accept::requests(&in_iptables))?.replies;
-            steps.extend(iptables_accept::create(nft, &in_iptables, &replies, &forwarding.admin_chain)?);
+            steps.extend(iptables_accept::create(nft, &in_iptables, &replies, &forwarding.admin_chain, Depth::Rules)?);
             Ok((Some(generation), steps))
         })?;
         iptables_accept::create_in_legacy(nft, &in_iptables, &forwarding.admin_chain, SubnetState::Known)

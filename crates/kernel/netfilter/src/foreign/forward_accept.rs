@@ -104,6 +104,11 @@ impl ForwardAccept {
         Self::new(&address.to_string(), None, address, InboundConnections::Redirected)
     }
 
+    /// Returns the name of the subnet's marker chain.
+    pub(crate) fn marker_chain(&self) -> &str {
+        &self.comment[COMMENT_PREFIX.len()..]
+    }
+
     /// Returns the name of the iptables chain that accepts new connections to the subnet.
     pub(crate) fn inbound_chain(&self) -> String {
         self.chain.replacen("CNM-", "CNM-IN-", 1)

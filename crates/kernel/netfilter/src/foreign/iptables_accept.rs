@@ -39,11 +39,12 @@ fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&Fo
     Family::BOTH.map(of_family).into_iter().filter(|(_, family_accepts)| !family_accepts.is_empty())
 }
 
-/// Returns the netlink requests whose replies [`compare`] and [`create`] need. They look up these chains, in this order:
+/// Returns the netlink requests whose replies [`compare`] and [`create`] need. They look up, in this order:
 ///
 /// 1. The chains that store the option `acceptPublishedPorts`.
 /// 2. ufw's chains for IPv4 and IPv6, which show whether the host uses ufw.
-/// 3. For each address family: `FORWARD`, `CNI-ADMIN`, the [`deferral_chain`], and the chain of each container subnet.
+/// 3. For each address family: `FORWARD`, `CNI-ADMIN`, the [`deferral_chain`], and for each container subnet
+///    its marker chain and its chain in iptables.
 pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
     let mut requests = setting_requests(accepts);
     requests.push(Request::Chain(nft_table(Family::V4, FILTER), UFW_CHAIN));
@@ -53,9 +54,20 @@ pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
         requests.push(Request::Chain(table, FORWARD));
         requests.push(Request::Chain(table, DEFAULT_ADMIN_CHAIN));
         requests.push(Request::Chain(INET, deferral_chain(family)));
-        requests.extend(family_accepts.into_iter().map(|accept| Request::Chain(table, &accept.chain)));
+        for accept in family_accepts {
+            requests.push(Request::Chain(INET, accept.marker_chain()));
+            requests.push(Request::Chain(table, &accept.chain));
+        }
     }
     requests
+}
+
+/// How closely the subnets' chains are examined.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Depth {
+    /// For ADD: an existing subnet's chain counts as complete if its use count is right, which saves listing its rules.
+    UseCounts,
+    Rules,
 }
 
 /// The state of the accept rules of one address family in `iptables-nft`.
@@ -79,6 +91,7 @@ fn examine(
     accepts: &[ForwardAccept],
     replies: &[Reply],
     admin_chain: &str,
+    depth: Depth,
 ) -> Result<Vec<FamilyState>, KernelError> {
     let mut replies = replies.iter();
     let accepts = with_settings_from_replies(nft, accepts, &mut replies)?;
@@ -91,8 +104,12 @@ fn examine(
         let forward_state = chains.next().flatten();
         let has_default_admin_chain = chains.next().flatten().is_some();
         let is_deferred = chains.next().flatten().is_some();
-        let subnet_states = chains.by_ref().take(family_accepts.len());
-        let use_counts = Vec::from_iter(subnet_states.map(|state| state.unwrap_or_default().use_count as usize));
+        let mut has_new_subnet = false;
+        let mut use_counts = Vec::new();
+        for _ in &family_accepts {
+            has_new_subnet |= chains.next().flatten().is_none();
+            use_counts.push(chains.next().flatten().unwrap_or_default().use_count as usize);
+        }
         if forward_state.is_none() && programs::check(family).is_err() {
             continue;
         }
@@ -108,7 +125,10 @@ fn examine(
         let mut findings = Findings::default();
         let needs_early_rules = family_accepts.iter().any(|accept| accept.precedes_host_rules);
         if need != Need::Deferred {
-            findings = find_differences(tables, &forward, &family_accepts, use_counts)?;
+            let trusts_counts = depth == Depth::UseCounts && !has_new_subnet;
+            let expected = if need == Need::Standby { Responses::ByMark } else { Responses::ByConntrack };
+            let trusted_count = trusts_counts.then_some(expected.use_count());
+            findings = find_differences(tables, &forward, &family_accepts, use_counts, trusted_count)?;
         } else if needs_early_rules && !is_deferred {
             findings.differences.push(format!("chain {} of {INET} is missing", deferral_chain(family)));
         }
@@ -143,7 +163,7 @@ pub(crate) fn compare(
     admin_chain: &str,
 ) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
-    for state in examine(nft, accepts, replies, admin_chain)? {
+    for state in examine(nft, accepts, replies, admin_chain, Depth::Rules)? {
         // `FORWARD` has appeared, but drops nothing yet. The watcher is about to add the deferred rules.
         if state.is_deferred && state.need == Need::Standby && is_watcher_running()? {
             continue;
@@ -166,7 +186,7 @@ pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result
                     .map(|accept| tables.count_uses(FILTER, &accept.chain))
                     .collect::<Result<_, _>>()?;
                 let forward = IptablesForward::read(tables, family)?;
-                let findings = find_differences(tables, &forward, &family_accepts, use_counts)?;
+                let findings = find_differences(tables, &forward, &family_accepts, use_counts, None)?;
                 differences
                     .extend(findings.differences.iter().map(|difference| format!("legacy iptables: {difference}")));
             }
@@ -187,12 +207,13 @@ struct Findings<'a> {
 
 /// Examines the accept rules in one iptables variant (nft or legacy) and address family.
 ///
-/// `use_counts` has one number for each subnet in `accepts`.
+/// `use_counts` has one number for each subnet in `accepts`. A subnet's chain with the `trusted_count` is not read.
 fn find_differences<'a>(
     tables: &mut Tables<'_>,
     forward: &IptablesForward,
     accepts: &[&'a ForwardAccept],
     use_counts: Vec<usize>,
+    trusted_count: Option<usize>,
 ) -> Result<Findings<'a>, KernelError> {
     let mut findings = Findings::default();
     let Findings { differences, on_standby } = &mut findings;
@@ -211,6 +232,9 @@ fn find_differences<'a>(
         differences.push(format!("the rule of chain {FORWARD} that leads to {CNI_FORWARD} is missing"));
     }
     for (accept, use_count) in accepts.iter().zip(use_counts).filter(|(accept, _)| accept.precedes_host_rules) {
+        if Some(use_count) == trusted_count {
+            continue;
+        }
         match SubnetChain::read(tables, accept, use_count)? {
             SubnetChain::Complete(Responses::ByConntrack) => {}
             SubnetChain::Complete(Responses::ByMark) => on_standby.push(accept),
@@ -230,9 +254,10 @@ pub(crate) fn create(
     accepts: &[ForwardAccept],
     replies: &[Reply],
     admin_chain: &str,
+    depth: Depth,
 ) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
-    for state in examine(nft, accepts, replies, admin_chain)? {
+    for state in examine(nft, accepts, replies, admin_chain, depth)? {
         // Standby rules work in a chain that filters, too, but not for responses that another program has marked.
         let outgrows_standby = state.need == Need::Full && state.has_standby_rules;
         if !state.differences.is_empty() || outgrows_standby {

@@ -61,8 +61,7 @@ impl IptablesForward {
 
     /// Describes a chain `FORWARD` that does not exist.
     pub(crate) fn absent(family: Family) -> Result<Self, KernelError> {
-        let default = ChainDefault::find(family, false, &[], &mut |_| Ok(Vec::new()))?;
-        Ok(Self { rules: Vec::new(), default, has_ufw: None })
+        Self::read(&mut Tables::parse(""), family)
     }
 
     /// Reads the rules of the chain `FORWARD`, and finds its catch-all drop rule, if any. `has_policy_drop` says

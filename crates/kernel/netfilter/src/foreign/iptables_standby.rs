@@ -40,8 +40,8 @@ pub(crate) enum Need {
 }
 
 impl Need {
-    /// Finds out which rules the host needs. `forward` is `None` if the chain `FORWARD` does not exist. `admin_chain` is
-    /// the network's `iptablesAdminChainName`.
+    /// Finds out which rules the host needs. `forward` is `None` if the chain `FORWARD` does not exist. `admin_chain`
+    /// is the network's `iptablesAdminChainName`.
     pub(crate) fn find(
         forward: Option<&IptablesForward>,
         admin_chain: &str,

@@ -33,6 +33,16 @@ pub(crate) enum Responses {
     ByMark,
 }
 
+impl Responses {
+    /// Returns the use count of a complete chain: its rules, and the jump to it.
+    pub(crate) const fn use_count(self) -> usize {
+        match self {
+            Self::ByConntrack => 3,
+            Self::ByMark => 4,
+        }
+    }
+}
+
 /// Returns the rules of a subnet's chain.
 fn rules(accept: &ForwardAccept, responses: Responses) -> Vec<Rule> {
     let subnet = Some(Condition { is_negated: false, value: accept.subnet });

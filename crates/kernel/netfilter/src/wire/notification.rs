@@ -30,7 +30,7 @@ pub(crate) enum Event {
     ElementsDeleted {
         set: String,
     },
-    /// Another chain than those of [`Event::FilterChanged`] was created, or its policy was changed.
+    /// A chain without the hook `forward` or `output` was created, or its policy was changed.
     ChainAdded(String),
     /// A chain on the hook `forward` or `output` was created, or its policy was changed.
     FilterChanged(ListedChain),

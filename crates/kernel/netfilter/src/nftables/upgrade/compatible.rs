@@ -85,8 +85,8 @@ fn plan_bases(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError> {
         }
     }
 
-    // Before layout 4, the forward filter had no sets of the masqueraded subnets. Take the subnets from the names of the
-    // masquerading chains, like `ipmasq-cni0-10.1.2.0/24`.
+    // Before layout 4, the forward filter had no sets of the masqueraded subnets. Take the subnets from the names of
+    // the masquerading chains, like `ipmasq-cni0-10.1.2.0/24`.
     if !existing.iter().any(|chain| chain.name == forward_filter::SYN_CHAIN) {
         let shared = existing.iter().filter_map(|chain| SharedChain::parse(&chain.name, &KINDS));
         let filtered =
