@@ -66,8 +66,14 @@ impl<'a> Interfaces<'a> {
     pub(crate) fn select_own(&mut self, attachment: &AttachmentId) -> Result<Selection, KernelError> {
         let is_other_interface =
             |id: &AttachmentId| id.container == attachment.container && id.ifname != attachment.ifname;
-        let others = self.list()?.iter().filter(|(id, _)| is_other_interface(id));
-        Ok(Selection::AllExcept(others.flat_map(|(_, addresses)| addresses.clone()).collect()))
+        let interfaces = self.list()?;
+        let others = Vec::from_iter(interfaces.iter().filter(|(id, _)| is_other_interface(id)));
+        // An alias has no room for the addresses if the names are very long. Any rule may then be the other's.
+        if others.iter().any(|(_, addresses)| addresses.is_empty()) {
+            let own = interfaces.iter().filter(|(id, _)| id == attachment);
+            return Ok(Selection::Only(own.flat_map(|(_, addresses)| addresses.clone()).collect()));
+        }
+        Ok(Selection::AllExcept(others.into_iter().flat_map(|(_, addresses)| addresses.clone()).collect()))
     }
 
     /// For GC: selects the addresses of `container` that belong to no `valid` attachment. `None` if the addresses of a

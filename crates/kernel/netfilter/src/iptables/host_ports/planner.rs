@@ -132,8 +132,14 @@ impl<'a> Planner<'a> {
             ports.extend(old_ports.filter(|port| !self.is_own(port)).cloned());
         }
         let has_other_interface = ports.len() > own.ports.len();
-        let loopback_rule =
-            if has_other_interface { own.loopback_rule.or(old.loopback_rule) } else { own.loopback_rule };
+        let loopback_rule = if !has_other_interface {
+            own.loopback_rule
+        } else if self.publication.has_default_route {
+            own.loopback_rule.or(old.loopback_rule)
+        } else {
+            // The old rule shows whether the other interface gives the network a default route.
+            old.loopback_rule.or(own.loopback_rule)
+        };
         ContainerChain { ports, loopback_rule }
     }
 
@@ -265,7 +271,13 @@ impl<'a> Planner<'a> {
         // If several containers or networks publish a host port, the first jump in `CNI-HOSTPORT-DNAT` gets the
         // connections. Creating the jumps again could change that order, so keep them if they are complete.
         let jumps = self.jumps();
-        let keeps_jumps = !old_jumps.is_empty() && tables.missing(jumps.clone())?.is_empty();
+        // An ADD may have other conditions than the old jumps, whereas a repair has the same.
+        let missing_jumps = if occasion == Occasion::Repair {
+            self.missing_jumps(tables, jumps.clone())?
+        } else {
+            tables.missing(jumps.clone())?
+        };
+        let keeps_jumps = !old_jumps.is_empty() && missing_jumps.is_empty();
         // Only the container's first network has no interface jumps. That shows which network was the first, even if
         // another program has deleted its jumps.
         let was_first_network = (occasion == Occasion::Repair || !old_jumps.is_empty())
