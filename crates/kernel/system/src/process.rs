@@ -212,15 +212,21 @@ pub(crate) fn prepare_child(parent: Option<u32>) -> io::Result<()> {
 /// If a runtime ignores SIGCHLD, the plugins that it starts inherit this setting. The kernel would then discard the
 /// exit status of the plugin's children, and waiting for a child would fail.
 fn restore_sigchld() {
+    if is_ignored(libc::SIGCHLD) {
+        // SAFETY: the default action runs no code of this process.
+        unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
+    }
+}
+
+/// Whether this process ignores the signal with this number.
+#[must_use]
+pub fn is_ignored(signal: libc::c_int) -> bool {
     let mut current = std::mem::MaybeUninit::<libc::sigaction>::zeroed();
     // SAFETY: `sigaction` only writes the current action into `current`, which has the right type and size. All zeroes
-    // are a valid value of that type. `signal` installs the default action, which runs no code of this process.
+    // are a valid value of that type.
     unsafe {
-        if libc::sigaction(libc::SIGCHLD, std::ptr::null(), current.as_mut_ptr()) == 0
+        libc::sigaction(signal, std::ptr::null(), current.as_mut_ptr()) == 0
             && current.assume_init_ref().sa_sigaction == libc::SIG_IGN
-        {
-            libc::signal(libc::SIGCHLD, libc::SIG_DFL);
-        }
     }
 }
 
