@@ -190,7 +190,10 @@ impl<'a> Watcher<'a> {
         }
 
         let is_retry_due = self.failures.next_retry().is_some_and(|time| time <= Instant::now());
-        let needs_check = summary.has_damage() || summary.has_podman_changed || summary.has_new_results;
+        let needs_check = summary.has_damage()
+            || summary.has_forward_appeared
+            || summary.has_podman_changed
+            || summary.has_new_results;
         if !needs_check && !is_retry_due {
             self.schedule.end_round(start, start, RoundOutcome::Skipped);
             return;

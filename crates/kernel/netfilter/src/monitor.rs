@@ -14,7 +14,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use netlink::{Message, Netlink};
 use nix::libc::ENOBUFS;
 
-use crate::foreign::forward_accept::{DEFAULT_ADMIN_CHAIN, UFW_CHAIN};
+use crate::foreign::forward_accept::{DEFAULT_ADMIN_CHAIN, FORWARD, UFW_CHAIN};
 use crate::foreign::other_tables::FIREWALLD;
 use crate::nftables::definition::INET;
 use crate::notifications::NFTABLES_GROUP;
@@ -44,6 +44,8 @@ pub enum FirewallDamage {
 pub struct FirewallChange {
     /// The worst effect that the transaction may have had.
     pub damage: FirewallDamage,
+    /// Whether the transaction has created or changed iptables' chain `FORWARD`, which may need deferred accept rules.
+    pub concerns_forward: bool,
     /// The name of the process that has sent the transaction. `None` if the kernel has dropped notifications.
     pub sender: Option<String>,
 }
@@ -55,6 +57,8 @@ pub struct FirewallMonitor {
     /// The worst damage so far in the current transaction. It is reported when the transaction's last notification
     /// arrives.
     damage: Option<FirewallDamage>,
+    /// See [`FirewallChange::concerns_forward`].
+    concerns_forward: bool,
     /// `None` while the chains cannot be listed. Every chain then counts as a forward chain.
     forward_chains: Option<ForwardChains>,
 }
@@ -71,12 +75,12 @@ impl FirewallMonitor {
     pub fn open() -> io::Result<Self> {
         let mut socket = Netlink::open(netlink::NETFILTER)?;
         socket.join(NFTABLES_GROUP)?;
-        Ok(Self { socket, damage: None, forward_chains: list_forward_chains() })
+        Ok(Self { socket, damage: None, concerns_forward: false, forward_chains: list_forward_chains() })
     }
 
     /// Reads the notifications that have arrived. Does not block.
     pub fn read(&mut self) -> io::Result<Vec<FirewallChange>> {
-        let Self { socket, damage, forward_chains } = self;
+        let Self { socket, damage, concerns_forward, forward_chains } = self;
         if forward_chains.is_none() {
             *forward_chains = list_forward_chains();
         }
@@ -88,7 +92,10 @@ impl FirewallMonitor {
             let received = socket.receive_now(|message| {
                 match Notification::read(&message) {
                     Some(Notification { event: Event::Committed { program }, .. }) => {
-                        changes.extend(damage.take().map(|damage| FirewallChange { damage, sender: Some(program) }));
+                        let concerns_forward = std::mem::take(concerns_forward);
+                        if let Some(damage) = damage.take() {
+                            changes.push(FirewallChange { damage, concerns_forward, sender: Some(program) });
+                        }
                     }
                     Some(notification) => {
                         if let Event::FilterChanged(chain) = &notification.event
@@ -98,6 +105,8 @@ impl FirewallMonitor {
                         {
                             forward_chains.insert((chain.table.clone(), chain.name.clone()));
                         }
+                        *concerns_forward |=
+                            matches!(&notification.event, Event::FilterChanged(chain) if chain.name == FORWARD);
                         *damage = damage_of(&notification, &message, forward_chains.as_ref()).max(*damage);
                     }
                     None => {}
@@ -112,7 +121,7 @@ impl FirewallMonitor {
                 Err(error) if error.raw_os_error() == Some(ENOBUFS) => {
                     *forward_chains = list_forward_chains();
                     let damage = damage.take().unwrap_or(FirewallDamage::Possible);
-                    changes.push(FirewallChange { damage, sender: None });
+                    changes.push(FirewallChange { damage, concerns_forward: true, sender: None });
                 }
                 Err(error) => return Err(error),
             }
