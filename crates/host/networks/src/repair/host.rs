@@ -12,10 +12,14 @@ use netfilter::{GatewayRedirection, HostFirewall};
 
 use crate::daemon_socket::Listener;
 
-/// Lets uplinks accept router advertisements, and deletes stale firewall rules. Returns a message for each change.
+/// Lets uplinks accept router advertisements, deletes stale firewall rules, and adds the accept rules that a killed
+/// watcher has left deferred. Returns a message for each change.
 pub fn repair() -> Result<Vec<String>, Error> {
     let mut changes = accept_advertisements()?;
     changes.extend(delete_stale_rules(&|_| true)?);
+    if HostFirewall::new(linux::is_own_address).complete_accept_rules()? {
+        changes.push("added the containers' accept rules to iptables".to_owned());
+    }
     Ok(changes)
 }
 
