@@ -26,7 +26,7 @@ rules() {
 "#;
 
 /// What is deleted, and the script that does it.
-const DELETIONS: [(&str, &str); 11] = [
+const DELETIONS: [(&str, &str); 12] = [
     ("nothing", ""),
     (
         "firewall-forward: the jumps to admin",
@@ -40,6 +40,7 @@ const DELETIONS: [(&str, &str); 11] = [
     ("publish: the maps for hostIP and several networks", "rules publish '@(interface|host)_'"),
     ("publish-postrouting, and its label in publish", "rules publish publish-postrouting; chain publish-postrouting"),
     ("publish-loopback-prerouting", "chain publish-loopback-prerouting"),
+    ("router-advertisements-prerouting", "nft delete table bridge cnm"),
     ("ipmasq-postrouting", "chain ipmasq-postrouting"),
 ];
 

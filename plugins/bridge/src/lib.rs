@@ -73,8 +73,7 @@ It also reads the common keys ipam and dns.";
             ..LinkSpec::veth(&port, peer)
         };
 
-        let own_bridge = if self.unmanaged || self.vlan_filtering { None } else { Some(self.bridge.clone()) };
-        let mut resources = vec![Resource::Firewall(Intent::DropRouterAdvertisements { own_bridge })];
+        let mut resources = vec![Resource::Firewall(Intent::DropRouterAdvertisements)];
         let flags = PortFlags { hairpin: self.hairpin, isolated: self.isolates_ports(), ..PortFlags::default() };
         if flags != PortFlags::default() {
             resources.push(Resource::Port { link: port.clone(), flags });

@@ -136,13 +136,18 @@ fn a_watcher_deletes_the_standby_rules_at_its_start_and_restores_them_when_it_is
     let site = Site::new(&host);
     let standby_rules = host.run("iptables -S");
 
-    let watcher = Watcher::start(&host, "/run/conf");
-    assert!(!site.has_iptables_table());
-    assert!(!host.run("nft list ruleset").contains("0x0000106c"));
-    watcher.process.signal(Signal::SIGTERM);
-    assert!(!watcher.process.finish().status.success());
-
-    assert_eq!(host.run("iptables -S"), standby_rules);
+    for signal in [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGKILL] {
+        let watcher = Watcher::start(&host, "/run/conf");
+        assert!(!site.has_iptables_table());
+        assert!(!host.run("nft list ruleset").contains("0x0000106c"));
+        watcher.process.signal(signal);
+        assert!(!watcher.process.finish().status.success());
+        if signal == Signal::SIGKILL {
+            host.check(&site.firewall, &site.container).succeeds_silently();
+            host.cnm("repair");
+        }
+        assert_eq!(host.run("iptables -S"), standby_rules, "{signal}");
+    }
     site.start_firewall();
     site.assert_only_outgoing_passes();
 }
@@ -153,6 +158,7 @@ fn a_watcher_keeps_a_table_that_another_program_has_created_or_uses() {
         ("iptables -N CNI-ADMIN", "true"),
         ("true", "iptables -A CNI-ADMIN -s 192.0.2.99 -j DROP"),
         ("true", "iptables -N MINE"),
+        ("true", "nft add counter ip filter mine"),
         ("true", "iptables -P INPUT ACCEPT"),
         ("true", "iptables -A CNI-FORWARD -s 192.0.2.99 -j ACCEPT"),
     ];
@@ -165,6 +171,21 @@ fn a_watcher_keeps_a_table_that_another_program_has_created_or_uses() {
         let _watcher = Watcher::start(&host, "/run/conf");
         assert_eq!(host.run("iptables -S"), rules, "{before_add}; {after_add}");
     }
+}
+
+#[test]
+fn a_network_with_its_own_admin_chain_ends_the_deferral_and_keeps_its_conntrack_rule() {
+    let host = TestHost::new();
+    let watcher = Watcher::start(&host, "/run/conf");
+    let site = Site::new(&host);
+    let (other, result) = host.attach(&Conf::bridge("db").version("1.0.0").subnet("10.1.3.0/24"), "two");
+    let firewall = Conf::new("firewall", "db").version("1.0.0").with("iptablesAdminChainName", "MINE");
+    host.add(&firewall.prev_result(&result), &other).succeeds();
+
+    watcher.wait_for("added the containers' accept rules to iptables");
+    let rules = host.run("iptables -S");
+    assert!(rules.contains("-s 10.1.2.0/24") && rules.contains("-d 10.1.3.0/24 -o br-db -m conntrack"), "{rules}");
+    host.check(&site.firewall, &site.container).succeeds_silently();
 }
 
 #[test]

@@ -49,32 +49,25 @@ fn overlays_drop_router_advertisements_of_containers() {
     assert_only_lan_router_accepted(&conf.with("mtu", 1450).subnet("10.1.2.0/24"), "ov42");
 }
 
-/// The sysctl `accept_ra=0` of cnm's bridge is no protection against a program that reads the advertisements itself.
+/// The sysctl `accept_ra=0` of cnm's bridge protects neither a device on top of the bridge, nor a program that reads
+/// the advertisements itself.
 #[test]
-fn a_host_that_accepts_advertisements_gets_none_from_containers() {
-    for is_foreign_bridge in [false, true] {
-        let host = Host::new();
-        if is_foreign_bridge {
-            host.run("ip link add br-web up type bridge");
-        }
-        let conf = Conf::bridge("web").subnet("10.1.2.0/24");
-        let (attacker, _) = host.attach(&conf, "attacker");
-        let lan = host.sandbox("lan");
-        host.run("ip link add uplink up type veth peer name eth0 netns lan");
-        if is_foreign_bridge {
-            host.run("ip link set uplink master br-web");
-        }
-        host.run("sysctl -w net.ipv6.conf.br-web.accept_ra=2");
-        lan.run("ip link set eth0 up");
+fn the_host_accepts_advertisements_of_the_lan_but_not_of_containers() {
+    let host = Host::new();
+    let (attacker, _) = host.attach(&Conf::bridge("web").subnet("10.1.2.0/24"), "attacker");
+    let lan = host.sandbox("lan");
+    host.run("ip link add uplink master br-web up type veth peer name eth0 netns lan");
+    host.run("ip link add on-top link br-web up type macvlan mode bridge");
+    host.run("sysctl -w net.ipv6.conf.br-web.accept_ra=2 net.ipv6.conf.on-top.accept_ra=2");
+    lan.run("ip link set eth0 up");
 
-        advertise(&attacker, FROM_CONTAINER);
-        advertise(&lan, FROM_LAN);
-        eventually("the host accepts the advertisement of the LAN's router", || {
-            let addresses = host.run("ip -6 -o address show scope global");
-            if addresses.contains("fd00:600d:") { Ok(()) } else { Err(addresses) }
-        });
-        assert_eq!(host.run("ip -6 address show to fd00:bad::/64"), "", "foreign bridge: {is_foreign_bridge}");
-    }
+    advertise(&attacker, FROM_CONTAINER);
+    advertise(&lan, FROM_LAN);
+    eventually("both devices accept the advertisement of the LAN's router", || {
+        let addresses = host.run("ip -6 -o address show scope global");
+        if addresses.matches("fd00:600d:").count() == 2 { Ok(()) } else { Err(addresses) }
+    });
+    assert_eq!(host.run("ip -6 address show to fd00:bad::/64"), "");
 }
 
 /// At boot, a container may start before the host has received its first advertisement. The container enables

@@ -144,7 +144,6 @@ fn a_subnet_that_overlaps_the_hosts_network_is_refused() {
             let shared = [
                 "file /var/lib/cni",
                 "host firewall bridge",
-                "host firewall ip6 cnm",
                 "host link br-web",
                 "host sysctl net/ipv4/conf/br-web",
                 "host sysctl net/ipv6/conf/br-web",

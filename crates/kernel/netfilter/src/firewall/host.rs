@@ -12,7 +12,8 @@ use nix::libc::EPROTONOSUPPORT;
 use crate::conntrack::IsOwnAddress;
 use crate::foreign::firewalld::ZoneMembers;
 use crate::foreign::forward_accept::{DEFAULT_ADMIN_CHAIN, ForwardAccept};
-use crate::foreign::iptables_accept::{self, Depth, SubnetState};
+use crate::foreign::iptables_accept::{self, Depth};
+use crate::foreign::iptables_legacy::{self, SubnetState};
 use crate::foreign::marker_chains::has_other_accept_setting;
 use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
 use crate::foreign::settings::FirewallSettings;
@@ -76,9 +77,6 @@ pub struct HostFirewall {
 const NO_NFTABLES_ERRORS: [i32; 2] = [EINVAL, EPROTONOSUPPORT];
 /// The errors of a kernel without `CONFIG_NF_TABLES_BRIDGE`.
 const NO_BRIDGE_FAMILY_ERRORS: [i32; 3] = [ENOENT, EOPNOTSUPP, EAFNOSUPPORT];
-
-/// The first kernel whose maps can hold values over 16 bytes, which cnm needs for an IPv6 address with a port.
-const OLDEST_KERNEL: (u32, u32) = (5, 8);
 
 impl HostFirewall {
     /// Creates the firewall without opening a socket. `is_own_address` is needed to find the conntrack entries of
@@ -177,7 +175,7 @@ impl HostFirewall {
             return programs::check(Family::V4);
         }
         self.required_nft()?;
-        if is_old_kernel() {
+        if modules::is_old_kernel() {
             let message = "kernel 5.8 or newer is needed; use the iptables backend";
             return Err(KernelError::other("use nftables", message));
         }
@@ -196,7 +194,7 @@ impl HostFirewall {
         intents: &[Intent],
         settings: Option<&FirewallSettings>,
     ) -> Result<(), KernelError> {
-        let mut required = RequiredObjects::for_intents(attachment, &without_own_bridges_on_old_kernel(intents));
+        let mut required = RequiredObjects::for_intents(attachment, intents);
         required.lists_rules = self.has_differences;
         // On a kernel without nf_tables, omit the optional rule that drops router advertisements instead of failing.
         if self.nft()?.is_none() {
@@ -245,11 +243,11 @@ impl HostFirewall {
         self.has_changed_accept_setting |= is_firewall_plugin && has_other_accept_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
 
-        // The host may also need accept rules in iptables-legacy. `create_in_legacy` must know whether an earlier ADD
+        // The host may also need accept rules in iptables-legacy. Creating them depends on whether an earlier ADD
         // has already added them.
         let is_new = findings.has_new_chains || findings.had_loaded_owners;
         let state = if is_new { SubnetState::New } else { SubnetState::Known };
-        iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin_chain, state)?;
+        iptables_legacy::create(self.required_nft()?, &accepts, admin_chain, state)?;
         if !accepts.is_empty() {
             self.plan_zone(&attachment.network, intents, &accepts, last_replies.last());
         }
@@ -288,7 +286,7 @@ impl HostFirewall {
         attachment: &AttachmentId,
         intents: &[Intent],
     ) -> Result<(), KernelError> {
-        if is_old_kernel() {
+        if modules::is_old_kernel() {
             return Ok(());
         }
 
@@ -336,7 +334,7 @@ impl HostFirewall {
         if !accepts.is_empty() {
             let replies = nft.ask(&iptables_accept::requests(&accepts))?.replies;
             differences.extend(iptables_accept::compare(nft, &accepts, &replies, admin_chain(intents))?);
-            differences.extend(iptables_accept::compare_legacy(nft, &accepts)?);
+            differences.extend(iptables_legacy::compare(nft, &accepts)?);
             differences.extend(self.compare_zone(intents, &accepts)?);
         }
         Ok(differences)
@@ -361,30 +359,4 @@ fn admin_chain(intents: &[Intent]) -> &str {
         _ => None,
     });
     configured.unwrap_or(DEFAULT_ADMIN_CHAIN)
-}
-
-/// Returns a copy of `intents`. On an old kernel, which may lack `meta iifkind`, the copy asks for the rule against
-/// router advertisements that works on any bridge.
-fn without_own_bridges_on_old_kernel(intents: &[Intent]) -> Vec<Intent> {
-    let mut intents = intents.to_vec();
-    for intent in &mut intents {
-        if let Intent::DropRouterAdvertisements { own_bridge } = intent
-            && is_old_kernel()
-        {
-            *own_bridge = None;
-        }
-    }
-    intents
-}
-
-fn is_old_kernel() -> bool {
-    kernel_version().is_some_and(|version| version < OLDEST_KERNEL)
-}
-
-/// Returns the version of the running kernel: major, minor.
-fn kernel_version() -> Option<(u32, u32)> {
-    let system = nix::sys::utsname::uname().ok()?;
-    let text = system.release().to_str()?;
-    let mut numbers = text.split(|c: char| !c.is_ascii_digit()).map(str::parse);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }

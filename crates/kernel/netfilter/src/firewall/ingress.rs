@@ -4,7 +4,7 @@ use model::{Family, KernelError, Protocol, Publication};
 
 use crate::conntrack;
 use crate::firewall::host::HostFirewall;
-use crate::foreign::iptables_accept::compare_legacy;
+use crate::foreign::iptables_legacy;
 use crate::foreign::marker_chains::{accepts, marker_chains_of};
 use crate::nftables::definition::INET;
 use crate::nftables::ingress::addresses_chain;
@@ -30,7 +30,7 @@ impl HostFirewall {
     pub fn compare_legacy_accepts(&mut self, bridge: &str) -> Result<Vec<String>, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
         let marked = accepts(&marker_chains_of(nft, Some(bridge))?);
-        if marked.is_empty() { Ok(Vec::new()) } else { compare_legacy(nft, &marked) }
+        if marked.is_empty() { Ok(Vec::new()) } else { iptables_legacy::compare(nft, &marked) }
     }
 
     /// Publishes the ingress ports on this host. `wanted` holds the ports to publish, and `earlier` holds the ports

@@ -142,7 +142,7 @@ impl Firewall for HostFirewall {
             other_intents.into_iter().partition(|intent| matches!(intent, Intent::Forward(_)));
         // Do not check the rule that drops containers' router advertisements. That rule is optional, because the kernel
         // may lack the nftables family `bridge`.
-        other_intents.retain(|intent| !matches!(intent, Intent::DropRouterAdvertisements { .. }));
+        other_intents.retain(|intent| *intent != Intent::DropRouterAdvertisements);
 
         let mut differences = self.compare_nftables(attachment, &other_intents)?;
         if has_vxlan(&other_intents) {

@@ -12,7 +12,7 @@ fn all_intents() -> Vec<Intent> {
         Intent::Masquerade { device: device(), address, outbound: None, backend: Backend::Nftables },
         Intent::Isolate { device: device(), internal: true, isolated: false },
         Intent::SeparateOverlays { device: device() },
-        Intent::DropRouterAdvertisements { own_bridge: None },
+        Intent::DropRouterAdvertisements,
         Intent::SpoofCheck { port: "veth0".into(), mac: "02:00:00:00:00:01".parse().unwrap() },
         Intent::Publish(Publication {
             target: address,

@@ -5,7 +5,7 @@ use model::KernelError;
 use super::host::HostFirewall;
 use crate::foreign::forward_accept::DEFAULT_ADMIN_CHAIN;
 use crate::iptables::unused;
-use crate::nftables::definition::{INET, TABLES};
+use crate::nftables::definition::{BRIDGE, INET};
 use crate::nftables::features::forward_filter::ADMIN;
 use crate::wire::{Request, Step};
 
@@ -22,13 +22,14 @@ impl HostFirewall {
         // `None` means that this kernel has no nf_tables, so there are no tables to delete.
         let Some(nft) = self.nft()? else { return Ok(true) };
 
-        let has_admin_rules = !nft.rules(INET, ADMIN)?.is_empty();
+        let view = nft.ask(&[Request::Table(INET), Request::Table(BRIDGE), Request::Chain(INET, ADMIN)])?;
+        let has_admin_rules = view.replies[2].exists() && !nft.rules(INET, ADMIN)?.is_empty();
         let mut steps = Vec::new();
-        for (table, reply) in TABLES.into_iter().zip(nft.ask(&TABLES.map(Request::Table))?.replies) {
-            let is_kept = table == INET && has_admin_rules;
-            if reply.exists() && !is_kept {
-                steps.push(Step::DeleteTable(table));
-            }
+        if view.replies[0].exists() && !has_admin_rules {
+            steps.push(Step::DeleteTable(INET));
+        }
+        if view.replies[1].exists() {
+            steps.push(Step::DeleteTable(BRIDGE));
         }
         if !steps.is_empty() {
             nft.commit(&steps)?;

@@ -5,9 +5,10 @@
 
 use model::{Family, Forwarding, KernelError};
 
+use crate::foreign::chain_default::Effect;
 use crate::foreign::forward_accept::CNI_FORWARD;
 use crate::iptables::cni_forward::entry_rules;
-use crate::iptables::nf_tables_variant::{self, Encoding};
+use crate::iptables::nf_tables_variant::{self, Encoding, nft_table};
 use crate::iptables::programs::{Program, Variant};
 use crate::iptables::rule::Rule;
 use crate::iptables::tables::{FILTER, Iptables, RequiredRule, Tables, find_iptables_variants};
@@ -34,6 +35,14 @@ fn find_missing(tables: &mut Tables<'_>, forwarding: &Forwarding) -> Result<Vec<
 pub(crate) fn compare(nft: &mut Nft, forwarding: &Forwarding) -> Result<Vec<String>, KernelError> {
     let mut missing = Vec::new();
     for program in find_programs(nft, forwarding)? {
+        // Look at the cached rules first, because a repair compares the jump for each container.
+        if program.variant == Variant::Nft {
+            let rules = nft.shared_rules(nft_table(program.family, FILTER), CNI_FORWARD)?;
+            if rules.iter().any(|rule| matches!(&rule.effect, Effect::Jump(chain) if *chain == forwarding.admin_chain))
+            {
+                continue;
+            }
+        }
         missing.extend(Iptables::new(program, Some(nft)).read(&[FILTER], |tables| find_missing(tables, forwarding))?);
     }
     Ok(missing.iter().map(RequiredRule::to_string).collect())
@@ -55,8 +64,7 @@ pub(crate) fn restore(nft: &mut Nft, forwarding: &Forwarding) -> Result<(), Kern
         nft.transact(|nft| {
             let generation = nft.generation()?;
             let changes = plan(&mut Tables::Netlink { nft, family })?;
-            let encoding = Encoding::of_filter_table(nft, family)?;
-            Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes, encoding)?))
+            Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes, Encoding::Native)?))
         })?;
     }
     Ok(())

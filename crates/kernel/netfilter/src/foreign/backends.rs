@@ -24,9 +24,11 @@ use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::firewalld::{self, Member};
 use crate::foreign::forward_accept::{ForwardAccept, has_accept_rules};
-use crate::foreign::iptables_accept::{self, Depth, SubnetState};
+use crate::foreign::iptables_accept::{self, Depth};
+use crate::foreign::iptables_legacy::{self, SubnetState};
 use crate::foreign::marker_chains::{
-    ACCEPT_BESIDE_IPTABLES, accepts, has_other_accept_setting, marker_chains_of, owner_element, setting_requests,
+    ACCEPT_BESIDE_IPTABLES, accepts, has_other_accept_setting, marker_chains_of, owner_element, policy_chain,
+    setting_requests,
 };
 use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
 use crate::foreign::settings::FirewallSettings;
@@ -35,6 +37,7 @@ use crate::iptables::cni_forward;
 use crate::iptables::programs::{Program, has_legacy_table};
 use crate::nftables::RequiredObjects;
 use crate::nftables::features::forward_filter::FIREWALL_OWNERS;
+use crate::nftables::features::ingress_policy;
 use crate::nftables::ruleset::{self, OwnerFilter};
 use crate::wire::{Nft, Reply, Request, Step};
 
@@ -55,6 +58,25 @@ fn forwardings_by_nftables(intents: &[Intent]) -> impl Iterator<Item = &Forwardi
 /// addresses (/32 or /128), not as subnets.
 fn single_addresses(known: &[&Forwarding]) -> Vec<Member> {
     known.iter().flat_map(|known| &known.addresses).map(|address| Member::Source(address.addr().into())).collect()
+}
+
+/// Returns the nftables objects for an attachment with the backend iptables.
+///
+/// Omits the chain for `ingressPolicy` if the bridge already has the chain of another policy. As with the reference
+/// plugin, that is no error, because iptables enforces both policies.
+fn required_beside_iptables(
+    nft: &mut Nft,
+    attachment: &AttachmentId,
+    forwarding: &Forwarding,
+) -> Result<RequiredObjects, KernelError> {
+    let mut required = RequiredObjects::beside_iptables(attachment, forwarding);
+    let Some(policy) = policy_chain(forwarding) else { return Ok(required) };
+    let wanted = policy.device_element(&ingress_policy::CHAINS_BY_INPUT);
+    let existing = nft.ask(&[Request::Element(&wanted)])?.replies.pop().and_then(Reply::element);
+    if existing.is_some_and(|existing| existing.verdict != wanted.verdict) {
+        required.remove_chain(&policy.name());
+    }
+    Ok(required)
 }
 
 impl HostFirewall {
@@ -142,7 +164,7 @@ impl HostFirewall {
             steps.extend(iptables_accept::create(nft, &in_iptables, &replies, &forwarding.admin_chain, Depth::Rules)?);
             Ok((Some(generation), steps))
         })?;
-        iptables_accept::create_in_legacy(nft, &in_iptables, &forwarding.admin_chain, SubnetState::Known)
+        iptables_legacy::create(nft, &in_iptables, &forwarding.admin_chain, SubnetState::Known)
     }
 
     /// Installs the `firewall` plugin's accept rules if the plugin uses the backend iptables. For the backends nftables
@@ -167,7 +189,7 @@ impl HostFirewall {
                 // container needs accept rules there, too. First mark these rules for DEL and GC, by creating a marker
                 // chain.
                 let required =
-                    RequiredObjects { lists_rules, ..RequiredObjects::beside_iptables(attachment, forwarding) };
+                    RequiredObjects { lists_rules, ..required_beside_iptables(nft, attachment, forwarding)? };
                 let findings = ruleset::install(nft, &required)?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
@@ -228,7 +250,8 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(cni_forward::compare_owner_rules(self.nft()?, attachment, forwarding)?);
             if let Some(nft) = self.nft()? {
-                differences.extend(ruleset::compare(nft, &RequiredObjects::beside_iptables(attachment, forwarding))?);
+                let required = required_beside_iptables(nft, attachment, forwarding)?;
+                differences.extend(ruleset::compare(nft, &required)?);
             }
         }
         Ok(differences)

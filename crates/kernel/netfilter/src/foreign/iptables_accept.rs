@@ -1,5 +1,5 @@
-//! Creates, compares and deletes the accept rules in the iptables chain `FORWARD`. This module handles both
-//! `iptables-nft` and `iptables-legacy`.
+//! Creates, compares and deletes the accept rules in the iptables chain `FORWARD`. The module `iptables_legacy`
+//! compares and creates them in `iptables-legacy`.
 //!
 //! Normally, some accept rules come before the host's own rules in `FORWARD`, and some come after them:
 //!
@@ -17,24 +17,23 @@
 //! nf_tables transaction. Changes to `iptables-legacy` are applied at once.
 
 use model::{Family, KernelError};
-use system::lock::is_watcher_running;
 
 use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
 use crate::foreign::iptables_inbound::{self, INBOUND, IptablesForward, is_forbidden};
 use crate::foreign::iptables_standby::{self, MarkingRules, Need, deferral_chain};
-use crate::foreign::marker_chains::{setting_requests, with_settings, with_settings_from_replies};
+use crate::foreign::marker_chains::{setting_requests, with_settings_from_replies};
 use crate::foreign::subnet_chain::{self, Responses, SubnetChain};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward::entry_rules;
 use crate::iptables::nf_tables_variant::{self, Encoding, nft_table};
-use crate::iptables::programs::{self, Program, Variant, has_legacy_table};
+use crate::iptables::programs::{self, Program, Variant};
 use crate::iptables::tables::{FILTER, Iptables, RequiredRule, Tables};
 use crate::nftables::definition::INET;
 use crate::nftables::features::forward_filter::MARK_CHAIN;
 use crate::wire::{Nft, Reply, Request, Step};
 
 /// Groups accept rules by address family, and omits a family without rules.
-fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&ForwardAccept>)> {
+pub(super) fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&ForwardAccept>)> {
     let of_family = |family| (family, accepts.iter().filter(|accept| accept.family() == family).collect::<Vec<_>>());
     Family::BOTH.map(of_family).into_iter().filter(|(_, family_accepts)| !family_accepts.is_empty())
 }
@@ -77,6 +76,8 @@ struct FamilyState {
     need: Need,
     /// Whether the [`deferral_chain`] exists.
     is_deferred: bool,
+    /// The subnets whose chains are known to be complete, and to match conntrack.
+    with_conntrack: Vec<ForwardAccept>,
     /// Whether a subnet has standby rules.
     has_standby_rules: bool,
     differences: Vec<String>,
@@ -130,14 +131,18 @@ fn examine(
             let trusted_count = trusts_counts.then_some(expected.use_count());
             findings = find_differences(tables, &forward, &family_accepts, use_counts, trusted_count)?;
         } else if needs_early_rules && !is_deferred {
-            findings.differences.push(format!("chain {} of {INET} is missing", deferral_chain(family)));
+            findings.differences.push(format!(
+                "the rules are left to the watcher, but {INET} lacks the chain {}",
+                deferral_chain(family)
+            ));
         }
-        let Findings { mut differences, on_standby } = findings;
+        let Findings { mut differences, on_standby, with_conntrack } = findings;
+        let with_conntrack = with_conntrack.into_iter().cloned().collect();
         differences.extend(compare_marking(nft, &on_standby)?);
 
         let has_standby_rules = !on_standby.is_empty();
         let accepts = family_accepts.into_iter().cloned().collect();
-        states.push(FamilyState { family, accepts, need, is_deferred, has_standby_rules, differences });
+        states.push(FamilyState { family, accepts, need, is_deferred, with_conntrack, has_standby_rules, differences });
     }
     Ok(states)
 }
@@ -164,8 +169,8 @@ pub(crate) fn compare(
 ) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for state in examine(nft, accepts, replies, admin_chain, Depth::Rules)? {
-        // `FORWARD` has appeared, but drops nothing yet. The watcher is about to add the deferred rules.
-        if state.is_deferred && state.need == Need::Standby && is_watcher_running()? {
+        // `FORWARD` drops nothing yet, and the watcher or `cnm repair` adds the deferred rules.
+        if state.is_deferred && state.need == Need::Standby {
             continue;
         }
         let table = nft_table(state.family, FILTER);
@@ -174,41 +179,21 @@ pub(crate) fn compare(
     Ok(differences)
 }
 
-/// Returns a message for each accept rule or chain that is missing or wrong in `iptables-legacy`, if its chain
-/// `FORWARD` may drop packets.
-pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
-    let mut differences = Vec::new();
-    for (family, family_accepts) in by_family(&with_settings(nft, accepts)?) {
-        Iptables::new(Program { variant: Variant::Legacy, family }, None).read(&[FILTER], |tables| {
-            if tables.may_drop(FILTER, FORWARD) {
-                let use_counts = family_accepts
-                    .iter()
-                    .map(|accept| tables.count_uses(FILTER, &accept.chain))
-                    .collect::<Result<_, _>>()?;
-                let forward = IptablesForward::read(tables, family)?;
-                let findings = find_differences(tables, &forward, &family_accepts, use_counts, None)?;
-                differences
-                    .extend(findings.differences.iter().map(|difference| format!("legacy iptables: {difference}")));
-            }
-            Ok(())
-        })?;
-    }
-    Ok(differences)
-}
-
 /// The result of [`find_differences`].
 #[derive(Default)]
-struct Findings<'a> {
+pub(super) struct Findings<'a> {
     /// A message for each missing or wrong accept rule.
-    differences: Vec<String>,
+    pub(super) differences: Vec<String>,
     /// The subnets that have standby rules.
     on_standby: Vec<&'a ForwardAccept>,
+    /// The subnets that have the usual rules.
+    with_conntrack: Vec<&'a ForwardAccept>,
 }
 
 /// Examines the accept rules in one iptables variant (nft or legacy) and address family.
 ///
 /// `use_counts` has one number for each subnet in `accepts`. A subnet's chain with the `trusted_count` is not read.
-fn find_differences<'a>(
+pub(super) fn find_differences<'a>(
     tables: &mut Tables<'_>,
     forward: &IptablesForward,
     accepts: &[&'a ForwardAccept],
@@ -216,7 +201,7 @@ fn find_differences<'a>(
     trusted_count: Option<usize>,
 ) -> Result<Findings<'a>, KernelError> {
     let mut findings = Findings::default();
-    let Findings { differences, on_standby } = &mut findings;
+    let Findings { differences, on_standby, with_conntrack } = &mut findings;
     if is_forbidden(accepts[0].family())? {
         // The host's setting `forbiddenTables` keeps cnm out of the table `filter`, so report any remaining accept
         // rules.
@@ -236,7 +221,7 @@ fn find_differences<'a>(
             continue;
         }
         match SubnetChain::read(tables, accept, use_count)? {
-            SubnetChain::Complete(Responses::ByConntrack) => {}
+            SubnetChain::Complete(Responses::ByConntrack) => with_conntrack.push(accept),
             SubnetChain::Complete(Responses::ByMark) => on_standby.push(accept),
             SubnetChain::Faulty(problem) => {
                 differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
@@ -260,9 +245,19 @@ pub(crate) fn create(
     for state in examine(nft, accepts, replies, admin_chain, depth)? {
         // Standby rules work in a chain that filters, too, but not for responses that another program has marked.
         let outgrows_standby = state.need == Need::Full && state.has_standby_rules;
-        if !state.differences.is_empty() || outgrows_standby {
-            steps.extend(plan_family(nft, state.family, &Vec::from_iter(&state.accepts), state.need, admin_chain)?);
+        if state.differences.is_empty() && !outgrows_standby {
+            continue;
         }
+
+        let mut accepts = Vec::from_iter(&state.accepts);
+        let mut need = state.need;
+        // Never replace the usual rules by standby rules: another network may have asked for them.
+        if need == Need::Standby && state.with_conntrack.len() == accepts.len() {
+            need = Need::Full;
+        } else if need == Need::Standby {
+            accepts.retain(|accept| !state.with_conntrack.contains(accept));
+        }
+        steps.extend(plan_family(nft, state.family, &accepts, need, admin_chain)?);
     }
     Ok(steps)
 }
@@ -294,51 +289,9 @@ pub(crate) fn plan_family(
     Ok(steps)
 }
 
-/// Whether an earlier ADD has already set up a subnet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SubnetState {
-    /// The subnet's accept rules may be missing from `iptables-legacy`, for one of two reasons:
-    ///
-    /// - The subnet is getting its first endpoint.
-    /// - `nft -f` has restored the subnet's nftables chains from a saved ruleset. That command does not restore the
-    ///   rules of `iptables-legacy`.
-    New,
-    /// An earlier ADD has set up the subnet.
-    Known,
-}
-
-/// Creates the missing accept rules in `iptables-legacy` in either of two cases:
-///
-/// - The legacy chain `FORWARD` may drop packets.
-/// - `iptables-legacy` is the host's default `iptables`, and no earlier ADD has set up the subnet's rules
-///   ([`SubnetState::New`]).
-pub(crate) fn create_in_legacy(
-    nft: &mut Nft,
-    accepts: &[ForwardAccept],
-    admin_chain: &str,
-    state: SubnetState,
-) -> Result<(), KernelError> {
-    by_family(accepts).try_for_each(|(family, family_accepts)| {
-        let program = Program { variant: Variant::Legacy, family };
-        let is_new_in_default_variant = state == SubnetState::New && Program::default(family) == program;
-        if !is_new_in_default_variant && !has_legacy_table(family, FILTER)? {
-            return Ok(());
-        }
-        let family_accepts = with_settings(nft, &Vec::from_iter(family_accepts.into_iter().cloned()))?;
-        Iptables::new(program, None).change(&[FILTER], &mut |tables| {
-            let is_needed = is_new_in_default_variant || tables.may_drop(FILTER, FORWARD);
-            if is_needed {
-                plan_creation(tables, &Vec::from_iter(&family_accepts), Responses::ByConntrack, admin_chain)
-            } else {
-                Ok(Vec::new())
-            }
-        })
-    })
-}
-
 /// Plans the changes that create the subnets' missing accept rules. If the host's setting `forbiddenTables` forbids cnm
 /// to add rules to the table `filter`, plans to delete the accept rules instead.
-fn plan_creation(
+pub(super) fn plan_creation(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],
     responses: Responses,

@@ -11,20 +11,23 @@
 //!   understand. No such expression reads conntrack. So the chain `mark-responses` of `inet cnm` marks the responses,
 //!   and the standby rules match the mark.
 
+use std::collections::HashMap;
+use std::sync::Arc;
+
 use model::{Family, KernelError};
 use system::lock::is_watcher_running;
 
 use crate::foreign::chain_default::Effect;
 use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN, FORWARD, ForwardAccept};
 use crate::foreign::iptables_inbound::{INBOUND, IptablesForward};
-use crate::foreign::subnet_chain::RESPONSE_MARK;
+use crate::foreign::marker_chains::accepts_with_subnet_chain;
+use crate::foreign::subnet_chain::{self, RESPONSE_MARK};
 use crate::iptables::change::ListedRule;
 use crate::iptables::nf_tables_variant::nft_table;
-use crate::iptables::rule::Target;
 use crate::iptables::tables::{FILTER, Tables};
 use crate::nftables::definition::INET;
 use crate::nftables::features::forward_filter::MARK_CHAIN;
-use crate::wire::{Expression, ListedChain, Nft, Rule, Selector, Step};
+use crate::wire::{self, Expression, Nft, Reply, Request, Rule, Selector, Step};
 
 /// The comment of an iptables table `filter` that cnm has created for standby rules.
 pub(crate) const TABLE_COMMENT: &str = "made by cnm, for a firewall that starts later";
@@ -73,19 +76,19 @@ pub(crate) const fn create_table(family: Family) -> Step {
 }
 
 /// The rules of the chain `mark-responses`: one for each subnet with standby rules.
-pub(crate) struct MarkingRules(Vec<(String, u64)>);
+pub(crate) struct MarkingRules(Arc<[wire::ListedRule]>);
 
 impl MarkingRules {
     pub(crate) fn read(nft: &mut Nft) -> Result<Self, KernelError> {
-        Ok(Self(nft.rules(INET, MARK_CHAIN)?.into_iter().map(|rule| (rule.comment, rule.handle)).collect()))
+        nft.shared_rules(INET, MARK_CHAIN).map(Self)
     }
 
-    pub(crate) const fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     pub(crate) fn contains(&self, accept: &ForwardAccept) -> bool {
-        self.0.iter().any(|(comment, _)| *comment == accept.comment)
+        self.0.iter().any(|rule| rule.comment == accept.comment)
     }
 
     /// Returns the steps that add the subnets' missing rules.
@@ -96,8 +99,8 @@ impl MarkingRules {
 
     /// Returns the steps that delete the subnets' rules.
     pub(crate) fn plan_deletion(&self, accepts: &[&ForwardAccept]) -> Vec<Step> {
-        let of_subnets = self.0.iter().filter(|(comment, _)| accepts.iter().any(|accept| accept.comment == *comment));
-        of_subnets.map(|(_, handle)| Step::DeleteRule(INET, MARK_CHAIN.into(), *handle)).collect()
+        let of_subnets = self.0.iter().filter(|rule| accepts.iter().any(|accept| accept.comment == rule.comment));
+        of_subnets.map(|rule| Step::DeleteRule(INET, MARK_CHAIN.into(), rule.handle)).collect()
     }
 }
 
@@ -116,24 +119,23 @@ fn marking_rule(accept: &ForwardAccept) -> Rule {
 /// an empty `CNI-ADMIN`, and nothing else.
 pub(crate) fn has_only_subnet_chains(nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
     let table = nft_table(family, FILTER);
+    let Reply::Table { use_count, .. } = nft.ask(&[Request::Table(table)])?.replies[0] else { return Ok(false) };
+    let accepts = accepts_with_subnet_chain(nft, family)?;
+    let by_chain: HashMap<&str, _> = accepts.iter().map(|accept| (accept.chain.as_str(), accept)).collect();
+
     let chains = nft.chains(Some(table))?;
-    let is_expected = |chain: &ListedChain| {
-        let is_known = [FORWARD, CNI_FORWARD, DEFAULT_ADMIN_CHAIN].contains(&chain.name.as_str());
-        (is_known || is_subnet_chain(&chain.name)) && !chain.state.has_policy_drop
-    };
-    if chains.is_empty() || !chains.iter().all(is_expected) || !nft.sets(table)?.is_empty() {
+    let is_known =
+        |name: &str| [FORWARD, CNI_FORWARD, DEFAULT_ADMIN_CHAIN].contains(&name) || by_chain.contains_key(name);
+    // The table's use count also includes its sets, counters and flowtables.
+    let has_only_chains = !chains.is_empty() && use_count as usize == chains.len();
+    if !has_only_chains || !chains.iter().all(|chain| is_known(&chain.name) && !chain.state.has_policy_drop) {
         return Ok(false);
     }
 
     let rules = Tables::Netlink { nft, family }.all_rules(FILTER, &|_| true)?;
     Ok(rules.iter().all(|ListedRule { chain, rule, .. }| match (chain.as_str(), rule.effect()) {
         (FORWARD, Effect::Jump(target)) => target == CNI_FORWARD,
-        (CNI_FORWARD, Effect::Jump(target)) => target == DEFAULT_ADMIN_CHAIN || is_subnet_chain(&target),
-        _ => is_subnet_chain(chain) && matches!(rule.target, Some(Target::Accept | Target::Return)),
+        (CNI_FORWARD, Effect::Jump(target)) => target == DEFAULT_ADMIN_CHAIN || by_chain.contains_key(target.as_str()),
+        (chain, _) => by_chain.get(chain).is_some_and(|accept| subnet_chain::is_own_rule(accept, rule)),
     }))
-}
-
-/// Whether `name` has the form `CNM-<hash>`.
-fn is_subnet_chain(name: &str) -> bool {
-    name.strip_prefix("CNM-").is_some_and(|hash| hash.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }

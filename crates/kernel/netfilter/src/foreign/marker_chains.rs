@@ -159,13 +159,21 @@ pub(crate) fn existing_accepts(nft: &mut Nft) -> Result<Vec<ForwardAccept>, Kern
     Ok(chains.iter().filter_map(|chain| accept_of(&SharedChain::parse(&chain.name, &ACCEPT_KINDS)?)).collect())
 }
 
-/// Returns the accept rules of one family for which iptables needs a [subnet's chain](super::subnet_chain). Omits the
-/// containers with `backend: iptables`, which have the reference plugin's rules instead.
+/// Like [`accept_of`], but only if iptables needs a [subnet's chain](super::subnet_chain) for the rules. It needs none
+/// for routed pods, or for a container with `backend: iptables`, which has the reference plugin's rules instead.
+pub(crate) fn accept_with_subnet_chain(chain: &SharedChain) -> Option<ForwardAccept> {
+    if chain.kind.prefix == ACCEPT_BESIDE_IPTABLES.prefix {
+        return None;
+    }
+    accept_of(chain).filter(|accept| accept.precedes_host_rules)
+}
+
+/// Returns the result of [`accept_with_subnet_chain`] for all marker chains of one address family.
 pub(crate) fn accepts_with_subnet_chain(nft: &mut Nft, family: Family) -> Result<Vec<ForwardAccept>, KernelError> {
     let chains = nft.chains(Some(INET))?;
-    let markers = chains.iter().filter_map(|chain| SharedChain::parse(&chain.name, &[&ACCEPT, &ACCEPT_ALL]));
-    let accepts = markers.filter_map(|marker| accept_of(&marker));
-    Ok(accepts.filter(|accept| accept.family() == family && accept.precedes_host_rules).collect())
+    let markers = chains.iter().filter_map(|chain| SharedChain::parse(&chain.name, &ACCEPT_KINDS));
+    let accepts = markers.filter_map(|marker| accept_with_subnet_chain(&marker));
+    Ok(accepts.filter(|accept| accept.family() == family).collect())
 }
 
 /// Returns the chains that the `firewall` plugin's iptables backend needs for an attachment: a marker chain for each
@@ -197,7 +205,7 @@ pub(crate) fn firewall_plugin_chains(forwarding: &Forwarding) -> Vec<SharedChain
 }
 
 /// Returns the chain that enforces `ingressPolicy`. `None` if the policy is `open`, or the interface is unknown.
-fn policy_chain(forwarding: &Forwarding) -> Option<SharedChain> {
+pub(crate) fn policy_chain(forwarding: &Forwarding) -> Option<SharedChain> {
     let kind = match forwarding.ingress {
         Ingress::Open => return None,
         Ingress::SameBridge => &SAME_BRIDGE,

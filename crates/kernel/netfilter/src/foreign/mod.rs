@@ -53,6 +53,7 @@ pub(crate) mod firewalld;
 pub(crate) mod forward_accept;
 pub(crate) mod iptables_accept;
 pub(crate) mod iptables_inbound;
+pub(crate) mod iptables_legacy;
 pub(crate) mod iptables_standby;
 pub(crate) mod marker_chains;
 pub(crate) mod other_tables;

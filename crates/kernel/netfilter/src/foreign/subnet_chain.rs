@@ -92,16 +92,17 @@ fn list(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<Vec<Rule>, Ke
     Ok(tables.rules(FILTER, &accept.chain, &|_| true)?.into_iter().map(|listed| listed.rule).collect())
 }
 
+/// Whether this or an earlier release writes `rule` into the subnet's chain.
+pub(crate) fn is_own_rule(accept: &ForwardAccept, rule: &Rule) -> bool {
+    let forms = [Responses::ByConntrack, Responses::ByMark];
+    forms.into_iter().any(|form| rules(accept, form).contains(rule)) || is_outdated_subnet_rule(accept, rule)
+}
+
 /// Returns the form of which `existing` has all rules. Ignores further rules, such as an administrator's `LOG`.
 fn find_form(accept: &ForwardAccept, existing: &[Rule]) -> Option<Responses> {
     let by_conntrack = rules(accept, Responses::ByConntrack);
     let by_mark = rules(accept, Responses::ByMark);
-    let is_known = |rule: &&Rule| {
-        by_conntrack.contains(rule)
-            || by_mark.contains(rule)
-            || is_outdated_subnet_rule(accept, rule)
-            || rule.target == Some(Target::Return)
-    };
+    let is_known = |rule: &&Rule| is_own_rule(accept, rule) || rule.target == Some(Target::Return);
     let known = Vec::from_iter(existing.iter().filter(is_known).cloned());
 
     if known == by_mark {

@@ -23,10 +23,6 @@ use crate::wire::{DataType, Element, Hook, Key, Reply, Rule, Set, Step, Table, T
 pub(crate) const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
 /// cnm's table for bridged frames.
 pub(crate) const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm" };
-/// cnm's table for rules that IPv4 packets need not pass.
-pub(crate) const IP6: Table = Table { family: TableFamily::Ipv6, name: "cnm" };
-/// All tables that have a layout version.
-pub(crate) const TABLES: [Table; 3] = [INET, BRIDGE, IP6];
 /// The version of the layout: the chains, sets and rules in cnm's tables. Each table stores it as the name of an empty
 /// chain, because a table's comment cannot be changed.
 ///
@@ -39,15 +35,14 @@ pub(crate) const VERSION: &str = "layout-5";
 /// missing, the release considers the table outdated, and replaces it. These releases can work with the current
 /// tables, so the tables contain their chains, too.
 pub(super) const COMPATIBLE_VERSIONS: [&str; 3] = ["layout-2", "layout-3", "layout-4"];
-/// The comment on each of [`TABLES`].
+/// The comment on the tables `inet cnm` and `bridge cnm`.
 pub(super) const TABLE_COMMENT: &str = "container networks; made by cnm 0.4.0 or newer";
 
 /// Returns the steps that create one of cnm's tables with its version markers: one empty chain for [`VERSION`], and one
 /// for each of [`COMPATIBLE_VERSIONS`].
 pub(super) fn create_versioned_table(table: Table) -> impl Iterator<Item = Step> {
-    // Earlier releases do not know the table `ip6 cnm`.
-    let compatible: &[&str] = if table == IP6 { &[] } else { &COMPATIBLE_VERSIONS };
-    let chains = compatible.iter().chain(&[VERSION]).map(move |name| Step::EnsureChain(table, (*name).into()));
+    let chains =
+        COMPATIBLE_VERSIONS.into_iter().chain([VERSION]).map(move |name| Step::EnsureChain(table, name.into()));
     std::iter::once(Step::AddTable(table, TABLE_COMMENT)).chain(chains)
 }
 

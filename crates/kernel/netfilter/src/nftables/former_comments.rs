@@ -11,6 +11,7 @@ pub(super) fn former_comment(comment: &str) -> Option<&'static str> {
 
 /// Pairs of a current comment and its former wording.
 const COMMENTS: &[(&str, &str)] = &[
+    ("a container must not announce itself as an IPv6 router", "containers do not configure each other"),
     (
         "drop forged packets: only the host itself may use a loopback address (RFC 1122)",
         "loopback addresses do not come from other machines (RFC 1122)",

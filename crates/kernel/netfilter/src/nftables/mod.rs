@@ -1,4 +1,4 @@
-//! Manages cnm's own nftables tables, such as `inet cnm`. `docs/reference/firewall-rules.md` describes them.
+//! Manages cnm's own nftables tables, `inet cnm` and `bridge cnm`. `docs/reference/firewall-rules.md` describes them.
 //!
 //! Each firewall feature, such as masquerading, has a module that declares its nftables objects: sets, chains and
 //! rules. The following modules serve all features:

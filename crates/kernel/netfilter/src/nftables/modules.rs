@@ -10,6 +10,9 @@ use model::{Family, KernelError};
 use crate::nftables::definition::INET;
 use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step};
 
+/// The first kernel whose maps can hold values over 16 bytes, which cnm needs for an IPv6 address with a port.
+const OLDEST_KERNEL: (u32, u32) = (5, 8);
+
 /// The netlink requests that look up two of cnm's NAT chains. If either chain exists, the kernel evidently has the
 /// modules for cnm's rules, so the caller can skip the slow [`check_available`].
 pub(crate) const REQUESTS: [Request<'static>; 2] =
@@ -61,4 +64,17 @@ fn find_missing(nft: &mut Nft, further: Option<(&'static str, Rule)>) -> Result<
         // Ignore other errors: the real transaction reports them with more context.
         _ => Ok(None),
     }
+}
+
+/// Whether the kernel is too old for the backend nftables.
+pub(crate) fn is_old_kernel() -> bool {
+    kernel_version().is_some_and(|version| version < OLDEST_KERNEL)
+}
+
+/// Returns the version of the running kernel: major, minor.
+fn kernel_version() -> Option<(u32, u32)> {
+    let system = nix::sys::utsname::uname().ok()?;
+    let text = system.release().to_str()?;
+    let mut numbers = text.split(|c: char| !c.is_ascii_digit()).map(str::parse);
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }

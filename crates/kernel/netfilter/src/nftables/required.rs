@@ -15,11 +15,11 @@ use crate::nftables::definition::{Base, ChainKind, SharedChain};
 use crate::nftables::features::{
     forward_filter, gateway_mode, ingress_policy, isolation, masquerade, overlay, router_advertisements, spoof_check,
 };
-use crate::nftables::{ingress, port_maps, vxlan};
+use crate::nftables::{ingress, modules, port_maps, vxlan};
 use crate::wire::{Element, Set};
 
 /// The base chains and sets of the firewall features.
-pub(super) static BASES: [&Base; 16] = [
+pub(super) static BASES: [&Base; 14] = [
     &masquerade::BASE,
     &isolation::BASE,
     &overlay::BASE,
@@ -32,9 +32,7 @@ pub(super) static BASES: [&Base; 16] = [
     &ingress::hosts::BASE,
     &ingress::LOCAL_PORTS_BASE,
     &vxlan::BASE,
-    &router_advertisements::TO_PORTS,
-    &router_advertisements::TO_HOST,
-    &router_advertisements::TO_HOST_ON_OWN_BRIDGES,
+    &router_advertisements::BASE,
     &spoof_check::BASE,
 ];
 
@@ -134,13 +132,7 @@ impl RequiredObjects {
                 Intent::AcceptRouted(subnet) => {
                     required.add_network_chain(attachment, marker_chains::routed_chain(*subnet))
                 }
-                Intent::DropRouterAdvertisements { own_bridge } => {
-                    required.add_base(&router_advertisements::TO_PORTS);
-                    required.add_base(match own_bridge {
-                        Some(_) => &router_advertisements::TO_HOST_ON_OWN_BRIDGES,
-                        None => &router_advertisements::TO_HOST,
-                    });
-                }
+                Intent::DropRouterAdvertisements => required.add_base(&router_advertisements::BASE),
                 Intent::SpoofCheck { .. } => {
                     required.add_base(&spoof_check::BASE);
                     required.elements.extend(endpoint_elements(attachment, std::slice::from_ref(intent)));
@@ -173,11 +165,17 @@ impl RequiredObjects {
         }
     }
 
-    /// Stops requiring the chains that drop router advertisements, and returns whether they were required. Call
+    /// Stops requiring the chain `name`.
+    pub(crate) fn remove_chain(&mut self, name: &str) {
+        self.chains.retain(|chain| chain.name() != name);
+        self.elements.retain(|owner_element| owner_element.target() != Some(name));
+    }
+
+    /// Stops requiring the chain that drops router advertisements, and returns whether the chain was required. Call
     /// this if the kernel lacks the nftables family `bridge`.
     pub(crate) fn remove_router_advertisements(&mut self) -> bool {
         let count = self.bases.len();
-        self.bases.retain(|base| !contains_base(&router_advertisements::BASES, base));
+        self.bases.retain(|base| !ptr::eq(*base, &router_advertisements::BASE));
         self.bases.len() < count
     }
 
@@ -191,6 +189,11 @@ impl RequiredObjects {
     /// Adds a firewall feature's base chains and sets to the required objects, with the features that it depends on.
     pub(super) fn add_base(&mut self, base: &'static Base) {
         if ptr::eq(base, &masquerade::BASE) || ptr::eq(base, &port_maps::BASE) {
+            self.add_base(&forward_filter::BASE);
+        }
+        // COMPAT(0.4.0): after a downgrade, that release would rewrite a form with fewer rules than its own, and so
+        // switch the gateway modes off.
+        if ptr::eq(base, &forward_filter::GATEWAY_MODE_BASE) && !modules::is_old_kernel() {
             self.add_base(&forward_filter::BASE);
         }
         if !contains_base(&self.bases, base) {
@@ -219,6 +222,15 @@ impl RequiredObjects {
         required
     }
 
+    /// Adds the base chains and sets that `chain` needs.
+    pub(super) fn add_bases_of(&mut self, chain: &SharedChain) {
+        self.add_base(chain.kind.base);
+        // The subnet may get standby rules in iptables, for which the forward filter marks the responses.
+        if marker_chains::accept_with_subnet_chain(chain).is_some() {
+            self.add_base(&forward_filter::GATEWAY_MODE_BASE);
+        }
+    }
+
     /// Adds `chain` with `attachment`'s network as its owner.
     fn add_network_chain(&mut self, attachment: &AttachmentId, chain: SharedChain) {
         self.add_chain(chain.network_owner_element(&attachment.network), chain);
@@ -226,7 +238,7 @@ impl RequiredObjects {
 
     /// Adds `chain`, and the base chains and sets that it needs. Also adds `owner_element` for the map `chain_users`.
     fn add_chain(&mut self, owner_element: Element, chain: SharedChain) {
-        self.add_base(chain.kind.base);
+        self.add_bases_of(&chain);
         if !self.elements.iter().any(|element| element.has_same_key(&owner_element)) {
             self.elements.push(owner_element);
             self.chains.push(chain);

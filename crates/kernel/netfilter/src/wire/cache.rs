@@ -1,4 +1,4 @@
-//! Caches the lists of nftables chains and set elements, to avoid repeated netlink dumps.
+//! Caches the lists of nftables chains, rules and set elements, to avoid repeated netlink dumps.
 //!
 //! A cached list is valid as long as the ruleset's generation stays the same.
 //!
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use model::KernelError;
 
 use crate::wire::object::Table;
-use crate::wire::read::ListedChain;
+use crate::wire::read::{ListedChain, ListedRule};
 use crate::wire::set::Element;
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
@@ -20,6 +20,8 @@ static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 pub(super) static ELEMENTS: Cache<(Table, &str), Element> = Cache::new();
 /// The cached lists of chains. The key is a table, or `None` for the chains of all tables.
 pub(super) static CHAINS: Cache<Option<Table>, ListedChain> = Cache::new();
+/// The cached rules of chains. The key is the chain's table and name.
+pub(super) static RULES: Cache<(Table, &str), ListedRule> = Cache::new();
 /// The tasks, such as deleting unused chains, that have run since the ruleset last changed. `Nft::once_per_generation`
 /// skips these tasks.
 ///

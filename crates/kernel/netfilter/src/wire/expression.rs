@@ -70,8 +70,6 @@ impl Selector {
     pub(crate) const L4PROTO: Self = Self::Meta(16);
     pub(crate) const IIFGROUP: Self = Self::Meta(21);
     pub(crate) const OIFGROUP: Self = Self::Meta(22);
-    /// `meta iifkind`: the type of the input interface, such as `bridge`.
-    pub(crate) const IIFKIND: Self = Self::Meta(26);
     pub(crate) const CT_STATE: Self = Self::Ct(0);
     pub(crate) const CT_DIRECTION: Self = Self::Ct(1);
     pub(crate) const CT_STATUS: Self = Self::Ct(2);

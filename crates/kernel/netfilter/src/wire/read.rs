@@ -77,6 +77,11 @@ pub(super) fn table_handle(message: &Message<'_>) -> u64 {
     handle.map_or(0, u64::from_be_bytes)
 }
 
+/// Reads `NFTA_TABLE_USE`.
+pub(super) fn table_use_count(message: &Message<'_>) -> u32 {
+    message.attributes(HEADER).find(NFTA_TABLE_USE).map_or(0, be32)
+}
+
 /// Returns the comment in `NFTA_TABLE_USERDATA`, which Linux has since 5.10.
 pub(super) fn table_comment(message: &Message<'_>) -> String {
     message.attributes(HEADER).find(NFTA_TABLE_USERDATA).map(read_comment).unwrap_or_default()

@@ -28,6 +28,8 @@ pub(crate) enum Reply {
     Table {
         handle: u64,
         comment: String,
+        /// The number of chains, sets and other objects in the table.
+        use_count: u32,
     },
     Chain(ChainState),
     Element(Element),
@@ -75,9 +77,11 @@ impl Request<'_> {
     /// Parses the message that the kernel has sent in reply to this request.
     pub(super) fn read(&self, message: &Message<'_>) -> Reply {
         match self {
-            Self::Table(_) => {
-                Reply::Table { handle: read::table_handle(message), comment: read::table_comment(message) }
-            }
+            Self::Table(_) => Reply::Table {
+                handle: read::table_handle(message),
+                comment: read::table_comment(message),
+                use_count: read::table_use_count(message),
+            },
             Self::Chain(..) => Reply::Chain(read::chain_state(message)),
             Self::Element(element) => {
                 read::elements(element.set, message).into_iter().next().map_or(Reply::Absent, Reply::Element)

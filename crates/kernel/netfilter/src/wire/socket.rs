@@ -308,6 +308,14 @@ impl Nft {
         self.list_rules(table, Some(chain), read::rule)
     }
 
+    /// Like [`Nft::rules`], for a chain that all networks share. Uses the cache if this process has one.
+    pub(crate) fn shared_rules(&mut self, table: Table, chain: &'static str) -> Result<Arc<[ListedRule]>, KernelError> {
+        if !self.has_cache {
+            return self.rules(table, chain).map(Arc::from);
+        }
+        cache::RULES.get((table, chain), self.generation()?, || self.rules(table, chain))
+    }
+
     /// Returns the rules of a chain, or of all chains of a table. `read` parses the attributes of a rule.
     pub(crate) fn list_rules<T>(
         &mut self,

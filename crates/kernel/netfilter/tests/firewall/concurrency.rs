@@ -49,7 +49,7 @@ fn chains(number: usize) -> BTreeSet<String> {
         | Intent::Inbound { .. }
         | Intent::Ingress { .. }
         | Intent::AcceptRouted(_)
-        | Intent::DropRouterAdvertisements { .. }
+        | Intent::DropRouterAdvertisements
         | Intent::Vxlan { .. }
         | Intent::Forward(_)
         | Intent::Publish(_) => None,

@@ -20,7 +20,7 @@ fn inbound_with(mode: Inbound, trusted: &[&str]) -> [Intent; 3] {
         mode,
         trusted: trusted.iter().map(|name| (*name).to_owned()).collect(),
     };
-    [to("10.1.2.3/24"), to("fd00:1::3/64"), Intent::DropRouterAdvertisements { own_bridge: None }]
+    [to("10.1.2.3/24"), to("fd00:1::3/64"), Intent::DropRouterAdvertisements]
 }
 
 #[test]

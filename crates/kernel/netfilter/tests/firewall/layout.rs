@@ -37,7 +37,7 @@ fn all_endpoints() -> Vec<(AttachmentId, Vec<Intent>)> {
     let web = vec![
         masquerade_on("cni0", "10.1.2.3/24"),
         masquerade_on("cni0", "fd00:1::3/64"),
-        Intent::DropRouterAdvertisements { own_bridge: None },
+        Intent::DropRouterAdvertisements,
         spoof("veth3", "02:00:00:00:00:03"),
         forward(3, ForwardingBackend::Nftables, Ingress::SameBridge, true),
         publish("10.1.2.3/24", "cni0", &["8080/tcp", "192.0.2.1:53/udp", "9/sctp"]),
@@ -303,8 +303,6 @@ mod deb {
                 run(&format!("mount -t tmpfs none '{}/tmp'", root.display()));
                 let mut firewall = HostFirewall::new(linux::is_own_address);
                 connect_all(&mut firewall);
-                let on_own_bridge = Intent::DropRouterAdvertisements { own_bridge: Some("cni0".into()) };
-                firewall.install(&AttachmentId::new("web", "c0ffee", "eth0"), &[on_own_bridge]).unwrap();
                 ingress::write_as_agent(&mut firewall);
                 let listed = our_tables_by(&nft);
                 assert!(listed.contains("10752") || listed.contains("0x2a00"), "the vni 42 in {listed}");

@@ -186,7 +186,7 @@ pub(crate) fn our_tables_by(nft: &str) -> String {
         objects.sort_unstable();
         format!("{head}{comment}\n{}\n}}\n", objects.join("\n\n"))
     };
-    ["inet", "bridge", "ip6"].map(list).concat()
+    ["inet", "bridge"].map(list).concat()
 }
 
 pub(crate) fn attachment(container: &str) -> AttachmentId {

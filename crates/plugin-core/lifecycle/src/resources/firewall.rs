@@ -2,10 +2,7 @@
 
 use cni_protocol::{Code, Error};
 use model::errno::{EADDRINUSE, EEXIST};
-use model::{
-    AttachmentId, HostLock, Intent, Kernel, KernelError, LinkName, LockMode, LockableKernel, Netns, Resource,
-    is_shared_group,
-};
+use model::{AttachmentId, HostLock, Intent, Kernel, KernelError, LinkName, LockMode, LockableKernel, Netns, Resource};
 
 use crate::ExpectedRules;
 use crate::errors::is_different;
@@ -21,16 +18,8 @@ pub(crate) fn intents<'a>(resources: impl IntoIterator<Item = &'a Resource>) -> 
 ///
 /// - An altname is replaced with the interface's primary name.
 /// - In a masquerading intent, an interface that belongs to a VRF is replaced with that VRF.
-/// - In the intent against router advertisements, the bridge is removed if another program has created it.
 pub(crate) fn use_kernel_names(session: &mut Session<'_>, intents: &mut [Intent]) -> Result<(), Error> {
     for intent in intents {
-        if let Intent::DropRouterAdvertisements { own_bridge } = intent
-            && let Some(name) = own_bridge
-            && !session.link(Netns::Host, name)?.is_some_and(|bridge| is_shared_group(bridge.group))
-        {
-            *own_bridge = None;
-        }
-
         let is_masquerade = matches!(intent, Intent::Masquerade { .. });
         // Skip a name with a wildcard, because it stands for many interfaces. The plugin `ptp` uses such a name to
         // match all of its veths.

@@ -39,13 +39,9 @@ pub enum Intent {
         /// The only source address allowed.
         mac: Mac,
     },
-    /// If the kernel has nftables for bridges, drops the IPv6 router advertisements that containers send. The rules
-    /// cover the bridge ports of all cnm networks, and are never deleted.
-    DropRouterAdvertisements {
-        /// The bridge's name, if cnm has created the bridge and the host has no VLAN on it. The host then needs no
-        /// advertisement from the bridge, which allows a cheaper rule.
-        own_bridge: Option<String>,
-    },
+    /// If the kernel has nftables for bridges, drops the IPv6 router advertisements that containers send. One rule
+    /// covers the bridge ports of all cnm networks, and is never deleted.
+    DropRouterAdvertisements,
     /// Restricts what is forwarded from and to a network.
     Isolate {
         /// Name of the bridge.
@@ -118,7 +114,7 @@ impl Intent {
             | Self::Inbound { device, .. }
             | Self::Ingress { device, .. } => Some(device),
             Self::SpoofCheck { .. }
-            | Self::DropRouterAdvertisements { .. }
+            | Self::DropRouterAdvertisements
             | Self::Vxlan { .. }
             | Self::Forward(_)
             | Self::AcceptRouted(_)

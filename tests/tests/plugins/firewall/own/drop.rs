@@ -108,7 +108,7 @@ fn add_and_del_of_a_second_endpoint_change_no_rules() {
             let count = |name: &str| log.lines().filter(|line| line.contains(&format!(" {name}("))).count();
             (count("execve"), count("sendto"))
         };
-        for (verb, most) in [("ADD", 4 + 2 * drops.len()), ("DEL", 4)] {
+        for (verb, most) in [("ADD", 5 + 2 * drops.len()), ("DEL", 4)] {
             let (programs, sends) = trace(verb);
             assert_eq!(programs, 1, "{verb}: only the plugin itself");
             assert!(sends <= most, "{verb}: {sends} messages, at most {most} are expected");

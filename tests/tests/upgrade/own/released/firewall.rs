@@ -1,6 +1,6 @@
 //! The firewall rules of earlier releases, and the way back to them.
 
-use cnm_tests::{Conf, Host, OUTSIDE, Plugins, Sandbox};
+use cnm_tests::{Conf, Host, OUTSIDE, Plugins, Sandbox, UPLINK};
 use serde_json::json;
 
 /// Connects a container with `bridge`, `portmap` and `firewall`. Returns it with the configurations for CHECK.
@@ -36,6 +36,20 @@ fn the_upgrade_leaves_no_iptables_extension_on_a_host_that_does_not_use_iptables
     confs.iter().for_each(|conf| host.check(conf, &old).succeeds_silently());
     host.run("iptables -P FORWARD DROP");
     old.assert_reaches(OUTSIDE[0]);
+}
+
+/// 0.4.0 rewrites the chain `firewall-forward` if that chain has fewer rules than 0.4.0 expects.
+#[test]
+fn a_gateway_mode_stays_in_force_after_an_add_of_0_4_0() {
+    let host = Host::new();
+    let outside = host.outside();
+    outside.run(&format!("ip route add 10.1.9.0/24 via {}", UPLINK[0]));
+    let closed = Conf::bridge("closed").subnet("10.1.9.0/24").with("isDefaultGateway", true);
+    let (container, result) = host.attach(&closed.with("gatewayModeIPv4", "nat"), "closed");
+
+    let _other = connect(&host, &Plugins::released("0.4.0"), 1);
+    container.assert_reaches(OUTSIDE[0]);
+    outside.assert_cannot_reach(result.ip());
 }
 
 #[test]

@@ -64,13 +64,14 @@ pub(crate) static SIGNS_OF_FORMS: [(&str, &Base); 2] = [(NEW_CHAIN, &GATEWAY_MOD
 pub(crate) static MINIMAL_BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &FIREWALL_OWNERS, &FIREWALLD_SUBNETS],
-    empty_chains: &[ADMIN, MARK_CHAIN],
-    chains: || vec![Chain::with_hook(CHAIN, HOOK, vec![jump_to_marking(), jump_to_admin()])],
+    empty_chains: &[ADMIN],
+    chains: || vec![Chain::with_hook(CHAIN, HOOK, vec![jump_to_admin()])],
 };
 
-/// The forward filter for gateway modes. This form also needs connection tracking.
+/// The forward filter for gateway modes and standby rules. This form also needs connection tracking.
 pub(crate) static GATEWAY_MODE_BASE: Base = Base {
     sets: &[&CHAIN_OWNERS, &FIREWALL_OWNERS, &FIREWALLD_SUBNETS, &GATEWAY_MODES4, &GATEWAY_MODES6],
+    empty_chains: &[ADMIN, MARK_CHAIN],
     chains: || {
         vec![
             chain(NEW_CHAIN, vec![apply_gateway_mode(Family::V4), apply_gateway_mode(Family::V6), jump_to_admin()]),
@@ -108,7 +109,7 @@ pub(crate) static BASE: Base = Base {
             Chain::with_hook(CHAIN, HOOK, rules),
         ]
     },
-    ..MINIMAL_BASE
+    ..GATEWAY_MODE_BASE
 };
 
 /// The loopback addresses of IPv4.

@@ -91,10 +91,7 @@ fn other_names_are_refused() {
 fn only_the_rule_for_router_advertisements_can_be_omitted() {
     let attachment = AttachmentId::new("web", "c0ffee", "eth0");
     let isolate = Intent::Isolate { device: "cni0".into(), internal: true, isolated: false };
-    let mut required = RequiredObjects::for_intents(
-        &attachment,
-        &[Intent::DropRouterAdvertisements { own_bridge: None }, isolate.clone()],
-    );
+    let mut required = RequiredObjects::for_intents(&attachment, &[Intent::DropRouterAdvertisements, isolate.clone()]);
     let rest = RequiredObjects::for_intents(&attachment, std::slice::from_ref(&isolate));
     assert!(required.remove_router_advertisements());
     assert!(required.bases.len() == 1 && std::ptr::eq(required.bases[0], rest.bases[0]));

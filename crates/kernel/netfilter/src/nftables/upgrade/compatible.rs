@@ -11,8 +11,8 @@ use std::collections::HashMap;
 
 use model::KernelError;
 
-use crate::nftables::definition::{BRIDGE, Base, INET, SharedChain, VERSION, create_versioned_table};
-use crate::nftables::features::{forward_filter, ingress_policy, masquerade, router_advertisements};
+use crate::nftables::definition::{Base, SharedChain, VERSION, create_versioned_table};
+use crate::nftables::features::{forward_filter, masquerade};
 use crate::nftables::required::{BASES, KINDS, RequiredObjects};
 use crate::nftables::vxlan::Overlay;
 use crate::nftables::{ingress, port_maps};
@@ -21,26 +21,20 @@ use crate::wire::{Nft, Step, Table};
 /// The number of chains whose rules one transaction replaces. A transaction must fit into the socket's buffer.
 const CHAINS_PER_TRANSACTION: usize = 16;
 
-/// The base chains that only earlier layouts have: the table, the name, and the objects that do their work instead.
-static REMOVED_CHAINS: [(Table, &str, &[&Base]); 3] = [
-    (INET, "publish-loopback", &[&port_maps::BASE]),
-    (INET, "gateway-mode-forward", &[&forward_filter::GATEWAY_MODE_BASE]),
-    // The table does not show who has created the bridges, so protect the host on any bridge.
-    (BRIDGE, "router-advertisements-prerouting", &[&router_advertisements::TO_PORTS, &router_advertisements::TO_HOST]),
-];
+/// The base chains of `inet cnm` that only earlier layouts have, each with the objects that do its work instead.
+static REMOVED_CHAINS: [(&str, &Base); 2] =
+    [("publish-loopback", &port_maps::BASE), ("gateway-mode-forward", &forward_filter::GATEWAY_MODE_BASE)];
 
 /// Maps the name of each chain that exists once per host to the objects that the host needs if it has the chain.
-pub(super) fn bases_by_chain(table: Table) -> HashMap<String, Vec<&'static Base>> {
-    let mut bases = HashMap::new();
-    for base in BASES.into_iter().chain([&ingress::RETRY_BASE]).filter(|base| base.table == table) {
+pub(super) fn bases_by_chain(table: Table) -> HashMap<String, &'static Base> {
+    let mut bases = HashMap::from(REMOVED_CHAINS.map(|(name, base)| (name.to_owned(), base)));
+    for base in BASES.into_iter().chain([&ingress::RETRY_BASE]) {
         for chain in (base.chains)() {
             // Several forms of the forward filter have the same chain. The smallest form comes first.
-            bases.entry(chain.name).or_insert_with(|| vec![base]);
+            bases.entry(chain.name).or_insert(base);
         }
     }
-    for (_, name, replacements) in REMOVED_CHAINS.iter().filter(|(old_table, ..)| *old_table == table) {
-        bases.insert((*name).to_owned(), replacements.to_vec());
-    }
+    bases.retain(|_, base| base.table == table);
     bases
 }
 
@@ -59,18 +53,15 @@ pub(super) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
 fn plan_bases(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError> {
     let existing = nft.chains(Some(table))?;
     let bases_by_chain = bases_by_chain(table);
-    let used = existing.iter().filter_map(|chain| bases_by_chain.get(&chain.name)).flatten();
+    let used = existing.iter().filter_map(|chain| bases_by_chain.get(&chain.name));
     let mut required = RequiredObjects::of_bases(&Vec::from_iter(used.copied()));
-    // cnm 0.1.0 enforced the `firewall` plugin's `ingressPolicy` with rules in the chain `firewall-forward`. The
-    // upgrade replaces all rules of that chain. So if any bridge has an ingress policy, also create the separate base
-    // chain that enforces the policy in this release.
-    if table == INET && !nft.elements(&[&ingress_policy::CHAINS_BY_INPUT])?.is_empty() {
-        required.add_base(&ingress_policy::POLICY_BASE);
-    }
+    // A network's chain may need a base chain that the earlier layout lacks. For example, cnm 0.1.0 enforced
+    // `ingressPolicy` in `firewall-forward`.
+    let shared = Vec::from_iter(existing.iter().filter_map(|chain| SharedChain::parse(&chain.name, &KINDS)));
+    shared.iter().for_each(|chain| required.add_bases_of(chain));
 
     // `firewall-forward` is deleted, too, because the kernel cannot change the priority of an existing chain.
-    let is_deleted =
-        |name: &str| name == forward_filter::CHAIN || REMOVED_CHAINS.iter().any(|(_, old, _)| *old == name);
+    let is_deleted = |name: &str| name == forward_filter::CHAIN || REMOVED_CHAINS.iter().any(|(old, _)| *old == name);
     let (deleted, kept): (Vec<_>, Vec<_>) = existing.iter().partition(|chain| is_deleted(&chain.name));
     let mut steps = Vec::from_iter(deleted.iter().map(|chain| Step::DeleteChain(table, chain.name.clone())));
     let mark_as_current = Step::EnsureChain(table, VERSION.into());
@@ -88,9 +79,10 @@ fn plan_bases(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError> {
     // Before layout 4, the forward filter had no sets of the masqueraded subnets. Take the subnets from the names of
     // the masquerading chains, like `ipmasq-cni0-10.1.2.0/24`.
     if !existing.iter().any(|chain| chain.name == forward_filter::SYN_CHAIN) {
-        let shared = existing.iter().filter_map(|chain| SharedChain::parse(&chain.name, &KINDS));
-        let filtered =
-            shared.filter(masquerade::is_masquerading_chain).filter_map(|chain| masquerade::filter_element(&chain));
+        let filtered = shared
+            .into_iter()
+            .filter(masquerade::is_masquerading_chain)
+            .filter_map(|chain| masquerade::filter_element(&chain));
         steps.extend(filtered.map(Step::AddElement));
     }
     Ok(steps)

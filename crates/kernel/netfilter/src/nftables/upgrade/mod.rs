@@ -43,18 +43,16 @@ use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set,
 /// such chain.
 const VERSION_PREFIX: &str = "layout-";
 
-/// The tables that earlier releases have created.
 const TABLES: [Table; 2] = [INET, BRIDGE];
 
 /// The base chains that had other names before cnm 0.1.0: the table, the old name, and the current definition.
-static LAYOUT_1_CHAINS: [(Table, &str, &Base); 8] = [
+static LAYOUT_1_CHAINS: [(Table, &str, &Base); 7] = [
     (INET, "postrouting", &masquerade::BASE),
     (INET, "forward", &isolation::BASE),
     (INET, "inbound", &forward_filter::GATEWAY_MODE_BASE),
     (INET, "between", &overlay::BASE),
     (INET, "firewall", &forward_filter::MINIMAL_BASE),
-    (BRIDGE, "router_advertisements", &router_advertisements::TO_PORTS),
-    (BRIDGE, "router_advertisements", &router_advertisements::TO_HOST),
+    (BRIDGE, "router_advertisements", &router_advertisements::BASE),
     (BRIDGE, "prerouting", &spoof_check::BASE),
 ];
 
@@ -237,7 +235,7 @@ impl Upgrade {
                 LAYOUT_1_CHAINS.iter().filter(|(old_table, old_name, _)| *old_table == table && *old_name == name);
             let mut bases = Vec::from_iter(renamed.map(|(.., base)| *base));
             self.has_layout_1_names |= !bases.is_empty() || parse_layout_1_name(&name).is_some();
-            bases.extend(bases_by_chain.get(&name).into_iter().flatten());
+            bases.extend(bases_by_chain.get(&name));
             if bases.is_empty() && parse_name(&name).is_none() && !name.starts_with(VERSION_PREFIX) {
                 continue;
             }
@@ -312,7 +310,7 @@ impl Upgrade {
 
     fn add_chain(&mut self, chain: SharedChain) {
         if !self.new.chains.iter().any(|other| other.name() == chain.name()) {
-            self.new.add_base(chain.kind.base);
+            self.new.add_bases_of(&chain);
             self.new.chains.push(chain);
         }
     }

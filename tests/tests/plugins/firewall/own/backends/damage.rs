@@ -15,7 +15,6 @@ use super::site::Site;
 const UNREPORTED: &[(&str, &str)] = &[
     (LAYOUT_CHAIN, "it is empty, and only names the table's version"),
     ("bridge cnm", "the filter for router advertisements is optional, because some kernels lack it"),
-    ("ip6 cnm", "it has the same filter"),
 ];
 const LAYOUT_CHAIN: &str = "chain layout-";
 
