@@ -54,10 +54,9 @@ pub struct PolicyTable {
     /// The sets and chains that this process has written. `None` if the table's content is unknown; the next
     /// [`PolicyTable::apply`] then rewrites the whole table.
     written: Option<WrittenObjects>,
-    /// The kernel's description of the table that this process has last written completely, including the table's
-    /// handle. If a later query returns a different handle, another program has replaced the table, for example by
-    /// restoring a saved ruleset.
-    table: Option<Reply>,
+    /// The handle of the table that this process has last written completely. If a later query returns a different
+    /// handle, another program has replaced the table, for example by restoring a saved ruleset.
+    handle: Option<u64>,
 }
 
 /// The result of comparing the table with what was written.
@@ -87,7 +86,7 @@ impl PolicyTable {
     /// `link_group` is the group number (`ip link set … group`) by which the rules recognise the pods' host-side
     /// interfaces.
     pub fn open(link_group: u32) -> Result<Self, KernelError> {
-        Ok(Self { nft: Nft::open(&[])?.0, fixed_chains: layout::fixed_chains(link_group), written: None, table: None })
+        Ok(Self { nft: Nft::open(&[])?.0, fixed_chains: layout::fixed_chains(link_group), written: None, handle: None })
     }
 
     /// Makes the kernel enforce `ruleset`. `changes` is its difference from the ruleset of the previous call.
@@ -108,10 +107,10 @@ impl PolicyTable {
             }
             None => {
                 self.write_fixed_parts()?;
-                let table = self.look_up_table()?;
+                let handle = self.look_up_handle()?;
                 let mut written = WrittenObjects::default();
                 self.replace_filters(&mut written, ruleset, Vec::new())?;
-                self.table = Some(table);
+                self.handle = handle;
                 written
             }
         };
@@ -129,8 +128,10 @@ impl PolicyTable {
         if steps.is_empty() { Ok(()) } else { commit_on_node(&mut self.nft, steps) }
     }
 
-    fn look_up_table(&mut self) -> Result<Reply, KernelError> {
-        Ok(self.nft.ask(&[Request::Table(TABLE)])?.replies.remove(0))
+    /// Returns the table's handle, or `None` if the table does not exist.
+    fn look_up_handle(&mut self) -> Result<Option<u64>, KernelError> {
+        let replies = self.nft.ask(&[Request::Table(TABLE)])?.replies;
+        Ok(if let Reply::Table { handle, .. } = replies[0] { Some(handle) } else { None })
     }
 
     /// Writes the parts that do not depend on the policies: the table itself, `LINK_SETS` and the fixed chains.
@@ -264,20 +265,20 @@ impl PolicyTable {
     /// Quickly finds out whether another program has deleted, flushed or replaced the table. If so, the next
     /// [`PolicyTable::apply`] writes everything.
     pub fn check_quickly(&mut self) -> Result<Integrity, KernelError> {
-        let Some(table) = self.table.clone() else {
+        // `self.written` is put back only if all checks pass.
+        let written = self.written.take();
+        let Some(handle) = self.handle else {
             // An earlier process may have written the table, with the rules of another version.
             let is_empty = self.nft.rules(TABLE, POSTROUTING)?.is_empty();
             return Ok(if is_empty { Integrity::Damaged } else { Integrity::Intact });
         };
 
-        // `self.written` is put back only if all checks pass.
-        let written = self.written.take();
         for chain in &self.fixed_chains {
             if !has_rules(&mut self.nft, chain)? {
                 return Ok(Integrity::Damaged);
             }
         }
-        if table != self.look_up_table()? {
+        if self.look_up_handle()? != Some(handle) {
             return Ok(Integrity::Damaged);
         }
         self.written = written;
@@ -341,8 +342,8 @@ impl PolicyTable {
     /// Deletes the table if it exists.
     pub fn delete(&mut self) -> Result<(), KernelError> {
         self.written = None;
-        self.table = None;
-        if self.look_up_table()?.exists() { self.commit(&[Step::DeleteTable(TABLE)]) } else { Ok(()) }
+        self.handle = None;
+        if self.look_up_handle()?.is_some() { self.commit(&[Step::DeleteTable(TABLE)]) } else { Ok(()) }
     }
 }
 
