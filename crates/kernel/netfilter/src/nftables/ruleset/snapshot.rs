@@ -123,8 +123,12 @@ impl Snapshot {
 
     /// Returns a message for each chain that is missing or has too few rules.
     pub(crate) fn compare_chains(&self, nft: &mut Nft) -> Result<Vec<String>, KernelError> {
+        // CHECK shows only the first message, and a base chain tells the user more than the chains to which it jumps.
+        let mut chains = Vec::from_iter(self.all_chains());
+        chains.sort_by_key(|chain| chain.wanted.hook.is_none());
+
         let mut differences = Vec::new();
-        for ChainSnapshot { wanted: Chain { table, name, rules, .. }, use_count } in self.all_chains() {
+        for ChainSnapshot { wanted: Chain { table, name, rules, .. }, use_count } in chains {
             if use_count.is_none() {
                 differences.push(format!("chain {name} of {table} is missing"));
                 continue;
