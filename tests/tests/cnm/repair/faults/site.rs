@@ -59,6 +59,8 @@ impl Site {
         host.use_legacy_iptables();
         host.run("iptables -P FORWARD DROP");
         host.run(NEW_FIREWALL);
+        // With this chain, cnm's rules in iptables-nft are the same with and without the watcher.
+        host.run("iptables-nft -N CNI-ADMIN");
         let site = Self::on(host, DELETE_PORTS);
 
         let _servers = site.containers.each_ref().map(|container| container.echo_on(80));
