@@ -108,6 +108,9 @@ fn without_upgrade(networks: &[Chain]) -> Snapshot {
 }
 
 fn what_is_left(host: &Host) -> Snapshot {
+    // A comment in iptables has two encodings in the kernel. The first network decides which the shared jumps get.
+    let rewrite = "iptables-save | iptables-restore && ip6tables-save | ip6tables-restore";
+    let _ = host.start("sh", &["-c", rewrite]).finish().expect_success();
     // Ignore the uplink's two ends, whose MAC addresses are random.
     host.snapshot().without(&["host link uplink", "outside link eth0"])
 }
