@@ -102,7 +102,7 @@ impl HostFirewall {
         direct_ports: &DirectPorts<'_>,
     ) -> Result<(), KernelError> {
         // Packets pass iptables first. So a container that may wait for a port in iptables does so without a check. A
-        // repair must restore the container's other ports, whoever has taken one of them.
+        // repair must restore the container's other ports, even if one port is taken.
         let refuses_used_ports = !self.has_differences && publications.iter().any(|publication| !publication.may_wait);
         let nft = self.required_nft()?;
         for publication in publications.iter().filter(|publication| publication.ingress) {
