@@ -3,11 +3,9 @@
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Command, Error, Request};
 use model::configuration::{NOMAD_SHORT_ID, container_name, is_deleting};
-use model::is_domain_name;
 use model::keys::dnsname as keys;
+use model::{EndpointMode, Readiness, RuntimeResolver, SHORT_ID_LENGTH, is_domain_name};
 
-/// The length of the short container ids that podman and Docker print.
-const SHORT_ID_LENGTH: usize = 12;
 /// The maximum number of aliases of a container. There is a limit because an overlay sends the aliases to all hosts.
 const MAX_ALIASES: usize = 5_000;
 /// The explanation in the warning about a name that is not valid in DNS.
@@ -23,8 +21,12 @@ pub struct DnsName {
     pub(crate) domain: Option<String>,
     /// The key `internal`, if it is set: whether queries must not be forwarded to upstream servers.
     pub(crate) internal: Option<bool>,
-    /// The value of `runtimeConfig.gatewayOnly` ([`model::DnsEntry::gateway_only`]).
-    pub(crate) gateway_only: bool,
+    /// The key `endpointMode`.
+    pub(crate) endpoint_mode: EndpointMode,
+    /// `Starting` if an ADD has `runtimeConfig.starting`.
+    pub(crate) first_health: Readiness,
+    /// What `runtimeConfig.gatewayOnly` and `runtimeConfig.interceptDns` say.
+    pub(crate) runtime_resolver: RuntimeResolver,
     /// Whether the command is ADD, the only one whose prevResult lists the upstream DNS servers.
     pub(crate) is_add: bool,
 }
@@ -41,9 +43,28 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     }
 
     let names = collect_names(request, domain.as_deref())?;
-    let gateway_only = request.runtime_config()?.map_or(Ok(false), |node| node.flag("gatewayOnly"))?;
     let internal = keys::INTERNAL.get(&conf)?;
-    Ok(DnsName { names, domain, internal, gateway_only, is_add: request.command == Command::Add })
+    let endpoint_mode = match keys::ENDPOINT_MODE.read(&conf)?.to_ascii_lowercase().as_str() {
+        "dnsrr" => EndpointMode::RoundRobin,
+        "vip" => EndpointMode::VirtualAddress,
+        _ => return Err(conf.invalid_value(keys::ENDPOINT_MODE.name, "expected dnsrr or vip")),
+    };
+
+    let is_add = request.command == Command::Add;
+    let first_health =
+        if is_add && runtime_flag(request, "starting")? { Readiness::Starting } else { Readiness::Ready };
+    let runtime_resolver = if runtime_flag(request, "interceptDns")? {
+        RuntimeResolver::Second
+    } else if runtime_flag(request, "gatewayOnly")? {
+        RuntimeResolver::First
+    } else {
+        RuntimeResolver::Absent
+    };
+    Ok(DnsName { names, domain, internal, endpoint_mode, first_health, runtime_resolver, is_add })
+}
+
+fn runtime_flag(request: &Request, name: &str) -> Result<bool, Error> {
+    request.runtime_config()?.map_or(Ok(false), |node| node.flag(name))
 }
 
 /// Returns all DNS names of the container, without duplicates: its name, its aliases and its short id, each also

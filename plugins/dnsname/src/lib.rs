@@ -32,7 +32,8 @@ queries at 127.0.0.11 in each container. A container has these DNS names:
   - the first 12 characters of its id
   - the aliases in runtimeConfig (needs the capability aliases)
 Some runtimes, like Docker, have their own DNS server at 127.0.0.11. For them, gatewayOnly is set in
-runtimeConfig, and cnm-resolver answers only at 169.254.53.53 and at the host's gateway address.";
+runtimeConfig, and cnm-resolver answers only at 169.254.53.53 and at the host's gateway address.
+With interceptDns, it also answers at 127.0.0.11, and passes unknown names to the runtime's server.";
     const UNCHAINED: &'static str = "must be called as chained plugin";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
@@ -65,7 +66,9 @@ runtimeConfig, and cnm-resolver answers only at 169.254.53.53 and at the host's 
             forward: knows_upstream.then(|| upstream.collect()),
             servers: gateways,
             internal,
-            gateway_only: self.gateway_only,
+            endpoint_mode: self.endpoint_mode,
+            first_health: self.first_health,
+            runtime_resolver: self.runtime_resolver,
         };
 
         let dns = &mut result.dns;

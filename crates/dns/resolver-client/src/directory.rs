@@ -3,8 +3,11 @@
 //! - `networks/NAME`, the network's DNS file, lists the DNS names of the network's containers on this host. For an
 //!   internal network, the file is called `NAME%int`.
 //! - `domains/NAME` has the network's DNS domain.
+//! - `vip/NAME` is empty, and exists if the network's aliases resolve to virtual addresses.
 //! - `hosts/NAME/ADDRESS` lists the DNS names of an overlay's containers on the remote host with that address.
 //! - `sandboxes/TAG`, a sandbox file, says which network namespace an attachment is in.
+//! - `intercepted/TAG` is empty, and exists if the resolver answers in front of the runtime's DNS server.
+//! - `services/TAG` lists the virtual addresses that an attachment's container has asked for.
 //!
 //! `NAME` is the network's name, or its hash if the name is very long.
 
@@ -14,7 +17,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use model::{KernelError, OwnerTag};
+use model::{EndpointMode, KernelError, OwnerTag, RuntimeResolver};
 use system::file::{self, Access, Durability, file_names};
 use system::lock::lock_dns;
 use system::user_namespace::run_path;
@@ -106,7 +109,8 @@ impl Directory {
     }
 
     /// Returns the directory with the DNS entries of containers on other hosts.
-    pub(crate) fn hosts(&self) -> PathBuf {
+    #[must_use]
+    pub fn hosts(&self) -> PathBuf {
         self.root.join("hosts")
     }
 
@@ -143,15 +147,35 @@ impl Directory {
 
     /// Reads an attachment's [`SandboxFile`]. Returns `None` if the file is missing or invalid.
     pub fn read_sandbox(&self, tag: &str) -> Result<Option<SandboxFile>, KernelError> {
-        Ok(read(&self.sandboxes().join(tag))?.and_then(|text| SandboxFile::parse(&text)))
+        let mut file = read(&self.sandboxes().join(tag))?.and_then(|text| SandboxFile::parse(&text));
+        if let Some(file) = &mut file
+            && file.runtime_resolver == RuntimeResolver::First
+            && exists(&self.interception_path(tag))?
+        {
+            file.runtime_resolver = RuntimeResolver::Second;
+        }
+        Ok(file)
     }
 
     pub(crate) fn write_sandbox(&self, tag: &str, file: &SandboxFile) -> Result<(), KernelError> {
-        replace(&self.sandboxes().join(tag), &self.temporary(), &file.to_string())
+        replace(&self.sandboxes().join(tag), &self.temporary(), &file.to_string())?;
+        // COMPAT(0.4.0): a resolver of that release, which runs for a moment after an upgrade, cannot parse a sandbox
+        // file with a further line. So the interception has a file of its own.
+        if file.runtime_resolver == RuntimeResolver::Second {
+            replace(&self.interception_path(tag), &self.temporary(), "")?;
+        }
+        Ok(())
     }
 
-    /// Deletes an attachment's [`SandboxFile`].
+    fn interception_path(&self, tag: &str) -> PathBuf {
+        self.root.join("intercepted").join(tag)
+    }
+
+    /// Deletes an attachment's [`SandboxFile`], and its other files. The sandbox file goes last, because a repeated DEL
+    /// finds the attachment by it.
     pub fn remove_sandbox(&self, tag: &str) -> Result<(), KernelError> {
+        remove(&self.interception_path(tag))?;
+        self.write_services(tag, &[])?;
         remove(&self.sandboxes().join(tag))
     }
 
@@ -174,7 +198,26 @@ impl Directory {
         replace(&self.domains().join(name), &self.temporary(), &format!("{domain}\n"))
     }
 
-    pub(crate) fn remove_domain(&self, network: &str) -> Result<(), KernelError> {
+    /// Returns what the aliases of a network resolve to.
+    pub fn read_endpoint_mode(&self, name: &str) -> Result<EndpointMode, KernelError> {
+        Ok(if exists(&self.mode_path(name))? { EndpointMode::VirtualAddress } else { EndpointMode::RoundRobin })
+    }
+
+    /// Saves what the aliases of a network resolve to. As with the domain, call this before [`Directory::write`].
+    pub(crate) fn write_endpoint_mode(&self, network: &str, mode: EndpointMode) -> Result<(), KernelError> {
+        match mode {
+            EndpointMode::RoundRobin => remove(&self.mode_path(network)),
+            EndpointMode::VirtualAddress => replace(&self.mode_path(network), &self.temporary(), ""),
+        }
+    }
+
+    fn mode_path(&self, network: &str) -> PathBuf {
+        self.root.join("vip").join(file_name(network))
+    }
+
+    /// Deletes a network's domain and endpoint mode.
+    pub(crate) fn remove_settings(&self, network: &str) -> Result<(), KernelError> {
+        remove(&self.mode_path(network))?;
         remove(&self.domains().join(file_name(network)))
     }
 
@@ -268,7 +311,7 @@ impl Directory {
 }
 
 /// Creates or replaces a file atomically.
-fn replace(path: &Path, temporary: &Path, text: &str) -> Result<(), KernelError> {
+pub(crate) fn replace(path: &Path, temporary: &Path, text: &str) -> Result<(), KernelError> {
     file::replace(path, temporary, text.as_bytes(), Access::Private, Durability::Volatile)
         .or_else(|error| match error.kind() {
             // The file system has no room for a temporary file. DEL must still succeed, because users delete containers
@@ -341,7 +384,9 @@ mod tests {
             servers: vec!["10.1.0.1".parse().unwrap()],
             forward: None,
             internal,
-            gateway_only: false,
+            endpoint_mode: model::EndpointMode::RoundRobin,
+            first_health: model::Readiness::Ready,
+            runtime_resolver: model::RuntimeResolver::Absent,
         };
         let mut file = NetworkFile::default();
         file.set(&entry);

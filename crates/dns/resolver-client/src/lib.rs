@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+mod container_line;
 mod directory;
 mod dnsmasq;
 mod network_file;
@@ -16,25 +17,28 @@ mod request;
 mod resolv_conf;
 mod resolver;
 mod sandbox_file;
+mod services;
 mod upgrade;
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use model::{AttachmentId, DnsEntry, DnsServer, KernelError, KernelNames, OwnerTag};
+use model::{AttachmentId, DnsEntry, DnsServer, KernelError, KernelNames, OwnerTag, ReadinessCauses, RuntimeResolver};
 use netfilter::GatewayRedirection;
 
+pub use container_line::{Container, RemoteEntry};
 pub use directory::{Directory, read as read_file};
 use directory::{StoredNetwork, file_name};
-pub use network_file::{Container, NetworkFile, RemoteEntry};
+pub use network_file::NetworkFile;
 pub use request::{OK, PING, PROGRAM, UNKNOWN_REQUEST};
 pub use resolv_conf::ResolvConf;
 pub use resolver::{close_deleted_sandboxes, start_resolver};
 pub use sandbox_file::SandboxFile;
+pub use services::{MAX_SERVICES, SavedService};
 
 /// The resolver's address inside each container.
 pub const RESOLVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-/// The resolver's address in containers where another DNS server uses 127.0.0.11. Users pass it to `docker run --dns`;
-/// it is the same on every host.
+/// The resolver's address in containers where another DNS server uses 127.0.0.11. It is the same on every host, so
+/// that `docker run --dns` can name it.
 pub const ALTERNATIVE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
 
 /// A plugin's handle for container DNS: it writes the files with container names, and notifies `cnm-resolver`.
@@ -80,6 +84,7 @@ impl DnsServer for HostDns {
         dnsmasq::read_hosts_lines(name)?.iter().for_each(|line| file.import_hosts_line(line));
         file.set(entry);
         directory.write_domain(name, entry.domain.as_deref())?;
+        directory.write_endpoint_mode(name, entry.endpoint_mode)?;
         directory.write(name, &StoredNetwork { file, internal: entry.internal })?;
         dnsmasq::stop(name)?;
 
@@ -94,9 +99,7 @@ impl DnsServer for HostDns {
                 Some(saved) if saved.cookie.is_some() && saved.has_same_netns(&sandbox)? => saved,
                 _ => sandbox,
             };
-            // A runtime sets `gateway_only` if it runs its own DNS server at 127.0.0.11 in the container, as Docker
-            // does. Save this, so that cnm's resolver leaves that address to the runtime.
-            directory.write_sandbox(&tag, &SandboxFile { has_own_resolver: entry.gateway_only, ..sandbox })?;
+            directory.write_sandbox(&tag, &SandboxFile { runtime_resolver: entry.runtime_resolver, ..sandbox })?;
         }
         resolver::update(&directory, &tag)
     }
@@ -179,6 +182,28 @@ pub fn follow_lease(
     if new == old { Ok(()) } else { directory.write(&attachment.network, &new) }
 }
 
+/// Lets `change` set why an attachment's container is not ready. Returns `false` if the attachment has no DNS names.
+///
+/// The resolver and `overlay-agent` notice the changed file by themselves.
+pub fn change_readiness(attachment: &AttachmentId, change: impl Fn(&mut ReadinessCauses)) -> Result<bool, KernelError> {
+    let changed = |mut causes| {
+        change(&mut causes);
+        causes
+    };
+    // Most calls change nothing, and need not make an ADD wait for the lock.
+    match Directory::unlocked().read(&attachment.network)?.and_then(|network| network.file.causes(attachment)) {
+        None => return Ok(false),
+        Some(causes) if changed(causes) == causes => return Ok(true),
+        Some(_) => {}
+    }
+
+    let directory = Directory::lock()?;
+    let Some(mut network) = directory.read(&attachment.network)? else { return Ok(false) };
+    let Some(causes) = network.file.causes(attachment) else { return Ok(false) };
+    network.file.set_causes(attachment, changed(causes));
+    directory.write(&attachment.network, &network).map(|()| true)
+}
+
 /// Makes the resolver listen in a Docker container's final network namespace, which is at `path`.
 ///
 /// Docker before version 28 creates that namespace only after ADD, so ADD has opened the resolver's sockets in a
@@ -186,7 +211,8 @@ pub fn follow_lease(
 pub fn move_sandbox(attachment: &AttachmentId, path: &str) -> Result<(), KernelError> {
     let directory = Directory::lock()?;
     let tag = attachment.tag().to_string();
-    if directory.read_sandbox(&tag)?.is_some_and(|sandbox| sandbox.path == path)
+    let earlier = directory.read_sandbox(&tag)?;
+    if earlier.as_ref().is_some_and(|sandbox| sandbox.path == path)
         || !directory.read(&attachment.network)?.is_some_and(|network| network.file.has_attachment(attachment))
     {
         return Ok(());
@@ -194,7 +220,8 @@ pub fn move_sandbox(attachment: &AttachmentId, path: &str) -> Result<(), KernelE
 
     // `None`: the namespace's cookie is not known here.
     let sandbox = SandboxFile::new(path, None, file_name(&attachment.network))?;
-    directory.write_sandbox(&tag, &SandboxFile { has_own_resolver: true, ..sandbox })?;
+    let runtime_resolver = earlier.map_or(RuntimeResolver::First, |earlier| earlier.runtime_resolver);
+    directory.write_sandbox(&tag, &SandboxFile { runtime_resolver, ..sandbox })?;
     resolver::update(&directory, &tag)
 }
 
@@ -241,7 +268,7 @@ fn remove_entries(
     }
     let is_unused = network.is_none_or(|network| network.file.is_unused());
     if is_unused {
-        directory.remove_domain(name)?;
+        directory.remove_settings(name)?;
     }
 
     let mut requests = Vec::new();

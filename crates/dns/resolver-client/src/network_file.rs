@@ -2,111 +2,21 @@
 //! format comes from aardvark-dns (cnm 0.1.0-beta).
 //!
 //! The first line is `GATEWAYS UPSTREAM_SERVERS`. The upstream servers are optional, and replace the host's DNS
-//! servers. Every further line is the entry of one container: `ID IPV4 IPV6 NAMES`. Commas separate the values within a
-//! field.
-//!
-//! In the line of a container on this host, the last item of `NAMES` is not a DNS name. It is the *endpoint hash*: a
-//! hash of the container id and the interface name, by which DEL finds the line.
-//!
-//! Containers on other hosts of an overlay have lines of the same format, but those lines are normally stored in
-//! separate files, one per host. Their `ID` is `@TUNNEL_ADDRESS/CONTAINER_ID`, optionally followed by `+` and the
-//! round-trip time to the host. For example, `@192.0.2.2/c1 10.1.0.3 fd00::3 web,www` is the container `c1` on the host
-//! 192.0.2.2, with two names.
+//! servers. Every further line is one container (module `container_line`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{self, Write};
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
 
-use model::{AttachmentId, DnsEntry, KernelNames, is_domain_name};
+use model::{AttachmentId, DnsEntry, KernelNames, ReadinessCauses, is_domain_name};
 
-/// The prefix that marks the id of a remote container. A real container id cannot begin with this character.
-const REMOTE_PREFIX: char = '@';
-/// The separator between a remote container's id and the round-trip time to its host. For example, the id field
-/// `@192.0.2.2/c1+5000` gives a time of 5000 microseconds.
-const ROUND_TRIP_SEPARATOR: char = '+';
+use crate::container_line::{
+    Container, REMOTE_PREFIX, endpoint_hash, format_line, join, parse_addresses, read_causes, with_causes,
+};
+
 /// The placeholder in a line that was imported from podman's own `dnsname` plugin. That plugin stores only addresses
 /// and names, so the placeholder stands in for the container id and for the endpoint hash.
 const IMPORTED_ID: &str = "-";
-
-/// A container on another host of an overlay.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RemoteEntry {
-    /// The tunnel address of the container's host.
-    pub host: IpAddr,
-    /// The round-trip time from this host to the container's host. If several containers have the same name, the
-    /// resolver sorts them by this time, nearest first. Zero if the time is negligible or unknown.
-    pub round_trip: Duration,
-    /// The container id.
-    pub id: String,
-    /// The container's addresses.
-    pub addresses: Vec<IpAddr>,
-    /// The container's DNS names. Invalid domain names are ignored.
-    pub names: Vec<String>,
-}
-
-impl RemoteEntry {
-    /// Returns the container's line for the file, or `None` if it has an invalid id, no valid name or no address.
-    pub(crate) fn line(&self) -> Option<String> {
-        let names: Vec<&str> = self.names.iter().map(String::as_str).filter(|name| is_domain_name(name)).collect();
-        if !is_container_id(&self.id) || names.is_empty() || self.addresses.is_empty() {
-            return None;
-        }
-
-        let mut id = format!("{REMOTE_PREFIX}{}/{}", self.host, self.id);
-        if !self.round_trip.is_zero() {
-            id += &format!("{ROUND_TRIP_SEPARATOR}{}", self.round_trip.as_micros());
-        }
-        Some(line(&id, &self.addresses, &names))
-    }
-}
-
-/// Whether a string has only the characters that CNI allows in container ids.
-fn is_container_id(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-'))
-}
-
-/// Returns the host's tunnel address from the line of a remote container.
-pub(crate) fn host_of(line: &str) -> Option<IpAddr> {
-    line.strip_prefix(REMOTE_PREFIX)?.split_once('/')?.0.parse().ok()
-}
-
-/// A container, parsed from one line of a network's file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Container {
-    /// The container's addresses.
-    pub addresses: Vec<IpAddr>,
-    /// The container's DNS names.
-    pub names: Vec<String>,
-    /// Whether the container runs on this host.
-    pub is_local: bool,
-    /// The round-trip time to the container's host, see [`RemoteEntry::round_trip`].
-    pub round_trip: Duration,
-}
-
-impl Container {
-    /// Parses a container's line, and ignores invalid fields.
-    #[must_use]
-    pub fn parse(line: &str) -> Self {
-        let is_local = !line.starts_with(REMOTE_PREFIX);
-        let mut fields = line.split(' ');
-        let micros = fields.next().and_then(|id| id.split_once(ROUND_TRIP_SEPARATOR)?.1.parse().ok());
-        let v4 = fields.next().unwrap_or_default();
-        let v6 = fields.next().unwrap_or_default();
-        let names = fields.next().unwrap_or_default();
-
-        let is_name = |name: &&str| {
-            let is_hash = is_local && *name == endpoint_hash(line);
-            !name.is_empty() && !is_hash
-        };
-        Self {
-            addresses: parse_addresses(v4).chain(parse_addresses(v6)).collect(),
-            names: names.split(',').filter(is_name).map(str::to_owned).collect(),
-            is_local,
-            round_trip: Duration::from_micros(micros.unwrap_or_default()),
-        }
-    }
-}
 
 /// The content of the file of one network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -149,7 +59,7 @@ impl NetworkFile {
         let mut words = hosts.split_whitespace();
         let Some(address) = words.next().and_then(|word| word.parse().ok()) else { return };
         let names: Vec<&str> = words.filter(|name| is_domain_name(name)).chain([IMPORTED_ID]).collect();
-        let line = line(IMPORTED_ID, &[address], &names);
+        let line = format_line(IMPORTED_ID, &[address], &names);
         // The last item of `names` is the placeholder `IMPORTED_ID`, so the container has a valid DNS name only if
         // there are at least two items.
         if names.len() > 1 && !self.local.contains(&line) {
@@ -160,12 +70,28 @@ impl NetworkFile {
     /// Adds an attachment's line, or replaces it if it exists. Also stores the gateways and upstream servers that
     /// `entry` specifies.
     pub(crate) fn set(&mut self, entry: &DnsEntry) {
+        // A repair must not undo `cnm drain` or a failed health check.
+        let first_causes = ReadinessCauses { is_drained: false, health: entry.first_health };
+        let causes = self.causes(&entry.attachment).unwrap_or(first_causes);
         self.remove(&entry.attachment, &entry.addresses);
         self.gateways.extend(&entry.servers);
         if let Some(forward) = &entry.forward {
             self.upstream_servers.clone_from(forward);
         }
-        self.local.push(local_line(entry));
+        self.local.push(with_causes(&local_line(entry), causes));
+    }
+
+    /// Returns why an attachment's container is not ready. `None` if the attachment has no line.
+    pub(crate) fn causes(&self, attachment: &AttachmentId) -> Option<ReadinessCauses> {
+        let hash = attachment.tag().endpoint;
+        self.local.iter().find(|line| endpoint_hash(line) == hash).map(|line| read_causes(line))
+    }
+
+    pub(crate) fn set_causes(&mut self, attachment: &AttachmentId, causes: ReadinessCauses) {
+        let hash = attachment.tag().endpoint;
+        for line in self.local.iter_mut().filter(|line| endpoint_hash(line) == hash) {
+            *line = with_causes(line, causes);
+        }
     }
 
     /// Replaces the IPv4 address in the entry of an attachment.
@@ -186,7 +112,9 @@ impl NetworkFile {
         // Compare only the start of the stored line, because further DNS names may follow the expected names. For
         // example, ADD stores a Nomad container's job name, but CHECK does not expect that name.
         let start = expected.strip_suffix(&hash).unwrap_or(&expected);
-        let is_same = |line: &String| line.starts_with(start) && endpoint_hash(line) == hash;
+        let is_same = |line: &String| {
+            endpoint_hash(line) == hash && with_causes(line, ReadinessCauses::default()).starts_with(start)
+        };
         entry.servers.iter().all(|gateway| self.gateways.contains(gateway))
             && entry.forward.as_ref().is_none_or(|forward| *forward == self.upstream_servers)
             && self.local.iter().any(is_same)
@@ -230,13 +158,14 @@ impl NetworkFile {
         self.local.is_empty()
     }
 
-    /// Returns the names of the containers on this host, by their addresses.
+    /// Returns the containers on this host, by their addresses.
     #[must_use]
-    pub fn local_names(&self) -> BTreeMap<IpAddr, Vec<String>> {
-        let local = self.containers().filter(|container| container.is_local);
-        local
-            .flat_map(|Container { addresses, names, .. }| addresses.into_iter().map(move |ip| (ip, names.clone())))
-            .collect()
+    pub fn local_containers(&self) -> BTreeMap<IpAddr, Container> {
+        let mut by_address = BTreeMap::new();
+        for container in self.containers().filter(|container| container.is_local) {
+            by_address.extend(container.addresses.iter().map(|address| (*address, container.clone())));
+        }
+        by_address
     }
 }
 
@@ -248,45 +177,22 @@ impl fmt::Display for NetworkFile {
     }
 }
 
-/// Returns the last item of a line, which for a local container is the endpoint hash.
-fn endpoint_hash(line: &str) -> &str {
-    line.rsplit([',', ' ']).next().unwrap_or_default()
-}
-
 /// Formats the line of a container on this host: `ID IPV4 IPV6 NAMES,HASH`.
 fn local_line(entry: &DnsEntry) -> String {
     let hash = entry.attachment.tag().endpoint;
     let names: Vec<&str> = entry.names.iter().map(String::as_str).chain([hash.as_str()]).collect();
-    line(&entry.attachment.container, &entry.addresses, &names)
-}
-
-/// Formats a container's line: `ID IPV4 IPV6 NAMES`.
-fn line(id: &str, addresses: &[IpAddr], names: &[&str]) -> String {
-    let v4 = join(addresses.iter().filter(|ip| ip.is_ipv4()));
-    let v6 = join(addresses.iter().filter(|ip| ip.is_ipv6()));
-    format!("{id} {v4} {v6} {}", names.join(","))
-}
-
-/// Parses a comma-separated list of addresses, and skips invalid items.
-fn parse_addresses(list: &str) -> impl Iterator<Item = IpAddr> {
-    list.split(',').filter_map(|ip| ip.parse().ok())
-}
-
-fn join<T: fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
-    let mut text = String::new();
-    for item in items {
-        let separator = if text.is_empty() { "" } else { "," };
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{separator}{item}");
-    }
-    text
+    format_line(&entry.attachment.container, &entry.addresses, &names)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use model::{EndpointMode, Readiness, RuntimeResolver};
     use proptest::prelude::*;
 
     use super::*;
+    use crate::container_line::{RemoteEntry, host_of};
 
     fn entry(container: &str, ifname: &str, addresses: &[&str]) -> DnsEntry {
         DnsEntry {
@@ -297,7 +203,9 @@ mod tests {
             servers: vec!["10.1.0.1".parse().unwrap(), "fd00::1".parse().unwrap()],
             forward: None,
             internal: false,
-            gateway_only: false,
+            endpoint_mode: EndpointMode::RoundRobin,
+            first_health: Readiness::Ready,
+            runtime_resolver: RuntimeResolver::Absent,
         }
     }
 
@@ -309,7 +217,35 @@ mod tests {
             id: id.into(),
             addresses: vec!["10.1.2.2".parse().unwrap()],
             names,
+            readiness: Readiness::Ready,
         }
+    }
+
+    #[test]
+    fn a_repair_keeps_why_a_container_is_not_ready() {
+        let mut file = NetworkFile::default();
+        let entry = DnsEntry { first_health: Readiness::Starting, ..entry("c0ffee", "eth0", &["10.1.0.2"]) };
+        file.set(&entry);
+        assert_eq!(file.containers().next().unwrap().readiness, Readiness::Starting);
+
+        let causes = ReadinessCauses { is_drained: true, health: Readiness::Unhealthy };
+        file.set_causes(&entry.attachment, causes);
+        assert!(file.contains(&entry));
+        file.set(&entry);
+        assert_eq!(file.causes(&entry.attachment), Some(causes));
+        assert!(file.to_string().contains("\nc0ffee!drained!unhealthy 10.1.0.2 "));
+    }
+
+    #[test]
+    fn a_remote_line_has_both_the_readiness_and_the_round_trip_time() {
+        let round_trip = Duration::from_millis(5);
+        let line = RemoteEntry { readiness: Readiness::Paused, round_trip, ..remote("cafe", &["web"]) }.line().unwrap();
+        assert_eq!(line, "@192.0.2.2/cafe!paused+5000 10.1.2.2  web");
+        let container = Container::parse(&line);
+        assert_eq!(
+            (&*container.id, container.readiness, container.round_trip),
+            ("cafe", Readiness::Paused, round_trip)
+        );
     }
 
     #[test]
@@ -393,9 +329,9 @@ mod tests {
         let mut file = NetworkFile::default();
         file.set(&entry("c0ffee", "eth0", &["10.1.0.2", "fd00::2"]));
         file.remote.extend(remote("cafe", &["web-1"]).line());
-        let names = file.local_names();
+        let names = file.local_containers();
         assert_eq!(names.len(), 2);
-        assert_eq!(names[&"fd00::2".parse::<IpAddr>().unwrap()], ["db", "db.dns.podman"]);
+        assert_eq!(names[&"fd00::2".parse::<IpAddr>().unwrap()].names, ["db", "db.dns.podman"]);
     }
 
     #[test]
@@ -409,9 +345,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_can_be_parsed(text in "[a-z0-9@,. \n/:]{0,80}") {
+        fn any_text_can_be_parsed(text in "[a-z0-9@!+,. \n/:]{0,80}") {
             let file = NetworkFile::parse(&text);
-            let _ = file.local_names();
+            let _ = file.local_containers();
             prop_assert_eq!(NetworkFile::parse(&file.to_string()), file);
         }
     }

@@ -12,12 +12,12 @@ use std::net::IpAddr;
 
 use model::KernelError;
 
+use crate::container_line::{Container, RemoteEntry, split_id};
 use crate::directory::{Directory, file_name, list, read, remove_with};
-use crate::network_file::{NetworkFile, RemoteEntry};
+use crate::network_file::NetworkFile;
 use crate::upgrade;
 
-/// The DNS entries of one other host's containers. Each entry is a line `ID IPV4 IPV6 NAMES`, which is split into the
-/// map's key (`ID IPV4 IPV6`) and value (`NAMES`).
+/// The lines of one other host's containers, by their [`key`].
 type HostEntries = BTreeMap<String, String>;
 
 impl Directory {
@@ -26,9 +26,16 @@ impl Directory {
         Ok(self.read(network)?.map(|network| network.file))
     }
 
-    /// Returns the DNS names of a network's local containers, by address.
-    pub fn local_names(&self, network: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError> {
-        Ok(self.network_file(network)?.map(|file| file.local_names()).unwrap_or_default())
+    /// Returns a network's local containers, by address.
+    pub fn local_containers(&self, network: &str) -> Result<BTreeMap<IpAddr, Container>, KernelError> {
+        Ok(self.network_file(network)?.map(|file| file.local_containers()).unwrap_or_default())
+    }
+
+    /// Returns a network's containers on all hosts.
+    pub fn containers(&self, network: &str) -> Result<Vec<Container>, KernelError> {
+        let mut containers: Vec<Container> = self.network_file(network)?.unwrap_or_default().containers().collect();
+        containers.extend(self.remote_lines(network)?.lines().map(Container::parse));
+        Ok(containers)
     }
 
     /// Replaces the DNS entries of a network's remote containers with `entries`.
@@ -74,9 +81,7 @@ impl Directory {
             };
             let old = lines(old);
             let new = lines(new);
-            let is_kept = |line: &&str| {
-                line.rsplit_once(' ').is_some_and(|(key, _)| !old.contains_key(key) && !new.contains_key(key))
-            };
+            let is_kept = |line: &&str| key(line).is_some_and(|key| !old.contains_key(&key) && !new.contains_key(&key));
             let old_text = read(&self.host_path(network, host))?.unwrap_or_default();
             let mut text: String = old_text.split_inclusive('\n').filter(is_kept).collect();
             text.push_str(&format_entries(&new));
@@ -104,25 +109,26 @@ impl Directory {
 
     fn read_host(&self, network: &str, host: IpAddr) -> Result<HostEntries, KernelError> {
         let text = read(&self.host_path(network, host))?.unwrap_or_default();
-        Ok(text.lines().filter_map(key_and_names).collect())
+        Ok(text.lines().filter_map(|line| Some((key(line)?, line.to_owned()))).collect())
     }
 }
 
 fn format_entries(lines: &HostEntries) -> String {
-    lines.iter().map(|(key, names)| format!("{key} {names}\n")).collect()
+    lines.values().flat_map(|line| [line, "\n"]).collect()
 }
 
-/// Formats a remote container's DNS entry as two strings: its id and addresses, and its names. Returns `None` if the
-/// entry is invalid.
+/// Returns the key and the line of a remote container, or `None` if the entry is invalid.
 fn format_entry(entry: &RemoteEntry) -> Option<(String, String)> {
-    key_and_names(&entry.line()?)
+    let line = entry.line()?;
+    Some((key(&line)?, line))
 }
 
-/// Splits a DNS entry `ID IPV4 IPV6 NAMES` into a key (`ID IPV4 IPV6`) and the names. The key includes the addresses
-/// because the id alone is not unique: a container has one entry per interface.
-fn key_and_names(line: &str) -> Option<(String, String)> {
-    let (key, names) = line.rsplit_once(' ')?;
-    Some((key.to_owned(), names.to_owned()))
+/// Returns what identifies a line among the lines of a host: `ID IPV4 IPV6`, without the suffixes of `ID`. The id alone
+/// is not unique, because a container has one line per interface.
+fn key(line: &str) -> Option<String> {
+    let (id, _, fields) = split_id(line);
+    let (addresses, _) = fields.rsplit_once(' ')?;
+    Some([id, addresses].join(" "))
 }
 
 #[cfg(test)]
@@ -139,6 +145,7 @@ mod tests {
             id: id.into(),
             addresses: vec![address.parse().unwrap()],
             names: vec![name.into()],
+            readiness: model::Readiness::Ready,
         }
     }
 
@@ -146,6 +153,17 @@ mod tests {
         let mut lines: Vec<String> = directory.remote_lines("web").unwrap().lines().map(str::to_owned).collect();
         lines.sort();
         lines
+    }
+
+    #[test]
+    fn a_restarted_agent_does_not_keep_a_containers_old_readiness() {
+        in_new_directory(|directory| {
+            let ready = entry(0, "one", "10.1.2.2", "a");
+            let paused = RemoteEntry { readiness: model::Readiness::Paused, ..ready.clone() };
+            directory.set_remote("web", &[ready], |_| false).unwrap();
+            directory.set_remote("web", &[paused], |_| true).unwrap();
+            assert_eq!(lines(directory), ["@192.0.2.2/one!paused 10.1.2.2  a"]);
+        });
     }
 
     #[test]

@@ -10,8 +10,8 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
-use model::KernelError;
 use model::errno::is_temporary;
+use model::{KernelError, RuntimeResolver};
 
 const COOKIE: &str = "\ncookie ";
 /// The optional last line, which marks a sandbox in which the runtime has its own resolver.
@@ -32,25 +32,29 @@ pub struct SandboxFile {
     /// The name of the network's file in `/run/cnm-dns/networks`: the network's name, or a hash of a very long name.
     pub network: String,
     /// Whether the runtime runs its own DNS server at 127.0.0.11, as Docker does.
-    pub has_own_resolver: bool,
+    pub runtime_resolver: RuntimeResolver,
 }
 
 impl SandboxFile {
     pub(crate) fn new(path: &str, cookie: Option<u64>, network: String) -> Result<Self, KernelError> {
         let metadata = fs::metadata(path).map_err(|error| KernelError::io(format!("open {path}"), &error))?;
-        Ok(Self { path: path.to_owned(), inode: metadata.ino(), cookie, network, has_own_resolver: false })
+        let runtime_resolver = RuntimeResolver::Absent;
+        Ok(Self { path: path.to_owned(), inode: metadata.ino(), cookie, network, runtime_resolver })
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let text = text.trim_end_matches('\n');
-        let (text, has_own_resolver) = text.strip_suffix(OWN_RESOLVER).map_or((text, false), |text| (text, true));
+        let (text, runtime_resolver) = match text.strip_suffix(OWN_RESOLVER) {
+            Some(text) => (text, RuntimeResolver::First),
+            None => (text, RuntimeResolver::Absent),
+        };
         let (text, cookie) =
             text.rsplit_once(COOKIE).map_or((text, None), |(line, number)| (line, number.parse().ok()));
         let mut fields = text.splitn(3, ' ');
         let inode = fields.next()?.parse().ok()?;
         let network = fields.next()?;
         let path = fields.next()?;
-        Some(Self { path: path.to_owned(), inode, cookie, network: network.to_owned(), has_own_resolver })
+        Some(Self { path: path.to_owned(), inode, cookie, network: network.to_owned(), runtime_resolver })
     }
 
     /// Whether two sandbox files refer to the same network namespace.
@@ -88,7 +92,7 @@ impl SandboxFile {
 impl fmt::Display for SandboxFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cookie = self.cookie.map(|cookie| format!("{COOKIE}{cookie}")).unwrap_or_default();
-        let own_resolver = if self.has_own_resolver { OWN_RESOLVER } else { "" };
+        let own_resolver = if self.runtime_resolver == RuntimeResolver::Absent { "" } else { OWN_RESOLVER };
         writeln!(f, "{} {} {}{cookie}{own_resolver}", self.inode, self.network, self.path)
     }
 }
@@ -103,7 +107,7 @@ mod tests {
         assert_eq!(file.is_at("/dev/null"), Ok(true));
         assert_eq!(SandboxFile::parse(&file.to_string()), Some(file.clone()));
         assert_eq!((file.is_at("/dev/zero"), file.is_at("/nonexistent")), (Ok(false), Ok(false)));
-        let of_docker = SandboxFile { has_own_resolver: true, ..file };
+        let of_docker = SandboxFile { runtime_resolver: RuntimeResolver::First, ..file };
         assert_eq!(SandboxFile::parse(&of_docker.to_string()), Some(of_docker));
         let path = "/run/netns/my sandbox";
         assert_eq!(SandboxFile::parse(&format!("7 web {path}\n")).unwrap().path, path);

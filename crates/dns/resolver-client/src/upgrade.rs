@@ -16,8 +16,9 @@ use std::path::PathBuf;
 use model::KernelError;
 use system::running::{RunningProcess, Signal, find_by_arguments};
 
+use crate::container_line::host_of;
 use crate::directory::{AARDVARK_PID_FILE, Directory, exists, list, read, remove, remove_with};
-use crate::network_file::{NetworkFile, host_of};
+use crate::network_file::NetworkFile;
 use crate::request::{UNKNOWN_REQUEST, ask};
 
 /// Sends a request to the resolver. Returns `None` if no resolver runs, or if it is too old to know the request.

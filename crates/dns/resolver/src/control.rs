@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::inherited_sockets::InheritedSockets;
 use crate::sandboxes::Sandboxes;
-use crate::{retry, upgrade};
+use crate::{pending, retry, upgrade};
 
 /// How long the resolver waits for a CNI plugin to send its request on the control socket.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,6 +44,9 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// The resolver normally notices a deleted namespace when its mount disappears. This check covers the namespaces whose
 /// mounts the resolver cannot see, as with rootless podman.
 const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
+/// How long an upgrade waits for a moment without TCP connections, which it would close.
+const CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(2);
+const CONNECTIONS_INTERVAL: Duration = Duration::from_millis(1);
 /// The first pause between two attempts of something that has failed. The pause doubles after each attempt.
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The longest pause between two attempts of something that has failed.
@@ -67,6 +70,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             "cannot restore container DNS: {error}; `cnm status` shows whether a running container is affected"
         ));
     }
+    sandboxes.borrow().follower.start();
     spawn_local(close_unmounted(Rc::clone(&sandboxes)));
     spawn_local(close_abandoned(Rc::clone(&sandboxes)));
     let (notify, mut upgrades) = mpsc::unbounded_channel();
@@ -91,12 +95,20 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
                 continue;
             }
             Some(binary) = upgrades.recv() => {
+                let deadline = Instant::now() + CONNECTIONS_TIMEOUT;
+                while sandboxes.borrow().has_connections() && Instant::now() < deadline {
+                    sleep(CONNECTIONS_INTERVAL).await;
+                }
+
                 let sandboxes = sandboxes.borrow();
                 // COMPAT(0.1.0): that release's resolver cannot reuse inherited sockets. So on a downgrade to 0.1.0,
                 // execute the binary here, without passing the sockets to it.
                 upgrade::downgrade_if_0_1_0(&binary, sandboxes.paths())?;
-                // Pass the sockets and the lock to the new binary. `execute` returns only if it fails.
-                let descriptors: Vec<_> = sandboxes.descriptors().chain([lock.as_fd()]).collect();
+                // Pass the sockets, the lock and the unanswered queries to the new binary. `execute` returns only if it
+                // fails. The queries are not worth a failed upgrade.
+                let queries = pending::save().ok();
+                let files = [Some(lock), queries.as_ref()].into_iter().flatten().map(AsFd::as_fd);
+                let descriptors: Vec<_> = sandboxes.descriptors().chain(files).collect();
                 return retry("execute the new binary", || Err(binary.execute(&descriptors)));
             }
         };

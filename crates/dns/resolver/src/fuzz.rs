@@ -51,7 +51,7 @@ pub fn handle_message(message: &[u8]) {
                 continue;
             }
         };
-        let response = match look_up(&query, &[NETWORK.with(Rc::clone)]) {
+        let response = match look_up(&query, &[NETWORK.with(Rc::clone)], None) {
             Lookup::Response(response) => response,
             Lookup::OtherRecords | Lookup::Unknown => query.response(Rcode::SERVFAIL, &[]),
         };

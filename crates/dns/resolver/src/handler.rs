@@ -5,14 +5,17 @@ use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 
+use model::VIRTUAL_PREFIX;
 use tokio::net::UdpSocket;
 
+use crate::docker::DockerServer;
 use crate::forward::{Attempt, forward};
 use crate::limit::{Client, Limit, Permit};
 use crate::lookup::{Lookup, look_up};
 use crate::message::{Invalid, Query, Rcode, Transport};
 use crate::network::NetworkIndex;
 use crate::networks::Networks;
+use crate::services::{Follower, SandboxServices};
 use crate::upstream::{DNS_PORT, HealthByServer, Origin, Upstream};
 
 /// The maximum number of concurrently forwarded queries per container, as in Docker. Further queries get SERVFAIL.
@@ -21,12 +24,29 @@ const MAX_FORWARDED: usize = 1024;
 const MAX_CONNECTIONS: usize = 100;
 
 /// Where the resolver listens for the DNS queries that a [`Handler`] processes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum SocketLocation {
-    /// In the network namespace of one container.
-    Sandbox,
+    /// In the network namespace of one container, which has these virtual addresses.
+    Sandbox(Rc<SandboxServices>, Rc<Follower>),
     /// At a gateway address on the host. The source address of a query identifies the container.
     Gateway,
+}
+
+impl SocketLocation {
+    const fn is_sandbox(&self) -> bool {
+        matches!(self, Self::Sandbox(..))
+    }
+}
+
+/// The socket on which a query has arrived.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Arrival {
+    /// The UDP socket, also for a query by TCP. It identifies the network namespace. It is a weak reference, because a
+    /// forwarded query must not keep the namespace of a deleted container alive.
+    pub(crate) socket: Weak<UdpSocket>,
+    /// Whether the client has sent the query to Docker's DNS server. Docker may forward the query back to another of
+    /// the resolver's sockets, from which it must not be passed to Docker again.
+    pub(crate) is_intercepted: bool,
 }
 
 /// Handles the DNS queries that arrive in one place: either inside one container's network namespace, or at one gateway
@@ -42,7 +62,10 @@ pub(crate) struct Handler {
     /// How each upstream server has responded to earlier queries that were sent from the container's network namespace.
     /// For queries from the host's namespace, `upstream.health` has this information.
     health: HealthByServer,
+    docker: Rc<DockerServer>,
     forwarded: Limit,
+    /// Counts the queries that are passed to Docker. Each may come back, and then counts in `forwarded`.
+    passed: Limit,
     connections: Limit,
 }
 
@@ -63,8 +86,16 @@ pub(crate) struct Forwarding {
     /// Whether the queried name exists in a container network, though without the requested record type. If so, an
     /// upstream server's NXDOMAIN becomes an empty response.
     name_exists: bool,
+    /// The response if Docker does not have the name in another of the container's networks.
+    own_response: Option<OwnResponse>,
     /// Counts the query against its container's `MAX_FORWARDED` until this value is dropped.
     _permit: Option<Permit>,
+}
+
+struct OwnResponse {
+    response: Vec<u8>,
+    docker: Rc<DockerServer>,
+    socket: Weak<UdpSocket>,
 }
 
 impl Handler {
@@ -80,13 +111,19 @@ impl Handler {
             networks: Rc::clone(networks),
             upstream: Rc::clone(upstream),
             health: HealthByServer::default(),
+            docker: DockerServer::new(upstream),
             forwarded: Limit::new(MAX_FORWARDED),
+            passed: Limit::new(MAX_FORWARDED),
             connections: Limit::new(MAX_CONNECTIONS),
         })
     }
 
     pub(crate) fn set_networks(&self, names: Vec<String>) {
         *self.network_names.borrow_mut() = names;
+    }
+
+    pub(crate) fn has_connections(&self) -> bool {
+        !self.connections.is_unused()
     }
 
     /// Returns a permit for a new TCP connection, or `None` if the client has too many connections or may not use this
@@ -104,7 +141,7 @@ impl Handler {
         // While one network is unknown, use none. Every query then gets SERVFAIL: the name may be in that network, so
         // it must neither be denied nor be forwarded.
         let mut networks = self.networks.get_all(&self.network_names.borrow()).unwrap_or_default();
-        if self.location == SocketLocation::Sandbox {
+        if self.location.is_sandbox() {
             return Some(networks);
         }
         let is_member = |network: &Rc<NetworkIndex>| network.has_container_at(peer.ip());
@@ -119,18 +156,11 @@ impl Handler {
 
     /// Returns the key that identifies a client for the limits on concurrent queries and connections.
     fn client(&self, peer: SocketAddr) -> Client {
-        (self.location == SocketLocation::Gateway).then(|| peer.ip())
+        if self.location.is_sandbox() { None } else { Some(peer.ip()) }
     }
 
-    /// Decides how to respond to a DNS message. `listening_socket` identifies the network namespace in which the
-    /// message arrived.
-    pub(crate) fn reply(
-        &self,
-        message: &[u8],
-        transport: Transport,
-        peer: SocketAddr,
-        listening_socket: &Weak<UdpSocket>,
-    ) -> Reply {
+    /// Decides how to respond to a DNS message.
+    pub(crate) fn reply(&self, message: &[u8], transport: Transport, peer: SocketAddr, arrival: &Arrival) -> Reply {
         let Some(networks) = self.networks_of(peer) else { return Reply::Nothing };
         let query = match Query::parse(message, transport) {
             Ok(query) => query,
@@ -144,22 +174,69 @@ impl Handler {
             return self.reply_to_own_query(query, &networks);
         }
 
-        let name_exists = match look_up(&query, &networks) {
+        let lookup = match &self.location {
+            SocketLocation::Sandbox(services, follower) => {
+                let had_services = !services.is_empty();
+                let lookup = look_up(&query, &networks, Some(services));
+                if !had_services {
+                    follower.follow(services);
+                }
+                lookup
+            }
+            SocketLocation::Gateway => look_up(&query, &networks, None),
+        };
+        if arrival.is_intercepted {
+            return self.reply_for_docker(query, lookup, &networks, &arrival.socket);
+        }
+
+        let name_exists = match lookup {
             Lookup::Response(response) => return Reply::Response(response),
             Lookup::OtherRecords => true,
             Lookup::Unknown => false,
         };
 
         let query = Rc::new(query);
-        let attempts = self.attempts(&query, &networks, listening_socket);
+        let attempts = self.attempts(&query, &networks, &arrival.socket);
         // There may be no usable upstream server, for example if the container has only internal networks.
         if attempts.is_empty() {
             return Reply::Response(query.response(if name_exists { Rcode::NOERROR } else { Rcode::SERVFAIL }, &[]));
         }
         match self.forwarded.acquire(self.client(peer)) {
-            Some(permit) => Reply::Forward(Forwarding { query, attempts, name_exists, _permit: Some(permit) }),
+            Some(permit) => {
+                Reply::Forward(Forwarding { query, attempts, name_exists, own_response: None, _permit: Some(permit) })
+            }
             None => Reply::Response(query.response(Rcode::SERVFAIL, &[])),
         }
+    }
+
+    /// Handles a query that a container has sent to Docker's DNS server, which takes the place of the upstream servers.
+    fn reply_for_docker(
+        &self,
+        query: Query,
+        lookup: Lookup,
+        networks: &[Rc<NetworkIndex>],
+        socket: &Weak<UdpSocket>,
+    ) -> Reply {
+        let name_exists = lookup == Lookup::OtherRecords;
+        // Docker's other networks have no names of these forms, and none of the addresses in cnm's networks.
+        let name = &query.name;
+        let is_only_cnms = name.starts_with("tasks.") || name.starts_with(VIRTUAL_PREFIX) || name.ends_with(".arpa");
+        let own_response = match lookup {
+            Lookup::Response(response) if is_only_cnms || !self.docker.has_other_networks(socket, networks) => {
+                return Reply::Response(response);
+            }
+            Lookup::Response(response) => {
+                Some(OwnResponse { response, docker: Rc::clone(&self.docker), socket: socket.clone() })
+            }
+            Lookup::OtherRecords | Lookup::Unknown => None,
+        };
+
+        let Some(permit) = self.passed.acquire(None) else {
+            return Reply::Response(query.response(Rcode::SERVFAIL, &[]));
+        };
+        let query = Rc::new(query);
+        let attempts = vec![self.docker.attempt(&query, socket)];
+        Reply::Forward(Forwarding { query, attempts, name_exists, own_response, _permit: Some(permit) })
     }
 
     /// Handles a query that this resolver has forwarded to itself.
@@ -173,7 +250,7 @@ impl Handler {
     fn reply_to_own_query(&self, query: Query, networks: &[Rc<NetworkIndex>]) -> Reply {
         let uses_gateway_as_upstream =
             |network: &Rc<NetworkIndex>| !network.internal && network.forwards_only_to_gateways();
-        if self.location == SocketLocation::Sandbox || !networks.iter().any(uses_gateway_as_upstream) {
+        if self.location.is_sandbox() || !networks.iter().any(uses_gateway_as_upstream) {
             return Reply::Response(query.response(Rcode::SERVFAIL, &[]));
         }
 
@@ -187,7 +264,13 @@ impl Handler {
             health: self.upstream.health.get(server),
         });
         // Do not count this query against `MAX_FORWARDED`: the container's original query is already counted.
-        Reply::Forward(Forwarding { attempts: attempts.collect(), query, name_exists: false, _permit: None })
+        Reply::Forward(Forwarding {
+            attempts: attempts.collect(),
+            query,
+            name_exists: false,
+            own_response: None,
+            _permit: None,
+        })
     }
 
     /// Chooses the upstream servers for a query, and the network namespace from which each server is queried.
@@ -230,7 +313,7 @@ impl Handler {
             // address are redirected back to this resolver.
             let is_gateway = forwarding_network.is_some_and(|network| network.gateways.contains(&server.ip()));
             let runs_on_host = || is_gateway || (!is_internal_only && linux::is_own_address(server.ip()) == Ok(true));
-            if forwarding_network.is_some() && self.location == SocketLocation::Sandbox && !runs_on_host() {
+            if forwarding_network.is_some() && self.location.is_sandbox() && !runs_on_host() {
                 let health = self.health.get(server);
                 attempts.push(attempt(Origin::Sandbox(listening_socket.clone()), Rc::clone(&health)));
                 // The container may be unable to reach the server, for example if its network does not masquerade. So
@@ -252,6 +335,11 @@ impl Handler {
 impl Forwarding {
     /// Queries the upstream servers, and returns the response for the client.
     pub(crate) async fn response(self) -> Vec<u8> {
+        if let Some(OwnResponse { response, docker, socket }) = self.own_response
+            && !docker.has_name(&self.query, &socket).await
+        {
+            return response;
+        }
         match forward(self.attempts).await {
             // Turn NXDOMAIN into an empty response, or the client would conclude that the name has no A records either
             // (RFC 8020).
@@ -288,9 +376,10 @@ mod tests {
             let networks = Rc::new(Networks::new(Directory::unlocked()));
             let upstream = Rc::new(Upstream::new("/run/resolv.conf".into()));
             let names = vec!["vault".to_owned(), "web".to_owned()];
-            let handler = Handler::new(SocketLocation::Sandbox, names, &networks, &upstream);
+            let location = SocketLocation::Sandbox(SandboxServices::new(&networks), Follower::new(&networks));
+            let handler = Handler::new(location, names, &networks, &upstream);
             let peer = SocketAddr::from(([127, 0, 0, 1], 4000));
-            let rcode = || match handler.reply(QUERY, Transport::Udp, peer, &Weak::new()) {
+            let rcode = || match handler.reply(QUERY, Transport::Udp, peer, &Arrival::default()) {
                 Reply::Response(response) => Some(Rcode::of(&response)),
                 Reply::Forward(_) | Reply::Nothing => None,
             };

@@ -7,10 +7,12 @@ use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 
 use nix::sys::socket::{SockType, getsockopt, sockopt};
+
+use crate::pending::{self, PendingQuery};
 
 /// The lock and the sockets that the previous resolver process has left open for this one. Each socket's key is a pair:
 /// the inode of its network namespace, and its local address.
@@ -20,16 +22,21 @@ pub(crate) struct InheritedSockets {
     pub(crate) lock: Option<File>,
     udp: HashMap<(u64, SocketAddr), UdpSocket>,
     tcp: HashMap<(u64, SocketAddr), TcpListener>,
+    /// The unanswered queries, each with the descriptor of its UDP socket.
+    pending: Vec<(RawFd, PendingQuery)>,
 }
 
 impl InheritedSockets {
-    /// Takes over the `descriptors` that the previous resolver has left open. Keeps the listening sockets and the lock,
-    /// and closes all other descriptors.
+    /// Takes over the `descriptors` that the previous resolver has left open. Keeps the listening sockets, the lock and
+    /// the unanswered queries, and closes all other descriptors.
     pub(crate) fn new(descriptors: Vec<OwnedFd>) -> Self {
         let mut inherited = Self::default();
         for file in descriptors.into_iter().map(File::from) {
             if file.metadata().is_ok_and(|metadata| metadata.is_dir()) {
                 inherited.lock = Some(file);
+            } else if file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.nlink() == 0) {
+                // Ignore errors: the clients repeat their queries.
+                inherited.pending.extend(pending::load(file).unwrap_or_default());
             } else {
                 // Ignore errors: they mean that the descriptor is not an IP socket.
                 let _ = inherited.add_socket(file.into());
@@ -59,6 +66,11 @@ impl InheritedSockets {
     /// Removes and returns the inherited UDP socket that is bound to `address` in this thread's network namespace.
     pub(crate) fn take_udp(&mut self, address: SocketAddr) -> Option<UdpSocket> {
         self.udp.remove(&(self.current_netns()?, address))
+    }
+
+    /// Removes and returns the unanswered queries of an inherited UDP socket.
+    pub(crate) fn take_pending(&mut self, socket: RawFd) -> Vec<PendingQuery> {
+        self.pending.extract_if(.., |(descriptor, _)| *descriptor == socket).map(|(_, query)| query).collect()
     }
 
     /// Removes and returns the inherited TCP socket that is bound to `address` in this thread's network namespace.

@@ -14,17 +14,21 @@
 //! | `limit` | limits each client's concurrent queries and connections |
 //! | `message` | parses queries and builds responses |
 //! | `lookup` | looks up the queried name or address among the containers' DNS names |
+//! | `services` | gives containers the virtual addresses that they ask for, and keeps their rules up to date |
+//! | `docker` | passes queries on to Docker's own DNS server |
 //! | `network` | indexes the containers of one network by name and address |
 //! | `networks` | caches each network's data, which it reads from files that plugins and `overlay-agent` write |
 //! | `upstream` | sends a query to one upstream server, and receives the response |
 //! | `forward` | decides when each upstream server is queried, and which response the client gets |
 //! | `privileges` | drops the capabilities that are not needed |
 //! | `inherited_sockets` | takes over the sockets of the resolver that ran before an upgrade |
+//! | `pending` | hands the unanswered queries over at an upgrade |
 //! | `upgrade` | upgrades from the resolver of 0.1.0, and downgrades to it |
 
 #![forbid(unsafe_code)]
 
 mod control;
+mod docker;
 mod forward;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -37,9 +41,11 @@ mod lookup;
 mod message;
 mod network;
 mod networks;
+mod pending;
 mod privileges;
 mod redirection;
 mod sandboxes;
+mod services;
 #[cfg(test)]
 mod testing;
 mod upgrade;

@@ -32,6 +32,11 @@ impl Limit {
         Self { max, used: Rc::default() }
     }
 
+    /// Whether no permit exists.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.used.borrow().is_empty()
+    }
+
     /// Takes a permit. `None` if the client has reached the limit.
     pub(crate) fn acquire(&self, client: Client) -> Option<Permit> {
         let mut used = self.used.borrow_mut();

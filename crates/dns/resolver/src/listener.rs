@@ -15,14 +15,17 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::{JoinHandle, JoinSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
-use crate::handler::{Handler, Reply};
+use crate::handler::{Arrival, Handler, Reply};
 use crate::inherited_sockets::InheritedSockets;
 use crate::message::Transport;
+use crate::pending::{PendingQuery, Registration};
 
 /// The port on which the resolver listens instead of 53, so that another DNS server can still bind `0.0.0.0:53`.
 ///
 /// Firewall rules redirect the queries to this port. IANA has reserved port 253, so no other program uses it.
 pub(crate) const REDIRECTED_PORT: u16 = 253;
+/// The port that gets the queries which a container has sent to Docker's DNS server. IANA has reserved it, too.
+pub(crate) const INTERCEPTION_PORT: u16 = 254;
 /// The maximum size of a query over UDP, in bytes.
 const MAX_UDP_QUERY: usize = 4096;
 /// How long a TCP connection stays open without a query.
@@ -35,6 +38,8 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Sockets {
     udp: std::net::UdpSocket,
     tcp: std::net::TcpListener,
+    /// The queries that the resolver before an upgrade has received on `udp`, but not answered.
+    pending: Vec<PendingQuery>,
 }
 
 /// The two tasks that serve a UDP socket and a TCP socket. They are aborted on drop.
@@ -54,6 +59,11 @@ impl Drop for Listener {
 impl Listener {
     pub(crate) fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
         [self.udp.as_fd(), self.tcp.as_fd()]
+    }
+
+    /// Returns a handle for entering the listener's network namespace.
+    pub(crate) fn socket(&self) -> Weak<UdpSocket> {
+        Rc::downgrade(&self.udp)
     }
 
     pub(crate) fn set_networks(&self, names: Vec<String>) {
@@ -79,47 +89,52 @@ impl Sockets {
         };
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
-        Ok(Self { udp, tcp })
+        let pending = inherited.take_pending(udp.as_raw_fd());
+        Ok(Self { udp, tcp, pending })
     }
 
     /// Starts to answer queries.
     pub(crate) fn listen(self, handler: Rc<Handler>) -> io::Result<Listener> {
         let udp = Rc::new(UdpSocket::from_std(self.udp)?);
         let tcp = Rc::new(TcpListener::from_std(self.tcp)?);
+        let arrival =
+            Arrival { socket: Rc::downgrade(&udp), is_intercepted: udp.local_addr()?.port() == INTERCEPTION_PORT };
         let tasks = [
-            spawn_local(serve_udp(Rc::clone(&udp), Rc::clone(&handler))),
-            spawn_local(serve_tcp(Rc::clone(&tcp), Rc::downgrade(&udp), Rc::clone(&handler))),
+            spawn_local(serve_udp(Rc::clone(&udp), arrival.clone(), Rc::clone(&handler), self.pending)),
+            spawn_local(serve_tcp(Rc::clone(&tcp), arrival, Rc::clone(&handler))),
         ];
         Ok(Listener { handler, udp, tcp, tasks })
     }
 }
 
-/// Answers the queries that arrive on a UDP socket. Each query that is forwarded upstream gets its own task.
-async fn serve_udp(socket: Rc<UdpSocket>, handler: Rc<Handler>) {
-    // The tasks that forward queries get only a weak reference to the socket. They must not keep the socket open after
-    // the container's network namespace has been deleted.
-    let listening_socket = Rc::downgrade(&socket);
+/// Answers the `pending` queries, and then those that arrive on a UDP socket. Each query that is forwarded upstream
+/// gets its own task.
+async fn serve_udp(socket: Rc<UdpSocket>, arrival: Arrival, handler: Rc<Handler>, pending: Vec<PendingQuery>) {
     // Dropping the set aborts the queries that are still being forwarded.
     let mut forwarded = JoinSet::new();
+    let mut serve = |message: &[u8], peer: SocketAddr| match handler.reply(message, Transport::Udp, peer, &arrival) {
+        Reply::Nothing => {}
+        Reply::Response(response) => send_or_drop(&socket, &response, peer),
+        Reply::Forward(forwarding) => {
+            while forwarded.try_join_next().is_some() {}
+            let registration = Registration::new(socket.as_raw_fd(), PendingQuery { peer, message: message.to_vec() });
+            let listening_socket = arrival.socket.clone();
+            forwarded.spawn_local(async move {
+                let response = forwarding.response().await;
+                if let Some(socket) = listening_socket.upgrade() {
+                    send_or_drop(&socket, &response, peer);
+                }
+                drop(registration);
+            });
+        }
+    };
+
+    pending.into_iter().for_each(|query| serve(&query.message, query.peer));
     let mut buffer = vec![0; MAX_UDP_QUERY];
     loop {
-        let Ok((length, peer)) = socket.recv_from(&mut buffer).await else {
-            sleep(ERROR_PAUSE).await;
-            continue;
-        };
-        match handler.reply(&buffer[..length], Transport::Udp, peer, &listening_socket) {
-            Reply::Nothing => {}
-            Reply::Response(response) => send_or_drop(&socket, &response, peer),
-            Reply::Forward(forwarding) => {
-                while forwarded.try_join_next().is_some() {}
-                let listening_socket = listening_socket.clone();
-                forwarded.spawn_local(async move {
-                    let response = forwarding.response().await;
-                    if let Some(socket) = listening_socket.upgrade() {
-                        send_or_drop(&socket, &response, peer);
-                    }
-                });
-            }
+        match socket.recv_from(&mut buffer).await {
+            Ok((length, peer)) => serve(&buffer[..length], peer),
+            Err(_) => sleep(ERROR_PAUSE).await,
         }
     }
 }
@@ -131,10 +146,7 @@ fn send_or_drop(socket: &UdpSocket, response: &[u8], peer: SocketAddr) {
 }
 
 /// Accepts TCP connections, and serves each in its own task.
-///
-/// `handler` may have to forward a query from inside the container's network namespace. It finds that namespace through
-/// the UDP socket `listening_socket`, which is not used for anything else here.
-async fn serve_tcp(listener: Rc<TcpListener>, listening_socket: Weak<UdpSocket>, handler: Rc<Handler>) {
+async fn serve_tcp(listener: Rc<TcpListener>, arrival: Arrival, handler: Rc<Handler>) {
     // Dropping the set closes all connections.
     let mut connections = JoinSet::new();
     loop {
@@ -145,10 +157,10 @@ async fn serve_tcp(listener: Rc<TcpListener>, listening_socket: Weak<UdpSocket>,
         while connections.try_join_next().is_some() {}
         let Some(permit) = handler.admit_connection(peer) else { continue };
         let handler = Rc::clone(&handler);
-        let listening_socket = listening_socket.clone();
+        let arrival = arrival.clone();
         connections.spawn_local(async move {
             // An error means that the client has closed the connection, or sends no more queries.
-            let _ = serve_connection(stream, peer, &listening_socket, &handler).await;
+            let _ = serve_connection(stream, peer, &arrival, &handler).await;
             drop(permit);
         });
     }
@@ -158,7 +170,7 @@ async fn serve_tcp(listener: Rc<TcpListener>, listening_socket: Weak<UdpSocket>,
 async fn serve_connection(
     mut stream: TcpStream,
     peer: SocketAddr,
-    listening_socket: &Weak<UdpSocket>,
+    arrival: &Arrival,
     handler: &Handler,
 ) -> io::Result<()> {
     loop {
@@ -167,7 +179,7 @@ async fn serve_connection(
         let mut query = vec![0; length.into()];
         timeout(IDLE_TIMEOUT, stream.read_exact(&mut query)).await??;
 
-        let response = match handler.reply(&query, Transport::Tcp, peer, listening_socket) {
+        let response = match handler.reply(&query, Transport::Tcp, peer, arrival) {
             Reply::Nothing => return Ok(()),
             Reply::Response(response) => response,
             Reply::Forward(forwarding) => forwarding.response().await,

@@ -4,10 +4,12 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::rc::Rc;
 
+use model::{EndpointMode, VIRTUAL_PREFIX, is_domain_name};
 use rand::seq::SliceRandom;
 
 use crate::message::{A, AAAA, ANY, PTR, Query, Rcode, Record};
-use crate::network::{Address, NetworkIndex};
+use crate::network::{Address, NetworkIndex, most_ready};
+use crate::services::SandboxServices;
 
 /// The result of looking up a query among the names of containers.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,29 +24,54 @@ pub(crate) enum Lookup {
 }
 
 /// Looks up a query in the networks of a container. The first network that has the name decides.
-pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
+///
+/// `services` is `None` for a client without a sandbox, such as the host. It gets the replicas' addresses in place of a
+/// virtual address.
+pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>], services: Option<&Rc<SandboxServices>>) -> Lookup {
     if !query.is_standard() {
         return Lookup::Unknown;
     }
     let name = query.name.as_str();
     let respond = |records: &[Record<'_>]| Lookup::Response(query.response(Rcode::NOERROR, records));
+    let asks_for_address = matches!(query.kind, A | AAAA | ANY);
+    let services = services.map(Rc::as_ref);
 
     if let Some((network, addresses)) = networks.iter().find_map(|network| Some((network, network.resolve(name)?))) {
-        return match query.kind {
-            A | AAAA | ANY => respond(&address_records(query, addresses)),
-            // The query is not for an address, but for another type such as MX. If the container has a network alias
-            // like `example.com`, the public DNS may have such records for that name, so ask the upstream server.
-            _ if network.is_public_alias(name) => Lookup::OtherRecords,
-            _ => respond(&[]),
+        if !asks_for_address {
+            // If the container has a network alias like `example.com`, the public DNS may have records such as MX for
+            // that name, so ask the upstream server.
+            return if network.is_public_alias(name) { Lookup::OtherRecords } else { respond(&[]) };
+        }
+        // If an alias cannot get its virtual address, the replicas' addresses are better than none.
+        let alias = network.service_names(name).find(|service| !network.replicas(service).is_empty());
+        if network.endpoint_mode == EndpointMode::VirtualAddress
+            && let Some(alias) = alias.filter(|alias| network.is_alias(alias))
+            && let Some(addresses) = services.and_then(|services| services.resolve(network, alias))
+        {
+            return respond(&virtual_records(query, addresses));
+        }
+        return respond(&address_records(query, &addresses));
+    }
+
+    if let Some((network, service)) = find_service(name, networks, services) {
+        return match services {
+            _ if !asks_for_address => respond(&[]),
+            None => respond(&address_records(query, most_ready(network.replicas(service)))),
+            Some(services) => match services.resolve(network, service) {
+                Some(addresses) => respond(&virtual_records(query, addresses)),
+                None => Lookup::Response(query.response(Rcode::SERVFAIL, &[])),
+            },
         };
     }
-    if let Some(ip) = reverse_address(name)
-        && let Some(container) = networks.iter().find_map(|network| network.name_of(ip))
-    {
-        return match query.kind {
-            PTR | ANY => respond(&[Record::Name(container)]),
-            _ => respond(&[]),
-        };
+
+    if let Some(ip) = reverse_address(name) {
+        let service = services.and_then(|services| services.name_of(ip)).filter(|name| is_domain_name(name));
+        if let Some(container) = networks.iter().find_map(|network| network.name_of(ip)).or(service.as_deref()) {
+            return match query.kind {
+                PTR | ANY => respond(&[Record::Name(container)]),
+                _ => respond(&[]),
+            };
+        }
     }
 
     // No container has the name. What happens depends on whether the name is in a network's domain, like `dns.podman`:
@@ -61,13 +88,49 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
     }
 }
 
+/// Finds the service whose virtual address `name` stands for, given that no container has that name.
+///
+/// A service without replicas exists only for a container that has asked for it before. For other containers, a name
+/// like `vip.example` may be a public one.
+fn find_service<'a>(
+    name: &'a str,
+    networks: &'a [Rc<NetworkIndex>],
+    services: Option<&SandboxServices>,
+) -> Option<(&'a NetworkIndex, &'a str)> {
+    let unprefixed = name.strip_prefix(VIRTUAL_PREFIX);
+    let mut without_replicas = None;
+    for network in networks.iter().map(Rc::as_ref) {
+        // As with `tasks.`, the prefix does not apply to an alias like `example.com`.
+        let prefixed = unprefixed.into_iter().flat_map(|rest| {
+            network.service_names(rest).filter(move |service| *service != rest || !network.is_public_alias(rest))
+        });
+        let is_alias_mode = network.endpoint_mode == EndpointMode::VirtualAddress;
+        for service in prefixed.chain(network.service_names(name).filter(|_| is_alias_mode)) {
+            if !network.replicas(service).is_empty() {
+                return Some((network, service));
+            }
+            if services.is_some_and(|services| services.has(network, service)) {
+                without_replicas = without_replicas.or(Some((network, service)));
+            }
+        }
+    }
+    without_replicas
+}
+
+fn is_asked_for(query: &Query, ip: IpAddr) -> bool {
+    query.kind == ANY || ip.is_ipv4() == (query.kind == A)
+}
+
+fn virtual_records(query: &Query, addresses: Vec<IpAddr>) -> Vec<Record<'static>> {
+    addresses.into_iter().filter(|ip| is_asked_for(query, *ip)).map(Record::Address).collect()
+}
+
 /// Returns the A or AAAA records that the query asks for.
 ///
 /// Clients use the first address, so the order of `addresses` is kept: local containers first, then remote containers
 /// by the round-trip time to their host. Equally near containers are shuffled, to balance the load.
 fn address_records(query: &Query, addresses: &[Address]) -> Vec<Record<'static>> {
-    let is_wanted = |address: &&Address| query.kind == ANY || address.ip.is_ipv4() == (query.kind == A);
-    let mut addresses = addresses.iter().filter(is_wanted).peekable();
+    let mut addresses = addresses.iter().filter(|address| is_asked_for(query, address.ip)).peekable();
     let mut records = Vec::new();
     while records.len() < query.address_limit()
         && let Some(nearest) = addresses.next()

@@ -111,7 +111,7 @@ struct Edns {
 }
 
 /// A query with one question.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Query {
     message: Vec<u8>,
     pub(crate) transport: Transport,
@@ -178,6 +178,14 @@ impl Query {
     /// Returns a copy of the query's bytes with the transaction id `id`.
     pub(crate) fn with_id(&self, id: [u8; 2]) -> Vec<u8> {
         [&id, &self.message[2..]].concat()
+    }
+
+    /// Returns a copy of the query that asks for the record type `kind`.
+    pub(crate) fn with_kind(&self, kind: u16) -> Self {
+        let mut query = Self { kind, ..self.clone() };
+        // The question ends with two bytes each for the type and the class.
+        query.message[self.question_end - 4..self.question_end - 2].copy_from_slice(&kind.to_be_bytes());
+        query
     }
 
     /// Returns the size of the largest UDP response that the client accepts.
@@ -255,6 +263,22 @@ impl Query {
         message[..2].copy_from_slice(&self.id());
         is_for_question.then_some(message)
     }
+}
+
+/// Returns the address in a response's first answer, if that is an A record for the queried name.
+pub(crate) fn first_address(response: &[u8]) -> Option<IpAddr> {
+    const POINTER_BITS: u8 = 0xc0;
+    if read_u16(response, ANCOUNT)? == 0 {
+        return None;
+    }
+    let (_, name_end) = read_name(response)?;
+    let record = name_end + 4;
+    // The record's name is a pointer to the question, or repeats it.
+    let is_pointer = response.get(record)? & POINTER_BITS == POINTER_BITS;
+    let fields = record + if is_pointer { 2 } else { name_end - HEADER_LENGTH };
+    // The type, the class, the TTL and the data's length take 10 bytes.
+    let address: &[u8; 4] = response.get(fields + 10..)?.first_chunk()?;
+    (read_u16(response, fields)? == A).then(|| IpAddr::from(*address))
 }
 
 /// Whether a message's size and record counts are plausible for a query.

@@ -1,14 +1,15 @@
 //! Indexes the containers of one network: by name for A and AAAA queries, and by address for PTR queries.
 //!
 //! An overlay network also has containers on other hosts. If several containers share a name, their addresses are
-//! sorted by distance, so that clients prefer the nearest container.
+//! sorted by readiness and then by distance, so that clients prefer the nearest container that is ready.
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use model::is_domain_name;
+use model::{EndpointMode, Readiness, aliases, is_domain_name};
 use resolver_client::Container;
 
 /// Hosts whose round-trip times differ by at most this time count as equally near, so clients are load-balanced across
@@ -20,6 +21,9 @@ const SAME_DISTANCE: Duration = Duration::from_millis(2);
 pub(crate) struct NetworkIndex {
     /// The network's name, in lower case.
     pub(crate) name: String,
+    /// The name of the network's file.
+    pub(crate) file_name: String,
+    pub(crate) endpoint_mode: EndpointMode,
     /// Whether the network is internal, as with Docker's `--internal`.
     pub(crate) internal: bool,
     /// The network's DNS domain (the key `domainName`), for example `dns.podman`.
@@ -27,8 +31,8 @@ pub(crate) struct NetworkIndex {
     pub(crate) gateways: BTreeSet<IpAddr>,
     /// The network's upstream servers. If the list is empty, the host's DNS servers are used.
     pub(crate) upstream_servers: Vec<IpAddr>,
-    /// Maps each container name to its addresses, nearest first. While a container moves to another host and keeps its
-    /// IP address, that address may be listed twice: once for each host.
+    /// Maps each container name to its sorted addresses. While a container moves to another host and keeps its IP
+    /// address, that address may be listed twice: once for each host.
     names: HashMap<String, Vec<Address>>,
     /// The index for reverse lookups: maps an IP address to the location and PTR name of its container. If several
     /// containers have the address, the nearest comes first.
@@ -38,8 +42,16 @@ pub(crate) struct NetworkIndex {
 /// An address of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Address {
+    readiness: Readiness,
     pub(crate) location: Location,
     pub(crate) ip: IpAddr,
+    /// Whether the name under which the address is listed is an alias of the container.
+    is_alias: bool,
+}
+
+/// Returns those of a name's addresses whose containers have the best readiness.
+pub(crate) fn most_ready(addresses: &[Address]) -> &[Address] {
+    addresses.chunk_by(|one, next| one.readiness == next.readiness).next().unwrap_or_default()
 }
 
 /// Where a container runs. Nearer locations sort first.
@@ -70,7 +82,7 @@ enum Change {
 impl NetworkIndex {
     /// Creates a network without containers.
     pub(crate) fn new(name: &str) -> Self {
-        Self { name: name.to_ascii_lowercase(), ..Self::default() }
+        Self { name: name.to_ascii_lowercase(), file_name: name.to_owned(), ..Self::default() }
     }
 
     /// Updates the indexes after one of the network's files in `/run/cnm-dns` has changed. `old` and `new` have one
@@ -91,9 +103,13 @@ impl NetworkIndex {
             candidates.into_iter().find(|candidate| is_domain_name(candidate))
         });
 
+        // The aliases directly follow the first name.
+        let alias_positions = 1..=aliases(&container.id, &container.names).len();
         for &ip in &container.addresses {
-            for name in &container.names {
-                change.apply(&mut self.names, name.to_ascii_lowercase(), Address { location, ip });
+            for (position, name) in container.names.iter().enumerate() {
+                let is_alias = alias_positions.contains(&position);
+                let address = Address { readiness: container.readiness, location, ip, is_alias };
+                change.apply(&mut self.names, name.to_ascii_lowercase(), address);
             }
             change.apply(&mut self.reverse, ip, (location, reverse_name.clone()));
         }
@@ -101,18 +117,39 @@ impl NetworkIndex {
 
     /// Returns the addresses for `NAME`, `NAME.NETWORK` or `tasks.NAME`, or `None` if no container has the name.
     ///
-    /// The form `tasks.NAME` comes from Docker Swarm, and finds the containers named `NAME` on all hosts. Docker
-    /// containers need this form because their queries first go to Docker's embedded DNS server. If a local container
-    /// is named `NAME`, that server answers a query for `NAME` itself, with only the local addresses.
-    pub(crate) fn resolve(&self, name: &str) -> Option<&[Address]> {
+    /// The form `tasks.NAME` comes from Docker Swarm, and lists all replicas. The other forms list the replicas with
+    /// the best readiness.
+    pub(crate) fn resolve(&self, name: &str) -> Option<Cow<'_, [Address]>> {
         if let Some(addresses) = self.resolve_container(name) {
-            return Some(addresses);
+            return Some(most_ready(addresses).into());
         }
 
         let service = name.strip_prefix("tasks.")?;
         // A container's alias can be a public domain, like `example.com`. Do not resolve `tasks.example.com` to that
         // container: the name may really exist in the public DNS, so the upstream servers must get the query.
-        if self.is_public_alias(service) { None } else { self.resolve_container(service) }
+        if self.is_public_alias(service) {
+            return None;
+        }
+        let mut addresses = self.resolve_container(service)?.to_vec();
+        addresses.sort_by_key(|address| address.location);
+        Some(addresses.into())
+    }
+
+    /// Returns the names of services that `name` can stand for. `api.shop` and `api.dns.podman` are both the service
+    /// `api`, so that they have one virtual address.
+    pub(crate) fn service_names<'a>(&self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        let without = |suffix: &str| name.strip_suffix(suffix)?.strip_suffix('.');
+        [self.domain.as_deref().and_then(without), Some(name), without(&self.name)].into_iter().flatten()
+    }
+
+    /// Returns the addresses of all containers that have exactly this name.
+    pub(crate) fn replicas(&self, name: &str) -> &[Address] {
+        self.names.get(name).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Whether some container has `name` as an alias.
+    pub(crate) fn is_alias(&self, name: &str) -> bool {
+        self.replicas(name).iter().any(|address| address.is_alias)
     }
 
     /// Returns the addresses for `NAME` or `NAME.NETWORK`.
@@ -189,9 +226,9 @@ mod tests {
         let mut network = NetworkIndex::new("Shop");
         network.replace_containers("", LINES);
         for name in ["db", "db.shop", "c0ffee"] {
-            assert_eq!(network.resolve(name).map(<[_]>::len), Some(2), "{name}");
+            assert_eq!(network.resolve(name).map(|addresses| addresses.len()), Some(2), "{name}");
         }
-        assert_eq!(network.resolve("web").map(<[_]>::len), Some(3));
+        assert_eq!(network.resolve("web").map(|addresses| addresses.len()), Some(3));
         for name in ["a9bcd915bbe82469", "shop", "dbshop", "db.other", ""] {
             assert_eq!(network.resolve(name), None, "{name}");
         }

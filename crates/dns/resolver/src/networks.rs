@@ -8,8 +8,7 @@
 //! 100 ms, unless a plugin reports a change. If a file cannot be read, its cached content stays in use, and the next
 //! check tries again.
 //!
-//! The resolver does not use inotify, because each user may have only a few inotify instances, and because it would
-//! still need the stat(2) checks after an overflow of the inotify queue.
+//! Queries do not depend on inotify, because each user may have only a few inotify instances.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -215,8 +214,10 @@ impl WatchedNetwork {
         // COMPAT(0.1.0): releases up to 0.1.0 did not save the network's DNS domain. Infer a missing domain from the
         // containers' names.
         let domain = directory.read_domain(name)?.or_else(|| NetworkFile::parse(&text).domain_of_earlier_release());
+        let endpoint_mode = directory.read_endpoint_mode(name)?;
 
         let network = Rc::make_mut(&mut self.network);
+        network.endpoint_mode = endpoint_mode;
         network.gateways = settings.gateways;
         network.upstream_servers = settings.upstream_servers;
         network.internal = internal;
@@ -233,7 +234,8 @@ impl WatchedNetwork {
     /// If the directory or a file cannot be read. The other files are reloaded nevertheless.
     fn refresh_hosts(&mut self, directory: &Path) -> Result<(), KernelError> {
         let version = FileVersion::of(directory)?;
-        if version == self.hosts_version && self.error.is_none() {
+        let may_have_changed = self.fresh_until.is_none() && version.is_some_and(|version| version.is_recent);
+        if version == self.hosts_version && self.error.is_none() && !may_have_changed {
             return Ok(());
         }
         self.hosts_version = version;

@@ -11,7 +11,8 @@
 //! - NAT is the fallback. It needs conntrack, which slows all connections of the sandbox.
 //!
 //! A *foreign resolver* is another DNS server that already uses 127.0.0.11 in the sandbox, such as Docker's. In such a
-//! sandbox, cnm's resolver is reached at the alternative address 169.254.53.53.
+//! sandbox, cnm's resolver is reached at the alternative address 169.254.53.53. If the runtime asks for it, the rules
+//! also *intercept* the queries for the foreign resolver.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -28,7 +29,7 @@ use nix::libc::{EEXIST, RT_SCOPE_HOST};
 use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS};
 
 use crate::inherited_sockets::InheritedSockets;
-use crate::listener::{REDIRECTED_PORT, Sockets};
+use crate::listener::{INTERCEPTION_PORT, REDIRECTED_PORT, Sockets};
 use crate::upstream::DNS_PORT;
 
 /// The ports on which the resolver listens inside a container, instead of port 53. It uses the highest port first, and
@@ -42,6 +43,8 @@ const LOOPBACK: u32 = 1;
 pub(crate) struct Redirection {
     /// Whether another DNS server, such as Docker's, uses 127.0.0.11 in the sandbox.
     pub(crate) has_foreign_resolver: bool,
+    /// Whether the queries for the foreign resolver are redirected, too.
+    pub(crate) intercepts: bool,
     /// The host's addresses in the networks of the sandbox.
     pub(crate) gateways: BTreeSet<IpAddr>,
 }
@@ -71,7 +74,16 @@ impl Redirection {
 
     /// Returns all destination addresses whose queries are redirected.
     fn addresses(&self) -> BTreeSet<IpAddr> {
-        self.gateways.iter().copied().chain([self.resolver()]).collect()
+        self.gateways.iter().copied().chain([self.resolver()]).chain(self.intercepted()).collect()
+    }
+
+    fn intercepted(&self) -> Option<IpAddr> {
+        self.intercepts.then_some(RESOLVER_ADDRESS.into())
+    }
+
+    /// Opens the rules of the calling thread's network namespace.
+    fn open_rules(&self) -> Result<DnsRedirection, KernelError> {
+        Ok(DnsRedirection::open()?.intercepting(self.intercepted()))
     }
 
     /// Maps each address that the sandbox may query (the resolver's address and the gateways) to the address of the
@@ -89,7 +101,10 @@ impl Redirection {
             let ip = if address.is_ipv6() { IpAddr::from(Ipv6Addr::LOCALHOST) } else { RESOLVER_ADDRESS.into() };
             Some((address, SocketAddr::new(ip, port)))
         };
-        std::iter::once(self.resolver()).chain(gateways).map(target).collect()
+        let mut targets: DnsTargets =
+            std::iter::once(self.resolver()).chain(gateways).map(target).collect::<Option<_>>()?;
+        targets.extend(self.intercepted().map(|server| (server, SocketAddr::new(server, INTERCEPTION_PORT))));
+        Some(targets)
     }
 
     /// Opens the resolver's sockets in the sandbox at `path`, and installs the rules that redirect DNS queries to them.
@@ -163,7 +178,7 @@ impl Redirection {
         let main_address = SocketAddr::from((RESOLVER_ADDRESS, REDIRECTED_PORT));
         bind(main_address)?;
 
-        let redirected = DnsRedirection::open().and_then(|mut rules| {
+        let redirected = self.open_rules().and_then(|mut rules| {
             let previous_method = rules.method();
             // Do not switch a sandbox from NAT to stateless rules: conntrack already has NAT entries for its queries.
             let method = if previous_method == Some(DnsMethod::Nat) { DnsMethod::Nat } else { preferred };
@@ -245,7 +260,7 @@ impl Redirection {
                 .is_ok()
         };
         let exists = in_sandbox(path, || {
-            let has_rules = DnsRedirection::open()?.exists(&self.addresses());
+            let has_rules = self.open_rules()?.exists(&self.addresses());
             has_rules.map(|has_rules| has_rules && (!self.has_foreign_resolver || has_route()))
         });
         exists?.map_err(|error| error.to_string())
@@ -320,7 +335,9 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> Result<bool, KernelError> {
     // The second and third columns of `/proc/net/udp` are the local and the remote `ADDRESS:PORT`, in hexadecimal. An
     // unconnected socket has only zeros in the remote column.
-    let is_foreign = |local: SocketAddr| local.ip() == RESOLVER_ADDRESS && !LISTEN_PORTS.contains(&local.port());
+    let is_foreign = |local: SocketAddr| {
+        local.ip() == RESOLVER_ADDRESS && !LISTEN_PORTS.contains(&local.port()) && local.port() != INTERCEPTION_PORT
+    };
     let sockets = resolver_client::read_file(Path::new("/proc/thread-self/net/udp"))?.unwrap_or_default();
     let has_socket = sockets.lines().any(|line| {
         let mut columns = line.split_whitespace().skip(1);

@@ -18,7 +18,7 @@ use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use model::KernelError;
+use model::{KernelError, RuntimeResolver};
 use resolver_client::{Directory, RESOLVER_ADDRESS, ResolvConf, SandboxFile};
 use system::log;
 
@@ -28,6 +28,7 @@ use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
 use crate::networks::{FileVersion, Networks};
 use crate::redirection::{Redirection, detect_foreign_resolver, in_sandbox};
+use crate::services::{Follower, SandboxServices, ServiceAttachment};
 use crate::upstream::Upstream;
 use netns_path::find_netns_path;
 use served::ServedSandbox;
@@ -46,6 +47,7 @@ pub(crate) struct Sandboxes {
     /// The sandboxes that are served, by the inode of their network namespace.
     served: HashMap<u64, ServedSandbox>,
     gateways: Gateways,
+    pub(crate) follower: Rc<Follower>,
     /// The sockets taken over from the resolver that ran before an upgrade. The first [`Self::update_all`] reuses or
     /// closes them.
     inherited: InheritedSockets,
@@ -95,6 +97,7 @@ impl Sandboxes {
         let gateways = Gateways::new(&networks, &upstream);
         Self {
             directory,
+            follower: Follower::new(&networks),
             networks,
             upstream,
             attachments: HashMap::new(),
@@ -111,6 +114,11 @@ impl Sandboxes {
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let in_sandboxes = self.served.values().flat_map(|sandbox| sandbox.listeners.values());
         in_sandboxes.flat_map(Listener::descriptors).chain(self.gateways.descriptors())
+    }
+
+    /// Whether a container has a TCP connection to the resolver.
+    pub(crate) fn has_connections(&self) -> bool {
+        self.served.values().any(|sandbox| sandbox.handler.has_connections())
     }
 
     /// Whether the last container is known to be gone, so that the resolver can exit.
@@ -255,11 +263,12 @@ impl Sandboxes {
         earlier.try_for_each(|(tag, _)| self.directory.remove_sandbox(&tag))
     }
 
-    fn attachments_of(&self, file: &SandboxFile) -> Result<Vec<&SandboxFile>, KernelError> {
+    /// Returns the attachments of the sandbox that `file` describes, with their tags.
+    fn attachments_of(&self, file: &SandboxFile) -> Result<Vec<(&String, &SandboxFile)>, KernelError> {
         let mut attachments = Vec::new();
-        for attachment in self.attachments.values() {
+        for (tag, attachment) in &self.attachments {
             if attachment.has_same_netns(file)? {
-                attachments.push(attachment);
+                attachments.push((tag, attachment));
             }
         }
         Ok(attachments)
@@ -278,28 +287,36 @@ impl Sandboxes {
             return Err(Failure::DeletedNetns(file.path.clone()));
         }
 
-        let mut networks: Vec<String> =
-            self.attachments_of(file)?.iter().map(|attachment| attachment.network.clone()).collect();
+        let mut attachments = Vec::new();
+        let mut runtime_resolver = RuntimeResolver::Absent;
+        for (tag, attachment) in self.attachments_of(file)? {
+            attachments.push(ServiceAttachment { tag: tag.clone(), network: attachment.network.clone() });
+            runtime_resolver = runtime_resolver.max(attachment.runtime_resolver);
+        }
+        let mut networks: Vec<String> = attachments.iter().map(|attachment| attachment.network.clone()).collect();
         networks.sort();
         networks.dedup();
         if networks.is_empty() {
-            // The sandbox has left its last network. Delete its DNS redirection rules if the namespace still exists.
-            if let Some(closed) = self.served.remove(&file.inode)
-                && closed.is_redirected
+            // The sandbox has left its last network. Delete its rules if the namespace still exists.
+            let Some(closed) = self.served.remove(&file.inode) else { return Ok(()) };
+            let services_deleted = closed.update_services(&[]);
+            if closed.is_redirected
                 && let Some(path) = find_netns_path(file, plugin_pid)?
             {
                 drop(closed.listeners);
                 closed.redirection.remove(&path)?;
             }
-            return Ok(());
+            return Ok(services_deleted?);
         }
 
         let path = find_netns_path(file, plugin_pid)?.ok_or_else(|| Failure::DeletedNetns(file.path.clone()))?;
         let indexes = self.networks.get_all(&networks)?;
         let redirection = Redirection {
             has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
+            intercepts: runtime_resolver == RuntimeResolver::Second,
             gateways: indexes.iter().flat_map(|network| network.gateways.clone()).collect(),
         };
+        drop(indexes);
         // A sandbox without sockets is set up like a new one, even if it is in `served`. It got no sockets because
         // another DNS server occupied 127.0.0.11, and that server may have exited since.
         if let Some(sandbox) = self.served.get_mut(&file.inode).filter(|sandbox| !sandbox.listeners.is_empty()) {
@@ -313,11 +330,22 @@ impl Sandboxes {
                 sandbox.listen(installed)?;
             }
             sandbox.redirection = redirection;
-            return Ok(());
+        } else {
+            let services = SandboxServices::new(&self.networks);
+            let location = SocketLocation::Sandbox(Rc::clone(&services), Rc::clone(&self.follower));
+            let handler = Handler::new(location, networks, &self.networks, &self.upstream);
+            let sandbox = ServedSandbox::new(file, &path, redirection, handler, services, &mut self.inherited)?;
+            self.served.insert(file.inode, sandbox);
         }
-        let handler = Handler::new(SocketLocation::Sandbox, networks, &self.networks, &self.upstream);
-        let sandbox = ServedSandbox::new(file, &path, redirection, handler, &mut self.inherited)?;
-        self.served.insert(file.inode, sandbox);
+
+        let sandbox = &self.served[&file.inode];
+        sandbox.update_services(&attachments)?;
+        self.follower.follow(&sandbox.services);
+        // A repair must be complete when it gets its response. At the resolver's start, the follower writes the rules,
+        // so that queries need not wait.
+        if plugin_pid.is_some() && !sandbox.services.is_empty() {
+            sandbox.services.update_rules();
+        }
         Ok(())
     }
 
@@ -325,10 +353,9 @@ impl Sandboxes {
     /// sandbox's network namespace.
     ///
     /// Docker may start its DNS server only after the plugins have run, too late to be detected. So the sandbox file
-    /// has the flag `has_own_resolver`, which means that the runtime brings its own DNS server. With that flag, the
-    /// result is true even if nothing listens yet.
+    /// says whether the runtime brings its own DNS server. If so, the result is true even if nothing listens yet.
     fn has_foreign_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, Failure> {
-        if self.attachments_of(file)?.iter().any(|attachment| attachment.has_own_resolver) {
+        if self.attachments_of(file)?.iter().any(|(_, other)| other.runtime_resolver != RuntimeResolver::Absent) {
             return Ok(true);
         }
         // Once cnm's resolver answers at 127.0.0.11, it does not give up that address. So do not look for another
@@ -369,7 +396,7 @@ impl Sandboxes {
         if sandbox.is_redirected && !sandbox.redirection.exists(&path)? {
             return Err(format!("the firewall rule for DNS queries is missing in {}; run `cnm repair`", file.path));
         }
-        Ok(())
+        sandbox.services.check().map_err(|error| format!("{error} in {}; run `cnm repair`", file.path))
     }
 
     /// Checks the nftables rules that redirect DNS queries for the gateway addresses to the resolver. Fails if a rule

@@ -40,6 +40,8 @@ pub(crate) enum Origin {
     /// A container's network namespace. The field is the socket on which the resolver listens in that namespace. It
     /// serves as a handle for entering the namespace.
     Sandbox(Weak<UdpSocket>),
+    /// Like `Sandbox`, with the source address whose queries are not redirected to the resolver.
+    BehindRedirection(Weak<UdpSocket>),
     /// The host's namespace, as a fallback for a container that cannot reach the server itself.
     ///
     /// The field is the server's health as seen from the container's namespace. Once the server has answered a query
@@ -209,20 +211,24 @@ impl Origin {
             Self::HostFallback(health) if health.is_reachable.get() => {
                 Err(io::Error::other("not queried from the host, because the container can reach the server"))
             }
-            Self::Host | Self::HostFallback(_) => connect(server, transport),
-            Self::Sandbox(listening_socket) => {
+            Self::Host | Self::HostFallback(_) => connect(None, server, transport),
+            Self::Sandbox(listening_socket) | Self::BehindRedirection(listening_socket) => {
+                let source = matches!(self, Self::BehindRedirection(_)).then_some(netfilter::PASSED_QUERY_SOURCE);
                 let listening_socket = listening_socket.upgrade().ok_or(io::ErrorKind::NotFound)?;
-                linux::run_in_netns_of(listening_socket.as_fd(), || connect(server, transport))?
+                linux::run_in_netns_of(listening_socket.as_fd(), || connect(source, server, transport))?
             }
         }
     }
 }
 
 /// Connects a non-blocking socket in the network namespace of this thread.
-fn connect(server: SocketAddr, transport: Transport) -> io::Result<OwnedFd> {
+fn connect(source: Option<Ipv4Addr>, server: SocketAddr, transport: Transport) -> io::Result<OwnedFd> {
     let family = if server.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let kind = if transport == Transport::Udp { SockType::Datagram } else { SockType::Stream };
     let socket = socket::socket(family, kind, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?;
+    if let Some(source) = source {
+        socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(SocketAddr::from((source, 0))))?;
+    }
     match socket::connect(socket.as_raw_fd(), &SockaddrStorage::from(server)) {
         Ok(()) | Err(Errno::EINPROGRESS) => Ok(socket),
         Err(errno) => Err(errno.into()),

@@ -3,6 +3,7 @@
 //! Callers pass intents (`model::Intent`). This crate turns them into rules, and never reads a network's configuration.
 //! `docs/reference/firewall-rules.md` describes the rules.
 
+mod balancing;
 mod conntrack;
 mod dns_redirection;
 mod errors;
@@ -18,6 +19,7 @@ pub mod pod_table;
 pub mod policy_table;
 mod redirection;
 mod sandbox_monitor;
+pub mod service_table;
 mod socket;
 #[cfg(test)]
 mod testing;
@@ -26,7 +28,7 @@ mod upgrade;
 mod wire;
 
 pub use conntrack::{Connection, Conntrack, IsOwnAddress, TrackedConnection};
-pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets, tcp_socket_address};
+pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets, PASSED_QUERY_SOURCE, tcp_socket_address};
 pub use firewall::HostFirewall;
 pub use foreign::default_drop::DefaultDropChain;
 pub use foreign::settings;

@@ -1,8 +1,8 @@
 //! Reports when cnm's nftables rules in a container's sandbox are deleted, so that the caller can restore them.
 //!
-//! cnm has two kinds of rules in a sandbox. The `dns_redirection` rules redirect the container's DNS queries. The
-//! `ingress_target` rules let the container serve an ingress port. A container deletes both by accident if it runs
-//! `nft flush ruleset` for its own firewall.
+//! cnm has three kinds of rules in a sandbox. The `dns_redirection` rules redirect the container's DNS queries, the
+//! `service_table` translates virtual addresses, and the `ingress_target` rules let the container serve an ingress
+//! port. A container deletes them by accident if it runs `nft flush ruleset` for its own firewall.
 //!
 //! One netlink socket on the host receives the nftables notifications of all sandboxes that have a netns ID.
 
@@ -15,7 +15,7 @@ use nix::libc::ENOBUFS;
 
 use crate::notifications::NFTABLES_GROUP;
 use crate::wire::{Event, Notification};
-use crate::{dns_redirection, ingress_target};
+use crate::{dns_redirection, ingress_target, service_table};
 
 /// The maximum number of datagrams per `read`, because a container can cause an endless stream of notifications.
 const MAX_DATAGRAMS: usize = 10_000;
@@ -80,7 +80,9 @@ impl SandboxMonitor {
                     changes.push(Some(SandboxChange { netns_id, sender: program }));
                 }
                 Event::TableDeleted | Event::ChainDeleted | Event::RuleDeleted(_) | Event::ElementsDeleted { .. }
-                    if table == dns_redirection::TABLE.name || table.starts_with(ingress_target::TABLE_PREFIX) =>
+                    if table == dns_redirection::TABLE.name
+                        || table == service_table::TABLE.name
+                        || table.starts_with(ingress_target::TABLE_PREFIX) =>
                 {
                     damaged.insert(netns_id);
                 }

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use model::Problem;
+use model::{Problem, Readiness};
 use serde::{Deserialize, Serialize};
 
 pub use crate::definition::{CreateFlags, Creator, OverlayDefinition};
@@ -66,12 +66,32 @@ pub struct EndpointDetails {
     /// The ports that all hosts of the network publish for the container.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ports: BTreeSet<IngressPort>,
-    /// Whether `cnm drain` was run for the container. The routing mesh then sends it no new connections.
+    /// Whether the container is not ready. Use [`EndpointDetails::readiness`] instead.
+    // COMPAT(0.4.0): that version sets the field only for `cnm drain`, and its routing mesh obeys only this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drained: bool,
+    /// The name of the container's [`Readiness`], unless that is `Ready` or `Drained`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<String>,
 }
 
 impl EndpointDetails {
+    /// Returns how well the container can take new connections. A health that only a later version knows counts as
+    /// `Drained`.
+    #[must_use]
+    pub fn readiness(&self) -> Readiness {
+        if !self.drained {
+            return Readiness::Ready;
+        }
+        self.health.as_deref().and_then(Readiness::parse).unwrap_or(Readiness::Drained)
+    }
+
+    /// Sets the fields `drained` and `health`.
+    pub fn set_readiness(&mut self, readiness: Readiness) {
+        self.drained = readiness != Readiness::Ready;
+        self.health = (readiness > Readiness::Drained).then(|| readiness.name().to_owned());
+    }
+
     /// Whether the endpoint is a host's gateway rather than a container.
     #[must_use]
     pub const fn is_gateway(&self) -> bool {
@@ -129,6 +149,19 @@ pub enum Request {
     Drain {
         /// The names of the host ends of the container's veth pairs.
         links: Vec<String>,
+    },
+    /// Undoes [`Request::Drain`].
+    Undrain {
+        /// The names of the host ends of the container's veth pairs.
+        links: Vec<String>,
+    },
+    /// Reports the health of a container that has no DNS names. The agent reads the health of other containers from
+    /// the files with their names.
+    Health {
+        /// The name of the host end of the container's veth pair.
+        link: String,
+        /// The name of a [`Readiness`].
+        health: String,
     },
     /// Asks for everything that `cnm overlay` shows.
     Status {},
@@ -283,7 +316,7 @@ pub enum Response {
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         binding: bool,
     },
-    /// The response to [`Request::Drain`].
+    /// The response to [`Request::Drain`], [`Request::Undrain`] and [`Request::Health`].
     Drained {
         /// The networks in which the container publishes ports through the routing mesh.
         drained: BTreeSet<String>,

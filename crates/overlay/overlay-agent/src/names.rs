@@ -13,14 +13,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::KernelError;
+use model::{KernelError, Readiness};
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-use resolver_client::{Directory, RemoteEntry};
+use resolver_client::{Container, Directory, RemoteEntry};
 use tokio::sync::Notify;
 use tracing::warn;
 
-use crate::networks::{EndpointChanges, EndpointDetails, LocalNetworks, RemoteEndpoint, RemoteNetworks};
+use crate::networks::{EndpointChanges, LocalNetworks, RemoteEndpoint, RemoteNetworks};
 use crate::upgrade;
 
 /// The threshold for changes in a host's round-trip time. A stored time is updated only if the measured time differs
@@ -29,8 +29,8 @@ const JITTER: Duration = Duration::from_micros(500);
 
 /// Access to the DNS server's files, as a trait that tests can replace.
 pub(crate) trait NameFiles {
-    /// Returns the DNS names of a network's local containers, by address.
-    fn local_names(&self, network: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError>;
+    /// Returns a network's local containers, by address.
+    fn local_containers(&self, network: &str) -> Result<BTreeMap<IpAddr, Container>, KernelError>;
     /// Replaces the DNS entries of a network's remote containers with `entries`. `keeps_old_entries` is called with
     /// each host's tunnel address. If it returns true, that host's old entries are kept in addition to the new ones.
     fn set_remote(
@@ -46,8 +46,8 @@ pub(crate) trait NameFiles {
 }
 
 impl NameFiles for Directory {
-    fn local_names(&self, network: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError> {
-        Self::local_names(self, network)
+    fn local_containers(&self, network: &str) -> Result<BTreeMap<IpAddr, Container>, KernelError> {
+        Self::local_containers(self, network)
     }
 
     fn set_remote(
@@ -126,18 +126,32 @@ fn start_watch(changed: Arc<Notify>) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads the DNS names of this host's containers from the DNS server's files, and adds them to the containers'
-/// endpoints in `networks`.
-pub(crate) fn add_local(files: &dyn NameFiles, networks: &mut LocalNetworks) -> Result<(), KernelError> {
-    for network in networks.values_mut() {
-        let names_by_address = files.local_names(&network.definition.name)?;
-        for EndpointDetails { addresses, names, .. } in network.endpoints.values_mut() {
+/// Reads the DNS names and the readiness of this host's containers from the DNS server's files, and adds them to the
+/// containers' endpoints in `networks`. `advertised` has the endpoints that the other hosts know.
+pub(crate) fn add_local(
+    files: &dyn NameFiles,
+    networks: &mut LocalNetworks,
+    advertised: &LocalNetworks,
+) -> Result<(), KernelError> {
+    for (vni, network) in networks {
+        let containers = files.local_containers(&network.definition.name)?;
+        for (mac, endpoint) in &mut network.endpoints {
+            let Some(container) = endpoint.addresses.iter().find_map(|address| containers.get(address)) else {
+                // DEL removes a container's names before its ingress ports, which must not get connections again.
+                let old = advertised.get(vni).and_then(|network| network.endpoints.get(mac));
+                let old = old.filter(|old| old.names.first() == endpoint.names.first());
+                if old.is_some_and(|old| old.readiness() == Readiness::Stopping) {
+                    endpoint.set_readiness(Readiness::Stopping);
+                }
+                continue;
+            };
+
             // Append the DNS names that are not yet in `names`. `names[0]` is the container id, which is not served as
             // a DNS name, so leave it out of the comparison. Otherwise a DNS name that equals the id would be dropped
             // as a duplicate.
-            let mut listed: HashSet<String> = names.iter().skip(1).cloned().collect();
-            let known = addresses.iter().filter_map(|address| names_by_address.get(address)).flatten();
-            names.extend(known.filter(|name| listed.insert((*name).clone())).cloned());
+            let mut listed: HashSet<String> = endpoint.names.iter().skip(1).cloned().collect();
+            endpoint.names.extend(container.names.iter().filter(|name| listed.insert((*name).clone())).cloned());
+            endpoint.set_readiness(container.readiness);
         }
     }
     Ok(())
@@ -196,6 +210,7 @@ fn dns_entry(RemoteEndpoint { vtep, endpoint }: &RemoteEndpoint, round_trips: &R
         id: id.clone(),
         addresses,
         names: names.to_vec(),
+        readiness: endpoint.readiness(),
     })
 }
 

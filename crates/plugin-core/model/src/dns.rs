@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use crate::{AttachmentId, KernelError};
+use crate::{AttachmentId, EndpointMode, KernelError, Readiness};
 
 /// The longest domain name, in bytes (RFC 1035).
 const LONGEST_NAME: usize = 253;
@@ -30,12 +30,27 @@ pub struct DnsEntry {
     /// Whether the network is internal. Then queries are not forwarded upstream, because a container could leak data
     /// through them.
     pub internal: bool,
-    /// Whether the container runtime has its own DNS server at 127.0.0.11 in the container, as Docker does. The runtime
-    /// reports this with `runtimeConfig.gatewayOnly`.
-    ///
-    /// If so, cnm's DNS server does not use 127.0.0.11. It answers the container only at the gateway addresses
-    /// (`servers`) and at 169.254.53.53. The runtime's server forwards queries to one of these addresses.
-    pub gateway_only: bool,
+    /// What the network's aliases resolve to.
+    pub endpoint_mode: EndpointMode,
+    /// The health with which a new entry begins. An existing entry keeps its health.
+    pub first_health: Readiness,
+    /// Whether the runtime has its own DNS server in the container.
+    pub runtime_resolver: RuntimeResolver,
+}
+
+/// Whether the container runtime has its own DNS server at 127.0.0.11 in a container, as Docker does, and which server
+/// gets the container's queries first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RuntimeResolver {
+    /// The runtime has not reported a DNS server.
+    #[default]
+    Absent,
+    /// The runtime's server gets the queries for 127.0.0.11 (`runtimeConfig.gatewayOnly`). cnm's server answers only at
+    /// the gateway addresses and at 169.254.53.53, to which the runtime's server may forward queries.
+    First,
+    /// cnm's server also takes the queries for 127.0.0.11, and passes those for other names on to the runtime's server
+    /// (`runtimeConfig.interceptDns`).
+    Second,
 }
 
 /// Returns whether a string is a domain name of letters, digits, `-` and `_`, without a dot at the end.

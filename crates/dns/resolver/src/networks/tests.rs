@@ -18,7 +18,14 @@ fn with_network(test: impl FnOnce(&Directory, &Networks) + Send) {
 
 fn db(host: u8, number: u8) -> RemoteEntry {
     let (host, addresses) = ([192, 0, 2, host].into(), vec![[10, 1, 2, number].into()]);
-    RemoteEntry { host, round_trip: Duration::ZERO, id: "one".into(), addresses, names: vec!["db".into()] }
+    RemoteEntry {
+        host,
+        round_trip: Duration::ZERO,
+        id: "one".into(),
+        addresses,
+        names: vec!["db".into()],
+        readiness: model::Readiness::Ready,
+    }
 }
 
 #[track_caller]
@@ -26,7 +33,7 @@ fn assert_db_has(networks: &Networks, numbers: &[u8]) {
     let expected: Vec<IpAddr> = numbers.iter().map(|number| [10, 1, 2, *number].into()).collect();
     eventually(&format!("db has {expected:?}"), || {
         let network = networks.get("web").unwrap().unwrap();
-        let ips: Vec<IpAddr> = network.resolve("db").into_iter().flatten().map(|address| address.ip).collect();
+        let ips: Vec<IpAddr> = network.replicas("db").iter().map(|address| address.ip).collect();
         if ips == expected { Ok(()) } else { Err(format!("{ips:?}")) }
     });
 }

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use model::KernelError;
 use resolver_client::SandboxFile;
 
 use crate::handler::Handler;
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
 use crate::redirection::{Installed, Redirection};
+use crate::services::{SandboxServices, ServiceAttachment};
 
 /// A sandbox in which queries are answered.
 pub(super) struct ServedSandbox {
@@ -21,6 +23,8 @@ pub(super) struct ServedSandbox {
     pub(super) scans_without_process: u32,
     /// The handler that all sockets of the sandbox share.
     pub(super) handler: Rc<Handler>,
+    /// The virtual addresses that the container has asked for.
+    pub(super) services: Rc<SandboxServices>,
     /// The resolver's listening sockets in this sandbox, by address.
     ///
     /// Empty if the resolver has no way to receive queries: the kernel cannot redirect them, and another DNS server
@@ -39,6 +43,7 @@ impl ServedSandbox {
         path: &str,
         redirection: Redirection,
         handler: Rc<Handler>,
+        services: Rc<SandboxServices>,
         inherited: &mut InheritedSockets,
     ) -> Result<Self, String> {
         // `None`: this process has no earlier rules or sockets in the sandbox.
@@ -49,12 +54,19 @@ impl ServedSandbox {
             is_visible: file.is_at(&file.path) == Ok(true),
             scans_without_process: 0,
             handler,
+            services,
             listeners: BTreeMap::new(),
             redirection,
             is_redirected: false,
         };
         sandbox.listen(installed)?;
         Ok(sandbox)
+    }
+
+    /// Loads the virtual addresses of the sandbox's `attachments`, and deletes all others.
+    pub(super) fn update_services(&self, attachments: &[ServiceAttachment]) -> Result<(), KernelError> {
+        let socket = self.listeners.values().next().map(Listener::socket);
+        self.services.set_attachments(attachments, socket.unwrap_or_default())
     }
 
     /// Starts serving the newly opened sockets, and closes the sockets that are not needed any more.

@@ -110,6 +110,10 @@ impl NewNetwork {
                 dnsname[keys::dnsname::INTERNAL.name] = json!(self.internal);
             }
             plugins.push(dnsname);
+        } else if options.chained_plugin_keys.contains_key("dnsname") {
+            let error = Error::config("option endpoint_mode needs container DNS, which this network does not have");
+            let names = keys::dnsname::ENDPOINT_MODE.declaration.option_names;
+            return Err(NetworkError::of_options(names, error.with_details("leave out --disable-dns")));
         }
         Ok(plugins)
     }

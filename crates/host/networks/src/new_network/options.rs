@@ -87,11 +87,12 @@ impl OptionSpec {
 }
 
 /// The plugins whose keys can be options, each with the drivers that usually have these options.
-const PLUGINS_WITH_OPTIONS: [(&str, &[Driver]); 7] = [
+const PLUGINS_WITH_OPTIONS: [(&str, &[Driver]); 8] = [
     ("bridge", BRIDGES),
     ("portmap", BRIDGES),
     ("firewall", BRIDGES),
     ("bandwidth", WITH_VETH),
+    ("dnsname", ALL_DRIVERS),
     ("macvlan", &[Driver::Macvlan]),
     ("ipvlan", &[Driver::Ipvlan]),
     ("vxlan-overlay", &[Driver::Overlay]),

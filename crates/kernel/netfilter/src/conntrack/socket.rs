@@ -6,7 +6,7 @@
 mod pods;
 mod single;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use model::errno::{EINVAL, ENOENT};
@@ -144,6 +144,18 @@ impl Conntrack {
     pub fn delete_connections_of(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), KernelError> {
         let is_wanted = |flow: &Flow| addresses.contains(&flow.source) || addresses.contains(&flow.reply_source.ip());
         let flows = self.dump_all(|message| parse_flow(message).filter(is_wanted))?;
+        self.delete(&flows)
+    }
+
+    /// Deletes the connections to virtual addresses that lead to none of the address's `replicas`, so that their next
+    /// packet is load-balanced again. Keeps a TCP or SCTP connection that has had a reply.
+    pub fn delete_misdirected(&mut self, replicas: &BTreeMap<IpAddr, &BTreeSet<IpAddr>>) -> Result<(), KernelError> {
+        let is_misdirected = |flow: &Flow| {
+            let is_stream = matches!(Protocol::of_number(flow.protocol), Some(Protocol::Tcp | Protocol::Sctp));
+            let is_established = is_stream && flow.has_reply;
+            !is_established && replicas.get(&flow.destination).is_some_and(|all| !all.contains(&flow.reply_source.ip()))
+        };
+        let flows = self.dump_all(|message| parse_flow(message).filter(is_misdirected))?;
         self.delete(&flows)
     }
 

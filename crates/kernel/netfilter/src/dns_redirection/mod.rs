@@ -4,6 +4,7 @@
 //! port stays free for a DNS server in the container. The nftables table `inet cnm-resolver` in the sandbox redirects
 //! the queries from port 53 to these sockets.
 
+mod interception;
 mod stateless;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use DataType::{Ipv4, Ipv6, Port};
 use model::{Family, KernelError, Protocol};
 
+pub use self::interception::PASSED_QUERY_SOURCE;
 use crate::nftables::definition::{Chain, have_all_rules};
 use crate::wire::{
     DataType, Element, Expression, Hook, HookPoint, Key, Nft, Reply, Request, Rule, Selector, Set, Step, Table,
@@ -86,6 +88,8 @@ pub struct DnsRedirection {
     nft: Nft,
     /// The method that the installed rules use. `None` if the table `inet cnm-resolver` does not exist.
     method: Option<DnsMethod>,
+    /// The address of the runtime's DNS server, if the resolver takes the queries for it.
+    intercepted: Option<IpAddr>,
 }
 
 impl DnsRedirection {
@@ -97,7 +101,14 @@ impl DnsRedirection {
         let (nft, view) = Nft::open(&[Request::Table(TABLE), Request::Chain(TABLE, stateless::QUERIES)])?;
         // The replies are in the order of the requests. Only the stateless rules have the chain `QUERIES`.
         let method = if view.replies[1].exists() { DnsMethod::Stateless } else { DnsMethod::Nat };
-        Ok(Self { nft, method: view.replies[0].exists().then_some(method) })
+        Ok(Self { nft, method: view.replies[0].exists().then_some(method), intercepted: None })
+    }
+
+    /// Declares that one of the redirected addresses belongs to the runtime's own DNS server, to which the resolver
+    /// passes queries on.
+    #[must_use]
+    pub fn intercepting(self, server: Option<IpAddr>) -> Self {
+        Self { intercepted: server, ..self }
     }
 
     /// Returns the method that the installed rules use, or `None` if no rules are installed.
@@ -109,7 +120,7 @@ impl DnsRedirection {
     /// Installs the rules that redirect queries for the addresses in `targets`, and deletes the rules for other
     /// addresses.
     pub fn set(&mut self, method: DnsMethod, targets: &DnsTargets) -> Result<(), KernelError> {
-        let chains = chains(method, targets);
+        let chains = self.chains(method, targets);
         let wanted = elements(targets);
         if self.method == Some(method) && self.has_rules(&chains)? {
             let updates = plan_map_updates(&self.nft.elements(&[&SOCKETS4, &SOCKETS6])?, &wanted);
@@ -152,7 +163,7 @@ impl DnsRedirection {
         // Use port 0 as a placeholder for the resolver's sockets. The check compares only the maps' keys and the number
         // of rules, and neither depends on the sockets.
         let targets = addresses.iter().map(|address| (*address, SocketAddr::new(*address, 0))).collect();
-        let chains = chains(method, &targets);
+        let chains = self.chains(method, &targets);
         let wanted = elements(&targets);
 
         let chain_requests = chains.iter().map(|chain| Request::Chain(TABLE, &chain.name));
@@ -164,6 +175,16 @@ impl DnsRedirection {
             reply.chain().is_some_and(|state| state.use_count as usize >= chain.rules.len())
         };
         Ok(chains.iter().zip(chain_replies).all(has_rules) && element_replies.iter().all(Reply::exists))
+    }
+
+    fn chains(&self, method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {
+        let mut chains = redirecting_chains(method, targets);
+        if let Some(socket) = self.intercepted.and_then(|server| targets.get(&server)) {
+            // With either method, the first chain has the rules for queries.
+            chains[0].rules.insert(0, interception::exemption_rule());
+            chains.push(interception::waiting_chain(*socket));
+        }
+        chains
     }
 
     /// Whether all `chains` exist in the kernel, each with the expected number of rules.
@@ -201,7 +222,7 @@ fn elements(targets: &DnsTargets) -> Vec<Element> {
 
 /// Returns the chains of the table in the order in which they must be created: a chain comes before the chains that
 /// jump to it.
-fn chains(method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {
+fn redirecting_chains(method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {
     if method == DnsMethod::Stateless {
         return stateless::chains(targets);
     }

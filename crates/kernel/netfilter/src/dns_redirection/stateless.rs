@@ -85,28 +85,39 @@ fn response_rule(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rul
 /// `address:53`, so the kernel would not match the error to the client. The rule therefore changes the quoted
 /// destination back to `address:53`.
 fn port_unreachable_rule(address: IpAddr, socket: SocketAddr) -> Rule {
-    const ICMP_HEADER: u32 = 8;
     // The offset of the checksum in the ICMP header. The kernel updates the checksum when it rewrites a field.
     const CHECKSUM_OFFSET: Option<u32> = Some(2);
+    let family = Family::of(address);
+    let [daddr, dport] = quoted_destination(family);
+
+    let error = quotes_query(is_port_unreachable(family), socket);
+    let restored =
+        error.set(daddr, octets(address), CHECKSUM_OFFSET).set(dport, DNS_PORT.to_be_bytes(), CHECKSUM_OFFSET);
+    restored.comment("let a DNS query fail at once while cnm-resolver is not running")
+}
+
+/// Matches the ICMP error with which the kernel refuses a UDP packet.
+pub(super) fn is_port_unreachable(family: Family) -> Rule {
     const ICMP_DEST_UNREACH: u8 = 3;
     const ICMPV6_DEST_UNREACH: u8 = 1;
-    let family = Family::of(address);
-    let unreachable = if address.is_ipv6() { ICMPV6_DEST_UNREACH } else { ICMP_DEST_UNREACH };
+    let unreachable = if family.is_v6() { ICMPV6_DEST_UNREACH } else { ICMP_DEST_UNREACH };
+    Rule::default().family(family).icmp(family).is(Selector::ICMP_TYPE, [unreachable])
+}
 
-    // An ICMP error quotes the query's IP header and the UDP header after it. Locate the quoted destination: the
-    // address is the last field of the IP header, and the port is at offset 2 of the UDP header.
-    let ip_header_length = u32::from(family.ip_header_length());
-    let address_length = if address.is_ipv6() { 16 } else { 4 };
-    let daddr = Selector::Payload {
-        base: TRANSPORT_HEADER,
-        offset: ICMP_HEADER + ip_header_length - address_length,
-        length: address_length,
-    };
-    let dport = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header_length + 2, length: 2 };
+/// Narrows a match of an ICMP error to the errors about a packet for `socket`.
+pub(super) fn quotes_query(icmp_error: Rule, socket: SocketAddr) -> Rule {
+    let [daddr, dport] = quoted_destination(Family::of(socket.ip()));
+    icmp_error.is(daddr, octets(socket.ip())).is(dport, socket.port().to_be_bytes())
+}
 
-    let icmp_error = Rule::default().family(family).icmp(family).is(Selector::ICMP_TYPE, [unreachable]);
-    let quoting_query = icmp_error.is(daddr, octets(socket.ip())).is(dport, socket.port().to_be_bytes());
-    let restored =
-        quoting_query.set(daddr, octets(address), CHECKSUM_OFFSET).set(dport, DNS_PORT.to_be_bytes(), CHECKSUM_OFFSET);
-    restored.comment("let a DNS query fail at once while cnm-resolver is not running")
+/// Locates the destination address and port of the packet that an ICMP error quotes. The address is the last field of
+/// the quoted IP header, and the port is at offset 2 of the UDP header.
+fn quoted_destination(family: Family) -> [Selector; 2] {
+    const ICMP_HEADER: u32 = 8;
+    let udp_header = ICMP_HEADER + u32::from(family.ip_header_length());
+    let address_length = if family.is_v6() { 16 } else { 4 };
+    [
+        Selector::Payload { base: TRANSPORT_HEADER, offset: udp_header - address_length, length: address_length },
+        Selector::Payload { base: TRANSPORT_HEADER, offset: udp_header + 2, length: 2 },
+    ]
 }

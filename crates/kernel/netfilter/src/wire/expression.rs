@@ -181,6 +181,10 @@ pub(crate) enum Expression {
     DnatAddress {
         family: Family,
     },
+    /// `reject`: drops the packet, and tells its sender that the port is unreachable.
+    Reject,
+    /// `reject with tcp reset`.
+    RejectWithReset,
     Counter,
     /// A match or target of iptables (`nft_compat`).
     Xtables {
@@ -214,6 +218,7 @@ impl Expression {
             Self::Immediate(_) | Self::Verdict(_) => "immediate",
             Self::Masquerade | Self::MasqueradeRandomly => "masq",
             Self::Snat { .. } | Self::Dnat { .. } | Self::DnatAddress { .. } => "nat",
+            Self::Reject | Self::RejectWithReset => "reject",
             Self::Counter => "counter",
             Self::Xtables { is_target: false, .. } => "match",
             Self::Xtables { is_target: true, .. } => "target",
@@ -369,6 +374,16 @@ impl Expression {
             Self::Dnat { family } => {
                 write_nat(data, DNAT, *family);
                 data.be32(NFTA_NAT_REG_PROTO_MIN, register(if family.is_v6() { 16 } else { 4 }));
+            }
+            Self::Reject => {
+                const ICMPX_UNREACH: u32 = 2;
+                const PORT_UNREACH: u8 = 1;
+                data.be32(NFTA_REJECT_TYPE, ICMPX_UNREACH);
+                data.u8(NFTA_REJECT_ICMP_CODE, PORT_UNREACH);
+            }
+            Self::RejectWithReset => {
+                const TCP_RST: u32 = 1;
+                data.be32(NFTA_REJECT_TYPE, TCP_RST);
             }
             Self::Counter => {
                 data.attribute(NFTA_COUNTER_BYTES, &0u64.to_be_bytes());

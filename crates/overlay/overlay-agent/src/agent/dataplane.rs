@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use model::KernelError;
+use model::{KernelError, ReadinessCauses};
 use tracing::warn;
 
 use crate::cluster::Cluster;
@@ -70,9 +70,12 @@ impl Dataplane {
             None => self.write_all_remote(cluster)?,
         };
 
-        let names_result = names::add_local(&*self.names, &mut networks);
+        let names_result = names::add_local(&*self.names, &mut networks, &self.local);
         if names_result.is_err() {
-            keep_advertised(&self.local, &mut networks, |old, new| new.names.clone_from(&old.names));
+            keep_advertised(&self.local, &mut networks, |old, new| {
+                new.names.clone_from(&old.names);
+                new.set_readiness(old.readiness());
+            });
         }
         self.note_failure(names_result);
 
@@ -81,7 +84,7 @@ impl Dataplane {
         if ports_result.is_err() {
             keep_advertised(&self.local, &mut networks, |old, new| {
                 new.ports.clone_from(&old.ports);
-                new.drained = old.drained;
+                new.set_readiness(new.readiness().max(old.readiness()));
             });
         }
         self.note_failure(ports_result);
@@ -105,10 +108,14 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Stops the routing mesh from sending new connections to a local container. `links` are the container's host-side
+    /// Lets `change` set why the routing mesh should avoid a local container. `links` are the container's host-side
     /// veths. Returns the networks in which the routing mesh publishes ports of the container.
-    pub(super) fn drain(&mut self, links: &[String]) -> Result<BTreeSet<String>, KernelError> {
-        self.ingress.drain(links, &self.local, &self.kernel)
+    pub(super) fn change_readiness(
+        &mut self,
+        links: &[String],
+        change: &dyn Fn(&mut ReadinessCauses),
+    ) -> Result<BTreeSet<String>, KernelError> {
+        self.ingress.change_readiness(links, change, &self.local, &self.kernel)
     }
 
     /// Preserves the routing mesh's open connections to containers on an unreachable host, so that they can resume if

@@ -221,8 +221,8 @@ impl<'a> Agent<'a> {
     }
 
     async fn on_request(&mut self, request: PendingRequest) -> Work {
-        // `Drain` changes the routing mesh's load balancing, so the ports must be advertised again.
-        let work = if matches!(request.request, Request::Drain { .. }) { Work::LocalPorts } else { Work::Nothing };
+        let changes_readiness =
+            matches!(request.request, Request::Drain { .. } | Request::Undrain { .. } | Request::Health { .. });
         self.process.remember_ingress_request(&request.request);
 
         // The response to `Admit` names this host's gateway address, which is the current address of the overlay's
@@ -239,7 +239,7 @@ impl<'a> Agent<'a> {
         }
 
         self.respond(request, Instant::now()).await;
-        work
+        if changes_readiness { Work::LocalEndpoints(self.notifications.take()) } else { Work::Nothing }
     }
 
     /// Whether this host's gateway address in a network lies outside the ranges that this host has reserved. That

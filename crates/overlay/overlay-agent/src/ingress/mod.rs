@@ -11,11 +11,11 @@
 //! - `kernel` finds an overlay's bridge on this host.
 
 mod addresses;
-mod drained;
 mod notifications;
 mod outages;
 mod plan;
 mod probes;
+mod unready;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,7 +26,9 @@ use async_trait::async_trait;
 use ipnet::IpNet;
 use linux::Linux;
 use model::errno::{EEXIST, ESRCH};
-use model::{Change, Kernel as _, KernelError, LinkName, Netns, Problem, Protocol, Route, is_ingress_address};
+use model::{
+    Change, Kernel as _, KernelError, LinkName, Netns, Problem, Protocol, ReadinessCauses, Route, is_ingress_address,
+};
 use netfilter::{HeldPort, HostFirewall, IngressPorts};
 use tokio::time::Instant;
 
@@ -36,11 +38,11 @@ use crate::networks::{
     EndpointChanges, IngressNetworks, IngressPort, LocalNetworks, RemoteNetwork, RemoteNetworks, Vni,
 };
 use addresses::{ContainerAddress, assign};
-use drained::{Drained, container_addresses};
 use notifications::PortChanges;
 use outages::Outages;
 use plan::IngressNetwork;
 use probes::Probes;
+use unready::{UnreadyLinks, container_addresses};
 
 /// The routing mesh of a host. Tests that simulate a cluster use an implementation that does nothing.
 #[async_trait(?Send)]
@@ -60,19 +62,19 @@ pub(crate) trait RoutingMesh {
     /// or closed.
     fn probe(&mut self) -> bool;
 
-    /// Drains a container: the load balancing sends it no new connections while other containers can take them. `names`
-    /// are the container's host-side veths.
+    /// Lets `change` set why the load balancing should avoid a container. `names` are the container's host-side veths.
     ///
     /// Returns the networks in which the container publishes ports through the routing mesh.
-    fn drain(
+    fn change_readiness(
         &mut self,
         names: &[String],
+        change: &dyn Fn(&mut ReadinessCauses),
         local: &LocalNetworks,
         kernel: &OverlayTables,
     ) -> Result<BTreeSet<String>, KernelError>;
 
     /// Adds the published ports of this host's containers to `networks`. Also sets `closed` on each port that fails its
-    /// health check, and `drained` on each container for which `cnm drain` was run.
+    /// health check, and applies [`RoutingMesh::change_readiness`].
     fn add_local(
         &mut self,
         ingress: &IngressNetworks,
@@ -114,7 +116,7 @@ pub(crate) struct Ingress {
     /// The nftables generation id at the start of the last update of `balanced_ports`.
     balanced_ports_generation: Option<u32>,
     probes: Probes,
-    drained: Drained,
+    unready: UnreadyLinks,
     outages: Outages,
     /// The load-balanced ports and their target containers, as last written to nftables. Empty before the first write,
     /// and after a write has failed.
@@ -151,9 +153,10 @@ impl RoutingMesh for Ingress {
         self.probes.probe_all()
     }
 
-    fn drain(
+    fn change_readiness(
         &mut self,
         names: &[String],
+        change: &dyn Fn(&mut ReadinessCauses),
         local: &LocalNetworks,
         kernel: &OverlayTables,
     ) -> Result<BTreeSet<String>, KernelError> {
@@ -171,10 +174,10 @@ impl RoutingMesh for Ingress {
             self.read_local_ports()?;
             if self.ingress_ports(device.as_deref()).any(|port| addresses.contains(&(link.master, port.target.ip()))) {
                 networks.insert(network.definition.name.clone());
-                links.push(link);
             }
+            links.push(link.index);
         }
-        self.drained.add(&links)?;
+        self.unready.change(&links, change)?;
         Ok(networks)
     }
 
@@ -186,7 +189,7 @@ impl RoutingMesh for Ingress {
         kernel: &OverlayTables,
     ) -> Result<(), KernelError> {
         if !networks.keys().any(|vni| ingress.contains_key(vni)) {
-            return Ok(());
+            return self.add_readiness(networks, kernel);
         }
         self.watch()?;
         self.read_local_ports()?;
@@ -260,7 +263,7 @@ impl RoutingMesh for Ingress {
 
 impl Ingress {
     /// Opens the netlink sockets in the current network namespace. `drained_path` is the file in which
-    /// [`RoutingMesh::drain`] saves the drained containers.
+    /// [`RoutingMesh::change_readiness`] saves the drained containers.
     pub(crate) fn open(drained_path: PathBuf) -> Result<Self, KernelError> {
         Ok(Self {
             linux: Linux::open(None)?,
@@ -271,7 +274,7 @@ impl Ingress {
             local_ports_generation: None,
             balanced_ports_generation: None,
             probes: Probes::default(),
-            drained: Drained::open(drained_path)?,
+            unready: UnreadyLinks::open(drained_path)?,
             outages: Outages::default(),
             balanced_ports: IngressPorts::new(),
             is_cleared: false,
@@ -281,11 +284,13 @@ impl Ingress {
 
     /// Marks the ports and containers that the load balancing should avoid.
     fn add_readiness(&mut self, networks: &mut LocalNetworks, kernel: &OverlayTables) -> Result<(), KernelError> {
-        let drained = self.drained.addresses(&mut self.linux)?;
+        let unready = self.unready.by_address(&mut self.linux)?;
         for (vni, network) in networks {
             let Some(link) = kernel.bridge(*vni) else { continue };
             for endpoint in network.endpoints.values_mut() {
-                endpoint.drained = endpoint.addresses.iter().any(|address| drained.contains(&(link, *address)));
+                if let Some(readiness) = endpoint.addresses.iter().find_map(|address| unready.get(&(link, *address))) {
+                    endpoint.set_readiness(endpoint.readiness().max(*readiness));
+                }
                 let ports = endpoint.ports.iter().map(|port| {
                     let closed = port.protocol == Protocol::Tcp.number() && self.probes.is_closed(link, port.target);
                     IngressPort { closed, ..*port }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use model::{Family, Protocol, ingress_subnet, network_group};
+use model::{Family, Protocol, Readiness, ingress_subnet, network_group};
 use netfilter::{HeldPort, IngressHost, IngressPorts, PortTargets};
 use system::message::and_more;
 
@@ -44,27 +44,27 @@ impl IngressNetwork<'_> {
 
     /// Returns the target containers of each ingress port.
     fn ports(&self, addresses: &BTreeMap<ContainerAddress, IpAddr>) -> BTreeMap<(Protocol, u16), PortTargets> {
-        let mut ports: BTreeMap<_, BTreeMap<SocketAddr, Readiness>> = BTreeMap::new();
-        let mut add_target = |port: &IngressPort, address: IpAddr, readiness| {
+        let mut ports: BTreeMap<_, BTreeMap<SocketAddr, Rank>> = BTreeMap::new();
+        let mut add_target = |port: &IngressPort, address: IpAddr, rank| {
             // Skip protocols that only a newer agent knows.
             if let Some(protocol) = Protocol::of_number(port.protocol) {
                 let target = SocketAddr::new(address, port.target.port());
-                ports.entry((protocol, port.port)).or_default().entry(target).or_insert(readiness);
+                ports.entry((protocol, port.port)).or_default().entry(target).or_insert(rank);
             }
         };
 
         for endpoint in self.local.endpoints.values() {
-            endpoint.ports.iter().for_each(|port| add_target(port, port.target.ip(), Readiness::of(endpoint, port)));
+            endpoint.ports.iter().for_each(|port| add_target(port, port.target.ip(), Rank::of(endpoint, port)));
         }
         for RemoteEndpoint { endpoint, .. } in self.remote.endpoints.values() {
             for port in &endpoint.ports {
                 let Some(address) = addresses.get(&(self.vni, port.target.ip())) else { continue };
-                add_target(port, *address, Readiness::of(endpoint, port));
+                add_target(port, *address, Rank::of(endpoint, port));
             }
         }
         for port in self.unreachable.endpoints.values().flat_map(|remote| &remote.endpoint.ports) {
             let Some(address) = addresses.get(&(self.vni, port.target.ip())) else { continue };
-            add_target(port, *address, Readiness::Unreachable);
+            add_target(port, *address, Rank::Unreachable);
         }
         ports.into_iter().map(|(port, containers)| (port, select_targets(&self.device, &containers))).collect()
     }
@@ -109,44 +109,38 @@ impl IngressNetwork<'_> {
 
 /// How well a container can take a new connection to a port, the best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Readiness {
-    Listening,
-    /// The container listens, but is about to be stopped.
-    Drained,
+enum Rank {
+    Listening(Readiness),
     /// The container refuses connections.
     Closed,
     /// The container's host does not answer.
     Unreachable,
 }
 
-impl Readiness {
-    const fn of(endpoint: &EndpointDetails, port: &IngressPort) -> Self {
-        match (port.closed, endpoint.drained) {
-            (true, _) => Self::Closed,
-            (false, true) => Self::Drained,
-            (false, false) => Self::Listening,
-        }
+impl Rank {
+    fn of(endpoint: &EndpointDetails, port: &IngressPort) -> Self {
+        if port.closed { Self::Closed } else { Self::Listening(endpoint.readiness()) }
     }
 }
 
-/// Selects the containers with the best [`Readiness`] as the targets of a port. If no container listens on the port,
+/// Selects the containers with the best [`Rank`] as the targets of a port. If no container listens on the port,
 /// the `Closed` ones are the targets, so that clients get "connection refused" at once.
-fn select_targets(device: &str, containers: &BTreeMap<SocketAddr, Readiness>) -> PortTargets {
+fn select_targets(device: &str, containers: &BTreeMap<SocketAddr, Rank>) -> PortTargets {
     let mut port = PortTargets { device: device.to_owned(), ..PortTargets::default() };
     for family in Family::BOTH {
         let containers = containers.iter().filter(|(target, _)| Family::of(target.ip()) == family);
-        let Some(best) = containers.clone().map(|(_, readiness)| *readiness).min() else { continue };
-        let reachable = containers.clone().filter(|(_, readiness)| **readiness != Readiness::Unreachable);
+        let Some(best) = containers.clone().map(|(_, rank)| *rank).min() else { continue };
+        let reachable = containers.clone().filter(|(_, rank)| **rank != Rank::Unreachable);
         // With `retries`, the firewall drops the first TCP reset with which a container refuses a connection. The
         // client then repeats its SYN, which is load-balanced again and can reach another container. That helps only if
         // at least one container listens, and more than one is reachable.
-        port.retries |= best < Readiness::Closed && reachable.count() > 1;
+        port.retries |= best < Rank::Closed && reachable.count() > 1;
 
         // Containers in `standby` and `unreachable` keep their open connections, but get no new connections.
-        for (target, readiness) in containers {
-            match *readiness {
-                Readiness::Unreachable => port.unreachable.insert(*target),
-                readiness if readiness == best => port.targets.insert(*target),
+        for (target, rank) in containers {
+            match *rank {
+                Rank::Unreachable => port.unreachable.insert(*target),
+                rank if rank == best => port.targets.insert(*target),
                 _ => port.standby.insert(*target),
             };
         }
@@ -344,20 +338,24 @@ mod tests {
 
     #[test]
     fn new_connections_go_to_the_most_ready_containers_of_each_family() {
-        use Readiness::{Closed, Drained, Listening, Unreachable};
+        use Rank::{Closed, Unreachable};
+        let [ready, drained, paused] = [Readiness::Ready, Readiness::Drained, Readiness::Paused].map(Rank::Listening);
         // The containers, then how many are targets, standby and unreachable, and whether refusals are retried.
         for (v4, v6, expected) in [
-            (&[Listening][..], &[Listening][..], (2, 0, 0, false)),
-            (&[Listening, Listening, Drained, Closed, Unreachable], &[], (2, 2, 1, true)),
-            (&[Drained, Closed], &[], (1, 1, 0, true)),
+            (&[ready][..], &[ready][..], (2, 0, 0, false)),
+            (&[ready, ready, drained, Closed, Unreachable], &[], (2, 2, 1, true)),
+            (&[drained, Closed], &[], (1, 1, 0, true)),
+            (&[ready, paused], &[], (1, 1, 0, true)),
+            (&[paused, drained], &[], (1, 1, 0, true)),
+            (&[paused, Closed], &[], (1, 1, 0, true)),
             (&[Closed, Closed], &[], (2, 0, 0, false)),
-            (&[Listening, Unreachable], &[], (1, 0, 1, false)),
+            (&[ready, Unreachable], &[], (1, 0, 1, false)),
             (&[Unreachable], &[], (0, 0, 1, false)),
-            (&[Listening, Closed], &[Closed, Closed], (3, 1, 0, true)),
+            (&[ready, Closed], &[Closed, Closed], (3, 1, 0, true)),
         ] {
-            let v4 = v4.iter().zip(1..).map(|(readiness, number)| (([10, 1, 0, number], 80).into(), *readiness));
-            let v6 = v6.iter().zip(1..).map(|(readiness, number)| (([number; 16], 80).into(), *readiness));
-            let containers: BTreeMap<SocketAddr, Readiness> = v4.chain(v6).collect();
+            let v4 = v4.iter().zip(1..).map(|(rank, number)| (([10, 1, 0, number], 80).into(), *rank));
+            let v6 = v6.iter().zip(1..).map(|(rank, number)| (([number; 16], 80).into(), *rank));
+            let containers: BTreeMap<SocketAddr, Rank> = v4.chain(v6).collect();
             let port = select_targets("ov7", &containers);
             let counts = (port.targets.len(), port.standby.len(), port.unreachable.len(), port.retries);
             assert_eq!(counts, expected, "{containers:?}");

@@ -86,7 +86,7 @@ fn add_attachment(container: &mut KnownContainer, saved: &SavedResult, network: 
 
     // The names and upstream servers only improve explanations, so a failed read leaves them out.
     let dns_file = Directory::unlocked().network_file(&network.name).ok().flatten().unwrap_or_default();
-    let aliases = dns_file.local_names().remove(address).unwrap_or_default();
+    let aliases = dns_file.local_containers().remove(address).map(|container| container.names).unwrap_or_default();
     let known_network = KnownNetwork { dns_servers: dns_file.upstream_servers, ..describe_network(network) };
     container.attachments.push(Attachment { network: Rc::new(known_network), addresses, aliases });
 

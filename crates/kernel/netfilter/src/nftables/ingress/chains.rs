@@ -1,8 +1,6 @@
 //! Builds the nftables chains that load-balance the connections to an ingress port.
 //!
-//! Each port is handled by a chain with one DNAT rule per address family. The rule hashes the client's address and
-//! port, and looks the hash up in an anonymous map of the targets. Because the choice depends only on that hash, a
-//! connection reaches the same container even after `conntrack --flush`.
+//! Each port is handled by a chain with one DNAT rule per address family (module `balancing`).
 //!
 //! If the same containers serve consecutive ports, these ports form a *port range* and share one chain. This keeps the
 //! number of anonymous maps low, which matters because the kernel scans all sets and maps of a table whenever one is
@@ -15,21 +13,16 @@ use std::sync::{Mutex, PoisonError};
 
 use model::{Family, Protocol};
 
+use crate::balancing::choose;
 use crate::nftables::definition::{INET, set};
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::port_maps::loopback_exemption;
-use crate::wire::{
-    ANONYMOUS, DataType, Element, Expression, FIRST_REGISTER, Key, Rule, Selector, Set, Step, Value, register,
-};
+use crate::wire::{ANONYMOUS, DataType, Element, Expression, Key, Rule, Selector, Set, Step, Value, register};
 
 /// Maps a protocol and host port to the container port. Only port ranges need this map: their ports share one DNAT
 /// rule, which selects only the container's address.
 pub(super) static TARGET_PORTS: Set =
     Set { value: Value::Data(&[DataType::Port]), ..set("ingress_target_ports", &[DataType::Protocol, DataType::Port]) };
-/// The maximum number of containers per port and address family. Further containers get no connections. The limit
-/// exists because a port's map of containers is written in a single nftables transaction, which must fit into the
-/// netlink socket's buffer.
-const MAX_TARGETS: usize = 800;
 
 /// The maximum number of netlink messages per nftables transaction, unless a single chain needs more.
 ///
@@ -122,45 +115,30 @@ impl PortChain<'_> {
         let mut steps = vec![Step::EnsureChain(INET, name.clone()), Step::FlushChain(INET, name.clone())];
         for family in Family::BOTH {
             let of_family = self.targets.iter().filter(|target| Family::of(target.ip()) == family);
-            let targets: Vec<&SocketAddr> = of_family.take(MAX_TARGETS).collect();
-            if targets.is_empty() {
-                continue;
-            }
+            let targets = of_family.map(|target| {
+                let address = Key::default().address(target.ip());
+                if self.is_range() { address } else { address.bytes(&target.port().to_be_bytes()) }
+            });
 
             // Give the anonymous map the next id. Ids run from 1 to `TRANSACTION_STEPS` and then repeat, which is safe
             // because they must be unique only within one transaction. Repeating them saves memory: `targets_set` leaks
             // one set definition for each distinct id.
-            *last_set_id = *last_set_id % TRANSACTION_STEPS as u32 + 1;
-            let set = targets_set(family, self.is_range(), *last_set_id);
-            steps.extend([Step::AddRule(INET, name.clone(), loopback_exemption(family)), Step::AddSet(set)]);
+            let id = *last_set_id % TRANSACTION_STEPS as u32 + 1;
+            let Some(choice) = choose(family, targets_set(family, self.is_range(), id), targets) else { continue };
+            *last_set_id = id;
 
-            // The rule takes the hash modulo `slots`, so the map needs an element for each number below `slots`. The
-            // kernel requires a modulus of at least 2. A port with only one container therefore gets two elements that
-            // both lead to that container.
-            let slots = targets.len().max(2) as u32;
-            steps.extend(targets.iter().cycle().zip(0..slots).map(|(target, slot)| {
-                let address = Key::default().address(target.ip());
-                let data =
-                    if self.is_range() { address } else { address.bytes(&target.port().to_be_bytes()) }.into_bytes();
-                Step::AddElement(Element { data, ..Element::new(set, Key::default().bytes(&slot.to_ne_bytes())) })
-            }));
-            steps.push(Step::AddRule(INET, name.clone(), self.rule(family, set, slots)));
+            steps.push(Step::AddRule(INET, name.clone(), loopback_exemption(family)));
+            steps.extend(choice.steps);
+            steps.push(Step::AddRule(INET, name.clone(), self.rule(family, choice.expressions)));
         }
         steps
     }
 
-    /// Returns the load-balancing rule `dnat to jhash ip saddr . th sport mod <slots> map <set>`. For a port range,
-    /// `set` yields only the address, and the rule looks the container port up in [`TARGET_PORTS`].
-    fn rule(&self, family: Family, set: &'static Set, slots: u32) -> Rule {
+    /// Returns the rule that redirects a connection to the target of `choice`. For a port range, `choice` yields only
+    /// the address, and the rule looks the container port up in [`TARGET_PORTS`].
+    fn rule(&self, family: Family, choice: [Expression; 4]) -> Rule {
         let address_len = if family.is_v6() { DataType::Ipv6 } else { DataType::Ipv4 }.length();
-        // Load the client's address and port into adjacent registers, and hash them. The lookup then writes the
-        // container's address and port to the same registers, from which DNAT reads the new destination.
-        let rule = Rule::default().family(family).l4proto(self.protocol.number()).then([
-            Expression::Load(Selector::saddr(family), FIRST_REGISTER),
-            Expression::Load(Selector::SPORT, register(address_len)),
-            Expression::Hash { length: (address_len + DataType::Port.length()) as u32, modulus: slots },
-            Expression::Lookup(set),
-        ]);
+        let rule = Rule::default().family(family).l4proto(self.protocol.number()).then(choice);
         // For a port range, the lookup above yields only the container's address. These expressions get the container
         // port from `TARGET_PORTS`, and write it to the register that follows the address.
         let target_port = [

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use agent_protocol::{AdmitRequest, HostSubnets, Request, Response};
-use model::FIREWALL_LAYOUT;
+use model::{FIREWALL_LAYOUT, Readiness, ReadinessCauses};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -69,18 +69,29 @@ impl Agent<'_> {
                 self.state.save_cluster(&self.cluster);
                 Response::Network { network: Some(network.clone()), binding: false }
             }
-            Request::Drain { links } => match self.dataplane.drain(links) {
-                Ok(drained) if drained.is_empty() => Response::Drained { drained },
-                Ok(drained) => {
-                    let time = ping::extend_timeout(DRAIN_TIME, self.paths.longest_round_trip());
-                    return pending.respond_after(time.min(MAX_DRAIN_TIME), Response::Drained { drained });
-                }
-                Err(error) => Response::Refused { error: Problem::error(error.to_string(), "run `cnm drain` again") },
-            },
+            Request::Drain { links } => {
+                let response = self.change_readiness(links, &|causes| causes.is_drained = true);
+                // Wait even if the container has no ingress port: the other hosts also take it out of their DNS
+                // responses and virtual addresses.
+                let time = ping::extend_timeout(DRAIN_TIME, self.paths.longest_round_trip());
+                return pending.respond_after(time.min(MAX_DRAIN_TIME), response);
+            }
+            Request::Undrain { links } => self.change_readiness(links, &|causes| causes.is_drained = false),
+            Request::Health { link, health } => {
+                let health = Readiness::parse(health).unwrap_or(Readiness::Unhealthy);
+                self.change_readiness(std::slice::from_ref(link), &|causes| causes.health = health)
+            }
             Request::Leave {} => return self.leave(pending),
             Request::Status {} | Request::Examine {} | Request::Remove { .. } => return self.examine(pending),
         };
         pending.respond(response);
+    }
+
+    fn change_readiness(&mut self, links: &[String], change: &dyn Fn(&mut ReadinessCauses)) -> Response {
+        match self.dataplane.change_readiness(links, change) {
+            Ok(drained) => Response::Drained { drained },
+            Err(error) => Response::Refused { error: Problem::error(error.to_string(), "try again") },
+        }
     }
 
     /// Returns the cluster's settings for the overlay `name`.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use async_trait::async_trait;
-use model::KernelError;
+use model::{KernelError, ReadinessCauses};
 
 use crate::ingress::RoutingMesh;
 use crate::kernel::OverlayTables;
@@ -41,7 +41,13 @@ impl RoutingMesh for Mesh {
         false
     }
 
-    fn drain(&mut self, _: &[String], _: &LocalNetworks, _: &OverlayTables) -> Result<BTreeSet<String>, KernelError> {
+    fn change_readiness(
+        &mut self,
+        _: &[String],
+        _: &dyn Fn(&mut ReadinessCauses),
+        _: &LocalNetworks,
+        _: &OverlayTables,
+    ) -> Result<BTreeSet<String>, KernelError> {
         Ok(BTreeSet::new())
     }
 

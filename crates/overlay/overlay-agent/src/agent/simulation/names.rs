@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use model::KernelError;
-use resolver_client::{Directory, RemoteEntry};
+use model::{KernelError, Readiness};
+use resolver_client::{Container, Directory, RemoteEntry};
 
 use crate::names::NameFiles;
 
@@ -23,6 +23,8 @@ pub(in crate::agent) struct Names {
     remote: Rc<RefCell<BTreeMap<String, Lines>>>,
     /// What `dnsname` would write for the local containers.
     pub(in crate::agent) local: Rc<RefCell<BTreeMap<IpAddr, Vec<String>>>>,
+    /// What the watcher would add to the lines of the local containers.
+    pub(in crate::agent) readiness: Rc<RefCell<BTreeMap<IpAddr, Readiness>>>,
     pub(in crate::agent) is_unreadable: Rc<Cell<bool>>,
     /// A real directory that gets the remote containers, too, to measure `write_time`.
     pub(in crate::agent) directory: Rc<OnceCell<Directory>>,
@@ -41,11 +43,15 @@ fn lines_of(entries: &[RemoteEntry]) -> impl Iterator<Item = (IpAddr, String, Ip
 }
 
 impl NameFiles for Names {
-    fn local_names(&self, _: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError> {
+    fn local_containers(&self, _: &str) -> Result<BTreeMap<IpAddr, Container>, KernelError> {
         if self.is_unreadable.get() {
             return Err(KernelError::io("read the names", &io::Error::other("failed by the test")));
         }
-        Ok(self.local.borrow().clone())
+        let container = |(address, names): (&IpAddr, &Vec<String>)| {
+            let readiness = self.readiness.borrow().get(address).copied().unwrap_or_default();
+            (*address, Container { names: names.clone(), readiness, ..Container::parse("") })
+        };
+        Ok(self.local.borrow().iter().map(container).collect())
     }
 
     fn set_remote(

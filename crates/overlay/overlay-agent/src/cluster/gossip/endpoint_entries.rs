@@ -47,7 +47,7 @@ pub(in crate::cluster) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<St
 
 /// Splits a large endpoint into announcements that each have all of its addresses, and some of its names and ports.
 fn split(announcement: &EndpointAnnouncement) -> impl Iterator<Item = EndpointAnnouncement> {
-    let EndpointDetails { addresses, names, ports, drained } = &announcement.endpoint;
+    let EndpointDetails { addresses, names, ports, drained, health } = &announcement.endpoint;
     let mut names = names.iter().cloned();
     let mut ports = ports.iter().copied();
     std::iter::from_fn(move || {
@@ -56,6 +56,7 @@ fn split(announcement: &EndpointAnnouncement) -> impl Iterator<Item = EndpointAn
             names: names.by_ref().take(NAMES_PER_ENTRY).collect(),
             ports: ports.by_ref().take(PORTS_PER_ENTRY).collect(),
             drained: *drained,
+            health: health.clone(),
         };
         let is_empty = endpoint.names.is_empty() && endpoint.ports.is_empty();
         (!is_empty).then_some(EndpointAnnouncement { sequence: announcement.sequence, endpoint })

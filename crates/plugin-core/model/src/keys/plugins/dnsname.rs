@@ -9,4 +9,8 @@ declare_keys! {
     /// are forwarded to the servers in the host's `/etc/resolv.conf`.
     INTERNAL: Flag = key("internal").only_cnm().off_value(Off).safety(Restricts)
         .default(Described("[depends on the preceding plugin](../../dns.md#internal-networks)"));
+    /// With `vip`, an alias resolves to its [virtual address](../../services.md#virtual-addresses) instead of the
+    /// addresses of its containers.
+    ENDPOINT_MODE: Text = key("endpointMode").words(&["dnsrr", "vip"]).default(Word("dnsrr")).only_cnm()
+        .option(Cluster(Word("dnsrr"))).option_names(&["endpoint_mode", "endpointMode"]).drivers(Drivers::All);
 }
