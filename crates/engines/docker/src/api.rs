@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cni_protocol::{Code, Error};
 use ipnet::IpNet;
+use networks::readiness::EngineState;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ use system::running::processes_named;
 use crate::http;
 use crate::messages::parse;
 
-const SOCKET: &str = "/run/docker.sock";
+pub(crate) const SOCKET: &str = "/run/docker.sock";
 /// The API timeout while Docker or a user waits for cnm. Docker responds within milliseconds, except while it starts.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for API requests that cnm's driver makes in the background, after it has replied to Docker's `Join`.
@@ -79,7 +80,8 @@ pub(crate) struct RequestedAddresses {
 pub(crate) struct ContainerInfo {
     pub(crate) id: String,
     pub(crate) name: String,
-    pub(crate) state: State,
+    pub(crate) state: EngineState,
+    pub(crate) config: ContainerConfig,
     pub(crate) network_settings: ContainerNetworks,
     host_config: HostConfig,
 }
@@ -104,9 +106,9 @@ struct RestartPolicy {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(crate) struct State {
-    pub(crate) running: bool,
-    pub(crate) pid: u32,
+pub(crate) struct ContainerConfig {
+    /// Empty for SIGTERM.
+    pub(crate) stop_signal: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -226,9 +228,13 @@ pub(crate) fn stopped_containers(
     limit: usize,
     timeout: Duration,
 ) -> Result<Vec<ContainerSummary>, Error> {
-    let filters = json!({"network": name_and_id, "status": ["created", "exited", "restarting"]}).to_string();
-    let filters: String = filters.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    let filters = encode_filters(&json!({"network": name_and_id, "status": ["created", "exited", "restarting"]}));
     Ok(get(&format!("/containers/json?all=1&limit={limit}&filters={filters}"), timeout)?.unwrap_or_default())
+}
+
+/// Encodes the parameter `filters` of a URL.
+pub(crate) fn encode_filters(filters: &Value) -> String {
+    filters.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
 /// Whether `docker inspect` of a container responds within `timeout`. dockerd locks a container while connecting it to

@@ -27,6 +27,7 @@ use ipnet::IpNet;
 use model::errno::EEXIST;
 use model::{Address, Change, Kernel as _, LinkName, LockMode, Netns};
 use networks::engines::multi_engine;
+use networks::readiness;
 use networks::store::docker::DOCKERS_PORTS;
 use serde_json::json;
 
@@ -137,6 +138,15 @@ fn apply_container_info(runtime: &Runtime, listed: &SavedResult, container: &Con
         return handed_over.and(remembered);
     }
 
+    // Save the first health before the names and ports, so that a starting container never counts as a ready replica.
+    // The watcher takes over when the saved result is written.
+    let is_first_update = before.capabilities.contains_key(STARTING_UNTIL);
+    let health_saved = if is_first_update && readiness::is_health_followed() {
+        readiness::set_health(runtime, &saved, container.state.health())
+    } else {
+        Ok(())
+    };
+
     // A repair calls the plugins with the updated saved result, so they add the missing names and ports.
     let repaired = repair(runtime, &Locator::default(), &saved, RepairMode::Everything)
         .and_then(|report| join_errors(&report.errors));
@@ -144,7 +154,7 @@ fn apply_container_info(runtime: &Runtime, listed: &SavedResult, container: &Con
     // Write the saved result only after the plugins have run, because saving removes the key `STARTING_UNTIL` from the
     // file. That key shows `cnm check` that this update is unfinished. `cnm check` waits for an unfinished update, or
     // repeats the update if this process has been killed.
-    runtime.cache.write(&saved).and(handed_over).and(repaired).and(remembered)
+    runtime.cache.write(&saved).and(handed_over).and(repaired).and(health_saved).and(remembered)
 }
 
 /// Adds the addresses from `docker run --link-local-ip` to the container's interface. Docker adds them, too, but an

@@ -18,7 +18,7 @@ use linux::named_netns;
 use model::{LockMode, Mac};
 use networks::connect::attach::Connector;
 use networks::connect::endpoint_options::{IFNAME, SYSCTLS, with_sysctls};
-use networks::store::docker::{self as docker_store, DockerNetwork, GATEWAY_ONLY, IPV4_ONLY};
+use networks::store::docker::{self as docker_store, DockerNetwork, GATEWAY_ONLY, INTERCEPT_DNS, IPV4_ONLY};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -109,6 +109,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
             ("mac".into(), json!(mac)),
             // Docker's embedded DNS server occupies 127.0.0.11.
             (GATEWAY_ONLY.into(), json!(true)),
+            (INTERCEPT_DNS.into(), json!(true)),
             // If Docker has requested no IPv6 address, keep ADD from assigning one: the container may have IPv6
             // disabled.
             (IPV4_ONLY.into(), json!(addresses.iter().all(IpAddr::is_ipv4))),

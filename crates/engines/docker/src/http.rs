@@ -67,7 +67,7 @@ pub(crate) fn parse_response(reader: &mut impl BufRead) -> io::Result<Option<Val
 }
 
 /// Reads the start line and the headers. Returns the start line and the `Content-Length`.
-fn read_head(reader: &mut impl BufRead) -> io::Result<(String, u64)> {
+pub(crate) fn read_head(reader: &mut impl BufRead) -> io::Result<(String, u64)> {
     let mut lines = reader.take(MAX_MESSAGE_BYTES).lines();
     let start_line = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;
     let mut length = 0;

@@ -17,6 +17,7 @@ mod before_28;
 mod clean_up;
 mod container;
 mod endpoint;
+pub mod events;
 mod hand_over;
 mod http;
 mod messages;

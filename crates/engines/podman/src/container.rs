@@ -14,7 +14,8 @@ use networks::connect::attach::Connector;
 use networks::engines::podman_copies::has_copy;
 use networks::ingress::has_ingress;
 use networks::new_network::Driver;
-use networks::store::podman::configuration;
+use networks::readiness::is_health_followed;
+use networks::store::podman::{STARTING, configuration};
 use serde_json::{Value, json};
 
 use crate::messages::{Request, status_block};
@@ -197,6 +198,9 @@ fn capabilities(request: &Request) -> Object {
     }
     if let Some(aliases) = &options.aliases {
         capabilities.insert("aliases".into(), json!({request.network.name.as_str(): aliases}));
+    }
+    if is_health_followed() {
+        capabilities.insert(STARTING.into(), json!(true));
     }
     capabilities
 }

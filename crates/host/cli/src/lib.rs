@@ -26,6 +26,7 @@ use networks::privileges::require_root;
 use networks::remove::IfInUse;
 use networks::remove::prune::wait_for_deleted_sandboxes;
 use output::{Output, OutputFormat, Style, escape_control_characters};
+use rootless::UseOfPodman;
 use serde_json::json;
 use system::process::is_root;
 
@@ -64,10 +65,12 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
         Command::Sandbox(SandboxCommand::Ls) => sandbox::list(&runtime, style),
         Command::Cluster(command) => require_root().and_then(|()| cluster::run(&runtime, command, style)),
         Command::Overlay => require_root().and_then(|()| overlay::overlay(&runtime, style)),
-        Command::Drain { container } => {
+        Command::Drain { container, undo } => {
+            rootless::enter_namespaces_for(&runtime, &[], UseOfPodman::CnmNetworks)?;
             require_root()?;
             docker_driver::catch_up(&runtime, Containers::New);
-            commands::drain::drain(&runtime, &container, style)
+            let change = if undo { commands::drain::undo } else { commands::drain::drain };
+            change(&runtime, &container, style)
         }
         Command::Completion { shell } => {
             let script = arguments::completion(shell);

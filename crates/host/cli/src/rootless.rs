@@ -21,6 +21,20 @@ use crate::arguments::NetworkCommand;
 /// does nothing.
 pub(crate) fn enter_namespaces(runtime: &Runtime, command: &NetworkCommand) -> Result<(), Error> {
     let Some(names) = command.networks() else { return Ok(()) };
+    let is_trace = matches!(command, NetworkCommand::Trace(_));
+    enter_namespaces_for(runtime, names, if is_trace { UseOfPodman::AnyNetwork } else { UseOfPodman::CnmNetworks })
+}
+
+/// Which of rootless podman's containers a command serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UseOfPodman {
+    CnmNetworks,
+    /// Also the containers in podman's own networks.
+    AnyNetwork,
+}
+
+/// Like [`enter_namespaces`], for a command that concerns the networks `names`, or all networks if there are no names.
+pub(crate) fn enter_namespaces_for(runtime: &Runtime, names: &[String], served: UseOfPodman) -> Result<(), Error> {
     if is_root() {
         return Ok(());
     }
@@ -28,9 +42,8 @@ pub(crate) fn enter_namespaces(runtime: &Runtime, command: &NetworkCommand) -> R
     let mut networks = store::read_networks(runtime)?.networks;
     networks.retain(is_rootless);
     let concerns_rootless = names.is_empty() || names.iter().any(|name| find_network(&networks, name).is_some());
-    // A trace also serves the containers in podman's own networks.
-    let can_trace = matches!(command, NetworkCommand::Trace(_)) && has_rootless_storage();
-    if (networks.is_empty() || !concerns_rootless) && !can_trace {
+    let has_other_containers = served == UseOfPodman::AnyNetwork && has_rootless_storage();
+    if (networks.is_empty() || !concerns_rootless) && !has_other_containers {
         return Ok(());
     }
 

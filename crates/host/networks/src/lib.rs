@@ -13,12 +13,13 @@
 //! | [`connect`] | `cnm connect`, `cnm disconnect` and `cnm check` |
 //! | [`create`] | creates networks, including overlays that so far exist only on other hosts |
 //! | [`remove`] | removes networks, prunes, uninstalls, and reverts to the reference plugins |
+//! | [`readiness`] | saves the health of containers, and drains them |
 //! | [`held_ports`] | which container publishes each host port |
 //! | [`cni_status`] | CNI's STATUS: whether containers can be connected to a network |
 //! | [`probes`] | the test packets of `cnm status`, `cnm check` and `cnm upgrade` |
 //! | [`default_drop`] | which networks and published ports are blocked by firewalls that drop by default |
 //! | [`ingress`] | sets up an overlay's links and rules on a host that has no container in the overlay |
-//! | [`engines`] | keeps track of the overlay configurations that `cnm`, podman and Docker each store |
+//! | [`engines`] | the overlay configurations that `cnm`, podman and Docker each store, and podman's processes |
 //! | [`cluster`] | requests to `overlay-agent`, cluster membership, and the overlay settings that all hosts share |
 //! | [`store`] | finds the networks of CNI, podman and Docker, and the subnets in use |
 //! | [`properties`] | the driver, scope and address families of a network |
@@ -42,6 +43,7 @@ pub mod new_network;
 pub mod privileges;
 pub mod probes;
 pub mod properties;
+pub mod readiness;
 pub mod remove;
 pub mod repair;
 pub mod store;

@@ -10,10 +10,13 @@
 //! - `failures` tracks the repairs that must be retried.
 //! - `presence` lets the plugins know that the watcher runs.
 //! - `foreign_rules` decides which stale rules to leave to other projects' plugins.
+//!
+//! Independently of the rounds, `health` follows the health checks of Docker and podman.
 
 mod events;
 mod failures;
 mod foreign_rules;
+mod health;
 mod polled;
 mod presence;
 mod round;
@@ -61,6 +64,12 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
 
     // The plugins may rely only on a watcher of all networks.
     let presence = if network.is_none() { Some(start_presence()?) } else { None };
+    if network.is_none() {
+        health::start(runtime).map_err(|error| {
+            Error::internal(format!("cannot start the threads that follow the health checks: {error}"))
+                .with_details("check the free memory and the task limit (TasksMax of cnm-repair.service)")
+        })?;
+    }
     let mut watcher = Watcher::new(runtime, network, presence);
     loop {
         let timeout = watcher.next_round().saturating_duration_since(Instant::now());

@@ -1,14 +1,15 @@
-//! A child process that keeps running to serve many requests. It reads each request from its stdin, and responds with
-//! one line on its stdout.
-//!
-//! A command that visits every container uses this to start a plugin once, instead of once for each container.
+//! Child processes that keep running: a [`Coprocess`] serves many requests, and a [`LineStream`] reports events.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
+use std::thread::{self, JoinHandle};
 
 use crate::process::{self, Call};
 
-/// A running child process that serves requests. It shares this process's stderr, and is killed on drop.
+/// A running child process that reads each request from its stdin, and responds with one line on its stdout. It shares
+/// this process's stderr, and is killed on drop.
+///
+/// A command that visits every container uses this to start a plugin once, instead of once for each container.
 #[derive(Debug)]
 pub struct Coprocess {
     child: Child,
@@ -40,6 +41,39 @@ impl Coprocess {
 }
 
 impl Drop for Coprocess {
+    fn drop(&mut self) {
+        // Ignore errors: the child may have exited already.
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+/// A running child process whose output is read line by line. It is killed on drop, and when the thread that has
+/// started it ends.
+#[derive(Debug)]
+pub struct LineStream {
+    child: Child,
+    reader: Option<JoinHandle<()>>,
+}
+
+impl LineStream {
+    /// Starts the program that `call` describes, and a thread that calls `on_line` for each line on its stdout.
+    /// Discards its stderr, and ignores the fields `call.stdin` and `call.limits`.
+    pub fn start(call: &Call<'_>, on_line: impl Fn(&str) + Send + 'static) -> io::Result<Self> {
+        let mut stream = Self { child: process::start(call, Stdio::null())?, reader: None };
+        let stdout = BufReader::new(stream.child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
+        let read = move || stdout.lines().map_while(Result::ok).for_each(|line| on_line(&line));
+        stream.reader = Some(thread::Builder::new().spawn(read)?);
+        Ok(stream)
+    }
+
+    /// Whether further lines can arrive.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.reader.as_ref().is_some_and(|reader| !reader.is_finished())
+    }
+}
+
+impl Drop for LineStream {
     fn drop(&mut self) {
         // Ignore errors: the child may have exited already.
         let _ = self.child.kill().and_then(|()| self.child.wait());

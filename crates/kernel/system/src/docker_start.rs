@@ -2,6 +2,8 @@
 //!
 //! - Enabling IPv6 forwarding.
 //! - Waiting for Docker's API, which responds only after Docker has restarted its containers.
+//!
+//! Also detects that a request to the API could start Docker.
 
 use std::{fs, io};
 
@@ -42,6 +44,19 @@ pub fn must_delay_ipv6_forwarding() -> bool {
 #[must_use]
 pub fn is_docker_starting() -> bool {
     ask_whether_docker_starts() == Ok(true)
+}
+
+/// Whether a connection to Docker's socket could make systemd start Docker: `docker.socket` listens, and
+/// `docker.service` is not running, or is about to stop.
+pub fn may_activate_docker() -> Result<bool, KernelError> {
+    if !has_systemd() {
+        return Ok(false);
+    }
+    let properties = systemctl(&["show", "--property=ActiveState,Job", "docker.socket", "docker.service"])?;
+    let (socket, service) = properties.split_once("\n\n").unwrap_or((&properties, ""));
+    let is_active = |unit: &str| unit.lines().any(|line| line == "ActiveState=active");
+    // `is_starting` is true for any job, including one that stops the service.
+    Ok(is_active(socket) && (!is_active(service) || is_starting(service)))
 }
 
 /// Asks systemd whether it is starting `docker.service`. A request to `docker.sock` could start Docker (socket

@@ -93,15 +93,18 @@ pub(crate) enum Command {
     /// The information comes from overlay-agent on this host. Problems with other hosts are listed at the end, for
     /// example a different MTU or key.
     Overlay,
-    /// Stop sending new ingress connections to a container, so that it can be shut down
+    /// Stop sending new connections to a container, so that it can be shut down
     ///
-    /// Run the command on the container's host. It returns after the other hosts have been informed. Open connections
-    /// continue. If no other container listens on a port, this container still gets new connections to that port. The
-    /// container stays drained until it is stopped or disconnected.
+    /// Run the command on the container's host. It returns after the other hosts have been informed. DNS, virtual
+    /// addresses and ingress then prefer the other replicas, if one of them is ready. Open connections continue. The
+    /// container stays drained until it is stopped or disconnected, or until `cnm drain --undo`.
     Drain {
         /// Name or ID of the container, or its sandbox
         #[arg(add = ArgValueCandidates::new(candidates::sandboxes))]
         container: String,
+        /// Send new connections to the container again
+        #[arg(long)]
+        undo: bool,
     },
     /// Print a shell completion script for cnm
     ///

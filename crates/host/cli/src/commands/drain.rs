@@ -1,49 +1,68 @@
-//! `cnm drain`: stops sending new ingress connections to a container that is about to be stopped.
+//! `cnm drain`: stops sending new connections to a container that is about to be stopped, or undoes that.
 
-use agent_protocol::Request;
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::Duration;
+
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::Sandbox;
-use model::KernelNames;
-use networks::cluster::agent;
-use serde::Deserialize;
+use networks::readiness;
 use serde_json::json;
 
 use crate::output::{Output, Style, escape_control_characters};
 
-/// The response of `overlay-agent`.
-#[derive(Deserialize)]
-struct Response {
-    /// The overlays in which the container has ingress ports. The container gets no new connections through these
-    /// ports.
-    drained: Vec<String>,
-}
+/// How long clients on this host get to connect to an address that they have just resolved. In an overlay, the agent
+/// waits instead.
+const LOCAL_DRAIN_TIME: Duration = Duration::from_secs(1);
 
-/// Asks `overlay-agent` to send no new connections to a container. Returns after the other hosts have been informed.
+/// Takes a container out of DNS responses, virtual addresses and ingress. Returns when all hosts have followed.
 ///
 /// # Errors
-/// If the container has no ingress port, or the agent does not answer.
+/// If the container is unknown, or is in an overlay whose agent does not answer.
 pub(crate) fn drain(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
-    let links = host_links(&runtime.saved_results()?, argument)?;
-    let Response { drained } = agent::require(&Request::Drain { links })?;
-    if drained.is_empty() {
-        return Err(Error::config(format!("{argument} publishes no port in a network with the option `ingress`"))
-            .with_details("there is nothing to drain; `cnm overlay` lists the cluster's ingress ports"));
+    let saved_results = runtime.saved_results()?;
+    let attachments = find_attachments(&saved_results, argument)?;
+    let has_waited = readiness::drain(runtime, &attachments)?;
+    if !has_waited {
+        #[expect(clippy::disallowed_methods, reason = "no event reports that a client has used a DNS response")]
+        thread::sleep(LOCAL_DRAIN_TIME);
     }
 
-    let text = format!(
-        "{argument} is drained in {}: it gets no new ingress connections; existing ones stay open",
-        drained.join(", ")
-    );
-    let text = style.green(&escape_control_characters(&text));
-    Ok(Output::new(format!("{text}\n"), json!({"container": argument, "networks": drained})))
+    for saved in &attachments {
+        let aliases = readiness::aliases_still_served(saved)?;
+        if !aliases.is_empty() {
+            runtime.warn(escape_control_characters(&format!(
+                "{argument} still gets connections for {} in {}, because no other replica is ready; start one before \
+                 you stop {argument}",
+                system::message::short_list(&aliases, 5),
+                saved.id.network
+            )));
+        }
+    }
+    Ok(report(argument, &attachments, "is drained", ": it gets no new connections; existing ones stay open", style))
 }
 
-/// Returns the names of the host-side veths of a container or sandbox, in all its networks.
-fn host_links(saved_results: &[SavedResult], argument: &str) -> Result<Vec<String>, Error> {
+/// `cnm drain --undo`.
+pub(crate) fn undo(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
+    let saved_results = runtime.saved_results()?;
+    let attachments = find_attachments(&saved_results, argument)?;
+    readiness::undo_drain(runtime, &attachments)?;
+    Ok(report(argument, &attachments, "is not drained", ": it gets new connections while it is healthy", style))
+}
+
+fn report(container: &str, attachments: &[&SavedResult], state: &str, effect: &str, style: Style) -> Output {
+    let networks = BTreeSet::from_iter(attachments.iter().map(|saved| saved.id.network.as_str()));
+    let text = format!("{container} {state} in {}{effect}", Vec::from_iter(networks.iter().copied()).join(", "));
+    let text = style.green(&escape_control_characters(&text));
+    Output::new(format!("{text}\n"), json!({"container": container, "networks": networks}))
+}
+
+/// Returns the attachments of a container or sandbox, in all its networks.
+fn find_attachments<'a>(saved_results: &'a [SavedResult], argument: &str) -> Result<Vec<&'a SavedResult>, Error> {
     let mut sandbox = Sandbox::from_argument(argument)?;
     let mut id = None;
     if !saved_results.iter().any(|saved| sandbox.is_at(&saved.netns)) {
@@ -56,5 +75,5 @@ fn host_links(saved_results: &[SavedResult], argument: &str) -> Result<Vec<Strin
     }
 
     let connected = saved_results.iter().filter(|saved| sandbox.is_at(&saved.netns) || id == Some(&saved.id.container));
-    Ok(connected.map(|saved| saved.id.host_link()).collect())
+    Ok(connected.filter(|saved| !saved.is_loopback()).collect())
 }

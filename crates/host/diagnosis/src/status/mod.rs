@@ -8,6 +8,7 @@ mod containers;
 mod daemons;
 mod docker_policy;
 mod findings;
+mod health;
 mod ignored_keys;
 mod pod_network;
 mod routes;
@@ -123,6 +124,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     report.daemons.extend(daemons::examine(findings, &multi_engine::descriptions(runtime)?));
     pod_network::examine(findings, &networks);
     docker_policy::examine(findings);
+    health::examine(findings);
     safety_settings::examine(findings, &networks, Coverage::WholeHost);
     containers::examine_port_conflicts(findings, runtime, &saved_results, None);
 

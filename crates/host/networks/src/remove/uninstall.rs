@@ -44,13 +44,15 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
 ///
 /// The list omits the lock files in [`LOCK_FILES`]. It also omits the files of the host's cluster membership, which are
 /// deleted when the host leaves the cluster.
-const OWN_STATE: [&str; 7] = [
+const OWN_STATE: [&str; 9] = [
     "/var/lib/cnm",
     "/run/cnm-repaired",
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",
     cni_runtime::published_ports::APPLIED_VALUES_DIRECTORY,
     "/run/overlay-agent.drained",
+    "/run/overlay-agent.health",
+    crate::readiness::ENGINE_PROBLEMS,
     "/run/docker/plugins/cnm-overlay.sock",
 ];
 const MAX_NAMED_CONTAINERS: usize = 5;

@@ -28,10 +28,11 @@ const DIRECTORY: &str = "/var/lib/cnm/docker";
 /// The metric of the overlay's default route. It is high, so that a container prefers the default route through the
 /// interface that Docker itself adds.
 const METRIC: &str = "4096";
-/// A CNI capability of the plugin `dnsname`. It makes cnm's resolver answer a container only at the gateway address and
-/// at 169.254.53.53. The resolver cannot use 127.0.0.11 in Docker's containers, because Docker's embedded DNS server
-/// occupies that address.
+/// A CNI capability of the plugin `dnsname`. It says that Docker's embedded DNS server occupies 127.0.0.11.
 pub const GATEWAY_ONLY: &str = "gatewayOnly";
+/// A CNI capability of the plugin `dnsname`. It puts cnm's resolver in front of Docker's embedded DNS server.
+// COMPAT(0.4.0): containers that this release has connected lack the capability, and keep asking Docker first.
+pub const INTERCEPT_DNS: &str = "interceptDns";
 /// A CNI capability of the plugin `vxlan-overlay`. If it is true, ADD assigns no IPv6 address. The driver sets it when
 /// Docker has requested no IPv6 address, because the container may then have IPv6 switched off.
 pub const IPV4_ONLY: &str = "ipv4Only";
@@ -109,6 +110,7 @@ impl DockerNetwork {
         conflist.publish_only_ingress_ports();
         conflist.add_capability(PluginKind::Overlay, IPV4_ONLY);
         conflist.add_capability(PluginKind::Dnsname, GATEWAY_ONLY);
+        conflist.add_capability(PluginKind::Dnsname, INTERCEPT_DNS);
         conflist.mark_created_by_engine(DOCKER_ID, &self.id, &self.options);
         let network = conflist.to_network(config_dir)?;
         Ok(NetworkConfig { file: self.file(), ..network })

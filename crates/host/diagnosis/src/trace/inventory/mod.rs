@@ -20,9 +20,9 @@ use cni_runtime::container;
 use cni_runtime::id::is_prefix_of;
 use cni_runtime::runtime::Runtime;
 use linux::named_netns;
+use networks::engines::conmon::Conmon;
 use networks::store;
 
-use self::conmon::Conmon;
 pub use self::inspection::Inspection;
 pub(super) use self::known::{Engine, KnownContainer, KnownNetwork, PublishedPort, State};
 
@@ -65,7 +65,7 @@ impl Inventory {
                 }
             }
         }
-        for container in conmons.iter().filter_map(Conmon::container) {
+        for container in conmons.iter().filter_map(conmon::container_of) {
             if inventory.containers.iter().all(|known| known.id != container.id) {
                 inventory.add(container);
             }

@@ -6,12 +6,17 @@ use std::net::IpAddr;
 
 use cni_protocol::Error;
 use cni_runtime::metadata::PODMAN_ID;
+use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{is_rootless_podman, state_directory};
 use ipnet::IpNet;
 use model::interface::first_address;
 use serde::Deserialize;
 
 use crate::new_network::{Conflist, Driver, Families, IpamDriver, NewNetwork, NewSubnet, Route};
+
+/// A CNI capability of the plugin `dnsname`. It makes a new container count as not ready, until the watcher has asked
+/// podman about its health check.
+pub const STARTING: &str = "starting";
 
 /// The metric of routes in podman's own bridge networks.
 const BRIDGE_METRIC: u32 = 100;
@@ -182,6 +187,7 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
     }
 
     let mut conflist = new.conflist()?;
+    conflist.add_capability(PluginKind::Dnsname, STARTING);
     conflist.mark_created_by_engine(PODMAN_ID, &network.id, &user_options);
     // COMPAT(0.1.0-beta): that release did not save `mtu=0`, so its networks keep the kernel's default MTU.
     conflist.choose_postponed_mtu();

@@ -135,12 +135,14 @@ fn a_drained_container_gets_no_new_connections_until_it_is_connected_again() {
     let _server = NamedServer::start(&leaves, 80, "leaves");
     assert_answers(false, &["leaves", "stays"]);
 
-    let _plain = entry.sandbox("plain");
-    entry.cnm("connect shop plain");
-    for (container, words) in [("plain", "publishes no port"), ("leaves", "not connected to a network on this host")] {
-        let failed = entry.try_cnm(&format!("drain {container}"));
-        assert!(!failed.status.success() && failed.error_text().contains(words), "{failed:?}");
-    }
+    other.cnm("drain leaves");
+    assert_answers(false, &["stays"]);
+    other.cnm("drain --undo leaves");
+    assert_answers(false, &["leaves", "stays"]);
+
+    let failed = entry.try_cnm("drain leaves");
+    let words = "not connected to a network on this host";
+    assert!(!failed.status.success() && failed.error_text().contains(words), "{failed:?}");
     drop(agents);
 }
 

@@ -1,0 +1,180 @@
+//! Saves why a container is not ready: the health that its engine reports, and `cnm drain`.
+//!
+//! The causes are in the container's line in the files of DNS names. The resolver and `overlay-agent` read them there,
+//! and DEL removes them with the line. For a container without DNS names, only ingress needs the causes, and
+//! `overlay-agent` keeps them.
+
+use std::fs;
+use std::path::Path;
+
+use agent_protocol::Request;
+use cni_protocol::Error;
+use cni_runtime::cache::SavedResult;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::Runtime;
+use model::{KernelNames, Readiness, ReadinessCauses, aliases};
+use resolver_client::{Container, Directory, change_readiness};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use system::file::{self, Access, Durability};
+use system::lock::is_watcher_running;
+
+use crate::cluster::{agent, definitions};
+use crate::ingress::has_ingress;
+
+/// The directory with a file for each engine whose health checks the watcher cannot read. The file has the reason.
+pub(crate) const ENGINE_PROBLEMS: &str = "/run/cnm-engine-problems";
+
+/// The part of `docker inspect` and `podman inspect` that decides whether a container is ready.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct EngineState {
+    /// Whether the container's process runs. Docker also says so for a paused container.
+    pub running: bool,
+    paused: bool,
+    /// The container's process, or 0.
+    pub pid: u32,
+    health: Option<HealthCheck>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct HealthCheck {
+    status: String,
+}
+
+impl EngineState {
+    /// Returns the container's readiness as far as its engine decides it.
+    #[must_use]
+    pub fn health(&self) -> Readiness {
+        if self.paused {
+            Readiness::Paused
+        } else if self.running {
+            self.health.as_ref().map_or(Readiness::Ready, |check| health_of_status(&check.status))
+        } else {
+            // A connected container without a process is about to be started, or started again.
+            Readiness::Starting
+        }
+    }
+}
+
+/// Converts the status of an engine's health check. A container without a check has an empty status.
+#[must_use]
+pub fn health_of_status(status: &str) -> Readiness {
+    match status {
+        "starting" => Readiness::Starting,
+        "unhealthy" => Readiness::Unhealthy,
+        _ => Readiness::Ready,
+    }
+}
+
+/// Whether the watcher runs, and so will report when a container becomes healthy. Otherwise a new container must count
+/// as ready, or it would never get a connection.
+#[must_use]
+pub fn is_health_followed() -> bool {
+    is_watcher_running().unwrap_or(false)
+}
+
+/// Saves the health of an attachment's container. A container that is stopping stays so, because it may go on passing
+/// its health check.
+pub fn set_health(runtime: &Runtime, saved: &SavedResult, health: Readiness) -> Result<(), Error> {
+    let has_names = change_readiness(&saved.id, |causes| {
+        if causes.health != Readiness::Stopping {
+            causes.health = health;
+        }
+    })?;
+    if has_names || !has_ingress(&NetworkConfig::from_saved(&saved.config, &runtime.config_dir)?) {
+        return Ok(());
+    }
+    let request = Request::Health { link: saved.id.host_link(), health: health.name().to_owned() };
+    agent::ask::<IgnoredAny>(&request).map(drop)
+}
+
+/// Drains the container with these attachments. Returns whether `overlay-agent` was asked, which responds only after
+/// the other hosts have had time to follow.
+pub fn drain(runtime: &Runtime, attachments: &[&SavedResult]) -> Result<bool, Error> {
+    for saved in attachments {
+        change_readiness(&saved.id, |causes| causes.is_drained = true)?;
+    }
+    tell_agent(runtime, attachments, |links| Request::Drain { links })
+}
+
+/// Undoes [`drain`]. Also forgets a health that nothing else would correct: that of a container which has survived its
+/// stop signal, and any health while the watcher is not running.
+pub fn undo_drain(runtime: &Runtime, attachments: &[&SavedResult]) -> Result<(), Error> {
+    let is_followed = is_health_followed();
+    for saved in attachments {
+        change_readiness(&saved.id, |causes| {
+            let keeps_health = is_followed && causes.health != Readiness::Stopping;
+            let health = if keeps_health { causes.health } else { Readiness::Ready };
+            *causes = ReadinessCauses { is_drained: false, health };
+        })?;
+    }
+    tell_agent(runtime, attachments, |links| Request::Undrain { links }).map(drop)
+}
+
+/// Sends `overlay-agent` a request for those `attachments` that are in its overlays. Returns `false` if there are none.
+fn tell_agent(
+    runtime: &Runtime,
+    attachments: &[&SavedResult],
+    request: fn(Vec<String>) -> Request,
+) -> Result<bool, Error> {
+    let mut links = Vec::new();
+    for saved in attachments {
+        if definitions::is_agent_overlay(&NetworkConfig::from_saved(&saved.config, &runtime.config_dir)?) {
+            links.push(saved.id.host_link());
+        }
+    }
+    if links.is_empty() {
+        return Ok(false);
+    }
+    let response = agent::require::<IgnoredAny>(&request(links));
+    response.map(|_| true).map_err(|error| error.context("the other hosts do not know of the change yet"))
+}
+
+/// Returns the aliases for which an attachment's container still gets new connections, although it is not ready,
+/// because no other replica is better.
+pub fn aliases_still_served(saved: &SavedResult) -> Result<Vec<String>, Error> {
+    let containers = Directory::unlocked().containers(&saved.id.network)?;
+    let is_own = |container: &&Container| saved.ips().any(|address| container.addresses.contains(&address));
+    let Some(own) = containers.iter().find(is_own) else { return Ok(Vec::new()) };
+
+    let has_better_replica =
+        |alias: &String| containers.iter().any(|other| other.readiness < own.readiness && other.names.contains(alias));
+    Ok(aliases(&own.id, &own.names).iter().filter(|alias| !has_better_replica(alias)).cloned().collect())
+}
+
+/// Saves for `cnm status` why the watcher cannot read the health checks of `engine`. `None` deletes the reason.
+pub fn set_engine_problem(engine: &str, reason: Option<&str>) -> Result<(), Error> {
+    let path = Path::new(ENGINE_PROBLEMS).join(engine);
+    let saved = match reason {
+        Some(reason) => {
+            file::replace(&path, &path.with_extension("new"), reason.as_bytes(), Access::Public, Durability::Volatile)
+        }
+        // Ignore the second error: the directory stays while the other engine has a problem.
+        None => file::remove(&path).map(|()| drop(fs::remove_dir(ENGINE_PROBLEMS))),
+    };
+    saved.map_err(|error| Error::io("write", &path, error))
+}
+
+/// Returns what [`set_engine_problem`] has saved.
+pub fn engine_problem(engine: &str) -> Result<Option<String>, Error> {
+    Ok(resolver_client::read_file(&Path::new(ENGINE_PROBLEMS).join(engine))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_states_of_both_engines_are_ranked() {
+        let health = |state: &str| serde_json::from_str::<EngineState>(state).unwrap().health();
+        assert_eq!(health(r#"{"Running": true}"#), Readiness::Ready);
+        assert_eq!(health(r#"{"Running": true, "Health": {"Status": "", "Log": null}}"#), Readiness::Ready);
+        assert_eq!(health(r#"{"Running": true, "Health": {"Status": "healthy"}}"#), Readiness::Ready);
+        assert_eq!(health(r#"{"Running": true, "Health": {"Status": "starting"}}"#), Readiness::Starting);
+        assert_eq!(health(r#"{"Running": true, "Health": {"Status": "unhealthy"}}"#), Readiness::Unhealthy);
+        assert_eq!(health(r#"{"Running": false, "Paused": true}"#), Readiness::Paused);
+        assert_eq!(health(r#"{"Running": false}"#), Readiness::Starting);
+    }
+}
