@@ -27,9 +27,10 @@ use tokio::sync::mpsc;
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::forward::pending;
 use crate::inherited_sockets::InheritedSockets;
 use crate::sandboxes::Sandboxes;
-use crate::{pending, retry, upgrade};
+use crate::{retry, upgrade};
 
 /// How long the resolver waits for a CNI plugin to send its request on the control socket.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

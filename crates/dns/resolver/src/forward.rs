@@ -12,6 +12,8 @@
 //! - After NXDOMAIN, it waits for the servers that come earlier in the list, because they may know the name.
 //! - After an error, it waits for all other servers.
 
+pub(crate) mod pending;
+
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;

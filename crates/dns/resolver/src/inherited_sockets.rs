@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 
 use nix::sys::socket::{SockType, getsockopt, sockopt};
 
-use crate::pending::{self, PendingQuery};
+use crate::forward::pending::{self, PendingQuery};
 
 /// The lock and the sockets that the previous resolver process has left open for this one. Each socket's key is a pair:
 /// the inode of its network namespace, and its local address.

@@ -22,7 +22,6 @@
 //! | `forward` | decides when each upstream server is queried, and which response the client gets |
 //! | `privileges` | drops the capabilities that are not needed |
 //! | `inherited_sockets` | takes over the sockets of the resolver that ran before an upgrade |
-//! | `pending` | hands the unanswered queries over at an upgrade |
 //! | `upgrade` | upgrades from the resolver of 0.1.0, and downgrades to it |
 
 #![forbid(unsafe_code)]
@@ -41,7 +40,6 @@ mod lookup;
 mod message;
 mod network;
 mod networks;
-mod pending;
 mod privileges;
 mod redirection;
 mod sandboxes;

@@ -15,10 +15,10 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::{JoinHandle, JoinSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
+use crate::forward::pending::{PendingQuery, Registration};
 use crate::handler::{Arrival, Handler, Reply};
 use crate::inherited_sockets::InheritedSockets;
 use crate::message::Transport;
-use crate::pending::{PendingQuery, Registration};
 
 /// The port on which the resolver listens instead of 53, so that another DNS server can still bind `0.0.0.0:53`.
 ///

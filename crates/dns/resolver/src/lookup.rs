@@ -104,8 +104,8 @@ fn find_service<'a>(
         let prefixed = unprefixed.into_iter().flat_map(|rest| {
             network.service_names(rest).filter(move |service| *service != rest || !network.is_public_alias(rest))
         });
-        let is_alias_mode = network.endpoint_mode == EndpointMode::VirtualAddress;
-        for service in prefixed.chain(network.service_names(name).filter(|_| is_alias_mode)) {
+        let plain = (network.endpoint_mode == EndpointMode::VirtualAddress).then(|| network.service_names(name));
+        for service in prefixed.chain(plain.into_iter().flatten()) {
             if !network.replicas(service).is_empty() {
                 return Some((network, service));
             }

@@ -49,7 +49,7 @@ pub(crate) struct Address {
     is_alias: bool,
 }
 
-/// Returns those of a name's addresses whose containers have the best readiness.
+/// Returns the addresses of a name whose containers have the best readiness.
 pub(crate) fn most_ready(addresses: &[Address]) -> &[Address] {
     addresses.chunk_by(|one, next| one.readiness == next.readiness).next().unwrap_or_default()
 }

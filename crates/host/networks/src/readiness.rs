@@ -99,8 +99,8 @@ pub fn drain(runtime: &Runtime, attachments: &[&SavedResult]) -> Result<bool, Er
     tell_agent(runtime, attachments, |links| Request::Drain { links })
 }
 
-/// Undoes [`drain`]. Also forgets a health that nothing else would correct: that of a container which has survived its
-/// stop signal, and any health while the watcher is not running.
+/// Undoes [`drain`]. Also forgets a health that nothing else would correct: the health of a container which has
+/// survived its stop signal, and any health while the watcher is not running.
 pub fn undo_drain(runtime: &Runtime, attachments: &[&SavedResult]) -> Result<(), Error> {
     let is_followed = is_health_followed();
     for saved in attachments {

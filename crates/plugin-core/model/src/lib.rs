@@ -23,7 +23,6 @@ pub mod pod_admission;
 pub mod pod_policy;
 mod problem;
 mod routing;
-mod service;
 mod shaping;
 mod tuning;
 mod upgrade;
@@ -42,7 +41,10 @@ pub use description::host::Host;
 pub use description::host_device::{host_device, is_attached_by_cnm};
 pub use description::plugin_kind;
 pub use description::resource::{BridgeEntries, Resource, SharedResource, Sysctl};
-pub use dns::{DnsEntry, DnsServer, RuntimeResolver, is_domain_name};
+pub use dns::server::{DnsEntry, DnsServer, RuntimeResolver, is_domain_name};
+pub use dns::service::{
+    EndpointMode, Readiness, ReadinessCauses, SHORT_ID_LENGTH, VIRTUAL_PREFIX, VirtualAddress, aliases,
+};
 pub use firewall::backend::Backend;
 pub use firewall::forwarding::{ACCEPT_PUBLISHED_PORTS, Forwarding, ForwardingBackend, Ingress};
 pub use firewall::intent::{ControlPlane, Inbound, Intent, VxlanSenders};
@@ -78,7 +80,6 @@ pub use problem::{Problem, Severity};
 pub use routing::route::{Address, Route};
 pub use routing::rule::{RoutingRule, RuleAction};
 pub use routing::sandbox::{KeptRoutes, Source, SourceRouting, SourceRule, VrfPort};
-pub use service::{EndpointMode, Readiness, ReadinessCauses, SHORT_ID_LENGTH, VIRTUAL_PREFIX, VirtualAddress, aliases};
 pub use shaping::{
     Classification, HtbClass, IngressQdisc, LIMITED_CLASS, LimitedTraffic, PacketAddress, QdiscChange, Qdiscs,
     RateLimit, RootQdisc, Shaping, SubnetFilter, TokenBucket, UNLIMITED_CLASS, UNLIMITED_RATE,

@@ -52,8 +52,7 @@ impl ContainerKernel {
         targets: &ServiceTargets,
     ) -> Result<bool, KernelError> {
         for route in self.routes(network, address)? {
-            let existing = self.linux.route_to(Netns::Host, route.dst.addr())?;
-            if existing.is_none_or(|existing| existing.link != route.link) {
+            if !self.linux.routes(Netns::Host, route.link)?.iter().any(|existing| existing.dst == route.dst) {
                 return Ok(false);
             }
         }

@@ -89,12 +89,13 @@ impl SandboxServices {
         let had_services = !self.is_empty();
         let directory = Directory::unlocked();
         let mut attachments = self.attachments.borrow_mut();
-        for (attachment, services) in attachments.extract_if(.., |attachment, _| !current.contains(attachment)) {
+        for (attachment, services) in attachments.iter() {
             // DEL has deleted the file, but a query may have created it again since.
-            if !services.is_empty() {
+            if !current.contains(attachment) && !services.is_empty() {
                 directory.write_services(&attachment.tag, &[])?;
             }
         }
+        attachments.retain(|attachment, _| current.contains(attachment));
         for attachment in current {
             if !attachments.contains_key(attachment) {
                 let saved = directory.read_services(&attachment.tag)?.into_iter();

@@ -115,8 +115,10 @@ impl<'a, Details> Containers<'a, Details> {
                 continue;
             }
 
-            let outcomes = container.attachments.iter().map(|saved| set_health(self.runtime, saved, health));
-            let error = outcomes.filter_map(Result::err).last();
+            let mut error = None;
+            for saved in &container.attachments {
+                error = set_health(self.runtime, saved, health).err().or(error);
+            }
             container.is_saved = error.is_none();
             if let Some(error) = error {
                 let message = format!("cannot save that the container {id:.12} is {health}: {error}; trying again");

@@ -12,6 +12,7 @@ mod redirection;
 mod scale;
 mod server;
 mod upgrade;
+mod virtual_addresses;
 
 use std::net::IpAddr;
 

@@ -13,7 +13,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use netlink::Netlink;
 use nix::libc::ENOBUFS;
 
-use crate::notifications::NFTABLES_GROUP;
+use super::notifications::NFTABLES_GROUP;
 use crate::wire::{Event, Notification};
 use crate::{dns_redirection, ingress_target, service_table};
 

@@ -134,8 +134,12 @@ pub fn aliases<'a>(id: &str, names: &'a [String]) -> &'a [String] {
         name.eq_ignore_ascii_case(own_short_id)
             || (name.len() == SHORT_ID_LENGTH && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
     };
-    let end = names.iter().position(is_short_id).unwrap_or(names.len());
-    names.get(1..end).unwrap_or_default()
+    let Some((own_name, others)) = names.split_first() else { return &[] };
+    // A container whose name is its short id has that name only once.
+    let is_own_name_with_domain =
+        |name: &String| name.strip_prefix(own_name.as_str()).is_some_and(|rest| rest.starts_with('.'));
+    let end = others.iter().position(is_short_id).or_else(|| others.iter().position(is_own_name_with_domain));
+    &others[..end.unwrap_or(others.len())]
 }
 
 #[cfg(test)]
@@ -175,5 +179,7 @@ mod tests {
         assert_eq!(aliases_of("web-1,web,www,cnm-01234567,web-1.dns.podman"), "web,www");
         assert_eq!(aliases_of("web-1,web,a9bcd915bbe8,hostname,cnm-01234567"), "web");
         assert_eq!(aliases_of("cnm-01234567,cnm-01234567.dns.podman"), "");
+        assert_eq!(aliases_of("cnm-01234567,web,cnm-01234567.dns.podman,web.dns.podman"), "web");
+        assert_eq!(aliases_of("web,web.example.com,cnm-01234567"), "web.example.com");
     }
 }

@@ -14,10 +14,10 @@ use std::os::fd::{AsFd, BorrowedFd};
 use netlink::{Message, Netlink};
 use nix::libc::ENOBUFS;
 
+use super::notifications::NFTABLES_GROUP;
 use crate::foreign::forward_accept::{DEFAULT_ADMIN_CHAIN, FORWARD, UFW_CHAIN};
 use crate::foreign::other_tables::FIREWALLD;
 use crate::nftables::definition::INET;
-use crate::notifications::NFTABLES_GROUP;
 use crate::wire::{Event, Hook, Nft, Notification};
 use crate::{gateway_dns, tracer};
 
