@@ -1,7 +1,9 @@
 //! `cnm install` on a host without systemd, while all daemons run.
 
 use cnm_tests::daemons::{DaemonUsers, list_daemons};
+use cnm_tests::dns_messages::{Transport, UpstreamServer, describe, exchange, query};
 use cnm_tests::{Host, Plugins, eventually};
+use simple_dns::TYPE;
 
 /// Connects a container like rootless podman, in namespaces of a user. Its last process stays in the sandbox.
 const ROOTLESS: &str = "
@@ -37,6 +39,33 @@ fn a_daemon_goes_on_until_its_new_binary_works() {
     eventually("the resolver executes it", || match list_daemons(&host.processes()) {
         daemons if daemons == [("cnm-resolver", false)] => Ok(()),
         daemons => Err(format!("{daemons:?}")),
+    });
+    host.run("/usr/local/bin/cnm disconnect web web");
+}
+
+#[test]
+fn a_query_that_waits_for_an_upstream_server_survives_an_upgrade() {
+    let host = host_with(&Plugins::under_test());
+    host.write_file("/etc/resolv.conf", "nameserver 127.0.0.53\n");
+    let upstream = UpstreamServer::start(&host, "127.0.0.53");
+    let web = host.sandbox("web");
+    host.run("/usr/local/bin/cnm create web");
+    host.run("/usr/local/bin/cnm connect web web");
+
+    let wait_for_queries = |count: usize| {
+        eventually(&format!("the upstream server has {count} queries"), || match upstream.clients().len() {
+            received if received == count => Ok(()),
+            received => Err(received.to_string()),
+        });
+    };
+    std::thread::scope(|scope| {
+        let ask = || exchange(&web, [127, 0, 0, 11].into(), Transport::Udp, &query("slow.example", TYPE::A));
+        let client = scope.spawn(ask);
+        wait_for_queries(1);
+        host.run("install /run/old/cnm-resolver /opt/cni/bin/cnm-resolver");
+        // The client sends its query only once, so the second query comes from the new resolver.
+        wait_for_queries(2);
+        assert_eq!(describe(&client.join().unwrap().expect("a response")), "127.0.0.53");
     });
     host.run("/usr/local/bin/cnm disconnect web web");
 }

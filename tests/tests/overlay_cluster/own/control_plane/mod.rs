@@ -14,6 +14,7 @@ mod names;
 mod random;
 mod released;
 mod scale;
+mod services;
 mod soak;
 mod status;
 mod trace;

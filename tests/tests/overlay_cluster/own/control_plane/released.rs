@@ -8,6 +8,7 @@ use super::Fabric;
 use super::ingress::updates::wait_for_closed_ports;
 use super::ingress::{Service, portmap};
 use super::limits::assert_aliases_hide_no_container;
+use super::services::{self, CREATE_NETWORK, RESOLVER};
 
 #[test]
 fn the_version_of_each_host_is_shown() {
@@ -70,4 +71,30 @@ fn thousands_of_aliases_hide_no_container_from_released_agents() {
         fabric.plane.restart_with(fabric.cluster.host(host), &Plugins::released(version));
     }
     assert_aliases_hide_no_container(&fabric, &containers[0]);
+}
+
+#[test]
+fn replicas_on_a_host_with_0_4_0_count_as_ready() {
+    let cluster = Cluster::build(Plan::hosts(2).switched());
+    let mut agents = Agents::start(&cluster);
+    let (new_host, old_host) = (cluster.host(1), cluster.host(2));
+    let released = Plugins::released("0.4.0");
+    agents.restart_with(old_host, &released);
+    let program = format!("env CNI_PATH={} {}", released.directory(), released.program("cnm").display());
+    let old_cnm = |line: &str| old_host.run(&format!("{program} {line}"));
+
+    new_host.cnm(CREATE_NETWORK);
+    old_cnm(CREATE_NETWORK);
+    let (_server, new) = services::start_replica(new_host, "new");
+    let old = old_host.sandbox("old");
+    old_cnm("connect shop old --alias api");
+    let _old_server = NamedServer::start(&old, services::PORT, "old");
+    let addresses = services::virtual_addresses(&new);
+    services::assert_answers(&new, addresses, &["new", "old"]);
+
+    new_host.cnm("drain new");
+    services::assert_answers(&new, addresses, &["old"]);
+    // The old host's DNS ignores readiness, but still has the drained replica's names.
+    assert_eq!(old.resolve(RESOLVER, "api").map(|addresses| addresses.len()), Ok(4));
+    agents.wait_for_no_problems(old_host);
 }
