@@ -45,7 +45,12 @@ fn demo_bridge() {
 #[test]
 fn demo_overlay() {
     let text = run_demo("overlay");
-    for wanted in ["│ carol     10.94.7.2  │", "alice on host1 to bob on host2: 3 of 3 answered", ": 0 refused"] {
+    for wanted in [
+        "│ carol     10.94.7.2  │",
+        "alice on host1 to bob on host2: 3 of 3 answered",
+        "to the port during the update: 0 refused",
+        "to the virtual address during the update: 0 refused",
+    ] {
         assert!(text.contains(wanted), "{text}");
     }
 }
