@@ -1,7 +1,11 @@
-//! The sessions of the README and of "Getting started", with real containers on two hosts with systemd.
+//! The sessions of the README, "Getting started" and "Deploy without downtime", with real containers on two hosts with
+//! systemd.
 
 /// Modules with this name belong to `make test-slow`.
 mod others {
+    use std::fs;
+    use std::process::Command;
+
     use cnm_runtime_tests::Systemd;
     use cnm_tests::{Host, Lan, Root};
 
@@ -10,6 +14,22 @@ mod others {
 
     const README: &str = include_str!("../../../../README.md");
     const GETTING_STARTED: &str = include_str!("../../../../docs/getting-started.md");
+    const SERVICES: &str = include_str!("../../../../docs/services.md");
+    /// Builds the images of the page about services. The server of `shop-api` goes on for a second after SIGTERM.
+    const BUILD_IMAGES: &str = r#"
+        for version in 1 2; do
+            server="echo version $version >/index.html; httpd -p 8000 -h /; sleep 600 & wait"
+            docker import --change "CMD [\"sh\", \"-c\", \"trap 'sleep 1; exit' TERM; $server\"]" \
+                /root/image.tar shop-api:$version
+        done
+        cd /root/nginx
+        mkdir -p etc/nginx/conf.d var/lib/nginx
+        echo root:x:0:0::/:/bin/sh >etc/passwd
+        echo root:x:0: >etc/group
+        echo 'daemon off; user root; pid /pid; events {} http { access_log off; include conf.d/*; }' \
+            >etc/nginx/nginx.conf
+        tar -c . | docker import --change 'CMD ["/usr/sbin/nginx", "-e", "stderr"]' - nginx
+    "#;
 
     /// Returns the commands of a page's `console` blocks: the hosts that the prompt names, the line, and what it
     /// prints.
@@ -74,6 +94,51 @@ mod others {
         (hosts, lan)
     }
 
+    fn install(host: &Systemd) {
+        host.run(&format!("tar -C /root -xf /root/cnm-{VERSION}-linux-amd64.tar.gz"));
+        host.run(&format!("/root/cnm-{VERSION}/cnm install"));
+    }
+
+    /// Copies this machine's nginx and its libraries to `/root/nginx` on a host.
+    fn copy_nginx(host: &Systemd) {
+        let program = "/usr/sbin/nginx";
+        let libraries = Command::new("ldd").arg(program).output().expect("ldd runs").stdout;
+        let libraries = String::from_utf8_lossy(&libraries);
+        for path in libraries.split_whitespace().filter(|word| word.starts_with('/')).chain([program]) {
+            let content = fs::read(path).unwrap_or_else(|error| panic!("{path}: {error}; install nginx"));
+            host.machine().write_file(&format!("/root/nginx{path}"), content);
+        }
+        host.run("chmod -R +x /root/nginx");
+    }
+
+    #[test]
+    fn a_compose_file_is_updated_on_two_hosts_without_a_lost_request() {
+        let (hosts, _lan) = start_hosts(["docker", "docker"]);
+        for host in &hosts {
+            install(host);
+            copy_nginx(host);
+            host.machine().write_file("/root/build", BUILD_IMAGES);
+            host.run("sh -e /root/build");
+            for (file, language) in [("compose.yaml", "yaml"), ("api.conf", "nginx")] {
+                let content = SERVICES.split("```").find_map(|block| block.strip_prefix(language));
+                host.machine().write_file(&format!("/root/{file}"), content.expect("a code block"));
+            }
+        }
+        let printed = hosts[0].run("cnm cluster init");
+        hosts[1].run(printed.lines().last().expect("the line for other hosts"));
+
+        // The loop ends with the host.
+        let requests = "for _ in $(seq 3000); do busybox wget -qO- localhost:8080; sleep 0.1; done";
+        hosts[0].machine().write_file("/root/requests", format!("{requests} >/root/responses 2>&1 &"));
+        hosts[0].run("sh /root/requests");
+        follow(SERVICES, &hosts);
+
+        let responses = hosts[0].run("cat /root/responses");
+        let responses = Vec::from_iter(responses.lines().skip_while(|response| *response != "version 1"));
+        assert!(responses.iter().any(|response| response.starts_with("version 2")), "{responses:?}");
+        assert!(responses.iter().all(|response| response.starts_with("version")), "{responses:?}");
+    }
+
     #[test]
     fn the_quick_start_of_the_readme_works_as_shown() {
         let (hosts, _lan) = start_hosts(["podman", "podman"]);
@@ -83,10 +148,7 @@ mod others {
     #[test]
     fn getting_started_works_as_shown() {
         let (hosts, _lan) = start_hosts(["podman", "docker"]);
-        for host in &hosts {
-            host.run(&format!("tar -C /root -xf /root/cnm-{VERSION}-linux-amd64.tar.gz"));
-            host.run(&format!("/root/cnm-{VERSION}/cnm install"));
-        }
+        hosts.iter().for_each(install);
         follow(GETTING_STARTED, &hosts);
     }
 }

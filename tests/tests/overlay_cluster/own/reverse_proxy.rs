@@ -1,4 +1,4 @@
-//! The configurations and statements of `docs/reverse-proxy.md`, with nginx and Caddy on two hosts.
+//! The proxy configurations of `docs/services.md`, with nginx and Caddy on two hosts.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -6,17 +6,17 @@ use std::net::SocketAddr;
 use cnm_tests::cluster::{Agents, Cluster, Family, Node};
 use cnm_tests::{Running, eventually};
 
-const PAGE: &str = include_str!("../../../../docs/reverse-proxy.md");
-/// The published port of nginx with the page's configuration.
+const PAGE: &str = include_str!("../../../../docs/services.md");
+/// The published port of nginx when it chooses the replica itself.
 const NGINX: u16 = 8080;
 /// The published port of Caddy with the page's configuration.
 const CADDY: u16 = 8090;
-/// The published port of an nginx server that resolves the name `api2` only at its start.
-const RESOLVES_ONCE: u16 = 8100;
+/// The published port of nginx when its upstream is the virtual address.
+const UPSTREAM: u16 = 8100;
 
-/// Returns the page's code block in this language.
-fn code_block(language: &str) -> &'static str {
-    PAGE.split("```").find_map(|block| block.strip_prefix(language)).expect("a code block")
+/// Returns the page's code blocks in this language.
+fn code_blocks(language: &str) -> Vec<&'static str> {
+    PAGE.split("```").filter_map(|block| block.strip_prefix(language)).collect()
 }
 
 /// Starts nginx as a single process in a sandbox. `servers` is the content of the block `http`.
@@ -38,7 +38,7 @@ fn start_replica(host: &Node, sandbox: &str, status: u16) -> Running {
 
 fn start_caddy(host: &Node, sandbox: &str) -> Running {
     host.require_program("caddy");
-    host.write_file("/run/Caddyfile", format!("{{\nadmin off\nauto_https off\n}}\n{}", code_block("caddyfile")));
+    host.write_file("/run/Caddyfile", format!("{{\nadmin off\nauto_https off\n}}\n{}", code_blocks("caddyfile")[0]));
     let directories = "XDG_CONFIG_HOME=/run/caddy XDG_DATA_HOME=/run/caddy";
     let line = format!("netns exec {sandbox} env {directories} caddy run --config /run/Caddyfile");
     host.start("ip", &line.split(' ').collect::<Vec<_>>())
@@ -71,7 +71,7 @@ fn nginx_and_caddy_follow_the_replicas_on_two_hosts() {
         host.cnm("network create -d overlay --subnet 10.94.0.0/16 shop");
         host.cnm(&format!("connect shop {replica} --alias api"));
     }
-    first.cnm(&format!("connect shop proxy -p {NGINX}:80 -p {RESOLVES_ONCE}:81"));
+    first.cnm(&format!("connect shop proxy -p {NGINX}:80 -p {UPSTREAM}:81"));
     first.cnm(&format!("connect shop caddy -p {CADDY}:80"));
     eventually("the first host knows api2", || {
         let lookup = first.try_run("ip netns exec proxy getent hosts api2.dns.podman.");
@@ -80,14 +80,13 @@ fn nginx_and_caddy_follow_the_replicas_on_two_hosts() {
 
     let _api1 = start_replica(first, "api1", 200);
     let api2 = start_replica(second, "api2", 200);
-    let resolves_once = "server { listen 81; location / { proxy_pass http://api2:8000; } }";
-    let _nginx = start_nginx(first, "proxy", &[code_block("nginx"), resolves_once].concat());
+    let [upstream, resolving] = code_blocks("nginx")[..] else { panic!("two configurations of nginx") };
+    let _nginx = start_nginx(first, "proxy", &[&upstream.replace("80;", "81;"), resolving].concat());
     let _caddy = start_caddy(first, "caddy");
     let wait_for_both_replicas = || {
-        for port in [NGINX, CADDY] {
+        for port in [NGINX, CADDY, UPSTREAM] {
             wait_for_responses(&cluster, Family::V4, port, &["api1:200", "api2:200"]);
         }
-        wait_for_responses(&cluster, Family::V4, RESOLVES_ONCE, &["api2:200"]);
     };
     let assert_only_api1 = |port| assert_eq!(Vec::from_iter(responses(&cluster, Family::V4, port)), ["api1:200"]);
     wait_for_both_replicas();
@@ -96,6 +95,7 @@ fn nginx_and_caddy_follow_the_replicas_on_two_hosts() {
     second.cnm("disconnect shop api2");
     assert_only_api1(NGINX);
     assert_only_api1(CADDY);
+    assert_only_api1(UPSTREAM);
     second.cnm("connect shop other");
     second.cnm("connect shop api2 --alias api");
     wait_for_both_replicas();
