@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use agent_protocol::status::Status;
 use agent_protocol::{EndpointDetails, IngressPort};
-use model::Protocol;
+use model::{Protocol, Readiness};
 
 /// An ingress port.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,24 +56,24 @@ pub(crate) fn list_ingress_ports(status: &Status) -> Vec<PublishedPort> {
         port: format!("{port}/{}", protocol_name(protocol)),
         containers,
     };
-    containers_by_port(status, |_, _| "").into_iter().map(port).collect()
+    containers_by_port(status, |_, _| None).into_iter().map(port).collect()
 }
 
 /// Returns a table row (network, port, containers) for each ingress port. At least [`MIN_RANGE`] consecutive ports
 /// with the same containers share one row, like `8000-8099/tcp`.
 ///
-/// A container is marked "not listening" if it refuses connections to the port, and "drained" if `cnm drain` has taken
-/// it out of load balancing.
+/// A container is marked "not listening" if it refuses connections to the port, and with the cause, such as "drained",
+/// if it is not ready.
 pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
     let ports = containers_by_port(status, |endpoint, port| {
         // `endpoint.ports` has one entry for each address family of a port. The container counts as listening unless
         // all these entries are closed.
         let mut entries =
             endpoint.ports.range(lower_bound(port)..).take_while(|other| lower_bound(other) == lower_bound(port));
-        match (endpoint.drained, entries.all(|entry| entry.closed)) {
-            (true, _) => ", drained",
-            (false, true) => ", not listening",
-            (false, false) => "",
+        match endpoint.readiness() {
+            Readiness::Ready if entries.all(|entry| entry.closed) => Some("not listening"),
+            Readiness::Ready => None,
+            readiness => Some(readiness.name()),
         }
     });
     let mut ports: Vec<PortEntry<'_>> = ports
@@ -106,7 +106,7 @@ fn lower_bound(port: &IngressPort) -> IngressPort {
 /// container's host, followed by the string that the function `remark` returns for the container and port.
 fn containers_by_port(
     status: &Status,
-    remark: impl Fn(&EndpointDetails, &IngressPort) -> &'static str,
+    remark: impl Fn(&EndpointDetails, &IngressPort) -> Option<&'static str>,
 ) -> BTreeMap<PortKey<'_>, Vec<String>> {
     let mut ports: BTreeMap<PortKey<'_>, Vec<String>> = BTreeMap::new();
     for network in &status.networks {
@@ -115,7 +115,7 @@ fn containers_by_port(
                 let key = PortKey { network: &network.definition.name, port: port.port, protocol: port.protocol };
                 let containers = ports.entry(key).or_default();
                 let name = located.endpoint.short_name();
-                let remark = remark(&located.endpoint, port);
+                let remark = remark(&located.endpoint, port).map(|remark| format!(", {remark}")).unwrap_or_default();
                 let text = format!("{name} ({}{remark})", located.host);
                 // A dual-stack container has two entries for the port, one per address family. List it only once.
                 if !containers.contains(&text) {

@@ -10,6 +10,7 @@ mod inspect;
 mod installation;
 mod output;
 mod rootless;
+mod services;
 mod template;
 
 use std::io::{self, Write};

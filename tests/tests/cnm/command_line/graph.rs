@@ -44,6 +44,27 @@ web  bridge  10.80.0.0/24
 }
 
 #[test]
+fn services_are_drawn_with_the_readiness_of_their_replicas() {
+    let host = TestHost::new();
+    let _sandboxes = ["one", "two"].map(|name| host.sandbox(name));
+    host.cnm("network create --subnet 10.80.0.0/24 shop");
+    host.cnm("connect shop one --alias api --alias db");
+    host.cnm("connect shop two --alias api");
+    host.cnm("drain one");
+
+    let text = host.cnm("graph");
+    assert!(text.contains("\n│  service api at 251.168.66.65\n│    one (drained), two\n│  service db at "), "{text}");
+    assert!(text.contains("\n│    one (drained but still used)\n├─ one"), "{text}");
+    assert!(host.cnm("graph --svg").contains(">  one (drained), two</text>"));
+    let replica = json!({
+        "name": "one", "host": null, "local": true, "addresses": ["10.80.0.2"], "readiness": "drained",
+        "getsConnections": false,
+    });
+    let service = &host.cnm_json("graph")[0]["services"][0];
+    assert_eq!((&service["virtualAddresses"], &service["replicas"][0]), (&json!(["251.168.66.65"]), &replica));
+}
+
+#[test]
 fn only_published_ports_are_listed() {
     let host = TestHost::new();
     let _sandboxes = ["one", "two"].map(|name| host.sandbox(name));

@@ -59,7 +59,7 @@ pub(crate) struct GraphArguments {
     /// Print an SVG image instead of text. The image also shows the other hosts of the cluster
     #[arg(long)]
     pub(crate) svg: bool,
-    /// Show all containers, even in large networks
+    /// Show all containers, services and replicas, even in large networks
     #[arg(long)]
     pub(crate) no_trunc: bool,
 }

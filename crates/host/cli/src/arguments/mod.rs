@@ -88,10 +88,13 @@ pub(crate) enum Command {
     /// Manage the cluster: the hosts that share overlay networks
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Display the hosts and containers of overlay networks
+    /// Display the hosts, containers and services of overlay networks
     ///
     /// The information comes from overlay-agent on this host. Problems with other hosts are listed at the end, for
     /// example a different MTU or key.
+    ///
+    /// A service is an alias, or a name that several containers share. A replica that is not ready is marked with the
+    /// cause, and with "still used" if it gets new connections because no other replica is better.
     Overlay,
     /// Stop sending new connections to a container, so that it can be shut down
     ///
@@ -155,10 +158,11 @@ pub(crate) enum NetworkCommand {
     /// Display detailed information on networks, in Docker's JSON format
     #[command(after_help = listing::FORMAT_HELP)]
     Inspect(InspectArguments),
-    /// Draw networks with their containers, published ports and problems
+    /// Draw networks with their containers, services, published ports and problems
     ///
     /// Draws the containers of all runtimes that save their results in /var/lib/cni/results, like podman, nerdctl and
-    /// containerd. When run as root, it also shows the problems that `cnm check` finds.
+    /// containerd. When run as root, it also shows the services, as `cnm overlay` does, and the problems that
+    /// `cnm check` finds.
     Graph(GraphArguments),
     /// Exit with status 0 if a network exists, and with 1 if not
     Exists {

@@ -1,4 +1,4 @@
-//! `cnm graph`: draws networks with their containers, published ports and problems.
+//! `cnm graph`: draws networks with their containers, services, published ports and problems.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,11 @@ use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::metadata::Origin;
 use cni_runtime::parallel;
 use cni_runtime::plugin_chain::network_of;
+use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::port_mapping::PortMapping;
 use cni_runtime::repair::{RepairMode, repair};
 use cni_runtime::runtime::Runtime;
+use diagnosis::services::{Service, set_hosts};
 use linux::Linux;
 use networks::cluster::agent;
 use networks::ingress::has_ingress;
@@ -27,6 +29,7 @@ use crate::arguments::GraphArguments;
 use crate::graph::{Container, GraphNetwork, cluster, svg, text};
 use crate::ingress_ports::{PublishedPort, list_ingress_ports};
 use crate::output::{Length, Output, Style};
+use crate::services;
 
 /// Runs `cnm graph [NETWORK…]`, which draws the networks as text or SVG.
 ///
@@ -42,7 +45,8 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
     let mut kernel = if is_root() { Some(Linux::open(None)?) } else { None };
 
     let names = select_networks(runtime, arguments, &configurations, &saved_results, kernel.as_mut())?;
-    let status = query_agent(runtime, arguments, &configurations);
+    let mut services = read_services(runtime, &names, &configurations);
+    let status = query_agent(runtime, arguments, &configurations, &services);
     let ports = list_ingress_ports(&status);
     let locator = Locator::default();
     let mut containers = describe_containers(runtime, &locator, &saved_results, &names);
@@ -51,6 +55,8 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
     for name in progress::count("network", names) {
         let mut network = describe_network(runtime, &name, &configurations, kernel.as_mut())?;
         network.ports = ports.iter().filter(|port| port.network == name).map(describe_port).collect();
+        network.services = services.remove(&name).unwrap_or_default();
+        set_hosts(&mut network.services, &name, &status);
         add_containers(&mut network, &locator, containers.remove(name.as_str()).unwrap_or_default());
         network.sort();
         if !arguments.no_trunc {
@@ -59,11 +65,11 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
         networks.push(network);
     }
 
+    let length = if arguments.no_trunc { Length::Full } else { Length::Short };
     let text = if arguments.svg {
-        let length = if arguments.no_trunc { Length::Full } else { Length::Short };
-        svg::draw(&cluster::hosts(&networks, &status, length), &networks)
+        svg::draw(&cluster::hosts(&networks, &status, length), &networks, length)
     } else {
-        text::draw(&networks, style)
+        text::draw(&networks, length, style)
     };
     Ok(Output::new(text, json!(networks)))
 }
@@ -91,15 +97,35 @@ fn select_networks(
     Ok(names)
 }
 
-/// Asks `overlay-agent` for the ingress ports and, for an SVG image, whether the other hosts are reachable. Returns an
-/// empty status if the graph needs neither, or if the agent cannot be asked.
-fn query_agent(runtime: &Runtime, arguments: &GraphArguments, configurations: &[NetworkConfig]) -> Status {
+/// Returns the services of the named networks, by network. Only root can read them.
+fn read_services(
+    runtime: &Runtime,
+    names: &BTreeSet<String>,
+    configurations: &[NetworkConfig],
+) -> BTreeMap<String, Vec<Service>> {
+    if !is_root() {
+        return BTreeMap::new();
+    }
+    let with_dns = configurations
+        .iter()
+        .filter(|network| names.contains(&network.name) && network.has_plugin(PluginKind::Dnsname));
+    with_dns.map(|network| (network.name.clone(), services::read_or_warn(runtime, &network.name))).collect()
+}
+
+/// Asks `overlay-agent` for the ingress ports, the hosts of replicas and, for an SVG image, whether the other hosts are
+/// reachable. Returns an empty status if the graph needs none of these, or if the agent cannot be asked.
+fn query_agent(
+    runtime: &Runtime,
+    arguments: &GraphArguments,
+    configurations: &[NetworkConfig],
+    services: &BTreeMap<String, Vec<Service>>,
+) -> Status {
     if !is_root() {
         return Status::default();
     }
     let status = if arguments.svg {
         agent::examine_hosts()
-    } else if configurations.iter().any(has_ingress) {
+    } else if configurations.iter().any(has_ingress) || services.values().flatten().any(Service::has_remote_replica) {
         agent::status()
     } else {
         return Status::default();

@@ -1,9 +1,10 @@
-//! `cnm overlay`: prints the hosts and containers of overlay networks, as this host's `overlay-agent` reports them.
+//! `cnm overlay`: prints the hosts, containers and services of overlay networks, as this host knows them.
 
 use agent_protocol::status::{Encryption, EndpointStatus, Host, Network, Status};
 use agent_protocol::{OverlayDefinition, Vni};
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
+use diagnosis::services::{Service, set_hosts};
 use model::Problem;
 use networks::cluster::{agent, definitions};
 use serde::Serialize;
@@ -11,7 +12,8 @@ use serde_json::json;
 
 use crate::hosts::{agent_state, last_contact, round_trip};
 use crate::ingress_ports::port_rows;
-use crate::output::{Output, Style, cell, fit};
+use crate::output::{Length, Output, Style, cell, fit};
+use crate::services;
 
 /// An overlay network that has no container on this host. Its containers cannot be listed, because `overlay-agent`
 /// learns only about the containers in the overlays that its own host uses.
@@ -24,14 +26,36 @@ struct RemoteOverlay {
     hosts: Vec<String>,
 }
 
-/// Shows the hosts, overlays, containers, ingress ports and problems that `overlay-agent` on this host knows.
+/// A service of an overlay.
+#[derive(Serialize)]
+struct OverlayService {
+    network: String,
+    #[serde(flatten)]
+    service: Service,
+}
+
+/// Shows the hosts, overlays, containers, services, ingress ports and problems that `overlay-agent` on this host knows.
 pub(crate) fn overlay(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     let (status, mut json) = agent::status_with_json()?;
     let remote_overlays = list_remote_overlays(runtime, &status);
     if !remote_overlays.is_empty() {
         json["otherNetworks"] = json!(remote_overlays);
     }
-    Ok(Output::new(text(&status, &remote_overlays, style), json))
+    let services = list_services(runtime, &status);
+    if !services.is_empty() {
+        json["services"] = json!(services);
+    }
+    Ok(Output::new(text(&status, &services, &remote_overlays, style), json))
+}
+
+fn list_services(runtime: &Runtime, status: &Status) -> Vec<OverlayService> {
+    let mut listed = Vec::new();
+    for network in status.networks.iter().map(|network| &network.definition.name) {
+        let mut services = services::read_or_warn(runtime, network);
+        set_hosts(&mut services, network, status);
+        listed.extend(services.into_iter().map(|service| OverlayService { network: network.clone(), service }));
+    }
+    listed
 }
 
 fn list_remote_overlays(runtime: &Runtime, status: &Status) -> Vec<RemoteOverlay> {
@@ -51,7 +75,7 @@ fn list_remote_overlays(runtime: &Runtime, status: &Status) -> Vec<RemoteOverlay
     networks
 }
 
-fn text(status: &Status, remote_overlays: &[RemoteOverlay], style: Style) -> String {
+fn text(status: &Status, services: &[OverlayService], remote_overlays: &[RemoteOverlay], style: Style) -> String {
     let hosts: Vec<_> = status.hosts.iter().map(host_row).collect();
     let mut text =
         style.table(["HOST", "ADDRESS", "AGENT", "LAST CONTACT", "ROUND TRIP", "ENCRYPTED", "VERSION"], &hosts);
@@ -63,6 +87,10 @@ fn text(status: &Status, remote_overlays: &[RemoteOverlay], style: Style) -> Str
         status.networks.iter().flat_map(|network| network.endpoints.iter().map(|entry| endpoint_row(entry, network)));
     let endpoints: Vec<_> = endpoints.collect();
     text += &format!("\n{}", style.table(["NETWORK", "CONTAINER", "ADDRESSES", "MAC", "HOST"], &endpoints));
+    if !services.is_empty() {
+        let rows: Vec<_> = services.iter().map(service_row).collect();
+        text += &format!("\n{}", style.table(["NETWORK", "SERVICE", "VIRTUAL ADDRESS", "READY", "REPLICAS"], &rows));
+    }
     let ports = port_rows(status);
     if !ports.is_empty() {
         // Escape control characters, but do not truncate: a port's list of containers can be long.
@@ -80,6 +108,16 @@ fn text(status: &Status, remote_overlays: &[RemoteOverlay], style: Style) -> Str
         text += &if problem.is_warning() { style.warning(msg, details) } else { style.problem(msg, details) };
     }
     text
+}
+
+fn service_row(OverlayService { network, service }: &OverlayService) -> [String; 5] {
+    [
+        cell(network),
+        cell(&service.name),
+        services::list_virtual_addresses(service),
+        format!("{}/{}", service.count_ready(), service.replicas.len()),
+        fit(&services::list_replicas(service, Length::Short), usize::MAX),
+    ]
 }
 
 fn remote_overlay_row(network: &RemoteOverlay) -> [String; 3] {
@@ -131,7 +169,7 @@ mod tests {
                 endpoint("one", "10.94.7.3", &[id]),
                 endpoint("two", "10.94.8.3", &[id, "shop\u{1b}"]),
                 {"host": "two", "mac": "02:42:0a:5e:08:04", "addresses": ["10.94.8.4"], "names": [id, "web"],
-                 "ports": [{"protocol": 6, "port": 8080, "target": "10.94.8.4:80"}]},
+                 "ports": [{"protocol": 6, "port": 8080, "target": "10.94.8.4:80"}], "drained": true, "health": "unhealthy"},
             ]}],
             "sentBytes": 0,
             "receivedBytes": 0,
@@ -151,11 +189,11 @@ web       shop\\u{1b}     10.94.8.3   02:42:0a:5e:07:03   two
 web       web            10.94.8.4   02:42:0a:5e:08:04   two
 
 NETWORK   PORT OF ALL HOSTS   CONTAINERS
-web       8080/tcp            web (two)
+web       8080/tcp            web (two, unhealthy)
 
 problem: three uses another key
   write the same key
 ";
-        assert_eq!(text(&Status::deserialize(status).unwrap(), &[], Style::PLAIN), expected);
+        assert_eq!(text(&Status::deserialize(status).unwrap(), &[], &[], Style::PLAIN), expected);
     }
 }

@@ -1,11 +1,15 @@
 //! The networks, containers and hosts that `cnm graph` draws, independent of the output format.
 
+use diagnosis::services::Service;
 use serde::Serialize;
 
-use crate::output::{fit, sort_key};
+use crate::output::{Length, fit, sort_key};
+use crate::services::{list_replicas, list_virtual_addresses};
 
 /// How many containers of a network are drawn without `--no-trunc`.
 const MAX_CONTAINERS: usize = 20;
+/// How many services of a network are drawn without `--no-trunc`.
+const MAX_SERVICES: usize = 20;
 
 /// A network with its containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -22,6 +26,8 @@ pub(crate) struct GraphNetwork {
     /// The network's ingress ports, each with the containers that serve it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) ports: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) services: Vec<Service>,
     /// Problems of the network itself.
     pub(crate) problems: Vec<String>,
 }
@@ -72,6 +78,29 @@ impl GraphNetwork {
             self.more_containers = self.containers.len() - MAX_CONTAINERS;
             self.containers.truncate(MAX_CONTAINERS);
         }
+    }
+
+    /// Returns the lines for the network's services, with at most `width` characters. A short list prefers the services
+    /// that have a replica which is not ready.
+    pub(super) fn service_lines(&self, length: Length, width: usize) -> Vec<String> {
+        const INDENT: &str = "  ";
+        let mut services = Vec::from_iter(&self.services);
+        if length == Length::Short && services.len() > MAX_SERVICES {
+            services.sort_by_key(|service| service.count_ready() == service.replicas.len());
+            services.truncate(MAX_SERVICES);
+        }
+
+        let mut lines = Vec::new();
+        for service in &services {
+            let title = format!("service {} at {}", service.name, list_virtual_addresses(service));
+            lines.extend(wrap(title.split(' '), " ", width));
+            let replicas = wrap(list_replicas(service, length).split(' '), " ", width - INDENT.len());
+            lines.extend(replicas.iter().map(|line| format!("{INDENT}{line}")));
+        }
+        if services.len() < self.services.len() {
+            lines.push(format!("… {} more services (--no-trunc)", self.services.len() - services.len()));
+        }
+        lines
     }
 
     /// Returns the line that counts the omitted containers, if there are any.

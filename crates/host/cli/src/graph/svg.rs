@@ -12,7 +12,7 @@ use layout::std_shapes::shapes::{Arrow, Element, ShapeKind};
 use layout::topo::layout::VisualGraph;
 
 use super::content::{Container, GraphHost, GraphNetwork, wrap};
-use crate::output::fit;
+use crate::output::{Length, fit};
 
 /// The width of a character. This and the following sizes are in pixels.
 const CHARACTER_WIDTH: f64 = 7.3;
@@ -44,11 +44,11 @@ struct Picture {
 }
 
 /// Draws three columns: the hosts, their containers, and the networks.
-pub(crate) fn draw(hosts: &[GraphHost], networks: &[GraphNetwork]) -> String {
+pub(crate) fn draw(hosts: &[GraphHost], networks: &[GraphNetwork], length: Length) -> String {
     let mut picture = Picture { graph: VisualGraph::new(Orientation::LeftToRight), boxes: Vec::new() };
     let mut nodes = BTreeMap::new();
     for network in networks {
-        nodes.insert(network.name.as_str(), picture.add_box("network", network_lines(network)));
+        nodes.insert(network.name.as_str(), picture.add_box("network", network_lines(network, length)));
     }
     hosts.iter().for_each(|host| picture.add_host(host, &nodes));
     picture.render()
@@ -199,10 +199,10 @@ impl RenderBackend for Paths {
     }
 }
 
-fn network_lines(network: &GraphNetwork) -> Vec<Line> {
+fn network_lines(network: &GraphNetwork, length: Length) -> Vec<Line> {
     let mut lines = box_lines(&network.name, std::iter::once(&network.driver).chain(&network.subnets), &[]);
     let ports = network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", MAX_LINE_LENGTH));
-    lines.extend(ports.map(|line| ("", line)));
+    lines.extend(ports.chain(network.service_lines(length, MAX_LINE_LENGTH)).map(|line| ("", line)));
     lines.extend(problem_lines(&network.problems));
     lines
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use agent_protocol::status::Status;
+use diagnosis::services::{Service, find_services};
 use serde_json::json;
 
 use super::{Container, GraphNetwork, cluster, svg, text};
@@ -18,8 +19,13 @@ fn container(name: &str, addresses: &[&str], ports: &[&str], problems: &[&str]) 
     Container { name: name.into(), ifname: "eth0".into(), addresses, ports, problems }
 }
 
-/// Returns sample networks: one with ports and problems, one whose file was deleted, one with many containers, and two
-/// without containers.
+/// Returns the services of containers that are given as lines of the DNS files.
+fn services(lines: impl IntoIterator<Item = String>) -> Vec<Service> {
+    find_services("shop", &Vec::from_iter(lines.into_iter().map(|line| resolver_client::Container::parse(&line))))
+}
+
+/// Returns sample networks: one with ports, services and problems, one whose file was deleted, one with many
+/// containers, and two without containers.
 fn networks() -> Vec<GraphNetwork> {
     let many = (0..30).map(|number| container(&format!("job{number:02}"), &[&format!("10.9.0.{number}")], &[], &[]));
     let mut many: Vec<Container> = many.collect();
@@ -41,6 +47,10 @@ fn networks() -> Vec<GraphNetwork> {
                 container("<b>&\"\u{1b}[31m", &["10.80.0.3"], &[], &[]),
                 container("a-container-with-a-name-that-is-much-too-long", &["10.80.0.4"], &[], &[]),
             ],
+            services: services(texts(&[
+                "c1!starting 10.80.0.2 fd00::2 web,www,api,c1,hash",
+                "@192.0.2.2/c2 10.80.0.9 fd00::9 web2,www,c2",
+            ])),
             ..GraphNetwork::default()
         },
         GraphNetwork {
@@ -84,7 +94,7 @@ fn assert_golden(file: &str, actual: &str) {
 
 #[test]
 fn the_text_fits_into_80_columns() {
-    let text = text::draw(&networks(), Style::PLAIN);
+    let text = text::draw(&networks(), Length::Short, Style::PLAIN);
     assert_golden("graph.txt", &text);
     let too_long: Vec<&str> = text.lines().filter(|line| line.chars().count() > 80).collect();
     assert!(too_long.is_empty(), "{too_long:?}");
@@ -93,9 +103,23 @@ fn the_text_fits_into_80_columns() {
 
 #[test]
 fn the_image_has_no_unescaped_names() {
-    let image = svg::draw(&cluster::hosts(&networks(), &Status::default(), Length::Short), &networks());
+    let image = svg::draw(&cluster::hosts(&networks(), &Status::default(), Length::Short), &networks(), Length::Short);
     assert_golden("graph.svg", &image);
     assert!(!image.contains("<b>") && !image.contains('\u{1b}'));
+}
+
+#[test]
+fn a_short_list_of_services_keeps_those_that_are_not_ready() {
+    let line = |number| {
+        format!("c{number}{} 10.9.0.2  job{number},s{number},c{number},hash", if number == 99 { "!paused" } else { "" })
+    };
+    let networks = [GraphNetwork { services: services((1..=99).map(line)), ..GraphNetwork::default() }];
+    let short = text::draw(&networks, Length::Short, Style::PLAIN);
+    assert!(
+        short.contains("job99 (paused but still used)") && short.ends_with("… 79 more services (--no-trunc)\n"),
+        "{short}"
+    );
+    assert_eq!(text::draw(&networks, Length::Full, Style::PLAIN).matches("service s").count(), 99);
 }
 
 /// The picture in the README.
@@ -135,8 +159,11 @@ fn the_image_has_all_hosts_and_a_broken_path() {
     ];
     networks[0].ports = texts(&["8080/tcp of all hosts → web1 (host1), web2 (host2)"]);
 
-    let image =
-        svg::draw(&cluster::hosts(&networks, &serde_json::from_value(status).unwrap(), Length::Short), &networks);
+    let image = svg::draw(
+        &cluster::hosts(&networks, &serde_json::from_value(status).unwrap(), Length::Short),
+        &networks,
+        Length::Short,
+    );
     assert_golden("../../../../../../docs/cluster.svg", &image);
     assert_eq!(image.matches("<path class=\"broken\"").count(), 1);
     assert_eq!(image.matches("<rect class=\"container").count(), 5);

@@ -1,7 +1,7 @@
 //! Draws the output of `cnm graph` as text for terminals: each network is a tree, and its containers are the branches.
 
 use super::content::{Container, GraphNetwork, wrap};
-use crate::output::{Style, fit};
+use crate::output::{Length, Style, fit};
 
 /// The width of the output, in characters.
 const WIDTH: usize = 80;
@@ -14,10 +14,10 @@ const BRANCH_WIDTH: usize = 3;
 const GAP_WIDTH: usize = 2;
 
 /// Draws each network as a tree with its containers. A tree that has more than one line is set off by empty lines.
-pub(crate) fn draw(networks: &[GraphNetwork], style: Style) -> String {
+pub(crate) fn draw(networks: &[GraphNetwork], length: Length, style: Style) -> String {
     let mut text = String::new();
     let mut after_long_tree = false;
-    for tree in networks.iter().map(|network| draw_network(network, style)) {
+    for tree in networks.iter().map(|network| draw_network(network, length, style)) {
         let is_long = tree.lines().count() > 1;
         if !text.is_empty() && (is_long || after_long_tree) {
             text.push('\n');
@@ -29,7 +29,7 @@ pub(crate) fn draw(networks: &[GraphNetwork], style: Style) -> String {
 }
 
 /// Draws one network's tree.
-fn draw_network(network: &GraphNetwork, style: Style) -> String {
+fn draw_network(network: &GraphNetwork, length: Length, style: Style) -> String {
     let name = fit(&network.name, NAME_WIDTH);
     let details = std::iter::once(&network.driver).chain(&network.subnets).map(String::as_str);
     let mut details = wrap(details.filter(|word| !word.is_empty()), "  ", WIDTH - name.chars().count() - GAP_WIDTH);
@@ -49,6 +49,9 @@ fn draw_network(network: &GraphNetwork, style: Style) -> String {
     let more = network.more_text();
     let bar = if network.containers.is_empty() && more.is_none() { "   " } else { "│  " };
     for line in network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", WIDTH - BRANCH_WIDTH)) {
+        text.push_str(&format!("{bar}{line}\n"));
+    }
+    for line in network.service_lines(length, WIDTH - BRANCH_WIDTH) {
         text.push_str(&format!("{bar}{line}\n"));
     }
     text.push_str(&draw_problems(&network.problems, bar, style));
