@@ -44,6 +44,8 @@ pub struct Request<'a> {
     pub source: Source,
     /// The server's address and port. The port is 0 for ICMP.
     pub destination: SocketAddr,
+    /// Who may translate the destination to a container's address.
+    pub translator: Translator,
     /// The protocol of the probe.
     pub protocol: Protocol,
     /// The length of a UDP or ICMP probe, including the IP header. 0 selects the shortest possible packet.
@@ -52,6 +54,15 @@ pub struct Request<'a> {
     pub lists_rules: bool,
     /// All containers of this host.
     pub containers: &'a [Container],
+}
+
+/// The network namespace whose NAT rules may redirect a probe to a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Translator {
+    /// The host, as for a published port.
+    Host,
+    /// The client's container, as for a virtual address.
+    Client,
 }
 
 impl Request<'_> {
@@ -94,11 +105,13 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
     let Request { protocol, destination, size, .. } = *request;
     let port = if protocol == Protocol::Icmp { 0 } else { random_port() };
     let probe = Probe { protocol, source: (source, port).into(), destination, id: random(), number: 0, size };
-    let mut sender = Client { host, origin, arrival, probe };
+    let mut sender = Client { origin, arrival, probe };
 
     // If no container has the destination address, the destination may be a published port. Find the container to which
     // NAT redirects the probe, so that its namespace is traced, too.
-    let redirected_server = if server.is_none() { request.open_server(sender.find_destination()?)? } else { None };
+    let translator = if request.translator == Translator::Client { origin } else { host };
+    let redirected_server =
+        if server.is_none() { request.open_server(sender.find_destination(translator)?)? } else { None };
     let mut namespaces = vec![host];
     namespaces.extend([&client, &server, &redirected_server].into_iter().flatten());
     sender.connect(&namespaces, request)
@@ -106,7 +119,6 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
 
 /// The sending side of a traced connection.
 struct Client<'a> {
-    host: &'a Namespace,
     /// The network namespace from which the probe is sent: the client container's namespace, or else the host's.
     origin: &'a Namespace,
     /// Where to inject the probe if it imitates a packet from another machine. `None` if the client is on this host.
@@ -123,18 +135,18 @@ impl Client<'_> {
         }
     }
 
-    /// Returns the address to which the host's NAT redirects the probe, so that the container behind a published port
-    /// can be traced, too.
+    /// Returns the address to which NAT in the namespace `translator` redirects the probe, so that the container behind
+    /// a published port or a virtual address can be traced, too.
     ///
-    /// To find that address, this function sends a preliminary probe (`scout`), and traces it on the host only. The
-    /// tracer drops that probe once it has passed the host's firewall.
-    fn find_destination(&mut self) -> Result<IpAddr, Error> {
+    /// To find that address, this function sends a preliminary probe (`scout`), and traces it in that namespace only.
+    /// The tracer drops that probe once it has passed the namespace's firewall.
+    fn find_destination(&mut self, translator: &Namespace) -> Result<IpAddr, Error> {
         let scout = Probe { id: random(), ..self.probe };
         let mut session = Session::new(scout.signatures());
-        // Drop the traced packets before they leave the host or reach a socket. Make one exception: a probe that
+        // Drop the traced packets before they leave the namespace or reach a socket. Make one exception: a probe that
         // imitates another host of an overlay is injected inside a VXLAN packet. Let that packet pass, because the host
         // must decapsulate the probe before NAT can apply.
-        session.watch(self.host, &|signature| match signature.role {
+        session.watch(translator, &|signature| match signature.role {
             Role::Request if signature.is_tunnelled => Stop::Never,
             _ => Stop::BeforeDelivery,
         })?;
@@ -209,6 +221,7 @@ impl Client<'_> {
             hints: Vec::new(),
             is_reset: diagnosis.find_reset().is_some(),
             source: Some(probe.source.ip()),
+            redirection: find_redirection(&diagnosis.request_hops, probe.destination),
             departure: find_departure(&diagnosis.request_hops),
             delivery: find_delivery(&diagnosis.request_hops),
             packet_sizes: mtu::find_packet_sizes(&diagnosis.request_hops),
@@ -307,6 +320,12 @@ fn wait_for_end(session: &mut Session<'_>) -> Result<(), Error> {
         session.wait(REMOTE_TIMEOUT, &has_ended)?;
     }
     Ok(())
+}
+
+/// Returns the first destination of the probe that differs from its `original` one.
+fn find_redirection(path: &[Hop<'_>], original: SocketAddr) -> Option<SocketAddr> {
+    let mut destinations = path.iter().filter(|hop| !hop.is_tunnelled).map(|hop| hop.checkpoint.headers.destination);
+    destinations.find(|destination| *destination != original)
 }
 
 /// Returns the addresses with which the probe leaves the host. `None` if the probe does not leave.

@@ -19,7 +19,7 @@ mod sender;
 mod session;
 mod steps;
 
-pub use connection::{Request, trace};
+pub use connection::{Request, Translator, trace};
 pub use entrance::Entrance;
 pub use host_probes::{HostProbes, Masquerading, Observation};
 pub use listeners::Listener;

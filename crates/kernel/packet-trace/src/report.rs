@@ -22,6 +22,9 @@ pub struct Report {
     /// The probe's source address, if a probe was sent.
     #[serde(skip)]
     pub source: Option<IpAddr>,
+    /// The probe's destination after the first NAT rule that has changed it.
+    #[serde(skip)]
+    pub redirection: Option<SocketAddr>,
     /// How the probe has left the host, if it has.
     #[serde(skip)]
     pub departure: Option<Departure>,

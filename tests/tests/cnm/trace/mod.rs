@@ -6,6 +6,7 @@ mod healthy_hosts;
 mod other_programs;
 mod random;
 mod remedies;
+mod services;
 mod side_effects;
 mod table;
 

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
 use model::Family;
-use packet_trace::{Namespace, Report, Request, Source};
+use packet_trace::{Namespace, Report, Request, Source, Translator};
 use system::message::quote;
 
 use super::inventory::{Inventory, KnownContainer, PublishedPort};
@@ -71,6 +71,16 @@ impl<'a> Connection<'a> {
 
     /// Traces the user's probe from `source` to `destination`.
     pub(super) fn probe(&self, source: &Source, destination: SocketAddr) -> Result<Report, Error> {
+        self.probe_with(source, destination, Translator::Host)
+    }
+
+    /// Like [`Self::probe`], for a destination that `translator` may redirect.
+    pub(super) fn probe_with(
+        &self,
+        source: &Source,
+        destination: SocketAddr,
+        translator: Translator,
+    ) -> Result<Report, Error> {
         let mut containers = Vec::new();
         for owner in self.inventory.netns_owners() {
             // If several containers share the namespace, use the name that the user has typed.
@@ -83,8 +93,15 @@ impl<'a> Connection<'a> {
         let lists_rules = self.options.lists_rules;
         let protocol = self.options.to.protocol;
         let size = self.options.size.unwrap_or_default();
-        let request =
-            Request { source: source.clone(), destination, protocol, size, lists_rules, containers: &containers };
+        let request = Request {
+            source: source.clone(),
+            destination,
+            translator,
+            protocol,
+            size,
+            lists_rules,
+            containers: &containers,
+        };
         packet_trace::trace(self.host, &request)
     }
 

@@ -1,7 +1,8 @@
 //! `cnm trace FROM TO`, as in `cnm trace web db:5432`.
 //!
 //! 1. `inventory` lists the host's containers and networks.
-//! 2. `client` and `server` resolve the two arguments. A name that does not resolve ends the trace.
+//! 2. `client` and `server` resolve the two arguments. A name that does not resolve ends the trace. `service`
+//!    finds the replicas behind a name or a virtual address.
 //! 3. The crate `packet_trace` sends a probe, and says where the kernel has lost it.
 //! 4. `causes` explains that loss by the user's networks, containers and published ports, with a `remedy`.
 
@@ -12,6 +13,7 @@ mod continuation;
 mod inventory;
 mod remedy;
 mod server;
+mod service;
 mod target;
 
 use std::net::{IpAddr, SocketAddr};
@@ -27,6 +29,7 @@ pub use self::continuation::Continuation;
 pub use self::inventory::Inspection;
 use self::inventory::Inventory;
 use self::server::{Resolved, Server};
+use self::service::{AddressUse, TracedService};
 pub use self::target::Target;
 
 /// The maximum number of a name's addresses that are probed.
@@ -54,10 +57,18 @@ pub fn trace(
         Resolved::Server(server) => server,
         Resolved::Failure(cause) => return Ok((Report::without_probe(lost_netns.unwrap_or(cause)), None)),
     };
-    let mut report = probe_server(&connection, &server)?;
-    if let Some(source) = &server.name_source {
-        causes::names::check_addresses(&connection, source, &server.addresses, &mut report);
-    }
+    let address_use = server.addresses.first().map(|address| service::find_by_virtual_address(&connection, *address));
+    let mut report = match address_use.transpose()?.flatten() {
+        Some(AddressUse::Resolved(service)) => {
+            let mut report = probe_server(&connection, &server, Some(&service))?;
+            causes::readiness::describe(&connection, &service, &server.addresses, &mut report);
+            report
+        }
+        Some(AddressUse::Unresolved(service)) => {
+            Report::without_probe(causes::virtual_address::explain_unresolved(&connection, &service))
+        }
+        None => probe_real_addresses(&connection, &server)?,
+    };
     if let Some(text) = server.describe_lookup(&options.to.name) {
         report.steps.insert(0, Step::new(StepKind::Name, text));
     }
@@ -69,12 +80,29 @@ pub fn trace(
     Ok((report, continuation))
 }
 
+/// Probes a server without a virtual address, and compares the addresses of its name with the name's containers.
+fn probe_real_addresses(connection: &Connection<'_>, server: &Server) -> Result<Report, Error> {
+    let mut report = probe_server(connection, server, None)?;
+    let (Some(source), Some(address)) = (&server.name_source, server.addresses.first()) else { return Ok(report) };
+    causes::names::check_addresses(connection, source, &server.addresses, &mut report);
+    if let Some(service) = service::find_by_response(connection, &connection.options.to.name, *address)? {
+        causes::readiness::describe(connection, &service, &server.addresses, &mut report);
+    }
+    Ok(report)
+}
+
 /// Probes the server's addresses as far as a client program could use them:
 ///
 /// - A name's replicas on this host are all probed, because the client may get any of them first.
 /// - If an address refuses a TCP connection, the client tries the next one, also of the other family.
 /// - A local server's other family only yields a hint, for the clients that try nothing else.
-fn probe_server(connection: &Connection<'_>, server: &Server) -> Result<Report, Error> {
+///
+/// `service` is the service whose virtual address the server's addresses are. It counts as a local server.
+fn probe_server(
+    connection: &Connection<'_>,
+    server: &Server,
+    service: Option<&TracedService>,
+) -> Result<Report, Error> {
     let mut addresses = server::rank_addresses(connection, server)?;
     let is_elsewhere = matches!(connection.source, Source::Elsewhere { .. });
     if server.name_source.is_none() || is_elsewhere {
@@ -88,14 +116,17 @@ fn probe_server(connection: &Connection<'_>, server: &Server) -> Result<Report, 
     let mut probed_containers = Vec::new();
     for address in addresses {
         let container = connection.inventory.with_address(address).map(|container| container.inode);
-        let is_local = container.is_some() || connection.is_host_address(address);
+        let is_local = container.is_some() || service.is_some() || connection.is_host_address(address);
         let is_other_replica = container.is_some_and(|container| !probed_containers.contains(&container));
         if reached.is_some() && !is_other_replica && !(is_local && connection.options.to.protocol == Protocol::Tcp) {
             skipped.push(address);
             continue;
         }
         probed_containers.extend(container);
-        let report = probe_address(connection, address)?;
+        let report = match service {
+            Some(service) => causes::virtual_address::probe(connection, service, address)?,
+            None => probe_address(connection, address)?,
+        };
         match &report.cause {
             None => reached = reached.or(Some(report)),
             Some(_) if report.is_reset || reached.is_some() && !is_other_replica => refusals.push((address, report)),

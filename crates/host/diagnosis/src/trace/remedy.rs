@@ -3,6 +3,7 @@
 use system::message::quote;
 
 use super::inventory::{Engine, Inventory, KnownContainer, KnownNetwork, PublishedPort};
+use crate::services::Replica;
 
 /// The steps that make a connection work.
 pub(super) enum Remedy {
@@ -47,6 +48,15 @@ pub(super) fn start(container: &KnownContainer) -> String {
 
 pub(super) fn read_logs(container: &KnownContainer) -> Option<String> {
     Some(format!("see why with `{}`", engine_command(container, "logs")?))
+}
+
+/// Advises to run `cnm drain` for a replica, on the replica's host. `options` is empty, or ends with a space.
+pub(super) fn drain(replica: &Replica, options: &str) -> String {
+    let advice = format!("run `cnm drain {options}{}`", quote(&replica.name));
+    match replica.host_name() {
+        Some(host) if !replica.is_local => format!("{advice} on {host}"),
+        _ => advice,
+    }
 }
 
 /// Advises an option that a network can only get when it is created, such as `--subnet 10.200.0.0/24`.
@@ -159,6 +169,14 @@ pub(super) fn join(
             Remedy::Command(connect_command(engine, container, &quote(&network.name), alias))
         }
         _ => Remedy::Advice(format!("start {} in the network {}", container.owner_name(), network.name)),
+    }
+}
+
+/// Like [`join`], for a network that this host may not have.
+pub(super) fn join_by_name(inventory: &Inventory, container: &KnownContainer, network: &str) -> Remedy {
+    match inventory.networks.iter().find(|known| known.name == network) {
+        Some(known) => join(inventory, container, known, None),
+        None => Remedy::Advice(format!("start {} in the network {network}", container.name)),
     }
 }
 

@@ -171,3 +171,33 @@ fn a_path_that_loses_large_packets_gets_a_hint() {
         assert_ne!(hosts.first.trace(command)["verdict"], "reached", "{report}");
     });
 }
+
+#[test]
+fn a_replica_on_another_host_is_listed_and_traced() {
+    with_hosts(|hosts| {
+        let Hosts { first, second, .. } = hosts;
+        let host = second.host.label();
+        second.run("cnm disconnect shop server; cnm connect shop server --alias api -p 8080:80; cnm drain server");
+        let replica = format!("server ({host}, drained but still used)");
+        let overlay = eventually("the service is listed", || match first.run("cnm overlay") {
+            text if text.contains(&replica) => Ok(text),
+            text => Err(text),
+        });
+        assert!(overlay.contains(&format!("shop      api       251.168.66.65     0/1     {replica}\n")), "{overlay}");
+        assert!(first.run("cnm overlay --json").contains("getsConnections"));
+        assert!(first.run("cnm graph").contains(&replica));
+
+        let report = first.trace("cnm trace client vip.api:80");
+        assert_eq!(report["verdict"], "reached", "{report}");
+        assert!(report["steps"].to_string().contains(&format!("load-balanced to the replica {replica}")), "{report}");
+        assert!(report["hints"].to_string().contains(&format!("`cnm drain --undo server` on {host}")), "{report}");
+
+        let report = first.trace("cnm trace client vip.api:81");
+        Outage::default().cause("refused", &["the service api sends connections to server"]).assert_named_in(&report);
+        let report = second.trace(report["continue"]["command"].as_str().expect("a command"));
+        Outage::default().cause("server", &["port 81/tcp in server"]).assert_named_in(&report);
+
+        let elsewhere = Outage::default().cause("unknown", &["run the trace on its host"]);
+        elsewhere.assert_named_in(&second.trace("cnm trace client vip.api:80"));
+    });
+}

@@ -14,7 +14,9 @@ pub(super) mod names;
 pub(super) mod overlap;
 mod ports;
 mod proxy;
+pub(super) mod readiness;
 mod setup;
+pub(super) mod virtual_address;
 
 use std::net::SocketAddr;
 

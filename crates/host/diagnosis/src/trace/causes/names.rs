@@ -4,29 +4,107 @@
 use std::net::IpAddr;
 
 use cni_protocol::Error;
+use model::{KernelNames, RuntimeResolver, VIRTUAL_PREFIX};
+use networks::cluster::agent;
 use networks::text::misspelling::most_similar;
 use packet_trace::{Answer, Cause, CauseKind, Report, ask};
-use resolver_client::ALTERNATIVE_ADDRESS;
+use resolver_client::{ALTERNATIVE_ADDRESS, Directory};
 
 pub(crate) use super::dns_servers::Lookup;
-use super::{describe_networks, describe_separation, dns_servers, explain_lost_netns, format_target, ports};
+use super::{
+    describe_networks, describe_separation, dns_servers, explain_lost_netns, format_target, ports, setup,
+    virtual_address,
+};
 use crate::trace::connection::Connection;
 use crate::trace::inventory::remote::{self, RemoteContainer};
-use crate::trace::inventory::{Engine, KnownContainer, State};
+use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork, State};
 use crate::trace::remedy::{self, Remedy};
+use crate::trace::service;
 
 /// The names under which Docker Desktop and podman offer the host to containers.
 const HOST_NAMES: [&str; 2] = ["host.docker.internal", "host.containers.internal"];
 
 /// Explains a lookup that has ended with this `answer` of the DNS `server`.
 pub(crate) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> Result<Cause, Error> {
+    if let Some(cause) = explain_virtual_name(lookup)? {
+        return Ok(cause);
+    }
     let Some(client) = lookup.connection.client else { return dns_servers::explain(lookup, server, answer) };
     let container = find_container(lookup.connection, client);
     let cause = match container {
         Some(container) if is_near(client, container) => explain_container(lookup, client, container),
-        _ => explain_without_neighbour(lookup, client, container, answer),
+        _ => explain_without_neighbour(lookup, client, container, answer)?,
     };
     cause.map_or_else(|| dns_servers::explain(lookup, server, answer), Ok)
+}
+
+/// Explains a name like `vip.api`. `None` if it may be a public name, or if it should resolve.
+fn explain_virtual_name(lookup: &Lookup<'_>) -> Result<Option<Cause>, Error> {
+    let connection = lookup.connection;
+    let full_name = lookup.name.to_ascii_lowercase();
+    let Some(name) = full_name.strip_prefix(VIRTUAL_PREFIX) else { return Ok(None) };
+    if connection.inventory.containers.iter().any(|container| container.is_called(&full_name)) {
+        return Ok(None);
+    }
+    let traced = service::find_by_name(connection, name)?;
+    let Some(client) = connection.isolated_client() else {
+        return Ok(traced.map(|traced| virtual_address::explain_unresolved(connection, &traced)));
+    };
+    if let Some(traced) = traced {
+        if client.networks().any(|network| network.name == traced.network) {
+            return explain_unused_resolver(lookup, client, "does not know virtual addresses");
+        }
+        let reason =
+            format!("it is the name of {}, and {} is in {}", traced.describe(), client.name, describe_networks(client));
+        let advice = remedy::join_by_name(connection.inventory, client, &traced.network).into_text();
+        return Ok(Some(lookup.failure(reason).with_advice(advice)));
+    }
+
+    let is_cnms = |network: &&KnownNetwork| client.saved_results.iter().any(|saved| saved.id.network == network.name);
+    for network in client.networks().filter(is_cnms).filter(|network| network.has_dns) {
+        let name = service::strip_domain(name, &network.name)?;
+        if name.contains('.') {
+            continue;
+        }
+        let has_stopped_replica = virtual_address::find_stopped_replica(connection, client, &name).is_some();
+        if !has_stopped_replica && is_in_cni_overlay(client) && !agent::is_running() {
+            return Ok(Some(explain_missing_agent(lookup)));
+        }
+        let reason = format!("the service {name} has no replica in {}", describe_networks(client));
+        let advice = virtual_address::advise_replica(connection, client, &network.name, &name);
+        return Ok(Some(lookup.failure(reason).with_advice(advice)));
+    }
+    if !connection.inventory.containers.iter().any(|other| other.is_called(name) && is_near(client, other)) {
+        return Ok(None);
+    }
+    let reason = "only cnm's networks with DNS have virtual addresses";
+    Ok(Some(lookup.failure(reason).with_advice(format!("use the name {name}"))))
+}
+
+/// Explains that the queries of a container in one of cnm's networks do not get to cnm's resolver. `limit` says what
+/// Docker's DNS server lacks. `None` if they do.
+fn explain_unused_resolver(lookup: &Lookup<'_>, client: &KnownContainer, limit: &str) -> Result<Option<Cause>, Error> {
+    if let Some(cause) = dns_servers::explain_bypassed_resolver(lookup, client) {
+        return Ok(Some(cause));
+    }
+    if client.engine != Engine::Docker || client.dns_servers.contains(&ALTERNATIVE_ADDRESS.into()) {
+        return Ok(None);
+    }
+
+    for saved in &client.saved_results {
+        let sandbox = Directory::unlocked().read_sandbox(&saved.id.tag().to_string())?;
+        if sandbox.is_none_or(|sandbox| sandbox.runtime_resolver == RuntimeResolver::Second) {
+            let difference = setup::find_difference(lookup.connection, &[client]);
+            return Ok(difference.map(|difference| {
+                lookup
+                    .failure(format!("cnm's setup has been changed: {}", difference.text))
+                    .with_advice(difference.remedy)
+            }));
+        }
+    }
+    // COMPAT(0.4.0): that release's driver does not ask for the interception of a container's queries.
+    let reason = format!("it was started before cnm's upgrade, and so queries only Docker's DNS server, which {limit}");
+    Ok(Some(Cause { advice: remedy::engine_command(client, "restart"), ..lookup.failure(reason) }))
 }
 
 /// Explains a name that no container near the client has. A `distant` container of this host may only happen to have
@@ -36,20 +114,20 @@ fn explain_without_neighbour(
     client: &KnownContainer,
     distant: Option<&KnownContainer>,
     answer: &Answer,
-) -> Option<Cause> {
+) -> Result<Option<Cause>, Error> {
     let remote = remote::find_in_overlays_or_warn(lookup.connection.runtime, lookup.name);
-    let of_remote = remote.as_ref().and_then(|containers| explain_remote_container(lookup, client, containers));
+    let of_remote = explain_remote_container(lookup, client, remote.as_deref().unwrap_or_default())?;
     if let Some(cause) = of_remote.or_else(|| explain_host_name(lookup, client)) {
-        return Some(cause);
+        return Ok(Some(cause));
     }
-    match distant {
+    Ok(match distant {
         Some(_) if lookup.name.contains('.') && !answer.is_final() => None,
         Some(container) => explain_distant_container(lookup, client, container),
         None if lookup.name.contains('.') => explain_wrong_domain(lookup, client),
         None if dns_servers::is_known_to_host(lookup) => None,
         None if remote.is_none() && is_in_cni_overlay(client) => Some(explain_missing_agent(lookup)),
         None => explain_unknown_container(lookup, client, answer),
-    }
+    })
 }
 
 /// The overlays of Docker Swarm have no saved results, and need no overlay-agent.
@@ -169,32 +247,25 @@ fn explain_remote_container(
     lookup: &Lookup<'_>,
     client: &KnownContainer,
     containers: &[RemoteContainer],
-) -> Option<Cause> {
+) -> Result<Option<Cause>, Error> {
     let is_client_in = |name: &str| client.networks().any(|network| network.name == name);
-    let server = containers.iter().max_by_key(|container| is_client_in(&container.network))?;
+    let Some(server) = containers.iter().max_by_key(|container| is_client_in(&container.network)) else {
+        return Ok(None);
+    };
     let name = lookup.name;
     let host = &server.host;
     let network = &server.network;
-    let dns_option = format!("--dns {ALTERNATIVE_ADDRESS}");
-    let lacks_option = client.engine == Engine::Docker && !client.dns_servers.contains(&ALTERNATIVE_ADDRESS.into());
-
     if is_client_in(network) {
-        let reason = format!("{name} is on the host {host}, and Docker's DNS server knows only this host's containers");
-        let cause = lookup.failure(reason).with_advice(remedy::with_option(client, &dns_option));
-        return if lacks_option { Some(cause) } else { dns_servers::explain_bypassed_resolver(lookup, client) };
+        return explain_unused_resolver(lookup, client, &format!("does not know the containers of the host {host}"));
     }
-    let inventory = lookup.connection.inventory;
-    let advice = match inventory.networks.iter().find(|known| known.name == *network) {
-        Some(known) if !lacks_option => remedy::join(inventory, client, known, None).into_text(),
-        _ if lacks_option => format!("start {} in the network {network}, with `{dns_option}`", client.name),
-        _ => format!("start {} in the network {network}", client.name),
-    };
+
+    let advice = remedy::join_by_name(lookup.connection.inventory, client, network).into_text();
     let reason = format!(
         "{name} is in the network {network} on the host {host}, and {} is in {}",
         client.name,
         describe_networks(client)
     );
-    Some(lookup.failure(reason).with_advice(advice))
+    Ok(Some(lookup.failure(reason).with_advice(advice)))
 }
 
 fn explain_host_name(lookup: &Lookup<'_>, client: &KnownContainer) -> Option<Cause> {

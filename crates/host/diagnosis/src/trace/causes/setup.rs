@@ -14,7 +14,7 @@ use crate::trace::remedy;
 
 /// Something that cnm has set up for a container, and that is missing or changed.
 pub(super) struct Difference {
-    text: String,
+    pub(super) text: String,
     pub(super) remedy: String,
 }
 

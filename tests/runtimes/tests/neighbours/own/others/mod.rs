@@ -5,6 +5,7 @@ mod docker;
 mod firewalls;
 mod kubernetes;
 mod mistakes;
+mod released;
 mod resolvers;
 mod settings;
 mod trace;

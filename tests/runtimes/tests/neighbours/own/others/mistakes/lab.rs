@@ -163,6 +163,12 @@ impl Attempt<'_> {
                 try_eventually(|| self.run(&format!("engine exec {name} busybox netstat -ltn | grep -w {address}")))?;
             }
         }
+        // cnm's driver adds a container's names after the start. `cnm check` waits for that.
+        for (name, _) in self.networks.iter().filter(|(_, options)| options.contains("cnm-overlay")) {
+            self.containers
+                .iter()
+                .try_for_each(|container| self.run(&format!("cnm check {name} {}", container.name)))?;
+        }
         if let Some(address) = &self.host_server {
             self.run(&format!("busybox httpd -f -h /etc -p {address} >/dev/null 2>&1 & echo $! >/run/server.pid"))?;
             try_eventually(|| self.run(&format!("ss -Hltn | grep {address}")))?;

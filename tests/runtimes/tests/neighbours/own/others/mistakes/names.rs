@@ -3,7 +3,7 @@
 use super::Engine::{Docker, Podman};
 use super::{Mistake, with_both_engines};
 
-with_both_engines!(of_containers, of_shared_namespaces, of_other_machines);
+with_both_engines!(of_containers, of_services, of_shared_namespaces, of_other_machines);
 
 const IN_SHOP: &str = "--network shop";
 
@@ -52,6 +52,26 @@ fn of_containers() -> Vec<Mistake> {
             .app("--network shop --add-host web:198.51.100.77")
             .web(IN_SHOP, "80")
             .says(&["/etc/hosts resolves web to 198.51.100.77"]),
+    ]
+}
+
+fn of_services() -> Vec<Mistake> {
+    const REPLICA: &str = "--network shop --network-alias api";
+    let in_overlay = |to| {
+        Mistake::connecting("app", to)
+            .network("shop", "-d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16")
+            .app(IN_SHOP)
+            .web(REPLICA, "80")
+            .only_with(Docker)
+    };
+    vec![
+        shop("vip.api:80")
+            .app(IN_SHOP)
+            .web(REPLICA, "80")
+            .says(&["only cnm's networks with DNS have virtual addresses"]),
+        in_overlay("vip.api:80").after("engine stop web").says(&["the service api has no replica"]),
+        in_overlay("vip.api:80").after("engine pause web").says(&["web is paused"]),
+        in_overlay("vip.api:80").container("idle", REPLICA, None).fails_sometimes().says(&["port 80/tcp in idle"]),
     ]
 }
 

@@ -1,0 +1,66 @@
+//! Says which replicas of a service get no connections because they are not ready, and what makes a replica ready.
+
+use std::net::IpAddr;
+
+use model::Readiness;
+use packet_trace::{Cause, CauseKind, Protocol, Report, Step, StepKind};
+use system::message::{quote, short_list};
+
+use super::ports::MAX_LISTED;
+use crate::services::Replica;
+use crate::trace::connection::Connection;
+use crate::trace::remedy;
+use crate::trace::service::TracedService;
+
+/// Adds a step for the replicas that are left out, and a hint if no replica is ready. `resolved` are the addresses
+/// that the client has got.
+pub(crate) fn describe(connection: &Connection<'_>, traced: &TracedService, resolved: &[IpAddr], report: &mut Report) {
+    let service = &traced.service;
+    // Docker's own DNS server ignores readiness.
+    let is_left_out = |replica: &&Replica| {
+        !replica.gets_connections && !replica.addresses.iter().any(|address| resolved.contains(address))
+    };
+    let left_out = short_list(service.replicas.iter().filter(is_left_out), MAX_LISTED);
+    if !left_out.is_empty() {
+        let text = format!("replicas of {} that get no new connections: {left_out}", service.name);
+        let position = report.steps.iter().take_while(|step| step.kind == StepKind::Name).count();
+        report.steps.insert(position, Step::new(StepKind::Name, text));
+    }
+
+    let used = Vec::from_iter(service.replicas.iter().filter(|replica| replica.gets_connections));
+    if let Some(advice) = used.first().and_then(|replica| advise(connection, replica)) {
+        let list = short_list(used, MAX_LISTED);
+        report.hints.push(format!("no replica of {} is ready, so connections go to {list}; {advice}", service.name));
+    }
+}
+
+/// Advises how a replica becomes ready. `None` if it is.
+pub(super) fn advise(connection: &Connection<'_>, replica: &Replica) -> Option<String> {
+    let name = &replica.name;
+    let container = replica.addresses.iter().find_map(|address| connection.inventory.with_address(*address));
+    let command = |verb| container.and_then(|container| remedy::engine_command(container, verb));
+    Some(match replica.readiness {
+        Readiness::Ready => return None,
+        Readiness::Drained => remedy::drain(replica, "--undo "),
+        Readiness::Starting => format!("wait until {name} passes its health check"),
+        Readiness::Unhealthy => match command("inspect --format '{{json .State.Health}}'") {
+            Some(command) => format!("see why its health check fails with `{command}`"),
+            None => format!("see why the health check of {name} fails"),
+        },
+        Readiness::Stopping => "start another replica".into(),
+        Readiness::Paused => command("unpause").unwrap_or_else(|| advise_unpause(replica)),
+    })
+}
+
+fn advise_unpause(replica: &Replica) -> String {
+    format!("unpause {} on {}", quote(&replica.name), replica.host_name().unwrap_or("this host"))
+}
+
+/// Corrects the report of a probe that has reached a paused replica on another host, whose kernel still answers.
+pub(super) fn notice_remote_pause(connection: &Connection<'_>, replica: &Replica, report: &mut Report) {
+    let needs_server = connection.options.to.protocol != Protocol::Icmp;
+    if needs_server && report.cause.is_none() && !replica.is_local && replica.readiness == Readiness::Paused {
+        let cause = Cause::new(CauseKind::Server, format!("{} is paused", replica.name));
+        report.cause = Some(cause.with_advice(advise_unpause(replica)));
+    }
+}

@@ -1,0 +1,215 @@
+//! Follows a connection to a virtual address, which the client's own network namespace translates to a replica's.
+
+use std::net::{IpAddr, SocketAddr};
+
+use cni_protocol::Error;
+use model::{Family, VIRTUAL_PREFIX};
+use packet_trace::{Cause, CauseKind, Protocol, Report, Source, Step, StepKind, Translator};
+use system::message::short_list;
+
+use super::ports::MAX_LISTED;
+use super::{format_target, readiness, setup};
+use crate::services::Replica;
+use crate::trace::connection::Connection;
+use crate::trace::inventory::{KnownContainer, State};
+use crate::trace::remedy;
+use crate::trace::service::TracedService;
+
+/// The maximum number of replicas that are probed at their own addresses.
+const MAX_PROBED_REPLICAS: usize = 16;
+
+/// Probes a virtual address that the client has resolved.
+pub(crate) fn probe(connection: &Connection<'_>, traced: &TracedService, address: IpAddr) -> Result<Report, Error> {
+    let destination = SocketAddr::new(address, connection.options.to.port);
+    let mut report = connection.probe_with(&connection.source, destination, Translator::Client)?;
+    let target = report.redirection.unwrap_or(destination);
+    let chosen = traced.replica_at(target.ip());
+    if let Some(replica) = chosen
+        && let Some(step) = report.steps.iter_mut().find(|step| step.kind == StepKind::Redirection)
+    {
+        let target = format_target(&target.ip().to_string(), target.port());
+        *step = Step::new(StepKind::Redirection, format!("load-balanced to the replica {replica} at {target}"));
+    }
+
+    if let Some(cause) = explain_translation(connection, traced, address, &report)? {
+        report.cause = Some(cause);
+    } else {
+        super::explain(connection, target, &mut report)?;
+        if let Some(replica) = chosen {
+            report = probe_other_replicas(connection, traced, (replica, target), report)?;
+        }
+    }
+
+    report
+        .steps
+        .insert(0, Step::new(StepKind::Name, format!("{address} is the virtual address of {}", traced.describe())));
+    Ok(report)
+}
+
+/// Explains a probe that is lost because the service has no replica, or the client's rule or route is wrong.
+fn explain_translation(
+    connection: &Connection<'_>,
+    traced: &TracedService,
+    address: IpAddr,
+    report: &Report,
+) -> Result<Option<Cause>, Error> {
+    let (Some(client), Some(cause)) = (connection.isolated_client(), &report.cause) else { return Ok(None) };
+    // The container's own firewall has dropped the probe.
+    if cause.rule.as_ref().is_some_and(|rule| rule.program != Some("cnm")) {
+        return Ok(None);
+    }
+    let restate = |kind, text: String| Cause { kind, rule: None, is_for_reply: false, ..cause.clone().restate(text) };
+
+    let family = Family::of(address);
+    let service = &traced.service.name;
+    let target = report.redirection.map(|target| target.ip());
+    if target.is_none() && traced.service.replicas.is_empty() {
+        let cause = restate(CauseKind::Server, format!("{} has no replica", traced.describe()));
+        return Ok(Some(cause.with_advice(advise_replica(connection, client, &traced.network, service))));
+    }
+    if target.is_none() && traced.used_replicas(family).next().is_none() {
+        let family = if family.is_v6() { "IPv6" } else { "IPv4" };
+        let text = format!("{} has no replica that gets connections and has an {family} address", traced.describe());
+        return Ok(Some(restate(CauseKind::Server, text).with_advice(connect_to_name(connection, traced))));
+    }
+
+    let has_route = client.open()?.route_to(address)?.is_some_and(|route| route.gateway.is_none());
+    let (kind, fault) = match target {
+        _ if !has_route => (CauseKind::Routing, "has lost the route to".to_owned()),
+        None => (CauseKind::Firewall, "has lost the rule for".to_owned()),
+        Some(target) if traced.replica_at(target).is_none() => {
+            (CauseKind::Firewall, format!("still uses {target}, which is no replica, for"))
+        }
+        Some(_) => return Ok(None),
+    };
+    let text = format!("{} {fault} the virtual address of {service}", client.name);
+    Ok(setup::find_difference(connection, &[client])
+        .map(|difference| restate(kind, text).with_advice(difference.remedy)))
+}
+
+/// Probes the replicas other than the `chosen` one at their own addresses, because the client's next connection may go
+/// to any of them. Returns the report of the first replica that fails, or else the `report` of the chosen one.
+fn probe_other_replicas(
+    connection: &Connection<'_>,
+    traced: &TracedService,
+    (chosen, target): (&Replica, SocketAddr),
+    mut report: Report,
+) -> Result<Report, Error> {
+    readiness::notice_remote_pause(connection, chosen, &mut report);
+    let (mut failed, mut working) = if report.cause.is_some() { (Some(chosen), None) } else { (None, Some(chosen)) };
+
+    let mut skipped = Vec::new();
+    let others = traced.used_replicas(Family::of(target.ip())).filter(|(_, address)| *address != target.ip());
+    for (count, (replica, address)) in others.enumerate() {
+        // After a failure, further probes only show whether another replica could take over.
+        if report.cause.as_ref().is_some_and(|cause| working.is_some() || !is_at_server(cause)) {
+            break;
+        }
+        // A UDP server on another host need not answer.
+        if count >= MAX_PROBED_REPLICAS || !replica.is_local && connection.options.to.protocol == Protocol::Udp {
+            skipped.push(replica);
+            continue;
+        }
+
+        let mut other = probe_replica(connection, replica, SocketAddr::new(address, target.port()))?;
+        if other.cause.is_none() {
+            working = Some(replica);
+        } else if failed.is_none() {
+            let text = format!("the replica {chosen} answers, but other connections go to {replica}");
+            other.steps.insert(0, Step::new(StepKind::Name, text));
+            failed = Some(replica);
+            report = other;
+        }
+    }
+
+    if let (Some(failed), Some(cause)) = (failed, report.cause.as_mut().filter(|cause| is_at_server(cause))) {
+        cause.text += &format!("; the service {} sends connections to {failed}", traced.service.name);
+        let takeover = working.map(|working| advise_takeover(connection, failed, working));
+        cause.advice = takeover.or(cause.advice.take());
+        if cause.advice.is_none() && target.port() != 0 {
+            cause.advice = Some(format!("let {} accept connections on port {}", failed.name, target.port()));
+        }
+    } else if failed.is_none() && !skipped.is_empty() {
+        report.blind.push(format!("the replicas {}, which also get connections", short_list(skipped, MAX_LISTED)));
+    }
+    Ok(report)
+}
+
+fn probe_replica(connection: &Connection<'_>, replica: &Replica, destination: SocketAddr) -> Result<Report, Error> {
+    let mut report = connection.probe(&connection.source, destination)?;
+    // For a remote replica that answers, an explanation would only measure the tunnel's MTU again.
+    if replica.is_local || report.cause.is_some() {
+        super::explain(connection, destination, &mut report)?;
+    }
+    readiness::notice_remote_pause(connection, replica, &mut report);
+    Ok(report)
+}
+
+/// Advises how the `working` replica gets the connections of the `failed` one, which has the same readiness.
+fn advise_takeover(connection: &Connection<'_>, failed: &Replica, working: &Replica) -> String {
+    readiness::advise(connection, working).unwrap_or_else(|| {
+        format!(
+            "{}, so that the other replicas get them; a health check does that by itself",
+            remedy::drain(failed, "")
+        )
+    })
+}
+
+const fn is_at_server(cause: &Cause) -> bool {
+    matches!(cause.kind, CauseKind::Server | CauseKind::Refused)
+}
+
+/// Explains why a client that has not resolved a service's virtual address cannot use it.
+pub(crate) fn explain_unresolved(connection: &Connection<'_>, traced: &TracedService) -> Cause {
+    let subject = format!("{} is the virtual address of {}", connection.options.to.name, traced.describe());
+    if matches!(connection.source, Source::Elsewhere { .. }) {
+        let text = format!("{subject}, which only the client's own container can translate");
+        return Cause::new(CauseKind::Unknown, text)
+            .with_advice("if the client is a container, run the trace on its host");
+    }
+    let Some(client) = connection.isolated_client() else {
+        let cause =
+            Cause::new(CauseKind::Routing, format!("{subject}, which works only in containers, not on the host"));
+        let replicas = Family::BOTH.into_iter().flat_map(|family| traced.used_replicas(family));
+        let Some((_, address)) = replicas.min_by_key(|(replica, _)| !replica.is_local) else { return cause };
+        return cause
+            .with_advice(format!("connect to {}", format_target(&address.to_string(), connection.options.to.port)));
+    };
+
+    let connect = connect_to_name(connection, traced);
+    if client.networks().any(|network| network.name == traced.network) {
+        let text = format!("{subject}, but {} has never resolved it, and so has no rule for it", client.name);
+        return Cause::new(CauseKind::Routing, text).with_advice(connect);
+    }
+    let text = format!("{subject}, and {} is in {}", client.name, super::describe_networks(client));
+    Cause::new(CauseKind::Routing, text)
+        .with_advice(remedy::join_by_name(connection.inventory, client, &traced.network).and_then(&connect))
+}
+
+fn connect_to_name(connection: &Connection<'_>, traced: &TracedService) -> String {
+    let name = format!("{VIRTUAL_PREFIX}{}", traced.service.name);
+    format!("connect to {}", format_target(&name, connection.options.to.port))
+}
+
+/// Advises how the service `name` gets a replica in a `network` of the client.
+pub(super) fn advise_replica(
+    connection: &Connection<'_>,
+    client: &KnownContainer,
+    network: &str,
+    name: &str,
+) -> String {
+    match find_stopped_replica(connection, client, name) {
+        Some(container) => remedy::start(container),
+        None => format!("start a container with the alias {name} in the network {network}"),
+    }
+}
+
+/// Finds a stopped container of this host that would have the `name` in a network of the client.
+pub(super) fn find_stopped_replica<'a>(
+    connection: &Connection<'a>,
+    client: &KnownContainer,
+    name: &str,
+) -> Option<&'a KnownContainer> {
+    let mut stopped = connection.inventory.containers.iter().filter(|container| container.state == State::Stopped);
+    stopped.find(|container| container.is_called(name) && client.networks_shared_with(container).next().is_some())
+}
