@@ -31,14 +31,30 @@ impl<H: Deref<Target = Host>> Docker<H> {
     #[track_caller]
     pub fn start(host: H) -> Self {
         let machine = Machine::new(host, &["docker", "dockerd", "systemd-socket-activate"]);
-        machine.run(&format!("ln -s {} {PROGRAM}", machine.plugins().program("cnm").display()));
-        machine.run("mkdir -p /run/docker/plugins");
         let docker = Self { machine };
-        docker.start_driver();
-        docker.start_daemon("");
+        docker.boot();
         let archive = image::root_archive(&docker.machine);
         docker.command(&format!("import {} busybox", archive.display()));
         docker
+    }
+
+    /// Starts the driver and Docker again after [`Machine::lose_power`].
+    ///
+    /// # Panics
+    /// If one of them does not start.
+    #[track_caller]
+    pub fn start_after_power_loss(&self) {
+        self.shell("grep -o ' /run/docker/[^ ]*' /proc/mounts | xargs -r umount");
+        self.shell("rm -rf /run/docker /run/docker.pid /run/containerd");
+        self.boot();
+    }
+
+    #[track_caller]
+    fn boot(&self) {
+        self.run(&format!("ln -s {} {PROGRAM}", self.plugins().program("cnm").display()));
+        self.run("mkdir -p /run/docker/plugins");
+        self.start_driver();
+        self.start_daemon("");
     }
 
     /// Starts listening on the driver's socket.

@@ -68,6 +68,16 @@ impl<H: Deref<Target = Host>> Podman<H> {
         podman
     }
 
+    /// Lets podman keep its events in a file, for `podman events`.
+    ///
+    /// # Panics
+    /// If podman's configuration cannot be changed.
+    pub fn keep_events(&self) {
+        let text = fs::read_to_string(&self.settings).expect("read containers.conf");
+        let text = text.replace("events_logger = \"none\"", "events_logger = \"file\"");
+        fs::write(&self.settings, text).expect("write containers.conf");
+    }
+
     /// Runs a podman command, which may fail.
     #[track_caller]
     pub fn try_command(&self, line: &str) -> Finished {

@@ -21,6 +21,7 @@ mod overlay;
 mod podman;
 mod podman5;
 mod scenarios;
+mod services;
 mod units;
 mod upgrade;
 mod watcher;

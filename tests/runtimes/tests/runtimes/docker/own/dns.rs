@@ -42,7 +42,7 @@ fn containers_have_names_whatever_the_host_does_with_port_53() {
     docker.command("network disconnect back app");
     assert!(!finds_db());
 
-    // Docker's own resolver is not affected.
+    // A repair restores the redirection.
     app.assert_resolves([127, 0, 0, 11].into(), "app", &[address(&docker, "app")]);
     app.run("nft delete table inet cnm-resolver");
     docker.cnm("repair shop");

@@ -1,5 +1,6 @@
 //! One network on three hosts.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use cnm_runtime_tests::Docker;
@@ -9,6 +10,7 @@ use cnm_tests::{Host, Root, Running, Sandbox, eventually};
 use super::{CREATE, DNS, address, assert_finds, assert_reaches};
 use crate::assert_answers;
 use crate::overlay::start_agent;
+use crate::services::client::RESOLVER;
 
 /// Checks that the second host inherits `encrypted` from a network that has never had a container.
 fn assert_options_are_inherited(first: &Docker<&Host>, second: &Docker<&Host>) {
@@ -40,16 +42,17 @@ fn the_same_command_on_each_host_creates_one_network() {
     assert_options_are_inherited(&hosts[0].1, &hosts[1].1);
 
     let run = |(name, docker): &(String, Docker<&Host>)| {
-        // The gateway address of the container's own host works as DNS server, too, and so does another host's gateway.
-        let server = match name.as_str() {
-            "web1" => DNS,
-            _ => "10.94.2.1",
+        // `--dns` is not needed. It may name the resolver's address, or a gateway, even that of another host.
+        let dns = match name.as_str() {
+            "web1" => String::new(),
+            "web2" => format!("--dns {DNS}"),
+            _ => "--dns 10.94.2.1".to_owned(),
         };
         let aliases = format!("--network-alias all-{name} --network-alias web");
-        // An unhealthy container must stay in DNS responses.
+        // Without the watcher, an unhealthy container stays in DNS responses.
         let health = if name == "web2" { "--health-cmd false --health-interval 2s --health-retries 1" } else { "" };
         let ports = "-p 8080:80 -p 8080:80/udp";
-        docker.run_container(name, &format!("--network shop {aliases} --dns {server} {ports} {health}"))
+        docker.run_container(name, &format!("--network shop {aliases} {dns} {ports} {health}"))
     };
     let containers: Vec<Sandbox> = hosts.iter().map(run).collect();
     let addresses: Vec<(&str, IpAddr)> =
@@ -69,8 +72,12 @@ fn the_same_command_on_each_host_creates_one_network() {
             assert_finds(docker, own, "tasks.web", *address);
         }
     }
-    let replicas = hosts[0].1.command("exec web1 nslookup -type=a web");
-    assert_eq!(replicas.matches("Address: 10.94.").count(), 1, "Docker lists only the local replica: {replicas}");
+    let replicas = BTreeSet::from_iter(addresses.iter().map(|(_, address)| *address));
+    for container in &containers {
+        for response in [container.resolve(RESOLVER, "web"), container.resolve_by_tcp(RESOLVER, "web")] {
+            assert_eq!(response.map(BTreeSet::from_iter).as_ref(), Ok(&replicas), "{}", container.label());
+        }
+    }
     let (first, last) = (cluster.host(1), cluster.host(3));
     let target = last.vtep(Family::V4).to_string();
     let _ = assert_answers(first, (&target, 8080));
@@ -79,8 +86,8 @@ fn the_same_command_on_each_host_creates_one_network() {
     // A host's first container can resolve names right after its start.
     let (name, docker) = &hosts[2];
     docker.command(&format!("rm --force {name}"));
-    for server in [DNS, DNS, "10.94.3.1"] {
-        let options = format!("--cgroup-parent={} --network shop --dns {server}", docker.control_group());
+    for dns in ["", "", &format!("--dns {DNS}"), "--dns 10.94.3.1"] {
+        let options = format!("--cgroup-parent={} --network shop {dns}", docker.control_group());
         let answer = docker.command(&format!("run --rm {options} busybox nslookup -type=a web1"));
         assert!(answer.contains(&addresses[0].1.to_string()), "{answer}");
     }

@@ -8,7 +8,9 @@ mod hosts;
 mod live_restore;
 mod one_host;
 mod others;
+mod plain_names;
 mod released;
+mod services;
 
 use std::net::IpAddr;
 use std::ops::Deref;

@@ -13,6 +13,7 @@ mod overlay;
 mod ports;
 mod released;
 mod rootless;
+mod services;
 
 use cnm_runtime_tests::Podman;
 use cnm_tests::{Host, Root, Sandbox, Snapshot};

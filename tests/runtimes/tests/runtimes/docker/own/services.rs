@@ -1,0 +1,148 @@
+//! Readiness and virtual addresses with Docker's health checks.
+
+use cnm_tests::{Host, Root, eventually};
+
+use crate::cluster::others::start_with_engines;
+use crate::services::client::RESOLVER;
+use crate::services::deployment;
+use crate::services::host::ServiceHost;
+use crate::services::readiness::{self, Observer};
+
+/// What `cnm status` says while the watcher cannot read Docker's health checks.
+const WARNING: &str = "Docker's containers keep their last health";
+
+/// Starts Docker, the watcher, a client, and the healthy replicas `one` and `two`.
+fn start_service(host: &Host) -> (ServiceHost<'_>, Observer<'_>) {
+    let host = ServiceHost::with_docker(host);
+    host.start_watcher();
+    host.create_overlay("");
+    let observer = Observer::new(&host);
+    host.run_replica("one", "");
+    host.run_replica("two", "");
+    host.wait_for_health("one", "healthy");
+    host.wait_for_health("two", "healthy");
+    observer.assert_serving(&[(&host, "one"), (&host, "two")]);
+    (host, observer)
+}
+
+#[track_caller]
+fn wait_for_warning(status: impl Fn() -> String, is_expected: bool) {
+    eventually("`cnm status` reports whether Docker answers", || match status() {
+        status if status.contains("cnm-resolver") && status.contains(WARNING) == is_expected => Ok(()),
+        status => Err(status),
+    });
+}
+
+#[test]
+fn only_a_crash_loses_requests() {
+    deployment::assert_only_a_crash_loses_requests(&Root::with_docker(), |host| ServiceHost::with_docker(host));
+}
+
+#[test]
+fn names_virtual_addresses_and_ingress_use_the_most_ready_replicas() {
+    readiness::assert_ranks_hold_on_two_hosts(&Root::with_docker(), |host| ServiceHost::with_docker(host));
+}
+
+#[test]
+fn only_the_stop_signal_takes_a_replica_out() {
+    let host = Host::with_root(&Root::with_docker());
+    let _outside = host.outside();
+    let (host, observer) = start_service(&host);
+
+    // The watcher handles the events in order, so it has seen the first signal when `two` is out.
+    host.command("kill --signal HUP one");
+    host.set_flag("two", "linger");
+    host.shell("docker stop --time 600 two >/dev/null 2>&1 &");
+    observer.assert_serving(&[(&host, "one")]);
+    host.command("kill two");
+    host.command("start two");
+    observer.assert_serving(&[(&host, "one"), (&host, "two")]);
+
+    // The replica survives its stop signal.
+    host.command("kill --signal TERM two");
+    observer.assert_serving(&[(&host, "one")]);
+    host.cnm("drain --undo two");
+    observer.assert_serving(&[(&host, "one"), (&host, "two")]);
+}
+
+#[test]
+fn a_renamed_replica_keeps_its_health() {
+    let host = Host::with_root(&Root::with_docker());
+    let _outside = host.outside();
+    let (host, observer) = start_service(&host);
+    host.set_flag("two", "sick");
+    observer.assert_serving(&[(&host, "one")]);
+
+    host.command("rename two other");
+    observer.client.assert_resolves(RESOLVER, "tasks.other", &[host.address("other")]);
+    assert_eq!(observer.client.resolve(RESOLVER, "api"), Ok(vec![host.address("one")]));
+    host.clear_flag("two", "sick");
+    observer.client.assert_resolves(RESOLVER, "api", &[host.address("one"), host.address("other")]);
+}
+
+#[test]
+fn replicas_keep_their_health_while_dockerd_hangs() {
+    let host = Host::with_root(&Root::with_docker());
+    let _outside = host.outside();
+    let (host, observer) = start_service(&host);
+    let [one, two] = ["one", "two"].map(|name| host.address(name));
+    host.set_flag("two", "sick");
+    observer.assert_serving(&[(&host, "one")]);
+
+    host.shell("kill -STOP $(cat /run/docker.pid)");
+    wait_for_warning(|| host.try_cnm(&[], "status").text(), true);
+    assert_eq!(observer.client.resolve(RESOLVER, "api"), Ok(vec![one]));
+    assert_eq!(observer.client.resolve(RESOLVER, "two"), Ok(vec![two]));
+    assert_eq!(observer.client.resolve(RESOLVER, "vip.one").map(|addresses| addresses.len()), Ok(1));
+
+    host.clear_flag("two", "sick");
+    host.shell("kill -CONT $(cat /run/docker.pid)");
+    observer.assert_serving(&[(&host, "one"), (&host, "two")]);
+    wait_for_warning(|| host.try_cnm(&[], "status").text(), false);
+}
+
+#[test]
+fn the_watcher_catches_up_at_its_start() {
+    let host = Host::with_root(&Root::with_docker());
+    let _outside = host.outside();
+    let (host, observer) = start_service(&host);
+    readiness::assert_the_watcher_catches_up(&observer, &host);
+}
+
+#[test]
+fn endpoint_mode_vip_gives_aliases_their_virtual_address() {
+    let host = Host::with_root(&Root::with_docker());
+    let _outside = host.outside();
+    let host = ServiceHost::with_docker(&host);
+    host.create_overlay("-o endpoint_mode=vip");
+    readiness::assert_aliases_have_virtual_addresses(&host);
+}
+
+/// With `live-restore`, the containers outlive dockerd, so the watcher keeps looking for it.
+#[test]
+fn the_watcher_does_not_start_a_stopped_docker() {
+    let host = Host::with_root(&Root::with_docker());
+    let _outside = host.outside();
+    host.plugins().copy_to(&host, "/root/cnm");
+    host.write_file("/etc/default/docker", "DOCKER_OPTS=--live-restore\n");
+    let host = start_with_engines(host, "h1");
+    host.run("/root/cnm/cnm install");
+    host.run("systemctl start docker cnm-repair");
+    host.run(&format!("docker import {} busybox", host.image()));
+    host.run(&format!("docker {}", super::CREATE));
+    host.run("docker run -d --name web --network shop busybox sleep 600");
+    let status = || host.try_run("cnm status").text();
+    wait_for_warning(status, false);
+
+    host.run("systemctl stop docker.service");
+    wait_for_warning(status, true);
+    host.run("systemctl restart cnm-repair");
+    eventually("both watchers have looked for dockerd", || match host.run("journalctl -u cnm-repair") {
+        log if log.matches("dockerd is not running").count() == 2 => Ok(()),
+        log => Err(log),
+    });
+    assert_eq!(host.try_run("systemctl is-active docker.socket docker.service").text(), "active\ninactive\n");
+
+    host.run("systemctl start docker");
+    wait_for_warning(status, false);
+}

@@ -1,0 +1,70 @@
+//! Readiness and virtual addresses with podman's health checks.
+
+use cnm_runtime_tests::RootlessPodman;
+use cnm_tests::{Host, Root, eventually};
+
+use crate::services::deployment;
+use crate::services::host::ServiceHost;
+use crate::services::readiness::{self, Observer};
+
+#[test]
+fn only_a_crash_loses_requests() {
+    deployment::assert_only_a_crash_loses_requests(&Root::with_podman(), |host| ServiceHost::with_podman(host));
+}
+
+#[test]
+fn names_virtual_addresses_and_ingress_use_the_most_ready_replicas() {
+    readiness::assert_ranks_hold_on_two_hosts(&Root::with_podman(), |host| ServiceHost::with_podman(host));
+}
+
+#[test]
+fn a_bridge_network_follows_the_health_without_events() {
+    let host = Host::with_root(&Root::with_podman());
+    let host = ServiceHost::with_polled_podman(&host);
+    host.start_watcher();
+    host.command("network create -d cnm-bridge shop");
+    let observer = Observer::new(&host);
+    readiness::assert_ranks(&observer, &host, &host, "");
+    readiness::assert_the_watcher_catches_up(&observer, &host);
+}
+
+#[test]
+fn endpoint_mode_vip_gives_aliases_their_virtual_address() {
+    let host = Host::with_root(&Root::with_podman());
+    let host = ServiceHost::with_podman(&host);
+    let _outside = host.outside();
+    for driver in ["cnm-bridge", "overlay --subnet 10.94.0.0/16"] {
+        host.command(&format!("network create -d {driver} -o endpoint_mode=vip shop"));
+        readiness::assert_aliases_have_virtual_addresses(&host);
+        host.command("rm --force --time 0 client one two");
+        host.command("network rm shop");
+    }
+}
+
+#[test]
+fn a_user_has_virtual_addresses_and_drains_a_replica() {
+    let podman = RootlessPodman::new();
+    let _outside = podman.outside();
+    podman.command("network create -d cnm-bridge shop");
+    podman.command("run -d --name client --network shop local/busybox sleep 1000");
+    for name in ["one", "two"] {
+        let options = format!("--name {name} --hostname {name} --network shop --network-alias api");
+        podman.command(&format!("run -d {options} local/busybox httpd -f -p 80 -h /etc"));
+    }
+    let assert_serving = |expected: &[&str]| {
+        let urls = "http://vip.api/hostname ".repeat(30);
+        eventually(&format!("{expected:?} respond"), || {
+            let finished = podman.try_command(&format!("exec client wget -q -O - {urls}"));
+            let text = finished.text();
+            let names = Vec::from_iter(["one", "two"].into_iter().filter(|name| text.contains(name)));
+            if finished.status.success() && names == expected { Ok(()) } else { Err(text + &finished.error_text()) }
+        });
+    };
+
+    assert_serving(&["one", "two"]);
+    let _ = podman.try_run_as_user("/opt/cni/bin/cnm drain two").expect_success();
+    assert_serving(&["one"]);
+    let _ = podman.try_run_as_user("/opt/cni/bin/cnm drain --undo two").expect_success();
+    assert_serving(&["one", "two"]);
+    podman.command("rm --force --time 0 client one two");
+}
