@@ -51,6 +51,26 @@ fn a_killed_agent_is_noticed_and_its_endpoints_stay_until_the_host_is_down() {
     });
 }
 
+/// The other hosts still have the old agent's gossip state when the new agent's first heartbeat arrives.
+#[test]
+fn a_reboot_does_not_bring_back_the_hosts_former_containers() {
+    with_containers(2, async |simulation| {
+        simulation.lan.set_conditions(Conditions { delay: Duration::from_millis(30), ..Conditions::default() });
+        let with_host = simulation.tables(0, VNI).entries;
+        simulation.switch_off(1).await;
+        sleep(SECOND * 5).await;
+        let without_host = simulation.tables(0, VNI).entries;
+        assert_ne!(without_host, with_host);
+
+        simulation.start(1).await;
+        for step in 0..200 {
+            sleep(Duration::from_millis(20)).await;
+            assert_eq!(simulation.tables(0, VNI).entries, without_host, "after {step} steps");
+        }
+        assert_all_alive(simulation, 0).await;
+    });
+}
+
 /// The new agent meets the other hosts before it knows its own network, and gets their endpoints later still.
 #[test]
 fn a_new_agent_deletes_the_stale_entries_for_a_host_only_when_it_knows_all_its_endpoints() {

@@ -108,8 +108,6 @@ struct HeartbeatHistory {
     alive_since: Option<Duration>,
     /// The highest heartbeat counter from each agent process on the host, by the process's generation.
     heartbeats: HashMap<u64, Heartbeat>,
-    /// Whether [`Replicas::forget`] has removed the copy of the host's state.
-    forgotten: bool,
 }
 
 /// The latest heartbeat of one agent process: the counter's value, and its arrival time as a reading of `Clock`.
@@ -117,6 +115,8 @@ struct HeartbeatHistory {
 struct Heartbeat {
     number: u64,
     arrived: Duration,
+    /// Whether [`Replicas::forget`] was called for the process's host since this heartbeat.
+    forgotten: bool,
 }
 
 /// The result of [`Replicas::copy_endpoints`].
@@ -191,11 +191,12 @@ impl Replicas {
             && history.first_heartbeat.is_some_and(|first| history.last_heartbeat >= first + RELAYED_FOR)
     }
 
-    /// Removes the copy of a host's state. The state is not copied again until a new heartbeat of the host arrives.
+    /// Removes the copy of a host's state. The state of an agent process is not copied again until a new heartbeat of
+    /// that process arrives. So a host that reboots does not bring back the containers that it had before.
     pub(in crate::cluster) fn forget(&mut self, address: SocketAddr) {
         self.hosts.remove(&address);
         if let Some(history) = self.histories.get_mut(&address) {
-            history.forgotten = true;
+            history.heartbeats.values_mut().for_each(|heartbeat| heartbeat.forgotten = true);
         }
     }
 
@@ -221,7 +222,7 @@ impl Replicas {
             let has_arrived = is_complete(state) || is_joining(state);
             // An incomplete state matters only while its agent process still sends heartbeats.
             self.has_all_states &= has_arrived || self.clock.now - last_heartbeat >= HEARTBEAT_TIMEOUT;
-            if self.histories[&address].forgotten {
+            if self.histories[&address].heartbeats[&id.generation_id].forgotten {
                 continue;
             }
 
@@ -255,14 +256,13 @@ impl Replicas {
         let history = self.histories.entry(id.gossip_advertise_addr).or_default();
         let last = history.heartbeats.entry(id.generation_id).or_default();
         if heartbeat > last.number {
-            *last = Heartbeat { number: heartbeat, arrived: now };
+            *last = Heartbeat { number: heartbeat, arrived: now, forgotten: false };
             let is_after_gap = now - history.last_heartbeat >= HEARTBEAT_TIMEOUT;
             if is_after_gap || history.alive_since.is_none() {
                 history.alive_since = Some(now);
             }
             history.last_heartbeat = now;
             history.first_heartbeat.get_or_insert(now);
-            history.forgotten = false;
         }
         last.arrived
     }
