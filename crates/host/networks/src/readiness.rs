@@ -113,7 +113,8 @@ pub fn undo_drain(runtime: &Runtime, attachments: &[&SavedResult]) -> Result<(),
     tell_agent(runtime, attachments, |links| Request::Undrain { links }).map(drop)
 }
 
-/// Sends `overlay-agent` a request for those `attachments` that are in its overlays. Returns `false` if there are none.
+/// Sends `overlay-agent` a request for those `attachments` that are in its overlays. Returns `false` if there are none,
+/// or if the host is in no cluster.
 fn tell_agent(
     runtime: &Runtime,
     attachments: &[&SavedResult],
@@ -125,7 +126,7 @@ fn tell_agent(
             links.push(saved.id.host_link());
         }
     }
-    if links.is_empty() {
+    if links.is_empty() || !agent::is_set_up() {
         return Ok(false);
     }
     let response = agent::require::<IgnoredAny>(&request(links));

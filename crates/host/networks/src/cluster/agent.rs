@@ -85,6 +85,13 @@ pub fn is_running() -> bool {
     matches!(Listener::at(Path::new(OVERLAY_AGENT_SOCKET)), Listener::Running(_))
 }
 
+/// Whether this host may have an agent, running or not. Without one, its overlays have no other hosts.
+pub(crate) fn is_set_up() -> bool {
+    // An agent that has run without `CONFIG_FILE` uses another file.
+    let ids = [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].map(|directory| Path::new(directory).join("id"));
+    ids.into_iter().chain([CONFIG_FILE.into()]).any(|file| !matches!(file.try_exists(), Ok(false)))
+}
+
 /// Returns advice that says why the agent does not answer, and what to do.
 pub(crate) fn diagnose() -> String {
     if is_running() {
@@ -95,10 +102,7 @@ pub(crate) fn diagnose() -> String {
 
     let start_advice = "start it with: systemctl start overlay-agent";
     if !Path::new(CONFIG_FILE).exists() {
-        // An agent that has run without this file uses another one.
-        let has_run =
-            [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].iter().any(|path| Path::new(path).join("id").exists());
-        return if has_run { start_advice } else { NO_CLUSTER_ADVICE }.to_owned();
+        return if is_set_up() { start_advice } else { NO_CLUSTER_ADVICE }.to_owned();
     }
     if let Err(error) = run_binary(&["--check"]) {
         return format!("{error}; correct that error. When `overlay-agent --check` passes, {start_advice}");
