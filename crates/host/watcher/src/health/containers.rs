@@ -28,7 +28,8 @@ pub(super) struct Container<Details> {
 
 impl<Details> Container<Details> {
     pub(super) fn set_health(&mut self, health: Readiness) {
-        self.is_saved &= self.health == Some(health);
+        // Save each stop signal, because `cnm drain --undo` may have ended the previous one.
+        self.is_saved &= self.health == Some(health) && health != Readiness::Stopping;
         self.health = Some(health);
     }
 }
@@ -110,7 +111,7 @@ impl<'a, Details> Containers<'a, Details> {
         }
         for (id, container) in &mut self.by_id {
             let Some(health) = container.health else { continue };
-            // `Stopping` is saved only once, so that `cnm drain --undo` can end it.
+            // `Stopping` is not saved periodically, so that `cnm drain --undo` can end it.
             if container.is_saved && (!is_due || matches!(health, Readiness::Ready | Readiness::Stopping)) {
                 continue;
             }
