@@ -164,8 +164,11 @@ impl<'a> ServiceHost<'a> {
         self.start_daemons();
         match &self.engine {
             Engine::Docker(docker) => docker.start_after_power_loss(),
-            // podman notices a reboot by this file.
-            Engine::Podman(_) => fs::remove_file(self.path("scratch/alive")).expect("podman has run"),
+            Engine::Podman(_) => {
+                // podman notices a reboot by this file. Its locks are in `/dev/shm`, which other tests share.
+                fs::remove_file(self.path("scratch/alive")).expect("podman has run");
+                self.shell("rm -r /run/runc; mount -t tmpfs tmpfs /dev/shm");
+            }
         }
     }
 }

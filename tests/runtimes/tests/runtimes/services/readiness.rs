@@ -52,6 +52,16 @@ fn assert_responses(client: &Namespace, address: IpAddr, port: u16, replicas: &[
     });
 }
 
+/// Waits until `status`, the output of `cnm status`, has or lacks the warning that `engine` does not answer.
+#[track_caller]
+pub(crate) fn wait_for_warning(engine: &str, is_expected: bool, status: impl Fn() -> String) {
+    let warning = format!("{engine}'s containers keep their last health");
+    eventually(&format!("`cnm status` reports whether {engine} answers"), || match status() {
+        status if status.contains("cnm-resolver") && status.contains(&warning) == is_expected => Ok(()),
+        status => Err(status),
+    });
+}
+
 /// Checks the ranks in an overlay with ingress, whose replicas are on two hosts.
 pub(crate) fn assert_ranks_hold_on_two_hosts(root: &Root, start: fn(&Host) -> ServiceHost<'_>) {
     let cluster = Cluster::build(Plan::hosts(2).switched().root(root));

@@ -6,10 +6,7 @@ use crate::cluster::others::start_with_engines;
 use crate::services::client::RESOLVER;
 use crate::services::deployment;
 use crate::services::host::ServiceHost;
-use crate::services::readiness::{self, Observer};
-
-/// What `cnm status` says while the watcher cannot read Docker's health checks.
-const WARNING: &str = "Docker's containers keep their last health";
+use crate::services::readiness::{self, Observer, wait_for_warning};
 
 /// Starts Docker, the watcher, a client, and the healthy replicas `one` and `two`.
 fn start_service(host: &Host) -> (ServiceHost<'_>, Observer<'_>) {
@@ -23,14 +20,6 @@ fn start_service(host: &Host) -> (ServiceHost<'_>, Observer<'_>) {
     host.wait_for_health("two", "healthy");
     observer.assert_serving(&[(&host, "one"), (&host, "two")]);
     (host, observer)
-}
-
-#[track_caller]
-fn wait_for_warning(status: impl Fn() -> String, is_expected: bool) {
-    eventually("`cnm status` reports whether Docker answers", || match status() {
-        status if status.contains("cnm-resolver") && status.contains(WARNING) == is_expected => Ok(()),
-        status => Err(status),
-    });
 }
 
 #[test]
@@ -58,11 +47,13 @@ fn only_the_stop_signal_takes_a_replica_out() {
     host.command("start two");
     observer.assert_serving(&[(&host, "one"), (&host, "two")]);
 
-    // The replica survives its stop signal.
-    host.command("kill --signal TERM two");
-    observer.assert_serving(&[(&host, "one")]);
-    host.cnm("drain --undo two");
-    observer.assert_serving(&[(&host, "one"), (&host, "two")]);
+    // The replica survives its stop signal, twice.
+    for _ in 0..2 {
+        host.command("kill --signal TERM two");
+        observer.assert_serving(&[(&host, "one")]);
+        host.cnm("drain --undo two");
+        observer.assert_serving(&[(&host, "one"), (&host, "two")]);
+    }
 }
 
 #[test]
@@ -90,7 +81,7 @@ fn replicas_keep_their_health_while_dockerd_hangs() {
     observer.assert_serving(&[(&host, "one")]);
 
     host.shell("kill -STOP $(cat /run/docker.pid)");
-    wait_for_warning(|| host.try_cnm(&[], "status").text(), true);
+    wait_for_warning("Docker", true, || host.try_cnm(&[], "status").text());
     assert_eq!(observer.client.resolve(RESOLVER, "api"), Ok(vec![one]));
     assert_eq!(observer.client.resolve(RESOLVER, "two"), Ok(vec![two]));
     assert_eq!(observer.client.resolve(RESOLVER, "vip.one").map(|addresses| addresses.len()), Ok(1));
@@ -98,7 +89,7 @@ fn replicas_keep_their_health_while_dockerd_hangs() {
     host.clear_flag("two", "sick");
     host.shell("kill -CONT $(cat /run/docker.pid)");
     observer.assert_serving(&[(&host, "one"), (&host, "two")]);
-    wait_for_warning(|| host.try_cnm(&[], "status").text(), false);
+    wait_for_warning("Docker", false, || host.try_cnm(&[], "status").text());
 }
 
 #[test]
@@ -132,10 +123,10 @@ fn the_watcher_does_not_start_a_stopped_docker() {
     host.run(&format!("docker {}", super::CREATE));
     host.run("docker run -d --name web --network shop busybox sleep 600");
     let status = || host.try_run("cnm status").text();
-    wait_for_warning(status, false);
+    wait_for_warning("Docker", false, status);
 
     host.run("systemctl stop docker.service");
-    wait_for_warning(status, true);
+    wait_for_warning("Docker", true, status);
     host.run("systemctl restart cnm-repair");
     eventually("both watchers have looked for dockerd", || match host.run("journalctl -u cnm-repair") {
         log if log.matches("dockerd is not running").count() == 2 => Ok(()),
@@ -144,5 +135,5 @@ fn the_watcher_does_not_start_a_stopped_docker() {
     assert_eq!(host.try_run("systemctl is-active docker.socket docker.service").text(), "active\ninactive\n");
 
     host.run("systemctl start docker");
-    wait_for_warning(status, false);
+    wait_for_warning("Docker", false, status);
 }

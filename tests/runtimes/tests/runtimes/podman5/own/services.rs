@@ -3,6 +3,8 @@
 use cnm_runtime_tests::RootlessPodman;
 use cnm_tests::{Host, Root, eventually};
 
+use crate::cluster::others::start_with_engines;
+use crate::services::client::RESOLVER;
 use crate::services::deployment;
 use crate::services::host::ServiceHost;
 use crate::services::readiness::{self, Observer};
@@ -26,6 +28,58 @@ fn a_bridge_network_follows_the_health_without_events() {
     let observer = Observer::new(&host);
     readiness::assert_ranks(&observer, &host, &host, "");
     readiness::assert_the_watcher_catches_up(&observer, &host);
+}
+
+/// podman's defaults: systemd's timers run the checks, and the events are in the journal.
+#[test]
+fn the_watcher_follows_the_checks_that_systemd_runs() {
+    let host = Host::with_root(&Root::with_podman());
+    host.plugins().copy_to(&host, "/root/cnm");
+    let host = start_with_engines(host, "h1");
+    host.run("/root/cnm/cnm install");
+    host.run("systemctl start cnm-repair");
+    host.run(&format!("podman import {} busybox", host.image()));
+    host.run("podman network create -d cnm-bridge --subnet 10.89.70.0/24 shop");
+    let run = "podman run -d --pull=never --network shop --network-alias api";
+    host.run(&format!("{run} --name one --ip 10.89.70.11 busybox sleep 600"));
+    let health = "--health-cmd sh</tmp/check --health-interval 1s --health-retries 1";
+    host.run(&format!("{run} --name two --ip 10.89.70.12 {health} busybox sleep 600"));
+    let pid = host.run("podman inspect --format {{.State.Pid}} one");
+    let client = host.sandbox_of_process("one", pid.trim().parse().expect("a process id"));
+    let [one, two] = [11, 12].map(|last| [10, 89, 70, last].into());
+
+    client.assert_resolves(RESOLVER, "api", &[one]);
+    host.run("podman exec two busybox touch /tmp/check");
+    client.assert_resolves(RESOLVER, "api", &[one, two]);
+    host.run("podman exec two busybox rm /tmp/check");
+    client.assert_resolves(RESOLVER, "api", &[one]);
+    let service = host.run("systemctl status --full cnm-repair");
+    assert!(service.contains("--events-backend journald events"), "{service}");
+    host.run("podman rm --force --time 0 one two");
+}
+
+#[test]
+fn replicas_keep_their_health_while_podman_hangs() {
+    let host = Host::with_root(&Root::with_podman());
+    let host = ServiceHost::with_polled_podman(&host);
+    host.start_watcher();
+    host.command("network create -d cnm-bridge shop");
+    let observer = Observer::new(&host);
+    host.run_replica("one", "");
+    host.run_replica("two", "");
+    host.wait_for_health("one", "healthy");
+    observer.assert_serving(&[(&host, "one")]);
+    let one = host.address("one");
+
+    host.write_file("/root/hung", "#!/bin/sh\nexec sleep 600\n");
+    host.shell("chmod +x /root/hung; mv /usr/bin/podman /root/podman; mv /root/hung /usr/bin/podman");
+    readiness::wait_for_warning("podman", true, || host.try_cnm(&[], "status").text());
+    assert_eq!(observer.client.resolve(RESOLVER, "api"), Ok(vec![one]));
+
+    host.shell("mv /root/podman /usr/bin/podman");
+    host.wait_for_health("two", "healthy");
+    observer.assert_serving(&[(&host, "one"), (&host, "two")]);
+    readiness::wait_for_warning("podman", false, || host.try_cnm(&[], "status").text());
 }
 
 #[test]
