@@ -42,7 +42,7 @@ fn the_same_command_on_each_host_creates_one_network() {
     assert_options_are_inherited(&hosts[0].1, &hosts[1].1);
 
     let run = |(name, docker): &(String, Docker<&Host>)| {
-        // `--dns` is not needed. It may name the resolver's address, or a gateway, even that of another host.
+        // `--dns` is not needed. It may name the resolver's address, or any host's gateway.
         let dns = match name.as_str() {
             "web1" => String::new(),
             "web2" => format!("--dns {DNS}"),
