@@ -73,6 +73,8 @@ pub(crate) fn assert_only_a_crash_loses_requests(root: &Root, start: fn(&Host) -
             // The service has only one replica, which moves from the second host to the first.
             remove(first, "new-one");
             add(first, "moved");
+            // On a busy host, the engine can report a replica as healthy before cnm has published its names.
+            traffic.wait_for(&["moved", "new-two"]);
             remove(second, "new-two");
             traffic.wait_for(&["moved"]);
             add(second, "last");
@@ -114,6 +116,7 @@ fn drain_for_podman(host: &ServiceHost<'_>, replica: &str) {
 }
 
 /// Prints the lost requests of each event and client, and checks them. `events` has the time at which each one began.
+#[expect(clippy::print_stdout, reason = "the report")]
 fn assert_losses(events: &[(&str, Instant)], requests: &[Request]) {
     let mut unexpected = Vec::new();
     println!("{:16}{}", "lost requests", CLIENTS.map(|client| format!("{:>22}", format!("{client:?}"))).concat());
