@@ -4,7 +4,6 @@
 /// Modules with this name belong to `make test-slow`.
 mod others {
     use std::fs;
-    use std::process::Command;
 
     use cnm_runtime_tests::Systemd;
     use cnm_tests::{Host, Lan, Root};
@@ -102,8 +101,7 @@ mod others {
     /// Copies this machine's nginx and its libraries to `/root/nginx` on a host.
     fn copy_nginx(host: &Systemd) {
         let program = "/usr/sbin/nginx";
-        let libraries = Command::new("ldd").arg(program).output().expect("ldd runs").stdout;
-        let libraries = String::from_utf8_lossy(&libraries);
+        let libraries = Host::new().run(&format!("ldd {program}"));
         for path in libraries.split_whitespace().filter(|word| word.starts_with('/')).chain([program]) {
             let content = fs::read(path).unwrap_or_else(|error| panic!("{path}: {error}; install nginx"));
             host.machine().write_file(&format!("/root/nginx{path}"), content);
