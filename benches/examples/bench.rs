@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use cnm_benches::cases::{self, Paths};
-use cnm_benches::{commands, counts, data_path, names, published, report, rule_costs, two_hosts};
+use cnm_benches::{commands, counts, data_path, names, published, report, rule_costs, services, two_hosts};
 
 const USAGE: &str = "\
 usage: bench [--ours DIR] [--reference DIR] [--netavark COMMAND] [--minimum FILE] [--json FILE] [--endpoints N]
@@ -111,6 +111,12 @@ fn main() -> Result<()> {
         let rows = names::run_in_cluster(&options.paths).context(names::CLUSTER_CASE)?;
         print!("{}", report::table(&rows));
         results.rows.extend(rows);
+    }
+    if wanted(services::CASE) {
+        print!("{}", services::run(&options.paths).context(services::CASE)?);
+    }
+    if wanted(services::CLUSTER_CASE) {
+        print!("{}", services::run_in_cluster(&options.paths).context(services::CLUSTER_CASE)?);
     }
     if wanted(data_path::CASE) {
         print!("{}", data_path::run(&options.paths, &options.netavark).context(data_path::CASE)?);

@@ -182,6 +182,23 @@ impl Site {
         Ok(self)
     }
 
+    /// Connects the containers to a network with DNS, in which their names are `c0`, `c1` and so on.
+    pub(crate) fn with_names(mut self, path: &path::Path) -> Result<Self> {
+        let network = Network { chain: Chain::Names, ..Network::plain() };
+        let candidate = Candidate { implementation: Implementation::Ours, path: path.to_owned(), network };
+        for (number, sandbox) in self.host.sandboxes().iter().enumerate() {
+            let endpoint = NumberedSandbox { number, sandbox: sandbox.clone() };
+            let mut add = candidate.operation(Verb::Add, &endpoint, None);
+            for (invocation, _) in &mut add.steps {
+                invocation.environment.retain(|(name, _)| name != "CNI_ARGS");
+                invocation.environment.push(("CNI_ARGS".into(), format!("IgnoreUnknown=1;K8S_POD_NAME=c{number}")));
+            }
+            self.host.run(move || add.run())??;
+            self.with_resolver.push((candidate.clone(), endpoint));
+        }
+        Ok(self)
+    }
+
     /// Connects the containers with netavark. aardvark-dns is left out, because it adds no rules to containers.
     fn with_netavark(self, netavark: &str) -> Result<Self> {
         for (number, sandbox) in (0..).zip(self.host.sandboxes()) {

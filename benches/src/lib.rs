@@ -18,6 +18,7 @@ pub mod process;
 pub mod published;
 pub mod report;
 pub mod rule_costs;
+pub mod services;
 pub mod statistics;
 pub mod traffic;
 pub mod two_hosts;

@@ -32,13 +32,15 @@ const QUERIES: usize = 750;
 /// The number of rounds. The measured series take turns, because a machine's speed varies.
 const ROUNDS: usize = 15;
 /// How long to wait for a response.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The addresses at which containers query `cnm-resolver` and aardvark-dns.
-const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+pub(crate) const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
 /// The number of other hosts in the overlay, and of containers on each host.
-const HOSTS: u32 = 300;
+pub(crate) const HOSTS: u32 = 300;
 const CONTAINERS: u32 = 50;
+/// The number of aliases in the overlay. Each has 15 replicas.
+const SERVICES: u32 = 1000;
 /// The directory in which `overlay-agent` has a file for each other host.
 const HOSTS_DIRECTORY: &str = "/run/cnm-dns/hosts/bench";
 
@@ -89,10 +91,7 @@ pub fn run(paths: &Paths) -> Result<Vec<Row>> {
 pub fn run_in_cluster(paths: &Paths) -> Result<Vec<Row>> {
     let Some(plugins) = &paths.ours else { return Ok(Vec::new()) };
     let container = Container::connect(plugins, Chain::Names)?;
-    container.host.run(|| {
-        fs::create_dir_all(HOSTS_DIRECTORY)?;
-        (0..HOSTS).try_for_each(|host| write_host(host, 0))
-    })??;
+    container.host.run(write_all_hosts)??;
 
     let rates = [("no changes", None), ("10 changes/s", Some(100)), ("100 changes/s", Some(10))];
     let series = rates.map(|(what, interval)| Series {
@@ -139,15 +138,24 @@ fn start_aardvark() -> Result<()> {
     Ok(())
 }
 
-/// Replaces the file of another host, as `overlay-agent` does. Its first container has the number `generation`.
-fn write_host(host: u32, generation: u32) -> std::io::Result<()> {
+/// Writes the files of all other hosts.
+pub(crate) fn write_all_hosts() -> std::io::Result<()> {
+    fs::create_dir_all(HOSTS_DIRECTORY)?;
+    (0..HOSTS).try_for_each(|host| write_host(host, 0, ""))
+}
+
+/// Replaces the file of another host, as `overlay-agent` does. Its first container has the number `generation`. Its
+/// second container has the `causes` for not being ready, such as `!unhealthy`.
+pub(crate) fn write_host(host: u32, generation: u32, causes: &str) -> std::io::Result<()> {
     let tunnel = Ipv4Addr::from_bits(Ipv4Addr::new(198, 18, 0, 1).to_bits() + host);
     let line = |container: u32| {
         let address = Ipv4Addr::from_bits(GATEWAY.to_bits() + 100 + host * CONTAINERS + container);
         let id = format!("{host:04x}{container:02x}{:06x}", if container == 0 { generation } else { 0 });
-        let names = [format!("app-{id}"), format!("service{container}"), id.clone()];
+        let causes = if container == 1 { causes } else { "" };
+        let service = (host * CONTAINERS + container) % SERVICES;
+        let names = [format!("app-{id}"), format!("service{service}"), id.clone()];
         let full = names.each_ref().map(|name| format!("{name}.dns.podman"));
-        format!("@{tunnel}/{id:0<64} {address}  {},{}\n", names.join(","), full.join(","))
+        format!("@{tunnel}/{id:0<64}{causes} {address}  {},{}\n", names.join(","), full.join(","))
     };
     fs::write("/run/cnm-dns/new-host", (0..CONTAINERS).map(line).collect::<String>())?;
     fs::rename("/run/cnm-dns/new-host", format!("{HOSTS_DIRECTORY}/{tunnel}"))
@@ -188,7 +196,7 @@ impl Series<'_> {
             {
                 // The number only has to differ from the previous change's number.
                 let number = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().subsec_micros();
-                write_host(number % HOSTS, number)?;
+                write_host(number % HOSTS, number, "")?;
                 next = time.checked_add(interval);
             }
             Ok(())
