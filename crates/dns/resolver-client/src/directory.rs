@@ -336,8 +336,11 @@ pub(crate) fn exists(path: &Path) -> Result<bool, KernelError> {
 /// Reads a text file. Returns `None` if it does not exist.
 pub fn read(path: &Path) -> Result<Option<String>, KernelError> {
     match fs::read(path) {
-        // Invalid UTF-8 is not an error: it only damages single lines, which the parsers ignore.
-        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        // Invalid UTF-8 is not an error: it only damages single lines, which the parsers ignore. The lossy conversion
+        // is the second choice, because it is several times slower.
+        Ok(bytes) => {
+            Ok(Some(String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into())))
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(KernelError::io(format!("read {}", path.display()), &error)),
     }

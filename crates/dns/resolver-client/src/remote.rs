@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 use model::KernelError;
 
-use crate::container_line::{Container, RemoteEntry, split_id};
+use crate::container_line::{Container, REMOTE_PREFIX, RemoteEntry, split_id};
 use crate::directory::{Directory, file_name, list, read, remove_with};
 use crate::network_file::NetworkFile;
 use crate::upgrade;
@@ -79,13 +79,8 @@ impl Directory {
             let lines = |entries: &[RemoteEntry]| -> HostEntries {
                 entries.iter().filter(|entry| entry.host == host).filter_map(format_entry).collect()
             };
-            let old = lines(old);
-            let new = lines(new);
-            let is_kept = |line: &&str| key(line).is_some_and(|key| !old.contains_key(&key) && !new.contains_key(&key));
-            let old_text = read(&self.host_path(network, host))?.unwrap_or_default();
-            let mut text: String = old_text.split_inclusive('\n').filter(is_kept).collect();
-            text.push_str(&format_entries(&new));
-            self.write_host(network, host, &text)?;
+            let text = read(&self.host_path(network, host))?.unwrap_or_default();
+            self.write_host(network, host, &replace_lines(&text, &lines(old), &lines(new)))?;
         }
         // COMPAT(0.1.0-beta): if aardvark-dns has exited, `copy_remote_for_aardvark` deletes the entries that it has
         // copied into the network file. So call it whenever an entry is removed, even without aardvark-dns. Otherwise,
@@ -111,6 +106,23 @@ impl Directory {
         let text = read(&self.host_path(network, host))?.unwrap_or_default();
         Ok(text.lines().filter_map(|line| Some((key(line)?, line.to_owned()))).collect())
     }
+}
+
+/// Returns the content of a host's file without the lines `old`, and with the lines `new`.
+fn replace_lines(text: &str, old: &HostEntries, new: &HostEntries) -> String {
+    let ids = Vec::from_iter(old.keys().chain(new.keys()).map(|key| split_id(key).0));
+    let is_replaced = |line: &str| {
+        // Compare the id first, because parsing all lines would take most of the time.
+        ids.iter().any(|id| line.starts_with(id))
+            && key(line).is_some_and(|key| old.contains_key(&key) || new.contains_key(&key))
+    };
+
+    let added = format_entries(new);
+    let mut result = String::with_capacity(text.len() + added.len());
+    for line in text.lines().filter(|line| line.starts_with(REMOTE_PREFIX) && !is_replaced(line)) {
+        result.extend([line, "\n"]);
+    }
+    result + &added
 }
 
 fn format_entries(lines: &HostEntries) -> String {
@@ -187,6 +199,18 @@ mod tests {
             directory.change_remote("web", &[first[1].clone(), new[0].clone(), new[1].clone()], &[]).unwrap();
             assert_eq!(lines(directory), [""; 0]);
         });
+    }
+
+    #[test]
+    fn a_change_keeps_a_container_whose_id_has_the_same_beginning_and_drops_empty_lines() {
+        let lines = |entries: &[RemoteEntry]| HostEntries::from_iter(entries.iter().filter_map(format_entry));
+        let ready = entry(0, "one", "10.1.2.2", "a");
+        let paused = RemoteEntry { readiness: model::Readiness::Paused, ..ready.clone() };
+        let text = "@192.0.2.2/one+900 10.1.2.2  a\n\n@192.0.2.2/one2 10.1.2.2  b";
+        assert_eq!(
+            replace_lines(text, &lines(&[ready]), &lines(&[paused])),
+            "@192.0.2.2/one2 10.1.2.2  b\n@192.0.2.2/one!paused 10.1.2.2  a\n"
+        );
     }
 
     #[test]

@@ -193,7 +193,7 @@ pub(crate) fn change_remote(
         let old = changed.filter_map(|(_, endpoint)| dns_entry(endpoint.as_ref()?, round_trips));
         let old: Vec<RemoteEntry> = old.collect();
         let new: Vec<RemoteEntry> = new.collect();
-        if !(old.is_empty() && new.is_empty()) {
+        if old != new {
             files.change_remote(&network.definition.name, &old, &new)?;
         }
     }

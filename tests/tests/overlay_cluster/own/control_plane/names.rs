@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use cnm_tests::cluster::Agents;
-use cnm_tests::{Conf, Sandbox, eventually};
+use cnm_tests::{Conf, Plugins, Sandbox, eventually};
 use serde_json::json;
 
 use super::{Container, Fabric};
@@ -24,23 +24,46 @@ impl Hosts {
     /// Connects a container with this name and alias.
     #[track_caller]
     pub(super) fn attach(&self, host: usize, name: &str, alias: &str) -> Container {
+        self.attach_with(self.fabric.host(host).plugins(), host, name, alias)
+    }
+
+    /// Connects a container with the `dnsname` of `plugins`, which starts their resolver.
+    #[track_caller]
+    pub(super) fn attach_with(&self, plugins: &Plugins, host: usize, name: &str, alias: &str) -> Container {
         let container = self.fabric.attach(host, name);
         let conf = self.dns.clone().prev_result(&container.result);
         let conf = conf.with("runtimeConfig", json!({ "aliases": { "overlay": [alias] } }));
         let args = format!("IgnoreUnknown=1;K8S_POD_NAME={name}");
-        self.fabric.host(host).call("ADD", &conf, &container.sandbox).args(&args).run().succeeds();
+        self.fabric
+            .host(host)
+            .call("ADD", &conf, &container.sandbox)
+            .with_plugins(plugins)
+            .args(&args)
+            .run()
+            .succeeds();
         container
     }
 
+    /// Marks the only container of a host as unhealthy, as the watcher does.
     #[track_caller]
-    fn detach(&self, host: usize, container: Container) {
+    pub(super) fn set_unhealthy(&self, host: usize) {
+        const FILE: &str = "/run/cnm-dns/networks/overlay";
+        let host = self.fabric.host(host);
+        let text = host.read_file(FILE).expect("the names");
+        let (settings, line) = text.split_once('\n').expect("two lines");
+        host.write_file("/run/cnm-dns/test", format!("{settings}\n{}", line.replacen(' ', "!unhealthy ", 1)));
+        host.run(&format!("mv /run/cnm-dns/test {FILE}"));
+    }
+
+    #[track_caller]
+    pub(super) fn detach(&self, host: usize, container: Container) {
         self.fabric.host(host).del(&self.dns, &container.sandbox).succeeds_silently();
         self.fabric.delete(host, container);
     }
 
     /// Checks that a container resolves a name by the server of its host.
     #[track_caller]
-    fn assert_resolves(&self, host: usize, from: &Sandbox, name: &str, expected: &[IpAddr]) {
+    pub(super) fn assert_resolves(&self, host: usize, from: &Sandbox, name: &str, expected: &[IpAddr]) {
         from.assert_resolves(self.fabric.gateway(host), name, expected);
     }
 }

@@ -8,6 +8,7 @@ use super::Fabric;
 use super::ingress::updates::wait_for_closed_ports;
 use super::ingress::{Service, portmap};
 use super::limits::assert_aliases_hide_no_container;
+use super::names::Hosts;
 use super::services::{self, CREATE_NETWORK, RESOLVER};
 
 #[test]
@@ -97,4 +98,39 @@ fn replicas_on_a_host_with_0_4_0_count_as_ready() {
     // The old host's DNS ignores readiness, but still has the drained replica's names.
     assert_eq!(old.resolve(RESOLVER, "api").map(|addresses| addresses.len()), Ok(4));
     agents.wait_for_no_problems(old_host);
+}
+
+#[test]
+fn the_resolver_and_the_agent_of_0_4_0_share_the_name_files_with_new_ones() {
+    let (mut hosts, released) = (Hosts::new(), Plugins::released("0.4.0"));
+    let with_old_resolver = hosts.attach_with(&released, 1, "one", "web");
+    let healthy = hosts.attach(2, "two", "db");
+    let unhealthy = hosts.attach(3, "three", "db");
+    let both = [healthy.ip, unhealthy.ip];
+    let wait_for_cause = |hosts: &Hosts, host: usize, is_expected: bool| {
+        eventually("the agent has written the file", || {
+            let text = hosts.fabric.host(host).run("grep -r --no-filename three /run/cnm-dns/hosts");
+            if text.contains("!unhealthy") == is_expected { Ok(()) } else { Err(text) }
+        });
+    };
+
+    hosts.assert_resolves(1, &with_old_resolver.sandbox, "db", &both);
+    hosts.set_unhealthy(3);
+    wait_for_cause(&hosts, 1, true);
+    hosts.assert_resolves(2, &healthy.sandbox, "db", &[healthy.ip]);
+    hosts.assert_resolves(1, &with_old_resolver.sandbox, "db", &both);
+    hosts.assert_resolves(1, &with_old_resolver.sandbox, "three", &[unhealthy.ip]);
+
+    // The released agent takes over the new agent's files, and knows no health.
+    hosts.fabric.plane.restart_with(hosts.fabric.cluster.host(2), &released);
+    hosts.assert_resolves(2, &healthy.sandbox, "three", &[unhealthy.ip]);
+    wait_for_cause(&hosts, 2, false);
+    hosts.assert_resolves(2, &healthy.sandbox, "db", &both);
+
+    hosts.fabric.plane.restart(hosts.fabric.cluster.host(2));
+    hosts.assert_resolves(2, &healthy.sandbox, "db", &[healthy.ip]);
+    hosts.detach(3, unhealthy);
+    hosts.assert_resolves(1, &with_old_resolver.sandbox, "three.dns.podman", &[]);
+    hosts.assert_resolves(2, &healthy.sandbox, "three.dns.podman", &[]);
+    assert_eq!(hosts.fabric.host(2).list_directory("/run/cnm-dns/hosts/overlay").len(), 1);
 }
