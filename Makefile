@@ -206,6 +206,7 @@ bench-rules: ## measure what each firewall rule costs a new connection to a publ
 bench-overlay: export CNM_TEST_BIN := $(CURDIR)/bin
 bench-overlay: all ## measure overlay-agent on 100 simulated hosts, and an overlay beside a plain VXLAN (root; 15 minutes)
 	@scripts/install-packages test
+	@scripts/cargo-static test --quiet $(LOCKED) --profile small -p resolver-client --lib -- --ignored --nocapture cost_of
 	@$(CARGO) test --quiet $(LOCKED) --release -p overlay-agent -- --ignored --nocapture cost_of
 	@$(CARGO) test --quiet $(LOCKED) --workspace --test overlay_cluster -- --ignored --nocapture throughput::
 

@@ -368,7 +368,8 @@ pub(crate) fn list(path: &Path) -> Result<Vec<String>, KernelError> {
 /// Calls `test` with a [`Directory`] at a temporary path. The directory itself is not created.
 #[cfg(test)]
 pub(crate) fn in_new_directory(test: impl FnOnce(&Directory)) {
-    let root = tempfile::tempdir().unwrap();
+    // Like `/run`, `/dev/shm` is in memory.
+    let root = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     test(&Directory { root: root.path().join("new"), _lock: None });
 }
 

@@ -9,6 +9,8 @@
 #![forbid(unsafe_code)]
 
 mod container_line;
+#[cfg(test)]
+mod cost;
 mod directory;
 mod dnsmasq;
 mod network_file;

@@ -199,7 +199,7 @@ fn cost_of_a_new_container_in_the_kernel() {
         time += overlay.time_of_update(&remote, mac_of(address(20_000 + change)));
     }
     eprintln!(
-        "15,000 containers of other hosts in the kernel. To write one more: {:.3} ms",
+        "15,000 containers of other hosts in the kernel. CPU time to write one more: {:.3} ms",
         milliseconds(time / CHANGES)
     );
     eprintln!("  (to compare all of them: {:.1} ms)", milliseconds(all));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Deref;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cnm_tests::{Host, Sandbox};
 use ipnet::IpNet;
@@ -11,6 +11,7 @@ use model::{
     AttachmentId, ControlPlane, Firewall as _, Intent, KernelNames, Mac, VxlanSenders, network_alias, network_group,
 };
 use netfilter::HostFirewall;
+use nix::time::{ClockId, clock_gettime};
 use overlay_agent::kernel::{OverlayTables, Update};
 use overlay_agent::networks::{EndpointDetails, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use overlay_agent::notifications::Received;
@@ -85,9 +86,10 @@ impl<'a> Overlay<'a> {
     pub(crate) fn time_of_update(&mut self, remote: &BTreeMap<Vni, RemoteNetwork>, mac: Mac) -> Duration {
         let (kernel, earlier) = (&mut self.kernel, BTreeMap::from([((VNI, mac), None)]));
         self.host.enter(|| {
-            let start = Instant::now();
+            let now = || Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("the CPU time"));
+            let start = now();
             kernel.update_endpoints(&earlier, remote).expect("the kernel answers");
-            start.elapsed()
+            now() - start
         })
     }
 

@@ -76,7 +76,7 @@ impl Machine for SimulatedMachine {
     }
 
     fn watch_names(&self) -> Arc<Notify> {
-        Arc::default()
+        Arc::clone(&self.names.changed)
     }
 
     fn probe_sockets(&self) -> Arc<dyn ProbeSockets> {

@@ -1,14 +1,15 @@
 //! Keeps the container DNS files of a simulated host in memory.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use model::{KernelError, Readiness};
-use resolver_client::{Container, Directory, RemoteEntry};
+use resolver_client::{Container, RemoteEntry};
+use tokio::sync::Notify;
 
 use crate::names::NameFiles;
 
@@ -26,10 +27,10 @@ pub(in crate::agent) struct Names {
     /// What the watcher would add to the lines of the local containers.
     pub(in crate::agent) readiness: Rc<RefCell<BTreeMap<IpAddr, Readiness>>>,
     pub(in crate::agent) is_unreadable: Rc<Cell<bool>>,
-    /// A real directory that gets the remote containers, too, to measure `write_time`.
-    pub(in crate::agent) directory: Rc<OnceCell<Directory>>,
-    /// The real time spent writing the changes of single containers to `directory`.
-    pub(in crate::agent) write_time: Rc<Cell<Duration>>,
+    /// Tells the agent that the local containers have changed, as inotify does.
+    pub(in crate::agent) changed: Arc<Notify>,
+    /// How often the agent has written changes of single remote containers.
+    pub(in crate::agent) writes: Rc<Cell<usize>>,
 }
 
 impl Names {
@@ -64,7 +65,7 @@ impl NameFiles for Names {
         let lines = networks.entry(network.to_owned()).or_default();
         lines.retain(|(host, ..)| keeps(*host));
         lines.extend(lines_of(entries));
-        self.directory.get().map_or(Ok(()), |directory| directory.set_remote(network, entries, keeps))
+        Ok(())
     }
 
     fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError> {
@@ -74,12 +75,7 @@ impl NameFiles for Names {
             lines.remove(&line);
         }
         lines.extend(lines_of(new));
-
-        if let Some(directory) = self.directory.get() {
-            let start = Instant::now();
-            directory.change_remote(network, old, new)?;
-            self.write_time.set(self.write_time.get() + start.elapsed());
-        }
+        self.writes.set(self.writes.get() + 1);
         Ok(())
     }
 

@@ -1,108 +1,162 @@
-//! Measures what one new container costs the agents of all hosts, on simulated kernels: `make bench-overlay`.
+//! Measures what a container's start and a change of its health cost the agents, on simulated kernels:
+//! `make bench-overlay`.
+//!
+//! All agents run in one thread and in virtual time. A change is made between two ticks of their timers, so the
+//! thread's CPU time and the captured datagrams belong to that change alone.
 
-use std::fs;
-use std::ops::Range;
+use std::net::IpAddr;
+use std::ops::{Add, Range};
 use std::time::Duration;
 
-use cnm_tests::Host;
-use resolver_client::Directory;
+use model::Readiness;
+use nix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{SECOND, VNI, connect};
-use crate::agent::simulation::{Simulation, container_address, container_id, network_name, simulate};
+use crate::agent::simulation::{Simulation, container_address, container_id, simulate};
+use crate::transport::lan::Conditions;
 
 /// The simulation's time grows at least with the square of this number. 300 hosts need over 24 minutes and 13 GB.
 const HOSTS: usize = 100;
 const CONTAINERS: u16 = 50;
-/// How many new containers are measured together. One would be lost in the variation of the idle CPU time.
-const CHANGES: u16 = 900;
-/// The time between two new containers.
-const PAUSE: Duration = Duration::from_millis(10);
-/// The length of a measurement. It includes one periodic repair of each agent, with and without new containers.
-const PERIOD: Duration = Duration::from_secs(10);
+/// How long a datagram takes. The delay separates the sender's work from the receivers' work.
+const DELAY: Duration = Duration::from_millis(2);
+/// The resolution of the virtual time.
+const STEP: Duration = Duration::from_millis(1);
+/// The agents' timers tick at multiples of this time.
+const TICK: Duration = Duration::from_millis(50);
+/// The time after a tick in which the exchanges that it has begun are over.
+const AFTER_TICK: Duration = Duration::from_millis(15);
 
-/// CPU time of this process. The kernel counts in steps of 10 ms.
-fn processor_time() -> Duration {
-    let text = fs::read_to_string("/proc/self/stat").unwrap();
-    let fields: Vec<&str> = text.rsplit(')').next().unwrap().split_whitespace().collect();
-    let ticks: u64 = fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap();
-    Duration::from_millis(ticks * 10)
+/// What a change costs.
+#[derive(Clone, Copy, Default)]
+struct Cost {
+    /// The CPU time on the container's host.
+    sender: Duration,
+    /// The CPU time on each other host.
+    receiver: Duration,
+    /// The UDP payload that each other host receives.
+    bytes: usize,
 }
 
-/// Returns the bytes that all agents have sent and received.
-async fn count_bytes(simulation: &Simulation) -> u64 {
-    let mut bytes = 0;
-    for host in 0..HOSTS {
-        let status = simulation.status(host).await;
-        bytes += status.sent_bytes + status.received_bytes;
+impl Add for Cost {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            sender: self.sender + other.sender,
+            receiver: self.receiver + other.receiver,
+            bytes: self.bytes + other.bytes,
+        }
     }
-    bytes
 }
 
-/// Connects a container with the names that `dnsname` gives: a name, an alias and the short id, each also with the
-/// domain.
-fn connect_with_names(simulation: &Simulation, host: usize, number: u16) {
-    let address = container_address(VNI, host, number);
+fn thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap().into()
+}
+
+/// Gives a container the names that `dnsname` gives: a name, an alias and the short id, each also with the domain.
+fn add_names(simulation: &Simulation, host: usize, address: IpAddr) {
     let id = container_id(address);
-    let names = ["web".to_owned(), format!("shop-web-{}", &id[58..]), id[..12].to_owned()];
+    let names = [format!("shop-web-{}", &id[58..]), "web".to_owned(), id[..12].to_owned()];
     let with_domain = names.clone().map(|name| format!("{name}.dns.podman"));
     simulation.names[host].local.borrow_mut().insert(address, [names, with_domain].concat());
-    connect(simulation, host, number);
+    simulation.names[host].changed.notify_one();
+}
+
+fn set_readiness(simulation: &Simulation, host: usize, address: IpAddr, readiness: Readiness) {
+    simulation.names[host].readiness.borrow_mut().insert(address, readiness);
+    simulation.names[host].changed.notify_one();
 }
 
 /// Connects containers on all hosts, and waits until each host knows all of them.
 async fn connect_everywhere(simulation: &Simulation, numbers: Range<u16>) {
     for host in 0..HOSTS {
-        numbers.clone().for_each(|number| connect_with_names(simulation, host, number));
+        for number in numbers.clone() {
+            add_names(simulation, host, container_address(VNI, host, number));
+            connect(simulation, host, number);
+        }
     }
     simulation.settle(SECOND * 60).await;
 }
 
-/// Lets one [`PERIOD`] pass, with `changes` new containers at the beginning. Returns the CPU time and bytes of all
-/// hosts.
-async fn measure(simulation: &Simulation, changes: u16) -> (Duration, u64) {
-    let bytes_before = count_bytes(simulation).await;
-    let time_before = processor_time();
-    let end = Instant::now() + PERIOD;
-    for change in 0..changes {
-        connect_with_names(simulation, usize::from(change) % HOSTS, CONTAINERS + change);
-        sleep(PAUSE).await;
+/// Makes a `change` on one host, and follows its gossip message until all other hosts have written it. `start` is the
+/// time at which the agents have started. Returns `None` if other traffic has disturbed the measurement.
+async fn measure(simulation: &Simulation, start: Instant, change: impl FnOnce()) -> Option<Cost> {
+    // Skip a tick, so that the agent's pause after its previous message is over.
+    let ticks = (start.elapsed().as_millis() / TICK.as_millis()) as u32 + 2;
+    sleep_until(start + TICK * ticks + AFTER_TICK).await;
+    let count_writes = || simulation.names.iter().map(|names| names.writes.get()).sum::<usize>();
+    let writes_before = count_writes();
+    let deadline = Instant::now() + SECOND;
+    simulation.lan.capture();
+    change();
+
+    let mut cost = Cost::default();
+    while count_writes() < writes_before + HOSTS - 1 {
+        assert!(Instant::now() < deadline, "the change has not reached all hosts");
+        let time_before = thread_cpu_time();
+        sleep(STEP).await;
+        let time = thread_cpu_time() - time_before;
+        if count_writes() == writes_before {
+            cost.sender += time;
+        } else {
+            cost.receiver += time / (HOSTS as u32 - 1);
+        }
     }
-    sleep_until(end).await;
-    (processor_time() - time_before, count_bytes(simulation).await - bytes_before)
+
+    let datagrams = simulation.lan.captured();
+    cost.bytes = datagrams.iter().map(|(datagram, ..)| datagram.len()).sum::<usize>() / (HOSTS - 1);
+    (datagrams.len() == HOSTS - 1).then_some(cost)
+}
+
+fn print_medians(what: &str, costs: &[Cost]) {
+    assert!(costs.len() > HOSTS / 2, "only {} of {HOSTS} measurements were undisturbed", costs.len());
+    let median = |value: fn(&Cost) -> f64| {
+        let mut values = Vec::from_iter(costs.iter().map(value));
+        values.sort_by(f64::total_cmp);
+        values[values.len() / 2]
+    };
+    let sender = median(|cost| cost.sender.as_secs_f64() * 1000.0);
+    let receiver = median(|cost| cost.receiver.as_secs_f64() * 1000.0);
+    let bytes = median(|cost| cost.bytes as f64);
+    eprintln!("  {what:<18} {sender:>11.3} ms {receiver:>17.3} ms {bytes:>20} bytes  ({} changes)", costs.len());
 }
 
 #[test]
 #[ignore = "a measurement"]
-fn cost_of_a_new_container() {
-    // The files with the names are in the mount namespace of this host.
-    Host::new().enter(|| simulate(0, HOSTS, async |simulation| print_cost(simulation).await));
-}
+fn cost_of_a_start_and_of_a_change_of_health() {
+    simulate(0, HOSTS, async |simulation| {
+        let start = Instant::now();
+        simulation.lan.set_conditions(Conditions { delay: DELAY, ..Conditions::default() });
+        // The hosts find each other with one container each. With all of them, the simulation of this takes ten times
+        // as long.
+        connect_everywhere(simulation, 0..1).await;
+        connect_everywhere(simulation, 1..CONTAINERS).await;
+        // The first measurements of the paths are over after this time.
+        sleep(SECOND * 10).await;
 
-async fn print_cost(simulation: &Simulation) {
-    let names = &simulation.names[0];
-    let directory = names.directory.get_or_init(Directory::unlocked);
-    // The hosts find each other with one container each. With all of them, the simulation of this takes ten times as
-    // long.
-    connect_everywhere(simulation, 0..1).await;
-    connect_everywhere(simulation, 1..CONTAINERS).await;
-    // The first measurements of the paths are over after this time.
-    sleep(PERIOD).await;
+        let mut starts = Vec::new();
+        let mut health_changes = Vec::new();
+        for host in 0..HOSTS {
+            let address = container_address(VNI, host, CONTAINERS);
+            // A start takes two messages, because the address does not wait for `dnsname`.
+            let connected = measure(simulation, start, || connect(simulation, host, CONTAINERS)).await;
+            simulation.names[host].readiness.borrow_mut().insert(address, Readiness::Starting);
+            let named = measure(simulation, start, || add_names(simulation, host, address)).await;
+            starts.extend(connected.zip(named).map(|(connected, named)| connected + named));
 
-    let (idle_time, idle_bytes) = measure(simulation, 0).await;
-    names.write_time.take();
-    let (busy_time, busy_bytes) = measure(simulation, CHANGES).await;
-    assert_eq!(simulation.difference(), None);
-    let known_names = directory.remote_lines(&network_name(VNI)).unwrap().lines().count();
-    assert_eq!(known_names, simulation.tables(0, VNI).names.len());
+            let pass_check = || set_readiness(simulation, host, address, Readiness::Ready);
+            health_changes.extend(measure(simulation, start, pass_check).await);
+        }
+        assert_eq!(simulation.difference(), None);
 
-    let count = u32::from(CHANGES) * HOSTS as u32;
-    let time = busy_time.saturating_sub(idle_time) / count;
-    let names_time = names.write_time.get() / u32::from(CHANGES);
-    let bytes = busy_bytes.saturating_sub(idle_bytes) / u64::from(count);
-    let all = HOSTS * usize::from(CONTAINERS);
-    eprintln!("{HOSTS} hosts with {all} containers in virtual time. Each host, for one new container somewhere:");
-    eprintln!("  CPU time with a simulated kernel   {:>8.2} ms", time.as_secs_f64() * 1000.0);
-    eprintln!("  to write its names for the resolver{:>8.2} ms", names_time.as_secs_f64() * 1000.0);
-    eprintln!("  traffic                            {:>8.2} kB", bytes as f64 / 1000.0);
+        eprintln!("The agents of {HOSTS} simulated hosts with {} containers:", HOSTS * usize::from(CONTAINERS));
+        eprintln!(
+            "  {:<18} {:>14} {:>20} {:>26}",
+            "", "CPU, its host", "CPU, each other host", "gossip to each other host"
+        );
+        print_medians("start", &starts);
+        print_medians("change of health", &health_changes);
+    });
 }
