@@ -8,11 +8,12 @@
 //! 100 ms, unless a plugin reports a change. If a file cannot be read, its cached content stays in use, and the next
 //! check tries again.
 //!
-//! Queries do not depend on inotify, because each user may have only a few inotify instances.
+//! Queries do not depend on inotify, because each user may have only a few inotify instances. While inotify watches a
+//! network for its virtual addresses, it names the changed file, which saves the check of all the others.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirEntry, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -119,6 +120,23 @@ impl Networks {
                 Err(_) => true,
             }
         });
+    }
+
+    /// Reloads one of a network's files with remote containers, and postpones the next check of its other files. The
+    /// caller must watch all of the network's files, and report each change by this function or [`Networks::expire`].
+    pub(crate) fn reload_host(&self, name: &str, file_name: &OsStr) {
+        let mut by_name = self.watched.borrow_mut();
+        let Some(watched) = by_name.get_mut(name) else { return };
+        if watched.fresh_until.is_none() || watched.error.is_some() {
+            watched.fresh_until = None;
+            return;
+        }
+
+        let path = self.directory.hosts_of(name).join(file_name);
+        let file = watched.hosts.entry(file_name.to_owned()).or_default();
+        let outcome = file.refresh(&path, fs::metadata(&path), Rc::make_mut(&mut watched.network));
+        // After a failure, `get` tries again and logs the error.
+        watched.fresh_until = outcome.ok().map(|()| Instant::now() + MAX_PAUSE);
     }
 
     /// Whether the last check of some network's files has failed, so that its data may be outdated.

@@ -133,3 +133,41 @@ fn as_root_a_network_becomes_internal_although_its_new_file_cannot_be_read() {
         assert!(networks.get("web").unwrap().unwrap().internal);
     });
 }
+
+#[test]
+fn as_root_a_reported_file_is_reloaded_at_once_and_unreported_files_follow() {
+    with_network(|directory, networks| {
+        let has = |number: u8| networks.get("web").unwrap().unwrap().has_container_at([10, 1, 2, number].into());
+        let report = || networks.reload_host("web", OsStr::new("192.0.2.2"));
+        assert_db_has(networks, &[]);
+        for number in 10..40 {
+            directory.set_remote("web", &[db(2, number)], |_| false).unwrap();
+            report();
+            assert!(has(number) && !has(number - 1), "{number}");
+        }
+
+        while_unreadable(&directory.hosts_of("web").join("192.0.2.2"), || {
+            report();
+            assert!(has(39) && networks.has_failed());
+        });
+        report();
+        assert!(has(39) && !networks.has_failed());
+
+        directory.set_remote("web", &[db(3, 8)], |_| false).unwrap();
+        report();
+        assert!(!has(39));
+        assert_db_has(networks, &[8]);
+    });
+}
+
+#[test]
+fn as_root_a_reported_file_does_not_postpone_the_check_that_a_plugin_has_asked_for() {
+    with_network(|directory, networks| {
+        assert_db_has(networks, &[]);
+        fs::write(&directory.network_paths("web")[0], "10.1.0.1\nc0ffee 10.1.2.1  db,tag\n").unwrap();
+        networks.expire();
+        directory.set_remote("web", &[db(2, 7)], |_| false).unwrap();
+        networks.reload_host("web", OsStr::new("192.0.2.2"));
+        assert_eq!(networks.get("web").unwrap().unwrap().replicas("db").len(), 2);
+    });
+}

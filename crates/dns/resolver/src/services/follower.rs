@@ -2,15 +2,15 @@
 //! address sends no query at which the files could be checked.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::{Rc, Weak};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 use resolver_client::Directory;
 use tokio::sync::Notify;
 use tokio::task::{spawn_local, yield_now};
@@ -19,13 +19,16 @@ use tokio::time::{sleep, timeout};
 use super::sandbox::SandboxServices;
 use crate::networks::Networks;
 
-/// How often the files are checked without a notification. This also repeats failed updates.
+/// How often all files are checked, even without a notification. This also repeats failed updates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the files are checked if inotify is not available. Each user may have only a few inotify instances.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// After a check that has changed nothing, the follower pauses for the check's duration times this factor. So steady
 /// changes of other names in a large cluster take a fifth of the time at most.
 const PAUSE_FACTOR: u32 = 4;
+
+/// The networks whose directories with remote containers are watched.
+type Watches = BTreeMap<WatchDescriptor, String>;
 
 /// The containers with virtual addresses, and the task that updates them.
 #[derive(Debug)]
@@ -56,36 +59,66 @@ impl Follower {
 
     async fn run(self: Rc<Self>) {
         let mut inotify = None;
+        let (sender, receiver) = mpsc::channel();
+        let mut watches = None;
+        let mut last_full_check = Instant::now();
         loop {
+            let events = Vec::from_iter(receiver.try_iter());
             self.sandboxes.borrow_mut().retain(|sandbox| sandbox.upgrade().is_some_and(|sandbox| !sandbox.is_empty()));
             let sandboxes = self.sandboxes.borrow().clone();
             if sandboxes.is_empty() {
+                watches = None;
                 self.changed.notified().await;
                 continue;
             }
 
-            inotify = inotify.or_else(|| self.start_inotify().ok());
-            let is_watched = inotify.as_deref().is_some_and(|inotify| watch_networks(inotify, &sandboxes));
+            inotify = inotify.or_else(|| self.start_inotify(sender.clone()).ok());
+            let old_watches = watches;
+            watches = inotify.as_deref().and_then(|inotify| watch_networks(inotify, &sandboxes));
             let start = Instant::now();
-            self.networks.expire();
+            match &watches {
+                // A new watch has missed the earlier changes.
+                Some(current) if watches == old_watches && last_full_check.elapsed() < CHECK_INTERVAL => {
+                    self.reload(&events, current);
+                }
+                _ => {
+                    self.networks.expire();
+                    last_full_check = start;
+                }
+            }
+
             // Write the rules of all containers first, because a scan of conntrack takes much longer.
             let has_changed = for_each(&sandboxes, SandboxServices::update_rules).await;
             for_each(&sandboxes, SandboxServices::delete_stale_flows).await;
             if !has_changed {
                 sleep(POLL_INTERVAL.min(start.elapsed() * PAUSE_FACTOR)).await;
             }
+            let interval = if watches.is_some() { CHECK_INTERVAL } else { POLL_INTERVAL };
             // The timeout is no error.
-            let _ = timeout(if is_watched { CHECK_INTERVAL } else { POLL_INTERVAL }, self.changed.notified()).await;
+            let _ = timeout(interval, self.changed.notified()).await;
+        }
+    }
+
+    /// Reloads the files of remote containers that `events` name. After any other event, such as an overflow of
+    /// inotify's queue, all files are checked.
+    fn reload(&self, events: &[InotifyEvent], watches: &Watches) {
+        for event in events {
+            match watches.get(&event.wd).zip(event.name.as_ref()) {
+                Some((network, file_name)) => self.networks.reload_host(network, file_name),
+                None => return self.networks.expire(),
+            }
         }
     }
 
     /// Starts the thread that reads inotify's events. tokio cannot wait for them without unsafe code.
-    fn start_inotify(&self) -> io::Result<Arc<Inotify>> {
+    fn start_inotify(&self, sender: mpsc::Sender<InotifyEvent>) -> io::Result<Arc<Inotify>> {
         let inotify = Arc::new(Inotify::init(InitFlags::IN_CLOEXEC)?);
         let reader = Arc::clone(&inotify);
         let changed = Arc::clone(&self.changed);
         thread::Builder::new().spawn(move || {
-            while matches!(reader.read_events(), Ok(_) | Err(Errno::EINTR)) {
+            while let events @ (Ok(_) | Err(Errno::EINTR)) = reader.read_events() {
+                // Sending fails only if the process is ending.
+                let _ = events.into_iter().flatten().try_for_each(|event| sender.send(event));
                 changed.notify_one();
             }
         })?;
@@ -93,16 +126,25 @@ impl Follower {
     }
 }
 
-/// Watches the directories with the names of the containers' networks. Returns `false` if that fails.
-fn watch_networks(inotify: &Inotify, sandboxes: &[Weak<SandboxServices>]) -> bool {
+/// Watches the directories with the names of the containers' networks. Returns `None` if that fails.
+fn watch_networks(inotify: &Inotify, sandboxes: &[Weak<SandboxServices>]) -> Option<Watches> {
     let directory = Directory::unlocked();
     let networks: BTreeSet<String> =
         sandboxes.iter().filter_map(Weak::upgrade).flat_map(|sandbox| sandbox.network_names()).collect();
-    let of_networks = networks.iter().map(|network| directory.hosts_of(network));
     let flags = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_CREATE;
-    // A network without remote containers has no directory. The watch of `hosts` reports its creation.
-    let mut paths = [directory.networks(), directory.hosts()].into_iter().chain(of_networks);
-    paths.all(|path| matches!(inotify.add_watch(&path, flags), Ok(_) | Err(Errno::ENOENT)))
+    inotify.add_watch(&directory.networks(), flags).ok()?;
+    inotify.add_watch(&directory.hosts(), flags).ok()?;
+
+    let mut watches = Watches::new();
+    for network in networks {
+        match inotify.add_watch(&directory.hosts_of(&network), flags) {
+            Ok(watch) => drop(watches.insert(watch, network)),
+            // A network without remote containers has no directory. The watch of `hosts` reports its creation.
+            Err(Errno::ENOENT) => {}
+            Err(_) => return None,
+        }
+    }
+    Some(watches)
 }
 
 /// Calls `update` for each container, and lets queries be answered after each one that had work to do. Returns whether
