@@ -88,11 +88,14 @@ impl Follower {
             }
 
             // Write the rules of all containers first, because a scan of conntrack takes much longer.
-            let has_changed = for_each(&sandboxes, SandboxServices::update_rules).await;
-            for_each(&sandboxes, SandboxServices::delete_stale_flows).await;
-            if !has_changed {
+            let sockets = for_each(&sandboxes, SandboxServices::update_rules).await;
+            for_each(&sandboxes, |sandbox| sandbox.delete_stale_flows().then_some(())).await;
+            if sockets.is_empty() {
                 sleep(POLL_INTERVAL.min(start.elapsed() * PAUSE_FACTOR)).await;
             }
+            // Close the sockets last, so that all containers share one wait for the grace period.
+            drop(sockets);
+
             let interval = if watches.is_some() { CHECK_INTERVAL } else { POLL_INTERVAL };
             // The timeout is no error.
             let _ = timeout(interval, self.changed.notified()).await;
@@ -147,15 +150,15 @@ fn watch_networks(inotify: &Inotify, sandboxes: &[Weak<SandboxServices>]) -> Opt
     Some(watches)
 }
 
-/// Calls `update` for each container, and lets queries be answered after each one that had work to do. Returns whether
-/// any had.
-async fn for_each(sandboxes: &[Weak<SandboxServices>], update: fn(&SandboxServices) -> bool) -> bool {
-    let mut has_worked = false;
+/// Calls `update` for each container, and lets queries be answered after each one that had work to do. Returns the
+/// results of those.
+async fn for_each<T>(sandboxes: &[Weak<SandboxServices>], update: fn(&SandboxServices) -> Option<T>) -> Vec<T> {
+    let mut results = Vec::new();
     for sandbox in sandboxes {
-        if sandbox.upgrade().is_some_and(|sandbox| update(&sandbox)) {
-            has_worked = true;
+        if let Some(result) = sandbox.upgrade().and_then(|sandbox| update(&sandbox)) {
+            results.push(result);
             yield_now().await;
         }
     }
-    has_worked
+    results
 }

@@ -12,7 +12,7 @@ use netfilter::service_table::{ServiceTable, ServiceTargets};
 use crate::network::NetworkIndex;
 
 /// Sockets in a container's network namespace. `Netns::Host` means that namespace, because they were opened there.
-pub(super) struct ContainerKernel {
+pub(crate) struct ContainerKernel {
     linux: Linux,
     pub(super) table: ServiceTable,
 }

@@ -187,18 +187,24 @@ impl SandboxServices {
         self.attachments.borrow().values().flat_map(BTreeMap::values).map(|service| service.address).collect()
     }
 
-    /// Rewrites the rules of the services whose replicas have changed. Returns whether any have.
-    pub(crate) fn update_rules(&self) -> bool {
+    /// Rewrites the rules of the services whose replicas have changed. If any have, returns the sockets that it has
+    /// used. Closing them waits until an RCU grace period has passed since the change.
+    pub(crate) fn update_rules(&self) -> Option<ContainerKernel> {
         let mut kernel = None;
         let mut outcome = Ok(());
         for (attachment, services) in self.attachments.borrow_mut().iter_mut() {
             // While a network's file cannot be read, its services keep their rules.
             let Ok(Some(network)) = self.networks.get(&attachment.network) else { continue };
             for (name, service) in services {
-                if service.installed.as_ref().is_some_and(|installed| installed.targets == targets(&network, name)) {
+                let old = service.installed.as_ref().map(|installed| &installed.targets);
+                let new = targets(&network, name);
+                if old == Some(&new) {
                     continue;
                 }
-                self.has_stale_flows.set(true);
+                // A scan of conntrack takes milliseconds, and a replica that is only added leaves no stale flow.
+                if old.is_none_or(|old| !old.replicas.is_subset(&new.replicas)) {
+                    self.has_stale_flows.set(true);
+                }
                 let installed = match kernel.get_or_insert_with(|| self.open_kernel()) {
                     Ok(kernel) => service.install(kernel, &network, name),
                     Err(error) => Err(error.clone()),
@@ -211,7 +217,7 @@ impl SandboxServices {
             }
         }
         outcome.unwrap_or_else(|error| self.note_failure(&error));
-        kernel.is_some()
+        kernel?.ok()
     }
 
     /// Moves UDP clients and unanswered connection attempts away from the replicas that get no new connections. Returns
