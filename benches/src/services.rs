@@ -41,8 +41,10 @@ const CLIENTS: usize = 20;
 const SERVICES: u32 = 5;
 /// How many changes of each kind are measured.
 const CHANGES: u32 = 50;
-/// The time between two changes. The resolver has finished its work for a change by then.
-const PAUSE: Duration = Duration::from_millis(150);
+/// The resolver has finished its work for a change when it uses no CPU time for this long.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How many pauses the benchmark waits at most for one change.
+const MAX_PAUSES: usize = 50;
 
 /// Compares new connections to a virtual address and to the replica's own address, and returns a table.
 ///
@@ -124,15 +126,23 @@ fn connect_clients(plugins: &path::Path) -> Result<Site> {
     Ok(site)
 }
 
-/// Returns the resolver's CPU times from one `change` to the next, in milliseconds.
+/// Returns the resolver's CPU time for each `change`, in milliseconds.
 fn measure_changes(site: &Site, resolver: Pid, change: fn(u32) -> std::io::Result<()>) -> Result<Vec<f64>> {
     let clock = clock_getcpuclockid(resolver)?;
     let mut times = Vec::new();
     for number in 1..=CHANGES {
         let start = Duration::from(clock_gettime(clock)?);
         site.host.run(move || change(number))??;
-        pause();
-        times.push((Duration::from(clock_gettime(clock)?) - start).as_secs_f64() * 1000.0);
+        let mut end = start;
+        for _ in 0..MAX_PAUSES {
+            pause();
+            let now = Duration::from(clock_gettime(clock)?);
+            if now == end {
+                break;
+            }
+            end = now;
+        }
+        times.push((end - start).as_secs_f64() * 1000.0);
     }
     Ok(times)
 }
