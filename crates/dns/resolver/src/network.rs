@@ -42,7 +42,7 @@ pub(crate) struct NetworkIndex {
 /// An address of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Address {
-    readiness: Readiness,
+    pub(crate) readiness: Readiness,
     pub(crate) location: Location,
     pub(crate) ip: IpAddr,
     /// Whether the name under which the address is listed is an alias of the container.

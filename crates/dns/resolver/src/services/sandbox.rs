@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
-use model::{Family, KernelError, VirtualAddress};
+use model::{Family, KernelError, Readiness, VirtualAddress};
 use netfilter::Conntrack;
 use netfilter::service_table::ServiceTargets;
 use resolver_client::{Directory, MAX_SERVICES, SavedService};
@@ -312,10 +312,12 @@ impl Service {
 fn targets(network: &NetworkIndex, name: &str) -> ServiceTargets {
     let all = network.replicas(name);
     let count = |family| all.iter().filter(|address| Family::of(address.ip) == family).count();
+    let is_leaving = all.iter().any(|address| matches!(address.readiness, Readiness::Drained | Readiness::Stopping));
     ServiceTargets {
         replicas: most_ready(all).iter().map(|address| address.ip).collect(),
-        // A second try helps only if another replica can take it.
-        retries: Family::BOTH.into_iter().any(|family| count(family) > 1),
+        // A second try helps only if another replica can take it. The successor of a replica that is on its way out may
+        // not be known on this host yet.
+        retries: is_leaving || Family::BOTH.into_iter().any(|family| count(family) > 1),
     }
 }
 

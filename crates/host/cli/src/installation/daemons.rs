@@ -30,6 +30,9 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to poll the daemons' processes. No event reports that a process has executed a new binary.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// What the kernel appends to the target of `/proc/PID/exe` when the binary is deleted or replaced.
+const DELETED: &str = " (deleted)";
+
 /// Restarts cnm's active systemd services, and makes each daemon that runs an old binary switch to the new one. Returns
 /// the daemons that have switched, each as `PATH (process PID)`.
 pub(crate) fn replace_daemons() -> Result<Vec<String>, Error> {
@@ -61,7 +64,20 @@ pub(crate) fn replace_daemons() -> Result<Vec<String>, Error> {
 
 /// Restarts a unit if it is active. `systemctl try-restart` is unsuitable, because it fails for a missing unit.
 fn try_restart(unit: &str) -> io::Result<()> {
-    if is_active(unit)? { systemctl(&["restart", unit]).map(drop) } else { Ok(()) }
+    if !is_active(unit)? {
+        return Ok(());
+    }
+
+    // Let the daemon execute its new binary first. A SIGTERM that it has caught just before would be lost, and systemd
+    // would wait for its stop timeout.
+    let binary = format!("/proc/{}/exe", main_process_id(unit)?);
+    let is_old = || fs::read_link(&binary).is_ok_and(|path| path.to_string_lossy().ends_with(DELETED));
+    wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || !is_old());
+    systemctl(&["restart", unit]).map(drop)
+}
+
+fn main_process_id(unit: &str) -> io::Result<String> {
+    Ok(systemctl(&["show", "--property=MainPID", "--value", unit])?.trim().to_owned())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -176,7 +192,7 @@ impl OldDaemon {
 
 /// Returns the former path of a process's binary, if the binary was deleted or replaced.
 fn deleted_binary(process: &RunningProcess) -> Option<PathBuf> {
-    Some(fs::read_link(process.path("exe")).ok()?.to_str()?.strip_suffix(" (deleted)")?.into())
+    Some(fs::read_link(process.path("exe")).ok()?.to_str()?.strip_suffix(DELETED)?.into())
 }
 
 /// Returns the name of the systemd service that has `process` as its main process.
@@ -185,6 +201,5 @@ fn service_with_main_process(process: &RunningProcess) -> Option<String> {
     if !has_systemd() {
         return None;
     }
-    let main_pid = systemctl(&["show", "--property=MainPID", "--value", &unit]).ok()?;
-    (main_pid.trim() == process.id().to_string()).then_some(unit)
+    (main_process_id(&unit).ok()? == process.id().to_string()).then_some(unit)
 }

@@ -201,6 +201,27 @@ fn a_connection_that_a_stopping_replica_refuses_reaches_another() {
 }
 
 #[test]
+fn a_connection_that_the_last_replica_refuses_while_it_stops_reaches_its_successor() {
+    let (host, shop) = (Host::new(), Network::new("shop", 1));
+    let _old = shop.attach(&host, "old", &["api"]);
+    let new = shop.attach(&host, "new", &["other"]);
+    let _server = NamedServer::start(&new.sandbox, PORT, "new");
+    set_causes(&host, "shop", "old", "!stopping");
+    let client = shop.attach(&host, "client", &[]);
+    let target = SocketAddr::new(resolve(&client.sandbox, "vip.api")[0], PORT);
+
+    std::thread::scope(|scope| {
+        let attempt = scope.spawn(|| ask_patiently(&client.sandbox, target, false));
+        eventually("the refusal is dropped", || match client.sandbox.run("ss -Htn state syn-sent") {
+            sockets if sockets.is_empty() => Err(sockets),
+            _ => Ok(()),
+        });
+        host.run(&format!("sed -i s/,other/,api/g {DIRECTORY}/shop"));
+        assert!(attempt.join().unwrap().starts_with("new "));
+    });
+}
+
+#[test]
 fn a_new_resolver_and_a_repair_restore_the_address() {
     let (host, shop) = (Host::new(), Network::new("shop", 1));
     let _a = start_replica(&host, &shop, "a");
