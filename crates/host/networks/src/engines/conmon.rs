@@ -1,7 +1,8 @@
 //! Finds the containers of podman and CRI-O. Both start the program conmon for each running container.
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cni_protocol::Error;
@@ -25,8 +26,7 @@ impl Conmon {
     /// Lists the conmon processes of this host.
     #[must_use]
     pub fn list() -> Vec<Self> {
-        let processes = processes_named("conmon").into_iter().filter(|process| is_genuine(process));
-        let lines = processes.filter_map(|process| fs::read_to_string(format!("{process}/cmdline")).ok());
+        let lines = processes_named("conmon").into_iter().filter_map(|process| read_genuine_command_line(&process));
         lines.map(|line| Self(line.split('\0').map(str::to_owned).collect())).collect()
     }
 
@@ -50,13 +50,30 @@ impl Conmon {
     }
 }
 
-/// Whether a process of root that is called conmon really is this host's conmon. cnm executes a program from its
-/// command line, so the name is not enough: a container in the host's network can choose its name, and so can a user
-/// who starts a setuid program through a link.
-fn is_genuine(process: &str) -> bool {
-    let program = fs::read_link(format!("{process}/exe")).unwrap_or_default();
-    let is_conmon = program.file_name().is_some_and(|name| name.to_string_lossy().starts_with("conmon"));
-    is_conmon && is_same_file(Path::new(&format!("{process}/root")), Path::new("/"))
+/// Returns the command line of a process that really is root's conmon. cnm executes a program from that line. The
+/// process is examined before and after the read, because it can execute another program at any time.
+fn read_genuine_command_line(process: &str) -> Option<String> {
+    let program = genuine_program(process)?;
+    let line = fs::read_to_string(format!("{process}/cmdline")).ok()?;
+    (genuine_program(process)? == program).then_some(line)
+}
+
+/// Returns the binary of a process if it is this host's conmon, started by root. The process's name is not enough: a
+/// container in the host's network can choose its name, and so can a user who starts a setuid program through a link.
+fn genuine_program(process: &str) -> Option<PathBuf> {
+    let status = fs::read_to_string(format!("{process}/status")).ok()?;
+    let user_ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
+    let is_root = user_ids.split_whitespace().all(|id| id == "0");
+
+    let program = fs::read_link(format!("{process}/exe")).ok()?;
+    let is_conmon = program.file_name()?.to_string_lossy().starts_with("conmon");
+    let has_same_root = is_same_file(Path::new(&format!("{process}/root")), Path::new("/"));
+    (is_root && is_conmon && has_same_root && is_protected(program.parent()?)).then_some(program)
+}
+
+/// Whether root owns a directory, and it is not writable for everybody. Then no user has linked a program there.
+fn is_protected(directory: &Path) -> bool {
+    fs::metadata(directory).is_ok_and(|metadata| metadata.uid() == 0 && metadata.mode() & 0o002 == 0)
 }
 
 impl PodmanCommand {
