@@ -26,6 +26,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use model::{AttachmentId, DnsEntry, DnsServer, KernelError, KernelNames, OwnerTag, ReadinessCauses, RuntimeResolver};
 use netfilter::GatewayRedirection;
+use system::log;
 
 pub use container_line::{Container, RemoteEntry};
 pub use directory::{Directory, read as read_file};
@@ -147,6 +148,7 @@ impl DnsServer for HostDns {
     fn remove(&mut self, attachment: &AttachmentId, addresses: &[IpAddr]) -> Result<(), KernelError> {
         let tag = attachment.tag().to_string();
         dnsmasq::remove(&attachment.network, addresses)?;
+        revive_intercepting_resolver(&tag);
         let find_sandboxes =
             |directory: &Directory| Ok(if directory.has_sandbox(&tag)? { vec![tag] } else { Vec::new() });
         remove_entries(&attachment.network, |file| file.remove(attachment, addresses), find_sandboxes)
@@ -237,6 +239,16 @@ pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
         }
     }
     Ok(gateways)
+}
+
+/// Starts a killed resolver again if it takes the queries for Docker's DNS server in the attachment's container. Only a
+/// running resolver deletes the rules for that, and a container that stays in other networks would have no DNS.
+fn revive_intercepting_resolver(tag: &str) {
+    let sandbox = Directory::unlocked().read_sandbox(tag).ok().flatten();
+    if sandbox.is_some_and(|sandbox| sandbox.runtime_resolver == RuntimeResolver::Second) {
+        // DEL must go on, even if the resolver's binary is gone.
+        Directory::lock().and_then(|directory| resolver::start_unless_running(&directory)).unwrap_or_else(log::warn);
+    }
 }
 
 /// Removes attachments from the network `name`, and notifies the resolver, which exits if no container is left.

@@ -34,6 +34,11 @@ pub(crate) fn catch_up(directory: &Directory) -> Result<bool, KernelError> {
     Ok(ask_unless_outdated(directory, "catch-up")?.is_some() || upgrade::update_outdated(directory)?)
 }
 
+/// Starts the resolver if none is running.
+pub(crate) fn start_unless_running(directory: &Directory) -> Result<(), KernelError> {
+    if catch_up(directory)? { Ok(()) } else { start_resolver(&find_program()?) }
+}
+
 /// Makes the resolver open its DNS sockets in the sandbox of the attachment `tag`.
 ///
 /// Starts the resolver first if none is running.

@@ -176,3 +176,21 @@ fn one_retry_is_enough_after_a_crash_of_the_resolver() {
         }
     }
 }
+
+#[test]
+fn a_container_that_leaves_the_overlay_after_a_crash_of_the_resolver_has_dockers_dns() {
+    let docker = Docker::start(Box::new(Host::with_root(&Root::with_docker())));
+    let _outside = docker.outside();
+    docker.command(CREATE);
+    docker.command("network create --subnet 10.71.0.0/24 local");
+    let app = docker.run_container("app", "--network local --ip 10.71.0.9 --stop-timeout 0");
+    docker.command("network connect shop app");
+    app.assert_resolves(RESOLVER, "tasks.app", &[address(&docker, "app")]);
+    assert!(app.resolve(RESOLVER, "vip.app").is_ok_and(|addresses| !addresses.is_empty()));
+
+    docker.kill_processes("cnm-resolver");
+    docker.command("network disconnect shop app");
+    let tables = app.run("nft list tables");
+    assert!(!tables.contains("cnm"), "{tables}");
+    assert_response(&app, "app", "10.71.0.9");
+}
