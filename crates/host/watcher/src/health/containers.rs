@@ -11,6 +11,8 @@ use system::log;
 
 /// How often the health of containers that are not ready is saved again. A repair may have recreated their DNS names.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often an unreadable saved result is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// A directory that has changed within this time may change again without a new modification time.
 const MTIME_GRANULARITY: Duration = Duration::from_millis(20);
 
@@ -42,6 +44,8 @@ pub(super) struct Containers<'a, Details> {
     pub(super) by_id: BTreeMap<String, Container<Details>>,
     /// The modification times of the saved results when they were last read.
     read_version: Option<[Option<SystemTime>; 3]>,
+    /// When to read the saved results again, because one of them was unreadable.
+    retry_at: Option<Instant>,
     saved_at: Instant,
     /// What `cnm status` says about the engine.
     problem: Option<String>,
@@ -59,6 +63,7 @@ impl<'a, Details> Containers<'a, Details> {
             id_of,
             by_id: BTreeMap::new(),
             read_version: None,
+            retry_at: None,
             saved_at: Instant::now(),
             problem: None,
             logged: None,
@@ -68,14 +73,15 @@ impl<'a, Details> Containers<'a, Details> {
     /// Reads the saved results if they have changed. A container that was connected anew needs an inspection.
     pub(super) fn refresh(&mut self) {
         let version = self.runtime.cache.modification_times();
-        if self.read_version == Some(version) {
+        if self.read_version == Some(version) && self.retry_at.is_none_or(|time| Instant::now() < time) {
             return;
         }
         // The watcher's rounds report a failed read. Here, the next call tries again.
         let Ok(content) = self.runtime.cache.read() else { return };
         let is_recent = |time: &SystemTime| time.elapsed().is_ok_and(|age| age < MTIME_GRANULARITY);
-        let is_final = content.check_complete().is_ok() && !version.iter().flatten().any(is_recent);
+        let is_final = !version.iter().flatten().any(is_recent);
         self.read_version = is_final.then_some(version);
+        self.retry_at = content.check_complete().is_err().then(|| Instant::now() + RETRY_INTERVAL);
 
         let mut attachments: BTreeMap<String, Vec<SavedResult>> = BTreeMap::new();
         for saved in content.saved_results {
