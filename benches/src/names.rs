@@ -41,7 +41,7 @@ pub(crate) const HOSTS: u32 = 300;
 const CONTAINERS: u32 = 50;
 /// The number of aliases in the overlay. Each has 15 replicas.
 const SERVICES: u32 = 1000;
-/// The directory in which `overlay-agent` has a file for each other host.
+/// The directory in which `overlay-agent` has the files with other hosts' containers.
 const HOSTS_DIRECTORY: &str = "/run/cnm-dns/hosts/bench";
 
 /// A host with the container `web`. It is disconnected when this value is dropped, which ends the resolver.

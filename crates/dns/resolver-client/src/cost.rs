@@ -62,7 +62,9 @@ fn measure(directory: &Directory, hosts: u32) -> [f64; 2] {
     let mut starts = Vec::new();
     let mut health_changes = Vec::new();
     for number in 0..CHANGES {
-        let ready = [container(number % hosts, per_host + number)];
+        // Use the host's first block of addresses, whose file is the fullest.
+        let addresses = container(number % hosts, 0).addresses;
+        let ready = [RemoteEntry { addresses, ..container(number % hosts, per_host + number) }];
         let starting = [RemoteEntry { readiness: Readiness::Starting, ..ready[0].clone() }];
         // The gossip message with the address has only the container's own name. The other names follow.
         let connected = [RemoteEntry { names: ready[0].names[..1].to_vec(), ..ready[0].clone() }];

@@ -271,28 +271,26 @@ impl Directory {
     /// Returns the DNS entries for a network's containers on all other hosts, one entry per line.
     pub fn remote_lines(&self, network: &str) -> Result<String, KernelError> {
         let mut lines = String::new();
-        for host in self.remote_hosts(network)? {
+        for file in self.remote_files(network)? {
             // Skip a file that was deleted after the directory was listed.
-            lines.extend(read(&self.host_path(network, host))?);
+            lines.extend(read(&self.remote_path(network, file))?);
         }
         Ok(lines)
     }
 
-    /// Returns the path of the file that lists a network's containers on one remote host.
-    pub(crate) fn host_path(&self, network: &str, host: IpAddr) -> PathBuf {
-        self.hosts_of(&file_name(network)).join(host.to_string())
+    /// Returns the path of a file with a network's remote containers. The file's name is an address.
+    pub(crate) fn remote_path(&self, network: &str, file: IpAddr) -> PathBuf {
+        self.hosts_of(&file_name(network)).join(file.to_string())
     }
 
-    /// Returns the remote hosts whose containers have DNS entries in an overlay network. Each host is identified by its
-    /// tunnel address, which is the name of its file in `hosts/NAME/`.
-    pub(crate) fn remote_hosts(&self, network: &str) -> Result<Vec<IpAddr>, KernelError> {
+    /// Lists the files with a network's remote containers.
+    pub(crate) fn remote_files(&self, network: &str) -> Result<Vec<IpAddr>, KernelError> {
         Ok(list(&self.hosts_of(&file_name(network)))?.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// Saves `text`, the DNS entries of a network's containers on the remote `host`. Deletes that host's file if `text`
-    /// is empty.
-    pub(crate) fn write_host(&self, network: &str, host: IpAddr, text: &str) -> Result<(), KernelError> {
-        let path = self.host_path(network, host);
+    /// Replaces a file with a network's remote containers. Deletes the file if `text` is empty.
+    pub(crate) fn write_remote_file(&self, network: &str, file: IpAddr, text: &str) -> Result<(), KernelError> {
+        let path = self.remote_path(network, file);
         if text.is_empty() {
             return remove(&path);
         }

@@ -2,23 +2,26 @@
 //! The agent reads the names of this host's (local) containers, and writes the names of other hosts' (remote)
 //! containers.
 //!
-//! A network's local containers are listed in its [`NetworkFile`]. Its remote containers are listed
-//! in *per-host files*, one for each other host, so that a change rewrites only a few lines. A host is identified by
-//! its tunnel address. The per-host files need no lock, because only `overlay-agent` writes them.
+//! A network's local containers are listed in its [`NetworkFile`]. Its remote containers are listed in one file for
+//! each *block* of 256 addresses, so that a change rewrites few lines, however many containers a host has. These files
+//! need no lock, because only `overlay-agent` writes them.
+//!
+//! COMPAT(0.4.0): that release has a file for each host, named by the host's tunnel address. A block's file is named by
+//! an address, too. So each release's resolver reads the other's files, and each agent replaces them with its own.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use model::KernelError;
 
-use crate::container_line::{Container, REMOTE_PREFIX, RemoteEntry, split_id};
+use crate::container_line::{Container, REMOTE_PREFIX, RemoteEntry, host_of, split_id};
 use crate::directory::{Directory, file_name, list, read, remove_with};
 use crate::network_file::NetworkFile;
 use crate::upgrade;
 
-/// The lines of one other host's containers, by their [`key`].
-type HostEntries = BTreeMap<String, String>;
+/// The lines of one file, by their [`key`].
+type Lines = BTreeMap<String, String>;
 
 impl Directory {
     /// Reads the file with a network's local containers. `None` if the network has none.
@@ -49,38 +52,47 @@ impl Directory {
         entries: &[RemoteEntry],
         keeps_old_entries: impl Fn(IpAddr) -> bool,
     ) -> Result<(), KernelError> {
-        let mut hosts = BTreeMap::new();
-        for host in self.remote_hosts(network)? {
-            hosts.insert(
-                host,
-                if keeps_old_entries(host) { self.read_host(network, host)? } else { HostEntries::new() },
-            );
+        let mut files = BTreeMap::new();
+        for file in self.remote_files(network)? {
+            files.insert(file, self.read_remote_file(network, file)?);
         }
-        for entry in entries {
-            hosts.entry(entry.host).or_default().extend(format_entry(entry));
-        }
-        for (host, lines) in hosts {
-            if self.read_host(network, host)? != lines {
-                self.write_host(network, host, &format_entries(&lines))?;
+
+        let mut blocks: BTreeMap<IpAddr, Lines> = BTreeMap::new();
+        for (key, line) in files.values().flatten() {
+            if host_of(line).is_some_and(&keeps_old_entries)
+                && let Some(block) = block_of(&Container::parse(line).addresses)
+            {
+                blocks.entry(block).or_default().insert(key.clone(), line.clone());
             }
         }
-        // COMPAT(0.1.0-beta): that release's aardvark-dns does not read the per-host files.
+        for (block, lines) in group_by_block(entries) {
+            blocks.entry(block).or_default().extend(lines);
+        }
+
+        for (block, lines) in &blocks {
+            if files.get(block) != Some(lines) {
+                self.write_remote_file(network, *block, &format_entries(lines))?;
+            }
+        }
+        // Delete files last, so that the name of a container that has moved resolves at all times.
+        for file in files.keys().filter(|file| !blocks.contains_key(file)) {
+            self.write_remote_file(network, *file, "")?;
+        }
+        // COMPAT(0.1.0-beta): that release's aardvark-dns does not read these files.
         upgrade::copy_remote_for_aardvark(self, network)
     }
 
     /// Removes the remote containers `old` from a network, and adds the remote containers `new`.
     pub fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError> {
-        let hosts: BTreeSet<IpAddr> = old.iter().chain(new).map(|entry| entry.host).collect();
+        let old = group_by_block(old);
+        let new = group_by_block(new);
         // First write the files that gain entries, then the files that only lose entries. If a container has moved to
         // another host, its name then resolves at all times.
-        let (with_new_entries, with_removals_only): (Vec<_>, Vec<_>) =
-            hosts.into_iter().partition(|host| new.iter().any(|entry| entry.host == *host));
-        for host in with_new_entries.into_iter().chain(with_removals_only) {
-            let lines = |entries: &[RemoteEntry]| -> HostEntries {
-                entries.iter().filter(|entry| entry.host == host).filter_map(format_entry).collect()
-            };
-            let text = read(&self.host_path(network, host))?.unwrap_or_default();
-            self.write_host(network, host, &replace_lines(&text, &lines(old), &lines(new)))?;
+        let none = Lines::new();
+        for block in new.keys().chain(old.keys().filter(|block| !new.contains_key(block))) {
+            let text = read(&self.remote_path(network, *block))?.unwrap_or_default();
+            let text = replace_lines(&text, old.get(block).unwrap_or(&none), new.get(block).unwrap_or(&none));
+            self.write_remote_file(network, *block, &text)?;
         }
         // COMPAT(0.1.0-beta): if aardvark-dns has exited, `copy_remote_for_aardvark` deletes the entries that it has
         // copied into the network file. So call it whenever an entry is removed, even without aardvark-dns. Otherwise,
@@ -102,14 +114,33 @@ impl Directory {
         Ok(())
     }
 
-    fn read_host(&self, network: &str, host: IpAddr) -> Result<HostEntries, KernelError> {
-        let text = read(&self.host_path(network, host))?.unwrap_or_default();
+    fn read_remote_file(&self, network: &str, file: IpAddr) -> Result<Lines, KernelError> {
+        let text = read(&self.remote_path(network, file))?.unwrap_or_default();
         Ok(text.lines().filter_map(|line| Some((key(line)?, line.to_owned()))).collect())
     }
 }
 
-/// Returns the content of a host's file without the lines `old`, and with the lines `new`.
-fn replace_lines(text: &str, old: &HostEntries, new: &HostEntries) -> String {
+/// Returns the first address of the block whose file lists a container with these addresses. IPv4 comes first.
+fn block_of(addresses: &[IpAddr]) -> Option<IpAddr> {
+    Some(match addresses.iter().min()? {
+        IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits() & !0xff).into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & !0xff).into(),
+    })
+}
+
+/// Returns the lines of the valid `entries`, by block.
+fn group_by_block(entries: &[RemoteEntry]) -> BTreeMap<IpAddr, Lines> {
+    let mut blocks: BTreeMap<IpAddr, Lines> = BTreeMap::new();
+    for entry in entries {
+        if let Some((block, (key, line))) = block_of(&entry.addresses).zip(format_entry(entry)) {
+            blocks.entry(block).or_default().insert(key, line);
+        }
+    }
+    blocks
+}
+
+/// Returns the content of a file without the lines `old`, and with the lines `new`.
+fn replace_lines(text: &str, old: &Lines, new: &Lines) -> String {
     let ids = Vec::from_iter(old.keys().chain(new.keys()).map(|key| split_id(key).0));
     let is_replaced = |line: &str| {
         // Compare the id first, because parsing all lines would take most of the time.
@@ -125,7 +156,7 @@ fn replace_lines(text: &str, old: &HostEntries, new: &HostEntries) -> String {
     result + &added
 }
 
-fn format_entries(lines: &HostEntries) -> String {
+fn format_entries(lines: &Lines) -> String {
     lines.values().flat_map(|line| [line, "\n"]).collect()
 }
 
@@ -135,7 +166,7 @@ fn format_entry(entry: &RemoteEntry) -> Option<(String, String)> {
     Some((key(&line)?, line))
 }
 
-/// Returns what identifies a line among the lines of a host: `ID IPV4 IPV6`, without the suffixes of `ID`. The id alone
+/// Returns what identifies a line among the lines of a file: `ID IPV4 IPV6`, without the suffixes of `ID`. The id alone
 /// is not unique, because a container has one line per interface.
 fn key(line: &str) -> Option<String> {
     let (id, _, fields) = split_id(line);
@@ -179,6 +210,20 @@ mod tests {
     }
 
     #[test]
+    fn the_files_of_hosts_are_regrouped_by_block_without_losing_a_line() {
+        in_new_directory(|directory| {
+            let of_host = "@192.0.2.2/one 10.1.2.2  a\n@192.0.2.2/two 10.1.3.2 fd00::2 b\n";
+            directory.write_remote_file("web", HOSTS[0].parse().unwrap(), of_host).unwrap();
+            directory.set_remote("web", &[entry(1, "three", "10.1.3.200", "c")], |_| true).unwrap();
+
+            let mut files = list(&directory.hosts_of("web")).unwrap();
+            files.sort();
+            assert_eq!(files, ["10.1.2.0", "10.1.3.0"]);
+            assert_eq!(lines(directory).join("\n"), format!("{of_host}@fd00:2::3/three 10.1.3.200  c"));
+        });
+    }
+
+    #[test]
     fn changed_containers_replace_their_earlier_lines() {
         in_new_directory(|directory| {
             let first =
@@ -195,7 +240,7 @@ mod tests {
                 lines(directory),
                 ["@192.0.2.2/one 10.1.2.2  c", "@192.0.2.2/one 10.1.2.3  a", "@192.0.2.2/two  fd00::2 b"]
             );
-            assert_eq!(directory.remote_hosts("web").unwrap().len(), 1);
+            assert_eq!(directory.remote_files("web").unwrap().len(), 2);
             directory.change_remote("web", &[first[1].clone(), new[0].clone(), new[1].clone()], &[]).unwrap();
             assert_eq!(lines(directory), [""; 0]);
         });
@@ -203,7 +248,7 @@ mod tests {
 
     #[test]
     fn a_change_keeps_a_container_whose_id_has_the_same_beginning_and_drops_empty_lines() {
-        let lines = |entries: &[RemoteEntry]| HostEntries::from_iter(entries.iter().filter_map(format_entry));
+        let lines = |entries: &[RemoteEntry]| Lines::from_iter(entries.iter().filter_map(format_entry));
         let ready = entry(0, "one", "10.1.2.2", "a");
         let paused = RemoteEntry { readiness: model::Readiness::Paused, ..ready.clone() };
         let text = "@192.0.2.2/one+900 10.1.2.2  a\n\n@192.0.2.2/one2 10.1.2.2  b";

@@ -59,7 +59,7 @@ pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelE
 
 /// Lets aardvark-dns resolve the names of containers on other hosts.
 ///
-/// These names are stored in one file per host, but aardvark-dns reads only the network file. So while aardvark-dns is
+/// These names are stored in separate files, but aardvark-dns reads only the network file. So while aardvark-dns is
 /// running, this function copies the remote names into the network file.
 ///
 /// Once aardvark-dns has stopped, this function removes all remote names from the network file, including the names
@@ -128,7 +128,7 @@ impl Directory {
             }
 
             for (host, lines) in hosts {
-                self.write_host(&network, host, &lines)?;
+                self.write_remote_file(&network, host, &lines)?;
             }
             remove(&directory.join(&network))?;
         }

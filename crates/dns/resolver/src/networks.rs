@@ -2,7 +2,7 @@
 //!
 //! A network has two kinds of files:
 //! - The local file, which the plugin `dnsname` writes, has the network's DNS settings and its containers on this host.
-//! - For an overlay, `overlay-agent` writes one more file for each remote host, with that host's containers.
+//! - For an overlay, `overlay-agent` writes more files, with the containers of other hosts.
 //!
 //! When a query arrives, the resolver checks the files with stat(2). After each check, it relies on the cache for up to
 //! 100 ms, unless a plugin reports a change. If a file cannot be read, its cached content stays in use, and the next
@@ -89,7 +89,7 @@ struct WatchedNetwork {
     local: IndexedFile,
     /// The stat(2) metadata of the directory that lists the remote containers, as of the last read.
     hosts_version: Option<FileVersion>,
-    /// One file for each remote host, which lists that host's containers. The key is the file's name.
+    /// The files with the containers of other hosts. The key is the file's name.
     hosts: HashMap<OsString, IndexedFile>,
     /// Until this time, the cached network is used without checking its files. `Networks::expire` sets it to `None`
     /// when a plugin reports a change on the resolver's control socket.

@@ -17,7 +17,7 @@ fn with_network(test: impl FnOnce(&Directory, &Networks) + Send) {
 }
 
 fn db(host: u8, number: u8) -> RemoteEntry {
-    let (host, addresses) = ([192, 0, 2, host].into(), vec![[10, 1, 2, number].into()]);
+    let (host, addresses) = ([192, 0, 2, host].into(), vec![[10, 1, host, number].into()]);
     RemoteEntry {
         host,
         round_trip: Duration::ZERO,
@@ -30,11 +30,11 @@ fn db(host: u8, number: u8) -> RemoteEntry {
 
 #[track_caller]
 fn assert_db_has(networks: &Networks, numbers: &[u8]) {
-    let expected: Vec<IpAddr> = numbers.iter().map(|number| [10, 1, 2, *number].into()).collect();
-    eventually(&format!("db has {expected:?}"), || {
+    eventually(&format!("the addresses of db end in {numbers:?}"), || {
         let network = networks.get("web").unwrap().unwrap();
         let ips: Vec<IpAddr> = network.replicas("db").iter().map(|address| address.ip).collect();
-        if ips == expected { Ok(()) } else { Err(format!("{ips:?}")) }
+        let last_bytes = ips.iter().map(|ip| model::address_bits(*ip) % 256);
+        if last_bytes.eq(numbers.iter().copied().map(u128::from)) { Ok(()) } else { Err(format!("{ips:?}")) }
     });
 }
 
@@ -70,7 +70,7 @@ fn as_root_deleted_files_and_directories_take_their_names_with_them() {
 fn as_root_a_change_does_not_read_the_files_of_other_hosts() {
     with_network(|directory, networks| {
         directory.set_remote("web", &[db(2, 7)], |_| false).unwrap();
-        let file = fs::File::options().write(true).open(directory.hosts_of("web").join("192.0.2.2")).unwrap();
+        let file = fs::File::options().write(true).open(directory.hosts_of("web").join("10.1.2.0")).unwrap();
         file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
         assert_db_has(networks, &[7]);
 
@@ -85,7 +85,7 @@ fn as_root_a_change_does_not_read_the_files_of_other_hosts() {
 
 #[test]
 fn as_root_names_stay_while_a_file_or_directory_cannot_be_read() {
-    for path in ["networks", "networks/web", "domains/web", "hosts", "hosts/web", "hosts/web/192.0.2.2"] {
+    for path in ["networks", "networks/web", "domains/web", "hosts", "hosts/web", "hosts/web/10.1.2.0"] {
         with_network(|directory, networks| {
             let local_file = directory.networks().join("web");
             fs::write(directory.path().join("domains/web"), "lan\n").unwrap();
@@ -138,7 +138,7 @@ fn as_root_a_network_becomes_internal_although_its_new_file_cannot_be_read() {
 fn as_root_a_reported_file_is_reloaded_at_once_and_unreported_files_follow() {
     with_network(|directory, networks| {
         let has = |number: u8| networks.get("web").unwrap().unwrap().has_container_at([10, 1, 2, number].into());
-        let report = || networks.reload_host("web", OsStr::new("192.0.2.2"));
+        let report = || networks.reload_host("web", OsStr::new("10.1.2.0"));
         assert_db_has(networks, &[]);
         for number in 10..40 {
             directory.set_remote("web", &[db(2, number)], |_| false).unwrap();
@@ -146,7 +146,7 @@ fn as_root_a_reported_file_is_reloaded_at_once_and_unreported_files_follow() {
             assert!(has(number) && !has(number - 1), "{number}");
         }
 
-        while_unreadable(&directory.hosts_of("web").join("192.0.2.2"), || {
+        while_unreadable(&directory.hosts_of("web").join("10.1.2.0"), || {
             report();
             assert!(has(39) && networks.has_failed());
         });
@@ -167,7 +167,7 @@ fn as_root_a_reported_file_does_not_postpone_the_check_that_a_plugin_has_asked_f
         fs::write(&directory.network_paths("web")[0], "10.1.0.1\nc0ffee 10.1.2.1  db,tag\n").unwrap();
         networks.expire();
         directory.set_remote("web", &[db(2, 7)], |_| false).unwrap();
-        networks.reload_host("web", OsStr::new("192.0.2.2"));
+        networks.reload_host("web", OsStr::new("10.1.2.0"));
         assert_eq!(networks.get("web").unwrap().unwrap().replicas("db").len(), 2);
     });
 }

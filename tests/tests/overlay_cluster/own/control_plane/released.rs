@@ -107,24 +107,24 @@ fn the_resolver_and_the_agent_of_0_4_0_share_the_name_files_with_new_ones() {
     let healthy = hosts.attach(2, "two", "db");
     let unhealthy = hosts.attach(3, "three", "db");
     let both = [healthy.ip, unhealthy.ip];
-    let wait_for_cause = |hosts: &Hosts, host: usize, is_expected: bool| {
+    let wait_for_line = |hosts: &Hosts, host: usize, id: &str| {
         eventually("the agent has written the file", || {
             let text = hosts.fabric.host(host).run("grep -r --no-filename three /run/cnm-dns/hosts");
-            if text.contains("!unhealthy") == is_expected { Ok(()) } else { Err(text) }
+            if text.contains(&format!("/{id} ")) || text.contains(&format!("/{id}+")) { Ok(()) } else { Err(text) }
         });
     };
 
     hosts.assert_resolves(1, &with_old_resolver.sandbox, "db", &both);
     hosts.set_unhealthy(3);
-    wait_for_cause(&hosts, 1, true);
+    wait_for_line(&hosts, 1, "three!unhealthy");
     hosts.assert_resolves(2, &healthy.sandbox, "db", &[healthy.ip]);
     hosts.assert_resolves(1, &with_old_resolver.sandbox, "db", &both);
     hosts.assert_resolves(1, &with_old_resolver.sandbox, "three", &[unhealthy.ip]);
 
-    // The released agent takes over the new agent's files, and knows no health.
+    // The released agent writes its own files, and knows no health.
     hosts.fabric.plane.restart_with(hosts.fabric.cluster.host(2), &released);
     hosts.assert_resolves(2, &healthy.sandbox, "three", &[unhealthy.ip]);
-    wait_for_cause(&hosts, 2, false);
+    wait_for_line(&hosts, 2, "three");
     hosts.assert_resolves(2, &healthy.sandbox, "db", &both);
 
     hosts.fabric.plane.restart(hosts.fabric.cluster.host(2));
