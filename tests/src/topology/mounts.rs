@@ -29,7 +29,8 @@ pub(crate) fn hide_machine_directories() -> Result<(), String> {
     for (parent, names) in DIRECTORIES {
         let parent = Path::new(parent);
         let missing: Vec<&str> = names.iter().copied().filter(|name| !parent.join(name).is_dir()).collect();
-        if !missing.is_empty() {
+        // Tests also write files in `/etc`, such as `resolv.conf`.
+        if !missing.is_empty() || parent == Path::new("/etc") {
             overlay(parent, &missing)?;
         }
         for name in *names {
@@ -63,8 +64,8 @@ pub(crate) fn mount_new(kind: &str, directory: &Path) -> Result<(), String> {
         .map_err(|error| format!("mount {kind} on {}: {error}", directory.display()))
 }
 
-/// Creates the directories `names` in `parent` through an overlayfs mount, so that the machine's `parent` does not
-/// change.
+/// Covers `parent` with an overlayfs mount, so that the machine's `parent` does not change, and creates the directories
+/// `names` in it.
 fn overlay(parent: &Path, names: &[&str]) -> Result<(), String> {
     let upper = format!("/run/.cnm-tests{}", parent.display().to_string().replace('/', "-"));
     let work = format!("{upper}-work");
@@ -73,10 +74,8 @@ fn overlay(parent: &Path, names: &[&str]) -> Result<(), String> {
     }
     let options = format!("lowerdir={},upperdir={upper},workdir={work}", parent.display());
     let overlay = Some("overlay");
-    mount(overlay, parent, overlay, MsFlags::empty(), Some(options.as_str())).map_err(|error| {
-        let directories: Vec<String> = names.iter().map(|name| parent.join(name).display().to_string()).collect();
-        format!("cover {}: {error}; create them with: mkdir {}", parent.display(), directories.join(" "))
-    })?;
+    mount(overlay, parent, overlay, MsFlags::empty(), Some(options.as_str()))
+        .map_err(|error| format!("cover {} with overlayfs, which the tests need: {error}", parent.display()))?;
     for name in names {
         fs::create_dir(parent.join(name)).map_err(|error| format!("create {}/{name}: {error}", parent.display()))?;
     }
