@@ -121,7 +121,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
         };
         // Handle one request at a time, because two requests may change the same sockets. Ignore errors: the CNI plugin
         // that has sent the request then gets no response, and reports that itself.
-        let _ = timeout(REQUEST_TIMEOUT, handle_request(stream, &sandboxes)).await;
+        let _ = handle_request(stream, &sandboxes).await;
     }
     let _ = fs::remove_file(log);
     fs::remove_file(&socket)
@@ -130,7 +130,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
 /// Reads one request from the control socket, executes it, and responds with `ok` or an error message.
 async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) -> io::Result<()> {
     let mut request = String::new();
-    (&mut stream).take(MAX_REQUEST).read_to_string(&mut request).await?;
+    timeout(REQUEST_TIMEOUT, (&mut stream).take(MAX_REQUEST).read_to_string(&mut request)).await??;
     // Get the PID of the CNI plugin that has sent the request. The path of a container's network namespace may exist
     // only in that plugin's mount namespace, and can then be opened only with the help of this PID.
     let plugin_pid = stream.peer_cred()?.pid();
