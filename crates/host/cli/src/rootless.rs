@@ -28,8 +28,9 @@ pub(crate) fn enter_namespaces(runtime: &Runtime, command: &NetworkCommand) -> R
 /// Which of rootless podman's containers a command serves.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UseOfPodman {
+    /// The containers in cnm's networks.
     CnmNetworks,
-    /// Also the containers in podman's own networks.
+    /// The containers in cnm's networks and in podman's own networks.
     AnyNetwork,
 }
 

@@ -44,7 +44,7 @@ pub struct Request<'a> {
     pub source: Source,
     /// The server's address and port. The port is 0 for ICMP.
     pub destination: SocketAddr,
-    /// Who may translate the destination to a container's address.
+    /// The network namespace whose NAT rules may redirect the probe from `destination` to a container.
     pub translator: Translator,
     /// The protocol of the probe.
     pub protocol: Protocol,

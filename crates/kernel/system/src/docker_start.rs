@@ -3,7 +3,7 @@
 //! - Enabling IPv6 forwarding.
 //! - Waiting for Docker's API, which responds only after Docker has restarted its containers.
 //!
-//! Also detects that a request to the API could start Docker.
+//! [`may_activate_docker`] detects that a connection to the API's socket would make systemd start a stopped Docker.
 
 use std::{fs, io};
 

@@ -18,7 +18,7 @@ pub(super) struct TracedService {
     pub(super) service: Service,
 }
 
-/// Who has a virtual address.
+/// The service of a traced virtual address, and whether the client has resolved that address.
 pub(super) enum AddressUse {
     /// The client has resolved the address, so the resolver has given it the rules.
     Resolved(TracedService),
