@@ -7,7 +7,7 @@ use cnm_tests::{AddResult, Feature, Plugins, Sandbox, require_features};
 use super::encrypted::{assert_no_clear_text, shop};
 
 /// The releases that can encrypt. Each runs on one host.
-const VERSIONS: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
+const VERSIONS: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 
 /// A container with a server on port 80, which answers with the version that has connected the container.
 struct Container<'a> {

@@ -54,7 +54,7 @@ fn a_gateway_mode_stays_in_force_after_an_add_of_0_4_0() {
 
 #[test]
 fn check_of_earlier_releases_accepts_the_current_rules_and_the_other_way_round() {
-    for version in ["0.3.0", "0.4.0"] {
+    for version in ["0.3.0", "0.4.0", "0.5.0"] {
         let (released, current) = (Plugins::released(version), Plugins::under_test());
         let host = Host::new();
         let _outside = host.outside();

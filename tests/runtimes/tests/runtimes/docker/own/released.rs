@@ -27,6 +27,11 @@ fn containers_of_0_4_0_stay_connected() {
 }
 
 #[test]
+fn containers_of_0_5_0_stay_connected() {
+    assert_containers_survive_the_upgrade(Engine::Docker, "0.5.0");
+}
+
+#[test]
 fn containers_of_0_4_0_that_can_crash_dockerd_are_reported_with_a_remedy() {
     let docker = Docker::start(Box::new(Host::with_root(&Root::with_docker())));
     let _outside = docker.outside();

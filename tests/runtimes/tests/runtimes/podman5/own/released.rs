@@ -21,3 +21,8 @@ fn containers_of_0_3_0_stay_connected() {
 fn containers_of_0_4_0_stay_connected() {
     assert_containers_survive_the_upgrade(Engine::Podman, "0.4.0");
 }
+
+#[test]
+fn containers_of_0_5_0_stay_connected() {
+    assert_containers_survive_the_upgrade(Engine::Podman, "0.5.0");
+}
