@@ -1,11 +1,9 @@
 //! The CPU cost of traffic on one host, compared with the reference plugins and netavark, and with BIG TCP.
 
-use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path;
-use std::process::{Child, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::libc::{NLM_F_ACK, NLM_F_REQUEST, RTM_SETLINK};
@@ -16,7 +14,6 @@ use crate::candidate::{Candidate, NumberedSandbox, Verb};
 use crate::cases::Paths;
 use crate::host::Host;
 use crate::network::{Chain, Implementation, Network};
-use crate::process::Invocation;
 use crate::traffic::{self, Path, Rates, heading, row};
 
 /// The name of this benchmark case in the report.
@@ -36,7 +33,6 @@ const COPIES: usize = 5;
 pub(crate) struct Site {
     pub(crate) host: Host,
     outside: Host,
-    watcher: Option<Child>,
     /// The endpoints to disconnect at the end, in order to stop the resolver.
     with_resolver: Vec<(Candidate, NumberedSandbox)>,
 }
@@ -67,7 +63,6 @@ fn compare_usual_hosts(ours: &path::Path, reference: &path::Path, netavark: &str
         sites.push([
             Site::new(USUAL)?.with_cnm(ours, Chain::Podman)?,
             Site::new(USUAL)?.with_cnm(ours, Chain::Podman)?,
-            Site::new(USUAL)?.with_plugins(Implementation::Ours, ours, Chain::Podman)?,
             Site::new(USUAL)?.with_cnm(ours, Chain::Names)?,
             Site::new(USUAL)?.with_plugins(Implementation::Reference, reference, Chain::Podman)?,
             Site::new(USUAL)?.with_netavark(netavark)?,
@@ -79,17 +74,15 @@ fn compare_usual_hosts(ours: &path::Path, reference: &path::Path, netavark: &str
         // The network with DNS has no published ports, so let its hosts repeat another path there.
         let has_dns_row = name == PATHS[0].0;
         let mut paths = Vec::new();
-        for [ours, again, unwatched, names, reference, netavark] in &sites {
-            paths.extend([select_path(ours)?, select_path(again)?, select_path(unwatched)?, names.neighbours()?]);
+        for [ours, again, names, reference, netavark] in &sites {
+            paths.extend([select_path(ours)?, select_path(again)?, names.neighbours()?]);
             paths.extend([select_path(reference)?, select_path(netavark)?]);
         }
-        let [ours, again, unwatched, names, reference, netavark] = medians_of_copies(&traffic::measure(paths)?);
+        let [ours, again, names, reference, netavark] = medians_of_copies(&traffic::measure(paths)?);
 
         table += &row(&format!("{name}, two equal set-ups"), ours, again);
         table += &row(&format!("{name}, against the reference plugins"), ours, reference);
         table += &row(&format!("{name}, against netavark"), ours, netavark);
-        table += &row(&format!("{name} without the watcher, against the reference"), unwatched, reference);
-        table += &row(&format!("{name} without the watcher, against netavark"), unwatched, netavark);
         if has_dns_row {
             table += &row(&format!("{name} with DNS, against netavark"), names, netavark);
         }
@@ -132,35 +125,12 @@ impl Site {
         let (host, outside) = (Host::new(containers)?, Host::new(0)?);
         host.connect(&outside)?;
         host.script("file=/proc/sys/net/bridge/bridge-nf-call-iptables; test ! -e $file || echo 0 >$file", "")?;
-        Ok(Self { host, outside, watcher: None, with_resolver: Vec::new() })
+        Ok(Self { host, outside, with_resolver: Vec::new() })
     }
 
-    /// Starts the watcher, as an installation does, and connects the containers with the plugins in `directory`.
-    pub(crate) fn with_cnm(mut self, directory: &path::Path, chain: Chain) -> Result<Self> {
-        let arguments = vec!["repair".into(), "--watch".into()];
-        let environment =
-            vec![("NETCONFPATH".into(), "/run/networks".into()), ("CNI_PATH".into(), directory.display().to_string())];
-        let invocation = Invocation { program: directory.join("cnm"), arguments, environment, input: String::new() };
-        let mut command = invocation.command()?;
-        let watcher = self.watcher.insert(self.host.run(move || command.stderr(Stdio::piped()).spawn())??);
-
-        let mut log = BufReader::new(watcher.stderr.as_mut().context("the watcher has no log")?).lines();
-        let is_watching = log.any(|line| line.is_ok_and(|line| line.contains("is watching")));
-        ensure!(is_watching, "the watcher has ended");
+    /// Connects the containers with cnm's plugins in `directory`.
+    pub(crate) fn with_cnm(self, directory: &path::Path, chain: Chain) -> Result<Self> {
         self.with_plugins(Implementation::Ours, directory, chain)
-    }
-
-    /// Kills the watcher, which then adds no rules to iptables.
-    pub(crate) fn without_watcher(mut self) -> Self {
-        self.kill_watcher();
-        self
-    }
-
-    fn kill_watcher(&mut self) {
-        if let Some(mut watcher) = self.watcher.take() {
-            // Ignore errors: the watcher may have exited already.
-            let _ = watcher.kill().and_then(|()| watcher.wait());
-        }
     }
 
     pub(crate) fn with_plugins(
@@ -252,7 +222,6 @@ impl Site {
 
 impl Drop for Site {
     fn drop(&mut self) {
-        self.kill_watcher();
         for (candidate, endpoint) in &self.with_resolver {
             let del = candidate.operation(Verb::Del, endpoint, None);
             // Ignore errors: everything else ends with the namespaces.

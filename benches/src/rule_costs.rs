@@ -26,7 +26,7 @@ rules() {
 "#;
 
 /// What is deleted, and the script that does it.
-const DELETIONS: [(&str, &str); 12] = [
+const DELETIONS: [(&str, &str); 13] = [
     ("nothing", ""),
     (
         "firewall-forward: the jumps to admin",
@@ -36,6 +36,7 @@ const DELETIONS: [(&str, &str); 12] = [
     ("firewall-forward: gateway modes and invalid packets", "rules firewall-forward 'goto firewall-forward-new'"),
     ("firewall-forward: the MSS", "nft flush chain inet cnm masqueraded-syn"),
     ("firewall-forward: the whole chain", "chain firewall-forward"),
+    ("the standby rules", "nft delete table ip filter; nft flush chain inet cnm mark-responses"),
     ("publish: the jump to publish-conditional", "rules publish publish-conditional"),
     ("publish: the maps for hostIP and several networks", "rules publish '@(interface|host)_'"),
     ("publish-postrouting, and its label in publish", "rules publish publish-postrouting; chain publish-postrouting"),
@@ -67,8 +68,7 @@ pub fn run(paths: &Paths) -> Result<String> {
 /// Returns the percent that each deletion saves, followed by the reference plugins. `shift` changes the order of the
 /// turns.
 fn measure_savings(ours: &Path, reference: &Path, shift: usize) -> Result<Vec<f64>> {
-    // Kill each watcher, because it would restore the deleted rules.
-    let with_cnm = || Site::new(2)?.with_cnm(ours, Chain::Podman).map(Site::without_watcher);
+    let with_cnm = || Site::new(2)?.with_cnm(ours, Chain::Podman);
     let mut sites = vec![with_cnm()?];
     for (_, script) in DELETIONS {
         let site = with_cnm()?;

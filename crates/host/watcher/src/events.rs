@@ -67,8 +67,6 @@ pub(super) struct EventSummary {
     /// Whether another program has changed the firewall. If it has restored a saved ruleset, the rules of deleted
     /// containers may be back.
     pub(super) has_firewall_changed: bool,
-    /// Whether one of cnm's plugins has created iptables' chain `FORWARD`.
-    pub(super) has_forward_appeared: bool,
     pub(super) has_podman_changed: bool,
     /// Whether a runtime has saved or deleted the result of an ADD, so there may be new containers to check.
     pub(super) has_new_results: bool,
@@ -138,12 +136,10 @@ impl EventSummary {
                 self.sandboxes.insert(netns_id);
                 (CheckScope::OnlyAffected, "a container deleted firewall rules".into())
             }
-            Event::Firewall(FirewallChange { damage, concerns_forward, sender }) => {
+            Event::Firewall(FirewallChange { damage, sender }) => {
                 let program = sender.unwrap_or_else(|| "an unknown program".into());
                 if is_cnm_program(&program) {
-                    // One network's ADD has begun to use iptables, so the other networks need their deferred rules.
-                    self.has_forward_appeared |= concerns_forward;
-                    return concerns_forward.then(|| "iptables' chain FORWARD".into());
+                    return None;
                 }
                 self.has_firewall_changed = true;
                 match damage {

@@ -29,10 +29,8 @@ pub(super) enum RepairTarget {
     Networks,
     /// The task of deleting stale firewall rules.
     StaleRules,
-    /// The task of showing the plugins that the watcher runs.
+    /// The task of showing the drivers that the watcher runs.
     Presence,
-    /// The task of adding the accept rules that the plugins have deferred.
-    DeferredRules,
     /// The task of letting the host's uplinks accept IPv6 router advertisements.
     Uplinks,
     /// The task of subscribing to the notifications of nf_tables.

@@ -8,7 +8,6 @@
 //! - `schedule` decides when the next round begins.
 //! - `round` checks and repairs the containers.
 //! - `failures` tracks the repairs that must be retried.
-//! - `presence` lets the plugins know that the watcher runs.
 //! - `foreign_rules` decides which stale rules to leave to other projects' plugins.
 //!
 //! Independently of the rounds, `health` follows the health checks of Docker and podman.
@@ -18,23 +17,22 @@ mod failures;
 mod foreign_rules;
 mod health;
 mod polled;
-mod presence;
 mod round;
 mod schedule;
 
 use std::convert::Infallible;
+use std::fs::File;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
 use system::daemon::{UPGRADE_INTERVAL, watch_binary};
-use system::{lock, log};
+use system::{lock, log, process};
 
 use events::{CheckScope, Event, EventSummary, Monitors};
 use failures::{Failures, RepairTarget};
 use networks::repair::host;
-use presence::Presence;
 use round::{KnownAttachments, Round};
 use schedule::{RoundOutcome, Schedule};
 
@@ -61,16 +59,15 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     let (binary_sender, new_binaries) = mpsc::channel();
     watch_binary(move |binary| drop(binary_sender.send(binary)));
     lock::set_timeout(LOCK_TIMEOUT);
+    process::end_on_signals_as_init();
 
-    // The plugins may rely only on a watcher of all networks.
-    let presence = if network.is_none() { Some(start_presence()?) } else { None };
     if network.is_none() {
         health::start(runtime).map_err(|error| {
             Error::internal(format!("cannot start the threads that follow the health checks: {error}"))
                 .with_details("check the free memory and the task limit (TasksMax of cnm-repair.service)")
         })?;
     }
-    let mut watcher = Watcher::new(runtime, network, presence);
+    let mut watcher = Watcher::new(runtime, network);
     loop {
         let timeout = watcher.next_round().saturating_duration_since(Instant::now());
         // A netlink notification interrupts this wait, but a changed file, a killed daemon or an upgraded `cnm` binary
@@ -99,13 +96,6 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     }
 }
 
-fn start_presence() -> Result<Presence, Error> {
-    Presence::start().map_err(|error| {
-        Error::internal(format!("cannot start the thread that waits for signals: {error}"))
-            .with_details("check the free memory and the task limit (TasksMax of cnm-repair.service)")
-    })
-}
-
 fn wait_for_kernel(monitors: &mut Monitors, timeout: Duration) -> Result<Vec<Event>, Error> {
     monitors.wait(timeout).map_err(|error| {
         Error::internal(format!("cannot read netlink notifications of link and firewall changes: {error}"))
@@ -118,8 +108,8 @@ struct Watcher<'a> {
     runtime: &'a Runtime,
     /// The name of the watched network, or `None` to watch all networks.
     network: Option<&'a str>,
-    /// `None` if only one network is watched.
-    presence: Option<Presence>,
+    /// The lock that shows the drivers that health checks are followed. `None` if only one network is watched.
+    presence: Option<File>,
     schedule: Schedule,
     /// What the events since the last check may have broken.
     summary: EventSummary,
@@ -131,16 +121,14 @@ struct Watcher<'a> {
     /// `last_damage`.
     checks_new_results: bool,
     is_first_round: bool,
-    /// Whether the plugins know that the watcher runs.
-    is_announced: bool,
 }
 
 impl<'a> Watcher<'a> {
-    fn new(runtime: &'a Runtime, network: Option<&'a str>, presence: Option<Presence>) -> Self {
+    fn new(runtime: &'a Runtime, network: Option<&'a str>) -> Self {
         Self {
             runtime,
             network,
-            presence,
+            presence: None,
             schedule: Schedule::new(Instant::now()),
             summary: EventSummary::default(),
             failures: Failures::default(),
@@ -148,7 +136,6 @@ impl<'a> Watcher<'a> {
             last_damage: None,
             checks_new_results: false,
             is_first_round: true,
-            is_announced: false,
         }
     }
 
@@ -175,13 +162,9 @@ impl<'a> Watcher<'a> {
         if self.is_first_round || self.failures.is_due(&RepairTarget::Subscription) {
             self.subscribe(monitors, &mut summary);
         }
-        if let Some(presence) = &self.presence
-            && monitors.watches_firewall()
-            && !self.is_announced
-        {
-            let result = presence.announce().map_err(Error::from);
-            self.is_announced = result.is_ok();
-            self.failures.record(RepairTarget::Presence, "take over the accept rules for iptables", result);
+        if self.network.is_none() && self.presence.is_none() {
+            let result = lock::lock_watcher().map(|lock| self.presence = Some(lock)).map_err(Error::from);
+            self.failures.record(RepairTarget::Presence, "show the drivers that the watcher runs", result);
         }
         if summary.has_link_improved {
             self.failures.retry_soon();
@@ -199,10 +182,7 @@ impl<'a> Watcher<'a> {
         }
 
         let is_retry_due = self.failures.next_retry().is_some_and(|time| time <= Instant::now());
-        let needs_check = summary.has_damage()
-            || summary.has_forward_appeared
-            || summary.has_podman_changed
-            || summary.has_new_results;
+        let needs_check = summary.has_damage() || summary.has_podman_changed || summary.has_new_results;
         if !needs_check && !is_retry_due {
             self.schedule.end_round(start, start, RoundOutcome::Skipped);
             return;

@@ -54,7 +54,6 @@ impl Round<'_> {
     /// Checks and repairs the containers and networks that may be broken, and retries the failed repairs that are due.
     pub(super) fn run(mut self, known_attachments: &mut KnownAttachments) -> RoundOutcome {
         self.repair_host();
-        self.add_deferred_rules();
         let repaired = self.repair_containers(known_attachments);
 
         let new_overlays = self.follow_podman();
@@ -98,24 +97,10 @@ impl Round<'_> {
         }
     }
 
-    /// Adds the accept rules that the plugins have left to the watcher, if another program has begun to use iptables.
-    fn add_deferred_rules(&mut self) {
-        if self.network.is_some() {
-            return;
-        }
-        let result = HostFirewall::new(linux::is_own_address).complete_accept_rules();
-        if result == Ok(true) {
-            let causes = self.summary.describe_causes().map(|causes| format!(" {causes}")).unwrap_or_default();
-            log::info(format!("added the containers' accept rules to iptables{causes}"));
-        }
-        let task = "add the containers' accept rules to iptables";
-        self.failures.record(RepairTarget::DeferredRules, task, result.map(drop).map_err(Error::from));
-    }
-
     fn delete_stale_rules(&self) -> Result<(), Error> {
-        // COMPAT(0.2.0): `nft -f` may have restored tables that cnm 0.2.0 or earlier created. CHECK does not report
-        // their old layout as damage, so upgrade the tables here.
-        HostFirewall::new(linux::is_own_address).upgrade()?;
+        // COMPAT(0.5.0): the rules may be an earlier release's, also because `nft -f` has restored them. CHECK does not
+        // report that as damage.
+        host::upgrade_firewall()?.into_iter().for_each(log::info);
 
         // Keep the rules that another project's plugin may be responsible for deleting, also if that is unknown.
         let failure = Cell::new(None);

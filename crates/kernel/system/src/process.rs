@@ -207,6 +207,21 @@ pub(crate) fn prepare_child(parent: Option<u32>) -> io::Result<()> {
     Ok(())
 }
 
+/// Lets SIGHUP, SIGINT and SIGTERM end this process even if it is the first process of a container, for which the
+/// kernel discards signals without a handler.
+pub fn end_on_signals_as_init() {
+    extern "C" fn exit(signal: libc::c_int) {
+        // SAFETY: _exit(2) may be called in a signal handler.
+        unsafe { libc::_exit(128 + signal) }
+    }
+    if std::process::id() == 1 {
+        for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGTERM] {
+            // SAFETY: the handler only ends the process.
+            unsafe { libc::signal(signal, exit as extern "C" fn(libc::c_int) as libc::sighandler_t) };
+        }
+    }
+}
+
 /// Restores the default action of SIGCHLD if the signal is ignored.
 ///
 /// If a runtime ignores SIGCHLD, the plugins that it starts inherit this setting. The kernel would then discard the
@@ -219,8 +234,7 @@ fn restore_sigchld() {
 }
 
 /// Whether this process ignores the signal with this number.
-#[must_use]
-pub fn is_ignored(signal: libc::c_int) -> bool {
+fn is_ignored(signal: libc::c_int) -> bool {
     let mut current = std::mem::MaybeUninit::<libc::sigaction>::zeroed();
     // SAFETY: `sigaction` only writes the current action into `current`, which has the right type and size. All zeroes
     // are a valid value of that type.

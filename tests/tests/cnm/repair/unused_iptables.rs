@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use cnm_tests::{Conf, Host, OUTSIDE, Sandbox, UPLINK, Watcher, eventually};
+use cnm_tests::{Conf, Host, OUTSIDE, Plugins, Sandbox, UPLINK, Watcher};
 use nix::sys::signal::Signal;
 
 use crate::test_host::TestHost;
@@ -21,13 +21,19 @@ impl<'a> Site<'a> {
     /// Connects the container by calling the plugins directly. The watcher cannot repair such a container, because no
     /// runtime has saved its result.
     fn new(host: &'a Host) -> Self {
+        Self::with_plugins(host, host.plugins())
+    }
+
+    fn with_plugins(host: &'a Host, plugins: &Plugins) -> Self {
         let outside = host.outside();
         outside.run(&format!("ip route add 10.1.2.0/24 via {}", UPLINK[0]));
         outside.run(&format!("ip route add fd00:1:2::/64 via {}", UPLINK[1]));
         let bridge = Conf::bridge("web").version("1.0.0").subnet("10.1.2.0/24").subnet("fd00:1:2::/64");
-        let (container, result) = host.attach(&bridge.with("isDefaultGateway", true).with("ipMasq", true), "one");
+        let bridge = bridge.with("isDefaultGateway", true).with("ipMasq", true);
+        let container = host.sandbox("one");
+        let result = host.call("ADD", &bridge, &container).with_plugins(plugins).run().result();
         let firewall = Conf::new("firewall", "web").version("1.0.0").prev_result(&result);
-        host.add(&firewall, &container).succeeds();
+        host.call("ADD", &firewall, &container).with_plugins(plugins).run().succeeds();
         Self { host, outside, container, firewall }
     }
 
@@ -45,20 +51,19 @@ impl<'a> Site<'a> {
         }
     }
 
-    fn has_iptables_table(&self) -> bool {
-        self.host.run("nft list tables").contains(" filter")
+    /// Marks all packets from the other machine, as a host with several uplinks does.
+    fn mark_incoming_packets(&self, mark: &str) {
+        self.host.run("nft add table inet own; add chain inet own early { type filter hook prerouting priority 0; }");
+        self.host.run(&format!("nft add rule inet own early iifname uplink meta mark set {mark}"));
     }
 
-    fn wait_for_conntrack_rules(&self) {
-        eventually("the accept rules match conntrack", || {
-            let rules = self.host.run("iptables -S") + &self.host.run("ip6tables -S");
-            if rules.matches("RELATED,ESTABLISHED").count() == 2 { Ok(()) } else { Err(rules) }
-        });
+    fn iptables_rules(&self) -> String {
+        self.host.run("iptables -S") + &self.host.run("ip6tables -S")
     }
 }
 
 #[test]
-fn without_the_watcher_standby_rules_let_only_the_containers_connections_pass() {
+fn standby_rules_let_only_the_containers_connections_pass() {
     let host = Host::new();
     let site = Site::new(&host);
     site.start_firewall();
@@ -67,8 +72,8 @@ fn without_the_watcher_standby_rules_let_only_the_containers_connections_pass() 
 
     // The next ADD sees that `FORWARD` filters, and replaces the standby rules.
     host.add(&site.firewall, &site.container).succeeds();
-    site.wait_for_conntrack_rules();
-    assert!(!host.run("nft list ruleset").contains("0x0000106c"));
+    assert_eq!(site.iptables_rules().matches("RELATED,ESTABLISHED").count(), 2);
+    assert!(!host.run("nft list chain inet cnm mark-responses").contains("daddr"));
     site.assert_only_outgoing_passes();
 }
 
@@ -92,111 +97,187 @@ fn check_reports_standby_rules_that_cannot_work_and_a_repair_corrects_them() {
 }
 
 #[test]
-fn the_mark_of_another_program_stays() {
+fn responses_with_the_mark_of_another_program_pass_and_keep_that_mark() {
+    for mark in ["1", "0xca6c", "0x80000", "0xffffffff"] {
+        let host = Host::new();
+        let site = Site::new(&host);
+        site.mark_incoming_packets(mark);
+        for hook in ["forward", "postrouting"] {
+            host.run(&format!("nft add chain inet own in-{hook} {{ type filter hook {hook} priority 0; }}"));
+            host.run(&format!(
+                "nft add rule inet own in-{hook} iifname uplink oifname br-web meta mark != {mark} drop"
+            ));
+        }
+
+        site.start_firewall();
+        site.assert_only_outgoing_passes();
+        for address in OUTSIDE {
+            site.container.assert_transfers_to(&site.outside, address.parse().unwrap(), 100_000);
+        }
+    }
+}
+
+#[test]
+fn a_ban_of_a_mark_holds_for_responses() {
     let host = Host::new();
     let site = Site::new(&host);
-    host.run("nft add table inet own");
-    host.run("nft add chain inet own early { type filter hook prerouting priority 0 ; }");
-    host.run("nft add chain inet own late { type filter hook postrouting priority 0 ; }");
-    host.run("nft add rule inet own early meta mark set 1");
-    host.run("nft add rule inet own late oifname br-web ct direction reply meta mark != 1 drop");
-    site.container.assert_reaches(OUTSIDE[0]);
-}
-
-#[test]
-fn with_the_watcher_iptables_gets_rules_only_when_a_firewall_starts() {
-    let host = TestHost::new();
-    let watcher = Watcher::start(&host, "/run/conf");
-    let site = Site::new(&host);
-    assert!(!site.has_iptables_table());
-    host.check(&site.firewall, &site.container).succeeds_silently();
-
-    site.start_firewall();
-    watcher.wait_for("added the containers' accept rules to iptables after ip");
-    site.wait_for_conntrack_rules();
-    site.assert_only_outgoing_passes();
-    host.check(&site.firewall, &site.container).succeeds_silently();
-}
-
-#[test]
-fn the_watcher_puts_a_new_chain_of_the_administrator_into_effect() {
-    let host = TestHost::new();
-    let watcher = Watcher::start(&host, "/run/conf");
-    let site = Site::new(&host);
-    host.run("iptables -N CNI-ADMIN");
-    host.run(&format!("iptables -A CNI-ADMIN -d {} -j DROP", OUTSIDE[0]));
-    watcher.wait_for("added the containers' accept rules to iptables");
+    site.mark_incoming_packets("1");
+    host.run("iptables -A CNI-ADMIN -m mark --mark 1 -j DROP");
     site.container.assert_cannot_reach(OUTSIDE[0]);
     site.container.assert_reaches(OUTSIDE[1]);
 }
 
 #[test]
-fn a_watcher_deletes_the_standby_rules_at_its_start_and_restores_them_when_it_is_stopped() {
-    let host = TestHost::new();
+fn a_routed_packet_with_the_highest_ttl_is_no_response() {
+    let host = Host::new();
     let site = Site::new(&host);
-    let standby_rules = host.run("iptables -S");
-
-    for signal in [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGKILL] {
-        let watcher = Watcher::start(&host, "/run/conf");
-        assert!(!site.has_iptables_table());
-        assert!(!host.run("nft list ruleset").contains("0x0000106c"));
-        watcher.process.signal(signal);
-        assert!(!watcher.process.finish().status.success());
-        if signal == Signal::SIGKILL {
-            host.check(&site.firewall, &site.container).succeeds_silently();
-            host.cnm("repair");
-        }
-        assert_eq!(host.run("iptables -S"), standby_rules, "{signal}");
-    }
+    site.outside.set_sysctl("net/ipv4/ip_default_ttl", "255");
+    site.outside.set_sysctl("net/ipv6/conf/eth0/hop_limit", "255");
+    site.mark_incoming_packets("1");
     site.start_firewall();
     site.assert_only_outgoing_passes();
 }
 
 #[test]
-fn a_watcher_keeps_a_table_that_another_program_has_created_or_uses() {
-    let cases = [
-        ("iptables -N CNI-ADMIN", "true"),
-        ("true", "iptables -A CNI-ADMIN -s 192.0.2.99 -j DROP"),
-        ("true", "iptables -N MINE"),
-        ("true", "nft add counter ip filter mine"),
-        ("true", "iptables -P INPUT ACCEPT"),
-        ("true", "iptables -A CNI-FORWARD -s 192.0.2.99 -j ACCEPT"),
-    ];
-    for (before_add, after_add) in cases {
+fn a_bridged_frame_with_the_highest_ttl_is_no_response() {
+    let host = Host::new();
+    let site = Site::new(&host);
+    host.set_sysctl("net/bridge/bridge-nf-call-iptables", "1");
+    let neighbour = host.sandbox("neighbour");
+    host.run("ip link add port master br-web up type veth peer name eth0 netns neighbour");
+    neighbour.ip_batch(&["link set eth0 up", "addr add 10.7.0.2/24 dev eth0", "route add 10.1.2.0/24 dev eth0"]);
+    neighbour.set_sysctl("net/ipv4/ip_default_ttl", "255");
+    site.container.run("ip route add 10.7.0.0/24 dev eth0");
+    neighbour.assert_reaches(CONTAINER[0]);
+
+    site.start_firewall();
+    neighbour.assert_cannot_reach(CONTAINER[0]);
+}
+
+#[test]
+fn standby_rules_stay_intact_when_iptables_saves_and_restores_them() {
+    let host = Host::new();
+    let site = Site::new(&host);
+    host.write_file("/run/reload", "iptables-save | iptables-restore; ip6tables-save | ip6tables-restore");
+    host.run("sh -e /run/reload");
+    host.check(&site.firewall, &site.container).succeeds_silently();
+
+    site.mark_incoming_packets("1");
+    site.start_firewall();
+    site.assert_only_outgoing_passes();
+}
+
+#[test]
+fn the_rules_are_the_same_whether_the_watcher_runs_or_not() {
+    let list_rules = |host: &Host| host.run("nft --stateless list ruleset");
+    let unwatched = TestHost::new();
+    let _site = Site::new(&unwatched);
+    let expected = list_rules(&unwatched);
+    let _late_watcher = Watcher::start(&unwatched, "/run/conf");
+    assert_eq!(list_rules(&unwatched), expected);
+
+    let watched = TestHost::new();
+    let watcher = Watcher::start(&watched, "/run/conf");
+    let _site = Site::new(&watched);
+    assert_eq!(list_rules(&watched), expected);
+    watcher.process.signal(Signal::SIGTERM);
+    assert!(!watcher.process.finish().status.success());
+    assert_eq!(list_rules(&watched), expected);
+}
+
+#[test]
+fn the_administrators_bans_hold_while_the_watcher_runs() {
+    for ban in ["-A CNI-ADMIN", "-I FORWARD"] {
         let host = TestHost::new();
-        host.run(before_add);
-        let _site = Site::new(&host);
-        host.run(after_add);
-        let rules = host.run("iptables -S");
-        let _watcher = Watcher::start(&host, "/run/conf");
-        assert_eq!(host.run("iptables -S"), rules, "{before_add}; {after_add}");
+        let _outside = host.outside();
+        let watcher = Watcher::start(&host, "/run/conf");
+        host.cnm("network create --disable-dns --subnet 10.80.0.0/24 web");
+        let container = super::connect(&host, "one", 8080);
+        container.assert_reaches(OUTSIDE[0]);
+
+        host.run(&format!("iptables {ban} -d {} -j DROP", OUTSIDE[0]));
+        // Damage makes the watcher log the round that follows the ban.
+        host.run("nft flush chain inet cnm ipmasq-postrouting");
+        watcher.wait_for("repaired 1 connection");
+        container.assert_cannot_reach(OUTSIDE[0]);
     }
 }
 
 #[test]
-fn a_network_with_its_own_admin_chain_ends_the_deferral_and_keeps_its_conntrack_rule() {
-    let host = TestHost::new();
-    let watcher = Watcher::start(&host, "/run/conf");
+fn a_network_with_its_own_admin_chain_gets_its_conntrack_rule() {
+    let host = Host::new();
     let site = Site::new(&host);
     let (other, result) = host.attach(&Conf::bridge("db").version("1.0.0").subnet("10.1.3.0/24"), "two");
     let firewall = Conf::new("firewall", "db").version("1.0.0").with("iptablesAdminChainName", "MINE");
     host.add(&firewall.prev_result(&result), &other).succeeds();
 
-    watcher.wait_for("added the containers' accept rules to iptables");
     let rules = host.run("iptables -S");
     assert!(rules.contains("-s 10.1.2.0/24") && rules.contains("-d 10.1.3.0/24 -o br-db -m conntrack"), "{rules}");
     host.check(&site.firewall, &site.container).succeeds_silently();
 }
 
-#[test]
-fn a_killed_watcher_defers_no_rules() {
-    let host = TestHost::new();
-    let watcher = Watcher::start(&host, "/run/conf");
-    watcher.process.signal(Signal::SIGKILL);
-    assert!(!watcher.process.finish().status.success());
-    let site = Site::new(&host);
-    site.start_firewall();
-    site.assert_only_outgoing_passes();
+mod released {
+    use super::*;
+
+    /// Returns a site whose rules 0.5.0 has deferred, with that release's watcher killed.
+    fn deferred_site(host: &Host) -> Site<'_> {
+        let released = Plugins::released("0.5.0");
+        let cnm = released.program("cnm").display().to_string();
+        let watcher = host.start("sh", &["-c", &format!("exec {cnm} repair --watch 2>/run/watcher.log")]);
+        cnm_tests::eventually("the watcher runs", || match host.read_file("/run/watcher.log").unwrap_or_default() {
+            log if log.contains("is watching") => Ok(()),
+            log => Err(log),
+        });
+        let site = Site::with_plugins(host, &released);
+        watcher.signal(Signal::SIGKILL);
+        assert!(!watcher.finish().status.success());
+        assert!(!host.run("nft list tables").contains(" filter"));
+        site
+    }
+
+    #[test]
+    fn a_host_that_0_5_0_has_left_deferred_gets_its_rules() {
+        let expected = Site::new(&Host::new()).iptables_rules();
+        let triggers: [fn(&TestHost); 4] = [
+            |host| drop(host.cnm("upgrade")),
+            |host| drop(host.cnm("repair")),
+            |host| drop(Watcher::start(host, "/run/conf")),
+            |host| host.del(&Conf::new("portmap", "other"), &host.sandbox("other")).succeeds_silently(),
+        ];
+        for trigger in triggers {
+            let host = TestHost::new();
+            let site = deferred_site(&host);
+            host.check(&site.firewall, &site.container).succeeds_silently();
+
+            trigger(&host);
+            assert_eq!(site.iptables_rules(), expected);
+            assert!(!host.run("nft list ruleset").contains("deferred"));
+            site.start_firewall();
+            site.assert_only_outgoing_passes();
+        }
+    }
+
+    #[test]
+    fn the_plugins_of_0_5_0_leave_no_rules_to_the_current_watcher() {
+        let host = TestHost::new();
+        let _watcher = Watcher::start(&host, "/run/conf");
+        let site = Site::with_plugins(&host, &Plugins::released("0.5.0"));
+        assert!(site.iptables_rules().contains("-N CNI-ADMIN"));
+    }
+
+    #[test]
+    fn the_standby_rules_of_0_5_0_pass_check_and_the_next_add_completes_them() {
+        let expected = Site::new(&Host::new()).iptables_rules();
+        let host = Host::new();
+        let site = Site::with_plugins(&host, &Plugins::released("0.5.0"));
+        host.check(&site.firewall, &site.container).succeeds_silently();
+
+        host.add(&site.firewall, &site.container).succeeds();
+        assert_eq!(site.iptables_rules(), expected);
+        site.mark_incoming_packets("1");
+        site.start_firewall();
+        site.assert_only_outgoing_passes();
+    }
 }
 
 /// With the programs of several Debian releases.
@@ -223,6 +304,7 @@ mod slow {
             save_and_load(&host);
             assert_eq!(host.run("iptables -S") + &host.run("ip6tables -S"), rules);
             host.check(&site.firewall, &site.container).succeeds_silently();
+            site.mark_incoming_packets("1");
             site.start_firewall();
             site.assert_only_outgoing_passes();
         }

@@ -12,15 +12,22 @@ use netfilter::{GatewayRedirection, HostFirewall};
 
 use crate::daemon_socket::Listener;
 
-/// Lets uplinks accept router advertisements, deletes stale firewall rules, and adds the accept rules that a killed
-/// watcher has left deferred. Returns a message for each change.
+/// Lets uplinks accept router advertisements, upgrades the firewall's rules, and deletes the stale ones. Returns a
+/// message for each change.
 pub fn repair() -> Result<Vec<String>, Error> {
     let mut changes = accept_advertisements()?;
+    changes.extend(upgrade_firewall()?);
     changes.extend(delete_stale_rules(&|_| true)?);
-    if HostFirewall::new(linux::is_own_address).complete_accept_rules()? {
-        changes.push("added the containers' accept rules to iptables".to_owned());
-    }
     Ok(changes)
+}
+
+/// COMPAT(0.5.0): converts the firewall rules of an earlier release, also for containers without a saved result.
+/// Returns a message if the host has got rules in iptables.
+pub fn upgrade_firewall() -> Result<Option<String>, Error> {
+    let mut firewall = HostFirewall::new(linux::is_own_address);
+    let has_added_rules = firewall.add_deferred_rules()?;
+    firewall.upgrade()?;
+    Ok(has_added_rules.then(|| "added the containers' accept rules to iptables".to_owned()))
 }
 
 /// Returns a message for each change that [`repair`] would make.

@@ -23,7 +23,8 @@ use crate::nftables::definition::INET;
 use crate::nftables::ruleset::InstallFindings;
 use crate::nftables::{RequiredObjects, modules, ruleset, upgrade};
 use crate::upgrade::accepts::upgrade_accepts;
-use crate::upgrade::standby::convert_to_standby;
+use crate::upgrade::deferral;
+use crate::upgrade::standby::{add_deferred_rules, convert_to_standby};
 use crate::wire::{Nft, Reply, cache};
 
 /// Installs, checks and deletes cnm's firewall rules on the host.
@@ -42,6 +43,8 @@ pub struct HostFirewall {
     /// COMPAT(0.2.0): the kernel's replies to [`upgrade::REQUESTS`], which show whether cnm's tables still have an
     /// earlier release's chains and sets. Empty after [`HostFirewall::upgrade`] has used the replies.
     layout_replies: Vec<Reply>,
+    /// COMPAT(0.5.0): the address families whose accept rules in iptables are still deferred.
+    deferred_families: Vec<Family>,
     /// The result of checking that the kernel has the modules for cnm's rules. `None` until the first check.
     has_modules: Option<Result<(), KernelError>>,
     /// Whether `compare` has found that a subnet or interface is missing from its firewalld zone.
@@ -87,6 +90,7 @@ impl HostFirewall {
             agent_overlays: Vec::new(),
             nft: None,
             layout_replies: Vec::new(),
+            deferred_families: Vec::new(),
             has_modules: None,
             is_missing_from_zone: false,
             planned_members: Vec::new(),
@@ -118,13 +122,17 @@ impl HostFirewall {
 
     /// Returns the socket for nf_tables. Fails if this kernel has no nf_tables.
     pub(crate) fn required_nft(&mut self) -> Result<&mut Nft, KernelError> {
-        let Self { nft, layout_replies, has_modules, .. } = self;
+        let Self { nft, layout_replies, deferred_families, has_modules, .. } = self;
         nft.take_if(|opened| opened.as_ref().is_err_and(KernelError::is_temporary));
         let open = || {
-            let requests = [&upgrade::REQUESTS[..], &modules::REQUESTS].concat();
+            let requests = [&upgrade::REQUESTS[..], &modules::REQUESTS, &deferral::REQUESTS].concat();
             let (mut nft, view) = Nft::open(&requests)?;
             nft.has_cache = cache::is_enabled();
             *layout_replies = view.replies;
+            let deferral_chains = layout_replies.split_off(requests.len() - deferral::REQUESTS.len());
+            let deferred = Family::BOTH.into_iter().zip(deferral_chains).filter(|(_, chain)| chain.exists());
+            *deferred_families = deferred.map(|(family, _)| family).collect();
+
             // The replies to `modules::REQUESTS` say whether cnm's NAT chains exist. If one exists, the kernel
             // evidently has the modules that cnm's rules need. `check_backend` can then skip its test for these
             // modules, which takes about 10 ms.
@@ -135,9 +143,29 @@ impl HostFirewall {
         nft.get_or_insert_with(open).as_mut().map_err(|error| error.clone())
     }
 
-    /// COMPAT(0.4.0): converts cnm's nftables tables to the current chains and sets, if they were created by 0.4.0 or
-    /// an earlier release. ADD, DEL and GC call this before they read the tables; CHECK does not.
+    /// Converts the rules of an earlier release to the current ones. ADD, DEL and GC call this before they read the
+    /// tables; CHECK does not.
     pub fn upgrade(&mut self) -> Result<(), KernelError> {
+        self.upgrade_layout()?;
+        // Ignore an error, because returning it would make every DEL fail. The next process tries again.
+        let _ = self.add_deferred_rules();
+        Ok(())
+    }
+
+    /// COMPAT(0.5.0): adds the accept rules that this release has left to its watcher. Returns whether there were any.
+    pub fn add_deferred_rules(&mut self) -> Result<bool, KernelError> {
+        // Opening the socket fills `self.deferred_families`.
+        self.nft()?;
+        let families = std::mem::take(&mut self.deferred_families);
+        for family in &families {
+            add_deferred_rules(self.required_nft()?, *family)?;
+        }
+        Ok(!families.is_empty())
+    }
+
+    /// COMPAT(0.4.0): converts cnm's nftables tables to the current chains and sets, if they were created by 0.4.0 or
+    /// an earlier release.
+    fn upgrade_layout(&mut self) -> Result<(), KernelError> {
         // Opening the socket fills `self.layout_replies`.
         self.nft()?;
         let layout_replies = std::mem::take(&mut self.layout_replies);

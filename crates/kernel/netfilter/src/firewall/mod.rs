@@ -7,7 +7,6 @@
 //! Containers that the reference plugins have connected may still be running, so `compare` and `remove` also handle the
 //! reference plugins' rules.
 
-mod deferred;
 pub(crate) mod host;
 mod ingress;
 mod publishing;

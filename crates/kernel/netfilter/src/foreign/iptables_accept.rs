@@ -11,16 +11,16 @@
 //! The exception is a subnet whose `ForwardAccept::precedes_host_rules` is false. All of its accept rules come after
 //! the host's rules.
 //!
-//! While `FORWARD` of `iptables-nft` filters nothing, the rules are [deferred or on standby](super::iptables_standby).
+//! While `FORWARD` of `iptables-nft` filters nothing, the rules are [on standby](super::iptables_standby).
 //!
 //! For `iptables-nft`, this module does not apply its changes. It returns them as steps, which the caller sends in its
 //! nf_tables transaction. Changes to `iptables-legacy` are applied at once.
 
 use model::{Family, KernelError};
 
-use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
+use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
 use crate::foreign::iptables_inbound::{self, INBOUND, IptablesForward, is_forbidden};
-use crate::foreign::iptables_standby::{self, MarkingRules, Need, deferral_chain};
+use crate::foreign::iptables_standby::{self, MarkingRules, choose_responses};
 use crate::foreign::marker_chains::{setting_requests, with_settings_from_replies};
 use crate::foreign::subnet_chain::{self, Responses, SubnetChain};
 use crate::iptables::change::Change;
@@ -30,6 +30,7 @@ use crate::iptables::programs::{self, Program, Variant};
 use crate::iptables::tables::{FILTER, Iptables, RequiredRule, Tables};
 use crate::nftables::definition::INET;
 use crate::nftables::features::forward_filter::MARK_CHAIN;
+use crate::upgrade::deferral::deferral_chain;
 use crate::wire::{Nft, Reply, Request, Step};
 
 /// Groups accept rules by address family, and omits a family without rules.
@@ -42,8 +43,7 @@ pub(super) fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Fami
 ///
 /// 1. The chains that store the option `acceptPublishedPorts`.
 /// 2. ufw's chains for IPv4 and IPv6, which show whether the host uses ufw.
-/// 3. For each address family: `FORWARD`, `CNI-ADMIN`, the [`deferral_chain`], and for each container subnet
-///    its marker chain and its chain in iptables.
+/// 3. For each address family: `FORWARD`, and for each container subnet its marker chain and its chain in iptables.
 pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
     let mut requests = setting_requests(accepts);
     requests.push(Request::Chain(nft_table(Family::V4, FILTER), UFW_CHAIN));
@@ -51,8 +51,6 @@ pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
     for (family, family_accepts) in by_family(accepts) {
         let table = nft_table(family, FILTER);
         requests.push(Request::Chain(table, FORWARD));
-        requests.push(Request::Chain(table, DEFAULT_ADMIN_CHAIN));
-        requests.push(Request::Chain(INET, deferral_chain(family)));
         for accept in family_accepts {
             requests.push(Request::Chain(INET, accept.marker_chain()));
             requests.push(Request::Chain(table, &accept.chain));
@@ -73,13 +71,10 @@ pub(crate) enum Depth {
 struct FamilyState {
     family: Family,
     accepts: Vec<ForwardAccept>,
-    need: Need,
-    /// Whether the [`deferral_chain`] exists.
-    is_deferred: bool,
-    /// The subnets whose chains are known to be complete, and to match conntrack.
-    with_conntrack: Vec<ForwardAccept>,
-    /// Whether a subnet has standby rules.
-    has_standby_rules: bool,
+    /// How the host's rules must recognise responses.
+    responses: Responses,
+    /// The subnets whose chains were read and are complete, each with the form of its chain.
+    complete: Vec<(ForwardAccept, Responses)>,
     differences: Vec<String>,
 }
 
@@ -103,8 +98,6 @@ fn examine(
     let mut states = Vec::new();
     for (family, family_accepts) in by_family(&accepts) {
         let forward_state = chains.next().flatten();
-        let has_default_admin_chain = chains.next().flatten().is_some();
-        let is_deferred = chains.next().flatten().is_some();
         let mut has_new_subnet = false;
         let mut use_counts = Vec::new();
         for _ in &family_accepts {
@@ -121,43 +114,33 @@ fn examine(
             None => IptablesForward::absent(family)?,
         };
         forward.has_ufw = Some(has_ufw4 || has_ufw6);
-        let need = Need::find(forward_state.and(Some(&forward)), admin_chain, has_default_admin_chain)?;
+        let responses = choose_responses(&forward, admin_chain);
 
-        let mut findings = Findings::default();
-        let needs_early_rules = family_accepts.iter().any(|accept| accept.precedes_host_rules);
-        if need != Need::Deferred {
-            let trusts_counts = depth == Depth::UseCounts && !has_new_subnet;
-            let expected = if need == Need::Standby { Responses::ByMark } else { Responses::ByConntrack };
-            let trusted_count = trusts_counts.then_some(expected.use_count());
-            findings = find_differences(tables, &forward, &family_accepts, use_counts, trusted_count)?;
-        } else if needs_early_rules && !is_deferred {
-            findings.differences.push(format!(
-                "the rules are left to the watcher, but {INET} lacks the chain {}",
-                deferral_chain(family)
-            ));
-        }
-        let Findings { mut differences, on_standby, with_conntrack } = findings;
-        let with_conntrack = with_conntrack.into_iter().cloned().collect();
-        differences.extend(compare_marking(nft, &on_standby)?);
+        let trusts_counts = depth == Depth::UseCounts && !has_new_subnet;
+        let Findings { mut differences, complete } =
+            find_differences(tables, &forward, &family_accepts, use_counts, trusts_counts.then_some(responses))?;
+        differences.extend(compare_marking(nft, &complete)?);
 
-        let has_standby_rules = !on_standby.is_empty();
         let accepts = family_accepts.into_iter().cloned().collect();
-        states.push(FamilyState { family, accepts, need, is_deferred, with_conntrack, has_standby_rules, differences });
+        states.push(FamilyState { family, accepts, responses, complete, differences });
     }
     Ok(states)
 }
 
-/// Returns a message for each subnet whose standby rules wait for a mark that no rule sets.
-fn compare_marking(nft: &mut Nft, on_standby: &[&ForwardAccept]) -> Result<Vec<String>, KernelError> {
-    if on_standby.is_empty() {
-        return Ok(Vec::new());
+/// Returns a message for each subnet whose standby rules wait for a sign that no rule sets.
+fn compare_marking(nft: &mut Nft, complete: &[(ForwardAccept, Responses)]) -> Result<Vec<String>, KernelError> {
+    let mut differences = Vec::new();
+    if complete.iter().all(|(_, responses)| *responses == Responses::Tracked) {
+        return Ok(differences);
     }
     let marking_rules = MarkingRules::read(nft)?;
-    let unmarked = on_standby.iter().filter(|accept| !marking_rules.contains(accept));
-    let describe = |accept: &&ForwardAccept| {
-        format!("chain {} needs the rule for {} in chain {MARK_CHAIN} of {INET}", accept.chain, accept.subnet)
-    };
-    Ok(unmarked.map(describe).collect())
+    for (accept, responses) in complete {
+        if *responses != Responses::Tracked && !marking_rules.are_complete(accept, *responses) {
+            let ForwardAccept { chain, subnet, .. } = accept;
+            differences.push(format!("chain {chain} needs the rules for {subnet} in chain {MARK_CHAIN} of {INET}"));
+        }
+    }
+    Ok(differences)
 }
 
 /// Returns a message for each accept rule or chain that is missing or wrong in `iptables-nft`.
@@ -169,8 +152,9 @@ pub(crate) fn compare(
 ) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for state in examine(nft, accepts, replies, admin_chain, Depth::Rules)? {
-        // `FORWARD` drops nothing yet, and the watcher or `cnm repair` adds the deferred rules.
-        if state.is_deferred && state.need == Need::Standby {
+        // COMPAT(0.5.0): the deferred rules are not missed until `FORWARD` filters, and the upgrade adds them.
+        let may_be_deferred = !state.differences.is_empty() && state.responses != Responses::Tracked;
+        if may_be_deferred && nft.ask(&[Request::Chain(INET, deferral_chain(state.family))])?.replies[0].exists() {
             continue;
         }
         let table = nft_table(state.family, FILTER);
@@ -181,27 +165,26 @@ pub(crate) fn compare(
 
 /// The result of [`find_differences`].
 #[derive(Default)]
-pub(super) struct Findings<'a> {
+pub(super) struct Findings {
     /// A message for each missing or wrong accept rule.
     pub(super) differences: Vec<String>,
-    /// The subnets that have standby rules.
-    on_standby: Vec<&'a ForwardAccept>,
-    /// The subnets that have the usual rules.
-    with_conntrack: Vec<&'a ForwardAccept>,
+    /// See [`FamilyState::complete`].
+    complete: Vec<(ForwardAccept, Responses)>,
 }
 
 /// Examines the accept rules in one iptables variant (nft or legacy) and address family.
 ///
-/// `use_counts` has one number for each subnet in `accepts`. A subnet's chain with the `trusted_count` is not read.
-pub(super) fn find_differences<'a>(
+/// `use_counts` has one number for each subnet in `accepts`. A subnet's chain is not read if its use count
+/// fits the `trusted_form`.
+pub(super) fn find_differences(
     tables: &mut Tables<'_>,
     forward: &IptablesForward,
-    accepts: &[&'a ForwardAccept],
+    accepts: &[&ForwardAccept],
     use_counts: Vec<usize>,
-    trusted_count: Option<usize>,
-) -> Result<Findings<'a>, KernelError> {
+    trusted_form: Option<Responses>,
+) -> Result<Findings, KernelError> {
     let mut findings = Findings::default();
-    let Findings { differences, on_standby, with_conntrack } = &mut findings;
+    let Findings { differences, complete } = &mut findings;
     if is_forbidden(accepts[0].family())? {
         // The host's setting `forbiddenTables` keeps cnm out of the table `filter`, so report any remaining accept
         // rules.
@@ -217,12 +200,11 @@ pub(super) fn find_differences<'a>(
         differences.push(format!("the rule of chain {FORWARD} that leads to {CNI_FORWARD} is missing"));
     }
     for (accept, use_count) in accepts.iter().zip(use_counts).filter(|(accept, _)| accept.precedes_host_rules) {
-        if Some(use_count) == trusted_count {
+        if trusted_form.is_some_and(|form| use_count == subnet_chain::use_count(accept, form)) {
             continue;
         }
         match SubnetChain::read(tables, accept, use_count)? {
-            SubnetChain::Complete(Responses::ByConntrack) => with_conntrack.push(accept),
-            SubnetChain::Complete(Responses::ByMark) => on_standby.push(accept),
+            SubnetChain::Complete(responses) => complete.push(((*accept).clone(), responses)),
             SubnetChain::Faulty(problem) => {
                 differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
             }
@@ -243,46 +225,42 @@ pub(crate) fn create(
 ) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     for state in examine(nft, accepts, replies, admin_chain, depth)? {
-        // Standby rules work in a chain that filters, too, but not for responses that another program has marked.
-        let outgrows_standby = state.need == Need::Full && state.has_standby_rules;
-        if state.differences.is_empty() && !outgrows_standby {
+        let needs_conversion = state.complete.iter().any(|(_, responses)| *responses < state.responses);
+        if state.differences.is_empty() && !needs_conversion {
             continue;
         }
 
-        let mut accepts = Vec::from_iter(&state.accepts);
-        let mut need = state.need;
         // Never replace the usual rules by standby rules: another network may have asked for them.
-        if need == Need::Standby && state.with_conntrack.len() == accepts.len() {
-            need = Need::Full;
-        } else if need == Need::Standby {
-            accepts.retain(|accept| !state.with_conntrack.contains(accept));
+        let mut accepts = Vec::from_iter(&state.accepts);
+        let mut responses = state.responses;
+        let has_conntrack = |accept: &ForwardAccept| state.complete.contains(&(accept.clone(), Responses::Tracked));
+        if state.accepts.iter().all(has_conntrack) {
+            responses = Responses::Tracked;
+        } else if responses != Responses::Tracked {
+            accepts.retain(|accept| !has_conntrack(accept));
         }
-        steps.extend(plan_family(nft, state.family, &accepts, need, admin_chain)?);
+        steps.extend(plan_family(nft, state.family, &accepts, responses, admin_chain)?);
     }
     Ok(steps)
 }
 
-/// Returns the nf_tables changes that give the subnets of one address family the rules that `need` names.
+/// Returns the nf_tables changes that give the subnets of one address family their rules.
 pub(crate) fn plan_family(
     nft: &mut Nft,
     family: Family,
     accepts: &[&ForwardAccept],
-    need: Need,
+    responses: Responses,
     admin_chain: &str,
 ) -> Result<Vec<Step>, KernelError> {
-    let (mut steps, responses, encoding) = match need {
-        Need::Deferred => return Ok(vec![Step::EnsureChain(INET, deferral_chain(family).into())]),
-        Need::Standby if !is_forbidden(family)? => {
-            let mut with_chain = accepts.to_vec();
-            with_chain.retain(|accept| accept.precedes_host_rules);
-            let mut steps = vec![iptables_standby::create_table(family)];
-            steps.extend(MarkingRules::read(nft)?.plan_creation(&with_chain));
-            (steps, Responses::ByMark, Encoding::Native)
-        }
-        Need::Standby | Need::Full => {
-            let steps = MarkingRules::read(nft)?.plan_deletion(accepts);
-            (steps, Responses::ByConntrack, Encoding::of_filter_table(nft, family)?)
-        }
+    let marking_rules = MarkingRules::read(nft)?;
+    let (mut steps, encoding) = if responses == Responses::Tracked || is_forbidden(family)? {
+        (marking_rules.plan_deletion(accepts), Encoding::of_filter_table(nft, family)?)
+    } else {
+        let mut with_chain = accepts.to_vec();
+        with_chain.retain(|accept| accept.precedes_host_rules);
+        let mut steps = vec![iptables_standby::create_table(family)];
+        steps.extend(marking_rules.plan_creation(&with_chain, responses));
+        (steps, Encoding::Native)
     };
     let changes = plan_creation(&mut Tables::Netlink { nft, family }, accepts, responses, admin_chain)?;
     steps.extend(nf_tables_variant::steps(nft, family, &changes, encoding)?);
@@ -384,10 +362,10 @@ mod tests {
         let accepts = ["10.1.2.0/24", "10.1.3.0/24"].map(accept);
         let accepts: Vec<&ForwardAccept> = accepts.iter().collect();
         let mut tables = Tables::parse("");
-        let changes = plan_creation(&mut tables, &accepts, Responses::ByConntrack, "MINE").unwrap();
+        let changes = plan_creation(&mut tables, &accepts, Responses::Tracked, "MINE").unwrap();
         tables.apply(changes);
         assert!(tables.has_chain(FILTER, "MINE").unwrap() && tables.texts(FILTER, CNI_FORWARD).len() == 3);
-        assert_eq!(plan_creation(&mut tables, &accepts, Responses::ByConntrack, "MINE").unwrap(), []);
+        assert_eq!(plan_creation(&mut tables, &accepts, Responses::Tracked, "MINE").unwrap(), []);
         let changes = plan_deletion(&mut tables, &accepts[..1]).unwrap();
         tables.apply(changes);
         assert!(!tables.has_chain(FILTER, &accepts[0].chain).unwrap());

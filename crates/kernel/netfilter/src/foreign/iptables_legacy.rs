@@ -69,7 +69,7 @@ pub(crate) fn create(
         Iptables::new(program, None).change(&[FILTER], &mut |tables| {
             let is_needed = is_new_in_default_variant || tables.may_drop(FILTER, FORWARD);
             if is_needed {
-                plan_creation(tables, &Vec::from_iter(&family_accepts), Responses::ByConntrack, admin_chain)
+                plan_creation(tables, &Vec::from_iter(&family_accepts), Responses::Tracked, admin_chain)
             } else {
                 Ok(Vec::new())
             }

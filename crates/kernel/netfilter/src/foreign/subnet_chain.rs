@@ -6,11 +6,12 @@
 //! -A CNM-5b1f0c2a7d9e4c36 -d 10.1.2.0/24 -o cni0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
 //! ```
 //!
-//! In the form of the [standby rules](super::iptables_standby), these two rules replace the last one:
+//! In the form of the [standby rules](super::iptables_standby), these rules replace the last one:
 //!
 //! ```text
-//! -A CNM-5b1f0c2a7d9e4c36 -m mark ! --mark 0x106c -j RETURN
-//! -A CNM-5b1f0c2a7d9e4c36 -d 10.1.2.0/24 -j ACCEPT
+//! -A CNM-5b1f0c2a7d9e4c36 -m mark ! --mark 0x106c -m ttl ! --ttl-eq 255 -j RETURN
+//! -A CNM-5b1f0c2a7d9e4c36 -i cni0 -m mark ! --mark 0x106c -j RETURN
+//! -A CNM-5b1f0c2a7d9e4c36 -o cni0 -j ACCEPT
 //! ```
 
 use model::KernelError;
@@ -25,37 +26,48 @@ use crate::upgrade::outdated_rules::is_outdated_subnet_rule;
 /// The packet mark of a response. It has none of the bits that kube-proxy, Calico, Tailscale and `portmap` test.
 pub(crate) const RESPONSE_MARK: u32 = 0x106c;
 
-/// How a subnet's chain recognises responses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// How a subnet's chain recognises responses. A chain is converted only to a later variant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Responses {
-    ByConntrack,
-    /// By [`RESPONSE_MARK`].
-    ByMark,
+    /// By [`RESPONSE_MARK`], which misses the responses that another program has marked.
+    Marked,
+    /// By [`RESPONSE_MARK`], or by the TTL 255. For a subnet without a device, that is the same as `Marked`.
+    MarkedOrMaxTtl,
+    /// By their conntrack state.
+    Tracked,
 }
 
 impl Responses {
-    /// Returns the use count of a complete chain: its rules, and the jump to it.
-    pub(crate) const fn use_count(self) -> usize {
-        match self {
-            Self::ByConntrack => 3,
-            Self::ByMark => 4,
-        }
-    }
+    const ALL: [Self; 3] = [Self::Tracked, Self::MarkedOrMaxTtl, Self::Marked];
+}
+
+/// Returns the use count of a complete chain: its rules, and the jump to it.
+pub(crate) fn use_count(accept: &ForwardAccept, responses: Responses) -> usize {
+    rules(accept, responses).len() + 1
 }
 
 /// Returns the rules of a subnet's chain.
 fn rules(accept: &ForwardAccept, responses: Responses) -> Vec<Rule> {
     let subnet = Some(Condition { is_negated: false, value: accept.subnet });
+    let device = accept.device.clone().map(|value| Condition { is_negated: false, value });
     let accept_all = Rule { target: Some(Target::Accept), ..Rule::default() };
-    let in_interface = accept.device.clone().map(|value| Condition { is_negated: false, value });
-    let outgoing = Rule { source: subnet.clone(), in_interface, ..accept_all.clone() };
+    let outgoing = Rule { source: subnet.clone(), in_interface: device.clone(), ..accept_all.clone() };
+    // iptables before 1.8.9 silently omits the mark and the TTL when it saves the rules. A rule that accepts marked
+    // packets would come back as a rule that accepts all packets. This rule comes back letting none pass.
+    let unmarked =
+        Rule { matches: vec![Match::OtherMark(RESPONSE_MARK)], target: Some(Target::Return), ..Rule::default() };
+
     match responses {
-        Responses::ByConntrack => vec![outgoing, accept_rule(accept, Some(Match::Established))],
-        Responses::ByMark => {
-            // iptables before 1.8.9 silently omits the mark when it saves the rules. A single rule that accepts marked
-            // packets would then come back as a rule that accepts all packets. This pair comes back accepting none.
-            let matches = vec![Match::OtherMark(RESPONSE_MARK)];
-            let unmarked = Rule { matches, target: Some(Target::Return), ..Rule::default() };
+        Responses::Tracked => vec![outgoing, accept_rule(accept, Some(Match::Established))],
+        Responses::MarkedOrMaxTtl if device.is_some() => {
+            let mut without_sign = unmarked.clone();
+            without_sign.matches.push(Match::NotMaxTtl(accept.family()));
+            // A bridged frame keeps its TTL, so its sender can choose 255.
+            let bridged = Rule { in_interface: device.clone(), ..unmarked };
+            // COMPAT(0.2.0): with `-d`, the last rule would look like that release's rule for new connections.
+            vec![outgoing, without_sign, bridged, Rule { out_interface: device, ..accept_all }]
+        }
+        Responses::MarkedOrMaxTtl | Responses::Marked => {
             vec![outgoing, unmarked, Rule { destination: subnet, ..accept_all }]
         }
     }
@@ -77,7 +89,7 @@ impl SubnetChain {
         }
         let existing = list(tables, accept)?;
         let has_jump = use_count > existing.len();
-        Ok(match find_form(accept, &existing) {
+        Ok(match Responses::ALL.into_iter().find(|responses| has_form(accept, &existing, *responses)) {
             Some(responses) if has_jump => Self::Complete(responses),
             // COMPAT(0.2.0): releases before 0.3.0 put a third rule into the chain, which accepts new connections.
             None if existing.iter().any(|rule| is_outdated_subnet_rule(accept, rule)) => Self::Faulty(
@@ -94,23 +106,19 @@ fn list(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<Vec<Rule>, Ke
 
 /// Whether this or an earlier release writes `rule` into the subnet's chain.
 pub(crate) fn is_own_rule(accept: &ForwardAccept, rule: &Rule) -> bool {
-    let forms = [Responses::ByConntrack, Responses::ByMark];
-    forms.into_iter().any(|form| rules(accept, form).contains(rule)) || is_outdated_subnet_rule(accept, rule)
+    Responses::ALL.into_iter().any(|form| rules(accept, form).contains(rule)) || is_outdated_subnet_rule(accept, rule)
 }
 
-/// Returns the form of which `existing` has all rules. Ignores further rules, such as an administrator's `LOG`.
-fn find_form(accept: &ForwardAccept, existing: &[Rule]) -> Option<Responses> {
-    let by_conntrack = rules(accept, Responses::ByConntrack);
-    let by_mark = rules(accept, Responses::ByMark);
+/// Whether `existing` has the rules of one form. Ignores further rules, such as an administrator's `LOG`.
+fn has_form(accept: &ForwardAccept, existing: &[Rule], responses: Responses) -> bool {
     let is_known = |rule: &&Rule| is_own_rule(accept, rule) || rule.target == Some(Target::Return);
     let known = Vec::from_iter(existing.iter().filter(is_known).cloned());
-
-    if known == by_mark {
-        return Some(Responses::ByMark);
+    let wanted = rules(accept, responses);
+    if responses == Responses::Tracked {
+        // The order does not matter if both rules accept.
+        return known.len() == wanted.len() && wanted.iter().all(|rule| known.contains(rule));
     }
-    // The order does not matter if both rules accept.
-    let is_by_conntrack = known.len() == by_conntrack.len() && by_conntrack.iter().all(|rule| known.contains(rule));
-    is_by_conntrack.then_some(Responses::ByConntrack)
+    known == wanted
 }
 
 /// What is needed to bring a subnet's chain into one form.
@@ -129,7 +137,7 @@ pub(crate) fn plan_correction(
     let ForwardAccept { chain, .. } = accept;
     let mut correction = Correction { flush: None, missing: Vec::new() };
     let existing = list(tables, accept)?;
-    if find_form(accept, &existing) != Some(responses) {
+    if !has_form(accept, &existing, responses) {
         if !existing.is_empty() {
             correction.flush = Some(Change::Flush(FILTER, chain.clone()));
         }

@@ -141,6 +141,10 @@ impl Match {
             Self::OtherMark(value) => {
                 Extension::new("mark", 1, 16, &[(0, &value.to_ne_bytes()), (4, &[0xff; 4]), (8, &[1])])
             }
+            // The fields of `struct ipt_ttl_info` and `struct ip6t_hl_info` are the mode (1 is "not equal") and the TTL.
+            Self::NotMaxTtl(family) => {
+                Extension::new(if family.is_v6() { "hl" } else { "ttl" }, 0, 8, &[(0, &[1, 255])])
+            }
             // `--dst-type LOCAL`: the field `dest` of `struct xt_addrtype_info_v1` is `1 << RTN_LOCAL`.
             Self::LocalDestination => Extension::new("addrtype", 1, 8, &[(2, &4u16.to_ne_bytes())]),
             Self::DestinationRange(first, last) => {
@@ -179,6 +183,8 @@ impl Match {
                 }
                 b"mark" if data.get(8) == Some(&1) => Self::OtherMark(u32_at(data, 0)?),
                 b"mark" => Self::Mark(u32_at(data, 0)?, u32_at(data, 4)?),
+                b"ttl" => Self::NotMaxTtl(Family::V4),
+                b"hl" => Self::NotMaxTtl(Family::V6),
                 b"addrtype" => Self::LocalDestination,
                 b"iprange" => {
                     let address = |at: usize| Some(Ipv4Addr::from(<[u8; 4]>::try_from(data.get(at..at + 4)?).ok()?));

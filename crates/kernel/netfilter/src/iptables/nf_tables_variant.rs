@@ -39,7 +39,7 @@ pub(crate) const fn nft_table(family: Family, name: &'static str) -> Table {
 pub(crate) enum Encoding {
     /// As xtables structures, as `iptables-nft` does. nft(8) cannot save and load them unchanged.
     Xtables,
-    /// As nft(8) does, for comments, marks and conntrack states. iptables can read the first two, but not the states.
+    /// As nft(8) does, for comments, marks, TTLs and conntrack states. iptables can read all but the states.
     Native,
 }
 
@@ -90,6 +90,7 @@ pub(crate) fn to_nft(rule: &Rule, family: Family, encoding: Encoding) -> Option<
         nft_rule = match (encoding, rule_match) {
             (Encoding::Native, Match::Comment(text)) => nft_rule.comment(text),
             (Encoding::Native, Match::OtherMark(mark)) => nft_rule.differs(Selector::MARK, mark.to_ne_bytes()),
+            (Encoding::Native, Match::NotMaxTtl(_)) => nft_rule.differs(Selector::ttl(family), [u8::MAX]),
             (Encoding::Native, Match::Established) => nft_rule.established(),
             (Encoding::Native, Match::Redirected) => nft_rule.redirected(),
             _ => {
@@ -309,6 +310,8 @@ impl<'a> Parser<'a> {
             rule.in_interface = Some(parse_interface(is_negated, bytes)?);
         } else if loaded == Selector::OIFNAME {
             rule.out_interface = Some(parse_interface(is_negated, bytes)?);
+        } else if loaded == Selector::ttl(family) && is_negated && bytes == [u8::MAX] {
+            rule.matches.push(Match::NotMaxTtl(family));
         } else if (loaded == Selector::L4PROTO || loaded == protocol_field) && !is_negated {
             rule.protocol = bytes.first().copied();
         } else if loaded == Selector::DPORT && !is_negated && rule.protocol.and_then(Protocol::of_number).is_some() {

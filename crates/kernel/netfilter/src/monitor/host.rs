@@ -15,7 +15,7 @@ use netlink::{Message, Netlink};
 use nix::libc::ENOBUFS;
 
 use super::notifications::NFTABLES_GROUP;
-use crate::foreign::forward_accept::{DEFAULT_ADMIN_CHAIN, FORWARD, UFW_CHAIN};
+use crate::foreign::forward_accept::UFW_CHAIN;
 use crate::foreign::other_tables::FIREWALLD;
 use crate::nftables::definition::INET;
 use crate::wire::{Event, Hook, Nft, Notification};
@@ -44,8 +44,6 @@ pub enum FirewallDamage {
 pub struct FirewallChange {
     /// The worst effect that the transaction may have had.
     pub damage: FirewallDamage,
-    /// Whether the transaction has created or changed iptables' chain `FORWARD`, which may need deferred accept rules.
-    pub concerns_forward: bool,
     /// The name of the process that has sent the transaction. `None` if the kernel has dropped notifications.
     pub sender: Option<String>,
 }
@@ -57,8 +55,6 @@ pub struct FirewallMonitor {
     /// The worst damage so far in the current transaction. It is reported when the transaction's last notification
     /// arrives.
     damage: Option<FirewallDamage>,
-    /// See [`FirewallChange::concerns_forward`].
-    concerns_forward: bool,
     /// `None` while the chains cannot be listed. Every chain then counts as a forward chain.
     forward_chains: Option<ForwardChains>,
 }
@@ -75,12 +71,12 @@ impl FirewallMonitor {
     pub fn open() -> io::Result<Self> {
         let mut socket = Netlink::open(netlink::NETFILTER)?;
         socket.join(NFTABLES_GROUP)?;
-        Ok(Self { socket, damage: None, concerns_forward: false, forward_chains: list_forward_chains() })
+        Ok(Self { socket, damage: None, forward_chains: list_forward_chains() })
     }
 
     /// Reads the notifications that have arrived. Does not block.
     pub fn read(&mut self) -> io::Result<Vec<FirewallChange>> {
-        let Self { socket, damage, concerns_forward, forward_chains } = self;
+        let Self { socket, damage, forward_chains } = self;
         if forward_chains.is_none() {
             *forward_chains = list_forward_chains();
         }
@@ -92,9 +88,8 @@ impl FirewallMonitor {
             let received = socket.receive_now(|message| {
                 match Notification::read(&message) {
                     Some(Notification { event: Event::Committed { program }, .. }) => {
-                        let concerns_forward = std::mem::take(concerns_forward);
                         if let Some(damage) = damage.take() {
-                            changes.push(FirewallChange { damage, concerns_forward, sender: Some(program) });
+                            changes.push(FirewallChange { damage, sender: Some(program) });
                         }
                     }
                     Some(notification) => {
@@ -105,8 +100,6 @@ impl FirewallMonitor {
                         {
                             forward_chains.insert((chain.table.clone(), chain.name.clone()));
                         }
-                        *concerns_forward |=
-                            matches!(&notification.event, Event::FilterChanged(chain) if chain.name == FORWARD);
                         *damage = damage_of(&notification, &message, forward_chains.as_ref()).max(*damage);
                     }
                     None => {}
@@ -121,7 +114,7 @@ impl FirewallMonitor {
                 Err(error) if error.raw_os_error() == Some(ENOBUFS) => {
                     *forward_chains = list_forward_chains();
                     let damage = damage.take().unwrap_or(FirewallDamage::Possible);
-                    changes.push(FirewallChange { damage, concerns_forward: true, sender: None });
+                    changes.push(FirewallChange { damage, sender: None });
                 }
                 Err(error) => return Err(error),
             }
@@ -167,8 +160,6 @@ fn damage_of(
         Event::RuleDeleted(_) if table == FIREWALLD.name => Some(FirewallDamage::Possible),
         // A new rule jumps to `UFW_CHAIN`, which exists only while ufw is enabled. So ufw has become active.
         Event::RuleAdded(rule) if rule.target() == Some(UFW_CHAIN) => Some(FirewallDamage::Possible),
-        // The administrator's chain needs the jump from `FORWARD`, which may be deferred.
-        Event::ChainAdded(name) if name == DEFAULT_ADMIN_CHAIN => Some(FirewallDamage::Possible),
         // A rule was added to or deleted from a chain that filters forwarded packets:
         // - If the chain is another program's, cnm's accept rules there may be in the wrong position. They must come
         //   last, or directly before the chain's catch-all drop rule if there is one.

@@ -15,11 +15,11 @@ use model::pod_policy::{Condition, Direction, Filter};
 use model::{Family, KernelError};
 
 use super::index;
-use super::layout::{PROBE_TTLS, REFUSE, TABLE, ttl_selector};
+use super::layout::{PROBE_TTLS, REFUSE, TABLE};
 use super::sets::ConditionSets;
 use crate::nftables::definition::Chain;
 use crate::tracer::MatchedRule;
-use crate::wire::{Nft, Operator, Rule, Verdict};
+use crate::wire::{Nft, Operator, Rule, Selector, Verdict};
 
 /// The longest comment that nft(8) can load from a saved ruleset.
 const MAX_COMMENT: usize = 127;
@@ -67,7 +67,7 @@ fn use_index(number: u32) -> Vec<Rule> {
     let mut rules = vec![jump.comment("check all policies of the pod at once, and drop what none of them allows")];
     for (operator, ttl) in [(Operator::Less, *PROBE_TTLS.start()), (Operator::Greater, *PROBE_TTLS.end())] {
         for family in Family::BOTH {
-            let ordinary = Rule::default().family(family).compare(ttl_selector(family), operator, vec![ttl]);
+            let ordinary = Rule::default().family(family).compare(Selector::ttl(family), operator, vec![ttl]);
             let comment = "a policy allows it; only the test packets of cnm trace go on, to find the policy's rule";
             rules.push(ordinary.verdict(Verdict::Return).comment(comment));
         }

@@ -16,8 +16,7 @@ use model::pod_policy::Direction;
 
 use crate::nftables::definition::{Chain, map, set};
 use crate::wire::{
-    DataType, Element, Expression, Hook, HookPoint, Key, NETWORK_HEADER, Rule, Selector, Set, Table, TableFamily,
-    Verdict,
+    DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Table, TableFamily, Verdict,
 };
 
 pub(super) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-policy" };
@@ -118,17 +117,12 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     ]
 }
 
-/// Returns `ip ttl` or `ip6 hoplimit`.
-pub(super) const fn ttl_selector(family: Family) -> Selector {
-    Selector::Payload { base: NETWORK_HEADER, offset: if family.is_v6() { 7 } else { 8 }, length: 1 }
-}
-
 /// Returns the rules that drop cnm's test packets before they reach the counter of refused connections.
 fn drop_probes() -> Vec<Rule> {
     let mut rules = Vec::new();
     for family in Family::BOTH {
         for ttl in PROBE_TTLS.rev() {
-            let probe = Rule::default().family(family).is(ttl_selector(family), [ttl]);
+            let probe = Rule::default().family(family).is(Selector::ttl(family), [ttl]);
             rules.push(probe.verdict(Verdict::Drop).comment("no NetworkPolicy allows this test packet of cnm"));
         }
     }

@@ -63,7 +63,7 @@ fn plan_subnet_upgrade(
     if outdated.is_empty() {
         Ok(Vec::new())
     } else {
-        iptables_accept::plan_correction(tables, &outdated, Responses::ByConntrack, Vec::new())
+        iptables_accept::plan_correction(tables, &outdated, Responses::Tracked, Vec::new())
     }
 }
 

@@ -3,5 +3,6 @@
 
 pub(crate) mod accepts;
 pub(crate) mod allow_lists;
+pub(crate) mod deferral;
 pub(crate) mod outdated_rules;
 pub(crate) mod standby;

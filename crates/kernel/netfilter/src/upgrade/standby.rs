@@ -1,17 +1,45 @@
-//! Converts the iptables rules of cnm 0.4.0 and earlier to [standby rules](crate::foreign::iptables_standby), on a host
-//! where nothing else uses the table `filter`. nft(8) can then save and load the host's ruleset.
+//! Gives a host of an earlier release its [standby rules](crate::foreign::iptables_standby) in iptables.
+
+use std::collections::HashMap;
 
 use model::{Family, KernelError};
 
-use crate::foreign::forward_accept::{DEFAULT_ADMIN_CHAIN, SUBNETS_PER_TRANSACTION};
-use crate::foreign::iptables_accept;
-use crate::foreign::iptables_standby::{Need, has_only_subnet_chains};
+use super::deferral::deferral_chain;
+use crate::foreign::chain_default::Effect;
+use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN, FORWARD, SUBNETS_PER_TRANSACTION};
+use crate::foreign::iptables_accept::{self, Depth};
+use crate::foreign::iptables_standby::standby_responses;
 use crate::foreign::marker_chains::accepts_with_subnet_chain;
+use crate::foreign::subnet_chain;
+use crate::iptables::change::ListedRule;
 use crate::iptables::nf_tables_variant::{Encoding, nft_table, to_nft};
 use crate::iptables::tables::{FILTER, Tables};
-use crate::wire::{Nft, Step};
+use crate::nftables::definition::INET;
+use crate::wire::{Nft, Reply, Request, Step};
 
-/// Converts the rules of both address families.
+/// Adds the accept rules that cnm 0.5.0 has deferred, and then deletes the chain that says so.
+pub(crate) fn add_deferred_rules(nft: &mut Nft, family: Family) -> Result<(), KernelError> {
+    for chunk in accepts_with_subnet_chain(nft, family)?.chunks(SUBNETS_PER_TRANSACTION) {
+        nft.transact(|nft| {
+            let generation = nft.generation()?;
+            // A subnet that a concurrent DEL has removed must not get rules, because nothing would delete them.
+            let mut accepts = accepts_with_subnet_chain(nft, family)?;
+            accepts.retain(|accept| chunk.contains(accept));
+            let replies = nft.ask(&iptables_accept::requests(&accepts))?.replies;
+            let steps = iptables_accept::create(nft, &accepts, &replies, DEFAULT_ADMIN_CHAIN, Depth::Rules)?;
+            Ok((Some(generation), steps))
+        })?;
+    }
+
+    nft.transact(|nft| {
+        let view = nft.ask(&[Request::Chain(INET, deferral_chain(family))])?;
+        let deletion = Step::DeleteChain(INET, deferral_chain(family).into());
+        Ok((Some(view.generation), if view.replies[0].exists() { vec![deletion] } else { Vec::new() }))
+    })
+}
+
+/// Converts the rules of cnm 0.4.0 and earlier, on a host where nothing else uses the table `filter`. nft(8) can then
+/// save and load the host's ruleset.
 pub(crate) fn convert_to_standby(nft: &mut Nft) -> Result<(), KernelError> {
     for family in Family::BOTH {
         if has_only_subnet_chains(nft, family)? {
@@ -27,7 +55,7 @@ fn convert_subnet_chains(nft: &mut Nft, family: Family) -> Result<(), KernelErro
         let accepts = Vec::from_iter(accepts);
         nft.transact(|nft| {
             let generation = nft.generation()?;
-            let steps = iptables_accept::plan_family(nft, family, &accepts, Need::Standby, DEFAULT_ADMIN_CHAIN)?;
+            let steps = iptables_accept::plan_family(nft, family, &accepts, standby_responses(), DEFAULT_ADMIN_CHAIN)?;
             Ok((Some(generation), steps))
         })?;
     }
@@ -49,4 +77,29 @@ fn convert_jumps(nft: &mut Nft, family: Family) -> Result<(), KernelError> {
         nft.commit(&steps)?;
     }
     Ok(())
+}
+
+/// Whether the iptables table `filter` exists only for cnm's subnets: it has their chains, the jumps that lead to them,
+/// an empty `CNI-ADMIN`, and nothing else.
+fn has_only_subnet_chains(nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
+    let table = nft_table(family, FILTER);
+    let Reply::Table { use_count, .. } = nft.ask(&[Request::Table(table)])?.replies[0] else { return Ok(false) };
+    let accepts = accepts_with_subnet_chain(nft, family)?;
+    let by_chain: HashMap<&str, _> = accepts.iter().map(|accept| (accept.chain.as_str(), accept)).collect();
+
+    let chains = nft.chains(Some(table))?;
+    let is_known =
+        |name: &str| [FORWARD, CNI_FORWARD, DEFAULT_ADMIN_CHAIN].contains(&name) || by_chain.contains_key(name);
+    // The table's use count also includes its sets, counters and flowtables.
+    let has_only_chains = !chains.is_empty() && use_count as usize == chains.len();
+    if !has_only_chains || !chains.iter().all(|chain| is_known(&chain.name) && !chain.state.has_policy_drop) {
+        return Ok(false);
+    }
+
+    let rules = Tables::Netlink { nft, family }.all_rules(FILTER, &|_| true)?;
+    Ok(rules.iter().all(|ListedRule { chain, rule, .. }| match (chain.as_str(), rule.effect()) {
+        (FORWARD, Effect::Jump(target)) => target == CNI_FORWARD,
+        (CNI_FORWARD, Effect::Jump(target)) => target == DEFAULT_ADMIN_CHAIN || by_chain.contains_key(target.as_str()),
+        (chain, _) => by_chain.get(chain).is_some_and(|accept| subnet_chain::is_own_rule(accept, rule)),
+    }))
 }

@@ -88,6 +88,11 @@ impl Selector {
     /// header and 4 bytes of the VXLAN header.
     pub(crate) const VNI: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 12, length: 4 };
 
+    /// `ip ttl` or `ip6 hoplimit`.
+    pub(crate) const fn ttl(family: Family) -> Self {
+        Self::Payload { base: NETWORK_HEADER, offset: if family.is_v6() { 7 } else { 8 }, length: 1 }
+    }
+
     /// `ip saddr` or `ip6 saddr`.
     pub(crate) const fn saddr(family: Family) -> Self {
         let (offset, length) = if family.is_v6() { (8, 16) } else { (12, 4) };
@@ -130,6 +135,8 @@ pub(crate) enum Expression {
     },
     /// Keeps the bits of the first register that are set in the mask.
     Mask(Vec<u8>),
+    /// Sets these bits in the first register.
+    SetBits(Vec<u8>),
     /// Compares the first register with bytes.
     Compare {
         operator: Operator,
@@ -211,7 +218,7 @@ impl Expression {
             Self::RouteMss => "rt",
             Self::LowerMss => "exthdr",
             Self::Hash { .. } => "hash",
-            Self::Mask(_) => "bitwise",
+            Self::Mask(_) | Self::SetBits(_) => "bitwise",
             Self::Compare { .. } => "cmp",
             Self::Lookup(_) | Self::Map(..) | Self::NotIn(_) => "lookup",
             Self::Add(_) => "dynset",
@@ -302,9 +309,9 @@ impl Expression {
                 if let Some(offset) = checksum {
                     write_numbers(&[(NFTA_PAYLOAD_CSUM_TYPE, INET_CHECKSUM), (NFTA_PAYLOAD_CSUM_OFFSET, *offset)]);
                 }
-                // Let the kernel also update the TCP or UDP checksum. The only IP header fields that cnm changes are
-                // addresses, and these are part of the checksum's pseudo-header.
-                if base == NETWORK_HEADER {
+                // Let the kernel also update the TCP or UDP checksum, whose pseudo-header has the addresses.
+                let addresses = Family::BOTH.map(|family| [Selector::saddr(family), Selector::daddr(family)]);
+                if addresses.as_flattened().contains(field) {
                     write_numbers(&[(NFTA_PAYLOAD_CSUM_FLAGS, IN_PSEUDO_HEADER)]);
                 }
             }
@@ -312,16 +319,8 @@ impl Expression {
                 const TRANSPARENT: u32 = 0;
                 write_numbers(&[(NFTA_SOCKET_KEY, TRANSPARENT), (NFTA_SOCKET_DREG, FIRST_REGISTER)]);
             }
-            Self::Mask(mask) => {
-                write_numbers(&[
-                    (NFTA_BITWISE_SREG, FIRST_REGISTER),
-                    (NFTA_BITWISE_DREG, FIRST_REGISTER),
-                    (NFTA_BITWISE_LEN, mask.len() as u32),
-                ]);
-                data.nest(NFTA_BITWISE_MASK, |value| value.attribute(NFTA_DATA_VALUE, mask));
-                // The kernel computes `(register & mask) ^ xor`, so an `xor` of zeros leaves only the masking.
-                data.nest(NFTA_BITWISE_XOR, |value| value.attribute(NFTA_DATA_VALUE, &vec![0; mask.len()]));
-            }
+            Self::Mask(mask) => write_bitwise(data, mask, &vec![0; mask.len()]),
+            Self::SetBits(bits) => write_bitwise(data, &Vec::from_iter(bits.iter().map(|byte| !byte)), bits),
             Self::Compare { operator, bytes } => {
                 write_numbers(&[(NFTA_CMP_SREG, FIRST_REGISTER), (NFTA_CMP_OP, *operator as u32)]);
                 data.nest(NFTA_CMP_DATA, |value| value.attribute(NFTA_DATA_VALUE, bytes));
@@ -397,6 +396,15 @@ impl Expression {
             }
         }
     }
+}
+
+/// Writes the attributes of a `bitwise` expression, which replaces the first register by `(register & mask) ^ xor`.
+fn write_bitwise(data: &mut Batch, mask: &[u8], xor: &[u8]) {
+    data.be32(NFTA_BITWISE_SREG, FIRST_REGISTER);
+    data.be32(NFTA_BITWISE_DREG, FIRST_REGISTER);
+    data.be32(NFTA_BITWISE_LEN, mask.len() as u32);
+    data.nest(NFTA_BITWISE_MASK, |value| value.attribute(NFTA_DATA_VALUE, mask));
+    data.nest(NFTA_BITWISE_XOR, |value| value.attribute(NFTA_DATA_VALUE, xor));
 }
 
 /// Writes the attributes of a `nat` expression that takes the new address from the first register.

@@ -30,8 +30,6 @@ pub(crate) enum Event {
     ElementsDeleted {
         set: String,
     },
-    /// A chain without the hook `forward` or `output` was created, or its policy was changed.
-    ChainAdded(String),
     /// A chain on the hook `forward` or `output` was created, or its policy was changed.
     FilterChanged(ListedChain),
     /// The end of a transaction, with the name of the program that has sent it.
@@ -65,8 +63,7 @@ impl Notification {
         } else if is(&[DelElement, DestroyElement]) {
             Event::ElementsDeleted { set: text(NFTA_SET_ELEM_LIST_SET) }
         } else if is(&[NewChain]) {
-            let chain = read::chain(message)?;
-            if is_filter(&chain) { Event::FilterChanged(chain) } else { Event::ChainAdded(chain.name) }
+            Event::FilterChanged(read::chain(message).filter(is_filter)?)
         } else if is(&[NewRule]) {
             Event::RuleAdded(read::rule(attributes)?)
         } else {

@@ -10,7 +10,7 @@ use model::{Family, Protocol};
 use netlink::Batch;
 
 use crate::wire::attributes::*;
-use crate::wire::expression::{Expression, FIRST_REGISTER, Operator, Selector, nfproto, register};
+use crate::wire::expression::{Expression, FIRST_REGISTER, NETWORK_HEADER, Operator, Selector, nfproto, register};
 use crate::wire::object::{Verdict, comment_data};
 use crate::wire::set::{Key, Set, Value, octets};
 
@@ -113,8 +113,23 @@ impl Rule {
 
     /// Rewrites a source or destination address, for example `ip daddr set <address>`.
     pub(crate) fn set_address(self, field: Selector, address: IpAddr) -> Self {
-        const IPV4_CHECKSUM_OFFSET: u32 = 10;
         self.set(field, octets(address), address.is_ipv4().then_some(IPV4_CHECKSUM_OFFSET))
+    }
+
+    /// `ip ttl set 255` or `ip6 hoplimit set 255`.
+    pub(crate) fn maximize_ttl(self, family: Family) -> Self {
+        if family.is_v6() {
+            return self.set(Selector::ttl(family), [u8::MAX], None);
+        }
+        // The checksum is updated by 16-bit words, so rewrite the TTL together with the protocol.
+        let field = Selector::Payload { base: NETWORK_HEADER, offset: 8, length: 2 };
+        let write = Expression::SetPayload { field, checksum: Some(IPV4_CHECKSUM_OFFSET) };
+        self.then([Expression::Load(field, FIRST_REGISTER), Expression::SetBits(vec![u8::MAX, 0]), write])
+    }
+
+    /// `iifname != "<device>"`.
+    pub(crate) fn not_iifname(self, device: &str) -> Self {
+        self.differs(Selector::IIFNAME, Key::default().ifname(device).into_bytes())
     }
 
     /// `iifname "<device>"`.
@@ -342,6 +357,9 @@ enum Route {
 pub(crate) const IPS_DST_NAT: u32 = 1 << 5;
 /// The bits of `ct state established,related`.
 pub(crate) const ESTABLISHED_RELATED: u32 = 2 | 4;
+
+/// The offset of the checksum in the IPv4 header.
+const IPV4_CHECKSUM_OFFSET: u32 = 10;
 
 /// `NFTA_FIB_F_SADDR`: makes a `fib` expression look up the packet's source address.
 const SADDR: u32 = 1;

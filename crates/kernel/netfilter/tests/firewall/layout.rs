@@ -86,7 +86,7 @@ fn connect_all(firewall: &mut HostFirewall) {
 
 /// Lists cnm's tables without the rules that mark responses, which depend on the state of iptables.
 fn listed_layout() -> String {
-    our_tables().lines().filter(|line| !line.contains("meta mark set")).flat_map(|line| [line, "\n"]).collect()
+    our_tables().lines().filter(|line| !line.contains("comment \"cnm accept")).flat_map(|line| [line, "\n"]).collect()
 }
 
 fn file(name: &str) -> PathBuf {

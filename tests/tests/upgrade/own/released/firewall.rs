@@ -54,7 +54,7 @@ fn a_gateway_mode_stays_in_force_after_an_add_of_0_4_0() {
 
 #[test]
 fn check_of_earlier_releases_accepts_the_current_rules_and_the_other_way_round() {
-    for version in ["0.3.0", "0.4.0", "0.5.0"] {
+    for version in ["0.3.0", "0.4.0"] {
         let (released, current) = (Plugins::released(version), Plugins::under_test());
         let host = Host::new();
         let _outside = host.outside();
@@ -67,4 +67,23 @@ fn check_of_earlier_releases_accepts_the_current_rules_and_the_other_way_round()
             sandbox.assert_reaches(OUTSIDE[0]);
         }
     }
+}
+
+#[test]
+fn a_repair_of_0_5_0_takes_over_the_standby_rules_and_its_del_leaves_none() {
+    let released = Plugins::released("0.5.0");
+    let host = Host::new();
+    let _outside = host.outside();
+    let (sandbox, confs) = connect(&host, &Plugins::under_test(), 1);
+    for command in ["REPAIR", "CHECK"] {
+        confs
+            .iter()
+            .for_each(|conf| host.call(command, conf, &sandbox).with_plugins(&released).run().succeeds_silently());
+    }
+    confs.iter().for_each(|conf| host.check(conf, &sandbox).succeeds_silently());
+
+    for conf in confs.iter().rev() {
+        host.call("DEL", conf, &sandbox).with_plugins(&released).run().succeeds_silently();
+    }
+    assert_eq!(host.ruleset().mentions("10.1.1."), [""; 0]);
 }

@@ -7,7 +7,7 @@ mod text;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::IpNet;
-use model::Protocol;
+use model::{Family, Protocol};
 
 use crate::foreign::chain_default::Effect;
 
@@ -52,6 +52,8 @@ pub(crate) enum Match {
     Mark(u32, u32),
     /// `-m mark ! --mark VALUE`
     OtherMark(u32),
+    /// `-m ttl ! --ttl-eq 255` or `-m hl ! --hl-eq 255`
+    NotMaxTtl(Family),
     /// `-m addrtype --dst-type LOCAL`
     LocalDestination,
     /// `-m iprange --dst-range FIRST-LAST`

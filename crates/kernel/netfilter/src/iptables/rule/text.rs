@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt::{self, Display, Formatter};
 
-use model::Protocol;
+use model::{Family, Protocol};
 
 use crate::iptables::rule::{Condition, Match, PROTOCOLS, Rule, Target};
 
@@ -65,6 +65,8 @@ impl Match {
                 (value, u32::MAX) => Self::OtherMark(value),
                 _ => return None,
             },
+            ("ttl", "! --ttl-eq", "255") => Self::NotMaxTtl(Family::V4),
+            ("hl", "! --hl-eq", "255") => Self::NotMaxTtl(Family::V6),
             ("addrtype", "--dst-type", "LOCAL") => Self::LocalDestination,
             ("iprange", "--dst-range", range) => {
                 let (first, last) = range.split_once('-')?;
@@ -223,6 +225,8 @@ impl Display for Rule {
                 Match::Mark(value, u32::MAX) => write!(f, " -m mark --mark {value:#x}")?,
                 Match::Mark(value, mask) => write!(f, " -m mark --mark {value:#x}/{mask:#x}")?,
                 Match::OtherMark(value) => write!(f, " -m mark ! --mark {value:#x}")?,
+                Match::NotMaxTtl(Family::V4) => f.write_str(" -m ttl ! --ttl-eq 255")?,
+                Match::NotMaxTtl(Family::V6) => f.write_str(" -m hl ! --hl-eq 255")?,
                 Match::LocalDestination => f.write_str(" -m addrtype --dst-type LOCAL")?,
                 Match::DestinationRange(first, last) => write!(f, " -m iprange --dst-range {first}-{last}")?,
                 Match::Established => f.write_str(" -m conntrack --ctstate RELATED,ESTABLISHED")?,
