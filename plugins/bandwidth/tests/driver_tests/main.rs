@@ -181,9 +181,9 @@ fn each_interface_of_a_container_has_its_own_ifb_device() {
 const BY_RUNTIME: Case = Case { name: "by the runtime", keys: r#""capabilities": {"bandwidth": true}"#, ..DUAL };
 
 #[test]
-fn a_repeated_add_leaves_only_its_own_limits() {
+fn a_repeated_add_after_an_egress_limit_leaves_only_its_own_limits() {
     const UNLIMITED: Case = Case { name: "unlimited", keys: r#""ingressRate": 0"#, ..DUAL };
-    for first in BandwidthSetup::CASES {
+    for first in BandwidthSetup::CASES.iter().filter(|case| case.keys.contains("egressRate")) {
         for second in BandwidthSetup::CASES.iter().chain([&UNLIMITED]) {
             let mut host = TestHost::new(first);
             host.add_sandbox(CONTAINER);

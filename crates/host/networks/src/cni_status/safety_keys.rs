@@ -10,7 +10,7 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::published_ports::accept_published_ports_of;
 use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
-use model::keys::{self, bandwidth, macvlan, tuning};
+use model::keys::{self, macvlan, tuning};
 
 use crate::new_network::safety_options::{find_conflicting_names, opening_key};
 
@@ -66,7 +66,6 @@ pub fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
         mistakes.push(error.with_details("set \"gatewayModeIPv4\": \"nat\" in the network's first plugin instead"));
     }
     mistakes.extend(check_accept_option(network));
-    mistakes.extend(check_bandwidth_entries(network));
     mistakes
 }
 
@@ -156,19 +155,6 @@ fn check_accept_option(network: &NetworkConfig) -> Option<Error> {
     }
 }
 
-/// Returns a message if `bandwidth` is listed twice, and its first entry limits only the traffic to the container. That
-/// limit leaves no trace in the result, so the plugin takes the second entry for a repeated ADD.
-fn check_bandwidth_entries(network: &NetworkConfig) -> Option<Error> {
-    let entries = network.plugins.iter().filter(|plugin| plugin.kind() == PluginKind::Bandwidth).count();
-    let mut limits = network.bandwidth_limits();
-    limits.retain(|limit| limit.rate != 0);
-    if entries < 2 || !matches!(limits.as_slice(), [limit] if limit.burst_key == bandwidth::INGRESS_BURST.name) {
-        return None;
-    }
-    let error = Error::config("the plugin bandwidth is listed twice, so the ingressRate of its first entry is lost");
-    Some(error.with_details("put all limits into one entry"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -227,15 +213,6 @@ mod tests {
         ] {
             assert_eq!(mistakes(keys, plugins), [""; 0], "{keys} {plugins}");
         }
-    }
-
-    #[test]
-    fn a_limit_that_a_second_entry_of_bandwidth_deletes_is_reported() {
-        let ingress = r#"{"type": "bandwidth", "ingressRate": 8000, "ingressBurst": 80000}"#;
-        let egress = r#"{"type": "bandwidth", "egressRate": 8000, "egressBurst": 80000}"#;
-        assert_eq!(mistakes("", &format!("{ingress}, {egress}")).len(), 1);
-        assert_eq!(mistakes("", &format!("{egress}, {ingress}")), [""; 0]);
-        assert_eq!(mistakes("", ingress), [""; 0]);
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub(crate) use ifb::remove_invalid;
 /// How many bytes may wait in the class for unlimited traffic: 1,000 packets, as in the reference plugin.
 const UNLIMITED_QUEUE: u32 = 1_500_000;
 
-/// Sets the rate limits of an attachment. A repeated ADD replaces the earlier limits.
+/// Sets the rate limits of an attachment. It replaces the earlier limits in the directions that it names.
 pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), Error> {
     // Send the session's queued changes first, because the code below uses the kernel directly.
     session.flush()?;

@@ -77,11 +77,21 @@ fn another_add_deletes_the_limits_that_it_omits() {
 }
 
 #[test]
-fn a_second_entry_of_the_chain_keeps_the_egress_limit_of_the_first() {
-    let (host, one, attached) = Host::with_container(&network());
-    let first = host.add_chained(&limits(0, 8_000_000), &one, &attached).result();
-    let second = host.add_chained(&limits(16_000_000, 0), &one, &first).result();
-    host.check(&limits(16_000_000, 8_000_000).prev_result(&second), &one).succeeds_silently();
+fn a_second_entry_of_the_chain_changes_only_the_directions_that_it_limits() {
+    const RATE: u64 = 8_000_000;
+    let directions = [(RATE, 0), (0, RATE), (RATE, RATE), (0, 0)];
+    for first in directions {
+        for second in directions.map(|(ingress, egress)| (2 * ingress, 2 * egress)) {
+            let (host, one, attached) = Host::with_container(&network());
+            let expected = limits(first.0.max(second.0), first.1.max(second.1));
+            // A runtime may repeat the whole chain.
+            for _ in 0..2 {
+                let after_first = host.add_chained(&limits(first.0, first.1), &one, &attached).result();
+                let result = host.add_chained(&limits(second.0, second.1), &one, &after_first).result();
+                host.check(&expected.clone().prev_result(&result), &one).succeeds_silently();
+            }
+        }
+    }
 }
 
 #[test]
@@ -99,7 +109,7 @@ fn other_programs_keep_their_queueing_disciplines_in_a_direction_without_limit()
             host.add_chained(conf, &one, &attached).succeeds();
         }
         let qdiscs = host.qdiscs(&port);
-        assert!(qdiscs.len() == 1 && qdiscs[0]["kind"] == kind, "{qdisc}: {qdiscs:?}");
+        assert!(qdiscs.iter().any(|qdisc| qdisc["kind"] == kind), "{qdisc}: {qdiscs:?}");
     }
 }
 

@@ -1,38 +1,30 @@
 //! Deletes the rate limits of an earlier ADD, so that a repeated ADD of the plugin `bandwidth` replaces them.
 
 use cni_protocol::Error;
-use model::errno::EOPNOTSUPP;
-use model::{
-    Change, IngressQdisc, Kernel, KernelError, KernelNames, Link, LinkName, QdiscChange, Qdiscs, RootQdisc, Shaping,
-};
+use model::{Change, IngressQdisc, Kernel, KernelError, Link, LinkName, QdiscChange, Qdiscs, RootQdisc, Shaping};
 
 use super::{delete_all, ifb};
 
-/// Deletes an earlier ADD's limits in the directions that `shaping` does not limit.
+/// Deletes an earlier ADD's limits in the directions that `shaping` does not limit, if this ADD is known to repeat that
+/// one.
+///
+/// Otherwise the limits may belong to another entry of the same chain, and must stay. Only an egress limit tells the
+/// two cases apart: if an earlier entry has set it, prevResult lists its ifb device.
 pub(super) fn delete_omitted_limits(kernel: &mut dyn Kernel, shaping: &Shaping, host_veth: u32) -> Result<(), Error> {
     if shaping.ingress.is_some() && shaping.egress.is_some() {
         return Ok(());
     }
-    // If prevResult lists the ifb device, the limits belong to another entry of the same chain.
-    if shaping.ports.contains(&shaping.attachment.ifb_name())
-        || shaping.ports.contains(&shaping.attachment.second_ifb_name())
-    {
+    let Some(ifb) = ifb::find(kernel, &shaping.attachment)? else { return Ok(()) };
+    if shaping.ports.contains(&ifb.name) || !kernel.qdiscs(ifb.index)?.root.is_from_bandwidth_plugin() {
         return Ok(());
     }
-    let Qdiscs { root, ingress } = match kernel.qdiscs(host_veth) {
-        // A kernel without traffic control has no limits.
-        Err(error) if error.errno == EOPNOTSUPP => return Ok(()),
-        qdiscs => qdiscs?,
-    };
+    let Qdiscs { root, ingress } = kernel.qdiscs(host_veth)?;
+    let Some(ingress) = ingress.filter(|ingress| ingress.redirect == Some(ifb.index)) else { return Ok(()) };
 
     if shaping.ingress.is_none() && root.is_from_bandwidth_plugin() {
         delete_all(kernel, &root_deletions(host_veth))?;
     }
-    if shaping.egress.is_none()
-        && let Some(ingress) = ingress
-        && let Some(ifb) = ifb::find(kernel, &shaping.attachment)?
-        && ingress.redirect == Some(ifb.index)
-    {
+    if shaping.egress.is_none() {
         if is_foreign(&ingress) {
             // The redirection is in a qdisc that must stay, and would drop all packets without the ifb device. So
             // delete only the limit on that device.
