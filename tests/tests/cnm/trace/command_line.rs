@@ -45,7 +45,10 @@ fn a_name_that_does_not_resolve_is_the_verdict_but_an_id_selects_the_container()
     site.shell.run("cnm disconnect web server; cnm connect web server --id c0ffee01");
     host.write_file("/etc/netns/client/resolv.conf", "nameserver 10.80.0.2\n");
     let output = site.shell.try_run("cnm trace client server:80");
-    assert!(!output.status.success() && output.text().starts_with("DROPPED: client cannot resolve server"));
+    assert!(!output.status.success());
+    assert_contains_in_order(&output.text(), &["delivered to server", "DROPPED: client cannot resolve server"]);
+    let text = site.shell.try_run("cnm trace client server:81").text();
+    assert_contains_in_order(&text, &["hint: the probe to the address", "81", "DROPPED: client cannot resolve server"]);
     assert!(site.shell.run("cnm trace client c0ffee:80").ends_with("REACHED\n"));
 }
 

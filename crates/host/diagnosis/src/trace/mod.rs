@@ -1,8 +1,8 @@
 //! `cnm trace FROM TO`, as in `cnm trace web db:5432`.
 //!
 //! 1. `inventory` lists the host's containers and networks.
-//! 2. `client` and `server` resolve the two arguments. A name that does not resolve ends the trace. `service`
-//!    finds the replicas behind a name or a virtual address.
+//! 2. `client` and `server` resolve the two arguments. `service` finds the replicas behind a name or a virtual
+//!    address.
 //! 3. The crate `packet_trace` sends a probe, and says where the kernel has lost it.
 //! 4. `causes` explains that loss by the user's networks, containers and published ports, with a `remedy`.
 
@@ -20,7 +20,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
-use packet_trace::{Namespace, Protocol, Report, Source, Step, StepKind};
+use packet_trace::{Cause, Namespace, Protocol, Report, Source, Step, StepKind};
 use system::message::short_list;
 
 use self::connection::Connection;
@@ -55,7 +55,12 @@ pub fn trace(
     let lost_netns = client.and_then(causes::explain_lost_netns);
     let server = match server::find(&connection)? {
         Resolved::Server(server) => server,
-        Resolved::Failure(cause) => return Ok((Report::without_probe(lost_netns.unwrap_or(cause)), None)),
+        Resolved::NameFailure(cause) if lost_netns.is_none() => {
+            return Ok((probe_without_name(&connection, cause), None));
+        }
+        Resolved::NameFailure(cause) | Resolved::Failure(cause) => {
+            return Ok((Report::without_probe(lost_netns.unwrap_or(cause)), None));
+        }
     };
     let address_use = server.addresses.first().map(|address| service::find_by_virtual_address(&connection, *address));
     let mut report = match address_use.transpose()?.flatten() {
@@ -78,6 +83,27 @@ pub fn trace(
     report.hints.extend(server.hints);
     let continuation = continuation::find(&host, options, &report);
     Ok((report, continuation))
+}
+
+/// Returns the report for a name that does not resolve, with `name_cause` as its verdict. If a container of this host
+/// has the name, the report also has the path to that container's address.
+fn probe_without_name(connection: &Connection<'_>, name_cause: Cause) -> Report {
+    let name = &connection.options.to.name;
+    let Some(server) = server::find_by_container_name(connection) else { return Report::without_probe(name_cause) };
+    let mut report = match probe_server(connection, &server, None) {
+        Ok(report) => report,
+        Err(error) => {
+            let blind = vec![format!("the path to the container {name}, because {}", error.msg)];
+            return Report { blind, ..Report::without_probe(name_cause) };
+        }
+    };
+
+    let text = format!("{name} does not resolve, so the probe goes to the address of that container");
+    report.steps.insert(0, Step::new(StepKind::Name, text));
+    if let Some(path_cause) = report.cause.replace(name_cause) {
+        report.hints.push(format!("the probe to the address has not got through either: {}", path_cause.text));
+    }
+    report
 }
 
 /// Probes a server without a virtual address, and compares the addresses of its name with the name's containers.

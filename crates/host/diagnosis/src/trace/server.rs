@@ -44,7 +44,9 @@ impl Server {
 /// The result of [`find`].
 pub(super) enum Resolved {
     Server(Server),
-    /// The connection fails before its first packet.
+    /// The client cannot resolve the server's name.
+    NameFailure(Cause),
+    /// The server is a container that cannot receive packets.
     Failure(Cause),
 }
 
@@ -104,7 +106,7 @@ pub(super) fn find(connection: &Connection<'_>) -> Result<Resolved, Error> {
             let containers = remote::find_in_overlays_or_warn(connection.runtime, name).unwrap_or_default();
             match connection.client {
                 _ if !containers.is_empty() => containers.into_iter().flat_map(|remote| remote.addresses).collect(),
-                Some(client) => return Ok(Resolved::Failure(explain_unreadable_files(client, name))),
+                Some(client) => return Ok(Resolved::NameFailure(explain_unreadable_files(client, name))),
                 None => return look_up(connection, RootDirectory::Host),
             }
         }
@@ -118,6 +120,16 @@ pub(super) fn find(connection: &Connection<'_>) -> Result<Resolved, Error> {
         ));
     }
     Ok(Resolved::Server(server))
+}
+
+/// Finds the server among this host's running containers, without a DNS lookup.
+pub(super) fn find_by_container_name(connection: &Connection<'_>) -> Option<Server> {
+    let Connection { inventory, options, .. } = connection;
+    let name = &options.to.name;
+    let by_name = inventory.find(name).ok().flatten();
+    let by_alias = inventory.containers.iter().filter(|container| container.is_called(name));
+    let server = by_name.into_iter().chain(by_alias).find(|server| server.state != State::Stopped)?;
+    Some(Server::at(if server.uses_host_network { list_host_addresses(connection) } else { server.addresses.clone() }))
 }
 
 /// Finds the root directory of a container's programs, or of the process that the `argument` `/proc/PID/ns/net` names.
@@ -147,14 +159,16 @@ fn look_up(connection: &Connection<'_>, root: RootDirectory) -> Result<Resolved,
     let start = Instant::now();
     let (addresses, dns_server) = match resolver.resolve(name, connection.options.family) {
         Resolution::Found { addresses, server } => (addresses, server),
-        Resolution::Failed(server, answer) => return names::explain(&lookup, server, &answer).map(Resolved::Failure),
+        Resolution::Failed(server, answer) => {
+            return names::explain(&lookup, server, &answer).map(Resolved::NameFailure);
+        }
         Resolution::Rejected { reason, advice } => {
-            return Ok(Resolved::Failure(lookup.failure(reason).with_advice(advice)));
+            return Ok(Resolved::NameFailure(lookup.failure(reason).with_advice(advice)));
         }
         Resolution::Unknown(reason) => {
             let cause =
                 Cause::new(CauseKind::Unknown, format!("cnm cannot resolve {name} as the client would: {reason}"));
-            return Ok(Resolved::Failure(cause.with_advice("trace to the address instead")));
+            return Ok(Resolved::NameFailure(cause.with_advice("trace to the address instead")));
         }
     };
 
