@@ -305,6 +305,9 @@ pub enum Response {
         /// What is wrong, and how to correct it.
         #[serde(serialize_with = "problem_json::serialize")]
         error: Problem,
+        /// Whether the same request may succeed within about a minute, without any action by the user.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        temporary: bool,
     },
     /// The response to [`Request::Find`], [`Request::Define`] and [`Request::Forget`].
     Network {
@@ -351,13 +354,20 @@ pub enum Response {
     Status(Status),
 }
 
+impl Response {
+    /// Returns a refusal that waiting does not change.
+    pub fn refused(error: Problem) -> Self {
+        Self::Refused { error, temporary: false }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_refusal_keeps_the_json_of_0_3_0() {
-        let json = serde_json::to_string(&Response::Refused { error: Problem::error("a", "b") }).unwrap();
+        let json = serde_json::to_string(&Response::refused(Problem::error("a", "b"))).unwrap();
         assert_eq!(json, r#"{"error":{"vni":null,"host":null,"msg":"a","details":"b"}}"#);
     }
 

@@ -106,7 +106,7 @@ fn request_and_responses_match_agent_protocol() {
     assert!(resources.iter().any(|resource| matches!(resource, SharedResource::Link(link) if link.mac == Some(mac))));
 
     let problem = Problem::error("what", "remedy");
-    let error = parse_with_agent(&Response::Refused { error: problem }).0.unwrap_err();
+    let error = parse_with_agent(&Response::refused(problem)).0.unwrap_err();
     assert_eq!(error, cni_protocol::Error::config("what").with_details("remedy"));
 }
 

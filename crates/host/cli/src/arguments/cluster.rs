@@ -43,6 +43,8 @@ pub(crate) enum ClusterCommand {
     Leave,
     /// Remove hosts that are down, and free their address ranges in the overlays
     ///
+    /// If a host still answers pings, waits for up to a minute in case its agent is only restarting.
+    ///
     /// A removed host rejoins when it comes back, if it still has the cluster's secret key. To keep the host out,
     /// rotate the key.
     #[command(alias = "remove")]

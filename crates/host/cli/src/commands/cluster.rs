@@ -32,7 +32,7 @@ pub(crate) fn run(runtime: &Runtime, command: ClusterCommand, style: Style) -> R
         }
         ClusterCommand::Ls => list(style),
         ClusterCommand::Leave => leave(runtime),
-        ClusterCommand::Rm { hosts } => Ok(remove(&hosts)),
+        ClusterCommand::Rm { hosts } => Ok(remove(runtime, &hosts)),
     }
 }
 
@@ -170,11 +170,11 @@ fn leave(runtime: &Runtime) -> Result<Output, Error> {
 }
 
 /// Removes hosts from the cluster. If one host cannot be removed, continues with the next host.
-fn remove(hosts: &[String]) -> Output {
+fn remove(runtime: &Runtime, hosts: &[String]) -> Output {
     let mut removed = Vec::new();
     let mut errors = Vec::new();
     for host in hosts {
-        match membership::remove(host) {
+        match membership::remove(runtime, host) {
             Ok(host) => removed.push(host),
             Err(error) => errors.push(error),
         }

@@ -21,12 +21,16 @@ pub const PROGRAM: &str = "overlay-agent";
 /// Sends a request to the agent, and returns the response.
 ///
 /// # Errors
-/// [`Code::NotAvailable`] if the agent does not answer, and a configuration error if the agent refuses the request.
+/// [`Code::NotAvailable`] if the agent does not answer. If it refuses the request: [`Code::TryAgain`] if waiting may
+/// help, and otherwise a configuration error.
 pub fn ask<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
     let response = plugin_process::ask_overlay_agent(&json!(request).to_string())
         .map_err(|error| Error::new(Code::NotAvailable, format!("overlay-agent does not answer: {error}")))?;
     let response: Value = serde_json::from_str(&response).map_err(invalid_response)?;
     match serde_json::from_value::<ProblemJson>(response["error"].clone()).map(Problem::from) {
+        Ok(Problem { msg, details, .. }) if response["temporary"] == true => {
+            Err(Error::new(Code::TryAgain, msg).with_details(details))
+        }
         Ok(Problem { msg, details, .. }) => Err(Error::config(msg).with_details(details)),
         Err(_) => serde_json::from_value(response).map_err(invalid_response),
     }

@@ -35,6 +35,10 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two status requests. cnm must poll, because the agent sends no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long `cnm cluster rm` repeats its request. That is longer than the minute for which the agent refuses it.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(90);
+/// The pause between two such requests. Each makes the agent ping the host.
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
 /// `cnm cluster leave` assumes that another host has received the leave message if that host's last heartbeat is less
 /// than this many seconds old.
 ///
@@ -321,12 +325,23 @@ pub(crate) fn leave_when_idle(runtime: &Runtime) -> Result<Option<Removed>, Erro
     leave(runtime)
 }
 
-/// Removes another host from the cluster.
+/// Removes another host from the cluster. Waits while that host's agent may only be restarting.
 ///
 /// # Errors
-/// If there is no such host, or it is not down.
-pub fn remove(host: &str) -> Result<Removed, Error> {
-    agent::require(&Request::Remove { host: host.to_owned() })
+/// If there is no such host, or its agent is running.
+pub fn remove(runtime: &Runtime, host: &str) -> Result<Removed, Error> {
+    let try_to_remove = || agent::require(&Request::Remove { host: host.to_owned() });
+    let is_temporary = |result: &Result<Removed, Error>| matches!(result, Err(error) if error.code == Code::TryAgain);
+
+    let mut result = try_to_remove();
+    if is_temporary(&result) {
+        runtime.note(format!("waiting for up to a minute, because the agent of {host} may only be restarting"));
+        wait_until(REMOVAL_TIMEOUT, REMOVAL_INTERVAL, || {
+            result = try_to_remove();
+            !is_temporary(&result)
+        });
+    }
+    result
 }
 
 fn already_member_error(reason: &str) -> Error {

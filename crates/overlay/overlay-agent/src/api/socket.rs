@@ -139,7 +139,7 @@ async fn serve(mut stream: UnixStream, client: Client) -> io::Result<()> {
         Err(error) => {
             let msg = format!("overlay-agent does not understand the request: {error}");
             let error = Problem::error(msg, "install the same version of overlay-agent, the plugins and cnm");
-            Some(Response::Refused { error })
+            Some(Response::refused(error))
         }
     };
     if let Some(response) = response {

@@ -45,6 +45,7 @@ pub use catalog::Catalog;
 use gossip::schedule::{CHECK_INTERVAL, REMEMBER_INTERVAL, Schedule};
 use known_hosts::KnownHosts;
 pub use members::Members;
+pub(crate) use removal::Refusal;
 pub use subnets::claims::OwnClaim;
 use subnets::claims::{Claims, Settled};
 use subscriptions::{JOIN_TIMEOUT, ReadScope, Subscriptions};

@@ -20,6 +20,14 @@ use crate::problem::{Problem, host_problem};
 /// heartbeat. That is shorter than [`RESTART_GRACE_PERIOD`], because the other hosts reach no container there anyway.
 const IDLE_RESTART_TIME: Duration = Duration::from_secs(20);
 
+/// Why a host is not removed.
+pub(crate) enum Refusal {
+    /// The host is unknown, or its agent is running.
+    Final(Problem),
+    /// It is too early to tell whether the host is down.
+    Temporary(Problem),
+}
+
 impl Cluster {
     /// Returns the addresses of the hosts whose name or address is `wanted`, and whose removal depends on a ping. The
     /// others are left out, because an unanswered ping would delay each removal.
@@ -40,7 +48,7 @@ impl Cluster {
         &mut self,
         wanted: &str,
         answering: &[IpAddr],
-    ) -> Result<(String, BTreeSet<IpNet>), Problem> {
+    ) -> Result<(String, BTreeSet<IpNet>), Refusal> {
         let Self { members, schedule, .. } = self;
         let wanted = wanted.trim();
 
@@ -50,22 +58,23 @@ impl Cluster {
         let down: Vec<KnownHost> = down.into_iter().cloned().collect();
 
         let Some(name) = down.first().map(|host| host.name.clone()) else {
-            return Err(if !running.is_empty() || members.this.announcement.name.eq_ignore_ascii_case(wanted) {
+            let problem = if !running.is_empty() || members.this.announcement.name.eq_ignore_ascii_case(wanted) {
                 host_problem(wanted, format!("the agent of {wanted} is running"), "run on that host: cnm cluster leave")
             } else {
                 // The user may have passed a join token or the cluster's key by mistake. Keep it out of the message.
                 let wanted = if token::is_secret(wanted) { token::hide_keys(wanted) } else { wanted.to_owned() };
                 Problem::error(format!("the cluster has no host {wanted}"), "`cnm cluster ls` lists all hosts")
-            });
+            };
+            return Err(Refusal::Final(problem));
         };
         if members.is_starting() {
             let msg = "overlay-agent was started a moment ago, and does not know yet which hosts are down";
-            return Err(Problem::error(msg, "try again in a few seconds"));
+            return Err(Refusal::Temporary(Problem::error(msg, "try again in a few seconds")));
         }
         if let Some(time) = down.iter().filter_map(|host| time_for_restart(members, host, answering)).max() {
             let msg = format!("{name} is not down: only its agent does not answer, as during an upgrade");
             let advice = format!("if the agent is gone for good, try again in {} seconds", time.as_secs() + 1);
-            return Err(host_problem(&name, msg, advice));
+            return Err(Refusal::Temporary(host_problem(&name, msg, advice)));
         }
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();

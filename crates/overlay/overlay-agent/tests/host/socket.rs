@@ -45,7 +45,7 @@ fn a_check_is_answered_by_the_layout_or_an_error() {
         );
         first.respond(Response::Accepted { firewall_layout: 2, host_subnets: None });
         let error = Problem { vni: Some(94), ..Problem::error("other MTU", "set mtu to 1400") };
-        server.next().await.respond(Response::Refused { error });
+        server.next().await.respond(Response::refused(error));
         let [accepted, refused] = tokio::task::spawn_blocking(|| client.join().unwrap()).await.unwrap();
         assert_eq!(accepted, "{\"firewallLayout\":2}\n");
         assert!(

@@ -10,7 +10,7 @@ use tracing::warn;
 use super::Agent;
 use crate::api::socket::PendingRequest;
 use crate::api::status;
-use crate::cluster::Admission;
+use crate::cluster::{Admission, Refusal};
 use crate::probe::{examine, ping};
 use crate::problem::Problem;
 
@@ -40,7 +40,7 @@ impl Agent<'_> {
         let response = match &pending.request {
             Request::Admit(request) => match self.admit(request, arrived_at).await {
                 Admission::Pending => return self.process.waiting_requests.push((pending, arrived_at)),
-                Admission::Refused(error) => Response::Refused { error },
+                Admission::Refused(error) => Response::refused(error),
                 Admission::Accepted(host_subnets) => {
                     Response::Accepted { firewall_layout: FIREWALL_LAYOUT, host_subnets }
                 }
@@ -90,7 +90,7 @@ impl Agent<'_> {
     fn change_readiness(&mut self, links: &[String], change: &dyn Fn(&mut ReadinessCauses)) -> Response {
         match self.dataplane.change_readiness(links, change) {
             Ok(drained) => Response::Drained { drained },
-            Err(error) => Response::Refused { error: Problem::error(error.to_string(), "try again") },
+            Err(error) => Response::refused(Problem::error(error.to_string(), "try again")),
         }
     }
 
@@ -135,7 +135,8 @@ impl Agent<'_> {
                 self.state.save_cluster(&self.cluster);
                 Response::Removed { host, subnets }
             }
-            Err(error) => Response::Refused { error },
+            Err(Refusal::Final(error)) => Response::refused(error),
+            Err(Refusal::Temporary(error)) => Response::Refused { error, temporary: true },
         }
     }
 
@@ -158,7 +159,7 @@ impl Agent<'_> {
             );
             let advice =
                 "first stop their containers on this host; if a network has the option `ingress`, also remove it";
-            return pending.respond(Response::Refused { error: Problem::error(msg, advice) });
+            return pending.respond(Response::refused(Problem::error(msg, advice)));
         }
 
         let host = self.process.config.name.clone();

@@ -47,7 +47,7 @@ impl Simulation {
         async move {
             match client.send(Request::Admit(request)).await.unwrap() {
                 Response::Accepted { host_subnets, .. } => Ok(host_subnets.unwrap_or_default()),
-                Response::Refused { error } => Err(error.msg),
+                Response::Refused { error, .. } => Err(error.msg),
                 response => panic!("{response:?} is no admission"),
             }
         }

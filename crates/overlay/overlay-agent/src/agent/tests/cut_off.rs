@@ -20,7 +20,10 @@ async fn admit(simulation: &Simulation, host: usize, port: u16) -> Result<(), St
 
 async fn remove_host(simulation: &Simulation, host: usize) -> Result<(), String> {
     match simulation.ask(0, Request::Remove { host: format!("host{host}") }).await {
-        Response::Refused { error } => Err(error.msg),
+        Response::Refused { error, temporary } => {
+            assert!(temporary, "{error:?}");
+            Err(error.msg)
+        }
         _ => Ok(()),
     }
 }

@@ -154,8 +154,8 @@ fn a_host_that_restarts_finds_the_others_without_its_seed() {
     third.start_agent();
     third.wait_for("h2", "alive", true);
     third.wait_for("h1", "down", true);
-    assert!(third.cnm_fails("cluster rm h1").contains("is not down"));
-    third.remove_host(&first);
+    let removal = third.try_cnm("cluster rm h1");
+    assert!(removal.status.success() && removal.error_text().contains("waiting"), "{}", removal.error_text());
     second.wait_for_no_problems();
 }
 
