@@ -50,6 +50,12 @@ pub fn find(name: &str, package: &str) -> Result<PathBuf, KernelError> {
     })
 }
 
+/// Finds a program in the usual system directories alone.
+#[must_use]
+pub fn find_in_system(name: &str) -> Option<PathBuf> {
+    search(OsStr::new(""), name)
+}
+
 /// Runs a program, and returns its stdout.
 ///
 /// # Errors

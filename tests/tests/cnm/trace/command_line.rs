@@ -1,7 +1,7 @@
 //! The arguments of `cnm trace`, and what it prints for people.
 
-use cnm_tests::Host;
 use cnm_tests::trace::site::{INBOUND, OUTBOUND, PEER, PEER6};
+use cnm_tests::{Host, eventually};
 
 use super::{bridge_site, nft};
 
@@ -93,4 +93,29 @@ fn mistakes_are_explained() {
         assert!(!output.status.success() && output.text().is_empty(), "{arguments}: {}", output.text());
         assert!(output.error_text().contains(message), "{arguments}: {}", output.error_text());
     }
+}
+
+#[test]
+fn a_conmon_selects_podmans_storage_but_no_program() {
+    let host = Host::new();
+    host.run("mount -t tmpfs none /usr/local/sbin");
+    host.run("mkdir /run/other");
+    for directory in ["/usr/local/sbin", "/run/other"] {
+        host.write_file(&format!("{directory}/podman"), "#!/bin/sh\necho \"$0 $*\" >>/run/calls\n");
+        host.run(&format!("chmod 755 {directory}/podman"));
+    }
+    host.run("cp /bin/sh /run/other/conmon");
+    host.run("mkfifo /run/other/never");
+    let options = "--root /run/store --runtime /run/other/podman --syslog --transient-store=false --storage-opt \
+                   overlay.mount_program=/run/other/podman --conmon=/run/other/podman container cleanup --root x";
+    let mut arguments =
+        vec!["-c", "touch /run/started; read line </run/other/never", "--exit-command", "/run/other/podman"];
+    arguments.extend(options.split(' ').flat_map(|word| ["--exit-command-arg", word]));
+    let _conmon = host.start("/run/other/conmon", &arguments);
+    eventually("conmon runs", || host.read_file("/run/started").ok_or_else(String::new));
+
+    let cnm = host.plugins().program("cnm");
+    host.try_run(&format!("env PATH=/run/other {} trace host 127.0.0.1:80", cnm.display()));
+    let expected = "/usr/local/sbin/podman --root /run/store --transient-store=false ps --all --quiet --no-trunc\n";
+    assert_eq!(host.read_file("/run/calls").as_deref(), Some(expected));
 }

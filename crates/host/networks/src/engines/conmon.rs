@@ -1,8 +1,10 @@
 //! Finds the containers of podman and CRI-O. Both start the program conmon for each running container.
+//!
+//! Any process can write what it likes into its command line. So cnm runs no program that is named there, and passes
+//! on no option that names one.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use cni_protocol::Error;
@@ -13,20 +15,36 @@ use system::running::processes_named;
 
 /// The most bytes that a podman command may print.
 const MAX_OUTPUT: usize = 256 << 20;
+/// The options of podman that select where it stores its containers, networks and events, and in which format.
+const STORAGE_OPTIONS: [&str; 10] = [
+    "--root",
+    "--runroot",
+    "--tmpdir",
+    "--imagestore",
+    "--volumepath",
+    "--storage-driver",
+    "--db-backend",
+    "--network-config-dir",
+    "--network-backend",
+    "--events-backend",
+];
+/// Another such option. It is a flag, so its value is in the same word.
+const TRANSIENT_STORE: &str = "--transient-store=";
 
 /// The command line of a conmon process.
 #[derive(Debug)]
 pub struct Conmon(Vec<String>);
 
-/// The program and the global options of a podman command. The options select the directories of one podman.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PodmanCommand(pub Vec<String>);
+/// The system's podman with one storage. It holds the options that select this storage.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Podman(Vec<String>);
 
 impl Conmon {
     /// Lists the conmon processes of this host.
     #[must_use]
     pub fn list() -> Vec<Self> {
-        let lines = processes_named("conmon").into_iter().filter_map(|process| read_genuine_command_line(&process));
+        let processes = processes_named("conmon").into_iter().filter(|process| is_hosts_conmon(process));
+        let lines = processes.filter_map(|process| fs::read_to_string(format!("{process}/cmdline")).ok());
         lines.map(|line| Self(line.split('\0').map(str::to_owned).collect())).collect()
     }
 
@@ -41,52 +59,57 @@ impl Conmon {
         if self.0.iter().any(|word| word == "-e") { None } else { self.values("-c").next() }
     }
 
-    /// Returns the command by which conmon will call `podman container cleanup`. `None` for CRI-O's containers.
+    /// Returns the podman that owns the container, from the options with which conmon will call
+    /// `podman container cleanup`. `None` for CRI-O's containers.
     #[must_use]
-    pub fn podman_command(&self) -> Option<PodmanCommand> {
-        let program = self.values("--exit-command").next()?;
-        let options = self.values("--exit-command-arg").take_while(|word| *word != "container");
-        Some(PodmanCommand([program].into_iter().chain(options).cloned().collect()))
+    pub fn podman(&self) -> Option<Podman> {
+        self.values("--exit-command").next()?;
+        let mut words = self.values("--exit-command-arg").take_while(|word| *word != "container");
+        let mut options = Vec::new();
+        while let Some(word) = words.next() {
+            if word.starts_with(TRANSIENT_STORE) {
+                options.push(word.clone());
+            } else if STORAGE_OPTIONS.contains(&word.as_str()) {
+                options.extend([word.clone(), words.next()?.clone()]);
+            }
+        }
+        Some(Podman(options))
     }
 }
 
-/// Returns the command line of a process that really is root's conmon. cnm executes a program from that line. The
-/// process is examined before and after the read, because it can execute another program at any time.
-fn read_genuine_command_line(process: &str) -> Option<String> {
-    let program = genuine_program(process)?;
-    let line = fs::read_to_string(format!("{process}/cmdline")).ok()?;
-    (genuine_program(process)? == program).then_some(line)
+/// Whether a process runs a binary called conmon, as root, and in this host's file system.
+fn is_hosts_conmon(process: &str) -> bool {
+    let status = fs::read_to_string(format!("{process}/status")).unwrap_or_default();
+    let user_ids = status.lines().find_map(|line| line.strip_prefix("Uid:"));
+    let program = fs::read_link(format!("{process}/exe")).unwrap_or_default();
+    user_ids.is_some_and(|ids| ids.split_whitespace().all(|id| id == "0"))
+        && program.file_name().is_some_and(|name| name.to_string_lossy().starts_with("conmon"))
+        && is_same_file(Path::new(&format!("{process}/root")), Path::new("/"))
 }
 
-/// Returns the binary of a process if it is this host's conmon, started by root. The process's name is not enough: a
-/// container in the host's network can choose its name, and so can a user who starts a setuid program through a link.
-fn genuine_program(process: &str) -> Option<PathBuf> {
-    let status = fs::read_to_string(format!("{process}/status")).ok()?;
-    let user_ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
-    let is_root = user_ids.split_whitespace().all(|id| id == "0");
-
-    let program = fs::read_link(format!("{process}/exe")).ok()?;
-    let is_conmon = program.file_name()?.to_string_lossy().starts_with("conmon");
-    let has_same_root = is_same_file(Path::new(&format!("{process}/root")), Path::new("/"));
-    (is_root && is_conmon && has_same_root && is_protected(program.parent()?)).then_some(program)
-}
-
-/// Whether root owns a directory, and it is not writable for everybody. Then no user has linked a program there.
-fn is_protected(directory: &Path) -> bool {
-    fs::metadata(directory).is_ok_and(|metadata| metadata.uid() == 0 && metadata.mode() & 0o002 == 0)
-}
-
-impl PodmanCommand {
-    /// Calls `work` with the call of a podman subcommand.
-    pub fn with_call<T>(&self, arguments: &[&str], work: impl FnOnce(Call<'_>) -> T) -> T {
-        let arguments = Vec::from_iter(self.0[1..].iter().map(String::as_str).chain(arguments.iter().copied()));
-        work(Call { arguments: &arguments, ..Call::new(Path::new(&self.0[0])) })
+impl Podman {
+    /// Whether `podman events` can report anything.
+    #[must_use]
+    pub fn keeps_events(&self) -> bool {
+        self.0.windows(2).all(|pair| pair != ["--events-backend", "none"])
     }
 
-    /// Runs a podman subcommand, and returns its output. It needs a timeout, because podman waits for the lock of each
+    /// Calls `work` with the call of a subcommand.
+    ///
+    /// # Errors
+    /// If podman is not in one of the system's directories.
+    pub fn with_call<T>(&self, arguments: &[&str], work: impl FnOnce(Call<'_>) -> T) -> Result<T, Error> {
+        let program = programs::find_in_system("podman").ok_or_else(|| {
+            Error::config("podman is not in /usr/bin or /usr/local/bin; create a symbolic link to it in /usr/local/bin")
+        })?;
+        let arguments = Vec::from_iter(self.0.iter().map(String::as_str).chain(arguments.iter().copied()));
+        Ok(work(Call { arguments: &arguments, ..Call::new(&program) }))
+    }
+
+    /// Runs a subcommand, and returns its output. It needs a timeout, because podman waits for the lock of each
     /// container, which a hung process may hold.
     pub fn run(&self, arguments: &[&str], timeout: Duration) -> Result<String, Error> {
         let limits = Limits { output: MAX_OUTPUT, time: Some(timeout) };
-        Ok(self.with_call(arguments, |call| programs::run_call(&Call { limits, ..call }))?)
+        Ok(self.with_call(arguments, |call| programs::run_call(&Call { limits, ..call }))??)
     }
 }

@@ -1,8 +1,7 @@
 //! Follows the health of podman's containers.
 //!
-//! podman has no daemon. Its command line is taken from each container's conmon, so that this also works with other
-//! storage directories. `podman events` says when to inspect a container. Where podman keeps no events, all containers
-//! are inspected periodically.
+//! podman has no daemon. Each container's conmon says which storage directories its podman uses. `podman events` says
+//! when to inspect a container. Where podman keeps no events, all containers are inspected periodically.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -14,7 +13,7 @@ use cni_protocol::{Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::runtime::Runtime;
 use model::Readiness;
-use networks::engines::conmon::{Conmon, PodmanCommand};
+use networks::engines::conmon::{Conmon, Podman};
 use networks::readiness::{EngineState, health_of_status};
 use serde::Deserialize;
 use system::coprocess::LineStream;
@@ -35,7 +34,7 @@ const MAX_INSPECTED: usize = 32;
 const CONMON_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// podman's containers, each with the command of the podman that owns it.
-type PodmanContainers<'a> = Containers<'a, PodmanCommand>;
+type PodmanContainers<'a> = Containers<'a, Podman>;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -123,8 +122,7 @@ fn find_commands(containers: &mut PodmanContainers<'_>) {
             continue;
         }
         let conmons = conmons.get_or_insert_with(Conmon::list);
-        container.details =
-            conmons.iter().find(|conmon| conmon.container_id() == Some(id)).and_then(Conmon::podman_command);
+        container.details = conmons.iter().find(|conmon| conmon.container_id() == Some(id)).and_then(Conmon::podman);
         if container.details.is_none() && container.found_at.elapsed() > CONMON_TIMEOUT {
             container.set_health(Readiness::Ready);
             container.needs_inspection = false;
@@ -133,8 +131,8 @@ fn find_commands(containers: &mut PodmanContainers<'_>) {
 }
 
 /// Starts `podman events`. Returns `None` if that podman keeps no events, or cannot be started.
-fn subscribe(command: &PodmanCommand, sender: Sender<Event>) -> Option<LineStream> {
-    if command.0.windows(2).any(|pair| pair == ["--events-backend", "none"]) {
+fn subscribe(command: &Podman, sender: Sender<Event>) -> Option<LineStream> {
+    if !command.keeps_events() {
         return None;
     }
     // podman needs a moment to start, so ask for the events from now on.
@@ -146,11 +144,11 @@ fn subscribe(command: &PodmanCommand, sender: Sender<Event>) -> Option<LineStrea
         }
     };
     let arguments = ["events", "--format", "json", "--filter", "type=container", "--since", &now];
-    command.with_call(&arguments, |call| LineStream::start(&call, forward)).ok()
+    command.with_call(&arguments, |call| LineStream::start(&call, forward)).ok()?.ok()
 }
 
 /// Inspects those containers of one podman that need it.
-fn inspect(containers: &mut PodmanContainers<'_>, command: &PodmanCommand) -> Result<(), Error> {
+fn inspect(containers: &mut PodmanContainers<'_>, command: &Podman) -> Result<(), Error> {
     let pending =
         containers.by_id.iter().filter(|(_, one)| one.needs_inspection && one.details.as_ref() == Some(command));
     let ids: Vec<String> = pending.map(|(id, _)| id.clone()).take(MAX_INSPECTED).collect();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::runtime::is_rootless_podman;
-use networks::engines::conmon::{Conmon, PodmanCommand};
+use networks::engines::conmon::{Conmon, Podman};
 use networks::store::engine_containers::has_podman_containers;
 use serde_json::Value;
 use system::programs;
@@ -23,7 +23,7 @@ pub(super) fn container_of(conmon: &Conmon) -> Option<KnownContainer> {
         id: conmon.container_id()?.clone(),
         pid: Some(fs::read_to_string(conmon.values("-p").next()?).ok()?.trim().parse().ok()?),
         name: conmon.values("-n").next()?.clone(),
-        engine: if conmon.podman_command().is_some() { Engine::Podman } else { Engine::Other },
+        engine: if conmon.podman().is_some() { Engine::Podman } else { Engine::Other },
         ..KnownContainer::default()
     })
 }
@@ -31,19 +31,19 @@ pub(super) fn container_of(conmon: &Conmon) -> Option<KnownContainer> {
 /// Asks each podman of this host about its containers and networks. podman is not run if it has no container, because
 /// it would create its directories.
 pub(super) fn inspect_podman(conmons: &[Conmon]) -> Result<Inspection, Error> {
-    let mut commands = BTreeSet::from_iter(conmons.iter().filter_map(Conmon::podman_command));
+    let mut commands = BTreeSet::from_iter(conmons.iter().filter_map(Conmon::podman));
     // CRI-O shares podman's storage, but its conmon processes have no such command.
     if conmons.is_empty()
         && (is_rootless_podman() || has_podman_containers())
-        && let Ok(program) = programs::find("podman", "podman")
+        && programs::find_in_system("podman").is_some()
     {
-        commands.insert(PodmanCommand(vec![program.to_string_lossy().into_owned()]));
+        commands.insert(Podman::default());
     }
 
     let mut inspection = Inspection::default();
     let mut inspected = BTreeSet::new();
     for command in commands {
-        // Two commands may differ only in options like `--log-level`.
+        // Two commands may have the same containers, and differ only in an option like `--events-backend`.
         let list = command.run(&["ps", "--all", "--quiet", "--no-trunc"], PODMAN_TIMEOUT)?;
         let ids = Vec::from_iter(list.split_whitespace().filter(|id| inspected.insert((*id).to_owned())));
         if !ids.is_empty() {
@@ -55,7 +55,7 @@ pub(super) fn inspect_podman(conmons: &[Conmon]) -> Result<Inspection, Error> {
     Ok(inspection)
 }
 
-fn run_json(command: &PodmanCommand, arguments: &[&str]) -> Result<Vec<Value>, Error> {
+fn run_json(command: &Podman, arguments: &[&str]) -> Result<Vec<Value>, Error> {
     serde_json::from_str(&command.run(arguments, PODMAN_TIMEOUT)?)
         .map_err(|error| Error::new(Code::Decoding, format!("podman has printed invalid JSON: {error}")))
 }
