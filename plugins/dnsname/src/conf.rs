@@ -23,6 +23,8 @@ pub struct DnsName {
     pub(crate) internal: Option<bool>,
     /// The key `endpointMode`.
     pub(crate) endpoint_mode: EndpointMode,
+    /// The key `preferLocal`.
+    pub(crate) prefers_local: bool,
     /// `Starting` if an ADD has `runtimeConfig.starting`.
     pub(crate) first_health: Readiness,
     /// What `runtimeConfig.gatewayOnly` and `runtimeConfig.interceptDns` say.
@@ -49,6 +51,7 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
         "vip" => EndpointMode::VirtualAddress,
         _ => return Err(conf.invalid_value(keys::ENDPOINT_MODE.name, "expected dnsrr or vip")),
     };
+    let prefers_local = keys::PREFER_LOCAL.read(&conf)?;
 
     let is_add = request.command == Command::Add;
     let first_health =
@@ -60,7 +63,7 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     } else {
         RuntimeResolver::Absent
     };
-    Ok(DnsName { names, domain, internal, endpoint_mode, first_health, runtime_resolver, is_add })
+    Ok(DnsName { names, domain, internal, endpoint_mode, prefers_local, first_health, runtime_resolver, is_add })
 }
 
 fn runtime_flag(request: &Request, name: &str) -> Result<bool, Error> {

@@ -67,6 +67,7 @@ With interceptDns, it also answers at 127.0.0.11, and passes unknown names to th
             servers: gateways,
             internal,
             endpoint_mode: self.endpoint_mode,
+            prefers_local: self.prefers_local,
             first_health: self.first_health,
             runtime_resolver: self.runtime_resolver,
         };

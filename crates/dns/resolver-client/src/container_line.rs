@@ -7,8 +7,9 @@
 //! For a container on another host of an overlay, `ID` is `@TUNNEL_ADDRESS/CONTAINER_ID`. For example,
 //! `@192.0.2.2/c1 10.1.0.3 fd00::3 web,www` is the container `c1` on the host 192.0.2.2, with two names.
 //!
-//! `ID` can have two kinds of suffixes, in this order:
+//! `ID` can have three kinds of suffixes, in this order:
 //!
+//! - `!preferLocal` if a local container was connected with that option.
 //! - `!CAUSE` for each cause why the container is not ready, like `!drained!unhealthy`.
 //! - `+MICROSECONDS`, the round-trip time to a remote container's host.
 
@@ -22,6 +23,8 @@ use model::{Readiness, ReadinessCauses, is_domain_name};
 pub(crate) const REMOTE_PREFIX: char = '@';
 const CAUSE_SEPARATOR: char = '!';
 const ROUND_TRIP_SEPARATOR: char = '+';
+// COMPAT(0.5.0): this suffix has the form of a cause, because that release ignores unknown causes.
+pub(crate) const PREFER_LOCAL: &str = "!preferLocal";
 
 /// A container on another host of an overlay.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +86,8 @@ pub struct Container {
     pub round_trip: Duration,
     /// How well the container can take new connections.
     pub readiness: Readiness,
+    /// The endpoint hash, if the container was connected with the option `preferLocal`.
+    pub endpoint_preferring_local: Option<String>,
 }
 
 impl Container {
@@ -108,6 +113,7 @@ impl Container {
             is_local,
             round_trip: Duration::from_micros(micros.unwrap_or_default()),
             readiness: read_causes(line).readiness(),
+            endpoint_preferring_local: suffixes.starts_with(PREFER_LOCAL).then(|| endpoint_hash(line).to_owned()),
         }
     }
 }
@@ -134,8 +140,9 @@ pub(crate) fn read_causes(line: &str) -> ReadinessCauses {
 
 /// Returns a local container's line with other causes.
 pub(crate) fn with_causes(line: &str, causes: ReadinessCauses) -> String {
-    let (id, _, fields) = split_id(line);
-    format!("{id}{} {fields}", format_causes(causes))
+    let (id, suffixes, fields) = split_id(line);
+    let preference = if suffixes.starts_with(PREFER_LOCAL) { PREFER_LOCAL } else { "" };
+    format!("{id}{preference}{} {fields}", format_causes(causes))
 }
 
 fn format_causes(causes: ReadinessCauses) -> String {

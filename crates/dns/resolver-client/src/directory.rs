@@ -387,6 +387,7 @@ mod tests {
             forward: None,
             internal,
             endpoint_mode: model::EndpointMode::RoundRobin,
+            prefers_local: false,
             first_health: model::Readiness::Ready,
             runtime_resolver: model::RuntimeResolver::Absent,
         };

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use model::{AttachmentId, DnsEntry, KernelNames, ReadinessCauses, is_domain_name};
 
 use crate::container_line::{
-    Container, REMOTE_PREFIX, endpoint_hash, format_line, join, parse_addresses, read_causes, with_causes,
+    Container, PREFER_LOCAL, REMOTE_PREFIX, endpoint_hash, format_line, join, parse_addresses, read_causes, with_causes,
 };
 
 /// The placeholder in a line that was imported from podman's own `dnsname` plugin. That plugin stores only addresses
@@ -181,7 +181,8 @@ impl fmt::Display for NetworkFile {
 fn local_line(entry: &DnsEntry) -> String {
     let hash = entry.attachment.tag().endpoint;
     let names: Vec<&str> = entry.names.iter().map(String::as_str).chain([hash.as_str()]).collect();
-    format_line(&entry.attachment.container, &entry.addresses, &names)
+    let preference = if entry.prefers_local { PREFER_LOCAL } else { "" };
+    format_line(&format!("{}{preference}", entry.attachment.container), &entry.addresses, &names)
 }
 
 #[cfg(test)]
@@ -204,6 +205,7 @@ mod tests {
             forward: None,
             internal: false,
             endpoint_mode: EndpointMode::RoundRobin,
+            prefers_local: false,
             first_health: Readiness::Ready,
             runtime_resolver: RuntimeResolver::Absent,
         }

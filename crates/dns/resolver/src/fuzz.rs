@@ -9,7 +9,7 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
 use crate::forward::{Attempt, Health, TIMEOUT, forward};
-use crate::lookup::{Lookup, look_up};
+use crate::lookup::{Lookup, Sender, look_up};
 use crate::message::{Invalid, Query, Rcode, Transport};
 use crate::network::NetworkIndex;
 
@@ -51,7 +51,7 @@ pub fn handle_message(message: &[u8]) {
                 continue;
             }
         };
-        let response = match look_up(&query, &[NETWORK.with(Rc::clone)], None) {
+        let response = match look_up(&query, &[NETWORK.with(Rc::clone)], Sender::AtGateway([10, 0, 0, 1].into())) {
             Lookup::Response(response) => response,
             Lookup::OtherRecords | Lookup::Unknown => query.response(Rcode::SERVFAIL, &[]),
         };

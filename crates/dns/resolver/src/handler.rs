@@ -11,7 +11,7 @@ use tokio::net::UdpSocket;
 use crate::docker::DockerServer;
 use crate::forward::{Attempt, forward};
 use crate::limit::{Client, Limit, Permit};
-use crate::lookup::{Lookup, look_up};
+use crate::lookup::{Lookup, Sender, look_up};
 use crate::message::{Invalid, Query, Rcode, Transport};
 use crate::network::NetworkIndex;
 use crate::networks::Networks;
@@ -177,13 +177,13 @@ impl Handler {
         let lookup = match &self.location {
             SocketLocation::Sandbox(services, follower) => {
                 let had_services = !services.is_empty();
-                let lookup = look_up(&query, &networks, Some(services));
+                let lookup = look_up(&query, &networks, Sender::Sandbox(services));
                 if !had_services {
                     follower.follow(services);
                 }
                 lookup
             }
-            SocketLocation::Gateway => look_up(&query, &networks, None),
+            SocketLocation::Gateway => look_up(&query, &networks, Sender::AtGateway(peer.ip())),
         };
         if arrival.is_intercepted {
             return self.reply_for_docker(query, lookup, &networks, &arrival.socket);

@@ -23,24 +23,51 @@ pub(crate) enum Lookup {
     Unknown,
 }
 
+/// Who has sent a query.
+#[derive(Clone, Copy)]
+pub(crate) enum Sender<'a> {
+    /// A container that has asked a socket in its own network namespace.
+    Sandbox(&'a SandboxServices),
+    /// The client with this address, such as the host, has asked at a gateway. It gets the replicas' addresses in place
+    /// of a virtual address.
+    AtGateway(IpAddr),
+}
+
+impl Sender<'_> {
+    /// Whether the sender was connected to `network` with the option `preferLocal`. The option belongs to the
+    /// attachment, because Docker and podman may share an overlay and differ in it.
+    fn prefers_local(self, network: &NetworkIndex) -> bool {
+        let preferring = network.preferring_local();
+        match self {
+            _ if preferring.is_empty() => false,
+            Self::Sandbox(services) => services.endpoints_in(network).iter().any(|hash| preferring.contains_key(hash)),
+            Self::AtGateway(address) => preferring.values().any(|addresses| addresses.contains(&address)),
+        }
+    }
+}
+
 /// Looks up a query in the networks of a container. The first network that has the name decides.
-///
-/// `services` is `None` for a client without a sandbox, such as the host. It gets the replicas' addresses in place of a
-/// virtual address.
-pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>], services: Option<&Rc<SandboxServices>>) -> Lookup {
+pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>], sender: Sender<'_>) -> Lookup {
     if !query.is_standard() {
         return Lookup::Unknown;
     }
     let name = query.name.as_str();
     let respond = |records: &[Record<'_>]| Lookup::Response(query.response(Rcode::NOERROR, records));
     let asks_for_address = matches!(query.kind, A | AAAA | ANY);
-    let services = services.map(Rc::as_ref);
+    let services = if let Sender::Sandbox(services) = sender { Some(services) } else { None };
 
     if let Some((network, addresses)) = networks.iter().find_map(|network| Some((network, network.resolve(name)?))) {
         if !asks_for_address {
             // If the container has a network alias like `example.com`, the public DNS may have records such as MX for
             // that name, so ask the upstream server.
             return if network.is_public_alias(name) { Lookup::OtherRecords } else { respond(&[]) };
+        }
+        // The local container may be in another of the sender's overlays.
+        let mut preferring = networks.iter().filter(|network| sender.prefers_local(network));
+        if sender.prefers_local(network)
+            && let Some(local) = preferring.find_map(|network| network.resolve_locally(name))
+        {
+            return respond(&address_records(query, &local));
         }
         // If an alias cannot get its virtual address, the replicas' addresses are better than none.
         let alias = network.service_names(name).find(|service| !network.replicas(service).is_empty());

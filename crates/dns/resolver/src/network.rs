@@ -37,6 +37,8 @@ pub(crate) struct NetworkIndex {
     /// The index for reverse lookups: maps an IP address to the location and PTR name of its container. If several
     /// containers have the address, the nearest comes first.
     reverse: HashMap<IpAddr, Vec<(Location, Option<String>)>>,
+    /// The addresses of the containers that were connected with the option `preferLocal`, by their endpoint hashes.
+    preferring_local: HashMap<String, Vec<IpAddr>>,
 }
 
 /// An address of a container.
@@ -112,6 +114,9 @@ impl NetworkIndex {
                 change.apply(&mut self.names, name.to_ascii_lowercase(), address);
             }
             change.apply(&mut self.reverse, ip, (location, reverse_name.clone()));
+            if let Some(endpoint) = &container.endpoint_preferring_local {
+                change.apply(&mut self.preferring_local, endpoint.clone(), ip);
+            }
         }
     }
 
@@ -133,6 +138,19 @@ impl NetworkIndex {
         let mut addresses = self.resolve_container(service)?.to_vec();
         addresses.sort_by_key(|address| address.location);
         Some(addresses.into())
+    }
+
+    /// Like [`Self::resolve`], but leaves out the containers on other hosts, and does not apply to `tasks.NAME`.
+    pub(crate) fn resolve_locally(&self, name: &str) -> Option<Vec<Address>> {
+        let mut addresses = self.resolve_container(name)?.to_vec();
+        addresses.retain(|address| address.location == Location::ThisHost);
+        addresses.truncate(most_ready(&addresses).len());
+        (!addresses.is_empty()).then_some(addresses)
+    }
+
+    /// Returns the endpoint hash and the addresses of each container that has the option `preferLocal`.
+    pub(crate) const fn preferring_local(&self) -> &HashMap<String, Vec<IpAddr>> {
+        &self.preferring_local
     }
 
     /// Returns the names of services that `name` can stand for. `api.shop` and `api.dns.podman` are both the service

@@ -28,7 +28,7 @@ fn ask(networks: &[Rc<NetworkIndex>], name: &str, kind: u16) -> String {
     let labels = name.split_terminator('.').flat_map(|label| [&[label.len() as u8], label.as_bytes()].concat());
     let question: Vec<u8> = labels.chain([0]).chain(kind.to_be_bytes()).chain([0, 1]).collect();
     let query = Query::parse(&[&b"id\x01\0\0\x01\0\0\0\0\0\0"[..], &question].concat(), Transport::Udp).unwrap();
-    let response = match look_up(&query, networks, None) {
+    let response = match look_up(&query, networks, Sender::AtGateway([10, 1, 0, 2].into())) {
         Lookup::Response(response) if Rcode::of(&response) == Rcode::NXDOMAIN => return "NXDOMAIN".to_owned(),
         Lookup::Response(response) if response[3..8] == [0x80, 0, 1, 0, 0] => return String::new(),
         Lookup::Response(response) => response,
@@ -131,4 +131,22 @@ fn each_of_many_addresses_is_sometimes_in_a_truncated_response() {
     let responses: Vec<String> = (0..200).map(|_| ask(&networks, "app", A)).collect();
     let addresses: std::collections::BTreeSet<&str> = responses.iter().flat_map(|text| text.split(' ')).collect();
     assert_eq!(addresses.len(), 100);
+}
+
+#[test]
+fn a_client_with_prefer_local_gets_only_this_hosts_containers_if_there_are_any() {
+    let servers = "d1!starting 10.1.0.3  db,0000000000000003\nd2!unhealthy 10.1.0.4  db,0000000000000004\n\
+                   @192.0.2.2/d3 10.1.2.2  db,cache,queue\n";
+    let client = |suffix| format!("c0ffee{suffix} 10.1.0.2  app,0000000000000002\n");
+    let other = network("other", &(client("!preferLocal") + "q1 10.2.0.3  queue,0000000000000005\n"));
+
+    let preferring = [network("shop", &(client("!preferLocal!drained") + servers)), Rc::clone(&other)];
+    for (name, expected) in [("db", "10.1.0.3"), ("db.shop", "10.1.0.3"), ("cache", "10.1.2.2"), ("queue", "10.2.0.3")]
+    {
+        assert_eq!(ask(&preferring, name, A), expected, "{name}");
+    }
+    assert_eq!(ask(&preferring, "tasks.db", A).split(' ').count(), 3);
+
+    let beside_preferring = client("") + servers + "e1!preferLocal 10.1.0.9  e,0000000000000009\n";
+    assert_eq!(ask(&[network("shop", &beside_preferring), other], "db", A), "10.1.2.2");
 }

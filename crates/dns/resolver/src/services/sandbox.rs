@@ -74,6 +74,13 @@ impl SandboxServices {
         self.attachments.borrow().values().all(BTreeMap::is_empty)
     }
 
+    /// Returns the endpoint hashes of the container's attachments to `network`.
+    pub(crate) fn endpoints_in(&self, network: &NetworkIndex) -> Vec<String> {
+        let attachments = self.attachments.borrow();
+        let in_network = attachments.keys().filter(|attachment| attachment.network == network.file_name);
+        in_network.filter_map(|attachment| Some(attachment.tag.split_once('-')?.1.to_owned())).collect()
+    }
+
     pub(super) fn network_names(&self) -> Vec<String> {
         self.attachments.borrow().keys().map(|attachment| attachment.network.clone()).collect()
     }

@@ -18,7 +18,7 @@ use serde::Deserialize;
 
 use crate::cluster::{agent, agent_files};
 use crate::new_network::options::names_of;
-use crate::new_network::safety_options::{may_be_copied, opening_key};
+use crate::new_network::safety_options::{is_advertised, may_be_copied};
 use crate::new_network::{Conflist, Driver, NewNetwork, NewSubnet, cluster_options, derived_vni};
 use crate::store;
 
@@ -303,9 +303,8 @@ fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creat
     }
 
     let conflist = Conflist::from_network(network).ok()?;
-    // COMPAT(0.4.0): hosts with that release or an earlier one copy every option that is advertised.
     let mut options = network.metadata.options.clone();
-    options.retain(|name, value| opening_key(name, value).is_none());
+    options.retain(|name, value| is_advertised(name, value));
     let creator = Creator::Cnm(CreateFlags {
         internal: network.driver_conf().is_internal(),
         disable_dns: !network.has_plugin(PluginKind::Dnsname),

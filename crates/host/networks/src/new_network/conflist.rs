@@ -110,9 +110,14 @@ impl NewNetwork {
                 dnsname[keys::dnsname::INTERNAL.name] = json!(self.internal);
             }
             plugins.push(dnsname);
-        } else if options.chained_plugin_keys.contains_key("dnsname") {
-            let error = Error::config("option endpoint_mode needs container DNS, which this network does not have");
-            let names = keys::dnsname::ENDPOINT_MODE.declaration.option_names;
+        } else if let Some(dnsname) = options.chained_plugin_keys.get("dnsname") {
+            let names = if dnsname.contains_key(keys::dnsname::ENDPOINT_MODE.name) {
+                keys::dnsname::ENDPOINT_MODE.declaration.option_names
+            } else {
+                &[keys::dnsname::PREFER_LOCAL.name]
+            };
+            let error =
+                Error::config(format!("option {} needs container DNS, which this network does not have", names[0]));
             return Err(NetworkError::of_options(names, error.with_details("leave out --disable-dns")));
         }
         Ok(plugins)

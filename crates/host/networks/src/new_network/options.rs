@@ -121,6 +121,7 @@ fn option_of_key(
         Some(Drivers::WithVeth) => WITH_VETH,
         Some(Drivers::AnyBridge) => ANY_BRIDGE,
         Some(Drivers::ManagedBridge) => &[Driver::Bridge],
+        Some(Drivers::Overlay) => &[Driver::Overlay],
     };
     let names = if key.option_names.is_empty() { slice::from_ref(&key.name) } else { key.option_names };
     let is_main_plugin = usual_drivers.iter().any(|driver| driver.plugin() == plugin);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
-use model::keys::{Safety, ValueType, bridge};
+use model::keys::{Safety, ValueType, bridge, dnsname};
 
 use super::driver::Driver;
 use super::options::Setting::{Chained, Key};
@@ -87,12 +87,18 @@ pub(crate) fn is_outbound_address(name: &str) -> bool {
         .is_some_and(|key| [bridge::OUTBOUND_ADDRESS_IPV4.name, bridge::OUTBOUND_ADDRESS_IPV6.name].contains(&key))
 }
 
+/// Whether a host advertises an option of its overlay to the other hosts.
+// COMPAT(0.4.0): hosts with that release or an earlier one copy every option that is advertised.
+pub(crate) fn is_advertised(name: &str, value: &str) -> bool {
+    opening_key(name, value).is_none() && name != dnsname::PREFER_LOCAL.name
+}
+
 /// Whether a host may copy an option from the definition of another host's overlay.
 ///
 /// Options that only close ports or confine the traffic are copied, such as `underlay=wg0` and `host_binding_ipv4`:
 /// without them, the overlay would be less protected on this host.
 pub(crate) fn may_be_copied(name: &str, value: &str) -> bool {
-    opening_key(name, value).is_none() && !is_outbound_address(name)
+    is_advertised(name, value) && !is_outbound_address(name)
 }
 
 fn overlay_key(name: &str) -> Option<&'static str> {
@@ -140,6 +146,7 @@ mod tests {
                 "com.docker.network.host_ipv6",
                 "com.docker.network.bridge.trusted_host_interfaces",
                 "acceptPublishedPorts",
+                "preferLocal",
             ]
         );
         assert!(may_be_copied(ACCEPT_PUBLISHED_PORTS, "false") && !may_be_copied(ACCEPT_PUBLISHED_PORTS, ""));

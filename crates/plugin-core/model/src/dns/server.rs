@@ -32,6 +32,8 @@ pub struct DnsEntry {
     pub internal: bool,
     /// What the network's aliases resolve to.
     pub endpoint_mode: EndpointMode,
+    /// Whether this container's queries for a name get only the containers on this host, if there are any.
+    pub prefers_local: bool,
     /// The health with which a new entry begins. An existing entry keeps its health.
     pub first_health: Readiness,
     /// Whether the runtime has its own DNS server in the container.

@@ -127,6 +127,8 @@ pub enum Drivers {
     AnyBridge,
     /// `bridge` without `mode=unmanaged`.
     ManagedBridge,
+    /// Only `overlay`.
+    Overlay,
 }
 
 /// Everything that is declared about a key.

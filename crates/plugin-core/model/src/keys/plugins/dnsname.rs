@@ -13,4 +13,7 @@ declare_keys! {
     /// addresses of its containers.
     ENDPOINT_MODE: Text = key("endpointMode").words(&["dnsrr", "vip"]).default(Word("dnsrr")).only_cnm()
         .option(Cluster(Word("dnsrr"))).option_names(&["endpoint_mode", "endpointMode"]).drivers(Drivers::All);
+    /// In an overlay, a name that a container on this host has resolves
+    /// [only to this host's containers](../../services.md#prefer-this-host), even if they are not ready.
+    PREFER_LOCAL: Flag = key("preferLocal").default(Off).only_cnm().option(Host).drivers(Drivers::Overlay);
 }
