@@ -198,7 +198,7 @@ pub(crate) fn read_network(runtime: &Runtime, request: &EndpointRequest) -> Resu
         docker_store::read::<DockerNetwork>(&docker_store::path(id))?.filter(|network| network.name.is_some());
     let missing = || {
         Error::new(Code::InvalidConfig, format!("the driver {DRIVER} has no saved settings for the network {id}"))
-            .with_details("remove the network with `docker network rm`, and create it again")
+            .with_details("remove the network with `docker network rm`, and create it again with the same options")
     };
     network.ok_or_else(missing)?.to_cni(&runtime.config_dir)
 }

@@ -103,7 +103,7 @@ pub(crate) fn check_inherited_options(requested: &DockerNetwork, with_inherited:
         return Err(Error::config(format!(
             "network {name} is an internal overlay, but was created in Docker without --internal"
         ))
-        .with_details("remove it in Docker, and create it again with --internal"));
+        .with_details("remove it in Docker, and repeat the command that has created it with --internal"));
     }
 
     // `cluster_options` omits the options that have their default value. So the two options below are present only if

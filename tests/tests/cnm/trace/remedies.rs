@@ -97,7 +97,11 @@ fn a_narrow_link_leads_to_a_large_probe_and_then_to_the_networks_mtu() {
         let report = site.assert_works(arguments);
         let (_, command) = report["hints"][0].as_str().and_then(|hint| hint.split_once("run: ")).expect("a command");
         let report = site.shell.trace(command);
-        assert_eq!(report["cause"]["advice"], "create the network web again with `-o mtu=1400`", "{report}");
+        assert_eq!(
+            report["cause"]["advice"],
+            "create the network web again with `-o mtu=1400`, and keep all its other settings",
+            "{report}"
+        );
     }
 }
 

@@ -13,8 +13,8 @@ use super::cluster::Coverage;
 use super::findings::{Findings, network_problem};
 use networks::cluster::definitions::is_agent_overlay;
 use networks::cni_status::safety_keys;
-use networks::new_network::Conflist;
 use networks::new_network::safety_options::opening_key;
+use networks::new_network::{Conflist, OWN_HOST_OPTIONS};
 use networks::upgrade::ufw_rules::OverridableRules;
 
 /// Checks the settings of `networks`, and the host's firewall settings.
@@ -59,7 +59,7 @@ fn find_copied_options(network: &NetworkConfig) -> Vec<Error> {
         return Vec::new();
     }
 
-    let name = &network.name;
+    let file = network.file.display();
     let mut warnings = Vec::new();
     for (option, value) in &network.metadata.options {
         let Some(key) = opening_key(option, value) else { continue };
@@ -71,8 +71,8 @@ fn find_copied_options(network: &NetworkConfig) -> Vec<Error> {
                  copied it from another host"
             );
             warnings.push(Error::config(msg).with_details(format!(
-                "create the network again on this host, and add the option only if you want it here: cnm network rm \
-                 {name} && cnm network create -d overlay {name}"
+                "if you do not want it here, delete the option and the key {key} from {file}, and restart the network's \
+                 containers; otherwise add \"{OWN_HOST_OPTIONS}\": true to \"args\" in that file"
             )));
         }
     }

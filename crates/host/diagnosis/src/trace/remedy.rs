@@ -64,7 +64,12 @@ pub(super) fn with_network_option(network: &KnownNetwork, option: &str) -> Strin
     if network.is_default() {
         return format!("start the containers in a new network with `{option}`");
     }
-    format!("create the network {} again with `{option}`", network.name)
+    recreate_network(&network.name, &format!("with `{option}`"))
+}
+
+/// Advises creating a network again with one `change`, such as "with another subnet".
+pub(super) fn recreate_network(name: &str, change: &str) -> String {
+    format!("create the network {name} again {change}, and keep all its other settings")
 }
 
 /// Advises an option that a container can only get when it is created, such as `--dns 192.0.2.53`.

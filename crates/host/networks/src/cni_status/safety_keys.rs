@@ -58,7 +58,8 @@ pub fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
         }
         if let Some([first, second]) = find_conflicting_names(&network.metadata.options, key) {
             let error = Error::config(format!("{first} and {second} are the same option, but have different values"));
-            mistakes.push(error.with_details("create the network again with only one of them"));
+            mistakes
+                .push(error.with_details("create the network again with only one of them, and all its other settings"));
         }
     }
     if has_value(&document, "isolate") && is_known(network.main_plugin().kind()) {
@@ -145,7 +146,7 @@ fn check_accept_option(network: &NetworkConfig) -> Option<Error> {
     match accept_published_ports_of(network) {
         Some(Json::Bool(true)) if option.is_empty() => Some(
             Error::config(format!("the option {ACCEPT_PUBLISHED_PORTS} is empty, which opens the published ports"))
-                .with_details("create the network again with the value true or false"),
+                .with_details("create the network again with the value true or false, and all its other settings"),
         ),
         None if opening_key(ACCEPT_PUBLISHED_PORTS, option).is_none() => Some(
             Error::config(format!("the key {ACCEPT_PUBLISHED_PORTS} has no effect in \"podman_options\""))

@@ -141,7 +141,7 @@ fn settings_for_this_host(runtime: &Runtime, overlay: &OverlayDefinition) -> Res
 
     let name = &overlay.name;
     let advice =
-        format!("for another value, remove the network here, and run `cnm network create -d overlay {name}` with -o");
+        format!("for another value, set the plugin's key in the network's file in {}", runtime.config_dir.display());
     if let Some(value) = new.options.get(ACCEPT_PUBLISHED_PORTS) {
         runtime.note(format!("{name} is created with {ACCEPT_PUBLISHED_PORTS}={value}, as on another host; {advice}"));
     }

@@ -27,7 +27,7 @@ const ENDPOINT_SYSCTLS: &str = "endpoint_sysctls";
 /// The key in an overlay's `args` object that says that the options which open ports were chosen on this host.
 ///
 /// COMPAT(0.4.0): `cnm connect` of that release and earlier ones copies such options from other hosts.
-const OWN_HOST_OPTIONS: &str = "own_host_options";
+pub const OWN_HOST_OPTIONS: &str = "own_host_options";
 
 /// The editable JSON of a `.conflist`. Code outside the module `new_network` edits it only through methods.
 #[derive(Debug, Clone)]

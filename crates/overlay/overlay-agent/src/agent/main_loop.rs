@@ -342,7 +342,8 @@ impl<'a> Agent<'a> {
                 );
                 let advice = "the tunnels keep their address as long as any host has containers in this network or \
                               runs cnm 0.1.0. To switch to the agent's address, remove the network on all hosts and \
-                              create it again. To keep the tunnels' address, set the network's option `local` to it";
+                              create it again with the same settings. To keep the tunnels' address, set the network's \
+                              option `local` to it";
                 problems.push(network_problem(vni, &network.definition.name, &self.process.config.name, &what, advice));
             }
         }

@@ -242,8 +242,8 @@ fn decide(
 /// are down, the error names them, because removing them would free their ranges.
 fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
     let mut what = format!("no address range is left for this host: other hosts have taken all of {subnet}");
-    let mut advice = "on all hosts, create the network again with room for more hosts, for example with \
-                      --subnet 10.128.0.0/14 -o hostPrefix=26"
+    let mut advice = "on all hosts, create the network again with all its other settings and room for more hosts, for \
+                      example with --subnet 10.128.0.0/14 -o hostPrefix=26"
         .to_owned();
 
     let claimants = members

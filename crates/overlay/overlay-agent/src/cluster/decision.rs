@@ -197,7 +197,8 @@ impl Decision<'_> {
         let HostDefinition { network, host, .. } =
             self.own.as_ref().filter(|own| self.entry.removes(&own.network, own.id))?;
         let what = "the cluster has removed the network while this host was not a member";
-        let advice = "stop the network's containers and remove the network on this host; recreate it if needed";
+        let advice = "stop the network's containers and remove the network on this host; if you still need it, \
+                      create it again with the same settings";
         Some(network_problem(network.vni, &network.name, host, what, advice))
     }
 

@@ -308,7 +308,7 @@ fn explain_upstream(lookup: &Lookup<'_>, upstream: &Upstream, Outcome { answer, 
 /// Advises how a container gets to use the host's DNS server `working` instead of `upstream`.
 fn advise_host_servers(client: &KnownContainer, upstream: &Upstream, working: IpAddr) -> String {
     match &upstream.chosen_by {
-        Setting::Network(network) => format!("create the network {network} again without `--dns`"),
+        Setting::Network(network) => remedy::recreate_network(network, "without `--dns`"),
         Setting::Container => format!("create {} again without `--dns`", client.name),
         // Without an embedded server, nothing passes queries on to the host's loopback address.
         Setting::Host if working.is_loopback() => {

@@ -190,13 +190,13 @@ fn advise_other_subnet(failure: &Failure<'_>, network: &KnownNetwork, subnet: Ip
     let mut candidates = starts.map(|start| IpNet::new_assert(Ipv4Addr::from(start).into(), 24));
 
     Ok(match candidates.find(is_free) {
-        _ if subnet.addr().is_ipv6() => format!("create the network {} again with another subnet", network.name),
+        _ if subnet.addr().is_ipv6() => remedy::recreate_network(&network.name, "with another subnet"),
         // Docker's default network cannot be created again.
         Some(free) if network.engine == Engine::Docker && network.is_default() => {
             let gateway = free.hosts().next().unwrap_or(free.addr());
             format!("put \"bip\": \"{gateway}/24\" into /etc/docker/daemon.json, and restart Docker")
         }
         Some(free) => remedy::with_network_option(network, &format!("--subnet {free}")),
-        None => format!("create the network {} again with another subnet", network.name),
+        None => remedy::recreate_network(&network.name, "with another subnet"),
     })
 }
