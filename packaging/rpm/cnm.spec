@@ -55,6 +55,10 @@ done
 # `cnm upgrade` in the post script has then already recognised that version by its firewall table.
 test -e /var/lib/cnm/firewall-settings-upgraded || /usr/bin/cnm upgrade --from 0.3.0 || :
 
+%triggerun -- cnm < 0.5.0
+# Docker's overlays get the option preferLocal.
+test ! -d /var/lib/cnm/docker || /usr/bin/cnm upgrade --from 0.4.0 || :
+
 %preun
 if test "$1" = 0; then
     # Leave the units alone if they belong to another installation in /usr/local.

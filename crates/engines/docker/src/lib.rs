@@ -45,7 +45,7 @@ pub use network::{learn_names, remove_forgotten};
 use networks::connect::mistakes::missing_cluster_advice;
 use networks::ingress;
 use serde_json::{Value, json};
-pub use upgrade::find_live_restore_risks;
+pub use upgrade::{find_live_restore_risks, keep_local_names};
 
 /// Serves one call from Docker. stdin is the connected socket.
 #[must_use]

@@ -65,6 +65,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         internal,
         dns: has_dns(runtime),
         options: options.clone(),
+        upgraded_to_prefer_local: Some(false),
         labels: BTreeMap::new(),
     };
 
@@ -235,7 +236,8 @@ pub(crate) fn find_by_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Err
     }
     let id = file.file_stem().unwrap_or_default().to_string_lossy();
     Err(error.with_details(format!(
-        "this file describes a Docker network; remove the network with `docker network rm {}`, and create it again",
+        "this file describes a Docker network; remove the network with `docker network rm {}`, and create it again \
+         with the same options",
         short_id(&id)
     )))
 }

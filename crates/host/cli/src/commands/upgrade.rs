@@ -35,13 +35,19 @@ pub(crate) enum Caller {
 /// Reloads systemd, replaces the running daemons, and repairs all containers. Most failures are only warnings, because
 /// the new files are already installed.
 pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller: Caller) -> Result<Output, Error> {
+    let from = previous_version.map(|version| format!(" --from {version}")).unwrap_or_default();
     // Update the host's firewall settings (`cnm-firewall.json`) first, because the new daemons read them.
     let firewall = FirewallUpgrade::begin(runtime, previous_version).unwrap_or_else(|error| {
-        let from = previous_version.map(|version| format!(" --from {version}")).unwrap_or_default();
         eprintln!(
             "warning: cannot upgrade the firewall settings: {error}; correct that error, and run `cnm upgrade{from}`"
         );
         FirewallUpgrade::default()
+    });
+    let local_overlays = docker_driver::keep_local_names(runtime, previous_version).unwrap_or_else(|error| {
+        eprintln!(
+            "warning: cannot upgrade Docker's overlays: {error}; correct that error, and run `cnm upgrade{from}`"
+        );
+        Vec::new()
     });
     let replaced = replace_daemons()?;
     if let Err(error) = networks::store::holders::take_over() {
@@ -53,6 +59,10 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
 
     let mut text: String = replaced.iter().map(|name| format!("replaced {name}\n")).collect();
     let mut json = json!({"replaced": replaced});
+    for name in local_overlays {
+        text +=
+            &format!("Docker's overlay {name} now has the option preferLocal, so that its names resolve as before\n");
+    }
     // The repair below would otherwise skip the containers that the reference plugins have connected.
     match mark_endpoints(runtime) {
         Ok(0) => {}
@@ -109,8 +119,8 @@ pub(super) fn installed_version(plugin_dir: &Path) -> Option<String> {
     match read_version(&plugin) {
         Err(error) if is_failed_read(&error) => {
             eprintln!(
-                "warning: cannot read the version of {}: {error}; if it is cnm 0.3.0 or earlier, run \
-                 `cnm upgrade --from 0.3.0` after the installation",
+                "warning: cannot read the version of {}: {error}; if it is cnm 0.4.0 or earlier, run \
+                 `cnm upgrade --from VERSION` after the installation",
                 plugin.display()
             );
             None

@@ -16,6 +16,7 @@ use cni_runtime::id::short_id;
 use cni_runtime::metadata::DOCKER_ID;
 use cni_runtime::plugin_kind::PluginKind;
 use ipnet::IpNet;
+use model::keys::dnsname::PREFER_LOCAL;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -66,6 +67,10 @@ pub struct DockerNetwork {
     pub dns: bool,
     /// The options of the driver.
     pub options: BTreeMap<String, String>,
+    /// Whether an upgrade has given the network the option `preferLocal`. `None` if a release before 0.6.0 has created
+    /// the network, and no upgrade has.
+    // COMPAT(0.5.0): the option is not in `options`, because that release refuses a network with an unknown option.
+    pub upgraded_to_prefer_local: Option<bool>,
     /// The labels from `docker network create --label`.
     pub labels: BTreeMap<String, String>,
 }
@@ -103,6 +108,10 @@ impl DockerNetwork {
     /// Converts the Docker network to a CNI configuration. Fails if its settings are invalid.
     pub fn to_cni(&self, config_dir: &Path) -> Result<NetworkConfig, Error> {
         let mut new = self.to_new_network();
+        if self.upgraded_to_prefer_local == Some(true) {
+            new.options.insert(PREFER_LOCAL.name.into(), "true".into());
+        }
+        let options = new.options.clone();
         new.options.entry("metric".into()).or_insert_with(|| METRIC.into());
         let mut conflist = new.conflist()?;
         // Docker publishes ordinary ports itself, through a second interface that it adds to the container. So
@@ -111,7 +120,7 @@ impl DockerNetwork {
         conflist.add_capability(PluginKind::Overlay, IPV4_ONLY);
         conflist.add_capability(PluginKind::Dnsname, GATEWAY_ONLY);
         conflist.add_capability(PluginKind::Dnsname, INTERCEPT_DNS);
-        conflist.mark_created_by_engine(DOCKER_ID, &self.id, &self.options);
+        conflist.mark_created_by_engine(DOCKER_ID, &self.id, &options);
         let network = conflist.to_network(config_dir)?;
         Ok(NetworkConfig { file: self.file(), ..network })
     }

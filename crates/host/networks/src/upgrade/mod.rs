@@ -40,8 +40,10 @@ use crate::repair::repair;
 use crate::store;
 use ufw_rules::{AllowRule, ContainerSubnet};
 
-/// The prefixes of the cnm versions that open published ports by default even if ufw is active.
-const VERSIONS_BEFORE_0_4: [&str; 3] = ["0.1.", "0.2.", "0.3."];
+/// Whether `version`, such as `0.3.0` or a package's `0.3.0-1`, is a release before 0.`minor`.0.
+pub fn is_before(version: &str, minor: u32) -> bool {
+    (1..minor).any(|earlier| version.starts_with(&format!("0.{earlier}.")))
+}
 
 /// The firewall's part of `cnm upgrade`. It remembers which published ports were open before the upgrade, and whether
 /// the upgrade has set `acceptPublishedPorts`. [`Self::describe`] uses both to tell the user what has changed.
@@ -85,8 +87,8 @@ impl FirewallUpgrade {
     /// If rules cannot be read, or a file cannot be written. The call can then be repeated.
     pub fn begin(runtime: &Runtime, previous_version: Option<&str>) -> Result<Self, Error> {
         let mut upgrade = Self { chains_before: default_drop_chains()?, decision: Decision::NotNeeded };
-        let is_before_0_4 = |version: &str| VERSIONS_BEFORE_0_4.iter().any(|earlier| version.starts_with(earlier));
-        let is_from_before_0_4 = previous_version.is_some_and(is_before_0_4) || is_settings_upgrade_pending()?;
+        let is_from_before_0_4 =
+            previous_version.is_some_and(|version| is_before(version, 4)) || is_settings_upgrade_pending()?;
         if !is_from_before_0_4 {
             return Ok(upgrade);
         }
