@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use nix::mount::{MsFlags, mount};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 /// Directories that plugins and runtimes write to, besides `/run`: (parent, names).
@@ -67,17 +67,23 @@ pub(crate) fn mount_new(kind: &str, directory: &Path) -> Result<(), String> {
 /// Covers `parent` with an overlayfs mount, so that the machine's `parent` does not change, and creates the directories
 /// `names` in it.
 fn overlay(parent: &Path, names: &[&str]) -> Result<(), String> {
-    let upper = format!("/run/.cnm-tests{}", parent.display().to_string().replace('/', "-"));
-    let work = format!("{upper}-work");
-    for directory in [&upper, &work] {
-        fs::create_dir(directory).map_err(|error| format!("create {directory}: {error}"))?;
-    }
-    let options = format!("lowerdir={},upperdir={upper},workdir={work}", parent.display());
+    // The changes get a file system that no path leads to, so that they survive a test that empties `/run`.
+    let layers = Path::new("/run/.cnm-tests-layers");
+    let create = |directory: &Path| {
+        fs::create_dir(directory).map_err(|error| format!("create {}: {error}", directory.display()))
+    };
+    create(layers)?;
+    mount_new("tmpfs", layers)?;
+    create(&layers.join("upper"))?;
+    create(&layers.join("work"))?;
+    let options = format!("lowerdir={},upperdir={1}/upper,workdir={1}/work", parent.display(), layers.display());
     let overlay = Some("overlay");
     mount(overlay, parent, overlay, MsFlags::empty(), Some(options.as_str()))
         .map_err(|error| format!("cover {} with overlayfs, which the tests need: {error}", parent.display()))?;
+    umount2(layers, MntFlags::MNT_DETACH).map_err(|error| format!("unmount {}: {error}", layers.display()))?;
+    fs::remove_dir(layers).map_err(|error| format!("remove {}: {error}", layers.display()))?;
     for name in names {
-        fs::create_dir(parent.join(name)).map_err(|error| format!("create {}/{name}: {error}", parent.display()))?;
+        create(&parent.join(name))?;
     }
     Ok(())
 }
