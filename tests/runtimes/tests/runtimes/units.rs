@@ -9,7 +9,10 @@ mod own {
         #[test]
         fn del_is_complete_although_its_child_is_killed() {
             let systemd = Systemd::start(Machine::new(Box::new(Host::with_root(&Root::debian_13())), &[]));
-            let cnm = systemd.machine().plugins().program("cnm").display().to_string();
+            // systemd hides the temporary directory, in which the checkout may be.
+            systemd.machine().plugins().copy_to(systemd.machine(), "/root/cnm");
+            systemd.run("/root/cnm/cnm install");
+            let cnm = "/usr/local/bin/cnm";
             systemd.run(&format!("{cnm} create --disable-dns --subnet 172.18.0.0/24 web"));
             systemd.run(&format!("{cnm} sandbox create one"));
             let unit = format!(

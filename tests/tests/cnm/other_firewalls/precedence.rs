@@ -54,11 +54,7 @@ fn the_watcher_follows_the_policy_and_appended_rules() {
         let _container = site.start("one", 8080);
         let watcher = Watcher::start(&site.host, "/run/conf");
         site.drop_by_policy();
-        watcher.wait_for(if matches!(firewall, Firewall::Iptables) {
-            "added the containers' accept rules"
-        } else {
-            "missing"
-        });
+        watcher.wait_for("missing");
         site.ban();
         watcher.wait_for(" before ");
         site.assert_only_the_ban_holds("watcher");

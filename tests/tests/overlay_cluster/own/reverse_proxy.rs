@@ -60,6 +60,11 @@ fn wait_for_responses(cluster: &Cluster, family: Family, port: u16, expected: &[
     });
 }
 
+#[track_caller]
+fn assert_only_api1(cluster: &Cluster, port: u16) {
+    assert_eq!(Vec::from_iter(responses(cluster, Family::V4, port)), ["api1:200"]);
+}
+
 #[test]
 fn nginx_and_caddy_follow_the_replicas_on_two_hosts() {
     let cluster = Cluster::with_hosts(2);
@@ -88,25 +93,24 @@ fn nginx_and_caddy_follow_the_replicas_on_two_hosts() {
             wait_for_responses(&cluster, Family::V4, port, &["api1:200", "api2:200"]);
         }
     };
-    let assert_only_api1 = |port| assert_eq!(Vec::from_iter(responses(&cluster, Family::V4, port)), ["api1:200"]);
     wait_for_both_replicas();
 
     // A replica is restarted, and another container starts in between.
     second.cnm("disconnect shop api2");
-    assert_only_api1(NGINX);
-    assert_only_api1(CADDY);
-    assert_only_api1(UPSTREAM);
+    assert_only_api1(&cluster, NGINX);
+    assert_only_api1(&cluster, CADDY);
+    assert_only_api1(&cluster, UPSTREAM);
     second.cnm("connect shop other");
     second.cnm("connect shop api2 --alias api");
     wait_for_both_replicas();
 
     // A replica refuses connections, and then responds with errors.
     drop(api2);
-    assert_only_api1(NGINX);
-    assert_only_api1(CADDY);
+    assert_only_api1(&cluster, NGINX);
+    assert_only_api1(&cluster, CADDY);
     let _api2 = start_replica(second, "api2", 503);
     wait_for_responses(&cluster, Family::V4, CADDY, &["api1:200", "api2:503"]);
-    assert_only_api1(NGINX);
+    assert_only_api1(&cluster, NGINX);
 
     // IPv6 clients need a network with IPv6. curl prints the status 000 if it cannot connect.
     assert_eq!(Vec::from_iter(responses(&cluster, Family::V6, NGINX)), [":000"]);

@@ -47,29 +47,17 @@ fn assert_source_is_loopback_address(family: Family) {
     let mut capture = cluster.router().capture();
     let containers = web.attach_everywhere(&cluster);
     assert_all_connected(&containers);
-    // Send enough flows for both cables.
-    let echo = containers[1].0.echo();
-    for _ in 0..20 {
-        assert!(containers[0].0.query_udp((containers[1].1.ip(), echo.port())).is_some());
-    }
-    let packets = vxlan_packets(&mut capture, web.port());
-    assert_tunnel_addresses(&cluster, family, &packets);
-    let one = cluster.host(1);
-    let sent: BTreeSet<usize> = packets
-        .iter()
-        .filter(|packet| packet.source == one.vtep(family))
-        .map(|packet| packet.inner.interface)
-        .collect();
-    for cable in 0..2 {
-        let port = usize::try_from(cluster.router().link(&one.port(cable)).index).expect("an index fits");
-        assert!(sent.contains(&port), "no packet of h1 on cable {cable}: {sent:?}");
-    }
-    // With one cable unplugged, the source address is the same.
-    cluster.unplug(1, 0);
-    let mut capture = cluster.router().capture();
-    containers[0].0.assert_reaches(containers[1].1.ip());
-    containers[2].0.assert_reaches(containers[0].1.ip());
     assert_tunnel_addresses(&cluster, family, &vxlan_packets(&mut capture, web.port()));
+
+    // VXLAN caches its route to each host, so further flows need not take the other cable. Leave only one at a time.
+    for unplugged in 0..2 {
+        cluster.unplug(1, unplugged);
+        let mut capture = cluster.router().capture();
+        containers[0].0.assert_reaches(containers[1].1.ip());
+        containers[2].0.assert_reaches(containers[0].1.ip());
+        assert_tunnel_addresses(&cluster, family, &vxlan_packets(&mut capture, web.port()));
+        cluster.plug(1, unplugged);
+    }
 }
 
 #[test]

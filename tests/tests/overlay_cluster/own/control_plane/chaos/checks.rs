@@ -238,11 +238,11 @@ pub(super) fn leftovers(world: &World) -> Vec<String> {
         add("ip -brief link", &|line| !line.starts_with("lo ") && !line.starts_with("eth0@"));
         add("ip route show table all", &|line| !line.contains("dev lo") && !line.contains("dev eth0"));
         add("ip rule", &|line| !line.contains("from all lookup"));
-        let words = [" red", "\"red", "blue", "green", "10.9", "10.19", "8080 ", "8081 ", "192.0.2."];
-        add("nft list ruleset", &|line| {
-            words.iter().any(|word| line.contains(word))
-                && !line.contains(" redirect")
-                && !line.contains("counter packets")
+        let addresses_and_ports = ["10.9", "10.19", "8080 ", "8081 ", "192.0.2."];
+        add("nft --stateless list ruleset", &|line| {
+            let mut words = line.split(|character: char| !character.is_ascii_alphanumeric());
+            words.any(|word| NETWORKS.iter().any(|network| network.name == word))
+                || addresses_and_ports.iter().any(|text| line.contains(text))
         });
         add("find /var/lib/cni /etc/cni -type f", &|_| true);
         let resolvers = system.processes().into_iter().filter(|(_, line)| line.contains("cnm-resolver"));
