@@ -72,11 +72,6 @@ impl Redirection {
         if self.has_foreign_resolver { ALTERNATIVE_ADDRESS } else { RESOLVER_ADDRESS }.into()
     }
 
-    /// Returns all destination addresses whose queries are redirected.
-    fn addresses(&self) -> BTreeSet<IpAddr> {
-        self.gateways.iter().copied().chain([self.resolver()]).chain(self.intercepted()).collect()
-    }
-
     fn intercepted(&self) -> Option<IpAddr> {
         self.intercepts.then_some(RESOLVER_ADDRESS.into())
     }
@@ -260,7 +255,10 @@ impl Redirection {
                 .is_ok()
         };
         let exists = in_sandbox(path, || {
-            let has_rules = self.open_rules()?.exists(&self.addresses());
+            let mut rules = self.open_rules()?;
+            let Some(method) = rules.method() else { return Ok(false) };
+            let Some(targets) = self.targets(method) else { return Ok(false) };
+            let has_rules = rules.is_intact(method, &targets);
             has_rules.map(|has_rules| has_rules && (!self.has_foreign_resolver || has_route()))
         });
         exists?.map_err(|error| error.to_string())
@@ -349,7 +347,7 @@ pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> Result<bo
         return Ok(false);
     }
 
-    match DnsRedirection::open().and_then(|mut rules| rules.exists(&[RESOLVER_ADDRESS.into()].into())) {
+    match DnsRedirection::open().and_then(|mut rules| rules.redirects(RESOLVER_ADDRESS.into())) {
         Ok(is_redirected) => Ok(!is_redirected),
         Err(error) if error.is_temporary() => Err(error),
         // A kernel without nf_tables has no rules.

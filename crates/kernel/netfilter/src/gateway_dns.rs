@@ -19,10 +19,11 @@ use std::net::IpAddr;
 use DataType::{Ipv4, Ipv6};
 use model::{Family, KernelError, Protocol};
 
-use crate::nftables::definition::{Chain, have_all_rules, set};
+use crate::nftables::definition::{Chain, set};
+use crate::nftables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks};
 use crate::wire::{
-    DataType, Element, Expression, Hook, HookPoint, Key, MAX_STEPS, Nft, Operator, Request, Rule, Selector, Set, Step,
-    Table, TableFamily, Verdict,
+    DataType, Element, Expression, Hook, HookPoint, Key, Nft, Operator, Rule, Selector, Set, Step, Table, TableFamily,
+    Verdict, View,
 };
 
 /// Inside a container, `table inet cnm-resolver` redirects DNS queries. That table and this one need different names:
@@ -62,7 +63,7 @@ pub struct GatewayRedirection {
     /// The gateways and containers that the kernel's sets contain, or `None` if unknown. With this copy, an update does
     /// not need to read the sets from the kernel.
     installed: Option<GatewayClients>,
-    /// The generation at which `check` last found the sets complete.
+    /// The generation at which `check` last found the table intact.
     checked_generation: Option<u32>,
 }
 
@@ -90,30 +91,22 @@ impl GatewayRedirection {
             return Ok(());
         }
 
-        let chains = chains(self.port);
-        let TableState { mut nft, has_rules, .. } = open(&chains)?;
+        let (mut nft, _) = Nft::open(&[])?;
         let mut is_updated = false;
         let mut may_have_deleted = true;
         // If the rules are intact and the contents of the sets are known, change only the elements that differ.
         if let Some(installed) = self.installed.take()
-            && has_rules
+            && describe(self.port, None).is_intact(&mut nft)?
         {
             let mut steps = Vec::from_iter(subtract_elements(&installed, &wanted).into_iter().map(Step::DeleteElement));
             may_have_deleted = !steps.is_empty();
             steps.extend(subtract_elements(&wanted, &installed).into_iter().map(Step::AddElement));
-            // The update fails if another program has deleted one of the elements. Then replace the whole table.
+            // The update fails if another program has deleted one of the elements.
             is_updated = commit_in_chunks(&mut nft, &steps).is_ok();
         }
-
         if !is_updated {
-            let mut steps = Vec::new();
-            // Delete only a table that exists: any deletion in nf_tables costs an RCU grace period, which would delay
-            // the container's start.
-            if nft.ask(&[Request::Table(TABLE)])?.replies[0].exists() {
-                steps.extend(delete_table());
-            }
-            steps.extend(create_table(&chains, &wanted));
-            commit_in_chunks(&mut nft, &steps)?;
+            may_have_deleted = true;
+            describe(self.port, Some(&wanted)).restore(&mut nft, Rewrite::All)?;
         }
         self.installed = Some(wanted);
 
@@ -123,24 +116,16 @@ impl GatewayRedirection {
         Ok(())
     }
 
-    /// Whether all rules and set elements that [`Self::set`] has installed still exist. If any is missing, the next
-    /// call of [`Self::set`] recreates the whole table `cnm-gateway-dns`.
+    /// Whether the table that [`Self::set`] has written is intact. If not, the next call of [`Self::set`] restores it.
     pub fn check(&mut self) -> Result<bool, KernelError> {
         let Some(installed) = &self.installed else { return Ok(false) };
         if installed.is_empty() {
             return Ok(true);
         }
 
-        let TableState { mut nft, generation, has_rules } = open(&chains(self.port))?;
-        // If the generation is unchanged, nothing in nf_tables has changed, so the sets are still complete.
-        if has_rules && self.checked_generation == Some(generation) {
-            return Ok(true);
-        }
-
-        let listed = nft.elements(&GATEWAYS.iter().chain(&CONTAINERS).collect::<Vec<_>>())?;
-        let keys: BTreeSet<&[u8]> = listed.iter().map(|element| element.key.as_slice()).collect();
-        let required = all_elements(installed);
-        if !has_rules || required.iter().any(|element| !keys.contains(element.key.as_slice())) {
+        let (mut nft, View { generation, .. }) = Nft::open(&[])?;
+        // If the generation is unchanged, nothing in nf_tables has changed.
+        if self.checked_generation != Some(generation) && !describe(self.port, Some(installed)).is_intact(&mut nft)? {
             self.installed = None;
         }
         self.checked_generation = self.installed.is_some().then_some(generation);
@@ -150,9 +135,8 @@ impl GatewayRedirection {
     /// Ends the redirection by deleting `table inet cnm-gateway-dns`, if that table exists.
     pub fn delete() -> Result<(), KernelError> {
         // A kernel without nf_tables has no table.
-        let Some((mut nft, view)) = Nft::open_if_available(&[Request::Table(TABLE)])? else { return Ok(()) };
-        if view.replies.iter().any(|reply| reply.exists()) {
-            nft.commit(&delete_table())?;
+        let Some((mut nft, _)) = Nft::open_if_available(&[])? else { return Ok(()) };
+        if private_table::delete(&mut nft, TABLE)? {
             close_in_background(nft);
         }
         Ok(())
@@ -165,41 +149,16 @@ fn close_in_background(nft: Nft) {
     std::thread::spawn(move || drop(nft));
 }
 
-/// Commits the steps in as many transactions as the socket's buffer requires.
-fn commit_in_chunks(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
-    steps.chunks(MAX_STEPS).try_for_each(|chunk| nft.commit(chunk))
-}
-
-/// An open nf_tables netlink socket, and the state of `table inet cnm-gateway-dns` that was read through it.
-struct TableState {
-    nft: Nft,
-    generation: u32,
-    /// Whether all chains exist and have all their rules.
-    has_rules: bool,
-}
-
-fn open(chains: &[Chain]) -> Result<TableState, KernelError> {
-    let requests: Vec<Request<'_>> = chains.iter().map(|chain| Request::Chain(TABLE, &chain.name)).collect();
-    let (nft, view) = Nft::open(&requests)?;
-    Ok(TableState { nft, generation: view.generation, has_rules: have_all_rules(chains, &view.replies) })
-}
-
-/// Returns the steps that delete the table `cnm-gateway-dns`. Deleting a missing table would fail, so the first step
-/// creates the table if it does not exist.
-fn delete_table() -> [Step; 2] {
-    [Step::AddTable(TABLE, ""), Step::DeleteTable(TABLE)]
-}
-
-fn create_table(chains: &[Chain], clients: &GatewayClients) -> Vec<Step> {
-    let mut steps = vec![Step::AddTable(TABLE, "DNS queries to the gateways are answered by cnm-resolver")];
-    steps.extend(GATEWAYS.iter().chain(&CONTAINERS).map(Step::AddSet));
-    steps.extend(chains.iter().flat_map(Chain::create));
-    steps.extend(all_elements(clients).into_iter().map(Step::AddElement));
-    steps
-}
-
-fn all_elements(clients: &GatewayClients) -> Vec<Element> {
-    subtract_elements(clients, &GatewayClients::new())
+/// Describes the table for a resolver that listens on `port`. Without `clients`, the sets' elements are left out.
+fn describe(port: u16, clients: Option<&GatewayClients>) -> PrivateTable {
+    PrivateTable {
+        table: TABLE,
+        comment: "DNS queries to the gateways are answered by cnm-resolver",
+        sets: GATEWAYS.iter().chain(&CONTAINERS).collect(),
+        elements: clients.map(|clients| subtract_elements(clients, &GatewayClients::new())),
+        chains: chains(port),
+        is_whole: true,
+    }
 }
 
 /// Returns the set elements for the gateways and containers that are in `clients`, but not in `other`.
@@ -223,7 +182,6 @@ fn of_family(sets: &'static [Set; 2], family: Family) -> &'static Set {
     &sets[usize::from(family.is_v6())]
 }
 
-/// Returns all chains in creation order: the target of a jump comes first. The resolver listens on `port`.
 fn chains(port: u16) -> Vec<Chain> {
     let to_resolver = PROTOCOLS.map(|protocol| {
         Rule::default()

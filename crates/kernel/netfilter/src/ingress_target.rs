@@ -10,7 +10,9 @@
 
 use model::{Family, IngressTarget, KernelError, ingress_addresses};
 
-use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step, Table, TableFamily, octets};
+use crate::nftables::definition::Chain;
+use crate::nftables::private_table::{self, PrivateTable, Rewrite};
+use crate::wire::{Expression, Hook, HookPoint, Nft, Rule, Table, TableFamily, octets};
 
 /// Returns the nftables table that holds the DNAT rules for the container's interface `link`.
 ///
@@ -31,21 +33,31 @@ const CHAIN: &str = "redirect-ingress";
 /// The rules translate the ingress addresses to the real addresses in `target`. If `target` has no addresses, the rules
 /// are deleted.
 pub fn set(target: &IngressTarget) -> Result<(), KernelError> {
+    let (mut nft, _) = Nft::open(&[])?;
+    if target.addresses.is_empty() {
+        return private_table::delete(&mut nft, table(&target.link)).map(drop);
+    }
+    describe(target).restore(&mut nft, Rewrite::All)
+}
+
+/// Whether the calling thread's network namespace has the DNAT rules of `target`.
+pub fn exists(target: &IngressTarget) -> Result<bool, KernelError> {
+    describe(target).is_intact(&mut Nft::open(&[])?.0)
+}
+
+fn describe(target: &IngressTarget) -> PrivateTable {
     let table = table(&target.link);
-    let (mut nft, view) = Nft::open(&[Request::Table(table)])?;
-    let mut steps = Vec::new();
-    if view.replies[0].exists() {
-        steps.push(Step::DeleteTable(table));
+    // Use priority -99, just after iptables' `nat` table at -100. Only the first DNAT of a connection takes effect, so
+    // the container's own iptables rules take precedence over cnm's rules.
+    let hook = Some(Hook::nat(HookPoint::Prerouting, -99));
+    PrivateTable {
+        table,
+        comment: "published ports of all hosts; made by cnm",
+        sets: Vec::new(),
+        elements: None,
+        chains: vec![Chain { table, name: CHAIN.into(), hook, rules: rules(target).collect() }],
+        is_whole: true,
     }
-    if !target.addresses.is_empty() {
-        // Use priority -99, just after iptables' `nat` table at -100. Only the first DNAT of a connection takes effect,
-        // so the container's own iptables rules take precedence over cnm's rules.
-        let hook = Hook::nat(HookPoint::Prerouting, -99);
-        let comment = "published ports of all hosts; made by cnm";
-        steps.extend([Step::AddTable(table, comment), Step::AddChain(table, CHAIN.into(), Some(hook))]);
-        steps.extend(rules(target).map(|rule| Step::AddRule(table, CHAIN.into(), rule)));
-    }
-    if steps.is_empty() { Ok(()) } else { nft.commit(&steps) }
 }
 
 fn rules(target: &IngressTarget) -> impl Iterator<Item = Rule> {
@@ -58,11 +70,4 @@ fn rules(target: &IngressTarget) -> impl Iterator<Item = Rule> {
             .then([Expression::Immediate(address), Expression::DnatAddress { family }])
             .comment("translate an ingress address, which another host uses, to this container's address")
     })
-}
-
-/// Whether the calling thread's network namespace has a DNAT rule for each address of `target`.
-pub fn exists(target: &IngressTarget) -> Result<bool, KernelError> {
-    let table = table(&target.link);
-    let (mut nft, view) = Nft::open(&[Request::Table(table)])?;
-    Ok(view.replies.iter().all(|reply| reply.exists()) && nft.rules(table, CHAIN)?.len() >= target.addresses.len())
 }

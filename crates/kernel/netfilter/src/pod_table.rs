@@ -10,7 +10,7 @@
 //! The rules depend on this node's settings ([`PodRules`]). The other nodes' addresses and directly routed subnets are
 //! elements of nftables sets ([`PodElements`]), so a node can usually join or leave without a change of the rules.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::LazyLock;
 
@@ -19,10 +19,11 @@ use model::interface::first_address;
 use model::{Family, KernelError, Protocol};
 
 use crate::nftables::definition::{Chain, set};
-use crate::nftables::modules::commit_on_node;
+use crate::nftables::modules::explain_on_node;
+use crate::nftables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks, plan_elements};
 use crate::wire::{
-    DataType, Element, Expression, FIRST_REGISTER, Hook, HookPoint, Key, MAX_STEPS, Nft, Operator, Request, Rule,
-    Selector, Set, Step, Table, TableFamily, Verdict, octets, read_rule,
+    DataType, Element, Expression, FIRST_REGISTER, Hook, HookPoint, Key, Nft, Operator, Rule, Selector, Set, Table,
+    TableFamily, Verdict, octets,
 };
 
 const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-pods" };
@@ -96,15 +97,12 @@ pub struct PodElements {
 }
 
 impl PodElements {
-    fn keys(&self) -> Keys {
+    fn to_elements(&self) -> Vec<Element> {
         let nodes = self.nodes.iter().map(|address| (node_set(Family::of(*address)), *address));
         let all = nodes.chain(self.direct.iter().map(|subnet| (direct_set(*subnet), subnet.network())));
-        all.map(|(set, address)| ((set.name, octets(address)), set)).collect()
+        all.map(|(set, address)| Element::new(set, Key::default().address(address))).collect()
     }
 }
-
-/// Elements of several nftables sets, as a map from `(set name, element bytes)` to the set that holds the element.
-type Keys = BTreeMap<(&'static str, Vec<u8>), &'static Set>;
 
 /// The table `inet cnm-pods`, in the network namespace of the thread that opened it.
 #[derive(Debug)]
@@ -125,44 +123,21 @@ impl PodTable {
 
     /// Creates or corrects the table. Returns the number of changes.
     pub fn synchronize(&mut self, rules: &PodRules, elements: &PodElements) -> Result<usize, KernelError> {
-        let chains = rules.chains();
-        let sets =
-            Vec::from_iter([&NODES4, &NODES6].into_iter().chain(rules.direct_masks.iter().copied().map(direct_set)));
-        let is_current = self.written.as_ref() == Some(rules) && self.has_rules(&chains)?;
-        if !is_current {
-            let table = Step::AddTable(TABLE, "the pod network of Kubernetes; made by cnm");
-            self.nft.commit(&Vec::from_iter([table].into_iter().chain(sets.iter().copied().map(Step::AddSet))))?;
-        }
-
-        // Fill the sets before writing the rules. The rules drop VXLAN packets from nodes that are not in the sets.
-        let existing = self
-            .nft
-            .elements(&sets)?
-            .into_iter()
-            .map(|element| ((element.set.name, element.key), element.set))
-            .collect();
-        let count = self.replace(&existing, &elements.keys())?;
-        if is_current {
-            return Ok(count);
-        }
-
-        let old = self.nft.chains(Some(TABLE))?;
-        let mut steps = Vec::from_iter(old.iter().map(|chain| Step::FlushChain(TABLE, chain.name.clone())));
-        steps.extend(old.iter().map(|chain| Step::DeleteChain(TABLE, chain.name.clone())));
-        let unused = self.nft.sets(TABLE)?.into_iter().filter(|(name, _)| sets.iter().all(|set| set.name != name));
-        steps.extend(unused.map(|(name, _)| Step::DeleteSet(TABLE, name)));
-        steps.extend(chains.iter().flat_map(Chain::create));
-        commit_on_node(&mut self.nft, &steps)?;
+        let direct_sets = rules.direct_masks.iter().copied().map(direct_set);
+        let table = PrivateTable {
+            table: TABLE,
+            comment: "the pod network of Kubernetes; made by cnm",
+            sets: [&NODES4, &NODES6].into_iter().chain(direct_sets).collect(),
+            elements: Some(elements.to_elements()),
+            chains: rules.chains(),
+            is_whole: true,
+        };
+        let rewrite = if self.written.as_ref() == Some(rules) { Rewrite::Damaged } else { Rewrite::All };
+        let plan = table.plan(&mut self.nft, rewrite)?;
+        let count = plan.change_count();
+        plan.commit(&mut self.nft).map_err(|error| explain_on_node(&mut self.nft, error))?;
         self.written = Some(rules.clone());
-        Ok(count + 1)
-    }
-
-    /// Whether the table in the kernel has exactly the rules of `chains`. Compares only each rule's chain and comment,
-    /// not its expressions.
-    fn has_rules(&mut self, chains: &[Chain]) -> Result<bool, KernelError> {
-        let expected = chains.iter().flat_map(|chain| chain.rules.iter().map(|rule| (&chain.name, &rule.comment)));
-        let existing = self.nft.list_rules(TABLE, None, read_rule)?;
-        Ok(existing.iter().map(|rule| (&rule.chain, &rule.comment)).eq(expected))
+        Ok(count)
     }
 
     /// Replaces the `old` elements by the `new` elements. Returns the number of changes.
@@ -170,32 +145,22 @@ impl PodTable {
     /// # Errors
     /// If an element to delete is missing, or an element to add already exists.
     pub fn change(&mut self, old: &PodElements, new: &PodElements) -> Result<usize, KernelError> {
-        self.replace(&old.keys(), &new.keys())
-    }
-
-    fn replace(&mut self, old: &Keys, new: &Keys) -> Result<usize, KernelError> {
-        let only_in = |one: &Keys, other: &Keys| -> Vec<Element> {
-            let keys = one.iter().filter(|(key, _)| !other.contains_key(key));
-            keys.map(|((_, key), set)| Element::new(set, Key::default().bytes(key))).collect()
-        };
-        let mut steps = Vec::from_iter(only_in(new, old).into_iter().map(Step::AddElement));
-        steps.extend(only_in(old, new).into_iter().map(Step::DeleteElement));
-        steps.chunks(MAX_STEPS).try_for_each(|steps| self.nft.commit(steps))?;
+        let steps = plan_elements(old.to_elements(), &new.to_elements());
+        commit_in_chunks(&mut self.nft, &steps)?;
         Ok(steps.len())
     }
 
     /// Deletes the table if it exists.
     pub fn delete(mut self) -> Result<(), KernelError> {
-        let exists = self.nft.ask(&[Request::Table(TABLE)])?.replies[0].exists();
-        if exists { self.nft.commit(&[Step::DeleteTable(TABLE)]) } else { Ok(()) }
+        private_table::delete(&mut self.nft, TABLE).map(drop)
     }
 }
 
 impl PodRules {
-    /// Returns the table's chains, in the order in which they are created.
+    /// Returns the table's chains.
     ///
-    /// Several rules repeat their IP addresses in their comments, because `PodTable::has_rules` compares only comments.
-    /// It can then notice rules with outdated addresses, for example after somebody has restored a saved ruleset.
+    /// Several rules repeat their IP addresses in their comments. A comparison then notices rules with outdated
+    /// addresses, for example after somebody has restored a saved ruleset.
     fn chains(&self) -> Vec<Chain> {
         let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
         // The chain `to-other-nodes` applies source NAT to packets for other nodes' pods, so that the replies return

@@ -10,10 +10,10 @@ use std::net::IpAddr;
 
 use DataType::{Integer, Ipv4, Ipv6, Port};
 use model::{Family, KernelError, Protocol, VirtualAddress};
-use netlink::read_ip;
 
 use crate::balancing::choose;
-use crate::nftables::definition::{Chain, have_all_rules};
+use crate::nftables::definition::Chain;
+use crate::nftables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks, plan_elements};
 use crate::wire::{
     ANONYMOUS, DataType, Element, Expression, Hook, HookPoint, Key, Nft, Reply, Request, Rule, Selector, Set, Step,
     Table, TableFamily, Value, Verdict,
@@ -21,6 +21,7 @@ use crate::wire::{
 
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-services" };
 const REFUSE_CHAIN: &str = "refuse";
+const CHAIN_PREFIX: &str = "service-";
 /// The longest comment that nft(8) accepts when it restores a saved ruleset.
 const MAX_COMMENT: usize = 127;
 
@@ -36,6 +37,13 @@ struct FamilySets {
     retried: Set,
     /// The anonymous map from a hash to a replica.
     replicas: Set,
+}
+
+impl FamilySets {
+    /// Returns the sets whose keys are virtual addresses.
+    const fn of_addresses(&self) -> [&Set; 3] {
+        [&self.services, &self.addresses, &self.retry_addresses]
+    }
 }
 
 const fn set(name: &'static str, key: &'static [DataType], value: Value) -> Set {
@@ -71,123 +79,127 @@ pub struct ServiceTargets {
     pub retries: bool,
 }
 
+/// A virtual address of a container.
+#[derive(Debug)]
+pub struct VirtualService<'a> {
+    /// The name for people who list the rules.
+    pub name: String,
+    /// The address.
+    pub address: VirtualAddress,
+    /// Where the address leads.
+    pub targets: &'a ServiceTargets,
+}
+
 /// The table in the network namespace of the thread that has opened it.
 #[derive(Debug)]
 pub struct ServiceTable {
     nft: Nft,
-    exists: bool,
 }
 
 impl ServiceTable {
     /// Opens a netlink socket.
     pub fn open() -> Result<Self, KernelError> {
-        let (nft, view) = Nft::open(&[Request::Table(TABLE)])?;
-        Ok(Self { nft, exists: view.replies[0].exists() })
+        Ok(Self { nft: Nft::open(&[])?.0 })
     }
 
-    /// Adds a service, or replaces its rules, in one transaction. Also restores what the services share. `name` is for
-    /// people who list the rules.
-    pub fn set(&mut self, name: &str, address: VirtualAddress, targets: &ServiceTargets) -> Result<(), KernelError> {
-        let chain = chain_name(address);
-        let mut steps = self.plan_base()?;
-        steps.extend([Step::EnsureChain(TABLE, chain.clone()), Step::FlushChain(TABLE, chain.clone())]);
-        for family in Family::BOTH {
-            let replicas = targets.replicas.iter().filter(|replica| Family::of(**replica) == family);
-            let keys = replicas.map(|replica| Key::default().address(*replica));
-            let Some(choice) = choose(family, &sets(family).replicas, keys) else { continue };
-            let rule =
-                Rule::default().family(family).then(choice.expressions).then([Expression::DnatAddress { family }]);
-            steps.extend(choice.steps);
-            steps.push(Step::AddRule(TABLE, chain.clone(), rule.comment(name.get(..MAX_COMMENT).unwrap_or(name))));
-        }
+    /// Adds a service, or replaces its rules, in one transaction. Also restores what the services share.
+    pub fn set(&mut self, service: &VirtualService<'_>) -> Result<(), KernelError> {
+        let mut steps = shared_part().plan(&mut self.nft, Rewrite::Damaged)?.into_steps();
+        let (chain, replica_maps) = service.chain();
+        steps.push(Step::EnsureChain(TABLE, chain.name.clone()));
+        steps.extend(replica_maps);
+        steps.extend(chain.replace_rules());
 
-        for (element, exists) in self.find_elements(address)? {
-            let is_wanted = targets.retries || !is_for_retries(&element);
-            if is_wanted && !exists {
-                steps.push(Step::AddElement(element));
-            } else if exists && !is_wanted {
-                steps.push(Step::DeleteElement(element));
-            }
-        }
-        self.nft.commit(&steps)?;
-        self.exists = true;
-        Ok(())
+        let possible = possible_elements(service.address);
+        let replies = self.nft.ask(&Vec::from_iter(possible.iter().map(Request::Element)))?.replies;
+        steps.extend(plan_elements(replies.into_iter().filter_map(Reply::element).collect(), &service.elements()));
+        self.nft.commit(&steps)
     }
 
-    /// Whether the table has everything that [`ServiceTable::set`] has written for a service.
-    pub fn has(&mut self, address: VirtualAddress, targets: &ServiceTargets) -> Result<bool, KernelError> {
-        let families = BTreeSet::from_iter(targets.replicas.iter().map(|replica| Family::of(*replica)));
-        let has_elements =
-            self.find_elements(address)?.iter().all(|(element, exists)| *exists || is_for_retries(element));
-        Ok(has_elements
-            && self.plan_base()?.is_empty()
-            && self.nft.rules(TABLE, &chain_name(address))?.len() >= families.len())
+    /// Whether the table that [`ServiceTable::set`] has written for `services` is intact.
+    pub fn is_intact(&mut self, services: &[VirtualService<'_>]) -> Result<bool, KernelError> {
+        let mut table = shared_part();
+        table.chains.extend(services.iter().map(|service| service.chain().0));
+        table.elements = Some(services.iter().flat_map(VirtualService::elements).collect());
+        table.is_intact(&mut self.nft)
     }
 
     /// Deletes all services except those in `kept`. Deletes the table with the last service.
     pub fn retain(&mut self, kept: &BTreeSet<VirtualAddress>) -> Result<(), KernelError> {
-        if !self.exists {
-            return Ok(());
-        }
         if kept.is_empty() {
-            self.exists = false;
-            return self.nft.commit(&[Step::DeleteTable(TABLE)]);
+            return private_table::delete(&mut self.nft, TABLE).map(drop);
         }
 
-        for element in self.nft.elements(&[&SETS4.services])? {
-            let Some(IpAddr::V4(address)) = read_ip(&element.key) else { continue };
-            let address = VirtualAddress(address);
-            if !kept.contains(&address) {
-                let existing = self.find_elements(address)?.into_iter().filter(|(_, exists)| *exists);
-                let mut steps = Vec::from_iter(existing.map(|(element, _)| Step::DeleteElement(element)));
-                steps.push(Step::DeleteChain(TABLE, chain_name(address)));
-                self.nft.commit(&steps)?;
+        let kept_elements = kept.iter().flat_map(|address| possible_elements(*address));
+        let kept_keys = BTreeSet::from_iter(kept_elements.map(|element| element.key));
+        let mut elements = self.nft.elements(&Family::BOTH.map(|family| sets(family).of_addresses()).concat())?;
+        elements.retain(|element| !kept_keys.contains(&element.key));
+        let mut steps = Vec::from_iter(elements.into_iter().map(Step::DeleteElement));
+
+        let kept_chains = BTreeSet::from_iter(kept.iter().copied().map(chain_name));
+        for chain in self.nft.chains(Some(TABLE))?.iter() {
+            if chain.name.starts_with(CHAIN_PREFIX) && !kept_chains.contains(&chain.name) {
+                steps.push(Step::DeleteChain(TABLE, chain.name.clone()));
             }
         }
-        Ok(())
+        commit_in_chunks(&mut self.nft, &steps)
     }
+}
 
-    /// Returns each element that a service can have, and whether the kernel has it.
-    fn find_elements(&mut self, address: VirtualAddress) -> Result<Vec<(Element, bool)>, KernelError> {
-        let mut elements = Vec::new();
+impl VirtualService<'_> {
+    /// Returns the service's chain, and the steps that create the anonymous maps of its rules.
+    fn chain(&self) -> (Chain, Vec<Step>) {
+        let mut rules = Vec::new();
+        let mut replica_maps = Vec::new();
         for family in Family::BOTH {
-            let element = |set| Element::new(set, Key::default().address(address.ip(family)));
-            let jump = Element { verdict: Some(Verdict::Goto(chain_name(address))), ..element(&sets(family).services) };
-            elements.extend([jump, element(&sets(family).addresses), element(&sets(family).retry_addresses)]);
+            let replicas = self.targets.replicas.iter().filter(|replica| Family::of(**replica) == family);
+            let keys = replicas.map(|replica| Key::default().address(*replica));
+            let Some(choice) = choose(family, &sets(family).replicas, keys) else { continue };
+            let rule =
+                Rule::default().family(family).then(choice.expressions).then([Expression::DnatAddress { family }]);
+            rules.push(rule.comment(self.name.get(..MAX_COMMENT).unwrap_or(&self.name)));
+            replica_maps.extend(choice.steps);
         }
-        let replies = self.nft.ask(&Vec::from_iter(elements.iter().map(Request::Element)))?.replies;
-        Ok(elements.into_iter().zip(replies.iter().map(Reply::exists)).collect())
+        (Chain { table: TABLE, name: chain_name(self.address), hook: None, rules }, replica_maps)
     }
 
-    /// Returns the steps that create or restore the table, its sets and its base chains. Empty if they are complete.
-    fn plan_base(&mut self) -> Result<Vec<Step>, KernelError> {
-        let chains = base_chains();
-        let requests = Vec::from_iter(chains.iter().map(|chain| Request::Chain(TABLE, &chain.name)));
-        let replies = self.nft.ask(&requests)?.replies;
-        if have_all_rules(&chains, &replies) {
-            return Ok(Vec::new());
-        }
-
-        let mut steps = vec![Step::AddTable(TABLE, "virtual addresses of services; made by cnm-resolver")];
-        for sets in Family::BOTH.map(sets) {
-            steps.extend([&sets.services, &sets.addresses, &sets.retry_addresses, &sets.retried].map(Step::AddSet));
-        }
-        for (chain, reply) in chains.iter().zip(replies) {
-            if reply.exists() { steps.extend(chain.replace_rules()) } else { steps.extend(chain.create()) }
-        }
-        Ok(steps)
+    fn elements(&self) -> Vec<Element> {
+        let is_for_retries = |set: &Set| Family::BOTH.iter().any(|family| *set == sets(*family).retry_addresses);
+        let mut elements = possible_elements(self.address);
+        elements.retain(|element| self.targets.retries || !is_for_retries(element.set));
+        elements
     }
 }
 
 fn chain_name(address: VirtualAddress) -> String {
-    format!("service-{}", address.0)
+    format!("{CHAIN_PREFIX}{}", address.0)
 }
 
-fn is_for_retries(element: &Element) -> bool {
-    Family::BOTH.iter().any(|family| *element.set == sets(*family).retry_addresses)
+/// Returns each element that a service can have.
+fn possible_elements(address: VirtualAddress) -> Vec<Element> {
+    let mut elements = Vec::new();
+    for family in Family::BOTH {
+        for set in sets(family).of_addresses() {
+            let verdict = (set.value == Value::Verdict).then(|| Verdict::Goto(chain_name(address)));
+            elements.push(Element { verdict, ..Element::new(set, Key::default().address(address.ip(family))) });
+        }
+    }
+    elements
 }
 
-/// Returns the chains that all services share, in creation order.
+/// Describes the sets and chains that all services share.
+fn shared_part() -> PrivateTable {
+    let all_sets = |sets: &'static FamilySets| sets.of_addresses().into_iter().chain([&sets.retried]);
+    PrivateTable {
+        table: TABLE,
+        comment: "virtual addresses of services; made by cnm-resolver",
+        sets: Family::BOTH.map(sets).into_iter().flat_map(all_sets).collect(),
+        elements: None,
+        chains: base_chains(),
+        is_whole: false,
+    }
+}
+
 fn base_chains() -> Vec<Chain> {
     let translate = |family| {
         let rule = Rule::default().family(family).lookup(&[Selector::daddr(family)], &sets(family).services);

@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use linux::Linux;
 use model::errno::EEXIST;
 use model::{Change, Family, Kernel, KernelError, Netns, Route, VirtualAddress};
-use netfilter::service_table::{ServiceTable, ServiceTargets};
+use netfilter::service_table::ServiceTable;
 
 use crate::network::NetworkIndex;
 
@@ -44,19 +44,14 @@ impl ContainerKernel {
         Ok(routes.iter().map(|route| Family::of(route.dst.addr())).collect())
     }
 
-    /// Whether a service's rules and routes are complete.
-    pub(super) fn has(
-        &mut self,
-        network: &NetworkIndex,
-        address: VirtualAddress,
-        targets: &ServiceTargets,
-    ) -> Result<bool, KernelError> {
+    /// Whether the routes to a virtual address exist.
+    pub(super) fn has_routes(&mut self, network: &NetworkIndex, address: VirtualAddress) -> Result<bool, KernelError> {
         for route in self.routes(network, address)? {
             if !self.linux.routes(Netns::Host, route.link)?.iter().any(|existing| existing.dst == route.dst) {
                 return Ok(false);
             }
         }
-        self.table.has(address, targets)
+        Ok(true)
     }
 
     /// Returns a route to `address` for each family in which the container has an address in `network`.

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use model::{Family, KernelError, Readiness, VirtualAddress};
 use netfilter::Conntrack;
-use netfilter::service_table::ServiceTargets;
+use netfilter::service_table::{ServiceTargets, VirtualService};
 use resolver_client::{Directory, MAX_SERVICES, SavedService};
 use system::log;
+use system::message::short_list;
 use tokio::net::UdpSocket;
 
 use super::kernel::{ContainerKernel, in_container};
@@ -20,6 +21,7 @@ use crate::networks::Networks;
 /// How long a container gets no further service after the kernel has refused one. A refused transaction blocks the
 /// resolver for milliseconds, which a container must not be able to repeat at will.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+const MAX_LISTED_NAMES: usize = 4;
 
 /// An attachment of a container. The services of its network are saved in its file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -258,21 +260,25 @@ impl SandboxServices {
         }
         self.update_rules();
         let mut kernel = self.open_kernel().map_err(|error| error.to_string())?;
-        for (attachment, services) in self.attachments.borrow().iter() {
-            let Some(network) = self.networks.get(&attachment.network).map_err(|error| error.to_string())? else {
-                continue;
-            };
+        let attachments = self.attachments.borrow();
+        let mut written = Vec::new();
+        for (attachment, services) in attachments.iter() {
+            let network = self.networks.get(&attachment.network).map_err(|error| error.to_string())?;
             for (name, Service { address, installed }) in services {
-                let is_complete = match installed {
-                    Some(installed) => kernel.has(&network, *address, &installed.targets),
-                    None => Ok(false),
-                };
-                if !is_complete.map_err(|error| error.to_string())? {
+                written.extend(installed.as_ref().map(|to| describe(&attachment.network, name, *address, &to.targets)));
+                if let Some(network) = &network
+                    && (installed.is_none()
+                        || !kernel.has_routes(network, *address).map_err(|error| error.to_string())?)
+                {
                     return Err(format!("a rule or route for the virtual address of {name} is missing"));
                 }
             }
         }
-        Ok(())
+        if kernel.table.is_intact(&written).map_err(|error| error.to_string())? {
+            return Ok(());
+        }
+        let names = short_list(attachments.values().flat_map(BTreeMap::keys), MAX_LISTED_NAMES);
+        Err(format!("a rule for the virtual address of {names} is missing or changed"))
     }
 
     fn open_kernel(&self) -> Result<ContainerKernel, KernelError> {
@@ -295,7 +301,7 @@ impl SandboxServices {
 impl Service {
     fn install(&mut self, kernel: &mut ContainerKernel, network: &NetworkIndex, name: &str) -> Result<(), KernelError> {
         let targets = targets(network, name);
-        kernel.table.set(&format!("vip.{name}.{}", network.name), self.address, &targets)?;
+        kernel.table.set(&describe(&network.file_name, name, self.address, &targets))?;
         let families = match self.installed.take() {
             Some(installed) => installed.families,
             None => kernel.add_routes(network, self.address)?,
@@ -313,6 +319,10 @@ impl Service {
         };
         Some(families.iter().filter(has_replica).map(|family| self.address.ip(*family)).collect())
     }
+}
+
+fn describe<'a>(network: &str, name: &str, address: VirtualAddress, targets: &'a ServiceTargets) -> VirtualService<'a> {
+    VirtualService { name: format!("vip.{name}.{}", network.to_ascii_lowercase()), address, targets }
 }
 
 /// Returns where the virtual address of the service `name` must lead.

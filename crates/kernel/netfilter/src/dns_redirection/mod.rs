@@ -7,17 +7,18 @@
 mod interception;
 mod stateless;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use DataType::{Ipv4, Ipv6, Port};
 use model::{Family, KernelError, Protocol};
 
 pub use self::interception::PASSED_QUERY_SOURCE;
-use crate::nftables::definition::{Chain, have_all_rules};
+use crate::nftables::definition::Chain;
+use crate::nftables::private_table::{self, PrivateTable, Rewrite};
 use crate::wire::{
-    DataType, Element, Expression, Hook, HookPoint, Key, Nft, Reply, Request, Rule, Selector, Set, Step, Table,
-    TableFamily, Value,
+    DataType, Element, Expression, Hook, HookPoint, Key, Nft, Reply, Request, Rule, Selector, Set, Table, TableFamily,
+    Value,
 };
 
 /// The nftables table with the DNS redirection rules, in the container's network namespace.
@@ -98,9 +99,9 @@ impl DnsRedirection {
     /// # Errors
     /// If the kernel has no nf_tables.
     pub fn open() -> Result<Self, KernelError> {
-        let (nft, view) = Nft::open(&[Request::Table(TABLE), Request::Chain(TABLE, stateless::QUERIES)])?;
-        // The replies are in the order of the requests. Only the stateless rules have the chain `QUERIES`.
-        let method = if view.replies[1].exists() { DnsMethod::Stateless } else { DnsMethod::Nat };
+        let [queries, responses] = stateless::OWN_CHAINS.map(|chain| Request::Chain(TABLE, chain));
+        let (nft, view) = Nft::open(&[Request::Table(TABLE), queries, responses])?;
+        let method = if view.replies[1..].iter().any(Reply::exists) { DnsMethod::Stateless } else { DnsMethod::Nat };
         Ok(Self { nft, method: view.replies[0].exists().then_some(method), intercepted: None })
     }
 
@@ -120,108 +121,64 @@ impl DnsRedirection {
     /// Installs the rules that redirect queries for the addresses in `targets`, and deletes the rules for other
     /// addresses.
     pub fn set(&mut self, method: DnsMethod, targets: &DnsTargets) -> Result<(), KernelError> {
-        let chains = self.chains(method, targets);
-        let wanted = elements(targets);
-        if self.method == Some(method) && self.has_rules(&chains)? {
-            let updates = plan_map_updates(&self.nft.elements(&[&SOCKETS4, &SOCKETS6])?, &wanted);
-            if updates.is_empty() {
-                return Ok(());
-            }
-            // The DNAT rules look up all addresses in the maps, so it is enough to update the maps. Existing DNS
-            // connections then keep working. The stateless rules have the addresses written into them, so for that
-            // method the code below replaces the whole table.
-            if method == DnsMethod::Nat {
-                return self.nft.commit(&updates);
-            }
+        let table = self.describe(method, targets);
+        if self.method == Some(method) && table.is_intact(&mut self.nft)? {
+            return Ok(());
         }
-
-        let mut steps = Vec::new();
-        if self.method.is_some() {
-            steps.push(Step::DeleteTable(TABLE));
-        }
-        steps.push(Step::AddTable(TABLE, "redirects DNS queries to cnm-resolver"));
-        steps.extend([Step::AddSet(&SOCKETS4), Step::AddSet(&SOCKETS6)]);
-        steps.extend(chains.iter().flat_map(Chain::create));
-        steps.extend(wanted.into_iter().map(Step::AddElement));
-        self.nft.commit(&steps)?;
+        // The stateless rules contain the addresses, whereas the DNAT rules look them up in the maps.
+        let rewrite = if method == DnsMethod::Stateless { Rewrite::All } else { Rewrite::Damaged };
+        table.restore(&mut self.nft, rewrite)?;
         self.method = Some(method);
         Ok(())
     }
 
     /// Deletes the table `inet cnm-resolver` with the DNS redirection rules, if it exists.
     pub fn delete(&mut self) -> Result<(), KernelError> {
-        if self.method.is_some() {
-            self.nft.commit(&[Step::DeleteTable(TABLE)])?;
-            self.method = None;
-        }
+        private_table::delete(&mut self.nft, TABLE)?;
+        self.method = None;
         Ok(())
     }
 
-    /// Whether the queries to all these addresses are redirected.
-    pub fn exists(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<bool, KernelError> {
-        let Some(method) = self.method else { return Ok(false) };
-        // Use port 0 as a placeholder for the resolver's sockets. The check compares only the maps' keys and the number
-        // of rules, and neither depends on the sockets.
-        let targets = addresses.iter().map(|address| (*address, SocketAddr::new(*address, 0))).collect();
-        let chains = self.chains(method, &targets);
-        let wanted = elements(&targets);
-
-        let chain_requests = chains.iter().map(|chain| Request::Chain(TABLE, &chain.name));
-        let requests: Vec<Request<'_>> = chain_requests.chain(wanted.iter().map(Request::Element)).collect();
-        let replies = self.nft.ask(&requests)?.replies;
-        let (chain_replies, element_replies) = replies.split_at(chains.len());
-        // `use_count` is the kernel's count of the chain's rules plus the jumps to the chain.
-        let has_rules = |(chain, reply): (&Chain, &Reply)| {
-            reply.chain().is_some_and(|state| state.use_count as usize >= chain.rules.len())
-        };
-        Ok(chains.iter().zip(chain_replies).all(has_rules) && element_replies.iter().all(Reply::exists))
+    /// Whether the table that [`DnsRedirection::set`] writes for these arguments is intact.
+    pub fn is_intact(&mut self, method: DnsMethod, targets: &DnsTargets) -> Result<bool, KernelError> {
+        self.describe(method, targets).is_intact(&mut self.nft)
     }
 
-    fn chains(&self, method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {
+    /// Whether the table lists `address` as redirected.
+    pub fn redirects(&mut self, address: IpAddr) -> Result<bool, KernelError> {
+        // A lookup needs only the element's key, so any socket will do.
+        let element = element(address, SocketAddr::new(address, 0), Protocol::Udp);
+        Ok(self.nft.ask(&[Request::Element(&element)])?.replies[0].exists())
+    }
+
+    fn describe(&self, method: DnsMethod, targets: &DnsTargets) -> PrivateTable {
         let mut chains = redirecting_chains(method, targets);
         if let Some(socket) = self.intercepted.and_then(|server| targets.get(&server)) {
             // With either method, the first chain has the rules for queries.
             chains[0].rules.insert(0, interception::exemption_rule());
             chains.push(interception::waiting_chain(*socket));
         }
-        chains
+        let elements =
+            targets.iter().flat_map(|(address, socket)| PROTOCOLS.map(|protocol| element(*address, *socket, protocol)));
+        PrivateTable {
+            table: TABLE,
+            comment: "redirects DNS queries to cnm-resolver",
+            sets: vec![&SOCKETS4, &SOCKETS6],
+            elements: Some(elements.collect()),
+            chains,
+            is_whole: true,
+        }
     }
-
-    /// Whether all `chains` exist in the kernel, each with the expected number of rules.
-    fn has_rules(&mut self, chains: &[Chain]) -> Result<bool, KernelError> {
-        let requests: Vec<Request<'_>> = chains.iter().map(|chain| Request::Chain(TABLE, &chain.name)).collect();
-        Ok(have_all_rules(chains, &self.nft.ask(&requests)?.replies))
-    }
 }
 
-/// Returns the steps that replace the `existing` map elements with the `wanted` elements.
-fn plan_map_updates(existing: &[Element], wanted: &[Element]) -> Vec<Step> {
-    let is_in = |element: &Element, list: &[Element]| {
-        list.iter().any(|other| element.has_same_key(other) && element.data == other.data)
-    };
-    let stale = existing.iter().filter(|element| !is_in(element, wanted));
-    let missing = wanted.iter().filter(|element| !is_in(element, existing));
-    stale.cloned().map(Step::DeleteElement).chain(missing.cloned().map(Step::AddElement)).collect()
+/// Returns the map element that leads from port 53 of `address` to the resolver. `target` is the resolver's UDP socket.
+fn element(address: IpAddr, target: SocketAddr, protocol: Protocol) -> Element {
+    let socket = socket_for(protocol, target);
+    let key = Key::default().address(address).bytes(&[protocol.number()]).bytes(&DNS_PORT.to_be_bytes());
+    let data = Key::default().address(socket.ip()).bytes(&socket.port().to_be_bytes()).into_bytes();
+    Element { data, ..Element::new(if address.is_ipv6() { &SOCKETS6 } else { &SOCKETS4 }, key) }
 }
 
-/// Converts `targets` to elements of the maps `SOCKETS4` and `SOCKETS6`. Each DNS server address gets two elements,
-/// which map its TCP port 53 and its UDP port 53 to the resolver's sockets.
-fn elements(targets: &DnsTargets) -> Vec<Element> {
-    let element = |address: IpAddr, socket: SocketAddr, protocol: Protocol| {
-        let key = Key::default().address(address).bytes(&[protocol.number()]).bytes(&DNS_PORT.to_be_bytes());
-        let data = Key::default().address(socket.ip()).bytes(&socket.port().to_be_bytes()).into_bytes();
-        Element { data, ..Element::new(if address.is_ipv6() { &SOCKETS6 } else { &SOCKETS4 }, key) }
-    };
-    targets
-        .iter()
-        .flat_map(|(address, socket)| {
-            PROTOCOLS.map(|protocol| element(*address, socket_for(protocol, *socket), protocol))
-        })
-        .collect()
-}
-
-/// Returns the chains of the table in the order in which they must be created: a chain comes before the chains that
-/// jump to it.
 fn redirecting_chains(method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {
     if method == DnsMethod::Stateless {
         return stateless::chains(targets);

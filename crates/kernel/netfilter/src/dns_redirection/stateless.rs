@@ -25,8 +25,10 @@ use super::{CHAIN, DNS_PORT, DnsTargets, PROTOCOLS, TABLE, socket_for};
 use crate::nftables::definition::Chain;
 use crate::wire::{Hook, HookPoint, Rule, Selector, TRANSPORT_HEADER, Verdict, octets};
 
-pub(super) const QUERIES: &str = "queries";
+const QUERIES: &str = "queries";
 const RESPONSES: &str = "responses";
+/// Chains that the table has only with stateless rules.
+pub(super) const OWN_CHAINS: [&str; 2] = [QUERIES, RESPONSES];
 
 /// The hook at which queries are rewritten. It runs before the table `raw` and conntrack. The chain type `route` makes
 /// the kernel route the rewritten packet again.
@@ -36,7 +38,7 @@ const PREROUTING: Hook = Hook::filter(HookPoint::Prerouting, -350);
 /// The index of `lo` in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;
 
-/// Returns the chains that redirect DNS queries, in creation order: a chain comes before the chains that jump to it.
+/// Returns the chains that redirect DNS queries.
 ///
 /// The two base chains see all of the container's traffic, so each has only one cheap rule. The output chain sends
 /// packets for port 53 to [`QUERIES`]. The prerouting chain sends packets that arrive on `lo` to [`RESPONSES`].

@@ -282,6 +282,22 @@ impl HostFirewall {
         Ok(())
     }
 
+    /// Compares the rule that drops containers' router advertisements, unless the kernel lacks nftables for bridges.
+    pub(super) fn compare_router_advertisements(
+        &mut self,
+        attachment: &AttachmentId,
+    ) -> Result<Vec<String>, KernelError> {
+        let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
+        let required = RequiredObjects::for_intents(attachment, &[Intent::DropRouterAdvertisements]);
+        let differences = ruleset::compare(nft, &required)?;
+        if differences.is_empty() {
+            return Ok(differences);
+        }
+        let repair = ruleset::plan_chains(nft, &required)?;
+        let is_refused = |(_, errno)| NO_BRIDGE_FAMILY_ERRORS.contains(&errno);
+        Ok(if !repair.is_empty() && nft.dry_run(&repair)?.is_some_and(is_refused) { Vec::new() } else { differences })
+    }
+
     /// Returns the conflicts with existing rules that would make [`HostFirewall::install_nftables`] fail. For example,
     /// another network may already masquerade an overlapping subnet on the same bridge.
     pub(super) fn find_nftables_conflicts(

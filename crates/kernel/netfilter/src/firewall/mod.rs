@@ -32,7 +32,7 @@ use crate::foreign::settings::FirewallSettings;
 use crate::foreign::{backends, zones};
 use crate::iptables::interfaces::{Interfaces, ListLinks};
 use crate::iptables::masquerade::{self, Masqueraded};
-use crate::nftables::upgrade::{has_outdated_rules, overlays, upgrade_all};
+use crate::nftables::upgrade::{find_lost_versions, has_outdated_rules, overlays, upgrade_all};
 use crate::nftables::vxlan::Overlay;
 use crate::nftables::{RequiredObjects, reference, ruleset, vxlan_senders};
 
@@ -139,8 +139,7 @@ impl Firewall for HostFirewall {
             intents.into_iter().partition(|intent| matches!(intent, Intent::Masquerade { .. }));
         let (forwarding, mut other_intents): (Vec<Intent>, Vec<Intent>) =
             other_intents.into_iter().partition(|intent| matches!(intent, Intent::Forward(_)));
-        // Do not check the rule that drops containers' router advertisements. That rule is optional, because the kernel
-        // may lack the nftables family `bridge`.
+        // The reference plugins do not drop router advertisements, so `compare_additions` checks that rule.
         other_intents.retain(|intent| *intent != Intent::DropRouterAdvertisements);
 
         let mut differences = self.compare_nftables(attachment, &other_intents)?;
@@ -166,11 +165,17 @@ impl Firewall for HostFirewall {
     fn compare_additions(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
         // `compare` explains why these two cases are skipped.
         let has_invalid_settings = has_accept_rules(intents) && FirewallSettings::read().is_err();
-        if has_invalid_settings || self.has_outdated_rules(&attachment.network)? {
+        if has_invalid_settings {
             return Ok(Vec::new());
+        }
+        if self.has_outdated_rules(&attachment.network)? {
+            return find_lost_versions(self.required_nft()?);
         }
         let intents = self.resolve_auto_backends(intents);
         let mut differences = self.compare_filter_beside_iptables(attachment, &intents)?;
+        if intents.contains(&Intent::DropRouterAdvertisements) {
+            differences.extend(self.compare_router_advertisements(attachment)?);
+        }
         differences.extend(self.compare_forwarding_additions(attachment, &intents)?);
         differences.extend(self.compare_port_additions(attachment, &intents)?);
         self.has_differences |= !differences.is_empty();

@@ -79,7 +79,11 @@ impl SandboxMonitor {
                 Event::Committed { program } if damaged.remove(&netns_id) => {
                     changes.push(Some(SandboxChange { netns_id, sender: program }));
                 }
-                Event::TableDeleted | Event::ChainDeleted | Event::RuleDeleted(_) | Event::ElementsDeleted { .. }
+                Event::TableDeleted
+                | Event::ChainDeleted
+                | Event::SetDeleted
+                | Event::RuleDeleted(_)
+                | Event::ElementsDeleted { .. }
                     if table == dns_redirection::TABLE.name
                         || table == service_table::TABLE.name
                         || table.starts_with(ingress_target::TABLE_PREFIX) =>

@@ -17,7 +17,7 @@ use ipnet::IpNet;
 use model::{AttachmentId, KernelNames, OwnerTag};
 
 use crate::nftables::former_comments::former_comment;
-use crate::wire::{DataType, Element, Hook, Key, Reply, Rule, Set, Step, Table, TableFamily, Value, Verdict};
+use crate::wire::{DataType, Element, Hook, Key, Rule, Set, Step, Table, TableFamily, Value, Verdict};
 
 /// cnm's table for IP packets.
 pub(crate) const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
@@ -96,21 +96,6 @@ impl Chain {
     pub(crate) fn replace_rules(&self) -> impl Iterator<Item = Step> {
         std::iter::once(Step::FlushChain(self.table, self.name.clone())).chain(self.add_rules())
     }
-}
-
-/// Whether each of `chains` has the expected number of rules in the kernel. `replies` has the kernel's description of
-/// each chain, in the same order.
-///
-/// The kernel reports no rule count, but only a *use count*: the number of the chain's rules plus the number of jumps
-/// to the chain. This function knows only the jumps that come from `chains`, so its result is wrong if any other chain
-/// jumps to one of them.
-pub(crate) fn have_all_rules(chains: &[Chain], replies: &[Reply]) -> bool {
-    let use_count = |chain: &Chain| {
-        let rules = chains.iter().flat_map(|other| &other.rules);
-        chain.rules.len() + rules.filter(|rule| rule.target() == Some(&chain.name)).count()
-    };
-    let counted = replies.iter().map(|reply| reply.chain().map(|state| state.use_count as usize));
-    counted.eq(chains.iter().map(|chain| Some(use_count(chain))))
 }
 
 /// The sets and chains that a firewall feature, such as masquerading, needs only once per host. The chains look packets

@@ -4,6 +4,14 @@
 //! gone back to such a release, and no repair would correct that. So a rule stores two comments in its user data. The
 //! earlier releases read the first, which is the former comment. nft(8) and this release read the last.
 
+use crate::wire::{ListedRule, Rule};
+
+/// Whether a rule in the kernel has the current or the former comment of `rule`. A daemon or plugin of an earlier
+/// release may have written it.
+pub(super) fn has_comment(listed: &ListedRule, rule: &Rule) -> bool {
+    listed.comment == rule.comment || Some(listed.comment.as_str()) == former_comment(&rule.comment)
+}
+
 /// Returns the comment that layout 4 has in place of `comment`, or `None` if the comment is new or unchanged.
 pub(super) fn former_comment(comment: &str) -> Option<&'static str> {
     COMMENTS.iter().find(|(current, _)| *current == comment).map(|(_, former)| *former)
@@ -117,6 +125,10 @@ const COMMENTS: &[(&str, &str)] = &[
     (
         "drop direct packets to ingress addresses, which would reach unpublished ports",
         "other machines would reach ports that are not published",
+    ),
+    (
+        "translate an ingress address, which another host uses, to this container's address",
+        "the address by which another host sends packets to this container",
     ),
     ("check the sender of UDP packets that belong to an overlay (VXLAN)", "VXLAN packets to this host"),
     ("allow a known host of the overlay, if the route to it uses this interface", "from a host of the overlay"),

@@ -13,6 +13,8 @@
 //!
 //! - `ports` updates the published ports.
 //! - `vxlan_senders` updates the hosts and interfaces from which an overlay accepts VXLAN packets.
+//!
+//! `private_table` maintains cnm's other tables, each of which has a single owner.
 
 mod conflict;
 pub(crate) mod definition;
@@ -23,6 +25,7 @@ pub(crate) mod modules;
 pub(crate) mod owners;
 pub(crate) mod port_maps;
 pub(crate) mod ports;
+pub(crate) mod private_table;
 pub(crate) mod reference;
 mod required;
 pub(crate) mod ruleset;

@@ -25,20 +25,19 @@ pub(crate) fn check_available(nft: &mut Nft) -> Result<(), KernelError> {
     Err(KernelError::new("use nftables", ENOENT, message))
 }
 
-/// Commits a transaction for the tables of a Kubernetes node, which have no iptables backend. If the transaction fails
-/// for lack of a kernel module, the error names the module.
-pub(crate) fn commit_on_node(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
-    let error = match nft.commit(steps) {
-        Err(error) if error.errno == ENOENT => error,
-        outcome => return outcome,
-    };
+/// Names the kernel module for lack of which a transaction has failed, if that is the cause of `error`. It is meant for
+/// the tables of a Kubernetes node, which have no iptables backend.
+pub(crate) fn explain_on_node(nft: &mut Nft, error: KernelError) -> KernelError {
+    if error.errno != ENOENT {
+        return error;
+    }
     // Counters are a module of their own before Linux 5.17.
     let counter = ("nft_counter", Rule::default().then([Expression::Counter]));
-    let Ok(Some(module)) = find_missing(nft, Some(counter)) else { return Err(error) };
+    let Ok(Some(module)) = find_missing(nft, Some(counter)) else { return error };
     let message = format!(
         "this kernel lacks the module {module}; run `modprobe {module}` on the node, or boot a kernel that has it"
     );
-    Err(KernelError::other("use nftables", message))
+    KernelError::other("use nftables", message)
 }
 
 /// Returns the first missing module. `further` is one more module to test, with a rule that needs it.

@@ -88,6 +88,11 @@ pub(crate) fn install_with(
     Ok(findings)
 }
 
+/// Returns the steps that create the missing chains of `required`.
+pub(crate) fn plan_chains(nft: &mut Nft, required: &RequiredObjects) -> Result<Vec<Step>, KernelError> {
+    look_up(nft, required, &[])?.create_chains(nft)
+}
+
 /// Returns the steps that create the chains of `required`, with the largest form of the forward filter that the kernel
 /// has. Restoring a smaller form would delete the rules that other networks need, such as their gateway modes.
 fn create_chains_with_installed_form(nft: &mut Nft, required: &RequiredObjects) -> Result<Vec<Step>, KernelError> {
@@ -97,7 +102,7 @@ fn create_chains_with_installed_form(nft: &mut Nft, required: &RequiredObjects) 
             required.add_base(form);
         }
     }
-    look_up(nft, &required, &[])?.create_chains(nft)
+    plan_chains(nft, &required)
 }
 
 /// Returns the conflicts with existing chains and set elements that would make [`install`] fail. Changes nothing.

@@ -13,8 +13,9 @@ use model::pod_policy::PodConnection;
 use model::{Family, KernelError, Protocol};
 
 use super::PolicyTable;
-use super::layout::TABLE;
+use super::layout::{TABLE, part};
 use crate::nftables::definition::{Chain, set};
+use crate::nftables::private_table::{PrivateTable, Rewrite};
 use crate::wire::DataType::{self, Ipv4, Ipv6, Port};
 use crate::wire::{Element, Hook, HookPoint, Key, MAX_STEPS, Rule, Selector, Set, Step, Value, Verdict};
 
@@ -57,18 +58,8 @@ impl PolicyTable {
     /// Drops the packets from the servers of `connections` to their clients, unless conntrack knows the connection.
     /// Skips protocols without ports.
     pub fn block_servers(&mut self, connections: &[PodConnection]) -> Result<(), KernelError> {
-        let sets = Vec::from_iter(STREAMS.iter().chain(&UDP_FLOWS));
-        let existing_sets = self.nft.sets(TABLE)?;
-        let mut steps = Vec::new();
-        for &set in &sets {
-            if !existing_sets.iter().any(|(name, _)| name == set.name) {
-                steps.push(Step::AddSet(set));
-            }
-        }
-        steps.extend(self.plan_chains(&[chain()])?);
-        self.commit(&steps)?;
-
-        let elements = self.nft.elements(&sets)?;
+        self.write_ended_chain()?;
+        let elements = self.nft.elements(&describe().sets)?;
         let mut keys = BTreeSet::from_iter(elements.into_iter().map(|element| (element.set.name, element.key)));
         let mut additions = Vec::new();
         for element in connections.iter().copied().filter_map(element_for) {
@@ -78,12 +69,24 @@ impl PolicyTable {
         }
         additions.chunks(MAX_STEPS).try_for_each(|steps| self.commit(steps))
     }
+
+    pub(super) fn write_ended_chain(&mut self) -> Result<(), KernelError> {
+        let steps = describe().plan(&mut self.nft, Rewrite::All)?.into_steps();
+        self.commit(&steps)?;
+        self.has_ended_chain = true;
+        Ok(())
+    }
 }
 
 fn element_for(PodConnection { protocol, client, server }: PodConnection) -> Option<Element> {
     let set = set_for(Protocol::of_number(protocol)?, Family::of(server.ip()));
     let source = Key::default().address(server.ip()).bytes(&server.port().to_be_bytes());
     Some(Element::new(set, source.address(client.ip()).bytes(&client.port().to_be_bytes())))
+}
+
+/// Describes the chain and its sets.
+pub(super) fn describe() -> PrivateTable {
+    part(&Vec::from_iter(STREAMS.iter().chain(&UDP_FLOWS)), None, vec![chain()])
 }
 
 fn chain() -> Chain {

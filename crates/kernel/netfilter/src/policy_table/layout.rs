@@ -15,6 +15,7 @@ use model::Family;
 use model::pod_policy::Direction;
 
 use crate::nftables::definition::{Chain, map, set};
+use crate::nftables::private_table::PrivateTable;
 use crate::wire::{
     DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Table, TableFamily, Verdict,
 };
@@ -45,6 +46,12 @@ static EGRESS: Set = Set { table: TABLE, ..map("egress_filters", &[DataType::Ifn
 static SAME_POD: Set = Set { table: TABLE, ..set("same_pod", &[DataType::Ifname; 2]) };
 /// The sets and maps whose keys are the interfaces of pods.
 pub(super) static LINK_SETS: [&Set; 3] = [&INGRESS, &EGRESS, &SAME_POD];
+
+/// Describes a part of the table.
+pub(super) fn part(sets: &[&'static Set], elements: Option<Vec<Element>>, chains: Vec<Chain>) -> PrivateTable {
+    let comment = "the NetworkPolicies of Kubernetes; made by cnm";
+    PrivateTable { table: TABLE, comment, sets: sets.to_vec(), elements, chains, is_whole: false }
+}
 
 /// Returns the name of a numbered set, or of a chain of an index, like `peers4-3`.
 ///

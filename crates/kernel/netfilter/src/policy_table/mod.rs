@@ -32,12 +32,12 @@ pub use self::ended::blocking_time;
 pub use self::filter::Decision;
 use self::index::{IndexObjects, PeerChainKey};
 pub use self::layout::PROBE_TTL;
-use self::layout::{LINK_SETS, POSTROUTING, REFUSE, TABLE};
+use self::layout::{LINK_SETS, POSTROUTING, REFUSE, TABLE, part};
 use self::sets::ConditionSets;
-use crate::nftables::definition::Chain;
-use crate::nftables::modules::commit_on_node;
+use crate::nftables::modules::explain_on_node;
+use crate::nftables::private_table::{self, PrivateTable, Rewrite, plan_elements};
 use crate::wire::attributes::NFTA_COUNTER_PACKETS;
-use crate::wire::{Element, Nft, Reply, Request, Set, Step, expressions};
+use crate::wire::{Element, Nft, Reply, Request, Step, expressions};
 
 /// The name of the nftables table that enforces NetworkPolicies: `cnm-policy`.
 pub const NAME: &str = TABLE.name;
@@ -49,8 +49,10 @@ const MAX_CREATION_STEPS: usize = 4096;
 #[derive(Debug)]
 pub struct PolicyTable {
     nft: Nft,
-    /// The chains that do not depend on the policies: the base chains, and the chain that drops refused packets.
-    fixed_chains: [Chain; 4],
+    /// The sets and chains that do not depend on the policies.
+    fixed_part: PrivateTable,
+    /// Whether this process has needed the chain `ended`.
+    has_ended_chain: bool,
     /// The sets and chains that this process has written. `None` if the table's content is unknown; the next
     /// [`PolicyTable::apply`] then rewrites the whole table.
     written: Option<WrittenObjects>,
@@ -86,7 +88,8 @@ impl PolicyTable {
     /// `link_group` is the group number (`ip link set … group`) by which the rules recognise the pods' host-side
     /// interfaces.
     pub fn open(link_group: u32) -> Result<Self, KernelError> {
-        Ok(Self { nft: Nft::open(&[])?.0, fixed_chains: layout::fixed_chains(link_group), written: None, handle: None })
+        let fixed_part = part(&LINK_SETS, None, layout::fixed_chains(link_group).into());
+        Ok(Self { nft: Nft::open(&[])?.0, fixed_part, has_ended_chain: false, written: None, handle: None })
     }
 
     /// Makes the kernel enforce `ruleset`. `changes` is its difference from the ruleset of the previous call.
@@ -106,7 +109,11 @@ impl PolicyTable {
                 written
             }
             None => {
-                self.write_fixed_parts()?;
+                let steps = self.fixed_part.plan(&mut self.nft, Rewrite::All)?.into_steps();
+                self.commit(&steps)?;
+                if self.has_ended_chain {
+                    self.write_ended_chain()?;
+                }
                 let handle = self.look_up_handle()?;
                 let mut written = WrittenObjects::default();
                 self.replace_filters(&mut written, ruleset, Vec::new())?;
@@ -125,37 +132,16 @@ impl PolicyTable {
     }
 
     fn commit(&mut self, steps: &[Step]) -> Result<(), KernelError> {
-        if steps.is_empty() { Ok(()) } else { commit_on_node(&mut self.nft, steps) }
+        if steps.is_empty() {
+            return Ok(());
+        }
+        self.nft.commit(steps).map_err(|error| explain_on_node(&mut self.nft, error))
     }
 
     /// Returns the table's handle, or `None` if the table does not exist.
     fn look_up_handle(&mut self) -> Result<Option<u64>, KernelError> {
         let replies = self.nft.ask(&[Request::Table(TABLE)])?.replies;
         Ok(if let Reply::Table { handle, .. } = replies[0] { Some(handle) } else { None })
-    }
-
-    /// Writes the parts that do not depend on the policies: the table itself, `LINK_SETS` and the fixed chains.
-    fn write_fixed_parts(&mut self) -> Result<(), KernelError> {
-        let mut steps = vec![Step::AddTable(TABLE, "the NetworkPolicies of Kubernetes; made by cnm")];
-        steps.extend(LINK_SETS.map(Step::AddSet));
-        let chains = self.fixed_chains.clone();
-        steps.extend(self.plan_chains(&chains)?);
-        self.commit(&steps)
-    }
-
-    /// Returns the steps that create `chains`, or replace their rules.
-    fn plan_chains(&mut self, chains: &[Chain]) -> Result<Vec<Step>, KernelError> {
-        let existing = self.nft.chains(Some(TABLE))?;
-        let mut steps = Vec::new();
-        for chain in chains {
-            if existing.iter().any(|other| other.name == chain.name) {
-                steps.push(Step::FlushChain(TABLE, chain.name.clone()));
-                steps.extend(chain.add_rules());
-            } else {
-                steps.extend(chain.create());
-            }
-        }
-        Ok(steps)
     }
 
     /// Creates the missing chains for the filters in `ruleset`, switches the pods to these chains, and then deletes the
@@ -172,7 +158,7 @@ impl PolicyTable {
         taken_numbers.extend(old_chains.iter().chain(&old_sets).map(|(_, number)| *number));
         self.create_sets_and_chains(written, ruleset, &taken_numbers)?;
 
-        steps.extend(self.plan_links(written, ruleset)?);
+        steps.extend(plan_elements(self.nft.elements(&LINK_SETS)?, &written.link_elements(ruleset)));
         self.commit(&steps)?;
 
         let used_numbers = written.numbers();
@@ -240,28 +226,6 @@ impl PolicyTable {
         self.commit(&steps)
     }
 
-    /// Returns the steps that bring the elements of `LINK_SETS` in line with `ruleset`.
-    fn plan_links(&mut self, written: &WrittenObjects, ruleset: &Ruleset) -> Result<Vec<Step>, KernelError> {
-        let key = |element: &Element| (element.set.name, element.key.clone());
-        let mut missing = BTreeMap::new();
-        for (filter, links) in &ruleset.filters {
-            let chain = filter::chain_name(filter, written.chains[filter]);
-            let elements = links.iter().flat_map(|link| layout::link_elements(filter.direction, link, &chain));
-            missing.extend(elements.map(|element| (key(&element), element)));
-        }
-
-        let mut steps = Vec::new();
-        for existing in self.nft.elements(&LINK_SETS)? {
-            if missing.get(&key(&existing)) == Some(&existing) {
-                missing.remove(&key(&existing));
-            } else {
-                steps.push(Step::DeleteElement(existing));
-            }
-        }
-        steps.extend(missing.into_values().map(Step::AddElement));
-        Ok(steps)
-    }
-
     /// Quickly finds out whether another program has deleted, flushed or replaced the table. If so, the next
     /// [`PolicyTable::apply`] writes everything.
     pub fn check_quickly(&mut self) -> Result<Integrity, KernelError> {
@@ -273,12 +237,10 @@ impl PolicyTable {
             return Ok(if is_empty { Integrity::Damaged } else { Integrity::Intact });
         };
 
-        for chain in &self.fixed_chains {
-            if !has_rules(&mut self.nft, chain)? {
-                return Ok(Integrity::Damaged);
-            }
-        }
-        if self.look_up_handle()? != Some(handle) {
+        if !self.fixed_part.is_intact(&mut self.nft)?
+            || self.has_ended_chain && !ended::describe().is_intact(&mut self.nft)?
+            || self.look_up_handle()? != Some(handle)
+        {
             return Ok(Integrity::Damaged);
         }
         self.written = written;
@@ -289,44 +251,13 @@ impl PolicyTable {
     /// mismatch, the next [`PolicyTable::apply`] rewrites the whole table.
     pub fn check_thoroughly(&mut self, ruleset: &Ruleset) -> Result<Integrity, KernelError> {
         let Some(written) = self.written.take() else { return Ok(Integrity::Unknown) };
-        for (filter, number) in &written.chains {
-            if !has_rules(&mut self.nft, &filter::chain(filter, *number, &written.sets))? {
+        for part in written.parts(ruleset) {
+            if !part.is_intact(&mut self.nft)? {
                 return Ok(Integrity::Damaged);
             }
-        }
-        for (condition, sets) in &written.sets {
-            if !has_elements(&mut self.nft, sets.all(), sets.elements(condition, ruleset))? {
-                return Ok(Integrity::Damaged);
-            }
-        }
-        if !self.has_indexes(&written)? || !self.plan_links(&written, ruleset)?.is_empty() {
-            return Ok(Integrity::Damaged);
         }
         self.written = Some(written);
         Ok(Integrity::Intact)
-    }
-
-    /// Whether the kernel has the chains and port maps of all indexes in `written`.
-    fn has_indexes(&mut self, written: &WrittenObjects) -> Result<bool, KernelError> {
-        let mut unchecked = written.peer_chains.clone();
-        for (filter, number) in &written.chains {
-            let Some(index) = index_objects(filter, &written.sets) else { continue };
-            let mut chains = vec![index.chain(*number)];
-            for (key, positions) in index.peer_chains() {
-                chains.extend(unchecked.remove(&key).map(|number| index.peer_chain(positions, number)));
-            }
-            for chain in &chains {
-                if !has_rules(&mut self.nft, chain)? {
-                    return Ok(false);
-                }
-            }
-            for (map, elements) in index.port_maps(*number, &written.peer_chains) {
-                if !has_elements(&mut self.nft, &[map], elements.into_iter())? {
-                    return Ok(false);
-                }
-            }
-        }
-        Ok(true)
     }
 
     /// Returns how many connection attempts (packets with `ct state new`) the policies have dropped. The counter
@@ -343,7 +274,8 @@ impl PolicyTable {
     pub fn delete(&mut self) -> Result<(), KernelError> {
         self.written = None;
         self.handle = None;
-        if self.look_up_handle()?.is_some() { self.commit(&[Step::DeleteTable(TABLE)]) } else { Ok(()) }
+        self.has_ended_chain = false;
+        private_table::delete(&mut self.nft, TABLE).map(drop)
     }
 }
 
@@ -352,6 +284,39 @@ impl WrittenObjects {
     fn numbers(&self) -> BTreeSet<u32> {
         let chains = self.chains.values().chain(self.peer_chains.values());
         self.sets.values().map(|sets| sets.number).chain(chains.copied()).collect()
+    }
+
+    /// Returns the elements of `LINK_SETS`.
+    fn link_elements(&self, ruleset: &Ruleset) -> Vec<Element> {
+        // A pod with filters in both directions is in the set `same_pod` only once.
+        let mut by_key = BTreeMap::new();
+        for (filter, links) in &ruleset.filters {
+            let chain = filter::chain_name(filter, self.chains[filter]);
+            let elements = links.iter().flat_map(|link| layout::link_elements(filter.direction, link, &chain));
+            by_key.extend(elements.map(|element| ((element.set.name, element.key.clone()), element)));
+        }
+        by_key.into_values().collect()
+    }
+
+    /// Describes what depends on the policies. It does so part by part, because all elements together need much memory.
+    fn parts<'a>(&'a self, ruleset: &'a Ruleset) -> impl Iterator<Item = PrivateTable> + 'a {
+        let conditions = self
+            .sets
+            .iter()
+            .map(|(condition, sets)| part(sets.all(), Some(sets.elements(condition, ruleset).collect()), Vec::new()));
+        // Several indexes can share a peer chain.
+        let mut undescribed = self.peer_chains.clone();
+        let filters = self.chains.iter().map(move |(filter, &number)| {
+            let mut chains = vec![filter::chain(filter, number, &self.sets)];
+            let Some(index) = index_objects(filter, &self.sets) else { return part(&[], None, chains) };
+            chains.push(index.chain(number));
+            for (key, positions) in index.peer_chains() {
+                chains.extend(undescribed.remove(&key).map(|number| index.peer_chain(positions, number)));
+            }
+            let (maps, elements): (Vec<_>, Vec<_>) = index.port_maps(number, &self.peer_chains).into_iter().unzip();
+            part(&maps, Some(elements.concat()), chains)
+        });
+        conditions.chain(filters).chain([part(&LINK_SETS, Some(self.link_elements(ruleset)), Vec::new())])
     }
 }
 
@@ -380,22 +345,4 @@ fn parse_numbered_names(names: impl Iterator<Item = String>) -> Vec<(String, u32
         Some((name, number))
     };
     names.filter_map(with_number).collect()
-}
-
-/// Whether `sets` have exactly these `elements` in the kernel. Of a range, only the first key is compared.
-fn has_elements(
-    nft: &mut Nft,
-    sets: &[&'static Set],
-    mut elements: impl Iterator<Item = Element>,
-) -> Result<bool, KernelError> {
-    let mut existing =
-        BTreeMap::from_iter(nft.elements(sets)?.into_iter().map(|element| (element.key, element.verdict)));
-    let has_all = elements.all(|element| existing.remove(&element.key) == Some(element.verdict));
-    Ok(has_all && existing.is_empty())
-}
-
-/// Whether the chain in the kernel has the same rules as `chain`. Only the rules' comments are compared.
-fn has_rules(nft: &mut Nft, chain: &Chain) -> Result<bool, KernelError> {
-    let existing = nft.rules(TABLE, &chain.name)?;
-    Ok(existing.iter().map(|rule| &rule.comment).eq(chain.rules.iter().map(|rule| &rule.comment)))
 }

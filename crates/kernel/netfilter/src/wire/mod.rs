@@ -24,8 +24,7 @@ pub(crate) use notification::{Event, Notification};
 pub use object::HookPoint;
 pub(crate) use object::{Hook, Table, TableFamily, Verdict};
 pub(crate) use read::{
-    ChainState, ListedChain, ListedRule, be32, data_value, expressions, rule as read_rule, rule_comment, rule_handle,
-    verdict,
+    ChainState, ListedChain, ListedRule, be32, data_value, expressions, rule_comment, rule_handle, verdict,
 };
 pub(crate) use request::{Reply, Request, View};
 pub(crate) use rule::{ESTABLISHED_RELATED, IPS_DST_NAT, Rule};

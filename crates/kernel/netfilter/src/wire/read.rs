@@ -9,7 +9,7 @@ use crate::foreign::chain_default::Effect;
 use crate::wire::attributes::*;
 use crate::wire::expression::Selector;
 use crate::wire::message::HEADER;
-use crate::wire::object::{Hook, TableFamily, Verdict, WRITER_MARK, find_user_data, read_comment};
+use crate::wire::object::{Hook, HookPoint, TableFamily, Verdict, WRITER_MARK, find_user_data, read_comment};
 use crate::wire::set::{Element, Set, SetType};
 
 /// A chain as the kernel lists it.
@@ -32,12 +32,14 @@ impl ListedChain {
     }
 }
 
-/// The use count and the policy of a chain.
+/// The use count, hook and policy of a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ChainState {
     /// The kernel's reference count of the chain. Each rule in the chain counts, and so does each rule or map element
     /// that jumps to the chain.
     pub(crate) use_count: u32,
+    /// `None` for a regular chain, and for a hook that cnm does not use.
+    pub(crate) hook: Option<Hook>,
     /// Whether the chain is a base chain with the policy drop.
     pub(crate) has_policy_drop: bool,
 }
@@ -113,11 +115,24 @@ fn hook_devices(hook: Attributes<'_>) -> Vec<String> {
     Attributes::inside(hook.find(NFTA_HOOK_DEVS).unwrap_or_default()).map(|(_, name)| read_text(name)).collect()
 }
 
-/// Reads `NFTA_CHAIN_USE` and `NFTA_CHAIN_POLICY`.
+fn hook(chain: Attributes<'_>) -> Option<Hook> {
+    use HookPoint::*;
+    let hook = Attributes::inside(chain.find(NFTA_CHAIN_HOOK)?);
+    let kind = read_text(chain.find(NFTA_CHAIN_TYPE)?);
+    let number = be32(hook.find(NFTA_HOOK_HOOKNUM)?);
+    Some(Hook {
+        kind: ["filter", "nat", "route"].into_iter().find(|known| *known == kind)?,
+        point: [Prerouting, Input, Forward, Output, Postrouting].into_iter().find(|point| *point as u32 == number)?,
+        priority: be32(hook.find(NFTA_HOOK_PRIORITY)?).cast_signed(),
+    })
+}
+
+/// Reads `NFTA_CHAIN_USE`, the hook and `NFTA_CHAIN_POLICY`.
 pub(super) fn chain_state(message: &Message<'_>) -> ChainState {
     let attributes = message.attributes(HEADER);
     ChainState {
         use_count: attributes.find(NFTA_CHAIN_USE).map_or(0, be32),
+        hook: hook(attributes),
         has_policy_drop: attributes.find(NFTA_CHAIN_HOOK).is_some()
             && attributes.find(NFTA_CHAIN_POLICY).map(be32) == Some(NF_DROP),
     }

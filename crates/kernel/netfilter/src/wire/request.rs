@@ -1,5 +1,7 @@
-//! Netlink requests that look up one nftables table, chain or set element without a dump, and their replies. `Nft::ask`
-//! sends several such requests in one batch.
+//! Netlink requests that look up one nftables table, chain, set or element without a dump, and their replies.
+//! `Nft::ask` sends several such requests in one batch.
+
+use std::fmt;
 
 use netlink::{Batch, Message, flags};
 
@@ -7,7 +9,7 @@ use crate::wire::attributes::*;
 use crate::wire::message::{MessageType, begin};
 use crate::wire::object::Table;
 use crate::wire::read::{self, ChainState};
-use crate::wire::set::{Element, ElementPart};
+use crate::wire::set::{Element, ElementPart, Set};
 
 /// A request for a single object of nf_tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,6 +17,8 @@ pub(crate) enum Request<'a> {
     Table(Table),
     /// A chain, by name.
     Chain(Table, &'a str),
+    /// A set or map, by name.
+    Set(&'a Set),
     /// An element, by key.
     Element(&'a Element),
 }
@@ -32,6 +36,7 @@ pub(crate) enum Reply {
         use_count: u32,
     },
     Chain(ChainState),
+    Set,
     Element(Element),
 }
 
@@ -67,6 +72,10 @@ impl Request<'_> {
                 begin(batch, MessageType::GetChain, flags::ACK, *table);
                 batch.text(NFTA_CHAIN_NAME, name);
             }
+            Self::Set(set) => {
+                begin(batch, MessageType::GetSet, flags::ACK, set.table);
+                batch.text(NFTA_SET_NAME, set.name);
+            }
             Self::Element(element) => {
                 begin(batch, MessageType::GetElement, flags::ACK, element.set.table);
                 element.write(batch, ElementPart::Key);
@@ -83,18 +92,22 @@ impl Request<'_> {
                 use_count: read::table_use_count(message),
             },
             Self::Chain(..) => Reply::Chain(read::chain_state(message)),
+            Self::Set(_) => Reply::Set,
             Self::Element(element) => {
                 read::elements(element.set, message).into_iter().next().map_or(Reply::Absent, Reply::Element)
             }
         }
     }
+}
 
-    /// Describes the request for an error message: `look for table inet cnm`.
-    pub(super) fn describe(&self) -> String {
+/// Names the requested object: `table inet cnm`.
+impl fmt::Display for Request<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Table(table) => format!("look for {table}"),
-            Self::Chain(table, name) => format!("look for chain {name} of {table}"),
-            Self::Element(element) => format!("look for element {element} in {}", element.set),
+            Self::Table(table) => table.fmt(f),
+            Self::Chain(table, name) => write!(f, "chain {name} of {table}"),
+            Self::Set(set) => set.fmt(f),
+            Self::Element(element) => write!(f, "element {element} in {}", element.set),
         }
     }
 }

@@ -321,7 +321,12 @@ impl Rule {
 
     /// Returns the chain to which the rule jumps.
     pub(crate) fn target(&self) -> Option<&str> {
-        if let Some(Expression::Verdict(verdict)) = self.expressions.last() { verdict.chain() } else { None }
+        self.last_verdict()?.chain()
+    }
+
+    /// Returns the verdict at the end of the rule.
+    pub(crate) fn last_verdict(&self) -> Option<&Verdict> {
+        if let Some(Expression::Verdict(verdict)) = self.expressions.last() { Some(verdict) } else { None }
     }
 
     /// Writes the attributes of `NFT_MSG_NEWRULE` that follow the table and the chain.

@@ -134,7 +134,7 @@ impl Nft {
                 Ok(()) => {}
                 Err(refusal) if index > 0 && matches!(refusal.errno, ENOENT | ERANGE) => {}
                 Err(refusal) if index == 0 => return Err(refused("ask nf_tables for its generation", refusal)),
-                Err(refusal) => return Err(refused(requests[index - 1].describe(), refusal)),
+                Err(refusal) => return Err(refused(format!("look for {}", requests[index - 1]), refusal)),
             }
         }
         Ok(view)

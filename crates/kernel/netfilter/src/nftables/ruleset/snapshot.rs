@@ -5,8 +5,8 @@
 
 use model::KernelError;
 
-use crate::nftables::definition::{Base, Chain, SharedChain};
-use crate::nftables::former_comments::former_comment;
+use crate::nftables::definition::{Base, COMPATIBLE_VERSIONS, Chain, SharedChain};
+use crate::nftables::former_comments::has_comment;
 use crate::nftables::required::RequiredObjects;
 use crate::wire::{Element, Nft, Reply, Request, Rule, Step, Table, View};
 
@@ -74,7 +74,7 @@ impl Snapshot {
             for chain in chains {
                 missing.extend(self.plan_chain(nft, chain)?);
             }
-            if !missing.is_empty() {
+            if !missing.is_empty() || self.lists_rules && !find_missing_objects(nft, base)?.is_empty() {
                 steps.extend(base.create_objects().chain(missing));
             }
         }
@@ -121,7 +121,7 @@ impl Snapshot {
         rules.count() + elements.filter(|target| *target == name).count()
     }
 
-    /// Returns a message for each chain that is missing or has too few rules.
+    /// Returns a message for each chain or set that is missing, and for each chain that has too few rules.
     pub(crate) fn compare_chains(&self, nft: &mut Nft) -> Result<Vec<String>, KernelError> {
         // CHECK shows only the first message, and a base chain tells the user more than the chains to which it jumps.
         let mut chains = Vec::from_iter(self.all_chains());
@@ -135,8 +135,24 @@ impl Snapshot {
             }
             differences.extend(compare_rules(nft, *table, name, rules)?);
         }
+        // A missing table or set would only repeat the messages about its chains.
+        if differences.is_empty() {
+            for (base, _) in &self.bases {
+                differences.extend(find_missing_objects(nft, base)?);
+            }
+        }
         Ok(differences)
     }
+}
+
+/// Returns a message for each missing set and empty chain of `base`.
+fn find_missing_objects(nft: &mut Nft, base: &Base) -> Result<Vec<String>, KernelError> {
+    let mut requests = Vec::from_iter(base.sets.iter().map(|set| Request::Set(set)));
+    let empty_chains = base.empty_chains.iter().chain(&COMPATIBLE_VERSIONS);
+    requests.extend(empty_chains.map(|name| Request::Chain(base.table, name)));
+    let replies = nft.ask(&requests)?.replies;
+    let missing = requests.iter().zip(replies).filter(|(_, reply)| !reply.exists());
+    Ok(missing.map(|(request, _)| format!("{request} is missing")).collect())
 }
 
 /// Returns a message if some rules of a chain are missing.
@@ -147,15 +163,12 @@ pub(crate) fn compare_rules(
     rules: &[Rule],
 ) -> Result<Option<String>, KernelError> {
     // Identify cnm's rules by their comments, and ignore rules that the administrator has added.
-    let mut comments: Vec<String> = nft.rules(table, chain)?.into_iter().map(|rule| rule.comment).collect();
+    let mut listed = nft.rules(table, chain)?;
     for rule in rules {
-        // COMPAT(0.4.0): a daemon or plugin of an earlier release may have written the chain after the upgrade.
-        let former = former_comment(&rule.comment);
-        let is_same = |comment: &String| *comment == rule.comment || Some(comment.as_str()) == former;
-        let Some(index) = comments.iter().position(is_same) else {
+        let Some(index) = listed.iter().position(|listed| has_comment(listed, rule)) else {
             return Ok(Some(format!("chain {chain} of {table} has lost rules")));
         };
-        comments.remove(index);
+        listed.remove(index);
     }
     Ok(None)
 }

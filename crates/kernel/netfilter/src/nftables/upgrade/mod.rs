@@ -34,10 +34,11 @@ use crate::nftables::definition::{
 use crate::nftables::features::{
     forward_filter, gateway_mode, isolation, masquerade, overlay, router_advertisements, spoof_check,
 };
+use crate::nftables::former_comments::former_comment;
 use crate::nftables::port_maps;
 use crate::nftables::required::{BASES, KINDS, RequiredObjects};
 use crate::nftables::vxlan::Overlay;
-use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set, Step, Table, Value};
+use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set, Step, Table, Value, rule_comment};
 
 /// The name prefix of the empty chain that states a table's layout, as in `layout-5`. Releases before 0.1.0 create no
 /// such chain.
@@ -125,6 +126,19 @@ pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, K
     let owners = nft.shared_elements(&CHAIN_OWNERS)?;
     let mut outdated = owners.iter().filter(|chain_owner| OwnerTag::is_outdated(&chain_owner.comment));
     Ok(outdated.any(|chain_owner| OwnerTag::read(&chain_owner.comment).is_some_and(|tag| tag.network == network)))
+}
+
+/// Returns a message for each table that only seems outdated: it has lost the chain [`VERSION`], but its rules have
+/// comments that earlier layouts lack.
+pub(crate) fn find_lost_versions(nft: &mut Nft) -> Result<Vec<String>, KernelError> {
+    let mut messages = Vec::new();
+    for table in outdated_tables(&nft.ask(&REQUESTS)?.replies) {
+        let comments = nft.list_rules(table, None, |rule| Some(rule_comment(rule)))?;
+        if comments.iter().any(|comment| former_comment(comment).is_some()) {
+            messages.push(format!("chain {VERSION} of {table} is missing"));
+        }
+    }
+    Ok(messages)
 }
 
 /// Whether this host was set up by a release before 0.4.0, and `cnm upgrade` has not yet chosen its firewall settings.

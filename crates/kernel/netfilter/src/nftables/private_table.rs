@@ -1,0 +1,201 @@
+//! Creates, compares and restores a *private table*: an nftables table that one part of cnm has for itself, such as
+//! `inet cnm-pods`. Unlike in `inet cnm`, neither other networks nor the administrator add anything to it.
+//!
+//! The owner describes the table, or a part of it, as a [`PrivateTable`]. The table is *intact* if restoring it would
+//! change nothing:
+//!
+//! - It has the described sets, with exactly the described elements. Elements that expire are not compared.
+//! - It has the described chains, with their hooks and the policy `accept`.
+//! - Each chain has exactly the described rules, judging by their order, comments and verdicts.
+//! - If the whole table is described, it has no other chain or set.
+
+use std::collections::BTreeMap;
+
+use model::KernelError;
+
+use crate::nftables::definition::Chain;
+use crate::nftables::former_comments::has_comment;
+use crate::wire::{ChainState, Element, MAX_STEPS, Nft, Reply, Request, Set, Step, Table, Value};
+
+/// The desired content of a private table, or of a part of it.
+#[derive(Debug)]
+pub(crate) struct PrivateTable {
+    pub(crate) table: Table,
+    /// The comment with which the table is created.
+    pub(crate) comment: &'static str,
+    pub(crate) sets: Vec<&'static Set>,
+    /// All elements of `sets`. `None` leaves the elements as they are.
+    pub(crate) elements: Option<Vec<Element>>,
+    pub(crate) chains: Vec<Chain>,
+    /// Whether the table must have no other chains and sets.
+    pub(crate) is_whole: bool,
+}
+
+/// Which chains get new rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rewrite {
+    /// The chains that are not intact.
+    Damaged,
+    /// All chains. The comparison does not see what a rule matches, so this is needed after a change of the settings,
+    /// and if another version may have written the rules.
+    All,
+}
+
+/// The steps that restore a table.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// Creates the table, its sets, and the empty chains to which elements and rules may jump.
+    objects: Vec<Step>,
+    /// Adds and deletes elements.
+    elements: Vec<Step>,
+    /// Writes the rules, and deletes the unused chains and sets. These steps need one transaction, so that a packet
+    /// meets either the old rules or the new ones.
+    rules: Vec<Step>,
+}
+
+impl PrivateTable {
+    pub(crate) fn is_intact(&self, nft: &mut Nft) -> Result<bool, KernelError> {
+        Ok(self.plan(nft, Rewrite::Damaged)?.change_count() == 0)
+    }
+
+    /// Creates or restores the table.
+    pub(crate) fn restore(&self, nft: &mut Nft, rewrite: Rewrite) -> Result<(), KernelError> {
+        self.plan(nft, rewrite)?.commit(nft)
+    }
+
+    /// Compares the kernel's table with the description.
+    pub(crate) fn plan(&self, nft: &mut Nft, rewrite: Rewrite) -> Result<Plan, KernelError> {
+        let mut requests = vec![Request::Table(self.table)];
+        requests.extend(self.sets.iter().map(|set| Request::Set(set)));
+        requests.extend(self.chains.iter().map(|chain| Request::Chain(self.table, &chain.name)));
+        let replies = nft.ask(&requests)?.replies;
+        let (set_replies, chain_replies) = replies[1..].split_at(self.sets.len());
+
+        let mut plan = Plan::default();
+        if !replies[0].exists() {
+            plan.objects.push(Step::AddTable(self.table, self.comment));
+        }
+        let mut compared_sets = Vec::new();
+        for (&set, reply) in self.sets.iter().zip(set_replies) {
+            if !reply.exists() {
+                plan.objects.push(Step::AddSet(set));
+            } else if !matches!(set.value, Value::Timeout(_)) {
+                compared_sets.push(set);
+            }
+        }
+        if let Some(elements) = &self.elements {
+            plan.elements = plan_elements(nft.elements(&compared_sets)?, elements);
+        }
+        for (chain, reply) in self.chains.iter().zip(chain_replies) {
+            plan.add_chain(nft, chain, reply.chain(), rewrite)?;
+        }
+
+        // A table's use count is the number of its chains and sets.
+        let described_count = replies[1..].iter().filter(|reply| reply.exists()).count();
+        if self.is_whole && matches!(replies[0], Reply::Table { use_count, .. } if use_count as usize > described_count)
+        {
+            plan.rules.extend(self.plan_deletions(nft)?);
+        }
+        Ok(plan)
+    }
+
+    /// Returns the steps that delete the chains and sets that are not described.
+    fn plan_deletions(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
+        let mut chains = Vec::from_iter(nft.chains(Some(self.table))?.iter().map(|chain| chain.name.clone()));
+        chains.retain(|name| self.chains.iter().all(|chain| chain.name != *name));
+        let mut sets = Vec::from_iter(nft.sets(self.table)?.into_iter().map(|(name, _)| name));
+        // An anonymous set is deleted with its rule.
+        sets.retain(|name| !name.starts_with("__") && self.sets.iter().all(|set| set.name != name));
+
+        // Flush first: the kernel refuses to delete a chain or a set that something still refers to.
+        let mut steps = Vec::from_iter(chains.iter().map(|name| Step::FlushChain(self.table, name.clone())));
+        steps.extend(sets.into_iter().map(|name| Step::DeleteSet(self.table, name)));
+        steps.extend(chains.into_iter().map(|name| Step::DeleteChain(self.table, name)));
+        Ok(steps)
+    }
+}
+
+impl Plan {
+    /// Plans the steps for one chain. `state` is `None` if the chain does not exist.
+    fn add_chain(
+        &mut self,
+        nft: &mut Nft,
+        chain: &Chain,
+        state: Option<ChainState>,
+        rewrite: Rewrite,
+    ) -> Result<(), KernelError> {
+        match state {
+            None if chain.hook.is_none() => {
+                self.objects.push(Step::AddChain(chain.table, chain.name.clone(), None));
+                self.rules.extend(chain.add_rules());
+            }
+            None => self.rules.extend(chain.create()),
+            // The kernel cannot change the hook of an existing chain.
+            Some(state) if state.hook != chain.hook || state.has_policy_drop => {
+                self.rules.push(Step::DeleteChain(chain.table, chain.name.clone()));
+                self.rules.extend(chain.create());
+            }
+            Some(_) if rewrite == Rewrite::Damaged && has_rules(nft, chain)? => {}
+            Some(_) => self.rules.extend(chain.replace_rules()),
+        }
+        Ok(())
+    }
+
+    /// Counts each changed element, and all other changes together as one.
+    pub(crate) fn change_count(&self) -> usize {
+        self.elements.len() + usize::from(!self.objects.is_empty() || !self.rules.is_empty())
+    }
+
+    pub(crate) fn into_steps(self) -> Vec<Step> {
+        [self.objects, self.elements, self.rules].into_iter().flatten().collect()
+    }
+
+    /// Commits the steps, in one transaction unless there are many elements. The sets are complete before the new rules
+    /// apply.
+    pub(crate) fn commit(self, nft: &mut Nft) -> Result<(), KernelError> {
+        let early_count = (self.objects.len() + self.elements.len()).saturating_sub(MAX_STEPS);
+        let steps = self.into_steps();
+        let (early, last) = steps.split_at(early_count);
+        commit_in_chunks(nft, early)?;
+        if last.is_empty() { Ok(()) } else { nft.commit(last) }
+    }
+}
+
+fn has_rules(nft: &mut Nft, chain: &Chain) -> Result<bool, KernelError> {
+    let listed = nft.rules(chain.table, &chain.name)?;
+    let mut pairs = chain.rules.iter().zip(&listed);
+    Ok(listed.len() == chain.rules.len()
+        && pairs.all(|(rule, listed)| has_comment(listed, rule) && listed.verdict.as_ref() == rule.last_verdict()))
+}
+
+/// Returns the steps that replace the `existing` elements with the `wanted` ones. Of a range, only the first key is
+/// compared.
+pub(crate) fn plan_elements(existing: Vec<Element>, wanted: &[Element]) -> Vec<Step> {
+    let key = |element: &Element| (element.set.name, element.key.clone());
+    let mut unwanted = BTreeMap::from_iter(existing.into_iter().map(|element| (key(&element), element)));
+    let mut steps = Vec::new();
+    for element in wanted {
+        match unwanted.remove(&key(element)) {
+            Some(old) if (&old.verdict, &old.data) == (&element.verdict, &element.data) => {}
+            Some(old) => steps.extend([Step::DeleteElement(old), Step::AddElement(element.clone())]),
+            None => steps.push(Step::AddElement(element.clone())),
+        }
+    }
+    steps.extend(unwanted.into_values().map(Step::DeleteElement));
+    steps
+}
+
+/// Commits the steps in as many transactions as the socket's buffer requires.
+pub(crate) fn commit_in_chunks(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
+    steps.chunks(MAX_STEPS).try_for_each(|chunk| nft.commit(chunk))
+}
+
+/// Deletes a table. Returns `false` if it does not exist.
+pub(crate) fn delete(nft: &mut Nft, table: Table) -> Result<bool, KernelError> {
+    // Ask first, because a refused deletion costs an RCU grace period.
+    let exists = nft.ask(&[Request::Table(table)])?.replies[0].exists();
+    if exists {
+        nft.commit(&[Step::DeleteTable(table)])?;
+    }
+    Ok(exists)
+}
