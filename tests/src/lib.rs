@@ -24,6 +24,7 @@ mod calls;
 pub mod cluster;
 pub mod connectivity;
 pub mod daemons;
+pub mod damage;
 pub mod del_tests;
 pub mod dns_messages;
 mod features;

@@ -10,6 +10,7 @@ mod watch;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
+use cnm_tests::damage::assert_table_is_restored;
 use cnm_tests::{Namespace, Sandbox, eventually};
 use serde_json::{Value, json};
 
@@ -349,4 +350,13 @@ fn a_container_that_was_connected_again_meanwhile_is_checked_with_its_new_result
     assert_eq!(host.cnm("repair"), "2 connections are intact\n");
     let call = host.plugin_calls().into_iter().rfind(|call| call.ends_with("-second-CHECK")).unwrap();
     assert_eq!(host.plugin_stdin(&call)["prevResult"]["by"], "the second ADD");
+}
+
+#[test]
+fn all_damage_to_a_containers_ingress_table_is_undone() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    host.cnm("network create -d overlay --disable-dns --subnet 10.80.0.0/16 --subnet fd00:80::/48 -o ingress web");
+    let container = connect(&host, "one", 8080);
+    assert_table_is_restored(&container, "cnm-ingress-eth0", || states(&host.cnm_json("repair")) == ["repaired"]);
 }

@@ -3,6 +3,7 @@
 use std::thread;
 
 use cnm_kubernetes::policy::Enforcer;
+use cnm_tests::damage::assert_table_is_restored;
 use model::pod_admission::NAMESPACES;
 use pod_routes::Mode;
 use serde_json::{Value, json};
@@ -161,6 +162,26 @@ fn an_inspection_leaves_an_intact_table_alone() {
     machine.with_enforcer(Enforcer::maintain);
     machine.with_enforcer(Enforcer::inspect);
     assert_eq!(list(), before);
+}
+
+#[test]
+fn an_inspection_undoes_all_damage() {
+    let shop = shop_with_all_kinds_of_sets();
+    let machine = &shop.cluster.nodes[0];
+    // A refused flow from a gap adds the chain `ended`.
+    machine.host.run("nft delete table inet cnm-policy");
+    let [stranger, server] = [&shop.stranger, &shop.server].map(|pod| bind(pod, pod.addresses[0]));
+    assert_arrives(&stranger, &server, b"request");
+    drop((stranger, server));
+    let repair = || {
+        machine.with_enforcer(Enforcer::inspect);
+        machine.with_enforcer(Enforcer::maintain);
+        !machine.with_enforcer(Enforcer::take_gap_messages).is_empty()
+    };
+    assert!(repair() && names(machine, "chain").contains(&"ended".to_owned()));
+
+    assert_table_is_restored(&machine.host, "cnm-policy", repair);
+    shop.assert_access([true, false]);
 }
 
 #[test]

@@ -127,8 +127,6 @@ fn what_is_deleted_comes_back() {
         "ip route flush root 10.244.2.0/23",
         "ip -6 route delete fd00:244:0:2::/64",
         "nft flush ruleset",
-        "nft flush set inet cnm-pods nodes4",
-        "nft flush chain inet cnm-pods postrouting",
         "sysctl -w net.ipv4.ip_forward=0",
     ] {
         let machine = &mut cluster.machines[0];
@@ -138,6 +136,18 @@ fn what_is_deleted_comes_back() {
         cluster.assert_connected();
         cluster.machines[0].pod.assert_reaches("10.1.2.20");
     }
+}
+
+#[test]
+fn all_damage_to_the_table_is_undone() {
+    let mut cluster = Cluster::new(&[Direct, Direct, Vxlan]);
+    let Machine { host, router, .. } = &mut cluster.machines[0];
+    cnm_tests::damage::assert_table_is_restored(host, "cnm-pods", || {
+        let before = router.changes();
+        host.enter(|| router.synchronize()).unwrap();
+        router.changes() != before
+    });
+    cluster.assert_connected();
 }
 
 #[test]

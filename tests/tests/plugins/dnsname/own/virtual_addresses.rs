@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use cnm_tests::connectivity::{NamedServer, ask, ask_patiently};
+use cnm_tests::damage::assert_table_is_restored;
 use cnm_tests::dns_messages::{UpstreamServer, assert_response};
 use cnm_tests::{Host, Namespace, Sandbox, eventually};
 use simple_dns::TYPE;
@@ -248,6 +249,27 @@ fn a_new_resolver_and_a_repair_restore_the_address() {
         shop.call(&host, "REPAIR", &client.dns, &client.sandbox).run().succeeds_silently();
         addresses.into_iter().for_each(|address| assert_answers(&client.sandbox, address, &["a", "b"]));
     }
+}
+
+#[test]
+fn check_notices_all_damage_to_the_resolvers_tables() {
+    let (host, shop) = (Host::new(), Network::new("shop", 1));
+    let _replicas = ["a", "b"].map(|name| start_replica(&host, &shop, name));
+    let client = shop.attach(&host, "client", &[]);
+    let addresses = resolve(&client.sandbox, "vip.api");
+    let repair = || {
+        let is_damaged = !shop.check(&host, &client).status.success();
+        if is_damaged {
+            shop.call(&host, "REPAIR", &client.dns, &client.sandbox).run().succeeds_silently();
+        }
+        is_damaged
+    };
+
+    assert_table_is_restored(&client.sandbox, TABLE, repair);
+    assert_table_is_restored(&client.sandbox, "cnm-resolver", repair);
+    assert_table_is_restored(&host, "cnm-gateway-dns", repair);
+    assert_eq!(resolve(&client.sandbox, "vip.api"), addresses);
+    addresses.into_iter().for_each(|address| assert_answers(&client.sandbox, address, &["a", "b"]));
 }
 
 #[test]
