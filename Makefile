@@ -40,7 +40,7 @@ TEST_DEV     = scripts/dev-bin $(LOCKED) --examples --tests && CNM_TEST_BIN="$${
 TEST_RELEASE = CNM_RELEASED=$${CNM_RELEASED:-$$(scripts/released)} && export CNM_RELEASED && CNM_TEST_BIN="$${CNM_TEST_BIN:-$$PWD/bin}" scripts/test
 
 .DEFAULT_GOAL := all
-.PHONY: all demo demo-overlay demo-evpn demo-docker cluster quick test test-more test-without-root test-files test-slow test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
+.PHONY: all demo demo-overlay demo-evpn demo-docker cluster quick test test-more test-without-root test-files test-slow test-released test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
 	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb dist test-arm64 install uninstall clean help
 .PHONY: cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes bench-rules
 
@@ -128,7 +128,13 @@ test-files:
 test-slow: test-files ## run the slow tests, with the release build (root)
 	$(TEST_RELEASE) slow $(LOCKED)
 
-test-all: test test-more test-without-root test-slow test-docker28 test-kubernetes test-vm ## run all tests except test-podman6, test-reference and test-arm64 (root)
+test-released: all ## run the last release's own tests against today's binaries (root)
+	@scripts/install-packages test
+	scripts/debian-root 13
+	scripts/debian-root sid
+	CNM_TEST_BIN="$${CNM_TEST_BIN:-bin}" scripts/test-released
+
+test-all: test test-more test-without-root test-slow test-released test-docker28 test-kubernetes test-vm ## run all tests except test-podman6, test-reference and test-arm64 (root)
 
 test-podman5: all ## run the tests with podman 5 on Debian 13 (root)
 	@scripts/install-packages test

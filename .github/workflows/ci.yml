@@ -49,8 +49,8 @@ jobs:
       matrix:
         targets: >-
           ${{ fromJSON(github.event_name == 'schedule'
-          && '["demo test test-without-root", "test-more", "test-slow", "test-docker28", "test-kubernetes", "test-vm", "test-podman6", "test-reference", "test-arm64"]'
-          || '["demo test test-without-root", "test-more", "test-slow", "test-docker28", "test-kubernetes", "test-vm"]') }}
+          && '["demo test test-without-root", "test-more", "test-slow", "test-released", "test-docker28", "test-kubernetes", "test-vm", "test-podman6", "test-reference", "test-arm64"]'
+          || '["demo test test-without-root", "test-more", "test-slow", "test-released", "test-docker28", "test-kubernetes", "test-vm"]') }}
     env:
       PROPTEST_RNG_SEED: ${{ github.event_name == 'schedule' && github.run_id || 1 }}
       # A change gets the samples of the long suites. Each night and a tag get all tests.
