@@ -6,6 +6,7 @@
 //! never deleted while a service remains: without a NAT chain, the kernel would stop translating open connections.
 
 use std::collections::BTreeSet;
+use std::mem::take;
 use std::net::IpAddr;
 
 use DataType::{Integer, Ipv4, Ipv6, Port};
@@ -15,8 +16,8 @@ use crate::balancing::choose;
 use crate::nftables::definition::Chain;
 use crate::nftables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks, plan_elements};
 use crate::wire::{
-    ANONYMOUS, DataType, Element, Expression, Hook, HookPoint, Key, Nft, Reply, Request, Rule, Selector, Set, Step,
-    Table, TableFamily, Value, Verdict,
+    ANONYMOUS, DataType, Element, Expression, Hook, HookPoint, Key, MAX_STEPS, Nft, Reply, Request, Rule, Selector,
+    Set, Step, Table, TableFamily, Value, Verdict,
 };
 
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-services" };
@@ -24,6 +25,8 @@ const REFUSE_CHAIN: &str = "refuse";
 const CHAIN_PREFIX: &str = "service-";
 /// The longest comment that nft(8) accepts when it restores a saved ruleset.
 const MAX_COMMENT: usize = 127;
+/// The kernel validates the whole table in each transaction, which takes milliseconds with a thousand services.
+const SERVICES_PER_TRANSACTION: usize = 16;
 
 /// The sets of one address family.
 struct FamilySets {
@@ -35,8 +38,8 @@ struct FamilySets {
     retry_addresses: Set,
     /// The connections (virtual address and local port) that have recently got their second try.
     retried: Set,
-    /// The anonymous map from a hash to a replica.
-    replicas: Set,
+    /// The anonymous maps from a hash to a replica. Each service of a transaction needs one with another id.
+    replicas: [Set; SERVICES_PER_TRANSACTION],
 }
 
 impl FamilySets {
@@ -50,19 +53,30 @@ const fn set(name: &'static str, key: &'static [DataType], value: Value) -> Set 
     Set { table: TABLE, name, key, value, intervals: false, anonymous_id: 0 }
 }
 
+const fn replica_maps(first_id: u32, value: &'static [DataType]) -> [Set; SERVICES_PER_TRANSACTION] {
+    let mut maps = [const { set(ANONYMOUS, &[Integer], Value::None) }; SERVICES_PER_TRANSACTION];
+    let mut index = 0;
+    while index < maps.len() {
+        maps[index].value = Value::Data(value);
+        maps[index].anonymous_id = first_id + index as u32;
+        index += 1;
+    }
+    maps
+}
+
 static SETS4: FamilySets = FamilySets {
     services: set("services4", &[Ipv4], Value::Verdict),
     addresses: set("addresses4", &[Ipv4], Value::None),
     retry_addresses: set("retry_addresses4", &[Ipv4], Value::None),
     retried: set("retried4", &[Ipv4, Port], Value::Timeout(3)),
-    replicas: Set { anonymous_id: 1, ..set(ANONYMOUS, &[Integer], Value::Data(&[Ipv4])) },
+    replicas: replica_maps(100, &[Ipv4]),
 };
 static SETS6: FamilySets = FamilySets {
     services: set("services6", &[Ipv6], Value::Verdict),
     addresses: set("addresses6", &[Ipv6], Value::None),
     retry_addresses: set("retry_addresses6", &[Ipv6], Value::None),
     retried: set("retried6", &[Ipv6, Port], Value::Timeout(3)),
-    replicas: Set { anonymous_id: 2, ..set(ANONYMOUS, &[Integer], Value::Data(&[Ipv6])) },
+    replicas: replica_maps(200, &[Ipv6]),
 };
 
 fn sets(family: Family) -> &'static FamilySets {
@@ -102,24 +116,39 @@ impl ServiceTable {
         Ok(Self { nft: Nft::open(&[])?.0 })
     }
 
-    /// Adds a service, or replaces its rules, in one transaction. Also restores what the services share.
-    pub fn set(&mut self, service: &VirtualService<'_>) -> Result<(), KernelError> {
-        let mut steps = shared_part().plan(&mut self.nft, Rewrite::Damaged)?.into_steps();
-        let (chain, replica_maps) = service.chain();
-        steps.push(Step::EnsureChain(TABLE, chain.name.clone()));
+    /// Adds services, or replaces their rules. Each service changes at once. Also restores what the services share.
+    pub fn set(&mut self, services: &[VirtualService<'_>]) -> Result<(), KernelError> {
+        let mut transaction = shared_part().plan(&mut self.nft, Rewrite::Damaged)?.into_steps();
+        for chunk in services.chunks(SERVICES_PER_TRANSACTION) {
+            for (index, service) in chunk.iter().enumerate() {
+                let steps = self.plan(service, index)?;
+                if index > 0 && transaction.len() + steps.len() > MAX_STEPS {
+                    self.nft.commit(&take(&mut transaction))?;
+                }
+                transaction.extend(steps);
+            }
+            self.nft.commit(&take(&mut transaction))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the steps that write a service. `map_index` selects its anonymous maps.
+    fn plan(&mut self, service: &VirtualService<'_>, map_index: usize) -> Result<Vec<Step>, KernelError> {
+        let (chain, replica_maps) = service.chain(map_index);
+        let mut steps = vec![Step::EnsureChain(TABLE, chain.name.clone())];
         steps.extend(replica_maps);
         steps.extend(chain.replace_rules());
 
         let possible = possible_elements(service.address);
         let replies = self.nft.ask(&Vec::from_iter(possible.iter().map(Request::Element)))?.replies;
         steps.extend(plan_elements(replies.into_iter().filter_map(Reply::element).collect(), &service.elements()));
-        self.nft.commit(&steps)
+        Ok(steps)
     }
 
     /// Whether the table that [`ServiceTable::set`] has written for `services` is intact.
     pub fn is_intact(&mut self, services: &[VirtualService<'_>]) -> Result<bool, KernelError> {
         let mut table = shared_part();
-        table.chains.extend(services.iter().map(|service| service.chain().0));
+        table.chains.extend(services.iter().map(|service| service.chain(0).0));
         table.elements = Some(services.iter().flat_map(VirtualService::elements).collect());
         table.is_intact(&mut self.nft)
     }
@@ -148,13 +177,13 @@ impl ServiceTable {
 
 impl VirtualService<'_> {
     /// Returns the service's chain, and the steps that create the anonymous maps of its rules.
-    fn chain(&self) -> (Chain, Vec<Step>) {
+    fn chain(&self, map_index: usize) -> (Chain, Vec<Step>) {
         let mut rules = Vec::new();
         let mut replica_maps = Vec::new();
         for family in Family::BOTH {
             let replicas = self.targets.replicas.iter().filter(|replica| Family::of(**replica) == family);
             let keys = replicas.map(|replica| Key::default().address(*replica));
-            let Some(choice) = choose(family, &sets(family).replicas, keys) else { continue };
+            let Some(choice) = choose(family, &sets(family).replicas[map_index], keys) else { continue };
             let rule =
                 Rule::default().family(family).then(choice.expressions).then([Expression::DnatAddress { family }]);
             rules.push(rule.comment(self.name.get(..MAX_COMMENT).unwrap_or(&self.name)));

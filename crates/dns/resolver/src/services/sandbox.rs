@@ -157,7 +157,8 @@ impl SandboxServices {
         let Some(service) = services.get_mut(name) else { return Ok(None) };
         if service.installed.is_none()
             && !self.has_just_failed()
-            && let Err(error) = self.open_kernel().and_then(|mut kernel| service.install(&mut kernel, network, name))
+            && let Err(error) =
+                self.open_kernel().and_then(|mut kernel| install(&mut kernel, network, vec![(name, service)]))
         {
             if is_new {
                 services.remove(name);
@@ -204,6 +205,7 @@ impl SandboxServices {
         for (attachment, services) in self.attachments.borrow_mut().iter_mut() {
             // While a network's file cannot be read, its services keep their rules.
             let Ok(Some(network)) = self.networks.get(&attachment.network) else { continue };
+            let mut changed = Vec::new();
             for (name, service) in services {
                 let old = service.installed.as_ref().map(|installed| &installed.targets);
                 let new = targets(&network, name);
@@ -214,15 +216,14 @@ impl SandboxServices {
                 if old.is_none_or(|old| !old.replicas.is_subset(&new.replicas)) {
                     self.has_stale_flows.set(true);
                 }
+                changed.push((name.as_str(), service));
+            }
+            if !changed.is_empty() {
                 let installed = match kernel.get_or_insert_with(|| self.open_kernel()) {
-                    Ok(kernel) => service.install(kernel, &network, name),
+                    Ok(kernel) => install(kernel, &network, changed),
                     Err(error) => Err(error.clone()),
                 };
-                // Leave the network's other services to the next attempt, because they would probably fail, too.
-                if installed.is_err() {
-                    outcome = installed;
-                    break;
-                }
+                outcome = outcome.and(installed);
             }
         }
         outcome.unwrap_or_else(|error| self.note_failure(&error));
@@ -298,18 +299,28 @@ impl SandboxServices {
     }
 }
 
-impl Service {
-    fn install(&mut self, kernel: &mut ContainerKernel, network: &NetworkIndex, name: &str) -> Result<(), KernelError> {
-        let targets = targets(network, name);
-        kernel.table.set(&describe(&network.file_name, name, self.address, &targets))?;
-        let families = match self.installed.take() {
-            Some(installed) => installed.families,
-            None => kernel.add_routes(network, self.address)?,
-        };
-        self.installed = Some(Installed { targets, families });
-        Ok(())
-    }
+/// Writes the rules and routes of services, which are given with their names.
+fn install(
+    kernel: &mut ContainerKernel,
+    network: &NetworkIndex,
+    services: Vec<(&str, &mut Service)>,
+) -> Result<(), KernelError> {
+    let all_targets = Vec::from_iter(services.iter().map(|(name, _)| targets(network, name)));
+    let pairs = services.iter().zip(&all_targets);
+    let described = pairs.map(|((name, service), to)| describe(&network.file_name, name, service.address, to));
+    kernel.table.set(&Vec::from_iter(described))?;
 
+    for ((_, service), targets) in services.into_iter().zip(all_targets) {
+        let families = match service.installed.take() {
+            Some(installed) => installed.families,
+            None => kernel.add_routes(network, service.address)?,
+        };
+        service.installed = Some(Installed { targets, families });
+    }
+    Ok(())
+}
+
+impl Service {
     /// Returns the forms of the virtual address that reach a replica. Without replicas, returns all forms that the
     /// container can use, because a client may keep them until the replicas are back.
     fn usable_addresses(&self) -> Option<Vec<IpAddr>> {

@@ -362,4 +362,7 @@ fn colliding_names_get_different_addresses_up_to_the_limit() {
     kill_servers(&host);
     shop.call(&host, "REPAIR", &client.dns, &client.sandbox).run().succeeds_silently();
     assert_eq!(resolve(&client.sandbox, &format!("vip.{}", COLLIDING[0]))[0], first);
+    // The new resolver has written both services in one transaction.
+    assert_answers(&client.sandbox, first, &[COLLIDING[0]]);
+    assert_answers(&client.sandbox, second, &[COLLIDING[1]]);
 }
