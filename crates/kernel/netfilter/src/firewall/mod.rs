@@ -80,6 +80,11 @@ impl Firewall for HostFirewall {
     fn install(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
         // COMPAT(0.2.0): if that release or an earlier one has created cnm's nftables tables, upgrade them first.
         self.upgrade()?;
+        if self.has_differences
+            && let Some(nft) = self.nft()?
+        {
+            ruleset::restore_base_objects(nft)?;
+        }
         self.planned_members.clear();
         let intents = &self.resolve_auto_backends(intents);
         let settings = if has_accept_rules(intents) { FirewallSettings::read() } else { Ok(Default::default()) };

@@ -16,14 +16,14 @@ pub(crate) use self::deletion::{
     OwnerFilter, delete_elements, delete_endpoint, delete_owner_elements, delete_owners, has_selected_owner,
     remove_invalid,
 };
-use self::snapshot::has_same_range_and_verdict;
 pub(super) use self::snapshot::{Snapshot, compare_rules, look_up};
+use self::snapshot::{find_missing_objects, has_same_range_and_verdict};
 use crate::foreign::{marker_chains, other_tables};
 use crate::nftables::conflict::{chain_conflict, find_overlap, owner_conflict};
 use crate::nftables::definition::{CHAIN_OWNERS, INET, SharedChain};
 use crate::nftables::features::forward_filter;
 use crate::nftables::owners;
-use crate::nftables::required::RequiredObjects;
+use crate::nftables::required::{BASES, RequiredObjects};
 use crate::wire::{Element, Nft, Reply, Request, Step};
 
 /// A callback that adds changes to the transaction of [`install_with`]. It gets the kernel's replies to that function's
@@ -86,6 +86,22 @@ pub(crate) fn install_with(
         Ok((Some(snapshot.generation), steps))
     })?;
     Ok(findings)
+}
+
+/// Creates the missing sets and empty chains of each firewall feature whose chains exist. [`install`] creates them only
+/// together with a chain, because looking for them would slow down ADD.
+pub(crate) fn restore_base_objects(nft: &mut Nft) -> Result<(), KernelError> {
+    nft.transact(|nft| {
+        let mut steps = Vec::new();
+        for base in BASES {
+            let chains = (base.chains)();
+            let requests = Vec::from_iter(chains.iter().map(|chain| Request::Chain(chain.table, &chain.name)));
+            if nft.ask(&requests)?.replies.iter().all(Reply::exists) && !find_missing_objects(nft, base)?.is_empty() {
+                steps.extend(base.create_objects());
+            }
+        }
+        Ok((None, steps))
+    })
 }
 
 /// Returns the steps that create the missing chains of `required`.

@@ -74,7 +74,7 @@ impl Snapshot {
             for chain in chains {
                 missing.extend(self.plan_chain(nft, chain)?);
             }
-            if !missing.is_empty() || self.lists_rules && !find_missing_objects(nft, base)?.is_empty() {
+            if !missing.is_empty() {
                 steps.extend(base.create_objects().chain(missing));
             }
         }
@@ -146,7 +146,7 @@ impl Snapshot {
 }
 
 /// Returns a message for each missing set and empty chain of `base`.
-fn find_missing_objects(nft: &mut Nft, base: &Base) -> Result<Vec<String>, KernelError> {
+pub(super) fn find_missing_objects(nft: &mut Nft, base: &Base) -> Result<Vec<String>, KernelError> {
     let mut requests = Vec::from_iter(base.sets.iter().map(|set| Request::Set(set)));
     let empty_chains = base.empty_chains.iter().chain(&COMPATIBLE_VERSIONS);
     requests.extend(empty_chains.map(|name| Request::Chain(base.table, name)));

@@ -81,28 +81,34 @@ mod slow {
     const PARTS: usize = 6;
 
     fn is_in_part<const PART: usize>(description: &str) -> bool {
-        description.bytes().map(usize::from).sum::<usize>() % PARTS == PART
+        description.bytes().map(usize::from).sum::<usize>() % PARTS + 1 == PART
     }
 
-    macro_rules! parts {
-        ($($name:ident = $part:literal),*) => {$(
+    macro_rules! in_parts {
+        ($name:ident: $backends:expr) => {
+            in_parts!($name: $backends; part_1 = 1, part_2 = 2, part_3 = 3, part_4 = 4, part_5 = 5, part_6 = 6);
+        };
+        ($name:ident: $backends:expr; $($test:ident = $part:literal),*) => {
             mod $name {
                 use super::*;
-
-                #[test]
-                fn nftables() {
-                    assert_each_object_is_restored(Setup::uniform(NFTABLES), SITUATIONS, is_in_part::<$part>);
-                }
-
-                #[test]
-                fn iptables() {
-                    assert_each_object_is_restored(Setup::uniform(IPTABLES), SITUATIONS, is_in_part::<$part>);
-                }
+                $(
+                    #[test]
+                    fn $test() {
+                        assert_each_object_is_restored(Setup::uniform($backends), SITUATIONS, is_in_part::<$part>);
+                    }
+                )*
             }
-        )*};
+        };
     }
 
-    parts!(part_0 = 0, part_1 = 1, part_2 = 2, part_3 = 3, part_4 = 4, part_5 = 5);
+    in_parts!(with_nftables: NFTABLES);
+    in_parts!(with_iptables: IPTABLES);
+
+    #[test]
+    fn whole_maps() {
+        let selection = |description: &str| description.contains(" map ") && description.ends_with('4');
+        assert_each_object_is_restored(Setup::uniform(NFTABLES), &SITUATIONS[1..2], selection);
+    }
 
     #[test]
     fn first_situation_with_legacy_iptables() {

@@ -1,4 +1,4 @@
-//! The situations after an upgrade from the last release, and after going back to it.
+//! The situations after an upgrade from a release, and after going back to it.
 
 use cnm_tests::{Conf, Plugins};
 
@@ -27,6 +27,28 @@ fn containers_of_0_4_0_pass_check_and_are_deleted_cleanly() {
             }));
             situation(&mut site);
             site.disconnect_all(&Plugins::under_test());
+        }
+    }
+}
+
+#[test]
+fn containers_of_0_5_0_pass_check_and_either_version_deletes_the_others() {
+    let [earlier, current] = [Plugins::released("0.5.0"), Plugins::under_test()];
+    for backends in [NFTABLES, IPTABLES] {
+        for situation in [situations::two_interfaces, situations::conditions, situations::trusted_interfaces] {
+            let mut site = Site::new(Setup::uniform(backends));
+            site.connecting_plugins = earlier.clone();
+            site.examination = Some(Box::new(|site, traffic| {
+                site.check();
+                site.repair().expect("a repair");
+                site.expect_traffic(traffic);
+            }));
+            situation(&mut site);
+            site.disconnect_all(&current);
+
+            let mut site = Site::new(Setup::uniform(backends));
+            situation(&mut site);
+            site.disconnect_all(&earlier);
         }
     }
 }
