@@ -91,7 +91,7 @@ impl Follower {
             let sockets = for_each(&sandboxes, SandboxServices::update_rules).await;
             let has_written = !sockets.is_empty();
             // Close all sockets together, so that the containers share one wait for the grace period. Until it has
-            // passed, a packet that has met the old rules may still create a conntrack entry, which the scan would miss.
+            // passed, a packet that has met the old rules may still create a conntrack entry, which the scan misses.
             drop(sockets);
             for_each(&sandboxes, |sandbox| sandbox.delete_stale_flows().then_some(())).await;
             if !has_written {

@@ -141,7 +141,7 @@ impl Match {
             Self::OtherMark(value) => {
                 Extension::new("mark", 1, 16, &[(0, &value.to_ne_bytes()), (4, &[0xff; 4]), (8, &[1])])
             }
-            // The fields of `struct ipt_ttl_info` and `struct ip6t_hl_info` are the mode (1 is "not equal") and the TTL.
+            // `struct ipt_ttl_info` and `struct ip6t_hl_info` have the mode (1 is "not equal") and the TTL.
             Self::NotMaxTtl(family) => {
                 Extension::new(if family.is_v6() { "hl" } else { "ttl" }, 0, 8, &[(0, &[1, 255])])
             }
