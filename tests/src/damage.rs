@@ -109,9 +109,9 @@ fn without_numbers(object: &Object) -> String {
     parts.map(|part| part.trim_start_matches(|character: char| character.is_ascii_digit())).collect()
 }
 
-/// Damages the table `inet TABLE`, which has a single owner, in every way: deletes each of its objects, and gives each
-/// base chain another rule and another policy. Each time, `repair` must notice the damage and restore the table. It
-/// returns whether it has noticed any.
+/// Damages the table `inet TABLE`, which has a single owner, in every way: deletes each of its objects, makes it
+/// dormant, and gives each base chain another rule and another policy. Each time, `repair` must notice the damage and
+/// restore the table. It returns whether it has noticed any.
 ///
 /// # Panics
 /// If damage is not noticed, or the table differs after the repair.
@@ -142,6 +142,9 @@ pub fn assert_table_is_restored(namespace: &Namespace, table: &str, mut repair: 
         object.delete(namespace);
         assert_restored(&object.description);
     }
+
+    namespace.run(&format!("nft add table inet {table} {{ flags dormant ; }}"));
+    assert_restored("the flag dormant");
 
     for entry in namespace.json(&format!("nft -j list table inet {table}"))["nftables"].as_array().expect("a list") {
         let Some(chain) = entry["chain"]["name"].as_str().filter(|_| entry["chain"]["hook"].is_string()) else {

@@ -22,7 +22,6 @@ use crate::wire::{
 
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-services" };
 const REFUSE_CHAIN: &str = "refuse";
-const CHAIN_PREFIX: &str = "service-";
 /// The longest comment that nft(8) accepts when it restores a saved ruleset.
 const MAX_COMMENT: usize = 127;
 /// The kernel validates the whole table in each transaction, which takes milliseconds with a thousand services.
@@ -118,7 +117,7 @@ impl ServiceTable {
 
     /// Adds services, or replaces their rules. Each service changes at once. Also restores what the services share.
     pub fn set(&mut self, services: &[VirtualService<'_>]) -> Result<(), KernelError> {
-        let mut transaction = shared_part().plan(&mut self.nft, Rewrite::Damaged)?.into_steps();
+        let mut transaction = shared_part().plan(&mut self.nft, Rewrite::Damaged)?.begin(&mut self.nft)?;
         for chunk in services.chunks(SERVICES_PER_TRANSACTION) {
             for (index, service) in chunk.iter().enumerate() {
                 let steps = self.plan(service, index)?;
@@ -150,10 +149,11 @@ impl ServiceTable {
         let mut table = shared_part();
         table.chains.extend(services.iter().map(|service| service.chain(0).0));
         table.elements = Some(services.iter().flat_map(VirtualService::elements).collect());
+        table.is_whole = true;
         table.is_intact(&mut self.nft)
     }
 
-    /// Deletes all services except those in `kept`. Deletes the table with the last service.
+    /// Deletes everything but the shared part and the `kept` services. Deletes the table with the last service.
     pub fn retain(&mut self, kept: &BTreeSet<VirtualAddress>) -> Result<(), KernelError> {
         if kept.is_empty() {
             return private_table::delete(&mut self.nft, TABLE).map(drop);
@@ -165,12 +165,10 @@ impl ServiceTable {
         elements.retain(|element| !kept_keys.contains(&element.key));
         let mut steps = Vec::from_iter(elements.into_iter().map(Step::DeleteElement));
 
-        let kept_chains = BTreeSet::from_iter(kept.iter().copied().map(chain_name));
-        for chain in self.nft.chains(Some(TABLE))?.iter() {
-            if chain.name.starts_with(CHAIN_PREFIX) && !kept_chains.contains(&chain.name) {
-                steps.push(Step::DeleteChain(TABLE, chain.name.clone()));
-            }
-        }
+        let mut table = shared_part();
+        let chain = |address| Chain { table: TABLE, name: chain_name(address), hook: None, rules: Vec::new() };
+        table.chains.extend(kept.iter().copied().map(chain));
+        steps.extend(table.plan_deletions(&mut self.nft)?);
         commit_in_chunks(&mut self.nft, &steps)
     }
 }
@@ -201,7 +199,7 @@ impl VirtualService<'_> {
 }
 
 fn chain_name(address: VirtualAddress) -> String {
-    format!("{CHAIN_PREFIX}{}", address.0)
+    format!("service-{}", address.0)
 }
 
 /// Returns each element that a service can have.

@@ -4,6 +4,7 @@
 //! The owner describes the table, or a part of it, as a [`PrivateTable`]. The table is *intact* if restoring it would
 //! change nothing:
 //!
+//! - It is not dormant.
 //! - It has the described sets, with exactly the described elements. Elements that expire are not compared.
 //! - It has the described chains, with their hooks and the policy `accept`.
 //! - Each chain has exactly the described rules, judging by their order, comments and verdicts.
@@ -44,6 +45,8 @@ pub(crate) enum Rewrite {
 /// The steps that restore a table.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
+    /// The table, if it is dormant. Waking it needs a transaction of its own.
+    dormant: Option<Table>,
     /// Creates the table, its sets, and the empty chains to which elements and rules may jump.
     objects: Vec<Step>,
     /// Adds and deletes elements.
@@ -71,7 +74,7 @@ impl PrivateTable {
         let replies = nft.ask(&requests)?.replies;
         let (set_replies, chain_replies) = replies[1..].split_at(self.sets.len());
 
-        let mut plan = Plan::default();
+        let mut plan = Plan { dormant: replies[0].is_dormant().then_some(self.table), ..Plan::default() };
         if !replies[0].exists() {
             plan.objects.push(Step::AddTable(self.table, self.comment));
         }
@@ -100,7 +103,7 @@ impl PrivateTable {
     }
 
     /// Returns the steps that delete the chains and sets that are not described.
-    fn plan_deletions(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
+    pub(crate) fn plan_deletions(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
         let mut chains = Vec::from_iter(nft.chains(Some(self.table))?.iter().map(|chain| chain.name.clone()));
         chains.retain(|name| self.chains.iter().all(|chain| chain.name != *name));
         let mut sets = Vec::from_iter(nft.sets(self.table)?.into_iter().map(|(name, _)| name));
@@ -143,18 +146,22 @@ impl Plan {
 
     /// Counts each changed element, and all other changes together as one.
     pub(crate) fn change_count(&self) -> usize {
-        self.elements.len() + usize::from(!self.objects.is_empty() || !self.rules.is_empty())
+        self.elements.len() + usize::from(self.dormant.is_some() || !self.objects.is_empty() || !self.rules.is_empty())
     }
 
-    pub(crate) fn into_steps(self) -> Vec<Step> {
-        [self.objects, self.elements, self.rules].into_iter().flatten().collect()
+    /// Wakes the table if it is dormant, and returns all other steps for the caller's transaction.
+    pub(crate) fn begin(self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
+        if let Some(table) = self.dormant {
+            nft.commit(&[Step::WakeTable(table)])?;
+        }
+        Ok([self.objects, self.elements, self.rules].into_iter().flatten().collect())
     }
 
     /// Commits the steps, in one transaction unless there are many elements. The sets are complete before the new rules
     /// apply.
     pub(crate) fn commit(self, nft: &mut Nft) -> Result<(), KernelError> {
         let early_count = (self.objects.len() + self.elements.len()).saturating_sub(MAX_STEPS);
-        let steps = self.into_steps();
+        let steps = self.begin(nft)?;
         let (early, last) = steps.split_at(early_count);
         commit_in_chunks(nft, early)?;
         if last.is_empty() { Ok(()) } else { nft.commit(last) }

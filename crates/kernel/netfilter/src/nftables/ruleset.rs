@@ -20,7 +20,7 @@ pub(super) use self::snapshot::{Snapshot, compare_rules, look_up};
 use self::snapshot::{find_missing_objects, has_same_range_and_verdict};
 use crate::foreign::{marker_chains, other_tables};
 use crate::nftables::conflict::{chain_conflict, find_overlap, owner_conflict};
-use crate::nftables::definition::{CHAIN_OWNERS, INET, SharedChain};
+use crate::nftables::definition::{BRIDGE, CHAIN_OWNERS, INET, SharedChain};
 use crate::nftables::features::forward_filter;
 use crate::nftables::owners;
 use crate::nftables::required::{BASES, RequiredObjects};
@@ -88,9 +88,14 @@ pub(crate) fn install_with(
     Ok(findings)
 }
 
-/// Creates the missing sets and empty chains of each firewall feature whose chains exist. [`install`] creates them only
-/// together with a chain, because looking for them would slow down ADD.
+/// Wakes cnm's dormant tables, and creates the missing sets and empty chains of each firewall feature whose chains
+/// exist. [`install`] creates them only together with a chain, because looking for them would slow down ADD.
 pub(crate) fn restore_base_objects(nft: &mut Nft) -> Result<(), KernelError> {
+    for table in [INET, BRIDGE] {
+        if nft.ask(&[Request::Table(table)])?.replies[0].is_dormant() {
+            nft.commit(&[Step::WakeTable(table)])?;
+        }
+    }
     nft.transact(|nft| {
         let mut steps = Vec::new();
         for base in BASES {

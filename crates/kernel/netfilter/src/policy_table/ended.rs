@@ -71,7 +71,7 @@ impl PolicyTable {
     }
 
     pub(super) fn write_ended_chain(&mut self) -> Result<(), KernelError> {
-        let steps = describe().plan(&mut self.nft, Rewrite::All)?.into_steps();
+        let steps = describe().plan(&mut self.nft, Rewrite::All)?.begin(&mut self.nft)?;
         self.commit(&steps)?;
         self.has_ended_chain = true;
         Ok(())

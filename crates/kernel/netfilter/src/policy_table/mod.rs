@@ -109,7 +109,7 @@ impl PolicyTable {
                 written
             }
             None => {
-                let steps = self.fixed_part.plan(&mut self.nft, Rewrite::All)?.into_steps();
+                let steps = self.fixed_part.plan(&mut self.nft, Rewrite::All)?.begin(&mut self.nft)?;
                 self.commit(&steps)?;
                 if self.has_ended_chain {
                     self.write_ended_chain()?;

@@ -151,6 +151,7 @@ pub(crate) const NFT_CT_LABELS: u32 = 13;
 pub(crate) const NFT_META_NFTRACE: u32 = 12;
 pub(crate) const NFT_META_MARK: u32 = 3;
 pub(crate) const NFT_REG_VERDICT: u32 = 0;
+pub(crate) const NFT_TABLE_F_DORMANT: u32 = 1;
 pub(crate) const NFT_TABLE_F_OWNER: u32 = 2;
 
 /// An attribute of a batch, with the generation number that the ruleset is expected to have. The kernel refuses the

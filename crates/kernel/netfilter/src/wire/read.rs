@@ -84,6 +84,11 @@ pub(super) fn table_use_count(message: &Message<'_>) -> u32 {
     message.attributes(HEADER).find(NFTA_TABLE_USE).map_or(0, be32)
 }
 
+/// Reads `NFT_TABLE_F_DORMANT` of `NFTA_TABLE_FLAGS`.
+pub(super) fn is_table_dormant(message: &Message<'_>) -> bool {
+    message.attributes(HEADER).find(NFTA_TABLE_FLAGS).map_or(0, be32) & NFT_TABLE_F_DORMANT != 0
+}
+
 /// Returns the comment in `NFTA_TABLE_USERDATA`, which Linux has since 5.10.
 pub(super) fn table_comment(message: &Message<'_>) -> String {
     message.attributes(HEADER).find(NFTA_TABLE_USERDATA).map(read_comment).unwrap_or_default()

@@ -34,6 +34,8 @@ pub(crate) enum Reply {
         comment: String,
         /// The number of chains, sets and other objects in the table.
         use_count: u32,
+        /// Whether the table has the flag `dormant`, which switches off all its chains.
+        is_dormant: bool,
     },
     Chain(ChainState),
     Set,
@@ -41,6 +43,10 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
+    pub(crate) const fn is_dormant(&self) -> bool {
+        matches!(self, Self::Table { is_dormant: true, .. })
+    }
+
     pub(crate) fn exists(&self) -> bool {
         *self != Self::Absent
     }
@@ -90,6 +96,7 @@ impl Request<'_> {
                 handle: read::table_handle(message),
                 comment: read::table_comment(message),
                 use_count: read::table_use_count(message),
+                is_dormant: read::is_table_dormant(message),
             },
             Self::Chain(..) => Reply::Chain(read::chain_state(message)),
             Self::Set(_) => Reply::Set,

@@ -22,6 +22,8 @@ pub(crate) enum Step {
     AddTable(Table, &'static str),
     /// Creates a table that the kernel deletes when the socket is closed. Needs Linux 5.12.
     AddOwnedTable(Table),
+    /// Clears a table's flag `dormant`. The kernel refuses that in a transaction that adds or deletes a base chain.
+    WakeTable(Table),
     /// Deletes a table with everything in it.
     DeleteTable(Table),
     /// Creates a set or map. Succeeds if it exists with the same definition.
@@ -60,6 +62,7 @@ impl Step {
         const NEW: u16 = flags::CREATE | flags::EXCL;
         let (kind, flags, table) = match self {
             Self::AddTable(table, _) | Self::AddOwnedTable(table) => (MessageType::NewTable, flags::CREATE, *table),
+            Self::WakeTable(table) => (MessageType::NewTable, 0, *table),
             Self::DeleteTable(table) => (MessageType::DelTable, 0, *table),
             Self::AddSet(set) => (MessageType::NewSet, flags::CREATE, set.table),
             Self::DeleteSet(table, _) => (MessageType::DelSet, 0, *table),
@@ -79,6 +82,7 @@ impl Step {
         match self {
             Self::AddTable(_, "") | Self::DeleteTable(_) => {}
             Self::AddTable(_, comment) => batch.attribute(NFTA_TABLE_USERDATA, &comment_data(comment)),
+            Self::WakeTable(_) => batch.be32(NFTA_TABLE_FLAGS, 0),
             Self::AddOwnedTable(_) => batch.be32(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER),
             Self::AddDeviceChain { name, device, hook_number, priority, .. } => {
                 batch.text(NFTA_CHAIN_NAME, name);
@@ -121,6 +125,7 @@ impl Step {
     pub(super) fn describe(&self) -> String {
         match self {
             Self::AddTable(table, _) | Self::AddOwnedTable(table) => format!("create {table}"),
+            Self::WakeTable(table) => format!("clear the flag dormant of {table}"),
             Self::DeleteTable(table) => format!("delete {table}"),
             Self::AddSet(set) => format!("create {set}"),
             Self::DeleteSet(table, name) => format!("delete set {name} of {table}"),

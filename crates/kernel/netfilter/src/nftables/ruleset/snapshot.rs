@@ -145,14 +145,16 @@ impl Snapshot {
     }
 }
 
-/// Returns a message for each missing set and empty chain of `base`.
+/// Returns a message for each missing set and empty chain of `base`, and one if its table is dormant.
 pub(super) fn find_missing_objects(nft: &mut Nft, base: &Base) -> Result<Vec<String>, KernelError> {
-    let mut requests = Vec::from_iter(base.sets.iter().map(|set| Request::Set(set)));
+    let mut requests = vec![Request::Table(base.table)];
+    requests.extend(base.sets.iter().map(|set| Request::Set(set)));
     let empty_chains = base.empty_chains.iter().chain(&COMPATIBLE_VERSIONS);
     requests.extend(empty_chains.map(|name| Request::Chain(base.table, name)));
     let replies = nft.ask(&requests)?.replies;
+    let dormant = replies[0].is_dormant().then(|| format!("{} is dormant", base.table));
     let missing = requests.iter().zip(replies).filter(|(_, reply)| !reply.exists());
-    Ok(missing.map(|(request, _)| format!("{request} is missing")).collect())
+    Ok(missing.map(|(request, _)| format!("{request} is missing")).chain(dormant).collect())
 }
 
 /// Returns a message if some rules of a chain are missing.

@@ -73,6 +73,20 @@ fn objects_that_no_traffic_needs() {
     assert_each_object_is_restored(Setup::uniform(NFTABLES), &SITUATIONS[1..2], selection);
 }
 
+#[test]
+fn a_dormant_table_is_woken() {
+    let mut site = Site::new(Setup::uniform(NFTABLES));
+    site.examination = Some(Box::new(|site, traffic| {
+        for family in ["inet", "bridge"] {
+            site.host.run(&format!("nft add table {family} cnm {{ flags dormant ; }}"));
+            assert!(!site.repair().expect("a repair").is_empty(), "CHECK succeeds with a dormant table {family} cnm");
+            assert!(!site.host.run("nft list ruleset").contains("dormant"));
+        }
+        site.expect_traffic(traffic);
+    }));
+    SITUATIONS[1](&mut site);
+}
+
 mod slow {
     use super::super::{IPTABLES, NFTABLES, SITUATIONS, Setup};
     use super::assert_each_object_is_restored;
