@@ -248,6 +248,7 @@ mod released {
             let host = TestHost::new();
             let site = deferred_site(&host);
             host.check(&site.firewall, &site.container).succeeds_silently();
+            assert!(host.cnm("repair --dry-run").contains("would be added to iptables"));
 
             trigger(&host);
             assert_eq!(site.iptables_rules(), expected);
@@ -277,6 +278,23 @@ mod released {
         site.mark_incoming_packets("1");
         site.start_firewall();
         site.assert_only_outgoing_passes();
+    }
+
+    #[test]
+    fn the_upgrade_completes_the_standby_rules_of_0_5_0() {
+        let host = TestHost::new();
+        let earlier = Plugins::released("0.5.0");
+        let container = host.sandbox("web");
+        for line in ["network create --disable-dns shop", &format!("connect shop {}", container.net_path())] {
+            let cnm = earlier.program("cnm");
+            let plugins = cnm.parent().expect("a directory").display();
+            host.run(&format!("env CNI_PATH={plugins} NETCONFPATH=/run/conf {} {line}", cnm.display()));
+        }
+        assert!(!host.run("iptables -S").contains("ttl"));
+
+        host.cnm("upgrade");
+        assert!(host.run("iptables -S").contains("ttl"));
+        assert_eq!(super::super::states(&host.cnm_json("repair")), ["intact"]);
     }
 }
 

@@ -35,7 +35,9 @@ pub fn plan_repair() -> Result<Vec<String>, Error> {
     let uplinks = find_uplinks_without_advertisements()?
         .map(|names| format!("accept_ra=2 would be set on {names}, so that IPv6 router advertisements are accepted"));
     let stale = find_stale_rules()?.map(|owners| format!("stale firewall rules would be deleted: {owners}"));
-    Ok(uplinks.into_iter().chain(stale).collect())
+    let has_deferred_rules = HostFirewall::new(linux::is_own_address).has_deferred_rules()?;
+    let deferred = has_deferred_rules.then(|| "the containers' accept rules would be added to iptables".to_owned());
+    Ok([uplinks, deferred, stale].into_iter().flatten().collect())
 }
 
 /// Returns a comma-separated list of the deleted containers and networks that still have firewall rules, or `None` if

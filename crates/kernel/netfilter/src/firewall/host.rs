@@ -152,6 +152,12 @@ impl HostFirewall {
         Ok(())
     }
 
+    /// COMPAT(0.5.0): whether [`Self::add_deferred_rules`] would add rules.
+    pub fn has_deferred_rules(&mut self) -> Result<bool, KernelError> {
+        self.nft()?;
+        Ok(!self.deferred_families.is_empty())
+    }
+
     /// COMPAT(0.5.0): adds the accept rules that this release has left to its watcher. Returns whether there were any.
     pub fn add_deferred_rules(&mut self) -> Result<bool, KernelError> {
         // Opening the socket fills `self.deferred_families`.

@@ -18,9 +18,9 @@
 
 use model::{Family, KernelError};
 
-use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
+use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
 use crate::foreign::iptables_inbound::{self, INBOUND, IptablesForward, is_forbidden};
-use crate::foreign::iptables_standby::{self, MarkingRules, choose_responses};
+use crate::foreign::iptables_standby::{self, MarkingRules, choose_responses, standby_responses};
 use crate::foreign::marker_chains::{setting_requests, with_settings_from_replies};
 use crate::foreign::subnet_chain::{self, Responses, SubnetChain};
 use crate::iptables::change::Change;
@@ -161,6 +161,14 @@ pub(crate) fn compare(
         differences.extend(state.differences.iter().map(|difference| format!("{table}: {difference}")));
     }
     Ok(differences)
+}
+
+/// COMPAT(0.5.0): returns a message for each subnet that still has the standby rules of that release.
+pub(crate) fn find_old_standby_rules(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
+    let replies = nft.ask(&requests(accepts))?.replies;
+    let states = examine(nft, accepts, &replies, DEFAULT_ADMIN_CHAIN, Depth::Rules)?;
+    let old = states.iter().flat_map(|state| &state.complete).filter(|(_, form)| *form < standby_responses());
+    Ok(old.map(|(accept, _)| format!("chain {} of iptables accepts no marked responses", accept.chain)).collect())
 }
 
 /// The result of [`find_differences`].
