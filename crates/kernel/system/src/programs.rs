@@ -56,6 +56,11 @@ pub fn find_in_system(name: &str) -> Option<PathBuf> {
     search(OsStr::new(""), name)
 }
 
+/// Returns the path that a program has in each of the usual system directories.
+pub fn system_paths(name: &str) -> impl Iterator<Item = PathBuf> {
+    std::env::split_paths(USUAL_DIRECTORIES).map(move |directory| directory.join(name))
+}
+
 /// Runs a program, and returns its stdout.
 ///
 /// # Errors

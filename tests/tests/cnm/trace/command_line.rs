@@ -107,7 +107,9 @@ fn a_conmon_selects_podmans_storage_but_no_program() {
     host.run("cp /bin/sh /run/other/conmon");
     host.run("mkfifo /run/other/never");
     let options = "--root /run/store --runtime /run/other/podman --syslog --transient-store=false --storage-opt \
-                   overlay.mount_program=/run/other/podman --conmon=/run/other/podman container cleanup --root x";
+                   overlay.mount_program=/run/other/podman --storage-opt overlay.imagestore=/run/images \
+                   --storage-opt overlay.imagestore=/run/x,overlay.mount_program=/run/other/podman \
+                   --conmon=/run/other/podman container cleanup --root x";
     let mut arguments =
         vec!["-c", "touch /run/started; read line </run/other/never", "--exit-command", "/run/other/podman"];
     arguments.extend(options.split(' ').flat_map(|word| ["--exit-command-arg", word]));
@@ -116,6 +118,7 @@ fn a_conmon_selects_podmans_storage_but_no_program() {
 
     let cnm = host.plugins().program("cnm");
     host.try_run(&format!("env PATH=/run/other {} trace host 127.0.0.1:80", cnm.display()));
-    let expected = "/usr/local/sbin/podman --root /run/store --transient-store=false ps --all --quiet --no-trunc\n";
+    let expected = "/usr/local/sbin/podman --root /run/store --transient-store=false \
+                    --storage-opt overlay.imagestore=/run/images ps --all --quiet --no-trunc\n";
     assert_eq!(host.read_file("/run/calls").as_deref(), Some(expected));
 }

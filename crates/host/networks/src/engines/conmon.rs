@@ -1,13 +1,14 @@
 //! Finds the containers of podman and CRI-O. Both start the program conmon for each running container.
 //!
-//! Any process can write what it likes into its command line. So cnm runs no program that is named there, and passes
-//! on no option that names one.
+//! Any process can write what it likes into its command line. So cnm runs no program that is named there, except the
+//! system's podman, and passes on no option that names one.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cni_protocol::Error;
+use cni_runtime::runtime::is_rootless_podman;
 use system::file::is_same_file;
 use system::process::{Call, Limits};
 use system::programs;
@@ -30,14 +31,21 @@ const STORAGE_OPTIONS: [&str; 10] = [
 ];
 /// Another such option. It is a flag, so its value is in the same word.
 const TRANSIENT_STORE: &str = "--transient-store=";
+/// The keys of `--storage-opt` that name further stores of images. Beside `--root`, podman ignores those in its files.
+const STORE_KEYS: [&str; 3] = ["imagestore", "additionalimagestore", "additionallayerstore"];
 
 /// The command line of a conmon process.
 #[derive(Debug)]
 pub struct Conmon(Vec<String>);
 
-/// The system's podman with one storage. It holds the options that select this storage.
+/// The system's podman with one storage.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Podman(Vec<String>);
+pub struct Podman {
+    /// Which of the system's podmans has started the container. `None` stands for the first one.
+    program: Option<PathBuf>,
+    /// The options that select the storage.
+    options: Vec<String>,
+}
 
 impl Conmon {
     /// Lists the conmon processes of this host.
@@ -63,7 +71,8 @@ impl Conmon {
     /// `podman container cleanup`. `None` for CRI-O's containers.
     #[must_use]
     pub fn podman(&self) -> Option<Podman> {
-        self.values("--exit-command").next()?;
+        let named = self.values("--exit-command").next()?;
+        let program = programs::system_paths("podman").find(|path| path.as_os_str() == named.as_str() && path.exists());
         let mut words = self.values("--exit-command-arg").take_while(|word| *word != "container");
         let mut options = Vec::new();
         while let Some(word) = words.next() {
@@ -71,10 +80,21 @@ impl Conmon {
                 options.push(word.clone());
             } else if STORAGE_OPTIONS.contains(&word.as_str()) {
                 options.extend([word.clone(), words.next()?.clone()]);
+            } else if word == "--storage-opt"
+                && let Some(value) = words.next().filter(|value| names_store(value))
+            {
+                options.extend([word.clone(), value.clone()]);
             }
         }
-        Some(Podman(options))
+        Some(Podman { program, options })
     }
+}
+
+/// Whether a value of `--storage-opt`, like `overlay.imagestore=/srv/images`, has one of [`STORE_KEYS`] as its only key.
+fn names_store(option: &str) -> bool {
+    let Some((key, path)) = option.split_once('=') else { return false };
+    let key = key.split_once('.').map_or(key, |(_driver, key)| key);
+    STORE_KEYS.contains(&key) && !path.contains('=')
 }
 
 /// Whether a process runs a binary called conmon, as root, and in this host's file system.
@@ -91,7 +111,7 @@ impl Podman {
     /// Whether `podman events` can report anything.
     #[must_use]
     pub fn keeps_events(&self) -> bool {
-        self.0.windows(2).all(|pair| pair != ["--events-backend", "none"])
+        self.options.windows(2).all(|pair| pair != ["--events-backend", "none"])
     }
 
     /// Calls `work` with the call of a subcommand.
@@ -99,10 +119,18 @@ impl Podman {
     /// # Errors
     /// If podman is not in one of the system's directories.
     pub fn with_call<T>(&self, arguments: &[&str], work: impl FnOnce(Call<'_>) -> T) -> Result<T, Error> {
-        let program = programs::find_in_system("podman").ok_or_else(|| {
+        // A rootless user's own `PATH` gives nobody more rights.
+        let search = || {
+            if is_rootless_podman() {
+                programs::find("podman", "podman").ok()
+            } else {
+                programs::find_in_system("podman")
+            }
+        };
+        let program = self.program.clone().or_else(search).ok_or_else(|| {
             Error::config("podman is not in /usr/bin or /usr/local/bin; create a symbolic link to it in /usr/local/bin")
         })?;
-        let arguments = Vec::from_iter(self.0.iter().map(String::as_str).chain(arguments.iter().copied()));
+        let arguments = Vec::from_iter(self.options.iter().map(String::as_str).chain(arguments.iter().copied()));
         Ok(work(Call { arguments: &arguments, ..Call::new(&program) }))
     }
 

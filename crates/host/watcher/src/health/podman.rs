@@ -33,7 +33,7 @@ const MAX_INSPECTED: usize = 32;
 /// How long a connected container may lack a conmon. After that, it counts as another runtime's.
 const CONMON_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// podman's containers, each with the command of the podman that owns it.
+/// podman's containers, each with the podman that owns it.
 type PodmanContainers<'a> = Containers<'a, Podman>;
 
 #[derive(Deserialize)]

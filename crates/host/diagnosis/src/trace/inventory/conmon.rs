@@ -35,7 +35,7 @@ pub(super) fn inspect_podman(conmons: &[Conmon]) -> Result<Inspection, Error> {
     // CRI-O shares podman's storage, but its conmon processes have no such command.
     if conmons.is_empty()
         && (is_rootless_podman() || has_podman_containers())
-        && programs::find_in_system("podman").is_some()
+        && programs::find("podman", "podman").is_ok()
     {
         commands.insert(Podman::default());
     }
