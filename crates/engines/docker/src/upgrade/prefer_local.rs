@@ -35,14 +35,14 @@ pub fn keep_local_names(runtime: &Runtime, previous_version: Option<&str>) -> Re
         let name = &config.name;
         let endpoints: Vec<_> =
             attached_to(&saved_results, name).filter(|saved| is_docker_endpoint(&config, saved)).collect();
-        let has_only_old_endpoints =
-            !endpoints.is_empty() && endpoints.iter().all(|saved| !saved.capabilities.contains_key(INTERCEPT_DNS));
+        let old_count = endpoints.iter().filter(|saved| !saved.capabilities.contains_key(INTERCEPT_DNS)).count();
+        let has_only_old_endpoints = old_count > 0 && old_count == endpoints.len();
 
         if has_only_old_endpoints || previous_version.is_some_and(|version| is_before(version, 5)) {
             network.upgraded_to_prefer_local = Some(true);
             network.write()?;
             upgraded.push(config.name);
-        } else if endpoints.is_empty() && previous_version.is_none() {
+        } else if previous_version.is_none() && (old_count > 0 || endpoints.is_empty()) {
             runtime.note(format!(
                 "if the previous version was 0.4.0 or earlier, run `cnm upgrade --from VERSION`, so that names in \
                  Docker's overlay {name} keep leading to this host's containers"

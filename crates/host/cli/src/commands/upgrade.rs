@@ -59,6 +59,9 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
 
     let mut text: String = replaced.iter().map(|name| format!("replaced {name}\n")).collect();
     let mut json = json!({"replaced": replaced});
+    if !local_overlays.is_empty() {
+        json["preferLocal"] = json!(local_overlays);
+    }
     for name in local_overlays {
         text +=
             &format!("Docker's overlay {name} now has the option preferLocal, so that its names resolve as before\n");

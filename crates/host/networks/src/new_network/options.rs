@@ -80,8 +80,9 @@ impl OptionSpec {
     /// Whether `driver` supports the option.
     pub(super) fn is_for(&self, driver: Driver) -> bool {
         // An option of a chained plugin, such as `portmap`, works with any driver whose packets the host routes. That
-        // includes drivers that `self.drivers` does not list, such as `ptp`.
-        let is_for_chained_plugin = matches!(self.setting, Chained(..)) && driver.is_routed_by_host();
+        // includes drivers that `self.drivers` does not list, such as `ptp`, unless the option is only for overlays.
+        let is_for_chained_plugin =
+            matches!(self.setting, Chained(..)) && driver.is_routed_by_host() && self.drivers != [Driver::Overlay];
         self.drivers == ALL_DRIVERS || self.drivers.contains(&driver) || is_for_chained_plugin
     }
 }
