@@ -14,7 +14,7 @@ use crate::cluster::definitions;
 use crate::create::settings::CreateSettings;
 use crate::create::{CreateOptions, create};
 use crate::new_network::options::names_of;
-use crate::new_network::safety_options::is_outbound_address;
+use crate::new_network::safety_options::{is_outbound_address, overlay_key};
 use crate::new_network::{Driver, Families, NewNetwork, may_differ_between_hosts};
 use crate::store;
 
@@ -140,13 +140,17 @@ fn settings_for_this_host(runtime: &Runtime, overlay: &OverlayDefinition) -> Res
     new.options.retain(|option, _| !has_default(option));
 
     let name = &overlay.name;
-    let advice =
-        format!("for another value, set the plugin's key in the network's file in {}", runtime.config_dir.display());
+    let advice = |option: &str| {
+        let key = overlay_key(option).unwrap_or(option);
+        format!("for another value, set the key {key} in the network's file in {}", runtime.config_dir.display())
+    };
     if let Some(value) = new.options.get(ACCEPT_PUBLISHED_PORTS) {
+        let advice = advice(ACCEPT_PUBLISHED_PORTS);
         runtime.note(format!("{name} is created with {ACCEPT_PUBLISHED_PORTS}={value}, as on another host; {advice}"));
     }
     if let Some(Creator::Cnm(flags)) = &overlay.creator {
         for option in flags.options.keys().filter(|option| is_outbound_address(option) && !has_default(option)) {
+            let advice = advice(option);
             runtime.note(format!("{name} is created without {option}, which is another host's address; {advice}"));
         }
     }

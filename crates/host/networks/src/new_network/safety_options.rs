@@ -101,7 +101,8 @@ pub(crate) fn may_be_copied(name: &str, value: &str) -> bool {
     is_advertised(name, value) && !is_outbound_address(name)
 }
 
-fn overlay_key(name: &str) -> Option<&'static str> {
+/// Returns the key of the plugin that an overlay's option sets.
+pub(crate) fn overlay_key(name: &str) -> Option<&'static str> {
     find_option(Driver::Overlay, name)?.setting.key()
 }
 
