@@ -128,7 +128,12 @@ pub(super) fn find_by_container_name(connection: &Connection<'_>) -> Option<Serv
     let name = &options.to.name;
     let by_name = inventory.find(name).ok().flatten();
     let by_alias = inventory.containers.iter().filter(|container| container.is_called(name));
-    let server = by_name.into_iter().chain(by_alias).find(|server| server.state != State::Stopped)?;
+    let is_apart = |server: &&KnownContainer| {
+        connection.client.is_some_and(|client| client.networks_shared_with(server).next().is_none())
+    };
+    let running = by_name.into_iter().chain(by_alias).filter(|server| server.state != State::Stopped);
+    // Several projects may have the name. Take the first container that shares a network with the client, if any does.
+    let server = running.min_by_key(is_apart)?;
     Some(Server::at(if server.uses_host_network { list_host_addresses(connection) } else { server.addresses.clone() }))
 }
 
