@@ -7,11 +7,12 @@ use std::ops::Deref;
 use cnm_runtime_tests::{Docker, Machine, Podman};
 use cnm_tests::{Host, Sandbox, eventually};
 
-/// A replica's process. It needs a second until it listens. At the stop signal, it closes its port at once, and then
-/// finishes its requests. With the file `linger`, it ignores the signal.
+/// A replica's process. It needs a second until it listens. It closes its port a second after the stop signal, and
+/// then finishes its requests. Closing it at once would reset the connections in its queue, which no network prevents.
+/// With the file `linger`, it ignores the signal.
 const SERVE: &str = r#"
 trap '' HUP
-trap 'test -e /srv/linger || { kill $server; sleep 0.5; exit; }' TERM
+trap 'test -e /srv/linger || { sleep 1; kill $server; sleep 0.5; exit; }' TERM
 sleep 1
 httpd -f -p 80 -h /srv &
 server=$!
