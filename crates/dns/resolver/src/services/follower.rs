@@ -89,14 +89,12 @@ impl Follower {
 
             // Write the rules of all containers first, because a scan of conntrack takes much longer.
             let sockets = for_each(&sandboxes, SandboxServices::update_rules).await;
-            let has_written = !sockets.is_empty();
-            // Close all sockets together, so that the containers share one wait for the grace period. Until it has
-            // passed, a packet that has met the old rules may still create a conntrack entry, which the scan misses.
-            drop(sockets);
             for_each(&sandboxes, |sandbox| sandbox.delete_stale_flows().then_some(())).await;
-            if !has_written {
+            if sockets.is_empty() {
                 sleep(POLL_INTERVAL.min(start.elapsed() * PAUSE_FACTOR)).await;
             }
+            // Close the sockets last, so that all containers share one wait for the grace period.
+            drop(sockets);
 
             let interval = if watches.is_some() { CHECK_INTERVAL } else { POLL_INTERVAL };
             // The timeout is no error.
