@@ -96,9 +96,11 @@ fn nginx_and_caddy_follow_the_replicas_on_two_hosts() {
     wait_for_both_replicas();
 
     // A replica is restarted, and another container starts in between.
+    // Caddy has just resolved the name, so it still tries the replica's address.
+    wait_for_responses(&cluster, Family::V4, CADDY, &["api1:200", "api2:200"]);
     second.cnm("disconnect shop api2");
-    assert_only_api1(&cluster, NGINX);
     assert_only_api1(&cluster, CADDY);
+    assert_only_api1(&cluster, NGINX);
     assert_only_api1(&cluster, UPSTREAM);
     second.cnm("connect shop other");
     second.cnm("connect shop api2 --alias api");
