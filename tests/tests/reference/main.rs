@@ -115,4 +115,10 @@ mod slow {
     fn results_and_state_match_the_reference_plugins() {
         compare(&Plugins::reference(), &cases::all(), &[], &[DIFFERENCES, OLDER_DIFFERENCES]);
     }
+
+    #[test]
+    fn every_twentieth_case_matches_the_reference_plugins() {
+        let cases = Vec::from_iter(cases::all().into_iter().step_by(20));
+        compare(&Plugins::reference(), &cases, &[DIFFERENCES, OLDER_DIFFERENCES], &[]);
+    }
 }

@@ -79,7 +79,9 @@ mod slow {
         shell(host, &format!("strace -o /dev/null -e trace={call} -e inject={call}:{fault}:when={number} {command}"))
     }
 
-    fn assert_commands_survive_faults(host: &Host) {
+    #[test]
+    fn a_failure_at_any_step_changes_nothing_or_is_completed_by_a_repetition() {
+        let host = &prepare_host();
         let (install, uninstall) = ("/run/archive/cnm install", "/run/archive/cnm uninstall");
         let (before, reset) = (list(host), save(host, "before"));
         let install_steps = steps(host, install);
@@ -120,7 +122,9 @@ mod slow {
     }
 
     /// Calls the scripts as dpkg does: `postrm abort-install` after a failure of `preinst`.
-    fn assert_package_scripts_survive_faults(host: &Host) {
+    #[test]
+    fn the_scripts_of_the_package_survive_a_failure_at_any_step() {
+        let host = &prepare_host();
         for (name, text) in [
             ("preinst", include_str!("../../../../packaging/debian/preinst")),
             ("postrm", include_str!("../../../../packaging/debian/postrm")),
@@ -158,8 +162,8 @@ mod slow {
         assert_eq!(list(host), before);
     }
 
-    #[test]
-    fn a_failure_at_any_step_changes_nothing_or_is_completed_by_a_repetition() {
+    /// Returns a host with an archive of cnm, and with plugins of another project.
+    fn prepare_host() -> Host {
         let host = Host::new();
         isolate_installation(&host);
         host.run("mkdir -p /run/enabled /run/systemd/system");
@@ -174,8 +178,6 @@ mod slow {
         for path in ["/opt/cni/bin/bridge", "/usr/lib/cni/bandwidth", "/usr/lib/cni/bridge", "/usr/lib/cni/vrf"] {
             write_script(&host, path, &format!("{path} of another project"));
         }
-
-        assert_commands_survive_faults(&host);
-        assert_package_scripts_survive_faults(&host);
+        host
     }
 }

@@ -324,6 +324,15 @@ mod slow {
 
     #[test]
     fn del_succeeds_after_an_administrator_has_edited_our_chains() {
+        assert_del_succeeds_after_edits(|_| true);
+    }
+
+    #[test]
+    fn del_keeps_an_administrators_rules_beside_ours() {
+        assert_del_succeeds_after_edits(|edit| edit.contains("-I CNI-FORWARD") || edit.contains("CNI-ADMIN"));
+    }
+
+    fn assert_del_succeeds_after_edits(is_selected: fn(&String) -> bool) {
         let me = attachment("c0ffee");
         let masq = me.masquerade_chain();
         let dnat = format!("CNI-DN-{}", &masq[4..25]);
@@ -353,7 +362,7 @@ mod slow {
             let (me, edits) = (me.clone(), edits.clone());
             beside_other_programs(variant, move |firewall| {
                 run("iptables -t nat -N LEAVING; iptables -t nat -A POSTROUTING -j LEAVING");
-                for edit in edits {
+                for edit in edits.into_iter().filter(is_selected) {
                     for again in [false, true] {
                         firewall.install(&me, &all_iptables_intents(3)).unwrap();
                         run(&format!("iptables {edit}"));

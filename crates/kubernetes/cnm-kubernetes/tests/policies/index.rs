@@ -123,8 +123,17 @@ mod slow {
     }
 
     #[test]
-    fn indexes_copy_few_addresses() {
-        for (name, shape, _) in SHAPES {
+    fn the_index_of_one_shape_copies_few_addresses() {
+        assert_few_copies(&SHAPES[..1]);
+    }
+
+    #[test]
+    fn the_indexes_of_the_other_shapes_copy_few_addresses() {
+        assert_few_copies(&SHAPES[1..]);
+    }
+
+    fn assert_few_copies(shapes: &[(&str, Shape, usize)]) {
+        for &(name, shape, _) in shapes {
             let mut objects = policies(shape, &json!({}));
             // Give each local pod a filter of its own.
             for number in 0..20 {
