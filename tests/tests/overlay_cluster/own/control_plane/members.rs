@@ -26,10 +26,7 @@ impl Member {
     /// Creates the host `hN`. It has no interface yet.
     pub(crate) fn new(number: u8) -> Self {
         let host = Host::new();
-        host.run("mkdir /run/etc /run/etc-work");
-        host.run("mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc-work etc /etc");
-        // The overlayfs on `/etc` shows the machine's own files again.
-        host.run("rm -rf /etc/cni/net.d /etc/overlay-agent.toml");
+        host.run("rm -f /etc/overlay-agent.toml");
         host.write_file("/etc/resolv.conf", "nameserver 127.0.0.1\n");
         Self { agent: None, host, name: format!("h{number}") }
     }
