@@ -6,9 +6,6 @@ use cnm_tests::{AddResult, Feature, Plugins, Sandbox, require_features};
 
 use super::encrypted::{assert_no_clear_text, shop};
 
-/// The releases that can encrypt. Each runs on one host.
-const VERSIONS: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
-
 /// A container with a server on port 80, which answers with the version that has connected the container.
 struct Container<'a> {
     host: &'a Node,
@@ -29,17 +26,27 @@ impl<'a> Container<'a> {
 }
 
 #[test]
-fn an_encrypted_overlay_keeps_its_connections_and_sends_no_clear_text_during_the_upgrade() {
+fn an_encrypted_overlay_survives_the_upgrade_from_0_3_0_and_earlier() {
+    assert_connections_stay_and_are_encrypted(["0.1.0", "0.2.0", "0.3.0"]);
+}
+
+#[test]
+fn an_encrypted_overlay_survives_the_upgrade_from_later_releases() {
+    assert_connections_stay_and_are_encrypted(["0.3.0", "0.4.0", "0.5.0"]);
+}
+
+/// Upgrades one host with each version. With more hosts on the emulated processor, the agents miss their timeouts.
+fn assert_connections_stay_and_are_encrypted(versions: [&'static str; 3]) {
     require_features(&[Feature::WireGuard]);
-    let cluster = Cluster::build(Plan::hosts(VERSIONS.len()).switched());
+    let cluster = Cluster::build(Plan::hosts(versions.len()).switched());
     let mut agents = Agents::configure(&cluster);
-    for (host, version) in cluster.hosts().zip(VERSIONS) {
+    for (host, version) in cluster.hosts().zip(versions) {
         agents.restart_with(host, &Plugins::released(version));
     }
-    cluster.hosts().for_each(|host| agents.wait_for_hosts(host, VERSIONS.len() - 1));
+    cluster.hosts().for_each(|host| agents.wait_for_hosts(host, versions.len() - 1));
     let mut capture = cluster.router().capture();
     let containers: Vec<_> =
-        cluster.hosts().zip(VERSIONS).map(|(host, version)| Container::connect(host, version)).collect();
+        cluster.hosts().zip(versions).map(|(host, version)| Container::connect(host, version)).collect();
 
     // Each container connects to the next one.
     let mut connections = Vec::new();
