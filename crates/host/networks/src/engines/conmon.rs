@@ -90,7 +90,7 @@ impl Conmon {
     }
 }
 
-/// Whether a value of `--storage-opt`, like `overlay.imagestore=/srv/images`, has one of [`STORE_KEYS`] as its only key.
+/// Whether a value of `--storage-opt`, like `overlay.imagestore=/srv/images`, sets only one of [`STORE_KEYS`].
 fn names_store(option: &str) -> bool {
     let Some((key, path)) = option.split_once('=') else { return false };
     let key = key.split_once('.').map_or(key, |(_driver, key)| key);

@@ -24,7 +24,7 @@ use crate::nftables::ruleset::InstallFindings;
 use crate::nftables::{RequiredObjects, modules, ruleset, upgrade};
 use crate::upgrade::accepts::upgrade_accepts;
 use crate::upgrade::deferral;
-use crate::upgrade::standby::{add_deferred_rules, convert_to_standby};
+use crate::upgrade::standby::{add_deferred_rules, complete_standby_rules, convert_to_standby};
 use crate::wire::{Nft, Reply, cache};
 
 /// Installs, checks and deletes cnm's firewall rules on the host.
@@ -150,6 +150,11 @@ impl HostFirewall {
         // Ignore an error, because returning it would make every DEL fail. The next process tries again.
         let _ = self.add_deferred_rules();
         Ok(())
+    }
+
+    /// COMPAT(0.5.0): lets the standby rules of that release accept marked responses, too.
+    pub fn complete_standby_rules(&mut self) -> Result<(), KernelError> {
+        self.nft()?.map_or(Ok(()), complete_standby_rules)
     }
 
     /// COMPAT(0.5.0): whether [`Self::add_deferred_rules`] would add rules.

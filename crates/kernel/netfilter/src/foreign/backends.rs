@@ -237,7 +237,7 @@ impl HostFirewall {
     /// Compares the rules that [`Self::compare_forwarding`] omits:
     ///
     /// - For the backend iptables, the owner rules in `CNM-FORWARD`, and the chains in `table inet cnm`.
-    /// - For the other backends, the jump to the administrator's chain, and the form of the standby rules.
+    /// - For the other backends, the jump to the administrator's chain.
     pub(crate) fn compare_forwarding_additions(
         &mut self,
         attachment: &AttachmentId,
@@ -246,8 +246,6 @@ impl HostFirewall {
         let mut differences = Vec::new();
         for forwarding in forwardings_by_nftables(intents) {
             differences.extend(admin_jump::compare(self.required_nft()?, forwarding)?);
-            let accepts = RequiredObjects::for_intents(attachment, &[Intent::Forward(forwarding.clone())]).accepts();
-            differences.extend(iptables_accept::find_old_standby_rules(self.required_nft()?, &accepts)?);
         }
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(cni_forward::compare_owner_rules(self.nft()?, attachment, forwarding)?);

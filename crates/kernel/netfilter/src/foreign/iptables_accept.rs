@@ -163,12 +163,15 @@ pub(crate) fn compare(
     Ok(differences)
 }
 
-/// COMPAT(0.5.0): returns a message for each subnet that still has the standby rules of that release.
-pub(crate) fn find_old_standby_rules(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
+/// COMPAT(0.5.0): returns the subnets that still have the standby rules of that release.
+pub(crate) fn with_old_standby_rules(
+    nft: &mut Nft,
+    accepts: &[ForwardAccept],
+) -> Result<Vec<ForwardAccept>, KernelError> {
     let replies = nft.ask(&requests(accepts))?.replies;
     let states = examine(nft, accepts, &replies, DEFAULT_ADMIN_CHAIN, Depth::Rules)?;
-    let old = states.iter().flat_map(|state| &state.complete).filter(|(_, form)| *form < standby_responses());
-    Ok(old.map(|(accept, _)| format!("chain {} of iptables accepts no marked responses", accept.chain)).collect())
+    let old = states.into_iter().flat_map(|state| state.complete).filter(|(_, form)| *form < standby_responses());
+    Ok(old.map(|(accept, _)| accept).collect())
 }
 
 /// The result of [`find_differences`].

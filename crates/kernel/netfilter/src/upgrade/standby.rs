@@ -6,7 +6,9 @@ use model::{Family, KernelError};
 
 use super::deferral::deferral_chain;
 use crate::foreign::chain_default::Effect;
-use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN, FORWARD, SUBNETS_PER_TRANSACTION};
+use crate::foreign::forward_accept::{
+    CNI_FORWARD, DEFAULT_ADMIN_CHAIN, FORWARD, ForwardAccept, SUBNETS_PER_TRANSACTION,
+};
 use crate::foreign::iptables_accept::{self, Depth};
 use crate::foreign::iptables_standby::standby_responses;
 use crate::foreign::marker_chains::accepts_with_subnet_chain;
@@ -17,20 +19,36 @@ use crate::iptables::tables::{FILTER, Tables};
 use crate::nftables::definition::INET;
 use crate::wire::{Nft, Reply, Request, Step};
 
-/// Adds the accept rules that cnm 0.5.0 has deferred, and then deletes the chain that says so.
-pub(crate) fn add_deferred_rules(nft: &mut Nft, family: Family) -> Result<(), KernelError> {
-    for chunk in accepts_with_subnet_chain(nft, family)?.chunks(SUBNETS_PER_TRANSACTION) {
+/// Creates or converts the accept rules of these subnets.
+fn create_rules(nft: &mut Nft, family: Family, subnets: &[ForwardAccept]) -> Result<(), KernelError> {
+    for chunk in subnets.chunks(SUBNETS_PER_TRANSACTION) {
         nft.transact(|nft| {
             let generation = nft.generation()?;
             // A subnet that a concurrent DEL has removed must not get rules, because nothing would delete them.
             let mut accepts = accepts_with_subnet_chain(nft, family)?;
-            accepts.retain(|accept| chunk.contains(accept));
+            accepts.retain(|accept| chunk.iter().any(|subnet| subnet.chain == accept.chain));
             let replies = nft.ask(&iptables_accept::requests(&accepts))?.replies;
             let steps = iptables_accept::create(nft, &accepts, &replies, DEFAULT_ADMIN_CHAIN, Depth::Rules)?;
             Ok((Some(generation), steps))
         })?;
     }
+    Ok(())
+}
 
+/// Converts the standby rules of cnm 0.5.0, which miss the responses that another program has marked.
+pub(crate) fn complete_standby_rules(nft: &mut Nft) -> Result<(), KernelError> {
+    for family in Family::BOTH {
+        let subnets = accepts_with_subnet_chain(nft, family)?;
+        let old = iptables_accept::with_old_standby_rules(nft, &subnets)?;
+        create_rules(nft, family, &old)?;
+    }
+    Ok(())
+}
+
+/// Adds the accept rules that cnm 0.5.0 has deferred, and then deletes the chain that says so.
+pub(crate) fn add_deferred_rules(nft: &mut Nft, family: Family) -> Result<(), KernelError> {
+    let subnets = accepts_with_subnet_chain(nft, family)?;
+    create_rules(nft, family, &subnets)?;
     nft.transact(|nft| {
         let view = nft.ask(&[Request::Chain(INET, deferral_chain(family))])?;
         let deletion = Step::DeleteChain(INET, deferral_chain(family).into());
