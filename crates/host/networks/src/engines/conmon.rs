@@ -119,7 +119,7 @@ impl Podman {
     /// # Errors
     /// If podman is not in one of the system's directories.
     pub fn with_call<T>(&self, arguments: &[&str], work: impl FnOnce(Call<'_>) -> T) -> Result<T, Error> {
-        // A rootless user's own `PATH` gives nobody more rights.
+        // Rootless, podman runs with the rights of the user who has set `PATH`.
         let search = || {
             if is_rootless_podman() {
                 programs::find("podman", "podman").ok()
