@@ -118,11 +118,11 @@ test-without-root: ## run `make quick` without root's capabilities (root)
 	@# Keep the access to files, because the checkout may belong to another user.
 	setpriv --bounding-set=-all,+dac_override --inh-caps=-all $(MAKE) quick
 
-# What the slow tests need: the files of a release, root file systems, and Nomad.
+# What the slow tests need: the files of a release, root file systems, Nomad and cnitool.
 test-files:
 	@scripts/install-packages test
 	@# Create the root file systems while `dist` builds, because each job often uses only one CPU.
-	(for release in 12 13 sid; do scripts/debian-root $$release || exit; done; scripts/debian-nft && scripts/tool --install nomad) & roots=$$!; \
+	(for release in 12 13 sid; do scripts/debian-root $$release || exit; done; scripts/debian-nft && scripts/tool --install nomad && scripts/tool --install cnitool) & roots=$$!; \
 	$(MAKE) dist ARCHS=$(NATIVE); dist=$$?; wait $$roots && exit $$dist
 
 test-slow: test-files ## run the slow tests, with the release build (root)

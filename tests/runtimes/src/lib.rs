@@ -17,6 +17,7 @@ mod nomad;
 mod podman;
 mod rootless;
 mod systemd;
+mod tool;
 
 pub use apptainer::Apptainer;
 pub use compose::Compose;
@@ -28,3 +29,4 @@ pub use nomad::{Allocation, Nomad};
 pub use podman::Podman;
 pub use rootless::RootlessPodman;
 pub use systemd::Systemd;
+pub use tool::find_tool;

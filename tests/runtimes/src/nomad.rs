@@ -1,14 +1,14 @@
 //! Nomad with the task driver `raw_exec`, which needs no image.
 
+use std::fs;
 use std::net::IpAddr;
 use std::ops::Deref;
-use std::path::PathBuf;
-use std::{env, fs};
 
-use cnm_tests::{Finished, Host, Sandbox, eventually, target_directory};
+use cnm_tests::{Finished, Host, Sandbox, eventually};
 use serde_json::Value;
 
 use crate::Machine;
+use crate::tool::find_tool;
 
 /// The configuration that keeps Nomad's server and client from looking for updates and for Consul.
 const OFFLINE: &str = r#"
@@ -70,7 +70,7 @@ impl<'h> Nomad<'h> {
         machine.unmount_control_groups();
 
         // Copy the binary to the temporary directory: the test host sees no other files of the real machine.
-        let (binary, copy) = (find_binary(), machine.path("nomad"));
+        let (binary, copy) = (find_tool("nomad"), machine.path("nomad"));
         fs::hard_link(&binary, &copy).or_else(|_| fs::copy(&binary, &copy).map(drop)).expect("copy Nomad");
         machine.run(&format!("ln -s {} /usr/local/bin/nomad", copy.display()));
 
@@ -186,16 +186,6 @@ impl<'h> Deref for Nomad<'h> {
     fn deref(&self) -> &Self::Target {
         &self.machine
     }
-}
-
-/// Nomad's binary in `PATH`, or else the one that `scripts/tool` has installed.
-#[track_caller]
-fn find_binary() -> PathBuf {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let tools = fs::read_dir(target_directory().join("tools")).into_iter().flatten().flatten();
-    let directories = env::split_paths(&path).chain(tools.map(|tool| tool.path().join("bin")));
-    let mut binaries = directories.filter_map(|directory| directory.join("nomad").canonicalize().ok());
-    binaries.next().expect("nomad is missing; install it with: scripts/tool --install nomad")
 }
 
 fn server_config(address: IpAddr) -> String {

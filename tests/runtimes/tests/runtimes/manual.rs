@@ -3,6 +3,8 @@
 
 /// Modules with this name belong to `make test-slow`.
 mod others {
+    mod cnitool;
+
     use std::fs;
 
     use cnm_runtime_tests::Systemd;
@@ -140,7 +142,7 @@ mod others {
     #[test]
     fn the_quick_start_of_the_readme_works_as_shown() {
         let (hosts, _lan) = start_hosts(["podman", "podman"]);
-        follow(README, &hosts);
+        follow(README.split_once("### Two hosts").expect("the heading").1, &hosts);
     }
 
     #[test]
