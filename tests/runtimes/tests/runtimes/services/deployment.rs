@@ -30,7 +30,10 @@ pub(crate) fn assert_only_a_crash_loses_requests(root: &Root, start: fn(&Host) -
     let mut events = Vec::new();
     let requests = Traffic::record(&client, |traffic| {
         let mut run = |event, change: &dyn Fn()| {
-            events.push((event, Instant::now()));
+            let start = Instant::now();
+            events.push((event, start));
+            // A request counts for the event in which it was sent, so the next event must not hit it.
+            traffic.wait_for_requests_before(start);
             change();
         };
         run("restart", &|| {

@@ -43,9 +43,12 @@ pub(super) struct Request {
     pub(super) outcome: Result<String, String>,
 }
 
-/// The requests that have ended.
 #[derive(Default)]
-pub(super) struct Traffic(Mutex<Vec<Request>>);
+pub(super) struct Traffic {
+    ended: Mutex<Vec<Request>>,
+    /// When each request was sent, including the open ones.
+    send_times: Mutex<Vec<Instant>>,
+}
 
 impl Traffic {
     /// Sends requests from `container` while `work` runs, and returns them all.
@@ -74,13 +77,28 @@ impl Traffic {
             is_done.store(true, Ordering::Relaxed);
             outcome.unwrap_or_else(|panic| resume_unwind(panic));
         });
-        traffic.0.into_inner().expect("no request has panicked")
+        traffic.ended.into_inner().expect("no request has panicked")
     }
 
     fn add(&self, container: &Sandbox, client: Client, virtual_address: IpAddr) {
+        let mut send_times = self.send_times.lock().expect("no request has panicked");
         let sent_at = Instant::now();
+        send_times.push(sent_at);
+        drop(send_times);
+
         let outcome = send(container, client, virtual_address);
-        self.0.lock().expect("no request has panicked").push(Request { client, sent_at, outcome });
+        self.ended.lock().expect("no request has panicked").push(Request { client, sent_at, outcome });
+    }
+
+    /// Waits until all requests that were sent before `time` have ended.
+    #[track_caller]
+    pub(super) fn wait_for_requests_before(&self, time: Instant) {
+        let sent = self.send_times.lock().expect("no request has panicked").iter().filter(|at| **at < time).count();
+        eventually("the open requests end", || {
+            let requests = self.ended.lock().expect("no request has panicked");
+            let ended = requests.iter().filter(|request| request.sent_at < time).count();
+            if ended == sent { Ok(()) } else { Err(format!("{ended} of {sent}")) }
+        });
     }
 
     /// Waits until exactly these replicas serve each client.
@@ -90,7 +108,7 @@ impl Traffic {
         let expected = BTreeSet::from_iter(replicas.iter().map(|name| Ok((*name).to_owned())));
         for client in CLIENTS {
             eventually(&format!("{replicas:?} serve the client {client:?}"), || {
-                let requests = self.0.lock().expect("no request has panicked");
+                let requests = self.ended.lock().expect("no request has panicked");
                 let recent = requests.iter().rev().filter(|one| one.client == client && one.sent_at > start);
                 let outcomes = Vec::from_iter(recent.take(WINDOW).map(|request| request.outcome.clone()));
                 let is_complete = outcomes.len() == WINDOW;
