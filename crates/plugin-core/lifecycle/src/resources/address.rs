@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use cni_protocol::Error;
 use ipnet::IpNet;
 use model::errno::{EADDRNOTAVAIL, EEXIST};
-use model::{Address, Change, Kernel, Link, LinkKind, LinkName, Netns, Route};
+use model::{Address, Change, Kernel, Link, LinkKind, LinkName, Netns, Route, SharedResource};
 
 use crate::advice::explain;
 use crate::errors::{apply_all, is_different, missing};
@@ -36,11 +36,14 @@ pub(super) fn add(session: &mut Session<'_>, netns: Netns, link: &str, address: 
 /// The search for conflicts runs only if the link does not have the address yet. To find that out, the function simply
 /// adds the address: EEXIST means that the link already has it. So after a network's first ADD, the function costs only
 /// one netlink request. If the address is new and turns out to conflict, it is deleted again.
+///
+/// `network` lists the network's resources. Its addresses do not conflict with each other.
 pub(super) fn ensure(
     session: &mut Session<'_>,
     name: &str,
     address: Address,
     on_conflict: OnConflict,
+    network: &[SharedResource],
 ) -> Result<(), Error> {
     let index = session.index(Netns::Host, name)?;
     if session.has_created(name) {
@@ -55,12 +58,17 @@ pub(super) fn ensure(
         Err(error) => return Err(explain(session.link_of(Netns::Host, &change), Netns::Host, &change, error)),
         Ok(()) => {}
     }
-    let outcome = resolve_conflicts(session, name, index, address, on_conflict);
+    let outcome = resolve_conflicts(session, name, index, address, on_conflict, network);
     if outcome.is_err() {
         // Ignore a failure to delete the new address, so that the caller sees the conflict.
         let _ = session.apply(Netns::Host, Change::DeleteAddress(LinkName::Index(index), address));
     }
     outcome
+}
+
+/// Whether `net` is one of the addresses among a network's resources.
+pub(crate) fn has_address(network: &[SharedResource], net: IpNet) -> bool {
+    network.iter().any(|resource| matches!(resource, SharedResource::Address { address, .. } if address.net == net))
 }
 
 /// Handles the conflicts of an `address` that was just added to the host link `name`:
@@ -76,11 +84,12 @@ fn resolve_conflicts(
     index: u32,
     address: Address,
     on_conflict: OnConflict,
+    network: &[SharedResource],
 ) -> Result<(), Error> {
     let link = session.link(Netns::Host, name)?.unwrap_or_default();
     let net = address.net;
     let mut old_addresses = session.kernel.addresses(Netns::Host, link.index)?;
-    old_addresses.retain(|old| *old != net && are_competing(net, *old));
+    old_addresses.retain(|old| !has_address(network, *old) && are_competing(net, *old));
     if on_conflict == OnConflict::Fail
         && let Some(old) = old_addresses.first()
     {

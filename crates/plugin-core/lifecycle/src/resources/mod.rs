@@ -85,7 +85,7 @@ pub(crate) fn ensure_all(
             SharedResource::Vlans { link, vlans, keep_default } => vlans::ensure(session, link, vlans, *keep_default)?,
             SharedResource::Address { link, address, force } => {
                 let on_conflict = if *force { OnConflict::Replace } else { OnConflict::Fail };
-                address::ensure(session, link, *address, on_conflict)?;
+                address::ensure(session, link, *address, on_conflict, resources)?;
             }
             SharedResource::Up { link } => up::ensure(session, link)?,
             SharedResource::Sysctl(sysctl) => sysctl::ensure(session, sysctl)?,
@@ -204,7 +204,7 @@ pub(crate) fn repair_all_shared(
         if let SharedResource::Address { link, address, force: _ } = resource {
             // With `force` (the configuration key `forceAddress`), ADD deletes a conflicting address from the link. A
             // repair must not delete addresses, so it ignores `force` and fails on a conflict.
-            address::ensure(session, link, *address, OnConflict::Fail)?;
+            address::ensure(session, link, *address, OnConflict::Fail, resources)?;
             address::repair(session, Netns::Host, link, *address)?;
         } else {
             ensure_all(session, network, lifetime, single)?;

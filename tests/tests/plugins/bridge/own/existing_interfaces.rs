@@ -110,3 +110,15 @@ fn the_error_names_a_missing_ipam_plugin() {
     let conf = Conf::bridge("web").with("ipam", serde_json::json!({ "type": "no-such-ipam", "subnet": V4 }));
     host.add(&conf, &one).fails().assert_contains(&["no-such-ipam", host.plugins().directory()]);
 }
+
+#[test]
+fn the_gateways_of_two_ipv4_subnets_do_not_displace_each_other() {
+    for force in [false, true] {
+        let host = Host::new();
+        let conf = ipv4_network().subnet("10.1.3.0/24").with("isGateway", true).with("forceAddress", force);
+        let (one, result) = host.attach(&conf, "one");
+        assert_eq!(host.address_texts("br-web"), ["10.1.2.1/24", "10.1.3.1/24"]);
+        one.assert_reaches("10.1.3.1");
+        host.check(&conf.prev_result(&result), &one).succeeds_silently();
+    }
+}

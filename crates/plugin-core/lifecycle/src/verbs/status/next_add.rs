@@ -143,9 +143,7 @@ fn refuse_other_address(
     // A network with several IPAM ranges has one gateway address per range. If the link already has the gateway address
     // of the new container's range, ADD succeeds in spite of other addresses. This check cannot know which range the
     // next container will use, so the gateway address of any range is good enough.
-    let has_gateway = resources
-        .iter()
-        .any(|resource| matches!(resource, SharedResource::Address { address, .. } if existing.contains(&address.net)));
+    let has_gateway = existing.iter().any(|net| address::has_address(resources, *net));
     match existing.first() {
         Some(other) if !has_gateway => Err(address::different_address(name, wanted, *other)),
         _ => Ok(()),
