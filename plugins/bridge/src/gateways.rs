@@ -3,7 +3,7 @@
 use cni_protocol::{AddResult, Error, Ip, Route};
 use ipnet::IpNet;
 use model::Family;
-use model::interface::{assign_interface, first_address, is_default_route, leaves_network};
+use model::interface::{assign_interface, first_address, is_default_route, remove_external_routes};
 
 use crate::Bridge;
 
@@ -24,8 +24,7 @@ pub(crate) fn add_gateways_and_routes(network: &Bridge, ipam_result: &mut AddRes
     }
 
     if network.internal {
-        // Omit routes that lead out of an internal network, because the host would drop their packets.
-        ipam_result.routes.retain(|route| !leaves_network(route, &ipam_result.ips));
+        remove_external_routes(ipam_result);
     } else if network.default_route {
         add_default_routes(ipam_result);
     }

@@ -12,9 +12,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use cni_protocol::{AddResult, Error, Request};
 use ipnet::IpNet;
-use model::interface::leaves_network;
+use model::interface::is_via_gateway;
 use model::{
     Adjustment, AttachmentId, Chained, Cleanup, Context, DnsEntry, Host, LinkName, Need, Resource, host_device,
+    internal_parent,
 };
 
 pub use conf::DnsName;
@@ -105,14 +106,18 @@ fn is_internal(
     gateways: &[IpAddr],
     host: &dyn Host,
 ) -> Result<bool, Error> {
-    if previous.routes.iter().any(|route| leaves_network(route, &previous.ips)) {
+    if previous.routes.iter().any(|route| is_via_gateway(route, &previous.ips)) {
         return Ok(false);
     }
+    // A default route that does not use the gateway proves nothing: in an internal network, it leads to a container.
+    let has_default_route = previous.routes.iter().any(|route| route.dst.prefix_len() == 0);
     let has_host_link = previous.interfaces.iter().any(|interface| interface.sandbox.is_empty());
-    if has_host_link && !gateways.is_empty() {
-        // The host is the network's gateway. The main plugin creates policy routing rules for such a network only if
-        // the network is internal.
+    if has_host_link && (has_default_route || !gateways.is_empty()) {
+        // The main plugin creates policy routing rules only for an internal network.
         return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&attachment.network)));
+    }
+    if has_default_route {
+        return Ok(host.link(&LinkName::Name(internal_parent(&attachment.network)))?.is_some());
     }
     // The container has no route out of the network, and the host is not its gateway, so treat the network as internal.
     // COMPAT(0.1.0): that release did not set `internal` for `dnsname` when it created an internal network. Such

@@ -9,10 +9,10 @@ mod host_access;
 use cni_protocol::{AddResult, Error, Interface, Request};
 pub use conf::Macvlan;
 use conf::Uplink;
-use model::interface::{announced_link_resources, assign_interface, leaves_network, sandbox_sysctl};
+use model::interface::{announced_link_resources, assign_interface, remove_external_routes, sandbox_sysctl};
 use model::{
     AttachmentId, Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkLifetime, LinkSpec, Mac, Netns,
-    Network, OwnerTag, Parent, Resource, SharedResource, network_group,
+    Network, OwnerTag, Parent, Resource, SharedResource, internal_parent, network_group,
 };
 
 const SANDBOX_INTERFACE: usize = 0;
@@ -35,7 +35,7 @@ MAC address. It also reads the common keys ipam and dns.";
         let mut resources = match &self.uplink {
             Uplink::Parent(parent) => vec![parent.resource(self.mtu)],
             Uplink::Internal => {
-                let dummy = LinkSpec::new(self.internal_parent(), LinkKind::Dummy);
+                let dummy = LinkSpec::new(internal_parent(&self.name), LinkKind::Dummy);
                 vec![SharedResource::Link(LinkSpec { mtu: self.mtu, up: true, ..dummy })]
             }
             Uplink::Unknown => Vec::new(),
@@ -56,7 +56,7 @@ MAC address. It also reads the common keys ipam and dns.";
             // names of these two links even if the options are off. The options may have been on during ADD, and then
             // DEL and GC must still find the links and their routes.
             access_link: Some(self.host_macvlan()),
-            optional_links: vec![self.internal_parent(), self.host_macvlan()],
+            optional_links: vec![internal_parent(&self.name), self.host_macvlan()],
             ..Network::default()
         }
     }
@@ -88,8 +88,7 @@ MAC address. It also reads the common keys ipam and dns.";
         if let Some(ipam) = &self.ipam {
             assign_interface(&mut result, Some(ipam), SANDBOX_INTERFACE)?;
             if self.uplink == Uplink::Internal {
-                // An internal network must not reach other networks, so drop default routes and routes via the gateway.
-                result.routes.retain(|route| !leaves_network(route, &result.ips));
+                remove_external_routes(&mut result);
             }
             // Unlike a bridge port, a macvlan passes frames as soon as it is up, so the gratuitous ARP is not lost.
             join.endpoint.extend(announced_link_resources(link, &result));
@@ -107,15 +106,9 @@ impl Macvlan {
     fn parent(&self) -> Option<Parent> {
         match &self.uplink {
             Uplink::Parent(parent) => Some(parent.clone()),
-            Uplink::Internal => Some(Parent { name: self.internal_parent(), netns: Netns::Host }),
+            Uplink::Internal => Some(Parent { name: internal_parent(&self.name), netns: Netns::Host }),
             Uplink::Unknown => None,
         }
-    }
-
-    /// Returns the name of the dummy interface that is the parent of an internal network. The name follows Docker's
-    /// pattern: `dm-` and 12 hexadecimal digits.
-    fn internal_parent(&self) -> String {
-        format!("dm-{}", &OwnerTag::short_hash(&self.name)[..12])
     }
 
     /// Returns the name of the macvlan that the option `hostAccess` creates on the host.

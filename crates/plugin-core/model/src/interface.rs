@@ -138,11 +138,19 @@ fn next_hop(route: &cni_protocol::Route, ips: &[Ip]) -> Option<IpAddr> {
     route.gw.or_else(|| gateways.find(|gateway| gateway.is_ipv6() == route.dst.addr().is_ipv6()))
 }
 
-/// Returns whether a route from an IPAM result leads out of the network: it is a default route, or its next hop is a
-/// gateway in `ips`. Internal networks omit such routes.
+/// Returns whether the next hop of a route from an IPAM result is a gateway in `ips`.
 #[must_use]
-pub fn leaves_network(route: &cni_protocol::Route, ips: &[Ip]) -> bool {
-    next_hop(route, ips).is_some_and(|hop| ips.iter().any(|ip| ip.gateway == Some(hop))) || route.dst.prefix_len() == 0
+pub fn is_via_gateway(route: &cni_protocol::Route, ips: &[Ip]) -> bool {
+    next_hop(route, ips).is_some_and(|hop| ips.iter().any(|ip| ip.gateway == Some(hop)))
+}
+
+/// Removes the routes that cannot work in an internal network: the routes via its gateway, and a default route that
+/// leads to no other container. A container in a second network, such as a VPN client, can be the others' router.
+pub fn remove_external_routes(AddResult { routes, ips, .. }: &mut AddResult) {
+    routes.retain(|route| {
+        let is_via_neighbour = route.gw.is_some_and(|hop| ips.iter().all(|ip| ip.address.addr() != hop));
+        !is_via_gateway(route, ips) && (route.dst.prefix_len() != 0 || is_via_neighbour)
+    });
 }
 
 /// Converts a route from an IPAM result to the route that is sent to the kernel.

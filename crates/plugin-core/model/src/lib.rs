@@ -64,8 +64,8 @@ pub use kernel::traits::{
 pub use kernel_names::link_group::{is_endpoint_group, is_shared_group, leaving_group, network_group, shared_group};
 pub use kernel_names::tag::OwnerTag;
 pub use kernel_names::{
-    KernelNames, attachment_of_alias, attachment_of_iptables_comment, is_network_alias, is_route_metric, network_alias,
-    network_of_alias,
+    KernelNames, attachment_of_alias, attachment_of_iptables_comment, internal_parent, is_network_alias,
+    is_route_metric, network_alias, network_of_alias,
 };
 pub use link::comparison::compare_link;
 pub use link::{

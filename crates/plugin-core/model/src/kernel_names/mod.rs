@@ -205,6 +205,13 @@ pub fn attachment_of_alias(alias: &str) -> Option<AttachmentId> {
     (OwnerTag::read(alias) == Some(attachment.tag())).then_some(attachment)
 }
 
+/// Returns the name of the dummy interface that is the parent of an internal macvlan network. The name follows Docker's
+/// pattern: `dm-` and 12 hexadecimal digits.
+#[must_use]
+pub fn internal_parent(network: &str) -> String {
+    format!("dm-{}", &OwnerTag::short_hash(network)[..12])
+}
+
 /// Returns the alias (`IFLA_IFALIAS`) of a link that the endpoints of `network` share: `cnm network <hash> <name>`.
 #[must_use]
 pub fn network_alias(network: &str) -> String {

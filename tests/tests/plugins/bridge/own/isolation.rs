@@ -1,6 +1,7 @@
 //! `internal` and `icc`: isolation of networks and containers as in Docker.
 
 use cnm_tests::{Conf, Host, OUTSIDE};
+use serde_json::json;
 
 use super::assert_no_firewall_rules;
 use crate::bridge::{V4, V6, dual_stack_network, nat_network};
@@ -36,6 +37,33 @@ fn an_internal_network_has_no_default_route_and_no_masquerading() {
     assert!(result["routes"].as_array().is_none_or(Vec::is_empty), "{result:?}");
     assert_eq!(host.ruleset().mentions("masquerade").len(), 0);
     assert_eq!(host.sysctl("net/ipv4/ip_forward"), "0");
+}
+
+/// The router is like a VPN client: it is also in an ordinary network, and masquerades.
+#[test]
+fn a_container_can_be_the_way_out_of_an_internal_network() {
+    for filters_bridged_frames in ["0", "1"] {
+        let host = Host::new();
+        let _outside = host.outside();
+        host.set_sysctl("net/bridge/bridge-nf-call-iptables", filters_bridged_frames);
+        let routes = json!([{"dst": "0.0.0.0/0", "gw": "10.1.2.2"}, {"dst": "::/0", "gw": "fd00:1:2::2"}]);
+        let internal = dual_stack_network().with("isGateway", true).with("internal", true).ipam("routes", routes);
+        let (router, result) = host.attach(&internal, "router");
+        assert!(result["routes"].as_array().is_none_or(Vec::is_empty), "no route leads to itself: {result:?}");
+        let open = Conf::bridge("open").with_nat().subnet("10.9.9.0/24").subnet("fd00:9::/64");
+        let _ = host.call("ADD", &open, &router).ifname("eth1").run().succeeds();
+        router.set_sysctl("net/ipv4/ip_forward", "1");
+        router.set_sysctl("net/ipv6/conf/all/forwarding", "1");
+        router.run("nft add table inet vpn ; add chain inet vpn out { type nat hook postrouting priority 100 ; }");
+        router.run("nft add rule inet vpn out oifname eth1 masquerade");
+
+        let (one, result) = host.attach(&internal, "one");
+        for (family, address) in OUTSIDE.into_iter().enumerate() {
+            one.assert_reaches(address);
+            one.run(&format!("ip route replace default via {}", result.gateway(family)));
+            one.assert_cannot_reach(address);
+        }
+    }
 }
 
 #[test]

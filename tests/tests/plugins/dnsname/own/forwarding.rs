@@ -72,6 +72,21 @@ fn a_server_without_a_route_from_the_container_is_asked_from_the_host_unless_the
 }
 
 #[test]
+fn a_default_route_via_a_container_does_not_make_the_host_forward_for_an_internal_network() {
+    let (host, server) = host_with_server();
+    for (name, number, internal) in [("closed", 1, true), ("open", 2, false)] {
+        let mut network = Network::new(name, number);
+        let routes = json!([{"dst": "0.0.0.0/0", "gw": format!("10.1.{number}.9")}]);
+        let bridge = network.bridge.without("isDefaultGateway").with("isGateway", true);
+        network.bridge = bridge.with("internal", internal).ipam("routes", routes);
+        let app = network.attach(&host, name, &[]);
+        assert!(app.sandbox.has_route("default", &format!("10.1.{number}.9")));
+        exchange(&app.sandbox, RESOLVER, Transport::Udp, &query("www.example.com", TYPE::A)).expect("a response");
+        assert_eq!(server.clients().is_empty(), internal);
+    }
+}
+
+#[test]
 fn the_host_does_not_repeat_a_query_that_the_server_has_refused_to_the_container() {
     let (host, mut web) = (Host::new(), Network::new("web", 1));
     web.bridge = web.bridge.with("dns", json!({ "nameservers": ["10.1.1.2"] }));
