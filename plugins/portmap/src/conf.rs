@@ -39,6 +39,8 @@ pub struct Portmap {
     pub(crate) ingress: bool,
     /// Whether ADD accepts a host port that another container already uses ([`model::Publication::may_wait`]).
     pub(crate) may_wait: bool,
+    /// See [`model::Publication::has_forwarder`].
+    pub(crate) has_forwarder: bool,
     pub(crate) on_unusable_port: OnUnusablePort,
 }
 
@@ -64,6 +66,7 @@ impl Portmap {
             mappings: mappings::parse(request)?,
             ingress: keys::INGRESS.read(&conf)?,
             may_wait: !refuses_used_ports(request)?,
+            has_forwarder: mappings::has_forwarder(request)?,
             on_unusable_port: OnUnusablePort::of_request(request)?,
         };
         if parsed.ingress {
@@ -105,6 +108,7 @@ impl Portmap {
             mappings: Vec::new(),
             ingress: keys::INGRESS.read(conf).unwrap_or_default(),
             may_wait: true,
+            has_forwarder: false,
             on_unusable_port: OnUnusablePort::Ignore,
         }
     }

@@ -61,6 +61,7 @@ runtimeConfig.portMappings: [{hostPort, containerPort, protocol (tcp, udp, sctp)
                 mark: self.mark.clone(),
                 ingress: self.ingress,
                 may_wait: self.may_wait,
+                has_forwarder: self.has_forwarder,
             };
             network.extend(route_localnet(&publication));
             if self.copies_to_iptables {

@@ -34,6 +34,8 @@ pub(crate) enum OnUnusablePort {
 impl OnUnusablePort {
     pub(crate) fn of_request(request: &Request) -> Result<Self, Error> {
         Ok(match request.command {
+            // A forwarder also serves the ports that no firewall rule can redirect, such as one at `::1`.
+            _ if has_forwarder(request)? => Self::Ignore,
             Command::Add if request.conf().flag(STRICT_PORTS)? => Self::Refuse,
             Command::Add => Self::Warn,
             _ => Self::Ignore,
@@ -96,6 +98,11 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
     // first matching rule wins.
     mappings.sort_by_key(|mapping| mapping.port.address().is_none());
     Ok(mappings)
+}
+
+/// Reads `runtimeConfig.hasForwarder` ([`model::Publication::has_forwarder`]).
+pub(crate) fn has_forwarder(request: &Request) -> Result<bool, Error> {
+    request.runtime_config()?.map_or(Ok(false), |node| node.flag("hasForwarder"))
 }
 
 pub(crate) fn is_nerdctl(request: &Request) -> bool {

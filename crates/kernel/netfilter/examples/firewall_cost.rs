@@ -110,6 +110,7 @@ fn among_ports(others: u16) -> Result<(), KernelError> {
             mark: SetMark::Bit(13),
             ingress: false,
             may_wait: false,
+            has_forwarder: false,
         })
     };
     let mut firewall = HostFirewall::new(linux::is_own_address);

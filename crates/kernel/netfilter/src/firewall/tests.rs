@@ -25,6 +25,7 @@ fn all_intents() -> Vec<Intent> {
             mark: SetMark::Bit(13),
             ingress: false,
             may_wait: false,
+            has_forwarder: false,
         }),
         Intent::Vxlan {
             port: 4789,

@@ -70,6 +70,7 @@ fn all_iptables_intents(last: u8) -> Vec<Intent> {
             mark: SetMark::Bit(13),
             ingress: false,
             may_wait: false,
+            has_forwarder: false,
         }));
     }
     intents.push(Intent::Forward(Forwarding {

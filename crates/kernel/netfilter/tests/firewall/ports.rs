@@ -36,6 +36,7 @@ pub(crate) fn publish(target: &str, device: &str, ports: &[&str]) -> Intent {
         mark: SetMark::Bit(13),
         ingress: false,
         may_wait: false,
+        has_forwarder: false,
     })
 }
 

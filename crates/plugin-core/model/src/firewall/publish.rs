@@ -47,6 +47,9 @@ pub struct Publication {
     /// What happens if another container already uses a host port. With `false`, ADD fails. With `true`, ADD succeeds,
     /// and this endpoint takes over the port when the other container is deleted. Does not apply with `ingress`.
     pub may_wait: bool,
+    /// Whether a program like pasta listens on the host ports, and sends the connections to `target`. Then a port with
+    /// a loopback host address is open at `target` like any other port.
+    pub has_forwarder: bool,
 }
 
 /// A published port.

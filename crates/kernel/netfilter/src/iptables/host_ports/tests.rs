@@ -49,6 +49,7 @@ fn publication(target: &str) -> Publication {
         mark: SetMark::Bit(13),
         ingress: false,
         may_wait: false,
+        has_forwarder: false,
     }
 }
 

@@ -6,7 +6,7 @@
 //!
 //! | port | verdict |
 //! |---|---|
-//! | published only at loopback addresses | `drop` |
+//! | published only at loopback addresses, without a forwarder | `drop` |
 //! | with conditions for iptables, which nftables cannot evaluate | `drop` |
 //! | with conditions for nftables | `goto direct-TAG`, a chain that drops packets unless they meet the conditions |
 //! | published with iptables, or with `"snat": false` | `return`, which allows the connection |
@@ -67,7 +67,8 @@ impl<'a> DirectPorts<'a> {
         let mut elements = BTreeMap::new();
         for publication in self.publications {
             let Some(device) = &publication.device else { continue };
-            let is_public = |port: &Redirection| !port.host.is_some_and(|host| host.is_loopback());
+            let is_public =
+                |port: &Redirection| publication.has_forwarder || !port.host.is_some_and(|host| host.is_loopback());
             let public: HashSet<_> =
                 Redirection::of(publication).filter(is_public).map(|port| (port.protocol, port.target)).collect();
             for Redirection { protocol, target, .. } in Redirection::of(publication) {
