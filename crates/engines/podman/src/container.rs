@@ -6,19 +6,20 @@ use cni_runtime::cache::{Object, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::POD_NAME;
 use cni_runtime::plugin_chain::{detach, parse_result};
-use cni_runtime::runtime::{Runtime, lock_network};
+use cni_runtime::runtime::{Runtime, is_rootless_podman, lock_network};
 use cni_runtime::sandbox::{Sandbox, lock};
 use linux::Linux;
 use model::{AttachmentId, KernelNames, LockMode};
 use networks::connect::attach::Connector;
+use networks::connect::stable_mac::request_stable_mac;
 use networks::engines::podman_copies::has_copy;
 use networks::ingress::has_ingress;
 use networks::new_network::Driver;
 use networks::readiness::is_health_followed;
-use networks::store::podman::{STARTING, configuration};
+use networks::store::podman::{HAS_FORWARDER, STARTING, configuration};
 use serde_json::{Value, json};
 
-use crate::messages::{Request, status_block};
+use crate::messages::{PortMapping, Request, status_block};
 use crate::rootless::refuse_rootless_overlay;
 
 /// podman's option that sets a name for the host's end of a container's veth pair.
@@ -31,9 +32,12 @@ const HOST_INTERFACE_NAME: &str = "host_interface_name";
 pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<Value, Error> {
     refuse_rootless_overlay(driver)?;
     let host_ifname = host_interface_name(request)?;
-    let saved = build_saved_result(driver, netns, request)?;
-    let AttachmentId { network: name, ifname, .. } = &saved.id;
+    let mut saved = build_saved_result(driver, netns, request)?;
     let network = NetworkConfig::from_saved(&saved.config, &runtime.config_dir)?;
+    request_stable_mac(&network, &mut saved);
+    let AttachmentId { network: name, ifname, .. } = &saved.id;
+
+    warn_of_skipped_ports(runtime, request);
 
     let mut connector = Connector::lock_for(runtime, &saved)?;
     let sandbox = Sandbox::from_argument(netns)?;
@@ -65,6 +69,19 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         let _ = delete_unused_links(runtime, &saved);
     }
     connected
+}
+
+/// Warns of the ports that this network does not publish. Rootless podman forwards them itself.
+fn warn_of_skipped_ports(runtime: &Runtime, request: &Request) {
+    let skipped = request.port_mappings.iter().flatten().find(|ports| !ports.is_for(&request.network));
+    if let Some(PortMapping { host_port, .. }) = skipped
+        && !is_rootless_podman()
+    {
+        runtime.warn(format!(
+            "network {} does not publish port {host_port}: the container has no address of the port's family in it",
+            request.network.name
+        ));
+    }
 }
 
 /// Appends the host's DNS search domains to `search` if the container is directly on the host's LAN. An empty `search`
@@ -181,7 +198,8 @@ fn build_saved_result(driver: Driver, netns: &str, request: &Request) -> Result<
 /// Returns the container's addresses, ports and aliases as values for the plugins' capabilities.
 fn capabilities(request: &Request) -> Object {
     let options = &request.network_options;
-    let ports: Vec<Value> = request.port_mappings.iter().flatten().flat_map(|ports| ports.to_capability()).collect();
+    let mappings = request.port_mappings.iter().flatten().filter(|ports| ports.is_for(&request.network));
+    let ports: Vec<Value> = mappings.flat_map(PortMapping::to_capability).collect();
     let mut capabilities = Object::new();
     if let Some(ips) = &options.static_ips
         && !ips.is_empty()
@@ -194,6 +212,9 @@ fn capabilities(request: &Request) -> Object {
         capabilities.insert("mac".into(), json!(mac));
     }
     if !ports.is_empty() {
+        if is_rootless_podman() {
+            capabilities.insert(HAS_FORWARDER.into(), json!(true));
+        }
         capabilities.insert("portMappings".into(), Value::Array(ports));
     }
     if let Some(aliases) = &options.aliases {

@@ -1,18 +1,19 @@
 //! Implements `create`, the command of cnm's network driver that podman runs during `podman network create`. The
 //! command validates the new network, and fills in the settings that the user has left out.
 
-use cni_protocol::Error;
+use cni_protocol::{Code, Error};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::{Metadata, Origin};
 use cni_runtime::runtime::Runtime;
-use model::keys::bridge::MTU;
+use model::keys::bridge::{BRIDGE, MTU};
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
 use networks::create::checks::{check_bursts, check_configuration, check_conflicts, complete_subnets, has_dns};
 use networks::create::defaults::{Choices, Defaults};
+use networks::create::next_hops::check_next_hops;
 use networks::engines::multi_engine;
-use networks::new_network::error::NetworkError;
-use networks::new_network::{Driver, Families, INTERFACE_PREFIX, IpamDriver, families};
+use networks::new_network::error::{Cause, NetworkError};
+use networks::new_network::{Driver, Families, INTERFACE_PREFIX, IpamDriver, NewNetwork, NewSubnet, families};
 use networks::store;
 use networks::store::podman::PodmanNetwork;
 use serde_json::Value;
@@ -84,6 +85,11 @@ fn validate_and_complete(
         document.set_option(name, value);
     }
 
+    if ipam_driver == IpamDriver::Dhcp && new.driver == Driver::Bridge && !names_bridge(&new) {
+        return Err(Error::config("--ipam-driver dhcp: a new bridge is not connected to a DHCP server")
+            .with_details("use -d cnm-macvlan, or a bridge of the LAN: -o mode=unmanaged --interface-name BRIDGE")
+            .into());
+    }
     let has_subnets = network.ipv6_enabled || network.subnets.iter().flatten().next().is_some();
     if ipam_driver == IpamDriver::Dhcp && has_subnets {
         return Err(Error::config("--ipam-driver dhcp: the DHCP server chooses the addresses (IPv4 only)")
@@ -93,7 +99,7 @@ fn validate_and_complete(
     if !matches!(ipam_driver, IpamDriver::NoAddresses | IpamDriver::Dhcp) {
         let families = network.families().or(families(&new.options)?);
         if existing.is_none() {
-            new.subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets, families, &networks)?;
+            new.subnets = choose_subnets(runtime, &new, families, &networks)?;
         } else if network.ipv6_enabled && new.subnets.iter().all(|new| new.subnet.addr().is_ipv4()) {
             return Err(Error::config(format!("network {} exists already, without IPv6", new.name))
                 .with_details("to use that network, leave out --ipv6; otherwise choose another name")
@@ -116,6 +122,7 @@ fn validate_and_complete(
     // Build the CNI configuration for the checks below. It is not saved: each `setup` generates it again.
     let mut conflist = new.conflist()?;
     network.add_routes(driver, &mut conflist)?;
+    check_next_hops(runtime, &new, &network.routes(driver)?)?;
     conflist.choose_missing_mtu();
 
     let config = conflist.to_network(&runtime.config_dir)?;
@@ -127,8 +134,36 @@ fn validate_and_complete(
         return Ok(document.into_json());
     }
     check_conflicts(runtime, &config, &networks)?;
-    check_configuration(runtime, &config)?;
+    // An overlay's usual problem has its own warning below.
+    if let Some(problem) = check_configuration(runtime, &config)?
+        && driver != Driver::Overlay
+        && problem.code != Code::LimitedConnectivity
+    {
+        runtime.warn(format!("containers cannot be connected to {} yet: {problem}", new.name));
+    }
     warn_of_missing_cluster(runtime, &config);
     definitions::define(&config);
     Ok(document.into_json())
+}
+
+/// Whether the user has chosen the bridge's name, so the bridge may exist already.
+fn names_bridge(new: &NewNetwork) -> bool {
+    BRIDGE.declaration.option_names.iter().any(|name| new.options.contains_key(*name))
+}
+
+/// Returns the subnets of a new network. As with podman's own drivers, networks on a LAN may share a subnet.
+fn choose_subnets(
+    runtime: &Runtime,
+    new: &NewNetwork,
+    families: Families,
+    networks: &[NetworkConfig],
+) -> Result<Vec<NewSubnet>, NetworkError> {
+    let is_on_lan = matches!(new.driver, Driver::Macvlan | Driver::UnmanagedBridge);
+    match complete_subnets(runtime, &new.name, new.driver, new.subnets.clone(), families, networks) {
+        Err(NetworkError { error, cause: Cause::SubnetInUse }) if is_on_lan && !new.subnets.is_empty() => {
+            runtime.note(format!("{}; on one LAN, each network needs an --ip-range of its own", error.msg));
+            Ok(new.subnets.clone())
+        }
+        completed => completed,
+    }
 }

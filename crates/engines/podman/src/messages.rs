@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use cni_protocol::{AddResult, Code, Error};
+use networks::new_network::IpamDriver;
 use networks::store::podman::PodmanNetwork;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -54,6 +55,21 @@ pub(crate) struct NetworkOptions {
 }
 
 impl PortMapping {
+    /// Whether `network` can publish these ports. podman passes them to each of the container's networks, also to one
+    /// that has no addresses, or lacks the family of the host address.
+    pub(crate) fn is_for(&self, network: &PodmanNetwork) -> bool {
+        if network.ipam_driver() == IpamDriver::NoAddresses {
+            return false;
+        }
+        let subnets = network.subnets.as_deref().unwrap_or_default();
+        match self.host_ip.parse::<IpAddr>() {
+            Ok(host) if !host.is_unspecified() && !subnets.is_empty() => {
+                subnets.iter().any(|entry| entry.subnet.addr().is_ipv4() == host.to_canonical().is_ipv4())
+            }
+            _ => true,
+        }
+    }
+
     /// Converts these published ports to entries of the CNI capability `portMappings`. CNI has no port ranges, so each
     /// port gets its own entry.
     pub(crate) fn to_capability(&self) -> Vec<Value> {

@@ -224,6 +224,16 @@ pub(super) fn route() {
     host.cnm("network create --subnet 10.7.0.0/24 --route 10.9.0.0/16,10.7.0.2,7 n");
     host.cnm("connect n one");
     assert!(one.run("ip route").contains("10.9.0.0/16 via 10.7.0.2 dev eth0 metric 7"));
+
+    for (flags, error) in [
+        ("--route 10.9.0.0/16,10.7.0.2", "the gateway 10.7.0.2 is not in a subnet of the network"),
+        ("--route 10.9.0.0/16,10.8.0.255", "the gateway 10.8.0.255 is not in a subnet of the network"),
+        ("--gateway 10.8.0.255", "is the broadcast address of 10.8.0.0/24"),
+    ] {
+        host.assert_refuses(&format!("network create --subnet 10.8.0.0/24 {flags} x"), error);
+    }
+    host.cnm("network create --subnet fd00:8::/64 --route fd00:9::/64,fe80::9 x");
+    host.cnm("connect x one");
 }
 
 /// Each network has its own route, so one stays when the container leaves the other.

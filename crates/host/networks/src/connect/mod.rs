@@ -9,6 +9,7 @@ pub mod host_ports;
 pub mod mistakes;
 pub mod name_files;
 pub mod publish;
+pub mod stable_mac;
 pub mod target;
 
 use std::net::IpAddr;
@@ -96,6 +97,7 @@ pub fn connect(
     check_network_none_is_alone(runtime, &target, &network, &connector.saved_results)?;
     let mut saved = SavedResult { config: network.bytes.clone(), ..target.new_saved_result(&ifname) };
     add_settings(runtime, &network, &options, target.container_name.as_deref(), &mut saved)?;
+    stable_mac::request_stable_mac(&network, &mut saved);
     publish::add_ports(&network, &options.publish, &connector.saved_results, &mut saved)?;
     check_addresses(&network, &options.ips, &connector.saved_results)?;
     let mappings = saved.port_mappings();

@@ -116,16 +116,15 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
 
 /// Checks that a new network's plugins are installed and accept its configuration.
 ///
-/// Other problems of the host, such as a stopped daemon, are ignored. If they persist, the first container's ADD
-/// reports them.
-pub fn check_configuration(runtime: &Runtime, network: &NetworkConfig) -> Result<(), NetworkError> {
+/// Returns any other problem of the host, such as a stopped daemon. If it persists, the first container's ADD fails.
+pub fn check_configuration(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<Error>, NetworkError> {
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
     safety_keys::warn(runtime, network);
     match check_plugins(runtime, network) {
         Err(error) if is_invalid_configuration(&error) => {
             Err(replace_key_with_option(error, &network.metadata.options, None))
         }
-        _ => Ok(()),
+        checked => Ok(checked.err()),
     }
 }
 
@@ -219,7 +218,7 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
     {
         runtime.note(format!(
             "containers get addresses from {subnet}; to put them in the parent interface's LAN, pass that LAN's \
-             subnet with --subnet"
+             subnet with --subnet, or use --ipam-driver dhcp"
         ));
     }
     subnet.ok_or_else(|| {

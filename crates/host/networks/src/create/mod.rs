@@ -5,6 +5,7 @@
 
 pub mod checks;
 pub mod defaults;
+pub mod next_hops;
 mod pool;
 pub mod remote_overlays;
 pub mod settings;
@@ -207,6 +208,7 @@ fn build_conflist(
     }
     conflist.add_ipam_options(&flags.ipam_driver, &flags.ipam_opt)?;
     conflist.add_routes(&flags.route)?;
+    next_hops::check_next_hops(runtime, &new, &flags.route)?;
     conflist.choose_missing_mtu();
 
     conflist.mark_created_by_cnm();

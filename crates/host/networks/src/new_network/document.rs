@@ -11,9 +11,10 @@ use cni_protocol::json::{Json, same_key};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::{CNM, CREATED_BY};
 use cni_runtime::plugin_kind::PluginKind;
-use model::keys::{host_local, portmap, tuning};
+use model::keys::{bridge, host_local, portmap, tuning};
 use serde_json::{Map, Value, json};
 
+use super::routes::push;
 use super::safety_options::opening_key;
 use crate::text::readable::Readable;
 
@@ -176,6 +177,28 @@ impl Conflist {
         if kind_of(&self.main_plugin()["ipam"]) == PluginKind::HostLocal {
             self.main_plugin_mut()["ipam"][host_local::DATA_DIR.name] = json!(directory);
         }
+    }
+
+    /// Whether the gateway mode `routed` or `trustedInterfaces` opens published ports at the containers' addresses.
+    pub(crate) fn has_direct_clients(&self) -> bool {
+        let plugin = self.main_plugin();
+        let modes = [bridge::GATEWAY_MODE_IPV4.name, bridge::GATEWAY_MODE_IPV6.name];
+        modes.iter().any(|key| plugin[key] == "routed") || !plugin[bridge::TRUSTED_INTERFACES.name].is_null()
+    }
+
+    /// Adds a host interface to the bridge's `trustedInterfaces`.
+    pub(crate) fn add_trusted_interface(&mut self, name: &str) {
+        let interfaces = &mut self.main_plugin_mut()[bridge::TRUSTED_INTERFACES.name];
+        if !interfaces.as_array().is_some_and(|names| names.contains(&json!(name))) {
+            push(interfaces, json!(name));
+        }
+    }
+
+    /// Takes over `trustedInterfaces` from the conflist that was saved with a container's CNI result.
+    pub(crate) fn copy_trusted_interfaces(&mut self, saved: &[u8]) {
+        let saved: Value = serde_json::from_slice(saved).unwrap_or_default();
+        let interfaces = saved["plugins"][0][bridge::TRUSTED_INTERFACES.name].as_array().into_iter().flatten();
+        interfaces.filter_map(Value::as_str).for_each(|name| self.add_trusted_interface(name));
     }
 
     /// Keeps `vxlan-overlay` from setting `net.ipv4.ip_forward`.

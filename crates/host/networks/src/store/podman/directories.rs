@@ -1,33 +1,75 @@
 //! Finds the directories in which rootful and rootless podman save their networks.
 
-use std::env;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
+use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::is_rootless_podman;
+use nix::unistd::geteuid;
 use system::process::is_root;
 
-/// Where podman with root privileges saves its networks.
+use super::settings::{CONTAINERS_CONF, STORAGE_CONF, flag, variable};
+
+/// Where podman with root privileges saves its networks by default.
 const ROOTFUL_DIRECTORY: &str = "/etc/containers/networks";
+/// The file that rootless podman creates in the directory of its networks.
+const LOCK_FILE: &str = "netavark.lock";
 
 /// Returns the directories to search for podman's networks. They depend on who runs this process:
 ///
-/// - Root: only rootful podman's directory.
+/// - Root: rootful podman's configured directory, and its default one.
 /// - A process in the namespaces of rootless podman: only the user's directory.
-/// - Any other process: both directories.
-pub(crate) fn networks_directories() -> Vec<PathBuf> {
-    let mut directories = Vec::from_iter(rootless_directory());
-    if !is_rootless_podman() {
-        directories.push(PathBuf::from(ROOTFUL_DIRECTORY));
+/// - Any other process: the user's directory, and rootful podman's default one.
+///
+/// # Errors
+/// If podman's configuration cannot be read.
+pub(crate) fn networks_directories() -> Result<Vec<PathBuf>, Error> {
+    let mut directories = Vec::from_iter(own_directory()?.cloned());
+    if !is_rootless_podman() && !directories.contains(&ROOTFUL_DIRECTORY.into()) {
+        directories.push(ROOTFUL_DIRECTORY.into());
     }
-    directories
+    Ok(directories)
 }
 
-/// Where rootless podman saves the user's networks. `None` for root.
-fn rootless_directory() -> Option<PathBuf> {
-    let variable = |name: &str| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let data = variable("XDG_DATA_HOME").or_else(|| variable("HOME").map(|home| home.join(".local/share")))?;
-    (is_rootless_podman() || !is_root()).then(|| data.join("containers/storage/networks"))
+/// Returns the id of rootless podman's user. `None` for root.
+fn rootless_user() -> Option<String> {
+    if is_rootless_podman() {
+        return std::env::var("_CONTAINERS_ROOTLESS_UID").ok();
+    }
+    (!is_root()).then(|| geteuid().to_string())
+}
+
+/// Where the podman of this process's user saves its networks. `None` if root has not configured that.
+fn own_directory() -> Result<Option<&'static PathBuf>, Error> {
+    static DIRECTORY: OnceLock<Option<PathBuf>> = OnceLock::new();
+    if let Some(directory) = DIRECTORY.get() {
+        return Ok(directory.as_ref());
+    }
+    let directory = find_own_directory(rootless_user().as_deref())?;
+    Ok(DIRECTORY.get_or_init(|| directory).as_ref())
+}
+
+fn find_own_directory(user: Option<&str>) -> Result<Option<PathBuf>, Error> {
+    let mut candidates = Vec::from_iter(flag("--network-config-dir"));
+    candidates.extend(CONTAINERS_CONF.directories(&["network_config_dir"], user)?);
+    if user.is_none() {
+        return Ok(candidates.into_iter().find(|directory| directory.is_absolute()));
+    }
+
+    let mut storages = Vec::from_iter(flag("--root"));
+    storages.extend(STORAGE_CONF.directories(&["graphroot", "rootless_storage_path"], user)?);
+    candidates.extend(storages.iter().map(|storage| storage.join("networks")));
+    // podman's versions differ in which of the system's settings apply to a user. The lock shows what podman has used.
+    let used = candidates.into_iter().find(|directory| directory.join(LOCK_FILE).exists());
+    let data = variable("XDG_DATA_HOME").or_else(|| variable("HOME").map(|home| home.join(".local/share")));
+    Ok(used.or(data.map(|data| data.join("containers/storage/networks"))))
+}
+
+/// Where rootless podman saves the user's networks. `None` for root, and after a failed read, which
+/// [`networks_directories`] reports.
+fn rootless_directory() -> Option<&'static PathBuf> {
+    rootless_user().and_then(|_| own_directory().ok()?)
 }
 
 /// Whether the user has used rootless podman.

@@ -12,6 +12,7 @@ use ipnet::IpNet;
 use model::interface::first_address;
 use serde::Deserialize;
 
+use super::pasta;
 use crate::new_network::{Conflist, Driver, Families, IpamDriver, NewNetwork, NewSubnet, Route};
 
 /// A CNI capability of the plugin `dnsname`. It makes a new container count as not ready, until the watcher has asked
@@ -144,13 +145,17 @@ impl PodmanNetwork {
         }
     }
 
+    /// Returns the routes of `--route`. Fails if one has neither a gateway nor a type.
+    pub fn routes(&self, driver: Driver) -> Result<Vec<Route>, Error> {
+        self.routes.iter().flatten().map(|route| route.to_route(default_metric(driver))).collect()
+    }
+
     /// Adds the routes for containers to the network's configuration.
     ///
     /// # Errors
     /// If a route is invalid, or does not work with the network's IPAM driver.
     pub fn add_routes(&self, driver: Driver, conflist: &mut Conflist) -> Result<(), Error> {
-        let routes = self.routes.iter().flatten().map(|route| route.to_route(default_metric(driver)));
-        let mut routes = routes.collect::<Result<Vec<Route>, Error>>()?;
+        let mut routes = self.routes(driver)?;
         // Without an IPAM plugin, drop the routes via a gateway: a container without an address cannot reach a gateway.
         routes.retain(|route| route.gateway.is_none() || conflist.has_ipam());
         conflist.add_routes(&routes)
@@ -166,6 +171,8 @@ fn default_metric(driver: Driver) -> u32 {
 impl Subnet {
     fn to_new_subnet(&self) -> NewSubnet {
         let Self { subnet, gateway, lease_range } = self;
+        // podman's own drivers take 10.7.0.9/24 for 10.7.0.0/24.
+        let subnet = &subnet.trunc();
         let range = lease_range.as_ref().and_then(|LeaseRange { start_ip, end_ip }| {
             // podman's range may end with the subnet's broadcast address, so limit it to the last host address.
             let last = subnet.hosts().next_back()?;
@@ -194,6 +201,9 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
     if is_rootless_podman() {
         // Rootless podman cannot write to the directory in which `host-local` normally saves its addresses.
         conflist.set_reservation_directory(&state_directory().join("networks"));
+        if new.driver == Driver::Bridge {
+            pasta::admit_connections(&network.name, &mut conflist)?;
+        }
     }
     network.add_routes(driver, &mut conflist)?;
     Ok(conflist)

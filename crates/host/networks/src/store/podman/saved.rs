@@ -38,7 +38,7 @@ pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) -> Resu
 /// # Errors
 /// If the network's file is invalid, or cannot be read.
 pub(crate) fn read_network(name: &str, config_dir: &Path) -> Result<Option<NetworkConfig>, Error> {
-    for directory in networks_directories() {
+    for directory in networks_directories()? {
         let file = directory.join(format!("{name}.json"));
         if let Some(saved) = read(&file)? {
             return translate(&saved, &file, config_dir);
@@ -64,8 +64,12 @@ pub(crate) fn subnets_by_network() -> Vec<(String, Vec<IpNet>)> {
 /// Reads all podman networks with their paths. Returns untyped JSON, because networks of other drivers may have unknown
 /// fields. A directory that cannot be read is listed with its error.
 fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
+    let directories = match networks_directories() {
+        Ok(directories) => directories,
+        Err(error) => return vec![(PathBuf::new(), Err(error))],
+    };
     let mut networks = Vec::new();
-    for directory in networks_directories() {
+    for directory in directories {
         match list_json_files(&directory) {
             Ok(files) => {
                 networks
@@ -83,8 +87,9 @@ fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
 /// The directories' times reveal that a network was created or removed, even a network that existed only between two
 /// calls. The files' sizes and times reveal that podman has written to a file after creating it.
 pub fn file_versions() -> Vec<(u64, Option<SystemTime>)> {
-    let mut paths = networks_directories();
-    paths.extend(networks_directories().iter().flat_map(|directory| list_json_files(directory).unwrap_or_default()));
+    let directories = networks_directories().unwrap_or_default();
+    let mut paths = directories.clone();
+    paths.extend(directories.iter().flat_map(|directory| list_json_files(directory).unwrap_or_default()));
     paths.iter().filter_map(|path| path.metadata().ok()).map(|file| (file.len(), file.modified().ok())).collect()
 }
 

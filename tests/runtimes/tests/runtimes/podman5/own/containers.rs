@@ -190,6 +190,12 @@ fn a_dhcp_server_gives_the_addresses() {
     outside.assert_reaches(address);
     assert_eq!(container.json("ip -j route show default")[0]["metric"], 99, "as in podman's own macvlan networks");
     drop(container);
+
+    podman.command("restart --time 0 one");
+    assert_eq!(attachment(&podman, "one", "lan"), shown, "the MAC address and the IP address stay");
+    podman.run_container("two", "--network lan");
+    assert_ne!(attachment(&podman, "two", "lan")["MacAddress"], shown["MacAddress"]);
+    podman.remove_container("two");
     podman.remove_container("one");
     eventually("the address is not given back", || {
         let leases = outside.read_file("/run/dnsmasq.leases").unwrap_or_default();

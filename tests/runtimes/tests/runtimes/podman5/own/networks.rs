@@ -90,3 +90,16 @@ fn cnm_shows_podmans_networks_and_connects_sandboxes_to_them() {
     let refused = podman.try_cnm(&[], "network rm web");
     assert!(refused.error_text().contains("podman network rm web"), "{}", refused.error_text());
 }
+
+#[test]
+fn networks_are_found_in_a_configured_directory() {
+    let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
+    podman.write_file("/etc/moved.conf", "[network]\nnetwork_config_dir = \"/srv/networks\"\n");
+    let environment = [("CONTAINERS_CONF_OVERRIDE", "/etc/moved.conf")];
+    for name in ["web", "mail"] {
+        let creation = podman.start_command_with_env(&environment, &format!("network create -d cnm-bridge {name}"));
+        let _ = creation.finish().expect_success();
+    }
+    assert!(podman.read_file("/srv/networks/mail.json").expect("the network").contains("10.80.1.0/24"));
+    assert!(podman.try_cnm(&environment, "ls").expect_success().contains("mail"));
+}

@@ -112,6 +112,33 @@ fn a_user_traces_the_containers_of_podmans_own_networks() {
 }
 
 #[test]
+fn networks_are_found_wherever_podman_saves_them() {
+    let podman = RootlessPodman::new();
+    podman.shell("install -d -o joe /srv/1000 /home/joe/.config /home/joe/.config/containers");
+    let assert_subnets_differ = |flags: &str, names: [&str; 2]| {
+        let subnets = names.map(|name| {
+            podman.command(&format!("{flags} network create -d cnm-bridge {name}"));
+            podman.command(&format!("{flags} network inspect --format {{{{.Subnets}}}} {name}"))
+        });
+        assert_ne!(subnets[0], subnets[1], "{names:?}");
+    };
+    let assert_listed = |name: &str| {
+        let list = podman.try_run_as_user("/opt/cni/bin/cnm ls --format {{.Name}}").expect_success();
+        assert!(list.lines().any(|line| line == name), "{list}");
+    };
+
+    assert_subnets_differ("--root /srv/1000/flag", ["one", "two"]);
+    let storage = "[storage]\ndriver = \"vfs\"\ngraphroot = \"/srv/$UID/storage\"\n";
+    podman.write_file("/home/joe/.config/containers/storage.conf", storage);
+    assert_subnets_differ("", ["three", "four"]);
+    assert_listed("four");
+    let settings = "[network]\nnetwork_config_dir = \"/srv/1000/networks\"\n";
+    podman.write_file("/home/joe/.config/containers/containers.conf.d/networks.conf", settings);
+    assert_subnets_differ("", ["five", "six"]);
+    assert_listed("six");
+}
+
+#[test]
 fn an_overlay_needs_root_and_says_why() {
     let podman = RootlessPodman::new();
     let refused = podman.try_command("network create -d overlay --subnet 10.94.0.0/16 web");

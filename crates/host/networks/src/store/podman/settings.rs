@@ -1,0 +1,153 @@
+//! Reads the settings that move podman's networks to another directory, from podman's command line and its files.
+//!
+//! podman does not pass that directory to a driver. A driver cannot ask for it either, because podman holds the lock of
+//! its networks while the driver runs.
+
+use std::os::unix::process::parent_id;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use cni_protocol::Error;
+use system::file::{file_names, is_failed_read};
+
+use crate::store::engine_files::read_error;
+
+/// How far up podman can be among a driver's ancestors. netavark and the driver's first process are between them.
+const MAX_ANCESTORS: usize = 3;
+
+/// The configuration files of one kind, like `containers.conf` with its drop-in directories.
+pub(super) struct Files {
+    /// The name without `.conf`.
+    stem: &'static str,
+    /// The environment variable that names a file instead of the usual ones.
+    variable: &'static str,
+}
+
+pub(super) const CONTAINERS_CONF: Files = Files { stem: "containers", variable: "CONTAINERS_CONF" };
+pub(super) const STORAGE_CONF: Files = Files { stem: "storage", variable: "CONTAINERS_STORAGE_CONF" };
+
+/// Returns the path in an environment variable.
+pub(super) fn variable(name: &str) -> Option<PathBuf> {
+    env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+/// Returns the value of a global flag of the podman command that has started this process, if there is one.
+pub(super) fn flag(name: &str) -> Option<PathBuf> {
+    let mut process = parent_id().to_string();
+    for _ in 0..MAX_ANCESTORS {
+        let line = fs::read_to_string(format!("/proc/{process}/cmdline")).ok()?;
+        let words = Vec::from_iter(line.split('\0'));
+        if Path::new(words[0]).ends_with("podman") {
+            return flag_value(&words, name).map(PathBuf::from);
+        }
+        let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+        status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().clone_into(&mut process);
+    }
+    None
+}
+
+fn flag_value<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
+    words.windows(2).find_map(|pair| match pair[0].strip_prefix(name)? {
+        "" => Some(pair[1]),
+        rest => rest.strip_prefix('='),
+    })
+}
+
+impl Files {
+    /// Returns the directories that these files have under one of `keys`, beginning with the file that has precedence.
+    /// `user` is the id of rootless podman's user, and `None` for root.
+    pub(super) fn directories(&self, keys: &[&str], user: Option<&str>) -> Result<Vec<PathBuf>, Error> {
+        let mut directories = Vec::new();
+        for file in self.paths(user)?.iter().rev() {
+            let text = match fs::read(file) {
+                Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+                Err(error) if is_failed_read(&error) => return Err(read_error(file, &error)),
+                Err(_) => continue,
+            };
+            let values = keys.iter().filter_map(|key| string_value(&text, key));
+            directories.extend(values.map(|value| expand_variables(&value, user.unwrap_or("0"))));
+        }
+        Ok(directories)
+    }
+
+    /// Lists the files that podman 5 or 6 may read. A later file overrides the earlier ones.
+    fn paths(&self, user: Option<&str>) -> Result<Vec<PathBuf>, Error> {
+        let mut files = match variable(self.variable) {
+            Some(file) => vec![file],
+            None => self.usual_paths(user)?,
+        };
+        files.extend(variable(&format!("{}_OVERRIDE", self.variable)));
+        Ok(files)
+    }
+
+    fn usual_paths(&self, user: Option<&str>) -> Result<Vec<PathBuf>, Error> {
+        let stem = self.stem;
+        let mode = if user.is_some() { "rootless" } else { "rootful" };
+        let mut bases = vec![PathBuf::from("/usr/share/containers"), PathBuf::from("/etc/containers")];
+        let personal = variable("XDG_CONFIG_HOME").or_else(|| variable("HOME").map(|home| home.join(".config")));
+        bases.extend(personal.map(|directory| directory.join("containers")));
+
+        let mut files = Vec::new();
+        for base in bases {
+            files.push(base.join(format!("{stem}.conf")));
+            let of_mode = base.join(format!("{stem}.{mode}.conf.d"));
+            for directory in [base.join(format!("{stem}.conf.d")), of_mode.clone(), of_mode.join(user.unwrap_or("0"))] {
+                let names = match file_names(&directory) {
+                    Err(error) if is_failed_read(&error) => return Err(read_error(&directory, &error)),
+                    names => names.unwrap_or_default(),
+                };
+                let paths = names.iter().map(|name| directory.join(name));
+                files.extend(paths.filter(|path| path.extension().is_some_and(|extension| extension == "conf")));
+            }
+        }
+        Ok(files)
+    }
+}
+
+/// Returns the string that a TOML file has under `key`, in any table. It parses only the key's line, so that a mistake
+/// elsewhere in the file does not hide podman's networks.
+fn string_value(text: &str, key: &str) -> Option<String> {
+    let mut lines = text.lines().filter(|line| line.trim_start().starts_with(key));
+    lines.find_map(|line| Some(toml::from_str::<toml::Table>(line).ok()?.get(key)?.as_str()?.to_owned()))
+}
+
+/// Replaces `$UID` and environment variables in a path, as podman does.
+fn expand_variables(path: &str, user: &str) -> PathBuf {
+    let mut parts = path.split('$');
+    let mut expanded = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let is_in_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+        let in_braces = part.strip_prefix('{').and_then(|part| part.split_once('}'));
+        let (name, rest) =
+            in_braces.unwrap_or_else(|| part.split_at(part.find(|c| !is_in_name(c)).unwrap_or(part.len())));
+        expanded += &if name == "UID" { user.to_owned() } else { env::var(name).unwrap_or_default() };
+        expanded += rest;
+    }
+    expanded.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flag_has_its_value_in_the_same_or_the_next_word() {
+        let value = |line: &'static str| flag_value(&Vec::from_iter(line.split(' ')), "--root");
+        assert_eq!(value("podman --root /srv/a network create"), Some("/srv/a"));
+        assert_eq!(value("podman --root=/srv/a network create"), Some("/srv/a"));
+        assert_eq!(value("podman run --rootfs /srv/a sh"), None);
+    }
+
+    #[test]
+    fn a_value_is_found_beside_comments_and_mistakes() {
+        let text = "[storage\r\n# graphroot = \"/a\"\r\ngraphroot_x = \"/b\"\r\n  graphroot='/srv/c' # moved\r\n";
+        assert_eq!(string_value(text, "graphroot").as_deref(), Some("/srv/c"));
+    }
+
+    #[test]
+    fn variables_are_expanded() {
+        let package = env::var("CARGO_PKG_NAME").expect("cargo sets it");
+        let expanded = expand_variables("/srv/$UID/${CARGO_PKG_NAME}-x/$CARGO_PKG_NAME", "1000");
+        assert_eq!(expanded, Path::new(&format!("/srv/1000/{package}-x/{package}")));
+    }
+}
