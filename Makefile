@@ -138,11 +138,14 @@ test-all: test test-more test-without-root test-slow test-released test-docker28
 
 test-podman5: all ## run the tests with podman 5 on Debian 13 (root)
 	@scripts/install-packages test
-	scripts/debian-root $(or $(CNM_PODMAN_DEBIAN),13)
+	scripts/debian-root 13
 	$(TEST_RELEASE) podman5 $(LOCKED)
 
-test-podman6: ## run the same tests with podman 6, which is in Debian experimental (root)
-	$(MAKE) test-podman5 CNM_PODMAN_DEBIAN=experimental
+test-podman6: export CNM_PODMAN_DEBIAN := experimental
+test-podman6: all ## run the same tests with podman 6, which is in Debian experimental (root)
+	@scripts/install-packages test
+	scripts/debian-root experimental
+	$(TEST_RELEASE) podman6 $(LOCKED)
 
 # The other suites use Debian 13's Docker 26, which creates a container's network namespace later than Docker 28.
 test-docker28: export CNM_DOCKER_DEBIAN := sid

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::ops::Deref;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use cnm_tests::Host;
@@ -38,6 +38,9 @@ pub(crate) fn root_archive<H: Deref<Target = Host>>(machine: &Machine<H>) -> Pat
     for name in APPLETS {
         must(symlink("busybox", root.join("bin").join(name)));
     }
+    // The command of a pod's first container.
+    must(fs::write(root.join("bin/pause"), "#!/bin/sh\nexec sleep 100000\n"));
+    must(fs::set_permissions(root.join("bin/pause"), fs::Permissions::from_mode(0o755)));
     let archive = machine.path("root.tar");
     machine.run(&format!("tar -C {} --owner=0 --group=0 -cf {} .", root.display(), archive.display()));
     archive

@@ -46,6 +46,7 @@ impl RootlessPodman {
             "mkdir -p /opt/cni /usr/local/libexec/netavark",
             &format!("cp -a {plugins} /opt/cni/bin"),
             "ln -s /opt/cni/bin/cnm /usr/local/libexec/netavark/cnm-bridge",
+            "ln -s /opt/cni/bin/cnm /usr/local/libexec/netavark/cnm-macvlan",
             "ln -s /opt/cni/bin/cnm /usr/local/libexec/netavark/overlay",
             &format!("install -o joe {} {HOME}/root.tar", archive.display()),
             // pasta needs a device that only root may open on some machines.

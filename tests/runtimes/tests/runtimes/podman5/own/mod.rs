@@ -4,6 +4,7 @@
 //! random id happens to start with it.
 
 mod calls;
+mod comparison;
 mod compose;
 mod containers;
 mod killed;

@@ -1,0 +1,183 @@
+//! A host with podman on a LAN, which runs the cases with one driver.
+
+use std::ops::Deref;
+
+use cnm_runtime_tests::{Machine, Podman, RootlessPodman};
+use cnm_tests::{Finished, Host, Lan, Namespace, Root, Running, eventually};
+use serde_json::Value;
+
+use super::observations::{Container, Observations};
+
+/// Who runs podman.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum User {
+    Root,
+    Rootless,
+    /// With `rootless_port_forwarder = "pasta"`.
+    RootlessWithPasta,
+}
+
+impl User {
+    /// Returns the words by which the table of differences names this user.
+    pub(super) const fn words(self) -> &'static [&'static str] {
+        match self {
+            Self::Root => &["root"],
+            Self::Rootless => &["rootless"],
+            Self::RootlessWithPasta => &["rootless", "pasta"],
+        }
+    }
+}
+
+enum Engine {
+    Root(Podman),
+    Rootless(RootlessPodman),
+}
+
+impl Deref for Engine {
+    type Target = Machine;
+
+    fn deref(&self) -> &Machine {
+        match self {
+            Self::Root(podman) => podman,
+            Self::Rootless(podman) => podman,
+        }
+    }
+}
+
+pub(super) struct Lab {
+    _servers: Vec<Running>,
+    lan: Lan,
+    engine: Engine,
+    driver: String,
+}
+
+impl Lab {
+    pub(super) fn new(driver: &str, user: User, cases: &[String]) -> Self {
+        let engine = match user {
+            User::Root => Engine::Root(Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())))),
+            User::Rootless | User::RootlessWithPasta => Engine::Rootless(RootlessPodman::new()),
+        };
+        if user == User::RootlessWithPasta {
+            let settings = "[network]\nrootless_port_forwarder = \"pasta\"\n";
+            engine.write_file("/etc/containers/containers.conf.d/pasta.conf", settings);
+        }
+
+        let lan = Lan::new(&engine);
+        lan.station.run("ip route add 10.7.0.0/16 via 10.1.2.10");
+        engine.write_file("/etc/resolv.conf", "nameserver 10.1.2.1\nsearch home.example\n");
+        if cases.iter().any(|case| case.contains("br-lan")) {
+            engine.shell(MOVE_TO_BRIDGE);
+        }
+
+        let dhcp = ["--dhcp-range=10.1.2.100,10.1.2.199,1h", "--dhcp-leasefile=/run/dnsmasq.leases", "--no-ping"];
+        let servers = vec![start_dnsmasq(&lan.router, 1, &dhcp), start_dnsmasq(&lan.station, 20, &[])];
+        if user == User::Root && !driver.starts_with("cnm-") {
+            engine.shell("/usr/lib/podman/netavark dhcp-proxy --activity-timeout 0 >/dev/null 2>&1 &");
+            eventually("netavark's DHCP client listens", || {
+                let output = engine.try_run("test -S /run/podman/nv-proxy.sock");
+                if output.status.success() { Ok(()) } else { Err("no socket".to_owned()) }
+            });
+        }
+        Self { _servers: servers, lan, engine, driver: driver.to_owned() }
+    }
+
+    fn try_podman(&self, line: &str) -> Finished {
+        match &self.engine {
+            Engine::Root(podman) => podman.try_command(line),
+            Engine::Rootless(podman) => podman.try_command(line),
+        }
+    }
+
+    /// Returns podman's major version.
+    pub(super) fn version(&self) -> String {
+        let version = self.try_podman("version --format {{.Client.Version}}").expect_success();
+        version.split('.').next().expect("a number").to_owned()
+    }
+
+    /// Runs a case until a step fails, and observes its containers.
+    pub(super) fn run(&self, number: usize, case: &str) -> Observations {
+        let mut observations = Observations::default();
+        let mut steps = Vec::from_iter(case.split("; "));
+        if !steps.iter().any(|step| step.starts_with("peer")) {
+            steps.push("peer");
+        }
+
+        // The address of `web` before its last restart.
+        let mut earlier = None;
+        for step in steps {
+            if ["restart", "stop", "network reload"].iter().any(|verb| step.starts_with(verb)) {
+                earlier = self.containers().into_iter().find(|container| container.name == "web");
+            }
+            let output = self.run_step(number, step);
+            observations.add_step(step, &output);
+            if !output.status.success() {
+                break;
+            }
+        }
+        observations.add_containers(case, &self.engine, &self.lan, &self.containers(), earlier.as_ref());
+        observations
+    }
+
+    /// Removes all pods, containers and networks.
+    pub(super) fn remove_all(&self) -> Result<(), String> {
+        for line in ["pod rm --all --force --time 0", "rm --all --force --time 0", "network prune --force"] {
+            let output = self.try_podman(line);
+            if !output.status.success() {
+                return Err(output.error_text());
+            }
+        }
+        Ok(())
+    }
+
+    fn run_step(&self, number: usize, step: &str) -> Finished {
+        let (verb, flags) = step.split_once(' ').unwrap_or((step, ""));
+        let cgroup = match &self.engine {
+            Engine::Root(podman) => format!("--cgroup-parent={}", podman.control_group()),
+            Engine::Rootless(_) => String::new(),
+        };
+        let line = match verb {
+            "pod" => format!("{step} {cgroup} --share net --infra-image local/busybox --infra-command /bin/pause"),
+            "host" => return self.engine.try_shell(flags),
+            "masquerade" => {
+                let peer = self.containers().pop().expect("the container peer");
+                return peer.sandbox.try_run(MASQUERADE);
+            }
+            "create" => format!("network create -d DRIVER {flags} NET"),
+            "run" | "peer" => {
+                let name = if verb == "run" { "web" } else { "peer" };
+                let network =
+                    if flags.contains("--network ") || flags.contains("--pod") { "" } else { "--network NET" };
+                format!("run --detach {cgroup} --name {name} {network} {flags} local/busybox sleep 1000")
+            }
+            _ => step.to_owned(),
+        };
+        let line = line.replace("NET", &format!("net{number}")).replace("OTHER", &format!("other{number}"));
+        self.try_podman(&line.replace("DRIVER", &self.driver))
+    }
+
+    /// Returns the running containers.
+    fn containers(&self) -> Vec<Container> {
+        // The command fails if a container is missing, but still prints the other one.
+        let text = self.try_podman("inspect --type container web peer").text();
+        let mut documents: Vec<Value> = serde_json::from_str(&text).expect("a list of containers");
+        documents.retain(|document| document["State"]["Running"] == true);
+        documents.into_iter().map(|document| Container::open(&self.engine, document)).collect()
+    }
+}
+
+const MASQUERADE: &str =
+    "nft add table ip vpn ; add chain ip vpn out { type nat hook postrouting priority 100 ; masquerade ; }";
+
+/// Makes `eth0` a port of the bridge `br-lan`, which gets the host's IPv4 address.
+const MOVE_TO_BRIDGE: &str = "ip link add br-lan up type bridge; ip addr flush eth0; ip link set eth0 master br-lan
+ip addr add 10.1.2.10/24 dev br-lan; ip route add default via 10.1.2.1";
+
+/// Starts a DNS server on the machine 10.1.2.`last`. Its responses end in `last`, and so show which server was asked.
+fn start_dnsmasq(machine: &Namespace, last: u8, more_arguments: &[&str]) -> Running {
+    let records = format!("--host-record=outside.example,printer.home.example,scanner.lan.example,192.0.2.{last}");
+    let mut arguments = vec!["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--user=root"];
+    arguments.extend(["--log-facility=/dev/null", "--local=/#/", &records]);
+    let server = machine.start("dnsmasq", &[&arguments, more_arguments].concat());
+    eventually("dnsmasq responds", || machine.resolve([10, 1, 2, last].into(), "outside.example"));
+    server
+}
