@@ -3,7 +3,7 @@
 
 use cni_protocol::{AddResult, Error};
 use model::interface::addresses_of;
-use model::{AttachmentId, Driver, Intent, Isolation, Kernel, Mac, Netns, OwnerTag, SharedResource};
+use model::{AttachmentId, Driver, Intent, Kernel, Mac, Netns, OwnerTag, SharedResource};
 
 use crate::endpoint::{in_sandbox, on_host};
 use crate::errors::{drift, missing};
@@ -81,12 +81,9 @@ impl<D: Driver> Verbs<'_, D> {
             None => {}
         }
         resources::check_all(session, &endpoint.resources)?;
-        // Check the addresses in prevResult only if they belong to this driver. There are two such cases:
-        // - The driver has created the interface `CNI_IFNAME`.
-        // - The driver is `host`, whose result lists the host's addresses.
-        //
-        // With a driver like `loopback`, the interface and its addresses belong to another plugin.
-        if scope == Scope::All && (endpoint.link.is_some() || D::ISOLATION == Isolation::Host) {
+        // Check the addresses in prevResult only if this driver has created the interface. With `loopback`, they belong
+        // to another plugin. With `host`, they belong to the host, and may change at any time.
+        if scope == Scope::All && endpoint.link.is_some() {
             check_addresses(session, attachment, previous)?;
         }
 
