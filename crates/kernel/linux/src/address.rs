@@ -1,11 +1,15 @@
 //! IP addresses of links (`RTM_NEWADDR`, `RTM_DELADDR`, `RTM_GETADDR`; `linux/if_addr.h`).
 
+use std::io;
+use std::net::{IpAddr, UdpSocket};
+use std::os::fd::AsRawFd;
+
 use ipnet::IpNet;
 use model::{Address, KernelError, Netns};
 use netlink::{Batch, Message, flags, read_ip, read_u32};
 use nix::libc::{
-    IFA_ADDRESS, IFA_BROADCAST, IFA_F_NODAD, IFA_F_NOPREFIXROUTE, IFA_FLAGS, IFA_LOCAL, RT_SCOPE_LINK, RTM_DELADDR,
-    RTM_GETADDR, RTM_NEWADDR,
+    self, IFA_ADDRESS, IFA_BROADCAST, IFA_F_DADFAILED, IFA_F_DEPRECATED, IFA_F_NODAD, IFA_F_NOPREFIXROUTE,
+    IFA_F_TEMPORARY, IFA_F_TENTATIVE, IFA_FLAGS, IFA_LOCAL, RT_SCOPE_LINK, RTM_DELADDR, RTM_GETADDR, RTM_NEWADDR,
 };
 
 use crate::rtnetlink::family;
@@ -49,21 +53,66 @@ pub(crate) fn delete(batch: &mut Batch, index: u32, address: &Address) {
     message(batch, RTM_DELADDR, 0, index, address.net);
 }
 
-/// Returns the IPv4 and IPv6 addresses of one link, except for IPv6 link-local addresses.
+/// Returns the IPv4 and IPv6 addresses of one link, in the order of [`list_all`].
 pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec<IpNet>, KernelError> {
+    let addresses = dump(sockets, netns, link)?.into_iter();
     // Kernels before 4.20 ignore the index and send the addresses of all links.
-    let parse = |message: &Message<'_>| parse(message).filter(|(index, _)| *index == link).map(|(_, net)| net);
-    sockets.dump(netns, "list addresses", |batch| batch.list(RTM_GETADDR, &header(0, 0, link)), parse)
+    Ok(addresses.filter(|address| address.link == link).map(|address| address.net).collect())
 }
 
-/// Returns the IPv4 and IPv6 addresses of all links, each with the index of its link.
+/// Returns the IPv4 and IPv6 addresses of all links, each with the index of its link. The most stable come first.
 pub(crate) fn list_all(sockets: &mut Sockets, netns: Netns) -> Result<Vec<(u32, IpNet)>, KernelError> {
-    sockets.dump(netns, "list addresses", |batch| batch.list(RTM_GETADDR, &header(0, 0, 0)), parse)
+    Ok(dump(sockets, netns, 0)?.into_iter().map(|address| (address.link, address.net)).collect())
 }
 
-/// Parses an address and the index of its link. Skips IPv6 link-local addresses, because the kernel creates them
-/// itself.
-fn parse(message: &Message<'_>) -> Option<(u32, IpNet)> {
+/// The flags that make an IPv6 address a poor choice for the host's address, the worst first.
+const UNSTABLE_FLAGS: [u32; 4] = [IFA_F_DADFAILED, IFA_F_TEMPORARY, IFA_F_DEPRECATED, IFA_F_TENTATIVE];
+
+#[derive(PartialEq)]
+struct ListedAddress {
+    link: u32,
+    net: IpNet,
+    /// The `IFA_F_…` flags of an IPv6 address. 0 for IPv4, where the bit of `IFA_F_TEMPORARY` has another meaning.
+    ipv6_flags: u32,
+}
+
+fn dump(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec<ListedAddress>, KernelError> {
+    let mut addresses: Vec<ListedAddress> =
+        sockets.dump(netns, "list addresses", |batch| batch.list(RTM_GETADDR, &header(0, 0, link)), parse)?;
+    // The kernel lists the newest IPv6 address first, which is often a temporary one.
+    addresses.sort_by_key(|address| UNSTABLE_FLAGS.map(|flag| address.ipv6_flags & flag != 0));
+    Ok(addresses)
+}
+
+/// Makes the kernel choose a stable source address for an IPv6 socket, even if the host prefers temporary addresses
+/// (`use_tempaddr` 2). Call it before the socket is connected.
+pub fn prefer_stable_source(socket: &impl AsRawFd) -> io::Result<()> {
+    let value = libc::IPV6_PREFER_SRC_PUBLIC;
+    let length = size_of_val(&value) as libc::socklen_t;
+    let option = libc::IPV6_ADDR_PREFERENCES;
+    // SAFETY: the pointer and the length describe `value`, which outlives the call.
+    let result =
+        unsafe { libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_IPV6, option, (&raw const value).cast(), length) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Returns the address at which `peer` should reach the calling thread's network namespace: the source address of the
+/// route to `peer`, but no temporary address if there is a stable one. Fails if there is no route.
+pub fn stable_source(peer: IpAddr) -> io::Result<IpAddr> {
+    /// Any port would do for a route lookup.
+    const DISCARD_PORT: u16 = 9;
+    let any = if peer.is_ipv6() { IpAddr::from([0u8; 16]) } else { IpAddr::from([0u8; 4]) };
+    let socket = UdpSocket::bind((any, 0))?;
+    if peer.is_ipv6() {
+        prefer_stable_source(&socket)?;
+    }
+    // connect(2) on a UDP socket makes the kernel choose a route and a source address, without sending a packet.
+    socket.connect((peer, DISCARD_PORT))?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// Parses an address. Skips IPv6 link-local addresses, because the kernel creates them itself.
+fn parse(message: &Message<'_>) -> Option<ListedAddress> {
     let (header, attributes) = message.parts(RTM_NEWADDR, HEADER)?;
     let prefix_length = header[1];
     let scope = header[3];
@@ -73,5 +122,6 @@ fn parse(message: &Message<'_>) -> Option<(u32, IpNet)> {
     if ip.is_ipv6() && scope == RT_SCOPE_LINK {
         return None;
     }
-    Some((link, IpNet::new(ip, prefix_length).ok()?))
+    let ipv6_flags = if ip.is_ipv6() { header[2].into() } else { 0 };
+    Some(ListedAddress { link, net: IpNet::new(ip, prefix_length).ok()?, ipv6_flags })
 }

@@ -27,6 +27,7 @@ mod state_files;
 mod sysctl;
 mod tc;
 
+pub use address::{prefer_stable_source, stable_source};
 pub use dhcp_socket::DhcpSocket;
 pub use kernel::Linux;
 pub use link::{Injector, add_alternative_name, set_tunnel_address};

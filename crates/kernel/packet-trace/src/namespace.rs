@@ -169,6 +169,12 @@ impl Namespace {
         Some(self.connect_udp(destination, DISCARD_PORT).and_then(|socket| socket.local_addr()).ok()?.ip())
     }
 
+    /// Returns the address at which `client` should reach this namespace. Unlike [`Self::source_towards`], it avoids
+    /// temporary IPv6 addresses.
+    pub fn address_for(&self, client: IpAddr) -> Option<IpAddr> {
+        self.run(|| linux::stable_source(client)).ok()?.ok()
+    }
+
     /// Opens a UDP socket in this namespace, and connects it to `address` and `port`. Connecting sends no packet.
     pub(crate) fn connect_udp(&self, address: IpAddr, port: u16) -> io::Result<UdpSocket> {
         let any = if address.is_ipv6() { IpAddr::from([0u8; 16]) } else { IpAddr::from([0u8; 4]) };

@@ -65,7 +65,7 @@ impl<'a> Connection<'a> {
 
     /// Returns the host's address in a container's network. Prefers IPv4.
     pub(super) fn gateway_of(&self, container: &KnownContainer) -> Option<IpAddr> {
-        let addresses = container.addresses.iter().filter_map(|address| self.host.source_towards(*address));
+        let addresses = container.addresses.iter().filter_map(|address| self.host.address_for(*address));
         addresses.min_by_key(IpAddr::is_ipv6)
     }
 

@@ -200,7 +200,7 @@ fn list_host_addresses(Connection { host, source, .. }: &Connection<'_>) -> Vec<
             addresses
         }
         _ => {
-            let nearest = addresses_of(source).into_iter().filter_map(|client| host.source_towards(client));
+            let nearest = addresses_of(source).into_iter().filter_map(|client| host.address_for(client));
             nearest.chain(host.global_addresses()).collect()
         }
     }

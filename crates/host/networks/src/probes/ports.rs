@@ -76,7 +76,7 @@ impl Prober<'_> {
             model::Protocol::Sctp => return Ok(None),
         };
         let mut outside_addresses = find_outside_addresses(self.host, Family::of(port.target.ip()));
-        let Some(uplink_address) = outside_addresses.first().and_then(|first| self.host.source_towards(*first)) else {
+        let Some(uplink_address) = outside_addresses.first().and_then(|first| self.host.address_for(*first)) else {
             return Ok(None);
         };
         let published = SocketAddr::new(port.host.unwrap_or(uplink_address), port.port);

@@ -12,8 +12,6 @@ const DOCUMENTATION_ADDRESSES: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 /// How many times `find_changed` repeats its route lookup.
 const MAX_UPLINK_ATTEMPTS: usize = 32;
-/// The port of the discard service. Any port would do for a route lookup.
-const DISCARD_PORT: u16 = 9;
 
 /// Finds the address by which the other hosts reach this host. It is the configured `address`, or else the source
 /// address that the kernel would use to reach the hosts in `config.seeds`.
@@ -64,7 +62,7 @@ pub(crate) fn is_assigned(address: IpAddr) -> bool {
     std::net::UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// Returns the source address that the kernel would use to reach `seeds`.
+/// Returns the source address of the route to `seeds`, which is not a temporary IPv6 address.
 ///
 /// The first usable seed decides. A seed is unusable if there is no route to it, or if the source would be a loopback
 /// address. If no seed is usable, returns the source address of the default route in the seeds' address family.
@@ -72,11 +70,6 @@ fn source_address(seeds: &[SocketAddr]) -> Option<IpAddr> {
     let via_default_route = DOCUMENTATION_ADDRESSES
         .into_iter()
         .filter(|to| seeds.is_empty() || seeds.iter().any(|seed| seed.is_ipv4() == to.is_ipv4()));
-    seeds.iter().map(SocketAddr::ip).chain(via_default_route).find_map(|to| {
-        let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let socket = std::net::UdpSocket::bind((any, 0)).ok()?;
-        // connect(2) on a UDP socket makes the kernel choose a route and a source address, without sending a packet.
-        socket.connect((to, DISCARD_PORT)).ok()?;
-        Some(socket.local_addr().ok()?.ip()).filter(|source| !source.is_loopback())
-    })
+    let mut destinations = seeds.iter().map(SocketAddr::ip).chain(via_default_route);
+    destinations.find_map(|to| linux::stable_source(to).ok().filter(|source| !source.is_loopback()))
 }

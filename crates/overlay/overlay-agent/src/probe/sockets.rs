@@ -101,6 +101,10 @@ impl ProbeSockets for KernelSockets {
 /// Registers a socket with tokio as a `UdpSocket`. tokio has no type for raw sockets, but `UdpSocket` calls the same
 /// send(2) and recv(2).
 fn register(socket: Socket) -> io::Result<Box<dyn ProbeSocket>> {
+    // Probes stand for tunnel packets, and a firewall may accept those only from the hosts' stable addresses.
+    if socket.domain()? == Domain::IPV6 {
+        linux::prefer_stable_source(&socket)?;
+    }
     Ok(Box::new(UdpSocket::from_std(socket.into())?))
 }
 

@@ -165,10 +165,12 @@ pub trait Kernel {
     fn source_rules(&mut self) -> Result<Vec<SourceRule>, KernelError>;
 
     /// Lists the IPv4 and IPv6 addresses of the link with this index. Omits IPv6 link-local addresses.
+    ///
+    /// Temporary, deprecated, tentative and duplicate IPv6 addresses come last.
     fn addresses(&mut self, netns: Netns, link: u32) -> Result<Vec<IpNet>, KernelError>;
 
-    /// Lists the IPv4 and IPv6 addresses of all links, each with the index of its link. Omits IPv6 link-local
-    /// addresses.
+    /// Lists the IPv4 and IPv6 addresses of all links, each with the index of its link. Omits and orders them like
+    /// [`Kernel::addresses`].
     fn all_addresses(&mut self, netns: Netns) -> Result<Vec<(u32, IpNet)>, KernelError>;
 
     /// Lists the IPv4 and IPv6 routes through the link with this index, from all tables except `local`. Index 0 lists

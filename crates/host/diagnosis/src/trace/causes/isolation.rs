@@ -166,7 +166,7 @@ fn explain_direct_access(failure: &Failure<'_>, server: &KnownContainer, network
     let text = format!("other machines reach the containers of the network {} only by published ports", network.name);
     let cause = failure.restate(text);
 
-    let host_address = connection.host.source_towards(client)?;
+    let host_address = connection.host.address_for(client)?;
     let port = destination.port();
     let protocol = connection.options.to.protocol;
     let is_usable = |published: &&PublishedPort| {
