@@ -1,8 +1,9 @@
 //! Sysctls: files below `/proc/sys`. The sysctls below `/proc/sys/net` belong to the network namespace of the thread
 //! that opens them.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 
 use model::{KernelError, Netns};
 use system::trace::Trace;
@@ -24,11 +25,20 @@ pub(crate) fn write(sockets: &mut Sockets, netns: Netns, key: &str, value: &str)
     written.map_err(|error| KernelError::io(format!("set the sysctl {key} to {value} {netns}"), &error))
 }
 
+/// Reads the whole value with one read(2): for a list of numbers, a second read reports the end of the file, even if
+/// the first has not returned everything.
 fn read_file(key: &str) -> io::Result<Option<String>> {
-    match fs::read_to_string(path(key)?) {
-        Ok(text) => Ok(Some(text.trim_end().to_owned())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
+    let file = match File::open(path(key)?) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let mut buffer = vec![0; 128];
+    loop {
+        let length = file.read_at(&mut buffer, 0)?;
+        if length < buffer.len() {
+            return Ok(Some(String::from_utf8_lossy(&buffer[..length]).trim_end().to_owned()));
+        }
+        buffer.resize(length * 8, 0);
     }
 }
 

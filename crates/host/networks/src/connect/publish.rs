@@ -8,11 +8,17 @@ use cni_protocol::{Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::port_mapping::PortMapping;
+use linux::Linux;
+use model::{Kernel, Netns};
 
 use crate::connect::host_ports::check_host_ports;
 
-/// The range from which a host port is chosen if the user gives none: Linux's default ephemeral ports, as in Docker.
-const EPHEMERAL_PORTS: RangeInclusive<u16> = 32768..=60999;
+/// The range from which the kernel chooses a port, like `32768 60999`.
+const PORT_RANGE_SYSCTL: &str = "net/ipv4/ip_local_port_range";
+/// The ports that the kernel never chooses, like `8080,40000-40099`. Both sysctls apply to IPv6, too.
+const RESERVED_PORTS_SYSCTL: &str = "net/ipv4/ip_local_reserved_ports";
+/// The default of [`PORT_RANGE_SYSCTL`].
+const DEFAULT_PORT_RANGE: RangeInclusive<u16> = 32768..=60999;
 
 /// A value of `--publish`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,11 +64,28 @@ impl Publish {
         Some(ports.start() + (container_port - self.container_ports.start()))
     }
 
+    /// Returns the range from which host ports are chosen, and its ports in the order of preference.
+    ///
+    /// A reserved port is a candidate only in a range that the user has given, and there it comes last.
+    fn candidates(&self) -> Result<(RangeInclusive<u16>, Vec<u16>), Error> {
+        let range = match &self.host_ports {
+            Some(range) => range.clone(),
+            None => read_port_ranges(PORT_RANGE_SYSCTL)?.pop().unwrap_or(DEFAULT_PORT_RANGE),
+        };
+        let reserved: HashSet<u16> = read_port_ranges(RESERVED_PORTS_SYSCTL)?.into_iter().flatten().collect();
+
+        let (last_resort, mut ports): (Vec<u16>, Vec<u16>) = range.clone().partition(|port| reserved.contains(port));
+        if self.host_ports.is_some() {
+            ports.extend(last_resort);
+        }
+        Ok((range, ports))
+    }
+
     /// Returns the next of the `candidates` that is not among the `taken_ports`, and on which no process listens.
     fn find_free_port(
         &self,
         container_port: u16,
-        candidates: &mut RangeInclusive<u16>,
+        candidates: &mut impl Iterator<Item = u16>,
         taken_ports: &HashSet<u16>,
     ) -> Result<Option<u16>, Error> {
         for host_port in candidates.filter(|port| !taken_ports.contains(port)) {
@@ -74,6 +97,16 @@ impl Publish {
         }
         Ok(None)
     }
+}
+
+/// Reads a sysctl with port ranges. A missing sysctl has none.
+fn read_port_ranges(key: &str) -> Result<Vec<RangeInclusive<u16>>, Error> {
+    let text = Linux::open(None)?.sysctl(Netns::Host, key)?.unwrap_or_default();
+    let parse = |range: &str| {
+        let (first, last) = range.split_once(['-', '\t']).unwrap_or((range, range));
+        Some(first.parse().ok()?..=last.parse().ok()?)
+    };
+    Ok(text.split(',').filter_map(parse).collect())
 }
 
 fn parse_ports(text: &str) -> Result<RangeInclusive<u16>, String> {
@@ -112,13 +145,11 @@ pub(super) fn add_ports(
         .flat_map(|request| request.container_ports.clone().filter_map(|port| request.fixed_host_port(port)));
     let mut taken_ports: HashSet<u16> = published_ports.chain(requested_ports).collect();
     for request in requests {
-        let mut candidates = request.host_ports.clone().unwrap_or(EPHEMERAL_PORTS);
-        let no_free_port = Error::config(format!(
-            "--publish: the host has no free port from {} to {}",
-            candidates.start(),
-            candidates.end()
-        ))
-        .with_details("choose other host ports, or stop a container or program that uses one of these");
+        let (range, candidates) = request.candidates()?;
+        let mut candidates = candidates.into_iter();
+        let no_free_port =
+            Error::config(format!("--publish: the host has no free port from {} to {}", range.start(), range.end()))
+                .with_details("choose other host ports, or stop a container or program that uses one of these");
         for port in request.container_ports.clone() {
             let host_port = match request.fixed_host_port(port) {
                 Some(host_port) => host_port,
