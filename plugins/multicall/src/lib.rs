@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 pub use arena::Arena;
 use cni_protocol::Plugin;
-use plugin_process::{ChainedPlugin, NetworkPlugin, serve_by_name};
+use plugin_process::{ChainedPlugin, NetworkPlugin, select_plugin, serve_by_name};
 
 /// The IPAM plugins that network plugins call without a child process.
 static BUILT_IN_IPAM: &[&(dyn Plugin + Sync)] = &[&host_local::HostLocal, &static_ipam::Static, &dhcp::Dhcp];
@@ -20,7 +20,9 @@ static BUILT_IN_IPAM: &[&(dyn Plugin + Sync)] = &[&host_local::HostLocal, &stati
 pub fn run() -> ExitCode {
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
-    if arguments.next().is_some_and(|argument| argument == "daemon") && Path::new(&program).ends_with("dhcp") {
+    if arguments.next().is_some_and(|argument| argument == "daemon")
+        && select_plugin(&["dhcp"], Path::new(&program)).is_some()
+    {
         return dhcp::run_daemon(arguments);
     }
 
@@ -48,5 +50,5 @@ pub fn run() -> ExitCode {
         &static_ipam::Static,
         &dhcp::Dhcp,
     ];
-    serve_by_name(plugins, &[("host-local-ipam", "host-local")])
+    serve_by_name(plugins)
 }

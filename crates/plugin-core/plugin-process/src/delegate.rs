@@ -16,9 +16,10 @@ use std::time::Duration;
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{AddResult, AttachmentId, Command, Error, Plugin, REPAIR, Request};
 use lifecycle::Ipam;
-use model::plugin_kind::PluginKind;
 use system::file::copy_identity;
 use system::process::{Call, Limits, own_path, run};
+
+use crate::file_name::select_plugin;
 
 /// Finds a plugin's executable: searches the directories in `path` for a file named `plugin_type`, and returns the
 /// first match. The directories are separated by `:`, as in `CNI_PATH`.
@@ -138,6 +139,7 @@ pub(crate) struct Delegate<'a> {
     /// Whether the configured plugin has the same name as one of cnm's IPAM plugins, such as `host-local`. If so,
     /// `program` may be cnm's plugin or a reference plugin, and [`Self::is_cnm_plugin`] finds out which.
     has_cnm_name: bool,
+    is_dhcp: bool,
     request: Cow<'a, Request>,
 }
 
@@ -154,12 +156,13 @@ impl<'a> Delegate<'a> {
         built_in: &[&'a (dyn Plugin + Sync)],
     ) -> Result<Self, Error> {
         let (program, metadata) = find_with_metadata(&request.path, plugin_type)?;
-        // `host-local-ipam` is another name for `host-local`.
-        let name = plugin_type.strip_suffix("-ipam").unwrap_or(plugin_type);
-        let cnm_plugin = built_in.iter().copied().find(|plugin| plugin.name() == name);
+        let names = Vec::from_iter(built_in.iter().map(|plugin| plugin.name()));
+        let name = select_plugin(&names, &program);
+        let cnm_plugin = built_in.iter().copied().find(|plugin| Some(plugin.name()) == name);
         let has_cnm_name = cnm_plugin.is_some();
         let built_in = if has_cnm_name && is_own_executable(&metadata) { cnm_plugin } else { None };
-        Ok(Self { program, built_in, has_cnm_name, request })
+        let is_dhcp = name.unwrap_or(plugin_type) == "dhcp";
+        Ok(Self { program, built_in, has_cnm_name, is_dhcp, request })
     }
 
     /// Returns whether the delegate is one of cnm's plugins.
@@ -231,7 +234,7 @@ impl Ipam for Delegate<'_> {
     }
 
     fn is_dhcp(&self) -> bool {
-        self.program.file_name().is_some_and(|name| PluginKind::from_name(&name.to_string_lossy()) == PluginKind::Dhcp)
+        self.is_dhcp
     }
 
     fn repair(&self) -> Option<Result<(), Error>> {

@@ -2,13 +2,14 @@
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read, Write};
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use cni_protocol::{Code, Error, MAX_INPUT, Plugin, Reply, respond};
 use model::keys;
 
 use crate::batch::{BATCH_ARGUMENT, serve_batch};
+use crate::file_name::{ALIASES, select_plugin};
 
 /// Serves one call of `plugin`. Returns the exit status for `main`.
 #[must_use]
@@ -33,23 +34,22 @@ pub fn serve(plugin: &dyn Plugin) -> ExitCode {
 
 /// Selects a plugin by this executable's file name (`argv[0]`), and serves one call. Returns the exit status.
 ///
-/// `aliases` are pairs of an alias and a plugin's name. The argument `--plugins` prints all names and aliases.
+/// The argument `--plugins` prints all names and aliases.
 #[must_use]
-pub fn serve_by_name(plugins: &[&dyn Plugin], aliases: &[(&str, &str)]) -> ExitCode {
+pub fn serve_by_name(plugins: &[&dyn Plugin]) -> ExitCode {
     let mut arguments = std::env::args_os();
-    let started_as = arguments.next().unwrap_or_default();
-    let names: Vec<&str> =
-        plugins.iter().map(|plugin| plugin.name()).chain(aliases.iter().map(|(alias, _)| *alias)).collect();
+    let started_as = PathBuf::from(arguments.next().unwrap_or_default());
+    let names: Vec<&str> = plugins.iter().map(|plugin| plugin.name()).chain(ALIASES.map(|(alias, _)| alias)).collect();
     if arguments.next().is_some_and(|argument| argument == "--plugins") {
         return print(&Reply::success(names.join("\n") + "\n"));
     }
 
-    let name = Path::new(&started_as).file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    let plugin_type = aliases.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, plugin_type)| plugin_type);
-    if let Some(plugin) = plugins.iter().find(|plugin| plugin.name() == plugin_type) {
+    let selected = select_plugin(&names[..plugins.len()], &started_as);
+    if let Some(plugin) = plugins.iter().find(|plugin| Some(plugin.name()) == selected) {
         return serve(*plugin);
     }
 
+    let name = started_as.file_name().unwrap_or_default();
     let names = names.join(" ");
     let text = format!(
         "this executable selects its plugin by its file name, and {name:?} is not a plugin; \

@@ -63,7 +63,8 @@ impl PluginKind {
     /// because it is the file name of the plugin's executable.
     #[must_use]
     pub fn from_name(name: &str) -> Self {
-        match name {
+        // BuildKit ships the plugins under names with this prefix.
+        match name.strip_prefix("buildkit-cni-").unwrap_or(name) {
             "bandwidth" => Self::Bandwidth,
             "bridge" => Self::Bridge,
             "dhcp" => Self::Dhcp,
