@@ -6,7 +6,9 @@
 
 use cni_protocol::Error;
 use model::errno::{EAFNOSUPPORT, EEXIST, ENOENT, EOPNOTSUPP, EROFS};
-use model::{Change, Kernel, KernelError, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, Sysctl, is_network_alias};
+use model::{
+    Change, Intent, Kernel, KernelError, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, Sysctl, is_network_alias,
+};
 
 use crate::advice::explain;
 
@@ -177,11 +179,22 @@ impl<'kernel> Session<'kernel> {
     }
 
     /// Writes the sysctls that are set only once, right after a host link is created.
-    pub(crate) fn write_initial_sysctls(&mut self, spec: &LinkSpec) -> Result<(), Error> {
+    ///
+    /// If `/proc/sys` is read-only, the firewall must drop router advertisements instead of `accept_ra` 0. The result
+    /// then has that intent, which the caller can ignore for a bridge: every bridge port has such a rule. Nothing
+    /// substitutes for the sysctl of a macvlan.
+    pub(crate) fn write_initial_sysctls(&mut self, spec: &LinkSpec) -> Result<Vec<Intent>, Error> {
+        let mut substitutes = Vec::new();
         for (key, value) in &spec.initial_sysctls {
-            self.write_sysctl(&Sysctl::optional(Netns::Host, key, value))?;
+            let has_substitute = key.ends_with("/accept_ra") && !matches!(spec.kind, LinkKind::Macvlan { .. });
+            match self.try_write_sysctl(&Sysctl::optional(Netns::Host, key, value)) {
+                Err(error) if error.errno == EROFS && has_substitute => {
+                    substitutes.push(Intent::DropRouterAdvertisementsToHost);
+                }
+                written => written.map_err(explain_sysctl)?,
+            }
         }
-        Ok(())
+        Ok(substitutes)
     }
 
     /// Writes a sysctl. An optional sysctl is skipped if the kernel does not have it.
@@ -189,20 +202,18 @@ impl<'kernel> Session<'kernel> {
     /// If `/proc/sys` is read-only, this function still succeeds if the sysctl already has the value, or if the network
     /// works safely without the change (see `is_dispensable`).
     pub(crate) fn write_sysctl(&mut self, sysctl: &Sysctl) -> Result<(), Error> {
+        self.try_write_sysctl(sysctl).map_err(explain_sysctl)
+    }
+
+    /// Does the work of [`Self::write_sysctl`], and returns the kernel's error.
+    fn try_write_sysctl(&mut self, sysctl: &Sysctl) -> Result<(), KernelError> {
         match self.kernel.set_sysctl(sysctl.netns, &sysctl.key, &sysctl.value) {
             Err(error) if error.errno == ENOENT && sysctl.optional => Ok(()),
             Err(error) if error.errno == EROFS => {
-                if self.kernel.sysctl(sysctl.netns, &sysctl.key)?.as_ref() == Some(&sysctl.value)
-                    || self.is_dispensable(sysctl)?
-                {
-                    return Ok(());
-                }
-                Err(Error::from(error).with_details(
-                    "mount /proc/sys read-write, or set the sysctl beforehand; if the interface does not exist yet, \
-                     use `default` as the interface's name in the sysctl",
-                ))
+                let has_value = self.kernel.sysctl(sysctl.netns, &sysctl.key)?.as_ref() == Some(&sysctl.value);
+                if has_value || self.is_dispensable(sysctl)? { Ok(()) } else { Err(error) }
             }
-            other => Ok(other?),
+            other => other,
         }
     }
 
@@ -213,7 +224,7 @@ impl<'kernel> Session<'kernel> {
     /// - The sysctl is `accept_dad`. cnm sets it on host links only to speed up the first IPv6 connection.
     /// - IPv6 is disabled on the sysctl's link. cnm sets IPv6 sysctls like `accept_ra` to protect the host against
     ///   containers, and a link without IPv6 needs no such protection.
-    fn is_dispensable(&mut self, sysctl: &Sysctl) -> Result<bool, Error> {
+    fn is_dispensable(&mut self, sysctl: &Sysctl) -> Result<bool, KernelError> {
         if !sysctl.optional {
             return Ok(false);
         }
@@ -225,4 +236,15 @@ impl<'kernel> Session<'kernel> {
         let is_off = self.kernel.sysctl(sysctl.netns, &format!("{directory}/disable_ipv6"))?;
         Ok(is_off.as_deref() == Some("1"))
     }
+}
+
+/// Adds the remedy to the error of a read-only sysctl.
+fn explain_sysctl(error: KernelError) -> Error {
+    if error.errno != EROFS {
+        return error.into();
+    }
+    Error::from(error).with_details(
+        "mount /proc/sys read-write, or set the sysctl beforehand; if the interface does not exist yet, \
+         use `default` as the interface's name in the sysctl",
+    )
 }

@@ -58,7 +58,9 @@ fn storage_of(intent: &Intent) -> Storage<'_> {
         }
         Intent::SpoofCheck { .. } => Storage::Endpoint,
         Intent::Publish(publication) => Storage::Ports(publication),
-        Intent::Isolate { internal: false, isolated: false, .. } | Intent::DropRouterAdvertisements => Storage::Nothing,
+        Intent::Isolate { internal: false, isolated: false, .. }
+        | Intent::DropRouterAdvertisements
+        | Intent::DropRouterAdvertisementsToHost => Storage::Nothing,
         Intent::Inbound { device, address, mode, trusted } => Storage::Network(Intent::Inbound {
             device: device.clone(),
             address: address.trunc(),
@@ -107,6 +109,7 @@ fn describe(intent: &Intent, mac_text: impl Fn(Mac) -> String) -> String {
         }
         Intent::AcceptRouted(subnet) => format!("accept {subnet}"),
         Intent::Ingress { device, family } => format!("ingress addresses of {device}, {family:?}"),
+        Intent::DropRouterAdvertisementsToHost => "router advertisements to the host dropped".to_owned(),
         Intent::DropRouterAdvertisements => "router advertisements dropped".to_owned(),
         Intent::Vxlan { port, vni, from } => format!("VXLAN {vni} on port {port} from {from:?}"),
         Intent::Forward(Forwarding { addresses, device, ingress, forwarding_backend, .. }) => {

@@ -19,7 +19,7 @@ use crate::nftables::{ingress, modules, port_maps, vxlan};
 use crate::wire::{Element, Set};
 
 /// The base chains and sets of the firewall features.
-pub(super) static BASES: [&Base; 14] = [
+pub(super) static BASES: [&Base; 15] = [
     &masquerade::BASE,
     &isolation::BASE,
     &overlay::BASE,
@@ -33,6 +33,7 @@ pub(super) static BASES: [&Base; 14] = [
     &ingress::LOCAL_PORTS_BASE,
     &vxlan::BASE,
     &router_advertisements::BASE,
+    &router_advertisements::HOST_BASE,
     &spoof_check::BASE,
 ];
 
@@ -133,6 +134,7 @@ impl RequiredObjects {
                     required.add_network_chain(attachment, marker_chains::routed_chain(*subnet))
                 }
                 Intent::DropRouterAdvertisements => required.add_base(&router_advertisements::BASE),
+                Intent::DropRouterAdvertisementsToHost => required.add_base(&router_advertisements::HOST_BASE),
                 Intent::SpoofCheck { .. } => {
                     required.add_base(&spoof_check::BASE);
                     required.elements.extend(endpoint_elements(attachment, std::slice::from_ref(intent)));

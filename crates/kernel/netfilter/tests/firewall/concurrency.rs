@@ -50,6 +50,7 @@ fn chains(number: usize) -> BTreeSet<String> {
         | Intent::Ingress { .. }
         | Intent::AcceptRouted(_)
         | Intent::DropRouterAdvertisements
+        | Intent::DropRouterAdvertisementsToHost
         | Intent::Vxlan { .. }
         | Intent::Forward(_)
         | Intent::Publish(_) => None,

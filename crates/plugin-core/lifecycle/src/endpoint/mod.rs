@@ -12,11 +12,11 @@ pub(crate) mod on_host;
 use cni_protocol::{Error, Interface};
 use model::errno::{EEXIST, ENODEV, EXFULL};
 use model::{
-    ALL_LINKS, AttachmentId, CreatedLink, EndpointLinks, HostLock, KernelError, KernelNames, Link, LinkKind,
+    ALL_LINKS, AttachmentId, Change, CreatedLink, EndpointLinks, HostLock, KernelError, KernelNames, Link, LinkKind,
     LinkLifetime, LinkName, LinkSpec, LockMode, LockableKernel, Netns, Network, OwnerTag, SearchResult,
 };
 
-use crate::errors::{after_cleanup, drift};
+use crate::errors::{after_cleanup, apply_all, drift};
 use crate::network::delete_if_unused;
 use crate::prev_result::previous_mac;
 use crate::resources::{self, link_errors};
@@ -103,13 +103,32 @@ fn create_link(
                     Netns::Sandbox => in_sandbox::set_alias(session, attachment, &spec, created.index).map(|()| None),
                 };
             }
-            Err(error) if error.errno == EEXIST => return Err(name_taken(session, attachment, &spec, error)),
+            Err(error) if error.errno == EEXIST => {
+                if attempts_left == 0 || !on_host::free_name(session.kernel, &spec)? {
+                    return Err(name_taken(session, attachment, &spec, error));
+                }
+            }
             Err(error) if error.errno == EXFULL => return Err(bridge_is_full(&spec)),
             // A concurrent call has deleted the bridge. Clear the link cache, so that the next try creates it again.
             Err(error) if error.errno == ENODEV && attempts_left > 0 => session.clear_cache(),
             Err(error) => return Err(link_errors::refused_by_parent(session, &spec, error)),
         }
     }
+}
+
+/// Deletes the `link` that [`create`] has just created, and nothing else. `index` is the result of `create`.
+pub(crate) fn delete_new(
+    kernel: &mut dyn LockableKernel,
+    attachment: &AttachmentId,
+    link: Option<&LinkSpec>,
+    index: Option<u32>,
+) -> Result<(), Error> {
+    let Some(spec) = link else { return Ok(()) };
+    if is_moved(spec) {
+        return moved::give_back(kernel, attachment);
+    }
+    let name = index.map_or_else(|| LinkName::Name(spec.name.clone()), LinkName::Index);
+    apply_all(kernel, spec.netns, &[Change::DeleteLink(name)], &[ENODEV])
 }
 
 fn cache_created_link(session: &mut Session<'_>, spec: &LinkSpec, created: CreatedLink) {

@@ -20,7 +20,7 @@ use cni_protocol::{AddResult, Error, Interface};
 use model::errno::ENODEV;
 use model::{
     AttachmentId, Change, Intent, Kernel, KernelNames, Link, LinkKind, LinkName, LinkSpec, LockableKernel, Netns,
-    Network, OwnerTag, PluginRules, compare_link, leaving_group, network_group,
+    Network, OwnerTag, PluginRules, SearchResult, compare_link, leaving_group, network_group,
 };
 
 use super::check_mac;
@@ -70,6 +70,26 @@ pub(crate) fn delete(
     if let Some(link) = link {
         failures.add(delete_links(kernel, &[link]));
     }
+}
+
+/// Deletes the veth that has the name of `spec`, if its peer's network namespace has ended. Returns whether it has.
+///
+/// The kernel deletes the links of such a namespace in the background, so a container can return before its old veth is
+/// gone.
+pub(super) fn free_name(kernel: &mut dyn Kernel, spec: &LinkSpec) -> Result<bool, Error> {
+    if spec.netns != Netns::Host {
+        return Ok(false);
+    }
+    let link = kernel.link(Netns::Host, &LinkName::Name(spec.name.clone()))?;
+    let Some(link) = link.filter(|link| link.kind == LinkKind::Veth && link.group == spec.group) else {
+        return Ok(false);
+    };
+    let Some(peer_netns) = link.parent_netns else { return Ok(false) };
+    if kernel.find_in_other_netns(None, &mut |other| other.netns_id == peer_netns)? != SearchResult::NotFound {
+        return Ok(false);
+    }
+    delete_links(kernel, &[&link])?;
+    Ok(true)
 }
 
 /// Finds the host's end of the endpoint's veth pair.

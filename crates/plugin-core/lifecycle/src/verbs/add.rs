@@ -6,7 +6,7 @@ use model::{
     AttachmentId, Change, Driver, Endpoint, Family, KernelNames, LinkName, LockableKernel, Netns, Network, Sysctl,
 };
 
-use super::{del, report};
+use super::{chained, del, report, returning};
 use crate::errors::after_cleanup;
 use crate::resources::routing::route;
 use crate::resources::{self, firewall};
@@ -15,6 +15,8 @@ use crate::{Ipam, Verbs, endpoint};
 
 impl<D: Driver> Verbs<'_, D> {
     /// Attaches `attachment` to the driver's network. `sandbox` is `CNI_NETNS`.
+    ///
+    /// If the container has ended without DEL and returns under its id, the new interface replaces the old one.
     ///
     /// # Errors
     /// A failed ADD is rolled back. If the rollback fails, too, the error's details say what could not be removed.
@@ -25,15 +27,43 @@ impl<D: Driver> Verbs<'_, D> {
         sandbox: &str,
     ) -> Result<AddResult, Error> {
         let Self { driver, ipam, request, .. } = *self;
-        let endpoint = driver.endpoint(attachment, kernel.random_mac());
         let network = driver.network();
-        let mut state = CallState::default();
+        let mut has_removed_stale_state = false;
+        loop {
+            let endpoint = driver.endpoint(attachment, kernel.random_mac());
+            let mut state = CallState::default();
+            let link = endpoint::create(kernel, &mut state, &network, attachment, endpoint.link.as_ref())?;
 
-        let link = endpoint::create(kernel, &mut state, &network, attachment, endpoint.link.as_ref())?;
+            let pending =
+                PendingAdd { driver, network: &network, endpoint: &endpoint, attachment, sandbox, link, request };
+            let cause = match pending.configure(kernel, &mut state, ipam) {
+                Ok(result) => return Ok(result),
+                Err(cause) => cause,
+            };
+            let Some(address) = returning::earlier_address(&cause, attachment) else {
+                return Err(after_cleanup(cause, del::undo(driver, kernel, ipam, attachment, link)));
+            };
 
-        let pending = PendingAdd { driver, network: &network, endpoint: &endpoint, attachment, sandbox, link, request };
-        let outcome = pending.configure(kernel, &mut state, ipam);
-        outcome.map_err(|cause| after_cleanup(cause, del::undo(driver, kernel, ipam, attachment, link)))
+            // The ordinary rollback would also remove the old interface's address and rules, which may be in use.
+            if let Err(error) = endpoint::delete_new(kernel, attachment, endpoint.link.as_ref(), link) {
+                return Err(after_cleanup(cause, Err(error)));
+            }
+            if let Err(error) = returning::require_old_interface_gone(kernel, attachment, address) {
+                return Err(cause.with_details(error.to_string()));
+            }
+            let removed = self.remove_stale_state(kernel, attachment);
+            if removed.is_err() || has_removed_stale_state {
+                return Err(after_cleanup(cause, removed));
+            }
+            has_removed_stale_state = true;
+        }
+    }
+
+    /// Makes up for the DEL that the runtime has omitted. The chained plugins come first, so that no published port or
+    /// name leads to an address that another container can get.
+    fn remove_stale_state(&self, kernel: &mut dyn LockableKernel, attachment: &AttachmentId) -> Result<(), Error> {
+        chained::clean_up(&returning::CHAINED_CLEANUPS, kernel, attachment)?;
+        self.del(kernel, attachment, None)
     }
 }
 
@@ -59,9 +89,10 @@ impl<D: Driver> PendingAdd<'_, D> {
     ) -> Result<AddResult, Error> {
         let Self { driver, network, endpoint, attachment, sandbox, .. } = *self;
         let mut session = Session::new(kernel, state);
-        if let Some(spec) = &endpoint.link {
-            session.write_initial_sysctls(spec)?;
-        }
+        let sysctl_substitutes = match &endpoint.link {
+            Some(spec) => session.write_initial_sysctls(spec)?,
+            None => Vec::new(),
+        };
 
         let ipam_result = match ipam {
             Some(ipam) => ipam.add()?,
@@ -101,6 +132,7 @@ impl<D: Driver> PendingAdd<'_, D> {
         resources::create_all(&mut session, &link_resources)?;
 
         let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
+        intents.extend(sysctl_substitutes);
         firewall::use_kernel_names(&mut session, &mut intents)?;
         firewall::install(kernel, attachment, &intents)?;
 

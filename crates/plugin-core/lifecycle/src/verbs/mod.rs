@@ -8,6 +8,7 @@ mod del;
 mod gc;
 mod repair;
 mod report;
+mod returning;
 pub(crate) mod status;
 
 use cni_protocol::Request;

@@ -274,15 +274,17 @@ fn add_writes_only_sysctls_that_it_needs_if_they_are_read_only() {
         refuse(memory, &format!("set the sysctl {refused}"), EROFS, |kernel| driver.add(kernel))
     };
     let (accept_ra, accept_dad) = ("net/ipv6/conf/cni0/accept_ra", "net/ipv6/conf/cni0/accept_dad");
-    let mut memory = FakeKernel::new();
+    let memory = FakeKernel::new();
     add(&memory, accept_ra, "0", "net/ipv6/conf/eth0/accept_dad").unwrap();
     add(&memory, accept_dad, "0", accept_dad).unwrap();
-    // The bridge has this value already.
-    add(&memory, accept_ra, "1", accept_ra).unwrap();
-    let error = add(&memory, accept_ra, "0", accept_ra).unwrap_err();
-    assert!(error.msg.contains(accept_ra) && error.details.contains("mount /proc/sys read-write"), "{error:?}");
-    memory.set_sysctl(Netns::Host, "net/ipv6/conf/default/disable_ipv6", "1").unwrap();
+    // The firewall drops router advertisements instead.
     add(&memory, accept_ra, "0", accept_ra).unwrap();
+
+    let arp_ignore = "net/ipv4/conf/cni0/arp_ignore";
+    // The bridge has this value already.
+    add(&memory, arp_ignore, "0", arp_ignore).unwrap();
+    let error = add(&memory, arp_ignore, "1", arp_ignore).unwrap_err();
+    assert!(error.msg.contains(arp_ignore) && error.details.contains("mount /proc/sys read-write"), "{error:?}");
 }
 
 #[test]

@@ -42,6 +42,9 @@ pub enum Intent {
     /// If the kernel has nftables for bridges, drops the IPv6 router advertisements that containers send. One rule
     /// covers the bridge ports of all cnm networks, and is never deleted.
     DropRouterAdvertisements,
+    /// Drops the router advertisements that reach the host through an endpoint's link without a bridge. The rule
+    /// substitutes for the sysctl `accept_ra` if `/proc/sys` is read-only. It covers all networks, and is never deleted.
+    DropRouterAdvertisementsToHost,
     /// Restricts what is forwarded from and to a network.
     Isolate {
         /// Name of the bridge.
@@ -115,6 +118,7 @@ impl Intent {
             | Self::Ingress { device, .. } => Some(device),
             Self::SpoofCheck { .. }
             | Self::DropRouterAdvertisements
+            | Self::DropRouterAdvertisementsToHost
             | Self::Vxlan { .. }
             | Self::Forward(_)
             | Self::AcceptRouted(_)
