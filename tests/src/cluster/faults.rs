@@ -125,8 +125,8 @@ impl Cluster {
         for cable in self.cables(host) {
             // Put netem on the host's end of the cable, where it affects the packets that the host sends.
             let line = match netem {
-                "" => format!("tc qdisc del dev up{cable} root"),
-                _ => format!("tc qdisc replace dev up{cable} root netem limit 10000 {netem}"),
+                "" => format!("tc qdisc del dev eth{cable} root"),
+                _ => format!("tc qdisc replace dev eth{cable} root netem limit 10000 {netem}"),
             };
             let done = self.host(host).try_run(&line);
             assert!(

@@ -26,6 +26,8 @@ impl Node {
         for (key, value) in [
             // Disable duplicate address detection, so that addresses are usable at once.
             ("net/ipv6/conf/default/accept_dad", "0"),
+            // Prefer temporary source addresses, as Ubuntu does.
+            ("net/ipv6/conf/default/use_tempaddr", "2"),
             ("net/ipv4/fib_multipath_hash_policy", "1"),
             ("net/ipv6/fib_multipath_hash_policy", "1"),
             // Do not route through an unplugged cable.
@@ -40,7 +42,7 @@ impl Node {
         for cable in 0..plan.cables {
             let (port, mtu) = (plain_port(number, cable), plan.mtu);
             let here = node.net_path();
-            cables.push(format!("link add {port} mtu {mtu} type veth peer name up{cable} mtu {mtu} netns {here}"));
+            cables.push(format!("link add {port} mtu {mtu} type veth peer name eth{cable} mtu {mtu} netns {here}"));
             if let Some(id) = plan.vlan {
                 cables.push(format!("link add link {port} name {port}.{id} type vlan id {id}"));
             }
@@ -66,16 +68,17 @@ impl Node {
     fn host_commands(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for cable in 0..self.plan.cables {
-            lines.push(format!("link set up{cable} up"));
+            lines.push(format!("link set eth{cable} up"));
             if let Some(id) = self.plan.vlan {
-                lines.push(format!("link add link up{cable} name up{cable}.{id} type vlan id {id}"));
-                lines.push(format!("link set up{cable}.{id} up"));
+                lines.push(format!("link add link eth{cable} name eth{cable}.{id} type vlan id {id}"));
+                lines.push(format!("link set eth{cable}.{id} up"));
             }
         }
         for family in Family::ALL {
             for cable in 0..self.plan.cables {
                 let device = self.plan.uplink(cable);
-                lines.push(add_address(family, self.plan.address(family, self.number, cable), &device));
+                let command = add_address(family, self.plan.address(family, self.number, cable), &device);
+                lines.push(if family == Family::V6 { command + " mngtmpaddr" } else { command });
             }
             if self.plan.loopback {
                 lines.push(add_address(family, self.vtep(family).into(), "lo"));

@@ -140,7 +140,7 @@ impl Plan {
 
     /// Returns the host's interface that has the address on a cable.
     pub(crate) fn uplink(&self, cable: usize) -> String {
-        self.tagged(&format!("up{cable}"))
+        self.tagged(&format!("eth{cable}"))
     }
 
     /// Returns the router's interface for a host's cable.

@@ -41,7 +41,7 @@ pub fn all_networks() -> Vec<Chain> {
             "overlay",
             vec![
                 json!({
-                    "type": "vxlan-overlay", "vni": 42, "underlay": "uplink", "peers": ["198.51.100.1", "198.51.100.2"],
+                    "type": "vxlan-overlay", "vni": 42, "underlay": "eth0", "peers": ["198.51.100.1", "198.51.100.2"],
                     "isDefaultGateway": true, "ipMasq": true, "ipam": ipam("overlay")
                 }),
                 portmap(),
@@ -102,7 +102,7 @@ fn lan() -> Value {
         "subnet": "198.51.100.0/24", "rangeStart": "198.51.100.100", "rangeEnd": "198.51.100.150", "gateway": "198.51.100.2"
     });
     json!({
-        "type": "macvlan", "master": "uplink", "hostAccess": true, "hostAddress": "198.51.100.99",
+        "type": "macvlan", "master": "eth0", "hostAccess": true, "hostAddress": "198.51.100.99",
         "ipam": { "type": "host-local", "ranges": [[range]], "routes": [{ "dst": "0.0.0.0/0" }] }
     })
 }

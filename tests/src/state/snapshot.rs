@@ -130,9 +130,9 @@ fn look(namespace: &Namespace, state: &mut BTreeMap<String, String>) {
     }
     for (family, [links, routes, mut rules]) in [("-4", ipv4), ("-6", ipv6)] {
         for link in links {
-            // Link-local addresses depend on the carrier.
+            // Link-local addresses depend on the carrier, and temporary addresses are random.
             let addresses = link["addr_info"].as_array().into_iter().flatten();
-            for address in addresses.filter(|address| address["scope"] != "link") {
+            for address in addresses.filter(|address| address["scope"] != "link" && address["temporary"] != true) {
                 let key = format!("{place} address {} {}", link["ifname"], address["local"]).replace('"', "");
                 state.insert(key, steady(address).to_string());
             }

@@ -18,11 +18,11 @@ use crate::{AddResult, Call, Conf, Namespace, Outcome, Plugins, Root, Sandbox, S
 
 /// The addresses of [`Host::outside`]: IPv4 and IPv6.
 pub const OUTSIDE: [&str; 2] = ["198.51.100.2", "2001:db8:51::2"];
-/// The host's addresses on its interface `uplink`, which [`Host::outside`] creates: IPv4 and IPv6.
+/// The host's addresses on its interface `eth0`, which [`Host::outside`] creates: IPv4 and IPv6.
 pub const UPLINK: [&str; 2] = ["198.51.100.1", "2001:db8:51::1"];
 
-/// A new host: a network namespace with `lo` only, forwarding disabled, and a mount namespace in which `/run`,
-/// `/etc/cni`, `/var/lib/cni` and the directories of container runtimes are empty.
+/// A new host: a network namespace with `lo` only, forwarding disabled and some reserved ports, and a mount namespace
+/// in which `/run`, `/etc/cni`, `/var/lib/cni` and the directories of container runtimes are empty.
 ///
 /// A host has all methods of [`Namespace`]. If a process is left in it at the end, the test fails.
 #[derive(Debug)]
@@ -71,6 +71,7 @@ impl Host {
         // A new namespace inherits `ip_forward` from the machine's initial namespace.
         host.set_sysctl("net/ipv4/ip_forward", "0");
         host.set_sysctl("net/ipv6/conf/all/forwarding", "0");
+        host.set_sysctl("net/ipv4/ip_local_reserved_ports", "32768-32799,32801");
         host.run("ip link set lo up");
         host
     }
@@ -156,21 +157,32 @@ impl Host {
     /// Creates a network outside the host, and default routes to it. Returns its only machine, the namespace `outside`,
     /// which has no route to the host's container networks.
     ///
-    /// The host has the addresses 198.51.100.1 and 2001:db8:51::1 on its interface `uplink`, and the outside has
-    /// 198.51.100.2 and 2001:db8:51::2.
+    /// The host has the addresses 198.51.100.1 and 2001:db8:51::1 on its interface `eth0`, and the outside has
+    /// 198.51.100.2 and 2001:db8:51::2. The host also has a temporary IPv6 address, which the kernel lists first. It
+    /// is no source address, so that tests know the address to expect; the hosts of a cluster prefer theirs.
     #[must_use]
     #[track_caller]
     pub fn outside(&self) -> Sandbox {
+        self.outside_at("eth0")
+    }
+
+    /// Like [`Host::outside`], with another name for the host's interface.
+    #[must_use]
+    #[track_caller]
+    pub fn outside_at(&self, link: &str) -> Sandbox {
         let outside = self.sandbox("outside");
         outside.run("ip link set lo up");
-        self.run("ip link add uplink type veth peer name eth0 netns outside");
-        self.run("ip link set uplink up");
+        self.run(&format!("ip link add {link} type veth peer name eth0 netns outside"));
+        // Without duplicate address detection, the temporary address is usable at once.
+        self.set_sysctl(&format!("net/ipv6/conf/{link}/accept_dad"), "0");
+        self.set_sysctl(&format!("net/ipv6/conf/{link}/use_tempaddr"), "1");
+        self.run(&format!("ip link set {link} up"));
         outside.run("ip link set eth0 up");
         for (family, here, there) in [("-4", UPLINK[0], OUTSIDE[0]), ("-6", UPLINK[1], OUTSIDE[1])] {
-            let suffix = if family == "-6" { "64 nodad" } else { "24" };
-            self.run(&format!("ip {family} addr add {here}/{suffix} dev uplink"));
+            let (suffix, flag) = if family == "-6" { ("64 nodad", "mngtmpaddr") } else { ("24", "") };
+            self.run(&format!("ip {family} addr add {here}/{suffix} dev {link} {flag}"));
             outside.run(&format!("ip {family} addr add {there}/{suffix} dev eth0"));
-            self.run(&format!("ip {family} route add default via {there} dev uplink"));
+            self.run(&format!("ip {family} route add default via {there} dev {link}"));
         }
         outside
     }

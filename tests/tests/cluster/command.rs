@@ -33,12 +33,12 @@ pub(crate) fn session(arguments: &[&str], script: &str) -> Output {
 fn the_shell_has_a_command_for_each_host() {
     let script = "h1 ping -n -q -c 3 -i 0.2 198.18.3.1 && echo reached\n\
                   h2 sh -c 'h3 echo from $CLUSTER_PLACE'\nh3 sh -c 'echo at $CLUSTER_PLACE in $PWD'\n\
-                  router ip -br link show h2-0\nh1 ls /etc/cni/net.d\nmap | grep -c up0\nexit 7\n";
+                  router ip -br link show h2-0\nh1 ls /etc/cni/net.d\nmap | grep -c eth0\nexit 7\n";
     let output = session(&["3"], script);
     let (text, complaint) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     let here = std::env::current_dir().expect("a working directory");
     let at = format!("at h3 in {}\n", here.display());
-    for wanted in ["h1   up0", "198.18.3.1/24", "reached", "from h2", &at, "h2-0@", "overlay.conf", "\n3\n"] {
+    for wanted in ["h1   eth0", "198.18.3.1/24", "reached", "from h2", &at, "h2-0@", "overlay.conf", "\n3\n"] {
         assert!(text.contains(wanted), "no {wanted:?} in:\n{text}\n{complaint}");
     }
     assert_eq!(output.status.code(), Some(7), "the exit status is that of the shell: {complaint}");
@@ -52,7 +52,7 @@ fn the_printed_command_enters_a_host_from_another_terminal() {
     let line = line.expect("the text has the command");
     #[expect(clippy::disallowed_methods, reason = "the command that a user types")]
     let output =
-        Command::new("sh").args(["-c", &format!("{line} ip -br addr show up0")]).output().expect("it can be started");
+        Command::new("sh").args(["-c", &format!("{line} ip -br addr show eth0")]).output().expect("it can be started");
     let (text, complaint) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(text.contains("198.18.1.1/24"), "{text}{complaint}");
     drop(child.stdin.take());

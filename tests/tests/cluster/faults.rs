@@ -71,7 +71,7 @@ fn hosts_use_the_other_cable_when_one_is_unplugged() {
     let (one, two) = (cluster.host(1), cluster.host(2));
     for cable in [0, 1] {
         cluster.unplug(1, cable);
-        eventually("the carrier is lost", || match one.link(&format!("up{cable}")) {
+        eventually("the carrier is lost", || match one.link(&format!("eth{cable}")) {
             link if link.up && link.state != "UP" => Ok(()),
             link => Err(format!("{link:?}")),
         });

@@ -60,7 +60,7 @@ fn a_cluster_can_have_25_hosts() {
 fn cables_have_the_mtu_of_the_plan() {
     let cluster = Cluster::build(Plan::hosts(2).mtu(1400));
     let (one, two) = (cluster.host(1), cluster.host(2));
-    assert_eq!((one.link("up0").mtu, cluster.router().link("h1-0").mtu), (1400, 1400));
+    assert_eq!((one.link("eth0").mtu, cluster.router().link("h1-0").mtu), (1400, 1400));
     for (family, header) in [(Family::V4, 28), (Family::V6, 48)] {
         let there = two.vtep(family);
         one.assert_reaches(there);
@@ -130,7 +130,7 @@ fn a_switch_forwards_multicast() {
     for host in cluster.hosts() {
         let number = host.number();
         host.ip_batch(&[
-            "link add mc type vxlan id 9 group 239.1.1.9 dev up0 dstport 4789".into(),
+            "link add mc type vxlan id 9 group 239.1.1.9 dev eth0 dstport 4789".into(),
             format!("addr add 10.9.0.{number}/24 dev mc"),
             "link set mc up".into(),
         ]);

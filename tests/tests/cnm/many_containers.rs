@@ -52,7 +52,7 @@ fn a_plugin_in_batch_mode_sees_what_has_changed_since_its_last_call() {
     let host = TestHost::new();
     let _outside = host.outside();
     let bridge = Conf::bridge("web").subnet("10.1.2.0/24").with("ipMasq", true);
-    let macvlan = Conf::macvlan("lan").subnet("10.1.3.0/24").with("master", "uplink");
+    let macvlan = Conf::macvlan("lan").subnet("10.1.3.0/24").with("master", "eth0");
     for (kind, conf) in [("bridge", bridge), ("macvlan", macvlan)] {
         let (mut requests, input) = UnixStream::pair().unwrap();
         let mut replies = BufReader::new(requests.try_clone().unwrap()).lines();

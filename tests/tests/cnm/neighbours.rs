@@ -23,7 +23,7 @@ fn status_and_check_name_the_chain_that_drops_the_packets_of_a_network_without_a
     host.cnm("status shop");
 
     // The administrator's own rules count only if they accept both directions.
-    host.run("iptables -A FORWARD -o uplink -j ACCEPT");
+    host.run("iptables -A FORWARD -o eth0 -j ACCEPT");
     host.assert_refuses("status old", "a reply is dropped");
     host.run("iptables -A FORWARD -m conntrack --ctstate ESTABLISHED -j ACCEPT");
     host.cnm("status old");

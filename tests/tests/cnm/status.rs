@@ -60,7 +60,7 @@ fn status_names_the_route_or_rule_that_cuts_containers_off() {
         (0, "route add unreachable 10.80.0.0/25", "`unreachable 10.80.0.0/25` drops"),
         (0, "rule add priority 90 from 10.80.0.0/24 lookup 53", "`blackhole default table 53` (rule 90"),
         (0, &format!("rule add priority 91 iif {bridge} prohibit"), "the rule 91 (prohibit)"),
-        (0, "rule add priority 92 iif uplink lookup 52", "table 52` (rule 92"),
+        (0, "rule add priority 92 iif eth0 lookup 52", "table 52` (rule 92"),
     ] {
         host.run(&format!("ip {change}"));
         container.assert_cannot_reach(OUTSIDE[family]);
@@ -74,10 +74,10 @@ fn status_names_the_route_or_rule_that_cuts_containers_off() {
     assert_problem(&host, "web", "table 52` (rule 93");
     host.run("ip rule delete priority 93");
 
-    host.set_sysctl("net/ipv4/conf/uplink/forwarding", "0");
+    host.set_sysctl("net/ipv4/conf/eth0/forwarding", "0");
     container.assert_cannot_reach(OUTSIDE[0]);
-    assert_problem(&host, "web", "net/ipv4/conf/uplink/forwarding=0");
-    host.set_sysctl("net/ipv4/conf/uplink/forwarding", "1");
+    assert_problem(&host, "web", "net/ipv4/conf/eth0/forwarding=0");
+    host.set_sysctl("net/ipv4/conf/eth0/forwarding", "1");
 
     // Add a default route through the container's veth, as ConnMan does.
     let veth = host.links().into_iter().find(|link| link.name.starts_with("veth")).unwrap().name;

@@ -71,7 +71,7 @@ fn ping_echo_server_and_capture_work() {
     }
     let mut capture = outside.capture();
     assert!(host.ping("198.51.100.2"));
-    let mac = host.link("uplink").mac;
+    let mac = host.link("eth0").mac;
     capture.wait_for("a frame of the uplink", |frame| frame.source_mac() == mac);
 }
 

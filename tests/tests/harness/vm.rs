@@ -40,9 +40,9 @@ fn netem_drops_and_delays_packets() {
     let host = Host::new();
     let _outside = host.outside();
     host.assert_reaches("198.51.100.2");
-    host.run("tc qdisc add dev uplink root netem loss 100%");
+    host.run("tc qdisc add dev eth0 root netem loss 100%");
     host.assert_cannot_reach("198.51.100.2");
-    host.run("tc qdisc change dev uplink root netem delay 20ms");
+    host.run("tc qdisc change dev eth0 root netem delay 20ms");
     host.assert_reaches("198.51.100.2");
     // A slow machine may need longer, but never less.
     let times = host.run("ping -n -q -c 3 -i 0.2 198.51.100.2");

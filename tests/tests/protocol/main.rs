@@ -3,6 +3,7 @@
 //! The tests in `own` are about features that the reference plugins do not have. All other tests also pass with the
 //! reference plugins.
 
+mod containers;
 mod environment;
 mod own;
 mod streams;

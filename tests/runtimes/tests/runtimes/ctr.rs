@@ -62,6 +62,17 @@ fn a_container_in_the_background_reaches_the_outside() {
 mod own {
     use super::*;
 
+    #[test]
+    fn a_container_starts_again_under_its_name() {
+        let containerd = start_containerd();
+        for _ in 0..2 {
+            run(&containerd, "web", "--detach", "");
+            assert_eq!(containerd.reserved_addresses("plain").len(), 1);
+            let _ = containerd.ctr("task rm --force web").expect_success();
+            let _ = containerd.ctr("container rm web").expect_success();
+        }
+    }
+
     /// ctr calls DEL without a namespace. Then the reference plugin leaves rules for masquerading.
     #[test]
     fn a_container_in_the_foreground_leaves_nothing() {

@@ -23,7 +23,7 @@ fn a_sandbox_gets_its_addresses_back_with_each_driver() {
         addresses.split_whitespace().skip(2).map(str::to_owned).collect::<Vec<_>>()
     };
 
-    for options in ["", "--disable-dns", "-d macvlan -o parent=uplink", "-d overlay"] {
+    for options in ["", "--disable-dns", "-d macvlan -o parent=eth0", "-d overlay"] {
         host.cnm(&format!("create {options} --subnet 10.94.0.0/16 --subnet fd00:94::/64 shop"));
         // The files of 0.3.0 and earlier have no `ipam.args`.
         let file = "/run/conf/zz-shop.conflist";

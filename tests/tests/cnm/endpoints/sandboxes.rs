@@ -38,7 +38,7 @@ fn ports_are_published_with_the_syntax_of_docker() {
     let printed = host.cnm("connect web one -p 8080:80 -p 127.0.0.1:8081:80/udp -p 80 --publish 9000-9001:80");
     let _server = one.echo_on(80);
 
-    for port in [8080, 9001, 32768] {
+    for port in [8080, 9001, 32800] {
         assert!(printed.contains(&format!("{port}/tcp  to port 80")), "{printed}");
         assert!(outside.query_tcp(("198.51.100.1", port)).is_some(), "port {port}");
     }
@@ -48,7 +48,7 @@ fn ports_are_published_with_the_syntax_of_docker() {
     host.assert_refuses("connect web two -p 8080:80", "published by another container, one");
     host.assert_refuses("connect web two -p 9000-9001:80", "no free port from 9000 to 9001");
     host.assert_refuses("connect bridge two -p 80", "network bridge cannot publish ports");
-    assert!(host.cnm("connect web two -p 80").contains("32769/tcp"));
+    assert!(host.cnm("connect web two -p 80").contains("32802/tcp"));
     host.cnm("rm -f web");
 }
 
@@ -90,4 +90,22 @@ fn the_longest_network_name_works_with_the_longest_id_and_interface_name() {
     host.cnm(&format!("create {name}"));
     host.cnm(&format!("connect {name} one --id {} --ifname {} -p 8080:80", "1".repeat(64), "i".repeat(15)));
     host.cnm(&format!("rm -f {name}"));
+}
+
+#[test]
+fn a_free_host_port_follows_the_kernels_range_and_reserved_ports() {
+    let host = TestHost::new();
+    let _one = host.sandbox("one");
+    host.set_sysctl("net/ipv4/ip_local_port_range", "50000 50999");
+    // A list that needs more than a small buffer.
+    let others: String = (0..100).map(|number| format!("{},", 20_000 + 2 * number)).collect();
+    host.set_sysctl("net/ipv4/ip_local_reserved_ports", &format!("0-8000,9000-9001,{others}50000,50002-50999"));
+    host.cnm("create --disable-dns web");
+
+    host.assert_refuses("connect web one -p 80 -p 81", "no free port from 50000 to 50999");
+    let printed = host.cnm("connect web one -p 80 -p 8000-8009:81 -p 9000-9001:82 -p 50000:83");
+    for (host_port, port) in [(50001, 80), (8001, 81), (9000, 82), (50000, 83)] {
+        assert!(printed.contains(&format!("{host_port}/tcp  to port {port}")), "{printed}");
+    }
+    host.cnm("rm -f web");
 }

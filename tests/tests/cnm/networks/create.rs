@@ -102,7 +102,7 @@ fn macvlan_containers_are_on_the_network_of_the_parent() {
     let host = TestHost::new();
     let outside = host.outside();
     let _one = host.sandbox("one");
-    host.cnm("network create -d macvlan -o parent=uplink --subnet 198.51.100.0/24 --gateway 198.51.100.2 --ip-range 198.51.100.128/25 lan");
+    host.cnm("network create -d macvlan -o parent=eth0 --subnet 198.51.100.0/24 --gateway 198.51.100.2 --ip-range 198.51.100.128/25 lan");
     let one = addresses(&host.cnm_json("connect lan one"));
     assert_eq!(one, ["198.51.100.128"]);
     outside.assert_reaches(&one[0]);
@@ -166,8 +166,8 @@ fn a_used_subnet_is_refused_with_the_name_of_its_user() {
         ("10.7.0.128/25", "subnet 10.7.0.0/24 of network web"),
         ("10.90.7.0/24", "subnet 10.90.0.0/16 of network bridge"),
         ("10.89.0.0/16", "subnet 10.89.5.0/24 of podman's network shop"),
-        ("198.51.100.128/25", "address 198.51.100.1/24 of uplink"),
-        ("10.30.7.0/24", "route to 10.30.0.0/16 by uplink"),
+        ("198.51.100.128/25", "address 198.51.100.1/24 of eth0"),
+        ("10.30.7.0/24", "route to 10.30.0.0/16 by eth0"),
     ] {
         let error = host.cnm_error(&format!("network create --subnet {subnet} db"));
         assert!(error.contains(&format!("subnet {subnet} overlaps {user}\n")), "{error}");
@@ -271,9 +271,9 @@ fn plugins_accept_every_option() {
         "-o isolate=false -o no_default_route=1",
         "--ipv4=false --ipv6",
         "--ipam-driver none",
-        "-d macvlan --internal -o parent=uplink -o mode=private",
+        "-d macvlan --internal -o parent=eth0 -o mode=private",
         "-d macvlan -o hostAccess=true -o hostAddress=10.7.0.200 --subnet 10.7.0.0/24 --ip-range 10.7.0.0/25",
-        "-d overlay -o vni=7 -o port=4790 -o underlay=uplink -o com.docker.network.bridge.name=ov-test",
+        "-d overlay -o vni=7 -o port=4790 -o underlay=eth0 -o com.docker.network.bridge.name=ov-test",
         "-d overlay --internal --subnet 10.7.0.0/16 --ip-range 10.7.9.0/24",
     ] {
         let one = host.sandbox("one");
@@ -290,7 +290,7 @@ fn plugins_accept_every_option() {
         host.delete(one);
     }
     let links: Vec<String> = host.links().into_iter().map(|link| link.name.clone()).collect();
-    assert_eq!(links, ["lo", "uplink"]);
+    assert_eq!(links, ["lo", "eth0"]);
     drop(outside);
 }
 

@@ -4,7 +4,7 @@ use cnm_tests::{Watcher, eventually};
 
 use crate::test_host::TestHost;
 
-const ACCEPT_RA: &str = "net/ipv6/conf/uplink/accept_ra";
+const ACCEPT_RA: &str = "net/ipv6/conf/eth0/accept_ra";
 
 /// Creates a host with a container that has IPv6.
 fn host_with_container(prepare: impl FnOnce(&TestHost)) -> TestHost {
@@ -23,14 +23,14 @@ fn status_reports_a_later_uplink_and_repair_sends_router_solicitations() {
     host.run("ip link add other type veth peer name to-container");
     let status = host.run_cnm("status");
     let text = String::from_utf8_lossy(&status.stdout);
-    assert!(!status.status.success() && text.contains("router advertisements on uplink are ignored"), "{text}");
+    assert!(!status.status.success() && text.contains("router advertisements on eth0 are ignored"), "{text}");
 
     // The outside machine's own router solicitations would be captured, too.
     outside.set_sysctl("net/ipv6/conf/eth0/accept_ra", "0");
     outside.run("nft add table ip6 t ; add chain ip6 t c { type filter hook prerouting priority 0 ; }");
     outside.run("nft add rule ip6 t c iif eth0 ip6 hoplimit 255 icmpv6 type nd-router-solicit counter");
     outside.set_sysctl("net/ipv6/conf/all/forwarding", "1");
-    assert!(host.cnm("repair").contains("uplink accepts router advertisements"));
+    assert!(host.cnm("repair").contains("eth0 accepts router advertisements"));
     assert_eq!([ACCEPT_RA, "net/ipv6/conf/other/accept_ra"].map(|key| host.sysctl(key)), ["2", "1"]);
     eventually("the router is asked", || {
         let counter = outside.run("nft list table ip6 t");
@@ -44,7 +44,7 @@ fn the_watcher_lets_a_later_uplink_accept_router_advertisements() {
     let host = host_with_container(|_| {});
     let watcher = Watcher::start(&host, "/run/conf");
     let _outside = host.outside();
-    watcher.wait_for("uplink accepts router advertisements");
+    watcher.wait_for("eth0 accepts router advertisements");
     assert_eq!(host.sysctl(ACCEPT_RA), "2");
 }
 

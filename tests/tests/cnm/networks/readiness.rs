@@ -14,8 +14,8 @@ const CONNECT_OTHER: &str = "cnm connect other first";
 fn plugin(kind: &str, keys: &Value) -> Value {
     let mut plugin = match kind {
         "bridge" => json!({"isGateway": true}),
-        "macvlan" => json!({"master": "uplink"}),
-        "vxlan-overlay" => json!({"vni": 42, "underlay": "uplink", "peers": ["198.51.100.2"], "isGateway": true}),
+        "macvlan" => json!({"master": "eth0"}),
+        "vxlan-overlay" => json!({"vni": 42, "underlay": "eth0", "peers": ["198.51.100.2"], "isGateway": true}),
         _ => json!({}),
     };
     plugin["type"] = kind.into();
@@ -78,14 +78,14 @@ fn status_agrees_with_connect_about_links_and_addresses() {
         ("bridge", &json!({"forceAddress": true}), &[BRIDGE, OTHER_ADDRESS], None),
         ("bridge", &json!({"isGateway": false}), &[BRIDGE, OTHER_ADDRESS], None),
         ("bridge", &two_ranges, &[BRIDGE, GATEWAY], None),
-        ("bridge", &plain, &["ip address add 10.90.0.9/24 dev uplink"], Some("would lose its connection")),
+        ("bridge", &plain, &["ip address add 10.90.0.9/24 dev eth0"], Some("would lose its connection")),
         ("bridge", &json!({"unmanaged": true}), &[], Some("the bridge cni0 is missing")),
         ("bridge", &json!({"ipam": ipam(&["10.90.0.0/30"])}), &["cnm connect net first"], Some("10.90.0.1-10.90.0.2")),
         ("macvlan", &json!({"master": "lo"}), &[], Some("must be an Ethernet interface")),
-        ("macvlan", &plain, &[BRIDGE, "ip link set uplink master cni0"], Some("has another use")),
+        ("macvlan", &plain, &[BRIDGE, "ip link set eth0 master cni0"], Some("has another use")),
         ("macvlan", &json!({"master": "cni0"}), &[BRIDGE], None),
         ("macvlan", &host_access, &["cnm connect net first"], None),
-        ("macvlan", &host_access, &["ip address add 10.90.0.250/24 dev uplink"], Some("is taken")),
+        ("macvlan", &host_access, &["ip address add 10.90.0.250/24 dev eth0"], Some("is taken")),
         ("macvlan", &json!({"hostAccess": true, "hostAddress": "10.7.0.1"}), &[], Some("is not in the subnet")),
         ("vxlan-overlay", &plain, &["ip link add vx42 up type vxlan id 43 dstport 4789"], Some("has VNI 43, not 42")),
         ("vxlan-overlay", &divided, &["cnm connect net first"], None),
@@ -107,7 +107,7 @@ fn status_agrees_with_connect_about_ipv6() {
         ("ptp", &[NO_IPV6], Some("IPv6 is disabled")),
         ("vxlan-overlay", &[NO_IPV6], Some("IPv6 is disabled")),
         ("macvlan", &[NO_IPV6], None),
-        ("macvlan", &["ip link set uplink mtu 1200"], Some("IPv6 needs an MTU of 1280")),
+        ("macvlan", &["ip link set eth0 mtu 1200"], Some("IPv6 needs an MTU of 1280")),
     ];
     let dual_stack = json!({"ipam": ipam(&["10.90.0.0/24", "fd00:90::/64"])});
     for (kind, commands, reason) in cases {

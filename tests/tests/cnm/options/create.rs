@@ -116,7 +116,7 @@ pub(super) fn any_driver() {
         ("-d portmap", "or a CNI plugin that connects containers"),
         ("--subnet 0.0.0.0/24", "a prefix length without an address is not supported"),
         ("-d ptp --internal", "a network of the plugin ptp cannot be isolated"),
-        ("-d ptp --subnet 198.51.100.0/24", "overlaps address 198.51.100.1/24 of uplink"),
+        ("-d ptp --subnet 198.51.100.0/24", "overlaps address 198.51.100.1/24 of eth0"),
     ] {
         host.assert_refuses(&format!("network create {options} x"), error);
     }
@@ -160,7 +160,7 @@ pub(super) fn any_ipam_driver() {
     );
     assert_eq!((&shown["EnableIPv4"], &shown["EnableIPv6"]), (&json!(true), &json!(false)));
     host.cnm("network rm --force n");
-    for driver in ["bridge", "ptp", "macvlan -o parent=uplink"] {
+    for driver in ["bridge", "ptp", "macvlan -o parent=eth0"] {
         for (option, route) in [("metric=77", "default via 10.7.0.1 dev eth0 metric 77"), ("no_default_route", "")] {
             create(&format!("-d {driver} -o {option}"));
             host.cnm("connect n one");
@@ -169,7 +169,7 @@ pub(super) fn any_ipam_driver() {
         }
     }
 
-    host.cnm("network create -d macvlan -o parent=uplink --ipam-driver dhcp -o metric=77 n");
+    host.cnm("network create -d macvlan -o parent=eth0 --ipam-driver dhcp -o metric=77 n");
     let shown = &host.cnm_json("inspect n")[0];
     assert_eq!((&shown["IPAM"]["Driver"], &shown["EnableIPv4"]), (&json!("dhcp"), &json!(true)));
     assert_eq!(shown["Plugins"][0]["ipam"]["priority"], 77);

@@ -37,8 +37,8 @@ pub(super) fn outbound_address() {
         let host = TestHost::new();
         let outside = host.outside();
         let one = host.sandbox("one");
-        host.run("ip addr add 198.51.100.7/24 dev uplink");
-        host.run("ip addr add 2001:db8:51::7/64 dev uplink nodad");
+        host.run("ip addr add 198.51.100.7/24 dev eth0");
+        host.run("ip addr add 2001:db8:51::7/64 dev eth0 nodad");
         host.cnm(&format!("network create --ipv6 -o {}=198.51.100.7 -o {}=2001:db8:51::7 n", names[0], names[1]));
         host.cnm("connect n one");
         let server = outside.echo();
@@ -132,7 +132,7 @@ pub(super) fn trusted_interfaces() {
     outside.run("ip route add 10.7.0.0/24 via 198.51.100.1");
     let published = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}]});
     let (_web, _other) = (one.echo_on(80), one.echo_on(81));
-    for (interfaces, is_trusted) in [("eth7:uplink", true), ("eth7", false)] {
+    for (interfaces, is_trusted) in [("eth7:eth0", true), ("eth7", false)] {
         host.cnm(&format!(
             "network create --subnet 10.7.0.0/24 -o com.docker.network.bridge.trusted_host_interfaces={interfaces} n"
         ));
@@ -162,7 +162,7 @@ pub(super) fn macvlan() {
     let one = host.sandbox("one");
     let lan = "--subnet 198.51.100.0/24 --gateway 198.51.100.2 --ip-range 198.51.100.128/25";
     for name in ["mode", "macvlan_mode"] {
-        host.cnm(&format!("network create -d macvlan -o parent=uplink -o {name}=private -o bclim=5 {lan} n"));
+        host.cnm(&format!("network create -d macvlan -o parent=eth0 -o {name}=private -o bclim=5 {lan} n"));
         host.cnm("connect n one");
         assert_eq!(one.json("ip -j -d link show eth0")[0]["linkinfo"]["info_data"]["mode"], json!("private"));
         assert_eq!(host.cnm_json("inspect n")[0]["Plugins"][0]["bclim"], 5);
@@ -179,7 +179,7 @@ pub(super) fn macvlan() {
     assert!(created.error_text().contains("br-lan is missing"), "{}", created.error_text());
     assert!(host.cnm_error("connect n one").contains("br-lan"));
     host.cnm("network rm n");
-    host.ip_batch(&["link add br-lan type bridge", "link set br-lan up", "link set uplink master br-lan"]);
+    host.ip_batch(&["link add br-lan type bridge", "link set br-lan up", "link set eth0 master br-lan"]);
     host.cnm(&unmanaged);
     assert_eq!(addresses(&host.cnm_json("connect n one")), ["198.51.100.128/24"]);
     outside.assert_reaches("198.51.100.128");

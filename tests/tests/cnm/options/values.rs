@@ -41,10 +41,10 @@ fn an_address_that_the_host_lacks_is_reported() {
         host.cnm("connect n one");
         host.assert_refuses("check n one", &expected);
         host.assert_refuses("status n", &expected);
-        host.run("ip address add 198.51.100.7/24 dev uplink");
+        host.run("ip address add 198.51.100.7/24 dev eth0");
         host.cnm("check n one");
         host.cnm("status n");
-        host.run("ip address del 198.51.100.7/24 dev uplink");
+        host.run("ip address del 198.51.100.7/24 dev eth0");
         host.cnm("network rm --force n");
     }
 }
@@ -56,8 +56,8 @@ fn a_bridge_or_vrf_that_must_exist_is_reported() {
     let _one = host.sandbox("one");
     for (options, warning, error) in [
         ("-o vrf=blue", "the vrf blue is missing", "the vrf blue is missing"),
-        ("-o vrf=uplink", "the interface uplink is not a vrf", "the interface uplink is not a vrf"),
-        ("-o mode=unmanaged --interface-name uplink", "is not a bridge", "the interface uplink is not a bridge"),
+        ("-o vrf=eth0", "the interface eth0 is not a vrf", "the interface eth0 is not a vrf"),
+        ("-o mode=unmanaged --interface-name eth0", "is not a bridge", "the interface eth0 is not a bridge"),
     ] {
         let warnings = host.cnm_warnings(&format!("network create {options} n"));
         assert!(warnings.contains(warning), "{options}: {warnings}");

@@ -59,7 +59,7 @@ pub(super) fn vrf() {
     one.assert_cannot_reach("198.51.100.2");
     assert!(outside.query_tcp("198.51.100.1:8080").is_none(), "the interface is not in the VRF");
 
-    host.run("ip link set uplink master blue");
+    host.run("ip link set eth0 master blue");
     assert_eq!(one.source_address_at("198.51.100.2", &server).to_string(), "198.51.100.1");
     host.cnm("check n one");
 
@@ -78,7 +78,7 @@ pub(super) fn ipvlan() {
     let (one, _two) = (host.sandbox("one"), host.sandbox("two"));
     for (mode, flag, is_reached) in [("l2", "private", false), ("l2", "bridge", true), ("l3", "bridge", true)] {
         host.cnm(&format!(
-            "network create -d ipvlan -o parent=uplink -o ipvlan_mode={mode} -o ipvlan_flag={flag} --subnet 198.51.100.0/24 --ip-range 198.51.100.128/25 n"
+            "network create -d ipvlan -o parent=eth0 -o ipvlan_mode={mode} -o ipvlan_flag={flag} --subnet 198.51.100.0/24 --ip-range 198.51.100.128/25 n"
         ));
         host.cnm("connect n one --ip 198.51.100.130");
         host.cnm("connect n two --ip 198.51.100.131");

@@ -59,7 +59,7 @@ fn a_chain_whose_own_rules_accept_the_containers_is_no_problem() {
     let _outside = host.outside();
     host.run(&format!("{NEW_FIREWALL} ; {}", OUTPUTS[0]));
     host.run("nft add rule inet filter output ip daddr 10.80.0.0/24 accept");
-    host.run("nft add rule inet filter forward oifname uplink accept ; add rule inet filter forward ct state established accept");
+    host.run("nft add rule inet filter forward oifname eth0 accept ; add rule inet filter forward ct state established accept");
     connect(&host, "one", 8080).assert_reaches(OUTSIDE[0]);
     let status = host.run_cnm("status web");
     let text = status.error_text();

@@ -21,7 +21,7 @@ fn a_host_with_ufw_and_no_allow_list_gets_the_setting_once() {
     for version in ["0.2.0", "0.3.0"] {
         for site in Site::with_iptables() {
             site.enable_ufw();
-            site.run("-A ufw-user-forward -i wg0 -o uplink -j ACCEPT", "");
+            site.run("-A ufw-user-forward -i wg0 -o eth0 -j ACCEPT", "");
             let _old = start_with(&site, version);
             if version == "0.3.0" {
                 // The new watcher can be faster than the package's script.

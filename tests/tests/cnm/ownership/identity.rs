@@ -49,7 +49,8 @@ fn a_process_that_has_the_id_of_a_dead_container_is_left_alone() {
     add_lan(&host, "host-local");
     // Another engine's container, with the same name for its interface.
     let other = host.sandbox("other");
-    host.run("ip link add link uplink name eth0 address 02:00:00:00:00:01 netns other type macvlan");
+    host.run("ip link add link eth0 name new0 address 02:00:00:00:00:01 netns other type macvlan");
+    other.run("ip link set new0 name eth0");
     let (_process, other_path) = start_process(&other);
     let on_host = host.start("sleep", &["1000"]);
     let host_path = format!("/proc/{}/ns/net", on_host.pid());
@@ -140,7 +141,8 @@ fn another_container_with_the_mac_address_of_a_dead_one_is_left_alone() {
     host.cnm("connect lan dead --mac-address 02:00:00:00:44:01");
     dead.run("ip link delete eth0");
     host.delete(dead);
-    host.run("ip link add link uplink name eth0 address 02:00:00:00:44:01 netns other type macvlan");
+    host.run("ip link add link eth0 name new0 address 02:00:00:00:44:01 netns other type macvlan");
+    other.run("ip link set new0 name eth0");
     let _process = start_process(&other);
 
     host.cnm("prune lan");
@@ -195,7 +197,8 @@ fn another_container_with_the_names_of_a_dead_one_is_left_alone() {
         let web = host.sandbox("web");
         host.cnm("connect lan web");
         web.run("ip link delete eth0");
-        host.run("ip link add link uplink name eth0 netns web type macvlan");
+        host.run("ip link add link eth0 name new0 netns web type macvlan");
+        web.run("ip link set new0 name eth0");
 
         host.cnm(command);
         assert_eq!((host.saved_results().len(), web.links().len()), (0, 2), "{command}");

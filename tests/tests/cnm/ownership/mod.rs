@@ -24,7 +24,7 @@ fn add_web(host: &TestHost) {
 /// Adds the macvlan network `lan`, with this IPAM plugin.
 fn add_lan(host: &TestHost, ipam: &str) {
     let ipam = json!({"type": ipam, "subnet": "10.71.0.0/24"});
-    host.add_network("lan", "1.0.0", json!([{"type": "macvlan", "master": "uplink", "ipam": ipam}]));
+    host.add_network("lan", "1.0.0", json!([{"type": "macvlan", "master": "eth0", "ipam": ipam}]));
 }
 
 /// Runs `cnm` with another `CNI_PATH`, like a runtime that has other plugins. It must succeed.

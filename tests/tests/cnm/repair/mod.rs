@@ -87,7 +87,7 @@ fn everything_that_other_programs_delete_is_restored() {
     }
     host.cnm("network rm --force web");
     let links: Vec<String> = host.links().into_iter().map(|link| link.name.clone()).collect();
-    assert_eq!(links, ["lo", "uplink"]);
+    assert_eq!(links, ["lo", "eth0"]);
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn overlays_and_macvlan_networks_are_restored() {
     let _outside = host.outside();
     let containers = [host.sandbox("one"), host.sandbox("two")];
     host.cnm("network create -d overlay -o vni=7 --subnet 10.70.0.0/16 -o com.docker.network.bridge.name=ov shop");
-    host.cnm("network create -d macvlan -o hostAccess=true -o hostAddress=10.71.0.200 -o parent=uplink --subnet 10.71.0.0/24 --ip-range 10.71.0.0/25 lan");
+    host.cnm("network create -d macvlan -o hostAccess=true -o hostAddress=10.71.0.200 -o parent=eth0 --subnet 10.71.0.0/24 --ip-range 10.71.0.0/25 lan");
     let [shop, lan] = ["shop", "lan"].map(|network| {
         let results = containers.each_ref().map(|one| host.cnm_json(&format!("connect {network} {}", one.name())));
         let address = results[1]["ips"][0]["address"].as_str().unwrap();
@@ -206,7 +206,7 @@ fn overlays_and_macvlan_networks_are_restored() {
     }
     host.cnm("network rm --force shop lan");
     let links: Vec<String> = host.links().into_iter().map(|link| link.name).collect();
-    assert_eq!(links, ["lo", "uplink"]);
+    assert_eq!(links, ["lo", "eth0"]);
 }
 
 /// Runtimes do not wait for a repair. Here, the runtime pauses between two plugins for longer than the repair takes.

@@ -54,7 +54,7 @@ impl<'a> Site<'a> {
     /// Marks all packets from the other machine, as a host with several uplinks does.
     fn mark_incoming_packets(&self, mark: &str) {
         self.host.run("nft add table inet own; add chain inet own early { type filter hook prerouting priority 0; }");
-        self.host.run(&format!("nft add rule inet own early iifname uplink meta mark set {mark}"));
+        self.host.run(&format!("nft add rule inet own early iifname eth0 meta mark set {mark}"));
     }
 
     fn iptables_rules(&self) -> String {
@@ -104,9 +104,7 @@ fn responses_with_the_mark_of_another_program_pass_and_keep_that_mark() {
         site.mark_incoming_packets(mark);
         for hook in ["forward", "postrouting"] {
             host.run(&format!("nft add chain inet own in-{hook} {{ type filter hook {hook} priority 0; }}"));
-            host.run(&format!(
-                "nft add rule inet own in-{hook} iifname uplink oifname br-web meta mark != {mark} drop"
-            ));
+            host.run(&format!("nft add rule inet own in-{hook} iifname eth0 oifname br-web meta mark != {mark} drop"));
         }
 
         site.start_firewall();

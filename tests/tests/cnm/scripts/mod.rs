@@ -66,7 +66,8 @@ fn the_golden_comparison_accepts_only_additions() {
 
 /// Runs all commands on a host with `overlay-agent`.
 fn run_commands(host: &Host) -> Vec<Value> {
-    let _outside = host.outside();
+    // The golden files of the releases have this name.
+    let _outside = host.outside_at("uplink");
     let settings = "name = \"one\"\naddress = \"198.51.100.1\"\nport = 4794\nseeds = [\"198.51.100.1\"]\ninsecure = false\n\
                     metrics = \"127.0.0.1:9794\"";
     host.write_file("/run/agent.toml", format!("{settings}\nkey = \"{AGENT_KEY}\"\n"));

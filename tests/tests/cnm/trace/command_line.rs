@@ -24,7 +24,7 @@ fn the_steps_and_the_verdict_are_printed() {
         (OUTBOUND, ["sent by client", "routed on the host", "masqueraded as 198.51.100.1"]),
         ("client server:80", ["resolves server", "crosses the network web", "delivered to server"]),
         ("-6 /run/netns/client server", ["fd00:80::2 → fd00:80::3/icmp", "server replies", "delivered to client"]),
-        ("198.51.100.2 host:8080", ["arrives at uplink", "published port: redirected to server", "would leave by"]),
+        ("198.51.100.2 host:8080", ["arrives at eth0", "published port: redirected to server", "would leave by"]),
     ] {
         let text = site.shell.run(&format!("cnm trace {arguments}"));
         assert_contains_in_order(&text, &[&steps[..], &["REACHED"]].concat());
@@ -86,7 +86,7 @@ fn mistakes_are_explained() {
         ("client 224.0.0.1", "unicast"),
         ("198.51.100.2 198.51.100.3:80", "is on this host"),
         ("198.51.100.2 127.0.0.1:8080", "198.51.100.2 itself"),
-        ("client server --interface uplink", "for packets from elsewhere"),
+        ("client server --interface eth0", "for packets from elsewhere"),
         ("198.51.100.2 host:8080 --interface eth9", "no interface eth9"),
     ] {
         let output = site.shell.try_run(&format!("cnm trace {arguments}"));

@@ -36,14 +36,14 @@ fn connections_are_in_a_conntrack_zone() {
 #[test]
 fn rules_match_the_bridge_port_of_the_uplink_and_the_routers_mac() {
     let script = "ip -n outside link set eth0 address 02:00:00:00:07:01
-        ip address flush dev uplink
+        ip address flush dev eth0
         ip -6 route flush default
         ip link add lan up type bridge
         sysctl net.ipv6.conf.lan.accept_ra=0
-        ip link set uplink master lan
+        ip link set eth0 master lan
         ip address add 198.51.100.1/24 dev lan
         ip route add default via 198.51.100.2";
-    let mark = nft("bridge", "prerouting", "iifname uplink ether saddr 02:00:00:00:07:01 meta mark set 9");
+    let mark = nft("bridge", "prerouting", "iifname eth0 ether saddr 02:00:00:00:07:01 meta mark set 9");
     let require_mark = nft("ip", "forward", "iifname lan meta mark != 9 drop");
     assert_healthy(&[script, &mark, &require_mark].join("\n"), 0);
 }
@@ -52,8 +52,8 @@ fn rules_match_the_bridge_port_of_the_uplink_and_the_routers_mac() {
 #[test]
 fn no_probe_enters_the_rate_limit_of_an_uplink() {
     let script = "ip link add shaper up type ifb
-        tc qdisc add dev uplink ingress
-        tc filter add dev uplink ingress u32 match u32 0 0 action mirred egress redirect dev shaper";
+        tc qdisc add dev eth0 ingress
+        tc filter add dev eth0 ingress u32 match u32 0 0 action mirred egress redirect dev shaper";
     assert_healthy(script, 6);
 }
 

@@ -28,7 +28,7 @@ fn a_source_address_to_which_no_reply_may_return_is_not_open() {
     let site = bridge_site(&host);
     site.shell.run(
         "nft 'add table ip admin; add chain ip admin nat { type nat hook postrouting priority 50; }
-              add rule ip admin nat oifname uplink snat to 192.0.2.99'",
+              add rule ip admin nat oifname eth0 snat to 192.0.2.99'",
     );
     assert!(site.connection(OUTBOUND).open().is_err());
     let status = site.shell.status();

@@ -25,7 +25,7 @@ const HOOKS: [&str; 6] = ["prerouting", "input", "forward", "forward", "output",
 /// Priorities before and after DNAT, cnm's filters and SNAT.
 const PRIORITIES: [i32; 4] = [-150, -50, 50, 150];
 const PATH_MATCHES: [&str; 7] =
-    ["", "iifname uplink", "iifname web0", "oifname uplink", "oifname web0", "meta nfproto ipv4", "meta nfproto ipv6"];
+    ["", "iifname eth0", "iifname web0", "oifname eth0", "oifname web0", "meta nfproto ipv4", "meta nfproto ipv6"];
 const PACKET_MATCHES: [&str; 9] = [
     "",
     "meta l4proto tcp",

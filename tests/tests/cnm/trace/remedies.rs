@@ -74,8 +74,8 @@ fn a_failed_lookup_is_followed_to_its_end() {
     assert!(cause()["text"].to_string().contains("198.51.100.2 does not respond"), "{}", cause());
 
     let _upstream = site.outside.start_dns_server(OUTSIDE[0].parse().unwrap());
-    site.shell.run("iptables -A OUTPUT -o uplink -p udp --dport 53 -j DROP");
-    assert!(cause()["text"].to_string().contains("-A OUTPUT -o uplink"), "{}", cause());
+    site.shell.run("iptables -A OUTPUT -o eth0 -p udp --dport 53 -j DROP");
+    assert!(cause()["text"].to_string().contains("-A OUTPUT -o eth0"), "{}", cause());
 
     site.shell.run("iptables -F OUTPUT");
     host.kill_processes("cnm-resolver");
@@ -90,7 +90,7 @@ fn a_narrow_link_leads_to_a_large_probe_and_then_to_the_networks_mtu() {
     let host = Host::new();
     let site = bridge_site(&host);
     assert_eq!(site.assert_works(OUTBOUND)["hints"], Value::Array(Vec::new()));
-    host.run("ip link set uplink mtu 1400");
+    host.run("ip link set eth0 mtu 1400");
     assert_eq!(site.assert_works(PEER)["hints"], Value::Array(Vec::new()));
 
     for arguments in [OUTBOUND, INBOUND] {
@@ -119,8 +119,8 @@ fn tc_is_named_only_if_a_link_has_a_filter() {
         .assert_traced(&site.shell, &site.connection(PEER));
 
     // The host has the containers' subnet on a second link, and prefers that link.
-    site.shell.run("tc -n server qdisc delete dev eth0 ingress; ip route add 10.80.0.0/25 dev uplink");
-    let overlap = Outage::default().cause("routing", &["10.80.0.0/24 of the network web", "10.80.0.0/25 on uplink"]);
+    site.shell.run("tc -n server qdisc delete dev eth0 ingress; ip route add 10.80.0.0/25 dev eth0");
+    let overlap = Outage::default().cause("routing", &["10.80.0.0/24 of the network web", "10.80.0.0/25 on eth0"]);
     overlap.assert_traced(&site.shell, &site.connection("host 10.80.0.3:80"));
 }
 

@@ -18,7 +18,7 @@ const RULES: [(&str, &str, &str, usize); 5] = [
     ("inet", "forward", "ct state new reject", 6),
     ("inet", "forward", "ct state new reject with tcp reset", 4),
     ("inet", "forward", "ct direction reply reject", 2),
-    ("netdev", "ingress device uplink", "tcp dport 8080 reject with tcp reset", 2),
+    ("netdev", "ingress device eth0", "tcp dport 8080 reject with tcp reset", 2),
 ];
 
 /// Whether a frame has an IP packet other than IGMP, MLD and neighbour discovery, which the kernel sends at any time.

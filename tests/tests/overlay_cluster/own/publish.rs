@@ -55,7 +55,7 @@ fn tunnels_work_on_hosts_that_masquerade_everything() {
             // The rule matches the tunnels' packets, too.
             host.write_file(
                 "/run/all.nft",
-                "table inet admin { chain out { type nat hook postrouting priority 100; oifname \"up0\" masquerade; }; }",
+                "table inet admin { chain out { type nat hook postrouting priority 100; oifname \"eth0\" masquerade; }; }",
             );
             host.run("nft -f /run/all.nft");
         }

@@ -130,6 +130,6 @@ fn features(place: &Namespace, device: &str) -> Vec<String> {
 /// Returns the number of packets that h1 has sent.
 #[track_caller]
 fn packets(cluster: &Cluster) -> u64 {
-    let list = cluster.host(1).json("ip -j -s link show up0");
+    let list = cluster.host(1).json("ip -j -s link show eth0");
     list[0]["stats64"]["tx"]["packets"].as_u64().expect("a counter")
 }

@@ -18,7 +18,7 @@ pub(super) fn vxlan_packets(capture: &mut Capture, port: u16) -> Vec<VxlanPacket
 pub(super) fn disable_checksum_offload(cluster: &Cluster) {
     for host in cluster.hosts() {
         for cable in 0..cluster.plan().cables() {
-            host.run(&format!("ethtool -K up{cable} tx off"));
+            host.run(&format!("ethtool -K eth{cable} tx off"));
         }
     }
 }

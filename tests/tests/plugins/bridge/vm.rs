@@ -169,8 +169,8 @@ fn a_bridge_in_a_vrf_is_masqueraded() {
         "ip link set red up",
         "ip link add br-web type bridge",
         "ip link set br-web master red",
-        "ip link set uplink master red",
-        "ip route add default via 198.51.100.2 dev uplink vrf red",
+        "ip link set eth0 master red",
+        "ip route add default via 198.51.100.2 dev eth0 vrf red",
     ] {
         host.run(line);
     }

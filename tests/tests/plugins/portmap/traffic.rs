@@ -92,7 +92,7 @@ pub(crate) fn assert_without_snat(change: &dyn Fn(Conf) -> Conf) {
 fn a_port_with_host_ip_is_reachable_only_at_this_address() {
     let host = Host::new();
     let outside = host.outside();
-    host.run("ip addr add 198.51.100.7/24 dev uplink");
+    host.run("ip addr add 198.51.100.7/24 dev eth0");
     let web = network("web", 2);
     let (one, first) = host.attach(&web, "one");
     let echo = one.echo();

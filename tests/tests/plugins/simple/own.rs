@@ -59,8 +59,8 @@ fn host_returns_the_hosts_interfaces_and_changes_nothing() {
         host.call_plugin("host", verb).conf(conf).container("one").ifname("eth0").netns("/proc/self/ns/net").run()
     };
     let result = call("ADD", &host_network()).result();
-    assert!(result.interfaces().contains(&"uplink".to_owned()), "{result:?}");
-    assert_eq!(result.mac("uplink"), Some(host.link("uplink").mac));
+    assert!(result.interfaces().contains(&"eth0".to_owned()), "{result:?}");
+    assert_eq!(result.mac("eth0"), Some(host.link("eth0").mac));
     let addresses: Vec<String> = result.addresses().iter().map(ToString::to_string).collect();
     for address in ["198.51.100.1/24", "2001:db8:51::1/64"] {
         assert!(addresses.contains(&address.to_owned()), "{addresses:?}");
@@ -72,6 +72,10 @@ fn host_returns_the_hosts_interfaces_and_changes_nothing() {
     call("CHECK", &host_network().prev_result(&result)).succeeds_silently();
     call("DEL", &host_network().prev_result(&result)).succeeds_silently();
     host.assert_unchanged(&before);
+
+    // The addresses belong to the host, and may change.
+    host.run("ip -6 address flush dev eth0 scope global");
+    call("CHECK", &host_network().prev_result(&result)).succeeds_silently();
 }
 
 #[test]

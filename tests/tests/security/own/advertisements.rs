@@ -44,6 +44,24 @@ fn bridge_networks_drop_router_advertisements_of_containers() {
 }
 
 #[test]
+fn the_host_ignores_router_advertisements_of_containers_if_its_sysctls_are_read_only() {
+    let host = Host::new();
+    let outside = host.outside();
+    host.set_sysctl("net/ipv4/ip_forward", "1");
+    host.run("mount --bind -o ro /proc/sys /proc/sys");
+    let networks = [Conf::bridge("web").subnet("10.1.2.0/24"), Conf::new("ptp", "direct").subnet("10.1.3.0/24")];
+    let containers = networks.map(|conf| host.attach(&conf, conf.name()).0);
+
+    containers.iter().for_each(|container| advertise(container, FROM_CONTAINER));
+    advertise(&outside, FROM_LAN);
+    eventually("the advertisement of the LAN's router is accepted", || {
+        let addresses = host.run("ip -6 -o address show scope global");
+        if addresses.contains("fd00:600d:") { Ok(()) } else { Err(addresses) }
+    });
+    assert_eq!(host.run("ip -6 address show to fd00:bad::/64"), "");
+}
+
+#[test]
 fn overlays_drop_router_advertisements_of_containers() {
     let conf = Conf::new("vxlan-overlay", "blue").version("1.1.0").with("vni", 42).with("local", "127.0.0.1");
     assert_only_lan_router_accepted(&conf.with("mtu", 1450).subnet("10.1.2.0/24"), "ov42");

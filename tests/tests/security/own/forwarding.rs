@@ -13,7 +13,7 @@ fn web() -> Conf {
 /// Internal networks: one of the plugin `bridge`, one of `vxlan-overlay`.
 fn internal() -> [Conf; 2] {
     let overlay = Conf::new("vxlan-overlay", "db").with("bridge", "br-db").with("vni", 42);
-    let overlay = overlay.with("underlay", "uplink").with("peers", json!([OUTSIDE[0]]));
+    let overlay = overlay.with("underlay", "eth0").with("peers", json!([OUTSIDE[0]]));
     let subnets = |conf: Conf| conf.subnet("10.1.3.0/24").subnet("fd00:1:3::/64").with_nat().with("internal", true);
     [subnets(Conf::bridge("db")), subnets(overlay)]
 }
@@ -137,7 +137,7 @@ fn a_subnet_that_overlaps_the_hosts_network_is_refused() {
             }
             let (conf, one) = (with_gateway(subnet, gateway), host.sandbox("one"));
             let before = host.snapshot();
-            let words = ["br-web", "uplink", overlaps_with, "another subnet"];
+            let words = ["br-web", "eth0", overlaps_with, "another subnet"];
             host.status(&conf).fails_with(50, &words);
             host.add(&conf, &one).fails_with(7, &words);
             // A failed ADD keeps the bridge, because other endpoints may use it, and host-local's last address.

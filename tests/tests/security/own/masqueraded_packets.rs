@@ -56,7 +56,7 @@ fn invalid_packets_do_not_leave_with_the_containers_address() {
 #[test]
 fn a_server_sends_no_segments_that_are_too_large_for_the_hosts_route() {
     for (container, outside, host) in sites() {
-        host.run("ip link set uplink mtu 1300");
+        host.run("ip link set eth0 mtu 1300");
         for (address, is_foreign_bridge) in
             [(OUTSIDE[0], false), (OUTSIDE[1], false), (OUTSIDE[0], true), (OUTSIDE[1], true)]
         {

@@ -31,7 +31,7 @@ fn results() -> [Value; 2] {
             "ips": [{"address": format!("{ADDRESS}/24"), "gateway": "10.1.2.1"}],
         })
     };
-    [result("eth0"), result("uplink")]
+    [result("eth1"), result("eth0")]
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn what_is_left(host: &Host) -> Snapshot {
     let rewrite = "iptables-save | iptables-restore && ip6tables-save | ip6tables-restore";
     let _ = host.start("sh", &["-c", rewrite]).finish().expect_success();
     // Ignore the uplink's two ends, whose MAC addresses are random.
-    host.snapshot().without(&["host link uplink", "outside link eth0"])
+    host.snapshot().without(&["host link eth0", "outside link eth0"])
 }
 
 /// Checks that an upgrade changes nothing for containers, except what `corrected` names, and leaves nothing on the host
@@ -128,7 +128,7 @@ fn assert_upgrade(old: &Plugins, networks: &[Chain], corrected: &[&str]) {
     let expected = without_upgrade(networks);
     // Ignore `accept_ra`, which cnm sets only if it enables forwarding itself. Here, the old plugins have enabled it.
     let [expected, left] = [expected, left].map(|one| {
-        one.without(&["host sysctl net/ipv6/conf/uplink/accept_ra", "host sysctl net/ipv6/conf/lo/accept_ra"])
+        one.without(&["host sysctl net/ipv6/conf/eth0/accept_ra", "host sysctl net/ipv6/conf/lo/accept_ra"])
     });
     problems.extend(expected.compare(&left).err().map(|error| format!("left after the upgrade: {error}")));
     assert!(problems.is_empty(), "{}", problems.join("\n"));

@@ -232,7 +232,7 @@ fn a_macvlan_network_works() {
     let podman = Podman::new();
     let outside = podman.outside();
     // The default parent is the interface of the default route.
-    for parent in ["-o parent=uplink", ""] {
+    for parent in ["-o parent=eth0", ""] {
         podman.command(&format!(
             "network create -d macvlan {parent} --subnet 198.51.100.0/24 --gateway 198.51.100.2 \
              --ip-range 198.51.100.64/26 lan"

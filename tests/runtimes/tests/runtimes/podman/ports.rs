@@ -37,7 +37,7 @@ fn published_ports_are_reachable_from_everywhere() {
 #[test]
 fn a_port_of_one_address_is_published_only_there() {
     let (podman, outside, _) = start_podman();
-    podman.run("ip addr add 198.51.100.3/24 dev uplink");
+    podman.run("ip addr add 198.51.100.3/24 dev eth0");
     let container = podman.run_container("web", "-p 198.51.100.3:8080:80 -p 198.51.100.3:8080:80/udp");
     let _echo = container.echo_on(80);
     assert_answers(&outside, ("198.51.100.3", 8080));

@@ -158,7 +158,7 @@ fn what_is_left(machine: &Machine) -> BTreeMap<String, usize> {
     // The kernel reports up to a second later that a bridge has lost its last port.
     let text = text.replace(" DOWN ", " ").replace(" UP ", " ");
     // A port can be part of the uplink's random link-local address.
-    let lines = text.lines().filter(|line| !line.starts_with("uplink"));
+    let lines = text.lines().filter(|line| !line.starts_with("eth0"));
     let mut counts = BTreeMap::new();
     for line in lines.filter(|line| line.contains("10.88.") || line.contains("808") || line.starts_with(['/', 'v'])) {
         let kind = line.replace(|character: char| character.is_ascii_hexdigit() || ": ".contains(character), "");

@@ -12,7 +12,7 @@ const SHOREWALL: &str = "iptables-nft-restore <<END
 :FORWARD DROP
 :net_frwd -
 :reject -
--A FORWARD -i uplink -j net_frwd
+-A FORWARD -i eth0 -j net_frwd
 -A FORWARD -m addrtype --dst-type BROADCAST -j DROP
 -A FORWARD -g reject
 -A net_frwd -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
@@ -30,8 +30,8 @@ rows! {
         Outage::after("iptables-nft -t raw -A PREROUTING -p tcp --dport 8080 -j CT --notrack")
         .cause("server", &["no firewall rule redirects"]).closes(&[Tcp4]);
     mangle_drops_in_postrouting: OUTBOUND6 =>
-        Outage::after("ip6tables-nft -t mangle -A POSTROUTING -o uplink -p tcp -j DROP")
-        .cause("firewall", &["-A POSTROUTING -o uplink -p tcp -j DROP", "ip6 mangle"]).closes(&[Out6]);
+        Outage::after("ip6tables-nft -t mangle -A POSTROUTING -o eth0 -p tcp -j DROP")
+        .cause("firewall", &["-A POSTROUTING -o eth0 -p tcp -j DROP", "ip6 mangle"]).closes(&[Out6]);
     an_allow_list_lacks_the_client: INBOUND =>
         Outage::after("iptables-nft -I FORWARD ! -s 192.0.2.7 -p tcp --dport 80 -j REJECT")
         .cause("firewall", &["! -s 192.0.2.7/32", "-j REJECT"]).closes(&[Tcp4]);

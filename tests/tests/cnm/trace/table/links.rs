@@ -8,7 +8,7 @@ use super::{MACVLAN, PTP, SERVER_VETH, inside, rows};
 use crate::trace::{ALL_PROBES, nft};
 
 /// Takes the carrier from the uplink, and waits until the kernel has noticed that.
-const UNPLUG: &str = "ip -n outside link set eth0 down; while ip link show uplink | grep 'state UP'; do sleep .1; done";
+const UNPLUG: &str = "ip -n outside link set eth0 down; while ip link show eth0 | grep 'state UP'; do sleep .1; done";
 
 rows! {
     the_clients_link_is_down: PEER => Outage::after("ip -n client link set eth0 down")
@@ -20,7 +20,7 @@ rows! {
     the_bridge_is_down: PEER => Outage::after("ip link set web0 down")
         .cause("link", &["web0 on the host is down"]).closes(&[Out4, Tcp4, Tcp6, Udp4, Udp6]);
     the_uplink_has_no_carrier: OUTBOUND => Outage::after(UNPLUG)
-        .cause("link", &["uplink on the host has no carrier"]).closes(&ALL_PROBES);
+        .cause("link", &["eth0 on the host has no carrier"]).closes(&ALL_PROBES);
 
     the_next_hop_does_not_answer_arp: OUTBOUND => Outage::after("ip route add 198.51.100.2 via 198.51.100.9")
         .cause("neighbour", &["198.51.100.9", "ARP"]);
@@ -34,10 +34,10 @@ rows! {
         Outage::after("cnm disconnect web server; ip -n client neighbour flush all")
         .cause("neighbour", &["10.80.0.3", "eth0 in client"]);
 
-    the_uplinks_mtu_is_too_small: "client 198.51.100.2 --size 1500" => Outage::after("ip link set uplink mtu 1400")
+    the_uplinks_mtu_is_too_small: "client 198.51.100.2 --size 1500" => Outage::after("ip link set eth0 mtu 1400")
         .cause("mtu", &["1400"]);
     the_uplinks_mtu_is_too_small_for_ipv6: "client 2001:db8:51::2 --size 1400", network = PTP =>
-        Outage::after("ip link set uplink mtu 1300").cause("mtu", &["1300"]);
+        Outage::after("ip link set eth0 mtu 1300").cause("mtu", &["1300"]);
     // A container may change its own MTU, so `cnm status` finds no problem.
     the_servers_mtu_is_too_small: "client 10.80.0.3 --size 1500" =>
         Outage::after("ip -n server link set eth0 mtu 1300")

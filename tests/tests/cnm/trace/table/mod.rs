@@ -13,7 +13,7 @@ use cnm_tests::trace::site::{BRIDGE, Site};
 use cnm_tests::trace::{Outage, Shell};
 
 const PTP: &str = "-d ptp -o ipMasq=true";
-const MACVLAN: &str = "-d macvlan -o parent=uplink";
+const MACVLAN: &str = "-d macvlan -o parent=eth0";
 
 /// The host's end of the server's veth pair, in a shell script.
 const SERVER_VETH: &str = r"$(ip -o link | sed -n 's/^[0-9]*: \([^@]*\)@.*link-netns server.*/\1/p')";

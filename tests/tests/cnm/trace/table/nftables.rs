@@ -10,7 +10,7 @@ use super::{MACVLAN, PTP, SERVER_VETH, inside, rows};
 use crate::trace::{ALL_PROBES, nft};
 
 const KILL_SWITCH: &str = "nft 'add table inet vpn
-    add chain inet vpn output { type filter hook output priority 0; policy drop; oifname != uplink accept; }
+    add chain inet vpn output { type filter hook output priority 0; policy drop; oifname != eth0 accept; }
     add chain inet vpn forward { type filter hook forward priority 0; policy drop; oifname wg0 accept; }'
     cnm repair";
 
@@ -33,17 +33,17 @@ rows! {
         .cause("firewall", &["udp dport 80 reject", "ip6 guard"]).closes(&[Udp6]);
     forward_has_the_policy_drop: OUTBOUND6 => Outage::after(nft("ip6", "forward", "policy drop"))
         .cause("firewall", &["policy drop"]).closes(&[Out6, Tcp6, Udp6]);
-    forward_drops_replies: OUTBOUND => Outage::after(nft("ip", "forward", "iifname uplink tcp sport 443 drop"))
+    forward_drops_replies: OUTBOUND => Outage::after(nft("ip", "forward", "iifname eth0 tcp sport 443 drop"))
         .reply_cause("firewall", &["tcp sport 443 drop"]).closes(&[Out4]);
     forward_drops_only_one_container: OUTBOUND => Outage::after(nft("ip", "forward", "ip saddr 10.80.0.2 drop"))
         .cause("firewall", &["ip saddr 10.80.0.2 drop"]);
     forward_drops_between_ptp_containers: PEER6, network = PTP =>
-        Outage::after(nft("inet", "forward", "iifname != uplink oifname != uplink drop"))
-        .cause("firewall", &["oifname != \"uplink\" drop"]);
+        Outage::after(nft("inet", "forward", "iifname != eth0 oifname != eth0 drop"))
+        .cause("firewall", &["oifname != \"eth0\" drop"]);
     output_drops_pings: "host fd00:80::3" => Outage::after(nft("inet", "output", "icmpv6 type echo-request drop"))
         .cause("firewall", &["echo-request drop"]);
-    postrouting_drops_at_the_uplink: OUTBOUND => Outage::after(nft("ip", "postrouting", "oifname uplink drop"))
-        .cause("firewall", &["oifname \"uplink\" drop"]).closes(&[Out4]);
+    postrouting_drops_at_the_uplink: OUTBOUND => Outage::after(nft("ip", "postrouting", "oifname eth0 drop"))
+        .cause("firewall", &["oifname \"eth0\" drop"]).closes(&[Out4]);
 
     bridge_prerouting_drops: OUTBOUND6 => Outage::after(nft("bridge", "prerouting", "tcp dport 443 drop"))
         .cause("firewall", &["bridge guard", "tcp dport 443 drop"]).closes(&[Out4, Out6]);
@@ -58,16 +58,16 @@ rows! {
         .reply_cause("firewall", &["bridge guard", "tcp sport 80 drop"]);
 
     netdev_ingress_of_the_uplink_drops: INBOUND =>
-        Outage::after(nft("netdev", "ingress device uplink", "tcp dport 8080 drop"))
+        Outage::after(nft("netdev", "ingress device eth0", "tcp dport 8080 drop"))
         .cause("firewall", &["netdev guard", "tcp dport 8080 drop"]).closes(&[Tcp4, Tcp6]);
     inet_ingress_of_the_uplink_drops: INBOUND_UDP =>
-        Outage::after(nft("inet", "ingress device uplink", "udp dport 8080 drop"))
+        Outage::after(nft("inet", "ingress device eth0", "udp dport 8080 drop"))
         .cause("firewall", &["inet guard", "udp dport 8080 drop"]).closes(&[Udp4, Udp6]);
     netdev_ingress_of_a_veth_drops_replies: PEER =>
         Outage::after(nft("netdev", &format!("ingress device {SERVER_VETH}"), "tcp sport 80 drop"))
         .reply_cause("firewall", &["netdev guard", "tcp sport 80 drop"]);
     netdev_egress_of_the_uplink_drops: "client 198.51.100.2" =>
-        Outage::after(nft("netdev", "egress device uplink", "icmp type echo-request drop"))
+        Outage::after(nft("netdev", "egress device eth0", "icmp type echo-request drop"))
         .cause("firewall", &["netdev guard", "echo-request drop"]);
 
     the_client_drops_its_request: OUTBOUND => Outage::after(inside("client", &nft("inet", "output", "policy drop")))
@@ -81,7 +81,7 @@ rows! {
         Outage::after(inside("server", &nft("inet", "input", "tcp dport 80 reject")))
         .cause("firewall", &["in server", "tcp dport 80 reject"]);
     the_other_machine_drops: OUTBOUND => Outage::after(inside("outside", &nft("ip", "input", "policy drop")))
-        .cause("unknown", &["leaves by uplink", "nothing returns"]);
+        .cause("unknown", &["leaves by eth0", "nothing returns"]);
     the_other_machine_rejects: OUTBOUND6 =>
         Outage::after(inside("outside", &nft("inet", "input", "tcp dport 443 reject with icmpx admin-prohibited")))
         .cause("refused", &["2001:db8:51::2", "administratively prohibited"]);

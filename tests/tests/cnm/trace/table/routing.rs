@@ -15,7 +15,7 @@ const SECOND_UPLINK: &str = "ip netns add provider
     ip netns exec provider sysctl net.ipv4.ip_forward=0
     ip address add 192.0.2.1/24 dev uplink2
     ip route add default via 192.0.2.2 table 100
-    sysctl net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.uplink.rp_filter=0
+    sysctl net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth0.rp_filter=0
     ping -c 1 -w 30 192.0.2.2";
 
 rows! {
@@ -23,8 +23,8 @@ rows! {
         .cause("routing", &["forwarding=0"]).closes(&[Out4, Tcp4, Udp4]);
     ipv6_forwarding_is_off: INBOUND6 => Outage::after("sysctl net.ipv6.conf.all.forwarding=0")
         .cause("routing", &["net/ipv6/conf/all/forwarding=0"]).closes(&[Out6, Tcp6, Udp6]);
-    the_uplink_does_not_forward_replies: OUTBOUND => Outage::after("sysctl net.ipv4.conf.uplink.forwarding=0")
-        .reply_cause("routing", &["uplink/forwarding=0"]).closes(&[Out4, Tcp4, Udp4]);
+    the_uplink_does_not_forward_replies: OUTBOUND => Outage::after("sysctl net.ipv4.conf.eth0.forwarding=0")
+        .reply_cause("routing", &["eth0/forwarding=0"]).closes(&[Out4, Tcp4, Udp4]);
 
     the_host_has_a_blackhole_route: OUTBOUND => Outage::after("ip route add blackhole 198.51.100.2")
         .cause("routing", &["blackhole", "on the host"]);
@@ -41,11 +41,11 @@ rows! {
         .reply_cause("routing", &["prohibit", "in server"]);
 
     rp_filter_expects_the_client_at_the_second_uplink: INBOUND, prepare = SECOND_UPLINK =>
-        Outage::after("ip route add 198.51.100.2 via 192.0.2.2; sysctl net.ipv4.conf.uplink.rp_filter=1")
+        Outage::after("ip route add 198.51.100.2 via 192.0.2.2; sysctl net.ipv4.conf.eth0.rp_filter=1")
         .cause("routing", &["rp_filter=1"]);
     the_reply_takes_the_second_uplink: INBOUND, prepare = SECOND_UPLINK =>
         Outage::after("ip rule add from 10.80.0.3 to 198.51.100.2 table 100")
-        .reply_cause("unknown", &["arrived at uplink", "uplink2"]);
+        .reply_cause("unknown", &["arrived at eth0", "uplink2"]);
     a_vpn_takes_the_containers_subnet: FROM_HOST, prepare = SECOND_UPLINK =>
         Outage::after("ip rule add to 10.80.0.0/24 table 100")
         .cause("routing", &["uplink2", "away from server"]).closes(&[Out4, Tcp4, Udp4]);

@@ -38,7 +38,7 @@ fn change_address(host: &Node, mac: &str, other: &Node) {
     let monitor = other.start("ip", &["monitor", "neigh"]);
     let old = host.vtep(Family::V4).to_string();
     let (subnet, _) = old.rsplit_once('.').expect("an IPv4 address");
-    host.ip_batch(&[format!("addr del {old}/24 dev up0"), format!("addr add {subnet}.77/24 dev up0")]);
+    host.ip_batch(&[format!("addr del {old}/24 dev eth0"), format!("addr add {subnet}.77/24 dev eth0")]);
     eventually("the other host knows the new address", || {
         let hosts = other.run(&format!("{} overlay", other.plugins().program("cnm").display()));
         let is_known = hosts.contains(&format!("{subnet}.77:4794")) && !hosts.contains(&format!("{old}:4794"));
@@ -71,7 +71,7 @@ fn assert_port_on_every_host(cluster: &Cluster, container: &Sandbox, result: &Ad
 fn assert_tunnels_are_closed(host: &Node, target: &str) {
     let forwards =
         |from: &str| host.try_run(&format!("ip -6 route get {target} from fd00::9 iif {from}")).status.success();
-    assert!(forwards("cnmwg") && !forwards("up0"), "{}", host.run("ip -6 rule"));
+    assert!(forwards("cnmwg") && !forwards("eth0"), "{}", host.run("ip -6 rule"));
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn closed_ports_are_reported_and_the_mtu_follows_the_underlay() {
     second.run("nft delete table inet closed");
     one.assert_reaches(at_two.ip());
 
-    first.run("ip link set up0 mtu 1400");
+    first.run("ip link set eth0 mtu 1400");
     eventually("the device has the new MTU", || match first.link("cnmwg").mtu {
         1320 => Ok(()),
         mtu => Err(mtu.to_string()),

@@ -27,7 +27,7 @@ fn assert_source_address_with_loss(from: &Sandbox, server: IpAddr, echo: &EchoSe
 /// Returns the number of packets that netem has dropped on a host's cable.
 #[track_caller]
 fn dropped_packets(host: &Node) -> u64 {
-    let list = host.json("tc -j -s qdisc show dev up0");
+    let list = host.json("tc -j -s qdisc show dev eth0");
     list[0]["drops"].as_u64().unwrap_or_else(|| panic!("no counter: {list}"))
 }
 

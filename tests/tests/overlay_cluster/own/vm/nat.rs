@@ -70,9 +70,9 @@ fn set_nat(router: &Node, masquerade: &str) {
     // Like a home router, drop unknown packets silently: an answer would occupy the connection's port.
     let rules = format!(
         "table ip nat\ndelete table ip nat\ntable ip nat {{\n\
-         chain out {{ type nat hook postrouting priority 100; oifname \"up0\" {masquerade}; }}\n\
-         chain in {{ type filter hook input priority 0; iifname \"up0\" ct state new drop; }}\n\
-         chain through {{ type filter hook forward priority 0; iifname \"up0\" ct state new drop; }}\n}}\n"
+         chain out {{ type nat hook postrouting priority 100; oifname \"eth0\" {masquerade}; }}\n\
+         chain in {{ type filter hook input priority 0; iifname \"eth0\" ct state new drop; }}\n\
+         chain through {{ type filter hook forward priority 0; iifname \"eth0\" ct state new drop; }}\n}}\n"
     );
     router.write_file("/run/nat.nft", rules);
     router.run("nft -f /run/nat.nft");
@@ -84,8 +84,8 @@ fn set_nat(router: &Node, masquerade: &str) {
 fn set_public_address(router: &Node) {
     let rules = format!(
         "table ip nat {{\n\
-         chain out {{ type nat hook postrouting priority 100; oifname \"up0\" masquerade; }}\n\
-         chain in {{ type nat hook prerouting priority -100; iifname \"up0\" dnat to {PRIVATE}; }}\n}}\n"
+         chain out {{ type nat hook postrouting priority 100; oifname \"eth0\" masquerade; }}\n\
+         chain in {{ type nat hook prerouting priority -100; iifname \"eth0\" dnat to {PRIVATE}; }}\n}}\n"
     );
     router.write_file("/run/nat.nft", rules);
     router.run("nft -f /run/nat.nft");

@@ -17,7 +17,7 @@ fn attach(host: &Host, conf: &Conf, name: &str) -> [[u64; 2]; 3] {
 }
 
 fn set_uplink(host: &Host, [gso, gro]: [u64; 2]) {
-    host.run(&format!("ip link set uplink gso_max_size {gso} gro_max_size {gro}"));
+    host.run(&format!("ip link set eth0 gso_max_size {gso} gro_max_size {gro}"));
     host.run("ip route replace default via 198.51.100.2");
 }
 

@@ -83,6 +83,19 @@ fn the_underlay_can_be_ipv6() {
 }
 
 #[test]
+fn the_local_address_is_neither_temporary_nor_deprecated_nor_a_duplicate() {
+    let site = Site::new();
+    site.set_sysctl("net/ipv6/conf/up0/use_tempaddr", "2");
+    site.run(&format!("ip addr change {HERE6}/64 dev up0 nodad mngtmpaddr"));
+    site.run("ip addr add 2001:db8:dead::1/64 dev up0 nodad preferred_lft 0");
+    site.run(&format!("ip addr add {THERE6}/64 dev up0"));
+    assert_ne!(site.run("ip -6 addr show dev up0 temporary"), "");
+
+    let _one = site.attach(&blue().with("peers", json!([HERE6])), "one");
+    assert_eq!(vxlan(&site, "vx42")["local6"], HERE6);
+}
+
+#[test]
 fn the_local_address_is_the_first_of_the_underlay_unless_local_is_set() {
     let site = Site::new();
     site.run("ip addr add 192.0.2.77/24 dev up0");

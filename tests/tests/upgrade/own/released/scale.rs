@@ -70,12 +70,12 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
             }
             // The seeds keep their addresses.
             10 if number > 2 && std::ptr::eq(versions[&number], &new) => {
-                let address = host.addresses("up0").into_iter().find(|one| one.address.addr().is_ipv4());
+                let address = host.addresses("eth0").into_iter().find(|one| one.address.addr().is_ipv4());
                 let earlier = address.expect("an IPv4 address").address;
                 let prefix = host.vtep(Family::V4).to_string();
                 let (subnet, _) = prefix.rsplit_once('.').expect("an IPv4 address");
-                host.run(&format!("ip addr del {earlier} dev up0"));
-                host.run(&format!("ip addr add {subnet}.{}/24 dev up0", 30 + step));
+                host.run(&format!("ip addr del {earlier} dev eth0"));
+                host.run(&format!("ip addr add {subnet}.{}/24 dev eth0", 30 + step));
                 host.ip_batch(&[format!("route replace default via {subnet}.254")]);
             }
             _ => {

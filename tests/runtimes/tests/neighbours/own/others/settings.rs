@@ -6,7 +6,7 @@ struct ReversePathFilter;
 
 impl Neighbour for ReversePathFilter {
     fn start(stage: &Stage<'_>) -> Self {
-        for interface in ["all", "default", "uplink"] {
+        for interface in ["all", "default", "eth0"] {
             stage.host.set_sysctl(&format!("net/ipv4/conf/{interface}/rp_filter"), "1");
         }
         Self

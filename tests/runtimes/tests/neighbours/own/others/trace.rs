@@ -84,8 +84,8 @@ fn the_containers_and_chains_of_docker_are_named() {
         .cause("firewall", &["db is in the network back", "app is in the network bridge"]);
     isolation.check(&site.shell, &Connection::new(&app, "app 10.70.0.9:81"));
 
-    let user_rule = Outage::after("iptables -I DOCKER-USER -i uplink -p tcp --dport 80:81 -j DROP")
-        .cause("firewall", &["-A DOCKER-USER -i uplink"])
+    let user_rule = Outage::after("iptables -I DOCKER-USER -i eth0 -p tcp --dport 80:81 -j DROP")
+        .cause("firewall", &["-A DOCKER-USER -i eth0"])
         .closes(&[Tcp4]);
     let report = site.check("198.51.100.2 198.51.100.1:9000", &user_rule);
     assert!(report["steps"].to_string().contains("redirected to db (10.70.0.9:81)"), "{report}");

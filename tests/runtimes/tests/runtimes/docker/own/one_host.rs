@@ -41,7 +41,7 @@ const MISTAKES: [(&str, &str); 11] = [
     ),
     (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 198.51.0.0/16 shop",
-        "overlaps address 198.51.100.1/24 of uplink",
+        "overlaps address 198.51.100.1/24 of eth0",
     ),
     (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 -o vnii=7 shop",

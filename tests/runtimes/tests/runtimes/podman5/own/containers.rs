@@ -136,7 +136,7 @@ fn cnm_repairs_connections() {
 fn a_macvlan_network_works() {
     let (podman, outside, _) = with_bridge("--subnet 10.89.47.0/24");
     podman.command(
-        "network create -d cnm-macvlan -o parent=uplink --subnet 198.51.100.0/24 --gateway 198.51.100.2 \
+        "network create -d cnm-macvlan -o parent=eth0 --subnet 198.51.100.0/24 --gateway 198.51.100.2 \
          --ip-range 198.51.100.64/26 lan",
     );
     let before = podman.snapshot();
@@ -157,7 +157,7 @@ fn a_container_of_a_macvlan_network_keeps_the_search_domains_of_the_host() {
     host.run("mount --bind /run/resolv.conf /etc/resolv.conf");
     let podman = Podman::with_netavark(Box::new(host));
     let _outside = podman.outside();
-    podman.command("network create -d cnm-macvlan -o parent=uplink --subnet 10.89.68.0/24 lan");
+    podman.command("network create -d cnm-macvlan -o parent=eth0 --subnet 10.89.68.0/24 lan");
     podman.run_container("one", "--network lan");
 
     let settings = podman.command("exec one cat /etc/resolv.conf");
@@ -182,7 +182,7 @@ fn a_dhcp_server_gives_the_addresses() {
             "--dhcp-range=198.51.100.100,198.51.100.110,2m",
         ],
     );
-    podman.command("network create -d cnm-macvlan -o parent=uplink --ipam-driver dhcp lan");
+    podman.command("network create -d cnm-macvlan -o parent=eth0 --ipam-driver dhcp lan");
     let container = podman.run_container("one", "--network lan");
     let shown = attachment(&podman, "one", "lan");
     let address = shown["IPAddress"].as_str().expect("an address");
@@ -246,7 +246,7 @@ fn a_restarted_or_replaced_container_keeps_its_addresses() {
     let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
     let _outside = podman.outside();
     podman.command("network create -d cnm-bridge --ipv6 web");
-    podman.command("network create -d cnm-macvlan -o parent=uplink --subnet 10.89.69.0/24 lan");
+    podman.command("network create -d cnm-macvlan -o parent=eth0 --subnet 10.89.69.0/24 lan");
     podman.command("network create -d overlay --subnet 10.94.0.0/16 shop");
     let options = "--network web --network lan --network shop --stop-timeout 0";
     let addresses = || {

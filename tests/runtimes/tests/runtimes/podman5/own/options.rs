@@ -14,7 +14,7 @@ fn metrics(container: &Sandbox) -> Vec<u64> {
 fn options_of_podmans_own_drivers_work() {
     let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
     let outside = podman.outside();
-    podman.run("ip addr add 198.51.100.7/24 dev uplink");
+    podman.run("ip addr add 198.51.100.7/24 dev eth0");
     podman.command("network create -d cnm-bridge -o outbound_addr4=198.51.100.7 web");
     podman.command("network create -d cnm-bridge -o outbound_addr4=198.51.100.7 store");
     podman.command("network create -o metric=50 preferred");
@@ -29,7 +29,7 @@ fn options_of_podmans_own_drivers_work() {
     assert_eq!(metrics(&two), [50, 100]);
 
     let lan = "--subnet 198.51.100.0/24 --gateway 198.51.100.2 --ip-range 198.51.100.128/25";
-    podman.command(&format!("network create -d cnm-macvlan -o parent=uplink -o bclim=5 {lan} lan"));
+    podman.command(&format!("network create -d cnm-macvlan -o parent=eth0 -o bclim=5 {lan} lan"));
     let three = podman.run_container("three", "--network lan");
     assert_eq!(metrics(&three), [99]);
     assert_eq!(three.json("ip -j -d link show eth0")[0]["linkinfo"]["info_data"]["bclim"], json!(5));
@@ -41,7 +41,7 @@ fn options_of_podmans_own_drivers_work() {
     podman.command("network rm lan");
     podman.run("ip link add br-lan type bridge");
     podman.run("ip link set br-lan up");
-    podman.run("ip link set uplink master br-lan");
+    podman.run("ip link set eth0 master br-lan");
     podman.command(&format!("network create -d cnm-bridge -o mode=unmanaged --interface-name br-lan {lan} office"));
     let four = podman.run_container("four", "--network office");
     four.assert_reaches("198.51.100.2");

@@ -23,25 +23,25 @@ fn the_agent_waits_for_the_address_of_its_host_and_follows_it() {
         let text = format!("name = {:?}\nseeds = [{seed:?}]\nkey = {AGENT_KEY:?}\n", host.label());
         host.write_file("/run/overlay-agent.toml", text);
     }
-    second.run(&format!("ip addr del {early}/24 dev up0"));
+    second.run(&format!("ip addr del {early}/24 dev eth0"));
     cluster.hosts().for_each(|host| agents.restart(host));
     let problems = agents.status(second)["problems"].to_string();
     assert!(problems.contains("no route to the seeds"), "{problems}");
 
-    second.run(&format!("ip addr add {early}/24 dev up0"));
+    second.run(&format!("ip addr add {early}/24 dev eth0"));
     eventually("the agent uses the address that has appeared", || match shown(&agents, first, "h2") {
         host if host["address"].as_str().is_some_and(|address| address.starts_with(&early)) => Ok(()),
         host => Err(host.to_string()),
     });
-    let conf = Conf::new("vxlan-overlay", "overlay").with("vni", 94).with("underlay", "up0").subnet("10.94.0.0/16");
+    let conf = Conf::new("vxlan-overlay", "overlay").with("vni", 94).with("underlay", "eth0").subnet("10.94.0.0/16");
     let conf = conf.with_nat();
     let [(one, _), (two, there)] = [first, second].map(|host| host.attach(&conf, "web"));
     one.assert_reaches(there.ip());
 
     // As if the DHCP server had assigned another address.
     let (subnet, _) = early.rsplit_once('.').expect("an IPv4 address");
-    second.run(&format!("ip addr del {early}/24 dev up0"));
-    second.run(&format!("ip addr add {subnet}.77/24 dev up0"));
+    second.run(&format!("ip addr del {early}/24 dev eth0"));
+    second.run(&format!("ip addr add {subnet}.77/24 dev eth0"));
     eventually("the tunnel has the new address", || {
         let local = second.link("vx94").json["linkinfo"]["info_data"]["local"].take();
         if local == format!("{subnet}.77") { Ok(()) } else { Err(local.to_string()) }

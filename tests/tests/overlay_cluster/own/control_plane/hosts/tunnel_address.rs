@@ -37,6 +37,34 @@ fn tunnels_use_the_address_of_the_agent_also_while_it_is_stopped() {
 }
 
 #[test]
+fn a_cluster_uses_the_stable_addresses_of_hosts_that_prefer_temporary_ones() {
+    let mut first = Member::new(1);
+    let lan = Lan::new(&first);
+    let mut second = Member::in_lan(&lan, 2);
+    for (host, address) in [(&first, "2001:db8:7::1"), (&second, "2001:db8:7::2")] {
+        host.run("ip address flush dev eth0 scope global");
+        host.set_sysctl("net/ipv6/conf/eth0/accept_dad", "0");
+        host.set_sysctl("net/ipv6/conf/eth0/use_tempaddr", "2");
+        host.run(&format!("ip address add {address}/64 dev eth0 nodad mngtmpaddr"));
+        host.run("ip -6 route replace default via 2001:db8:7::99");
+        eventually("the temporary address is preferred", || {
+            let route = host.run("ip route get 2001:db8:7::99");
+            if route.contains(&format!("src {address} ")) { Err(route) } else { Ok(()) }
+        });
+    }
+    first.cnm("cluster init");
+    first.start_agent();
+    second.join(&first);
+
+    first.cnm("network create -d overlay --disable-dns shop");
+    let ((web, _), (_db, db)) = (first.connect("shop", "web"), second.connect("shop", "db"));
+    wait_until_reached(&web, db, "over IPv6");
+    let local =
+        |host: &Member| host.json("ip -j -d link show type vxlan")[0]["linkinfo"]["info_data"]["local6"].clone();
+    assert_eq!([&first, &second].map(local), ["2001:db8:7::1", "2001:db8:7::2"]);
+}
+
+#[test]
 fn a_network_with_containers_keeps_its_address_and_status_says_so() {
     let (mut first, mut second, _lan) = two_members();
     first.cnm("network create -d overlay --disable-dns shop");

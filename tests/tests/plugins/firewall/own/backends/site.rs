@@ -53,10 +53,7 @@ impl Site {
 
         let outside = host.outside();
         // A deprecated address is not chosen as the source of masqueraded packets.
-        host.ip_batch(&[
-            "addr add 198.51.100.7/24 dev uplink",
-            "addr add 2001:db8:51::7/64 dev uplink preferred_lft 0",
-        ]);
+        host.ip_batch(&["addr add 198.51.100.7/24 dev eth0", "addr add 2001:db8:51::7/64 dev eth0 preferred_lft 0"]);
         outside.ip_batch(&[
             "addr add 198.51.100.3/24 dev eth0",
             "addr add 2001:db8:51::3/64 dev eth0 nodad",

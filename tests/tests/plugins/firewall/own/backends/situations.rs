@@ -6,8 +6,8 @@
 //!
 //! | name | address |
 //! |---|---|
-//! | `host`, `host2` | the host's two addresses on its interface `uplink` |
-//! | `outside`, `stranger` | two addresses of a machine behind `uplink`, which has routes to the containers |
+//! | `host`, `host2` | the host's two addresses on its interface `eth0` |
+//! | `outside`, `stranger` | two addresses of a machine behind `eth0`, which has routes to the containers |
 //! | `front`, `back` | the gateways of the two networks |
 //! | `web`, `web.eth1`, … | the container `web`'s interfaces `eth0` and `eth1`, and so on |
 
@@ -191,7 +191,7 @@ pub(super) fn gateway_mode_routed(site: &mut Site) {
 }
 
 pub(super) fn trusted_interfaces(site: &mut Site) {
-    let trusting = |name| front(name).gateway_mode("nat").keys(&json!({ "trustedInterfaces": ["uplink"] }));
+    let trusting = |name| front(name).gateway_mode("nat").keys(&json!({ "trustedInterfaces": ["eth0"] }));
     site.connect(trusting("web").ports(&["8080:80"]));
     site.connect(trusting("limited").ports(&["8081:80"]).not_from("stranger"));
     site.connect(back("db"));

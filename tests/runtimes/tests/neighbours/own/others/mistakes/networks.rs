@@ -37,7 +37,7 @@ fn isolation() -> Vec<Mistake> {
         shop(
             "host",
             "IP:80",
-            "-d macvlan -o parent=uplink --subnet 198.51.100.0/24 --ip-range 198.51.100.128/25 --gateway 198.51.100.2",
+            "-d macvlan -o parent=eth0 --subnet 198.51.100.0/24 --ip-range 198.51.100.128/25 --gateway 198.51.100.2",
         )
         .web(IN_SHOP, "80")
         .clean_up("ip link delete $(ls /sys/class/net | grep macvlan || ip -br link show type macvlan | cut -d @ -f 1)")
@@ -51,7 +51,7 @@ fn host_settings() -> Vec<Mistake> {
             .app(IN_SHOP)
             .after(OFFICE_ROUTE)
             .clean_up("ip route delete 172.28.0.0/15")
-            .says(&["172.28.0.0/16 of the network shop overlaps with 172.28.0.0/15 on uplink"]),
+            .says(&["172.28.0.0/16 of the network shop overlaps with 172.28.0.0/15 on eth0"]),
         shop("172.28.5.5", "198.51.100.1:8080", "--subnet 172.28.0.0/16")
             .web("--network shop -p 8080:80", "80")
             .says(&["172.28.0.0/16 of the network shop overlaps", "172.28.5.5"]),
@@ -59,7 +59,7 @@ fn host_settings() -> Vec<Mistake> {
             .web("--network shop -p 8080:80", "80")
             .after("ip route add 10.70.0.0/25 via 198.51.100.2")
             .clean_up("ip route delete 10.70.0.0/25")
-            .says(&["10.70.0.0/24 of the network shop overlaps with 10.70.0.0/25 on uplink"]),
+            .says(&["10.70.0.0/24 of the network shop overlaps with 10.70.0.0/25 on eth0"]),
         shop("app", "198.51.100.2:80", "").app(IN_SHOP).after("sysctl net.ipv4.ip_forward=0").says(&["forwarding=0"]),
         shop("app", "198.51.100.2:80", "")
             .app(IN_SHOP)

@@ -62,7 +62,7 @@ impl Site {
     #[track_caller]
     fn wait_for_ingress(&self) {
         eventually("the host forwards packets to the overlay", || {
-            let route = self.host.try_run("ip route get 10.94.200.2 from 198.51.100.2 iif uplink");
+            let route = self.host.try_run("ip route get 10.94.200.2 from 198.51.100.2 iif eth0");
             let sandboxes = self.host.run("ls /run/netns");
             let has_joined = route.text().contains("dev ov94") && !sandboxes.contains("cnm-ingress");
             if has_joined { Ok(()) } else { Err(route.error_text() + &self.host.run("journalctl -u cnm-*")) }

@@ -1,0 +1,3 @@
+//! A container that has ended without DEL, and returns under its id.
+
+mod own;
