@@ -26,8 +26,8 @@ impl Node {
         for (key, value) in [
             // Disable duplicate address detection, so that addresses are usable at once.
             ("net/ipv6/conf/default/accept_dad", "0"),
-            // Prefer temporary source addresses, as Ubuntu does.
-            ("net/ipv6/conf/default/use_tempaddr", "2"),
+            // Create temporary addresses, but do not prefer them, so that tests know the source address to expect.
+            ("net/ipv6/conf/default/use_tempaddr", "1"),
             ("net/ipv4/fib_multipath_hash_policy", "1"),
             ("net/ipv6/fib_multipath_hash_policy", "1"),
             // Do not route through an unplugged cable.

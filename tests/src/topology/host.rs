@@ -159,7 +159,7 @@ impl Host {
     ///
     /// The host has the addresses 198.51.100.1 and 2001:db8:51::1 on its interface `eth0`, and the outside has
     /// 198.51.100.2 and 2001:db8:51::2. The host also has a temporary IPv6 address, which the kernel lists first. It
-    /// is no source address, so that tests know the address to expect; the hosts of a cluster prefer theirs.
+    /// is no source address, so that tests know the address to expect.
     #[must_use]
     #[track_caller]
     pub fn outside(&self) -> Sandbox {

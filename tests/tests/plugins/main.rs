@@ -13,7 +13,6 @@ mod macvlan;
 mod overlay;
 mod portmap;
 mod ptp;
-mod returning;
 mod sbr;
 mod simple;
 mod static_ipam;

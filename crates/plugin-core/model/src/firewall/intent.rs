@@ -43,7 +43,8 @@ pub enum Intent {
     /// covers the bridge ports of all cnm networks, and is never deleted.
     DropRouterAdvertisements,
     /// Drops the router advertisements that reach the host through an endpoint's link without a bridge. The rule
-    /// substitutes for the sysctl `accept_ra` if `/proc/sys` is read-only. It covers all networks, and is never deleted.
+    /// substitutes for the sysctl `accept_ra` if `/proc/sys` is read-only. It covers all networks, and is never
+    /// deleted.
     DropRouterAdvertisementsToHost,
     /// Restricts what is forwarded from and to a network.
     Isolate {

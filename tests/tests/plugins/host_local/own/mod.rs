@@ -1,6 +1,8 @@
 //! Features that the reference plugin does not have: GC, STATUS, better errors, and addresses that were reserved before
 //! a reboot.
 
+mod returning;
+
 use cnm_tests::{Conf, Host, Plugins};
 use serde_json::json;
 

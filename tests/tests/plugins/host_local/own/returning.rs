@@ -1,4 +1,4 @@
-//! The reference plugins refuse the first ADD of a returning container.
+//! A container that has ended without DEL, and returns under its id, with each main plugin.
 
 use cnm_tests::{Chain, Conf, Host, Outcome, Plugins, RuntimeArguments, Sandbox, UPLINK};
 use serde_json::{Value, json};
