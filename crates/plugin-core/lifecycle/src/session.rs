@@ -186,12 +186,23 @@ impl<'kernel> Session<'kernel> {
     pub(crate) fn write_initial_sysctls(&mut self, spec: &LinkSpec) -> Result<Vec<Intent>, Error> {
         let mut substitutes = Vec::new();
         for (key, value) in &spec.initial_sysctls {
-            let has_substitute = key.ends_with("/accept_ra") && !matches!(spec.kind, LinkKind::Macvlan { .. });
             match self.try_write_sysctl(&Sysctl::optional(Netns::Host, key, value)) {
-                Err(error) if error.errno == EROFS && has_substitute => {
+                Err(error) if error.errno == EROFS && has_substitute(spec, key) => {
                     substitutes.push(Intent::DropRouterAdvertisementsToHost);
                 }
                 written => written.map_err(explain_sysctl)?,
+            }
+        }
+        Ok(substitutes)
+    }
+
+    /// Returns the intents that [`Self::write_initial_sysctls`] has substituted for the sysctls of an existing link.
+    pub(crate) fn find_sysctl_substitutes(&mut self, spec: &LinkSpec) -> Result<Vec<Intent>, Error> {
+        let mut substitutes = Vec::new();
+        for (key, value) in spec.initial_sysctls.iter().filter(|(key, _)| has_substitute(spec, key)) {
+            let differs = self.kernel.sysctl(Netns::Host, key)?.is_some_and(|current| current != *value);
+            if differs && !self.is_dispensable(&Sysctl::optional(Netns::Host, key, value))? {
+                substitutes.push(Intent::DropRouterAdvertisementsToHost);
             }
         }
         Ok(substitutes)
@@ -236,6 +247,11 @@ impl<'kernel> Session<'kernel> {
         let is_off = self.kernel.sysctl(sysctl.netns, &format!("{directory}/disable_ipv6"))?;
         Ok(is_off.as_deref() == Some("1"))
     }
+}
+
+/// Whether a firewall rule can do the work of the sysctl `key` of a link.
+fn has_substitute(spec: &LinkSpec, key: &str) -> bool {
+    key.ends_with("/accept_ra") && !matches!(spec.kind, LinkKind::Macvlan { .. })
 }
 
 /// Adds the remedy to the error of a read-only sysctl.

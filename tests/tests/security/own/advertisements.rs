@@ -62,6 +62,21 @@ fn the_host_ignores_router_advertisements_of_containers_if_its_sysctls_are_read_
 }
 
 #[test]
+fn a_repair_restores_the_rule_that_substitutes_for_a_read_only_sysctl() {
+    let host = Host::new();
+    host.set_sysctl("net/ipv4/ip_forward", "1");
+    host.run("mount --bind -o ro /proc/sys /proc/sys");
+    let _one = host.sandbox("one");
+    let cnm = |line: &str| host.try_run(&format!("{} {line}", host.plugins().program("cnm").display()));
+    let _ = cnm("network create -d ptp --disable-dns direct").expect_success();
+    let _ = cnm("connect direct one").expect_success();
+
+    host.run("nft delete chain inet cnm router-advertisements-to-host");
+    let _ = cnm("repair").expect_success();
+    host.run("nft list chain inet cnm router-advertisements-to-host");
+}
+
+#[test]
 fn overlays_drop_router_advertisements_of_containers() {
     let conf = Conf::new("vxlan-overlay", "blue").version("1.1.0").with("vni", 42).with("local", "127.0.0.1");
     assert_only_lan_router_accepted(&conf.with("mtu", 1450).subnet("10.1.2.0/24"), "ov42");

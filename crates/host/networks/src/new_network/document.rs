@@ -14,7 +14,6 @@ use cni_runtime::plugin_kind::PluginKind;
 use model::keys::{bridge, host_local, portmap, tuning};
 use serde_json::{Map, Value, json};
 
-use super::routes::push;
 use super::safety_options::opening_key;
 use crate::text::readable::Readable;
 
@@ -249,6 +248,14 @@ pub(super) fn kind_of(plugin: &Value) -> PluginKind {
     // The key `type` is case-insensitive. If it occurs in several spellings, take the last one.
     let member = plugin.as_object().into_iter().flatten().rfind(|(key, _)| same_key(key, "type"));
     member.and_then(|(_, name)| name.as_str()).map_or(PluginKind::Other, PluginKind::from_name)
+}
+
+/// Appends an entry to a JSON array. Creates the array if it is missing.
+pub(super) fn push(list: &mut Value, entry: Value) {
+    match list.as_array_mut() {
+        Some(entries) => entries.push(entry),
+        None => *list = json!([entry]),
+    }
 }
 
 /// Lets tests examine the JSON.

@@ -14,10 +14,9 @@ use model::{Family, default_host_prefix};
 use serde_json::{Value, json};
 
 use super::description::{NewNetwork, NewSubnet};
-use super::document::Conflist;
+use super::document::{Conflist, push};
 use super::driver::{Driver, IpamDriver};
 use super::parsed_options::{self, ParsedOptions};
-use super::routes::push;
 use crate::new_network::error::NetworkError;
 
 const DEFAULT_ROUTES: [&str; 2] = ["0.0.0.0/0", "::/0"];

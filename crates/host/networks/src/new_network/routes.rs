@@ -7,9 +7,9 @@ use cni_runtime::plugin_kind::PluginKind;
 use ipnet::IpNet;
 use model::keys::host_local::ROUTES;
 use model::keys::tuning::UNREACHABLE;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::document::{Conflist, kind_of};
+use super::document::{Conflist, kind_of, push};
 
 /// A route for containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,13 +67,5 @@ impl Conflist {
             push(&mut ipam[ROUTES.name], entry);
         }
         Ok(())
-    }
-}
-
-/// Appends an entry to a JSON array. Creates the array if it is missing.
-pub(crate) fn push(list: &mut Value, entry: Value) {
-    match list.as_array_mut() {
-        Some(entries) => entries.push(entry),
-        None => *list = json!([entry]),
     }
 }

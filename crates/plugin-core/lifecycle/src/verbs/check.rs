@@ -111,6 +111,11 @@ impl<D: Driver> Verbs<'_, D> {
             Some(request) if reference_veth.is_none() => ExpectedRules::of_request(request),
             _ => ExpectedRules::OfEveryRelease,
         };
+        if let Some(link) = endpoint.link.as_ref().filter(|link| link.netns == Netns::Host)
+            && expected == ExpectedRules::All
+        {
+            intents.extend(session.find_sysctl_substitutes(link)?);
+        }
         firewall::check(session.kernel, attachment, &intents, expected)
     }
 }

@@ -114,6 +114,7 @@ impl PendingRepair<'_> {
             // If the two names differ, the veth was created by the reference plugin. That plugin keeps the veth's
             // `macspoofchk` rules in its own tables, so cnm must not add them again.
             intents.retain(|intent| host_veth == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
+            intents.extend(Session::new(kernel, &mut state).find_sysctl_substitutes(link)?);
         }
 
         resources::repair_all(&mut Session::new(kernel, &mut state), &link_resources)?;

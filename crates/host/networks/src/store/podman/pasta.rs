@@ -1,7 +1,7 @@
 //! Admits the connections that pasta forwards to the published ports of rootless podman's containers.
 //!
-//! With `rootless_port_forwarder = "pasta"`, a connection arrives on pasta's tap device, and is already addressed to the
-//! container. The gateway mode `nat` accepts that only from a trusted interface.
+//! With `rootless_port_forwarder = "pasta"`, a connection arrives on pasta's tap device, and is already addressed to
+//! the container. The gateway mode `nat` accepts that only from a trusted interface.
 
 use cni_protocol::Error;
 use cni_runtime::plugin_kind::PluginKind;

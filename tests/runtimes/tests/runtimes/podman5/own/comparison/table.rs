@@ -1,7 +1,7 @@
 //! Reads the table of differences in `docs/podman.md`.
 //!
-//! A row's first cell has its conditions, separated by commas. A condition is a part of a case's line in backticks, or a
-//! word that describes the test, such as `rootless`. `or` joins alternatives, and `without` negates. The
+//! A row's first cell has its conditions, separated by commas. A condition is a part of a case's line in backticks, or
+//! words that describe the test or the case, such as `rootless`. `or` joins alternatives, and `without` negates. The
 //! second cell names what may differ.
 
 use super::observations::Difference;
