@@ -100,7 +100,7 @@ fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested
 /// If so, the host and its router may have addresses in the containers' subnet, and no container may get these
 /// addresses. In other networks, the host has only the gateway address.
 fn is_on_lan(conf: &Node<'_>) -> Result<bool, Error> {
-    Ok(match conf.text("type")?.map(PluginKind::from_name) {
+    Ok(match conf.text("type")?.map(PluginKind::from_similar_name) {
         Some(PluginKind::Macvlan | PluginKind::Ipvlan | PluginKind::Vlan | PluginKind::HostDevice) => true,
         Some(PluginKind::Bridge) => !bridge::IS_GATEWAY.read(conf)? && !bridge::IS_DEFAULT_GATEWAY.read(conf)?,
         _ => false,

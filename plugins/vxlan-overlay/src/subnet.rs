@@ -84,7 +84,7 @@ impl Division<'_> {
     /// configuration needs no change, or the IPAM plugin is not host-local.
     pub(crate) fn apply(&self, request: &Request) -> Result<Option<Subnets>, Error> {
         let Some(ipam) = request.ipam()? else { return Ok(None) };
-        let kind = ipam.text("type")?.map(PluginKind::from_name);
+        let kind = ipam.text("type")?.map(PluginKind::from_similar_name);
         if !matches!(kind, Some(PluginKind::HostLocal | PluginKind::HostLocalIpam)) {
             return Ok(None);
         }

@@ -16,7 +16,7 @@ use networks::engines::podman_copies::has_copy;
 use networks::ingress::has_ingress;
 use networks::new_network::Driver;
 use networks::readiness::is_health_followed;
-use networks::store::podman::{HAS_FORWARDER, STARTING, configuration};
+use networks::store::podman::{HAS_FORWARDER, STARTING, configuration, warn_if_refused};
 use serde_json::{Value, json};
 
 use crate::messages::{PortMapping, Request, status_block};
@@ -38,6 +38,9 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     let AttachmentId { network: name, ifname, .. } = &saved.id;
 
     warn_of_skipped_ports(runtime, request);
+    if saved.capabilities.contains_key(HAS_FORWARDER) {
+        warn_if_refused(runtime, &network)?;
+    }
 
     let mut connector = Connector::lock_for(runtime, &saved)?;
     let sandbox = Sandbox::from_argument(netns)?;

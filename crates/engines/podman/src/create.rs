@@ -4,7 +4,8 @@
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::{Metadata, Origin};
-use cni_runtime::runtime::Runtime;
+use cni_runtime::runtime::{Runtime, is_rootless_podman};
+use ipnet::IpNet;
 use model::keys::bridge::{BRIDGE, MTU};
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
@@ -19,7 +20,7 @@ use networks::store::podman::PodmanNetwork;
 use serde_json::Value;
 
 use crate::document::NetworkDocument;
-use crate::rootless::refuse_rootless_overlay;
+use crate::rootless::{find_interface_problem, refuse_rootless_overlay};
 
 /// The label on networks that docker compose creates. The driver tries to enable container DNS for these networks even
 /// if `dns_enabled` is false, because podman's Docker-compatible API always turns that flag off for third-party
@@ -134,10 +135,14 @@ fn validate_and_complete(
         return Ok(document.into_json());
     }
     check_conflicts(runtime, &config, &networks)?;
+    let mut problem = check_configuration(runtime, &config)?;
+    if is_rootless_podman() {
+        // The plugins have examined the host, on which this user has no rights, and not the containers' namespace.
+        problem = find_interface_problem(&new)?;
+    }
     // An overlay's usual problem has its own warning below.
-    if let Some(problem) = check_configuration(runtime, &config)?
+    if let Some(problem) = problem.filter(|problem| problem.code != Code::LimitedConnectivity)
         && driver != Driver::Overlay
-        && problem.code != Code::LimitedConnectivity
     {
         runtime.warn(format!("containers cannot be connected to {} yet: {problem}", new.name));
     }
@@ -161,9 +166,23 @@ fn choose_subnets(
     let is_on_lan = matches!(new.driver, Driver::Macvlan | Driver::UnmanagedBridge);
     match complete_subnets(runtime, &new.name, new.driver, new.subnets.clone(), families, networks) {
         Err(NetworkError { error, cause: Cause::SubnetInUse }) if is_on_lan && !new.subnets.is_empty() => {
-            runtime.note(format!("{}; on one LAN, each network needs an --ip-range of its own", error.msg));
+            if new.subnets.iter().any(|subnet| may_share_addresses(subnet, networks)) {
+                runtime.warn(format!(
+                    "{}, so two containers can get the same address; on one LAN, give each network its own --ip-range",
+                    error.msg
+                ));
+            }
             Ok(new.subnets.clone())
         }
         completed => completed,
     }
+}
+
+/// Whether a new subnet has no IP range, or one that overlaps a range of the `networks`.
+fn may_share_addresses(new: &NewSubnet, networks: &[NetworkConfig]) -> bool {
+    let Some((first, last)) = new.range else { return true };
+    networks.iter().flat_map(NetworkConfig::ranges).any(|other| {
+        let Ok(subnet) = other.subnet.parse::<IpNet>() else { return false };
+        other.start.unwrap_or(subnet.network()) <= last && first <= other.end.unwrap_or(subnet.broadcast())
+    })
 }

@@ -148,7 +148,8 @@ pub fn is_via_gateway(route: &cni_protocol::Route, ips: &[Ip]) -> bool {
 /// leads to no other container. A container in a second network, such as a VPN client, can be the others' router.
 pub fn remove_external_routes(AddResult { routes, ips, .. }: &mut AddResult) {
     routes.retain(|route| {
-        let is_via_neighbour = route.gw.is_some_and(|hop| ips.iter().all(|ip| ip.address.addr() != hop));
+        let is_on_link = route.gw.is_some_and(|hop| ips.iter().any(|ip| ip.address.contains(&hop)));
+        let is_via_neighbour = is_on_link && ips.iter().all(|ip| Some(ip.address.addr()) != route.gw);
         !is_via_gateway(route, ips) && (route.dst.prefix_len() != 0 || is_via_neighbour)
     });
 }

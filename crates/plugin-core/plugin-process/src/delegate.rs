@@ -157,11 +157,14 @@ impl<'a> Delegate<'a> {
     ) -> Result<Self, Error> {
         let (program, metadata) = find_with_metadata(&request.path, plugin_type)?;
         let names = Vec::from_iter(built_in.iter().map(|plugin| plugin.name()));
-        let name = select_plugin(&names, &program);
-        let cnm_plugin = built_in.iter().copied().find(|plugin| Some(plugin.name()) == name);
+        let is_own = is_own_executable(&metadata);
+        // A similar name proves nothing about another executable. `host-local-ipam` is another name for `host-local`.
+        let exact_name = plugin_type.strip_suffix("-ipam").unwrap_or(plugin_type);
+        let name = if is_own { select_plugin(&names, &program).unwrap_or(exact_name) } else { exact_name };
+        let cnm_plugin = built_in.iter().copied().find(|plugin| plugin.name() == name);
         let has_cnm_name = cnm_plugin.is_some();
-        let built_in = if has_cnm_name && is_own_executable(&metadata) { cnm_plugin } else { None };
-        let is_dhcp = name.unwrap_or(plugin_type) == "dhcp";
+        let built_in = if is_own { cnm_plugin } else { None };
+        let is_dhcp = plugin_type == "dhcp" || (is_own && name == "dhcp");
         Ok(Self { program, built_in, has_cnm_name, is_dhcp, request })
     }
 

@@ -36,9 +36,11 @@ pub fn request_stable_mac(network: &NetworkConfig, saved: &mut SavedResult) {
 
 /// Derives a MAC address from the attachment and this machine. Other hosts of the LAN may use the same container id.
 fn stable_mac(AttachmentId { network, container, ifname }: &AttachmentId) -> Mac {
-    let machine_id = fs::read("/etc/machine-id").ok().filter(|id| !id.is_empty());
-    let machine = machine_id.unwrap_or_else(|| gethostname().unwrap_or_default().into_encoded_bytes());
-    let digest =
-        Sha256::new().chain_update(machine).chain_update(format!("/{container}/{network}/{ifname}")).finalize();
+    // Cloned machines may have the same machine id, so add the host name.
+    let digest = Sha256::new()
+        .chain_update(fs::read("/etc/machine-id").unwrap_or_default())
+        .chain_update(gethostname().unwrap_or_default().as_encoded_bytes())
+        .chain_update(format!("/{container}/{network}/{ifname}"))
+        .finalize();
     Mac::local(std::array::from_fn(|index| digest[index]))
 }

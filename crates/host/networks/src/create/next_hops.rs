@@ -39,8 +39,13 @@ pub fn check_next_hops(runtime: &Runtime, new: &NewNetwork, routes: &[Route]) ->
             IpAddr::V6(gateway) if gateway.is_unicast_link_local() => continue,
             _ => "is not in a subnet of the network",
         };
-        return Err(Error::config(format!("--route {destination}: the gateway {gateway} {problem}"))
-            .with_details("use the address of a container or router in the network"));
+        let error = Error::config(format!("--route {destination}: the gateway {gateway} {problem}"))
+            .with_details("use the address of a container or router in the network");
+        // The plugins leave such a default route out of an internal network, so its containers still start.
+        if !new.internal || destination.prefix_len() != 0 {
+            return Err(error);
+        }
+        runtime.warn(error);
     }
     Ok(())
 }

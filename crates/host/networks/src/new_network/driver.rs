@@ -87,7 +87,7 @@ impl Driver {
     }
 
     /// Returns the `-o` option that `--interface-name` sets: the bridge's name, or the parent interface.
-    pub(crate) const fn interface_option(self) -> &'static str {
+    pub const fn interface_option(self) -> &'static str {
         match self {
             Self::Bridge | Self::UnmanagedBridge | Self::Overlay => "com.docker.network.bridge.name",
             Self::Macvlan | Self::Ipvlan => "parent",

@@ -100,6 +100,16 @@ impl PluginKind {
         }
     }
 
+    /// Like [`Self::from_name`], but also recognises a renamed plugin, like `my-macvlan`. Use it only where it does no
+    /// harm to take another project's plugin for one of these.
+    #[must_use]
+    pub fn from_similar_name(name: &str) -> Self {
+        let words = Vec::from_iter(name.split(['-', '_', '.']));
+        let longest_first = (1..=words.len()).rev().flat_map(|length| words.windows(length));
+        let mut kinds = longest_first.map(|words| Self::from_name(&words.join("-")));
+        kinds.find(|kind| *kind != Self::Other).unwrap_or(Self::Other)
+    }
+
     /// Whether this plugin always gives a container a network interface, as `bridge` and `macvlan` do.
     #[must_use]
     pub const fn always_creates_link(self) -> bool {

@@ -46,7 +46,8 @@ fn a_container_can_be_the_way_out_of_an_internal_network() {
         let host = Host::new();
         let _outside = host.outside();
         host.set_sysctl("net/bridge/bridge-nf-call-iptables", filters_bridged_frames);
-        let routes = json!([{"dst": "0.0.0.0/0", "gw": "10.1.2.2"}, {"dst": "::/0", "gw": "fd00:1:2::2"}]);
+        let routes = json!([{"dst": "0.0.0.0/0", "gw": "10.1.2.2"}, {"dst": "::/0", "gw": "fd00:1:2::2"},
+            {"dst": "0.0.0.0/0", "gw": "192.0.2.1", "priority": 7}]);
         let internal = dual_stack_network().with("isGateway", true).with("internal", true).ipam("routes", routes);
         let (router, result) = host.attach(&internal, "router");
         assert!(result["routes"].as_array().is_none_or(Vec::is_empty), "no route leads to itself: {result:?}");

@@ -227,3 +227,14 @@ fn holders_that_cannot_be_read_are_not_replaced() {
 
     assert_eq!(add_stable(&host, ["api"]), ["10.1.2.7"]);
 }
+
+#[test]
+fn a_renamed_macvlan_does_not_get_the_hosts_address() {
+    let host = Host::new();
+    let _lan = cnm_tests::Lan::new(&host);
+    let one = host.sandbox("one");
+    let range = serde_json::json!([{"subnet": "10.1.2.0/24", "rangeStart": "10.1.2.10"}]);
+    let conf = Conf::host_local("lan").range_set(range).with("type", "my-macvlan.v2");
+    let result = host.call_plugin("host-local", "ADD").conf(&conf).sandbox(&one).run().result();
+    assert_eq!(result["ips"][0]["address"], "10.1.2.11/24");
+}

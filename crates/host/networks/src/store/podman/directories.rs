@@ -18,7 +18,7 @@ const LOCK_FILE: &str = "netavark.lock";
 
 /// Returns the directories to search for podman's networks. They depend on who runs this process:
 ///
-/// - Root: rootful podman's configured directory, and its default one.
+/// - Root: only rootful podman's directory.
 /// - A process in the namespaces of rootless podman: only the user's directory.
 /// - Any other process: the user's directory, and rootful podman's default one.
 ///
@@ -26,21 +26,21 @@ const LOCK_FILE: &str = "netavark.lock";
 /// If podman's configuration cannot be read.
 pub(crate) fn networks_directories() -> Result<Vec<PathBuf>, Error> {
     let mut directories = Vec::from_iter(own_directory()?.cloned());
-    if !is_rootless_podman() && !directories.contains(&ROOTFUL_DIRECTORY.into()) {
+    if !is_rootless_podman() && !is_root() {
         directories.push(ROOTFUL_DIRECTORY.into());
     }
     Ok(directories)
 }
 
 /// Returns the id of rootless podman's user. `None` for root.
-fn rootless_user() -> Option<String> {
+pub(super) fn rootless_user() -> Option<String> {
     if is_rootless_podman() {
         return std::env::var("_CONTAINERS_ROOTLESS_UID").ok();
     }
     (!is_root()).then(|| geteuid().to_string())
 }
 
-/// Where the podman of this process's user saves its networks. `None` if root has not configured that.
+/// Where the podman of this process's user saves its networks. `None` for a user without a home directory.
 fn own_directory() -> Result<Option<&'static PathBuf>, Error> {
     static DIRECTORY: OnceLock<Option<PathBuf>> = OnceLock::new();
     if let Some(directory) = DIRECTORY.get() {
@@ -52,13 +52,14 @@ fn own_directory() -> Result<Option<&'static PathBuf>, Error> {
 
 fn find_own_directory(user: Option<&str>) -> Result<Option<PathBuf>, Error> {
     let mut candidates = Vec::from_iter(flag("--network-config-dir"));
-    candidates.extend(CONTAINERS_CONF.directories(&["network_config_dir"], user)?);
+    candidates.extend(CONTAINERS_CONF.values(&["network_config_dir"], user)?.iter().map(PathBuf::from));
     if user.is_none() {
-        return Ok(candidates.into_iter().find(|directory| directory.is_absolute()));
+        let configured = candidates.into_iter().find(|directory| directory.is_absolute());
+        return Ok(configured.or_else(|| Some(ROOTFUL_DIRECTORY.into())));
     }
 
     let mut storages = Vec::from_iter(flag("--root"));
-    storages.extend(STORAGE_CONF.directories(&["graphroot", "rootless_storage_path"], user)?);
+    storages.extend(STORAGE_CONF.values(&["graphroot", "rootless_storage_path"], user)?.iter().map(PathBuf::from));
     candidates.extend(storages.iter().map(|storage| storage.join("networks")));
     // podman's versions differ in which of the system's settings apply to a user. The lock shows what podman has used.
     let used = candidates.into_iter().find(|directory| directory.join(LOCK_FILE).exists());

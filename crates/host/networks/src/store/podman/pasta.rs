@@ -4,11 +4,17 @@
 //! the container. The gateway mode `nat` accepts that only from a trusted interface.
 
 use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_kind::PluginKind;
-use cni_runtime::runtime::Runtime;
+use cni_runtime::runtime::{Runtime, is_rootless_podman};
+use cni_runtime::views::GatewayMode;
 use linux::Linux;
-use model::{ALL_LINKS, Kernel, LinkKind, Netns};
+use model::keys::bridge::TRUSTED_INTERFACES;
+use model::{ALL_LINKS, Family, Kernel, LinkKind, Netns};
+use serde_json::json;
 
+use super::directories::rootless_user;
+use super::settings::CONTAINERS_CONF;
 use crate::new_network::Conflist;
 
 /// A capability of the plugin `portmap`: another program forwards the host's ports to the container.
@@ -33,6 +39,26 @@ pub(super) fn admit_connections(network: &str, conflist: &mut Conflist) -> Resul
         if matches!(link.kind, LinkKind::Tap(_)) {
             conflist.add_trusted_interface(&link.name);
         }
+    }
+    Ok(())
+}
+
+/// Warns if pasta forwards the published ports, and `network` refuses its connections.
+///
+/// COMPAT(0.5.0): that happens while containers of that release are in the network.
+pub fn warn_if_refused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+    let has_nat =
+        Family::BOTH.iter().any(|family| network.driver_conf().gateway_mode(*family) == Some(GatewayMode::Nat));
+    if !is_rootless_podman() || !has_nat || !json!(network.main_plugin().conf)[TRUSTED_INTERFACES.name].is_null() {
+        return Ok(());
+    }
+    let forwarders = CONTAINERS_CONF.values(&["rootless_port_forwarder"], rootless_user().as_deref())?;
+    if forwarders.first().is_some_and(|forwarder| forwarder == "pasta") {
+        runtime.warn(format!(
+            "the published ports of network {} do not answer, because an earlier version of cnm has set it up; stop all \
+             its containers, and then start them",
+            network.name
+        ));
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! Reads the settings that move podman's networks to another directory, from podman's command line and its files.
+//! Reads podman's settings from its command line and its files, such as the directory of its networks.
 //!
-//! podman does not pass that directory to a driver. A driver cannot ask for it either, because podman holds the lock of
+//! podman does not pass them to a driver. A driver cannot ask for them either, because podman holds the lock of
 //! its networks while the driver runs.
 
 use std::os::unix::process::parent_id;
@@ -54,10 +54,10 @@ fn flag_value<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
 }
 
 impl Files {
-    /// Returns the directories that these files have under one of `keys`, beginning with the file that has precedence.
+    /// Returns the strings that these files have under one of `keys`, beginning with the file that has precedence.
     /// `user` is the id of rootless podman's user, and `None` for root.
-    pub(super) fn directories(&self, keys: &[&str], user: Option<&str>) -> Result<Vec<PathBuf>, Error> {
-        let mut directories = Vec::new();
+    pub(super) fn values(&self, keys: &[&str], user: Option<&str>) -> Result<Vec<String>, Error> {
+        let mut all = Vec::new();
         for file in self.paths(user)?.iter().rev() {
             let text = match fs::read(file) {
                 Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
@@ -65,9 +65,9 @@ impl Files {
                 Err(_) => continue,
             };
             let values = keys.iter().filter_map(|key| string_value(&text, key));
-            directories.extend(values.map(|value| expand_variables(&value, user.unwrap_or("0"))));
+            all.extend(values.map(|value| expand_variables(&value, user.unwrap_or("0"))));
         }
-        Ok(directories)
+        Ok(all)
     }
 
     /// Lists the files that podman 5 or 6 may read. A later file overrides the earlier ones.
@@ -112,7 +112,7 @@ fn string_value(text: &str, key: &str) -> Option<String> {
 }
 
 /// Replaces `$UID` and environment variables in a path, as podman does.
-fn expand_variables(path: &str, user: &str) -> PathBuf {
+fn expand_variables(path: &str, user: &str) -> String {
     let mut parts = path.split('$');
     let mut expanded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -123,7 +123,7 @@ fn expand_variables(path: &str, user: &str) -> PathBuf {
         expanded += &if name == "UID" { user.to_owned() } else { env::var(name).unwrap_or_default() };
         expanded += rest;
     }
-    expanded.into()
+    expanded
 }
 
 #[cfg(test)]
@@ -148,6 +148,6 @@ mod tests {
     fn variables_are_expanded() {
         let package = env::var("CARGO_PKG_NAME").expect("cargo sets it");
         let expanded = expand_variables("/srv/$UID/${CARGO_PKG_NAME}-x/$CARGO_PKG_NAME", "1000");
-        assert_eq!(expanded, Path::new(&format!("/srv/1000/{package}-x/{package}")));
+        assert_eq!(expanded, format!("/srv/1000/{package}-x/{package}"));
     }
 }

@@ -45,7 +45,15 @@ fn a_rootless_network_of_0_5_0_trusts_pasta_when_its_containers_have_stopped() {
     podman.command("run -d --name old --network web local/busybox httpd -f -h /etc");
 
     install(podman.plugins());
-    podman.command("run -d --name new --network web -p 127.0.0.1:8080:80 local/busybox sleep 1000");
+    // podman 5 ignores this setting.
+    podman
+        .write_file("/etc/containers/containers.conf.d/pasta.conf", "[network]\nrootless_port_forwarder = \"pasta\"\n");
+    let started = podman.try_command("run -d --name new --network web -p 127.0.0.1:8080:80 local/busybox sleep 1000");
+    assert!(
+        started.status.success() && started.error_text().contains("stop all its containers"),
+        "{}",
+        started.error_text()
+    );
     podman.command("exec new wget -qO- 10.89.70.2/hosts");
     let _ = podman.try_run_as_user("/usr/local/bin/cnm status").expect_success();
     assert!(!trusts_pasta());

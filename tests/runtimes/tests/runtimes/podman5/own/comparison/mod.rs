@@ -71,9 +71,7 @@ fn compare(group: &str, user: User) {
         let mut unlisted = podman.differences(cnm);
         table.remove_listed(case, &mut unlisted);
         let mut lines = Vec::from_iter(unlisted.iter().map(ToString::to_string));
-        if let Some(error) = &cnm.unusable {
-            lines.push(format!("cnm has created a network that no container can use: {error}"));
-        }
+        lines.extend(cnm.wrong_promise.clone());
         if !lines.is_empty() {
             problems.push(format!("{case}\n    {}", lines.join("\n    ")));
         }

@@ -92,8 +92,8 @@ pub(super) struct Observations {
     pub(super) error: String,
     /// Whether `create` has said that the host lacks something which containers need.
     has_warned: bool,
-    /// The error of a first container that has no flags, unless `create` has warned.
-    pub(super) unusable: Option<String>,
+    /// How a first container without flags has contradicted `create`.
+    pub(super) wrong_promise: Option<String>,
 }
 
 impl Observations {
@@ -103,13 +103,16 @@ impl Observations {
 
     pub(super) fn add_step(&mut self, step: &str, output: &Finished) {
         if output.status.success() {
+            if step == "run" && self.has_warned {
+                self.wrong_promise = Some("`create` has warned, but a container has started".to_owned());
+            }
             self.has_warned |= output.error_text().contains("warning: containers cannot be connected");
             return;
         }
         self.failed_step = Some(step.to_owned());
         self.error = output.error_text().trim().replace('\n', " ");
         if step == "run" && !self.has_warned {
-            self.unusable = Some(self.error.clone());
+            self.wrong_promise = Some(format!("`create` has not warned, but no container starts: {}", self.error));
         }
     }
 
