@@ -72,7 +72,8 @@ pub(crate) fn delete(
     }
 }
 
-/// Deletes the veth that has the name of `spec`, if its peer's network namespace has ended. Returns whether it has.
+/// Deletes the veth that has the name of `spec`, if its peer's network namespace has ended. Returns whether the name
+/// is free.
 ///
 /// The kernel deletes the links of such a namespace in the background, so a container can return before its old veth is
 /// gone.
@@ -80,10 +81,11 @@ pub(super) fn free_name(kernel: &mut dyn Kernel, spec: &LinkSpec) -> Result<bool
     if spec.netns != Netns::Host {
         return Ok(false);
     }
-    let link = kernel.link(Netns::Host, &LinkName::Name(spec.name.clone()))?;
-    let Some(link) = link.filter(|link| link.kind == LinkKind::Veth && link.group == spec.group) else {
+    // The kernel may have deleted the veth since it has refused the name.
+    let Some(link) = kernel.link(Netns::Host, &LinkName::Name(spec.name.clone()))? else { return Ok(true) };
+    if link.kind != LinkKind::Veth || link.group != spec.group {
         return Ok(false);
-    };
+    }
     let Some(peer_netns) = link.parent_netns else { return Ok(false) };
     if kernel.find_in_other_netns(None, &mut |other| other.netns_id == peer_netns)? != SearchResult::NotFound {
         return Ok(false);

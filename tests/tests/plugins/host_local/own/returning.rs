@@ -3,8 +3,10 @@
 use cnm_tests::{Chain, Conf, Host, Outcome, Plugins, RuntimeArguments, Sandbox, UPLINK};
 use serde_json::{Value, json};
 
-/// Returns a network of each main plugin that every kernel of the tests supports.
-fn networks() -> [Conf; 5] {
+/// Returns a network of each main plugin that every kernel of the tests supports, with the subnet 10.178.`number`.0/24.
+///
+/// Each test needs its own subnet, because ADD searches all namespaces of the machine for the old address.
+fn networks(number: u8) -> [Conf; 5] {
     [
         Conf::bridge("web").with_nat().with("macspoofchk", true),
         Conf::new("ptp", "web").with("ipMasq", true),
@@ -12,11 +14,8 @@ fn networks() -> [Conf; 5] {
         Conf::new("tap", "web"),
         Conf::new("vxlan-overlay", "web").with("vni", 42).with("underlay", "eth0").with("peers", json!([UPLINK[0]])),
     ]
-    .map(|conf| conf.subnet("10.1.2.0/24"))
+    .map(|conf| conf.subnet(&format!("10.178.{number}.0/24")))
 }
-
-/// The `CNI_ARGS` of a container with any free address, and of a container with a static address.
-const ADDRESS_REQUESTS: [&str; 2] = ["", "IgnoreUnknown=1;IP=10.1.2.7"];
 
 /// Runs ADD for the container `app` in `sandbox`.
 fn add(host: &Host, conf: &Conf, sandbox: &Sandbox, args: &str) -> Outcome {
@@ -25,14 +24,15 @@ fn add(host: &Host, conf: &Conf, sandbox: &Sandbox, args: &str) -> Outcome {
 
 #[test]
 fn a_container_whose_interface_is_gone_starts_at_the_first_attempt() {
-    for conf in networks() {
-        for args in ADDRESS_REQUESTS {
+    for conf in networks(1) {
+        for args in ["", "IgnoreUnknown=1;IP=10.178.1.7"] {
             let host = Host::new();
             let _outside = host.outside();
             let [old, new] = ["old", "new"].map(|name| host.sandbox(name));
             add(&host, &conf, &old, args).succeeds();
-            // Do not wait for the kernel, which deletes the old interface in the background.
-            old.delete();
+            // Wait until the namespace has ended, because other tests' plugins can keep it alive for a moment. The
+            // kernel deletes the old interface later, in the background.
+            host.delete(old);
 
             let result = add(&host, &conf, &new, args).result();
             assert_eq!(host.reserved_addresses("web"), [result.ip().to_string()], "{}", conf.kind());
@@ -43,8 +43,8 @@ fn a_container_whose_interface_is_gone_starts_at_the_first_attempt() {
 
 #[test]
 fn an_interface_that_still_exists_keeps_its_address_and_rules() {
-    for conf in networks() {
-        for args in ADDRESS_REQUESTS {
+    for conf in networks(2) {
+        for args in ["", "IgnoreUnknown=1;IP=10.178.2.7"] {
             let host = Host::new();
             let _outside = host.outside();
             let [old, new] = ["old", "new"].map(|name| host.sandbox(name));
@@ -60,7 +60,7 @@ fn an_interface_that_still_exists_keeps_its_address_and_rules() {
 #[test]
 fn an_interface_of_the_reference_plugins_is_replaced_only_when_it_is_gone() {
     let reference = Plugins::reference();
-    for conf in &networks()[..3] {
+    for conf in &networks(3)[..3] {
         for ipam_path in [reference.directory(), Plugins::under_test().directory()] {
             let host = Host::new();
             let _outside = host.outside();
@@ -83,7 +83,7 @@ fn an_interface_of_the_reference_plugins_is_replaced_only_when_it_is_gone() {
 fn the_old_ports_names_and_limits_are_removed() {
     let host = Host::new();
     let outside = host.outside();
-    let bridge: Value = serde_json::from_slice(&networks()[0].bytes()).unwrap();
+    let bridge: Value = serde_json::from_slice(&networks(4)[0].bytes()).unwrap();
     let plugins = json!([
         bridge,
         {"type": "portmap", "capabilities": {"portMappings": true}},
