@@ -136,6 +136,7 @@ fn validate_and_complete(
     }
     check_conflicts(runtime, &config, &networks)?;
     let mut problem = check_configuration(runtime, &config)?;
+    check_sizes(&new)?;
     if is_rootless_podman() {
         // The plugins have examined the host, on which this user has no rights, and not the containers' namespace.
         problem = find_interface_problem(&new)?;
@@ -149,6 +150,26 @@ fn validate_and_complete(
     warn_of_missing_cluster(runtime, &config);
     definitions::define(&config);
     Ok(document.into_json())
+}
+
+/// Refuses a subnet without room for a container, and an MTU that is too small for IPv6. The plugins' STATUS reports
+/// both, but ends earlier without root.
+fn check_sizes(new: &NewNetwork) -> Result<(), Error> {
+    const MIN_IPV6_MTU: u32 = 1280;
+    // Ignore the uplink's MTU, which can change before a container starts.
+    let mtu = definitions::MTU_OPTION_NAMES.iter().find_map(|name| new.options.get(*name)?.parse::<u32>().ok());
+    for NewSubnet { subnet, .. } in &new.subnets {
+        let longest_prefix = subnet.max_prefix_len() - 2;
+        if subnet.prefix_len() > longest_prefix {
+            return Err(Error::config(format!("subnet {subnet} is too small for a gateway and a container"))
+                .with_details(format!("use a /{longest_prefix} or a larger subnet")));
+        }
+        if let Some(mtu) = mtu.filter(|mtu| (1..MIN_IPV6_MTU).contains(mtu) && subnet.addr().is_ipv6()) {
+            return Err(Error::config(format!("MTU {mtu} is too small for the IPv6 subnet {subnet}"))
+                .with_details(format!("use -o mtu={MIN_IPV6_MTU} or more")));
+        }
+    }
+    Ok(())
 }
 
 /// Whether the user has chosen the bridge's name, so the bridge may exist already.

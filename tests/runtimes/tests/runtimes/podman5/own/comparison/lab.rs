@@ -96,6 +96,11 @@ impl Lab {
 
     /// Runs a case until a step fails, and observes its containers.
     pub(super) fn run(&self, number: usize, case: &str) -> Observations {
+        // podman's macvlan does not announce a container that has the address of an earlier case's container.
+        for machine in [&self.lan.router, &self.lan.station] {
+            machine.run("ip neighbour flush all");
+        }
+
         let mut observations = Observations::default();
         let mut steps = Vec::from_iter(case.split("; "));
         if !steps.iter().any(|step| step.starts_with("peer")) {

@@ -54,17 +54,16 @@ fn compare(group: &str, user: User) {
         let cnm = run_cases(&format!("cnm-{driver}"), user, &cases);
         (podman.join().unwrap_or_else(|panic| resume_unwind(panic)), cnm)
     });
-    assert!(
-        with_podman[0].has_connection(),
-        "a group's first case must work with podman's driver: {}",
-        with_podman[0].error
-    );
 
     let version = format!("podman {version}");
     let mut table = Table::read(&read("docs/podman.md"), &[&[driver, &version], user.words()].concat());
     if driver == "macvlan" && user != User::Root {
-        // pasta responds to the MAC address that it has seen last, so with both drivers, these work only by chance.
-        table.ignore(&["outgoing connections", "external names"]);
+        // pasta responds to every ARP request, and sends to the MAC address that it has seen last. So with both
+        // drivers, connections work only by chance.
+        table.ignore(&["outgoing connections", "access from containers", "external names"]);
+        assert_eq!(with_podman[0].error, "", "a group's first case must work with podman's driver");
+    } else {
+        assert!(with_podman[0].has_connection(), "a group's first case must work: {}", with_podman[0].error);
     }
     let mut problems = Vec::new();
     for ((case, podman), cnm) in cases.iter().zip(&with_podman).zip(&with_cnm) {

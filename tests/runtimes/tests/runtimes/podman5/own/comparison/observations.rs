@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::thread;
 
 use cnm_runtime_tests::Machine;
-use cnm_tests::{Finished, Lan, Namespace, Sandbox};
+use cnm_tests::{Finished, Lan, Namespace, Sandbox, eventually};
 use serde_json::Value;
 
 const HOST: [&str; 2] = ["10.1.2.10", "fd00:1:2::10"];
@@ -27,6 +27,11 @@ impl Container {
     pub(super) fn open(machine: &Machine, document: Value) -> Self {
         let name = text(&document["Name"]);
         let sandbox = machine.sandbox_of_process(&name, document["State"]["Pid"].as_i64().expect("a process id"));
+        eventually("duplicate address detection ends", || {
+            let tentative = sandbox.run("ip -6 address show tentative -dadfailed up");
+            if tentative.is_empty() { Ok(()) } else { Err(tentative) }
+        });
+
         let mut addresses = Vec::new();
         for link in items(&sandbox.json("ip -j addr")) {
             for address in items(&link["addr_info"]).filter(|address| address["scope"] == "global") {
