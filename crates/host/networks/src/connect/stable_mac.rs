@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 /// The name of the capability, and of the plugins' key.
 const MAC: &str = "mac";
 
-/// Requests the container's stable MAC address, if cnm has created `network` with DHCP, and nobody has chosen one.
+/// Requests the container's stable MAC address, if cnm has created `network` with DHCP, and the user has set none.
 pub fn request_stable_mac(network: &NetworkConfig, saved: &mut SavedResult) {
     let has_dhcp = network.ipam().is_some_and(|ipam| ipam.kind() == Some(PluginKind::Dhcp));
     let plugin = network.main_plugin();

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::observations::{Container, Observations};
 
-/// Who runs podman.
+/// The user that runs podman, and for a rootless user the port forwarder.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum User {
     Root,
