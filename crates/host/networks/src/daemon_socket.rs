@@ -1,6 +1,6 @@
 //! Uses a daemon's Unix socket to find out whether the daemon is running, and kills a daemon that hangs.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,9 +9,10 @@ use system::programs::is_own_binary;
 use system::running::{RunningProcess, Signal};
 use system::socket::{self, Framing, peer};
 
-/// How long to wait for a daemon's response to a ping. The resolver serves its clients one at a time, so another client
-/// that stalls can delay the response by five seconds.
+/// How long a daemon may neither answer a ping nor work, before it counts as hanging.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a daemon that is working gets that time. After that, it counts as being in an endless loop.
+const MAX_PING_TIMEOUTS: usize = 12;
 
 /// The state of a daemon, as found by connecting to its socket.
 #[derive(Debug)]
@@ -107,11 +108,7 @@ impl OnDemandDaemon {
             _ => return DaemonHealth::Fine,
         };
 
-        let (request, framing) = self.ping;
-        let response = socket::ask(stream, request, framing, PING_TIMEOUT);
-        // A socket reports a timeout as `WouldBlock`.
-        let has_timed_out = response.is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
-        if !has_timed_out {
+        if !self.hangs(stream, PING_TIMEOUT, || process.as_ref()?.main_thread_ticks()) {
             return DaemonHealth::Fine;
         }
 
@@ -120,6 +117,26 @@ impl OnDemandDaemon {
         let is_cnm_daemon =
             self.name == resolver_client::PROGRAM || is_own_binary(&process.path("exe")).unwrap_or(false);
         if is_cnm_daemon && process.end(Signal::SIGKILL).is_ok() { DaemonHealth::Hung } else { DaemonHealth::Fine }
+    }
+
+    /// Sends a ping. A daemon whose main thread uses CPU time gets longer to answer: on an overloaded host, its
+    /// successor would only begin the same work again.
+    fn hangs(&self, mut stream: &UnixStream, timeout: Duration, mut cpu_time: impl FnMut() -> Option<u64>) -> bool {
+        // A socket reports a timeout as `WouldBlock`.
+        let is_timeout = |error: io::Error| error.kind() == ErrorKind::WouldBlock;
+        let (request, framing) = self.ping;
+
+        let mut before = cpu_time();
+        let mut has_timed_out = socket::ask(stream, request, framing, timeout).is_err_and(is_timeout);
+        for _ in 1..MAX_PING_TIMEOUTS {
+            let now = cpu_time();
+            if !has_timed_out || now == before {
+                break;
+            }
+            before = now;
+            has_timed_out = stream.read(&mut [0]).is_err_and(is_timeout);
+        }
+        has_timed_out
     }
 }
 
@@ -133,7 +150,35 @@ pub(crate) fn kill_hung_daemons() -> impl Iterator<Item = &'static str> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
     use super::*;
+
+    /// Pings a daemon that uses CPU time during its first `busy` timeouts, and answers after `silent` timeouts.
+    fn hangs(busy: u64, silent: u64) -> bool {
+        let (stream, mut daemon) = UnixStream::pair().unwrap();
+        let mut timeouts = 0..;
+        let cpu_time = || {
+            let count = timeouts.next()?;
+            if count == silent {
+                daemon.write_all(b"ok").unwrap();
+            }
+            Some(count.min(busy))
+        };
+        on_demand_daemons()[0].hangs(&stream, Duration::from_millis(1), cpu_time)
+    }
+
+    #[test]
+    fn a_daemon_that_works_gets_more_time_but_not_for_ever() {
+        assert!(!hangs(5, 5));
+        assert!(hangs(0, 5) && hangs(3, 5));
+        assert!(hangs(100, 100));
+    }
+
+    #[test]
+    fn the_cpu_time_of_a_process_is_read() {
+        assert!(RunningProcess::open(std::process::id(), &[]).unwrap().main_thread_ticks().is_some());
+    }
 
     #[test]
     fn only_a_missing_socket_means_that_the_daemon_is_absent() {

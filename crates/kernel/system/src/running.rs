@@ -116,6 +116,15 @@ impl RunningProcess {
         status.lines().find_map(|line| Some(line.strip_prefix(field)?.strip_prefix(':')?.trim().to_owned()))
     }
 
+    /// Returns the CPU time of the process's main thread, in clock ticks. `None` if the process has ended.
+    #[must_use]
+    pub fn main_thread_ticks(&self) -> Option<u64> {
+        let stat = fs::read_to_string(self.path(&format!("task/{}/stat", self.id))).ok()?;
+        // `utime` and `stime` are the 12th and 13th field after the name, which may contain spaces.
+        let (_, fields) = stat.rsplit_once(") ")?;
+        fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().ok()).sum()
+    }
+
     /// Returns the path of the process's control group (cgroup v2).
     #[must_use]
     pub fn control_group(&self) -> Option<String> {
