@@ -34,7 +34,7 @@ use directory::{StoredNetwork, file_name};
 pub use network_file::NetworkFile;
 pub use request::{OK, PING, PROGRAM, UNKNOWN_REQUEST};
 pub use resolv_conf::ResolvConf;
-pub use resolver::{close_deleted_sandboxes, start_resolver};
+pub use resolver::{close_deleted_sandboxes, start_resolver, wait_for_virtual_addresses};
 pub use sandbox_file::SandboxFile;
 pub use services::{MAX_SERVICES, SavedService};
 

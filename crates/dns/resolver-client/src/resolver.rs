@@ -9,7 +9,7 @@ use system::process::own_path;
 use system::programs;
 
 use crate::directory::Directory;
-use crate::request::{OK, PROGRAM, ask};
+use crate::request::{OK, PROGRAM, UNKNOWN_REQUEST, ask};
 use crate::upgrade::{self, ask_unless_outdated};
 
 /// Finds the binary `cnm-resolver`: in the plugin's directory, or else in `PATH` and the usual system directories.
@@ -77,4 +77,23 @@ pub fn start_resolver(program: &Path) -> Result<(), KernelError> {
 pub fn close_deleted_sandboxes() {
     // Ignore errors: the resolver also notices deleted sandboxes by itself, a moment later.
     let _ = ask(&Directory::unlocked(), "update");
+}
+
+/// Waits until the virtual addresses of all containers lead to the replicas that the files list now.
+///
+/// # Errors
+/// If a container has virtual addresses, and the resolver is not running or cannot change its rules.
+pub fn wait_for_virtual_addresses() -> Result<(), KernelError> {
+    let directory = Directory::unlocked();
+    if !directory.has_services()? {
+        return Ok(());
+    }
+    let failure = |reason: &str| Err(KernelError::other("update the virtual addresses", reason));
+    match ask(&directory, "follow")?.as_deref() {
+        Some(OK) => Ok(()),
+        // COMPAT(0.5.0): that release's resolver follows the files, too, but does not say when it is done.
+        Some(error) if error.starts_with(UNKNOWN_REQUEST) => Ok(()),
+        Some(error) => failure(error),
+        None => failure(&format!("{PROGRAM} is not running")),
+    }
 }

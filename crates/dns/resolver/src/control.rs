@@ -24,7 +24,7 @@ use system::socket::{Replace, listen};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
-use tokio::task::{spawn_local, yield_now};
+use tokio::task::{JoinSet, spawn_local, yield_now};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::forward::pending;
@@ -71,7 +71,6 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             "cannot restore container DNS: {error}; `cnm status` shows whether a running container is affected"
         ));
     }
-    sandboxes.borrow().follower.start();
     spawn_local(close_unmounted(Rc::clone(&sandboxes)));
     spawn_local(close_abandoned(Rc::clone(&sandboxes)));
     let (notify, mut upgrades) = mpsc::unbounded_channel();
@@ -79,7 +78,8 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
 
     let mut retry_at = Instant::now();
     let mut retry_pause = MIN_RETRY_PAUSE;
-    while !sandboxes.borrow_mut().are_unused() {
+    let mut requests = JoinSet::new();
+    while !requests.is_empty() || !sandboxes.borrow_mut().are_unused() {
         let needs_retry = sandboxes.borrow().needs_retry();
         if !needs_retry {
             retry_at = Instant::now();
@@ -88,6 +88,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
 
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
+            Some(_) = requests.join_next() => continue,
             () = sleep_until(retry_at), if needs_retry => {
                 // `update_all` logs its failures.
                 sandboxes.borrow_mut().update_all();
@@ -96,6 +97,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
                 continue;
             }
             Some(binary) = upgrades.recv() => {
+                while requests.join_next().await.is_some() {}
                 let deadline = Instant::now() + CONNECTIONS_TIMEOUT;
                 while sandboxes.borrow().has_connections() && Instant::now() < deadline {
                     sleep(CONNECTIONS_INTERVAL).await;
@@ -119,39 +121,61 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             sleep(ERROR_PAUSE).await;
             continue;
         };
-        // Handle one request at a time, because two requests may change the same sockets. Ignore errors: the CNI plugin
-        // that has sent the request then gets no response, and reports that itself.
-        let _ = handle_request(stream, &sandboxes).await;
+        // Ignore errors: the CNI plugin that has sent the request then gets no response, and reports that itself.
+        requests.spawn_local(handle_request(stream, Rc::clone(&sandboxes)));
     }
     let _ = fs::remove_file(log);
     fs::remove_file(&socket)
 }
 
 /// Reads one request from the control socket, executes it, and responds with `ok` or an error message.
-async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) -> io::Result<()> {
+async fn handle_request(mut stream: UnixStream, sandboxes: Rc<RefCell<Sandboxes>>) -> io::Result<()> {
     let mut request = String::new();
     timeout(REQUEST_TIMEOUT, (&mut stream).take(MAX_REQUEST).read_to_string(&mut request)).await??;
     // Get the PID of the CNI plugin that has sent the request. The path of a container's network namespace may exist
     // only in that plugin's mount namespace, and can then be opened only with the help of this PID.
     let plugin_pid = stream.peer_cred()?.pid();
-    // A request is a verb, optionally followed by a tag; see `crates/dns/resolver-client/src/request.rs`.
-    let line = request.trim();
-    // COMPAT(0.1.0): the requests `add` and `version` let a caller detect a resolver of 0.1.0, which rejects them.
-    let error = match line.split_once(' ') {
-        Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, plugin_pid).err(),
-        None if matches!(line, "ready" | "version") => None,
-        None if line == "update" => sandboxes.borrow_mut().update_all().into_iter().next(),
-        None if line == "catch-up" => sandboxes.borrow_mut().catch_up().into_iter().next(),
-        Some(("check", tag)) => sandboxes.borrow_mut().check(tag, plugin_pid).err(),
-        None if line == "check" => sandboxes.borrow_mut().check_gateways().err(),
-        _ => Some(format!("{UNKNOWN_REQUEST} {request:?}")),
-    };
+    let error = execute(&request, plugin_pid, &sandboxes).await.err();
     // Let the DNS sockets close before responding. The resolver closes a socket by aborting the task that owns it.
     // Tokio drops an aborted task, and with it the socket, only after the current task has yielded.
     for _ in 0..2 {
         yield_now().await;
     }
     stream.write_all(error.as_deref().unwrap_or(OK).as_bytes()).await
+}
+
+/// Executes a request; see `crates/dns/resolver-client/src/request.rs`. Other requests and queries go on while it waits
+/// for the rules of virtual addresses.
+async fn execute(request: &str, plugin_pid: Option<i32>, sandboxes: &RefCell<Sandboxes>) -> Result<(), String> {
+    let first_error = |errors: Vec<String>| errors.into_iter().next().map_or(Ok(()), Err);
+    let line = request.trim();
+    // COMPAT(0.1.0): the requests `add` and `version` let a caller detect a resolver of 0.1.0, which rejects them.
+    match line.split_once(' ') {
+        Some(("add" | "update", tag)) => {
+            let changed_services = sandboxes.borrow_mut().update(tag, plugin_pid)?;
+            for services in changed_services {
+                // In a container that is still served, the writer logs a failure and tries again.
+                let outcome = services.wait_for_changes().await;
+                if services.is_closed() {
+                    outcome?;
+                }
+            }
+            Ok(())
+        }
+        Some(("check", tag)) => {
+            let rest = sandboxes.borrow_mut().check(tag, plugin_pid)?;
+            rest.await
+        }
+        None if line == "follow" => {
+            let services = sandboxes.borrow().services.clone();
+            services.follow_files().await
+        }
+        None if matches!(line, "ready" | "version") => Ok(()),
+        None if line == "update" => first_error(sandboxes.borrow_mut().update_all()),
+        None if line == "catch-up" => first_error(sandboxes.borrow_mut().catch_up()),
+        None if line == "check" => sandboxes.borrow_mut().check_gateways(),
+        _ => Err(format!("{UNKNOWN_REQUEST} {request:?}")),
+    }
 }
 
 /// Closes a sandbox's sockets when its network namespace is unmounted. A runtime may delete the namespace without DEL.

@@ -2,34 +2,39 @@
 //!
 //! Docker gets the queries for all names that cnm does not know. It also keeps the names of the container's other
 //! networks: `db` in a bridge network of Docker must not turn into some `db` on another host of the overlay.
+//!
+//! Docker responds at once if it has a name, and otherwise asks upstream servers, which may never respond. So silence
+//! alone says nothing. A *control query*, which Docker answers itself, shows whether it is late.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use linux::Linux;
-use model::{Kernel, KernelError, LinkName, Netns};
+use model::{DOCKER_GATEWAY_BRIDGE, Kernel, KernelError, LinkName, Netns};
 use resolver_client::RESOLVER_ADDRESS;
 use tokio::net::UdpSocket;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use crate::forward::{Attempt, Exchange};
+use crate::forward::{Attempt, Exchange, forward};
 use crate::message::{A, Query, first_address};
 use crate::network::NetworkIndex;
 use crate::upstream::{DNS_PORT, Origin, Upstream};
 
-/// The bridge of the interface that Docker adds for the default route. That network has no names.
-const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 /// How long the list of a container's other networks is used before it is read again.
 const SUBNETS_LIFETIME: Duration = Duration::from_millis(100);
-/// How long Docker may take to say that it has a name. It responds at once if so, and otherwise asks upstream servers.
-const FIRST_TIMEOUT: Duration = Duration::from_millis(250);
-/// The timeout for a name that Docker did not have last time.
-const REPEATED_TIMEOUT: Duration = Duration::from_millis(10);
+/// How long Docker may still take to say that it has a name, after it has answered the control query.
+const FIRST_DELAY: Duration = Duration::from_millis(250);
+/// The same for a name that Docker did not have last time, if it has answered the control query faster than this.
+const REPEATED_DELAY: Duration = Duration::from_millis(10);
+/// How long a query waits for a late Docker. Clients wait five seconds.
+const LATE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same after Docker has missed that timeout, until it responds again.
+const SILENT_TIMEOUT: Duration = Duration::from_millis(300);
 /// The maximum number of names for which Docker's last response is remembered.
 const MAX_REMEMBERED: usize = 4096;
 
@@ -37,16 +42,31 @@ const MAX_REMEMBERED: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct DockerServer {
     upstream: Rc<Upstream>,
-    /// The subnets of the container's other networks, and when they were read.
-    other_subnets: RefCell<(Vec<IpNet>, Option<Instant>)>,
-    /// For each name, whether Docker last had it in another network. This decides while dockerd hangs.
+    /// The container's addresses, and when they were read. `None` until a read has succeeded.
+    addresses: RefCell<Option<(Addresses, Instant)>>,
+    /// For each name, whether Docker has last said that it is in another network.
     had_name: RefCell<HashMap<String, bool>>,
+    /// Whether Docker has not responded to the last query of [`Self::has_name`].
+    is_silent: Cell<bool>,
+}
+
+/// The IPv4 addresses of a container.
+#[derive(Debug, Clone, Default)]
+struct Addresses {
+    /// The addresses in cnm's networks.
+    in_cnms: Vec<Ipv4Addr>,
+    /// The addresses in other networks, except Docker's gateway network, with their prefix lengths.
+    in_others: Vec<IpNet>,
 }
 
 impl DockerServer {
     pub(crate) fn new(upstream: &Rc<Upstream>) -> Rc<Self> {
-        let upstream = Rc::clone(upstream);
-        Rc::new(Self { upstream, other_subnets: RefCell::default(), had_name: RefCell::default() })
+        Rc::new(Self {
+            upstream: Rc::clone(upstream),
+            addresses: RefCell::default(),
+            had_name: RefCell::default(),
+            is_silent: Cell::new(false),
+        })
     }
 
     /// Returns the attempt that passes a query on to Docker. `socket` is a socket in the container.
@@ -60,56 +80,88 @@ impl DockerServer {
     }
 
     /// Whether the container is in a network that is not one of cnm's `networks`. After a failed read, the last result
-    /// stays.
-    pub(crate) fn has_other_networks(&self, socket: &Weak<UdpSocket>, networks: &[Rc<NetworkIndex>]) -> bool {
-        let (subnets, read_at) = &mut *self.other_subnets.borrow_mut();
-        if read_at.is_none_or(|time| time.elapsed() > SUBNETS_LIFETIME)
+    /// stays. `None` if there is none.
+    pub(crate) fn has_other_networks(&self, socket: &Weak<UdpSocket>, networks: &[Rc<NetworkIndex>]) -> Option<bool> {
+        let mut addresses = self.addresses.borrow_mut();
+        if addresses.as_ref().is_none_or(|(_, read_at)| read_at.elapsed() > SUBNETS_LIFETIME)
             && let Some(socket) = socket.upgrade()
-            && let Ok(current) = read_other_subnets(&socket, networks)
+            && let Ok(current) = read_addresses(&socket, networks)
         {
-            *subnets = current;
-            *read_at = Some(Instant::now());
+            *addresses = Some((current, Instant::now()));
         }
-        !subnets.is_empty()
+        addresses.as_ref().map(|(addresses, _)| !addresses.in_others.is_empty())
     }
 
-    /// Asks Docker whether a container in one of the other networks has the queried name.
-    pub(crate) async fn has_name(&self, query: &Query, socket: &Weak<UdpSocket>) -> bool {
+    /// Asks Docker whether a container in one of the other networks has the queried name. `None` if that is unknown.
+    ///
+    /// While dockerd hangs or is stopped, a name that it did not have still counts as not Docker's.
+    pub(crate) async fn has_name(&self, query: &Query, socket: &Weak<UdpSocket>) -> Option<bool> {
         let had_name = self.had_name.borrow().get(&query.name).copied();
-        let wait = if had_name == Some(false) { REPEATED_TIMEOUT } else { FIRST_TIMEOUT };
-        // Ask for an IPv4 address: an empty response to another type does not say whose name it is.
-        let has_name = match timeout(wait, self.exchange(&Rc::new(query.with_kind(A)), socket)).await {
-            Ok(Ok(response)) => {
-                let (subnets, _) = &*self.other_subnets.borrow();
-                first_address(&response).is_some_and(|address| subnets.iter().any(|subnet| subnet.contains(&address)))
-            }
-            Ok(Err(_)) | Err(_) => had_name.unwrap_or(false),
-        };
+        let wait = if self.is_silent.get() && had_name == Some(false) { SILENT_TIMEOUT } else { LATE_TIMEOUT };
+        let has_name = timeout(wait, self.ask(query, socket, had_name)).await.ok().flatten();
+        self.is_silent.set(has_name.is_none());
+        let Some(has_name) = has_name else { return if had_name == Some(false) { had_name } else { None } };
 
         let mut remembered = self.had_name.borrow_mut();
         if remembered.len() >= MAX_REMEMBERED {
             remembered.clear();
         }
         remembered.insert(query.name.clone(), has_name);
-        has_name
+        Some(has_name)
+    }
+
+    /// Waits until Docker has responded to the query, or has evidently passed it on. `None` if nothing listens.
+    async fn ask(&self, query: &Query, socket: &Weak<UdpSocket>, had_name: Option<bool>) -> Option<bool> {
+        let (addresses, _) = self.addresses.borrow().clone()?;
+        // Ask for an IPv4 address: an empty response to another type does not say whose name it is.
+        let response = self.exchange(&Rc::new(query.with_kind(A)), socket);
+
+        // Docker has a reverse name for each address that it has given the container, except in its default network.
+        let others = addresses.in_others.iter().filter_map(|address| as_ipv4(address.addr()));
+        let own_addresses = addresses.in_cnms.iter().copied().chain(others);
+        let controls = own_addresses.map(|address| self.attempt(&Rc::new(query.reverse(address)), socket)).collect();
+        let passed_on = async {
+            let start = Instant::now();
+            forward(controls).await?;
+            let is_prompt = start.elapsed() < REPEATED_DELAY;
+            sleep(if had_name == Some(false) && is_prompt { REPEATED_DELAY } else { FIRST_DELAY }).await;
+            Some(false)
+        };
+
+        tokio::select! {
+            biased;
+            response = response => {
+                let address = first_address(&response.ok()?);
+                Some(address.is_some_and(|address| addresses.in_others.iter().any(|subnet| subnet.contains(&address))))
+            }
+            has_name = passed_on => has_name,
+        }
     }
 }
 
-/// Returns the IPv4 subnets of a container's interfaces, except those in cnm's `networks` and in Docker's gateway
-/// network.
-fn read_other_subnets(socket: &UdpSocket, networks: &[Rc<NetworkIndex>]) -> Result<Vec<IpNet>, KernelError> {
+const fn as_ipv4(address: IpAddr) -> Option<Ipv4Addr> {
+    if let IpAddr::V4(address) = address { Some(address) } else { None }
+}
+
+/// Reads the addresses of the container in which `socket` is. `networks` are its networks of cnm.
+fn read_addresses(socket: &UdpSocket, networks: &[Rc<NetworkIndex>]) -> Result<Addresses, KernelError> {
     let mut host = Linux::open(None)?;
-    let gateways = match host.link(Netns::Host, &LinkName::Name(GATEWAY_BRIDGE.into()))? {
+    let gateways = match host.link(Netns::Host, &LinkName::Name(DOCKER_GATEWAY_BRIDGE.into()))? {
         Some(bridge) => host.addresses(Netns::Host, bridge.index)?,
         None => Vec::new(),
     };
     let addresses = linux::run_in_netns_of(socket.as_fd(), || Linux::open(None)?.all_addresses(Netns::Host));
     let addresses = addresses.map_err(|error| KernelError::io("enter the container", &error))??;
 
-    let is_other = |address: &IpNet| {
+    let mut sorted = Addresses::default();
+    for (_, address) in addresses {
         let ip = address.addr();
-        let is_cnms = networks.iter().any(|network| network.has_container_at(ip));
-        ip.is_ipv4() && !ip.is_loopback() && !is_cnms && !gateways.iter().any(|gateway| gateway.contains(&ip))
-    };
-    Ok(addresses.into_iter().map(|(_, address)| address).filter(is_other).collect())
+        let Some(ipv4) = as_ipv4(ip).filter(|ipv4| !ipv4.is_loopback()) else { continue };
+        if networks.iter().any(|network| network.has_container_at(ip)) {
+            sorted.in_cnms.push(ipv4);
+        } else if !gateways.iter().any(|gateway| gateway.contains(&ip)) {
+            sorted.in_others.push(address);
+        }
+    }
+    Ok(sorted)
 }

@@ -53,7 +53,7 @@ pub fn handle_message(message: &[u8]) {
         };
         let response = match look_up(&query, &[NETWORK.with(Rc::clone)], Sender::AtGateway([10, 0, 0, 1].into())) {
             Lookup::Response(response) => response,
-            Lookup::OtherRecords | Lookup::Unknown => query.response(Rcode::SERVFAIL, &[]),
+            Lookup::OtherRecords | Lookup::Unknown | Lookup::Pending => query.response(Rcode::SERVFAIL, &[]),
         };
         assert!(response.len() <= max_length);
         assert!(transport == Transport::Tcp || response.len() <= query.udp_size().into());

@@ -6,20 +6,23 @@ use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 
 use model::VIRTUAL_PREFIX;
+use resolver_client::MAX_SERVICES;
 use tokio::net::UdpSocket;
 
 use crate::docker::DockerServer;
 use crate::forward::{Attempt, forward};
 use crate::limit::{Client, Limit, Permit};
-use crate::lookup::{Lookup, Sender, look_up};
+use crate::lookup::{Lookup, Sender, is_in_virtual_domain, look_up};
 use crate::message::{Invalid, Query, Rcode, Transport};
 use crate::network::NetworkIndex;
 use crate::networks::Networks;
-use crate::services::{Follower, SandboxServices};
+use crate::services::SandboxServices;
 use crate::upstream::{DNS_PORT, HealthByServer, Origin, Upstream};
 
 /// The maximum number of concurrently forwarded queries per container, as in Docker. Further queries get SERVFAIL.
 const MAX_FORWARDED: usize = 1024;
+/// The maximum number of a container's queries that wait for new virtual addresses: one for each address family.
+const MAX_WAITING: usize = 2 * MAX_SERVICES;
 /// The maximum number of concurrent TCP connections per container.
 const MAX_CONNECTIONS: usize = 100;
 
@@ -27,7 +30,7 @@ const MAX_CONNECTIONS: usize = 100;
 #[derive(Debug)]
 pub(crate) enum SocketLocation {
     /// In the network namespace of one container, which has these virtual addresses.
-    Sandbox(Rc<SandboxServices>, Rc<Follower>),
+    Sandbox(Rc<SandboxServices>),
     /// At a gateway address on the host. The source address of a query identifies the container.
     Gateway,
 }
@@ -66,6 +69,7 @@ pub(crate) struct Handler {
     forwarded: Limit,
     /// Counts the queries that are passed to Docker. Each may come back, and then counts in `forwarded`.
     passed: Limit,
+    waiting: Limit,
     connections: Limit,
 }
 
@@ -73,8 +77,10 @@ pub(crate) struct Handler {
 pub(crate) enum Reply {
     /// Send this response.
     Response(Vec<u8>),
-    /// Forward the query to upstream servers by awaiting [`Forwarding::response`], and then send that response.
+    /// The query must be forwarded to upstream servers. [`Handler::complete`] does that.
     Forward(Forwarding),
+    /// The query must wait for the rules of a virtual address. [`Handler::complete`] does that.
+    Wait(Rc<SandboxServices>, Permit),
     /// Send nothing: the message is not a query, or its sender may not use this resolver.
     Nothing,
 }
@@ -114,6 +120,7 @@ impl Handler {
             docker: DockerServer::new(upstream),
             forwarded: Limit::new(MAX_FORWARDED),
             passed: Limit::new(MAX_FORWARDED),
+            waiting: Limit::new(MAX_WAITING),
             connections: Limit::new(MAX_CONNECTIONS),
         })
     }
@@ -174,22 +181,15 @@ impl Handler {
             return self.reply_to_own_query(query, &networks);
         }
 
-        let lookup = match &self.location {
-            SocketLocation::Sandbox(services, follower) => {
-                let had_services = !services.is_empty();
-                let lookup = look_up(&query, &networks, Sender::Sandbox(services));
-                if !had_services {
-                    follower.follow(services);
-                }
-                lookup
-            }
-            SocketLocation::Gateway => look_up(&query, &networks, Sender::AtGateway(peer.ip())),
+        let sender = match &self.location {
+            SocketLocation::Sandbox(services) => Sender::Sandbox(services),
+            SocketLocation::Gateway => Sender::AtGateway(peer.ip()),
         };
-        if arrival.is_intercepted {
-            return self.reply_for_docker(query, lookup, &networks, &arrival.socket);
-        }
-
-        let name_exists = match lookup {
+        let name_exists = match look_up(&query, &networks, sender) {
+            Lookup::Pending => return self.wait(&query),
+            lookup if arrival.is_intercepted => {
+                return self.reply_for_docker(query, lookup, &networks, &arrival.socket);
+            }
             Lookup::Response(response) => return Reply::Response(response),
             Lookup::OtherRecords => true,
             Lookup::Unknown => false,
@@ -209,6 +209,33 @@ impl Handler {
         }
     }
 
+    fn wait(&self, query: &Query) -> Reply {
+        match (&self.location, self.waiting.acquire(None)) {
+            (SocketLocation::Sandbox(services), Some(permit)) => Reply::Wait(Rc::clone(services), permit),
+            _ => Reply::Response(query.response(Rcode::SERVFAIL, &[])),
+        }
+    }
+
+    /// Waits for the response that a `reply` leads to. The other arguments are the same as for [`Self::reply`].
+    pub(crate) async fn complete(
+        &self,
+        mut reply: Reply,
+        message: &[u8],
+        transport: Transport,
+        peer: SocketAddr,
+        arrival: &Arrival,
+    ) -> Option<Vec<u8>> {
+        loop {
+            match reply {
+                Reply::Nothing => return None,
+                Reply::Response(response) => return Some(response),
+                Reply::Forward(forwarding) => return Some(forwarding.response().await),
+                Reply::Wait(services, _permit) => services.wait_for_turn().await,
+            }
+            reply = self.reply(message, transport, peer, arrival);
+        }
+    }
+
     /// Handles a query that a container has sent to Docker's DNS server, which takes the place of the upstream servers.
     fn reply_for_docker(
         &self,
@@ -220,15 +247,18 @@ impl Handler {
         let name_exists = lookup == Lookup::OtherRecords;
         // Docker's other networks have no names of these forms, and none of the addresses in cnm's networks.
         let name = &query.name;
-        let is_only_cnms = name.starts_with("tasks.") || name.starts_with(VIRTUAL_PREFIX) || name.ends_with(".arpa");
+        let is_only_cnms = name.starts_with("tasks.")
+            || name.starts_with(VIRTUAL_PREFIX)
+            || is_in_virtual_domain(name)
+            || name.ends_with(".arpa");
         let own_response = match lookup {
-            Lookup::Response(response) if is_only_cnms || !self.docker.has_other_networks(socket, networks) => {
-                return Reply::Response(response);
-            }
-            Lookup::Response(response) => {
-                Some(OwnResponse { response, docker: Rc::clone(&self.docker), socket: socket.clone() })
-            }
-            Lookup::OtherRecords | Lookup::Unknown => None,
+            Lookup::Response(response) if is_only_cnms => return Reply::Response(response),
+            Lookup::Response(response) => match self.docker.has_other_networks(socket, networks) {
+                Some(true) => Some(OwnResponse { response, docker: Rc::clone(&self.docker), socket: socket.clone() }),
+                Some(false) => return Reply::Response(response),
+                None => return Reply::Response(query.response(Rcode::SERVFAIL, &[])),
+            },
+            Lookup::OtherRecords | Lookup::Unknown | Lookup::Pending => None,
         };
 
         let Some(permit) = self.passed.acquire(None) else {
@@ -334,11 +364,13 @@ impl Handler {
 
 impl Forwarding {
     /// Queries the upstream servers, and returns the response for the client.
-    pub(crate) async fn response(self) -> Vec<u8> {
-        if let Some(OwnResponse { response, docker, socket }) = self.own_response
-            && !docker.has_name(&self.query, &socket).await
-        {
-            return response;
+    async fn response(self) -> Vec<u8> {
+        if let Some(OwnResponse { response, docker, socket }) = self.own_response {
+            match docker.has_name(&self.query, &socket).await {
+                Some(true) => {}
+                Some(false) => return response,
+                None => return self.query.response(Rcode::SERVFAIL, &[]),
+            }
         }
         match forward(self.attempts).await {
             // Turn NXDOMAIN into an empty response, or the client would conclude that the name has no A records either
@@ -358,6 +390,7 @@ mod tests {
 
     use cnm_tests::Host;
     use resolver_client::Directory;
+    use tokio::sync::mpsc::unbounded_channel;
 
     use super::*;
     use crate::testing::while_unreadable;
@@ -376,12 +409,12 @@ mod tests {
             let networks = Rc::new(Networks::new(Directory::unlocked()));
             let upstream = Rc::new(Upstream::new("/run/resolv.conf".into()));
             let names = vec!["vault".to_owned(), "web".to_owned()];
-            let location = SocketLocation::Sandbox(SandboxServices::new(&networks), Follower::new(&networks));
+            let location = SocketLocation::Sandbox(SandboxServices::new(&networks, unbounded_channel().0));
             let handler = Handler::new(location, names, &networks, &upstream);
             let peer = SocketAddr::from(([127, 0, 0, 1], 4000));
             let rcode = || match handler.reply(QUERY, Transport::Udp, peer, &Arrival::default()) {
                 Reply::Response(response) => Some(Rcode::of(&response)),
-                Reply::Forward(_) | Reply::Nothing => None,
+                Reply::Forward(_) | Reply::Wait(..) | Reply::Nothing => None,
             };
 
             while_unreadable(Path::new(INTERNAL_FILE), || assert_eq!(rcode(), Some(Rcode::SERVFAIL)));

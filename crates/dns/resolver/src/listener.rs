@@ -107,21 +107,23 @@ impl Sockets {
     }
 }
 
-/// Answers the `pending` queries, and then those that arrive on a UDP socket. Each query that is forwarded upstream
-/// gets its own task.
+/// Answers the `pending` queries, and then those that arrive on a UDP socket. Each query that must wait gets its
+/// own task.
 async fn serve_udp(socket: Rc<UdpSocket>, arrival: Arrival, handler: Rc<Handler>, pending: Vec<PendingQuery>) {
-    // Dropping the set aborts the queries that are still being forwarded.
-    let mut forwarded = JoinSet::new();
+    // Dropping the set aborts the queries that are still waiting.
+    let mut waiting = JoinSet::new();
     let mut serve = |message: &[u8], peer: SocketAddr| match handler.reply(message, Transport::Udp, peer, &arrival) {
         Reply::Nothing => {}
         Reply::Response(response) => send_or_drop(&socket, &response, peer),
-        Reply::Forward(forwarding) => {
-            while forwarded.try_join_next().is_some() {}
-            let registration = Registration::new(socket.as_raw_fd(), PendingQuery { peer, message: message.to_vec() });
-            let listening_socket = arrival.socket.clone();
-            forwarded.spawn_local(async move {
-                let response = forwarding.response().await;
-                if let Some(socket) = listening_socket.upgrade() {
+        reply @ (Reply::Forward(_) | Reply::Wait(..)) => {
+            while waiting.try_join_next().is_some() {}
+            let message = message.to_vec();
+            let registration = Registration::new(socket.as_raw_fd(), PendingQuery { peer, message: message.clone() });
+            let handler = Rc::clone(&handler);
+            let arrival = arrival.clone();
+            waiting.spawn_local(async move {
+                let response = handler.complete(reply, &message, Transport::Udp, peer, &arrival).await;
+                if let Some((response, socket)) = response.zip(arrival.socket.upgrade()) {
                     send_or_drop(&socket, &response, peer);
                 }
                 drop(registration);
@@ -179,10 +181,9 @@ async fn serve_connection(
         let mut query = vec![0; length.into()];
         timeout(IDLE_TIMEOUT, stream.read_exact(&mut query)).await??;
 
-        let response = match handler.reply(&query, Transport::Tcp, peer, arrival) {
-            Reply::Nothing => return Ok(()),
-            Reply::Response(response) => response,
-            Reply::Forward(forwarding) => forwarding.response().await,
+        let reply = handler.reply(&query, Transport::Tcp, peer, arrival);
+        let Some(response) = handler.complete(reply, &query, Transport::Tcp, peer, arrival).await else {
+            return Ok(());
         };
         let length = u16::try_from(response.len()).map_err(io::Error::other)?;
         timeout(IDLE_TIMEOUT, stream.write_all(&[&length.to_be_bytes(), response.as_slice()].concat())).await??;

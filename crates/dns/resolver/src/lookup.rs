@@ -4,12 +4,12 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::rc::Rc;
 
-use model::{EndpointMode, VIRTUAL_PREFIX, is_domain_name};
+use model::{EndpointMode, VIRTUAL_DOMAIN, VIRTUAL_PREFIX, is_domain_name, service_of_virtual_name};
 use rand::seq::SliceRandom;
 
 use crate::message::{A, AAAA, ANY, PTR, Query, Rcode, Record};
 use crate::network::{Address, NetworkIndex, most_ready};
-use crate::services::SandboxServices;
+use crate::services::{Resolution, SandboxServices};
 
 /// The result of looking up a query among the names of containers.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,13 +21,15 @@ pub(crate) enum Lookup {
     OtherRecords,
     /// Only an upstream server can know the name.
     Unknown,
+    /// The response needs a virtual address whose rules are not written yet. Look the query up again after that.
+    Pending,
 }
 
 /// Who has sent a query.
 #[derive(Clone, Copy)]
 pub(crate) enum Sender<'a> {
     /// A container that has asked a socket in its own network namespace.
-    Sandbox(&'a SandboxServices),
+    Sandbox(&'a Rc<SandboxServices>),
     /// The client with this address, such as the host, has asked at a gateway. It gets the replicas' addresses in place
     /// of a virtual address.
     AtGateway(IpAddr),
@@ -48,10 +50,14 @@ impl Sender<'_> {
 
 /// Looks up a query in the networks of a container. The first network that has the name decides.
 pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>], sender: Sender<'_>) -> Lookup {
+    let name = query.name.as_str();
+    // No upstream server gets a query for a virtual address, even if the resolver cannot answer it.
+    if is_in_virtual_domain(name) && (!query.is_standard() || networks.is_empty()) {
+        return Lookup::Response(query.response(Rcode::SERVFAIL, &[]));
+    }
     if !query.is_standard() {
         return Lookup::Unknown;
     }
-    let name = query.name.as_str();
     let respond = |records: &[Record<'_>]| Lookup::Response(query.response(Rcode::NOERROR, records));
     let asks_for_address = matches!(query.kind, A | AAAA | ANY);
     let services = if let Sender::Sandbox(services) = sender { Some(services) } else { None };
@@ -73,22 +79,38 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>], sender: Send
         let alias = network.service_names(name).find(|service| !network.replicas(service).is_empty());
         if network.endpoint_mode == EndpointMode::VirtualAddress
             && let Some(alias) = alias.filter(|alias| network.is_alias(alias))
-            && let Some(addresses) = services.and_then(|services| services.resolve(network, alias))
+            && let Some(services) = services
         {
-            return respond(&virtual_records(query, addresses));
+            match services.resolve(networks, Some(network), alias) {
+                Resolution::Addresses(addresses) => return respond(&virtual_records(query, addresses)),
+                Resolution::Pending => return Lookup::Pending,
+                Resolution::Failed => {}
+            }
         }
         return respond(&address_records(query, &addresses));
     }
 
-    if let Some((network, service)) = find_service(name, networks, services) {
+    let service = match service_of_virtual_name(name) {
+        Some(service) if !is_domain_name(service) => return Lookup::Response(query.response(Rcode::NXDOMAIN, &[])),
+        Some(service) => Some(choose_service(service, networks, services)),
+        None => find_known_service(name, networks, services).map(|(network, service)| (Some(network), service)),
+    };
+    if let Some((network, service)) = service {
         return match services {
             _ if !asks_for_address => respond(&[]),
-            None => respond(&address_records(query, most_ready(network.replicas(service)))),
-            Some(services) => match services.resolve(network, service) {
-                Some(addresses) => respond(&virtual_records(query, addresses)),
-                None => Lookup::Response(query.response(Rcode::SERVFAIL, &[])),
+            None => {
+                let replicas = network.map(|network| network.replicas(service)).unwrap_or_default();
+                respond(&address_records(query, most_ready(replicas)))
+            }
+            Some(services) => match services.resolve(networks, network, service) {
+                Resolution::Addresses(addresses) => respond(&virtual_records(query, addresses)),
+                Resolution::Pending => Lookup::Pending,
+                Resolution::Failed => Lookup::Response(query.response(Rcode::SERVFAIL, &[])),
             },
         };
+    }
+    if name == VIRTUAL_DOMAIN {
+        return respond(&[]);
     }
 
     if let Some(ip) = reverse_address(name) {
@@ -115,14 +137,45 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>], sender: Send
     }
 }
 
-/// Finds the service whose virtual address `name` stands for, given that no container has that name.
+/// Whether `name` is `vip.internal` or a name below it.
+pub(crate) fn is_in_virtual_domain(name: &str) -> bool {
+    name == VIRTUAL_DOMAIN || service_of_virtual_name(name).is_some()
+}
+
+/// Returns the network and the service that `NAME.vip.internal` stands for. The network is `None` if the service may
+/// still appear in any of them.
+fn choose_service<'a>(
+    name: &'a str,
+    networks: &'a [Rc<NetworkIndex>],
+    services: Option<&Rc<SandboxServices>>,
+) -> (Option<&'a NetworkIndex>, &'a str) {
+    for network in networks.iter().map(Rc::as_ref) {
+        let is_known = |service: &&str| {
+            !network.replicas(service).is_empty() || services.is_some_and(|services| services.has(network, service))
+        };
+        if let Some(service) = network.service_names(name).find(is_known) {
+            return (Some(network), service);
+        }
+    }
+
+    for network in networks.iter().map(Rc::as_ref) {
+        if let Some(service) = network.without_network_name(name) {
+            return (Some(network), service);
+        }
+    }
+    let shortest = networks.iter().flat_map(|network| network.service_names(name)).min_by_key(|service| service.len());
+    (None, shortest.unwrap_or(name))
+}
+
+/// Finds the service whose virtual address `name` stands for, given that no container has that name. `name` is
+/// `vip.NAME`, or an alias in a network with `endpoint_mode=vip`.
 ///
 /// A service without replicas exists only for a container that has asked for it before. For other containers, a name
 /// like `vip.example` may be a public one.
-fn find_service<'a>(
+fn find_known_service<'a>(
     name: &'a str,
     networks: &'a [Rc<NetworkIndex>],
-    services: Option<&SandboxServices>,
+    services: Option<&Rc<SandboxServices>>,
 ) -> Option<(&'a NetworkIndex, &'a str)> {
     let unprefixed = name.strip_prefix(VIRTUAL_PREFIX);
     let mut without_replicas = None;

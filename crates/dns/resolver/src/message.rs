@@ -3,7 +3,7 @@
 //! Only the header, the question section and the OPT record (EDNS) are read, and no compression pointer is followed. So
 //! the parsing time does not depend on a message's length, and unknown record types do no harm.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The length of the DNS header, in bytes.
 const HEADER_LENGTH: usize = 12;
@@ -186,6 +186,23 @@ impl Query {
         // The question ends with two bytes each for the type and the class.
         query.message[self.question_end - 4..self.question_end - 2].copy_from_slice(&kind.to_be_bytes());
         query
+    }
+
+    /// Returns a query for the name of `address`, with the transaction id and the transport of this query.
+    pub(crate) fn reverse(&self, address: Ipv4Addr) -> Self {
+        let name = format!("{}.in-addr.arpa", Ipv4Addr::from_bits(address.to_bits().swap_bytes()));
+        let mut message = self.id().to_vec();
+        // The flags, and the counts of the four sections.
+        message.extend([RECURSION_DESIRED, 1, 0, 0, 0].map(u16::to_be_bytes).as_flattened());
+        for label in name.split('.') {
+            message.push(label.len() as u8);
+            message.extend(label.bytes());
+        }
+        message.push(0);
+        message.extend([PTR, IN].map(u16::to_be_bytes).as_flattened());
+
+        let question_end = message.len();
+        Self { message, transport: self.transport, name, kind: PTR, class: IN, question_end, edns: None }
     }
 
     /// Returns the size of the largest UDP response that the client accepts.

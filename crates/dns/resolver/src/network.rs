@@ -87,6 +87,12 @@ impl NetworkIndex {
         Self { name: name.to_ascii_lowercase(), file_name: name.to_owned(), ..Self::default() }
     }
 
+    /// Returns the key by which a container's networks are sorted for a query. As in Docker, they are sorted by name,
+    /// with internal networks last.
+    pub(crate) fn search_order(&self) -> (bool, &str) {
+        (self.internal, &self.name)
+    }
+
     /// Updates the indexes after one of the network's files in `/run/cnm-dns` has changed. `old` and `new` have one
     /// line per container. Only the lines that differ are parsed.
     pub(crate) fn replace_containers(&mut self, old: &str, new: &str) {
@@ -156,8 +162,13 @@ impl NetworkIndex {
     /// Returns the names of services that `name` can stand for. `api.shop` and `api.dns.podman` are both the service
     /// `api`, so that they have one virtual address.
     pub(crate) fn service_names<'a>(&self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        let without = |suffix: &str| name.strip_suffix(suffix)?.strip_suffix('.');
-        [self.domain.as_deref().and_then(without), Some(name), without(&self.name)].into_iter().flatten()
+        let without_domain = self.domain.as_deref().and_then(|domain| name.strip_suffix(domain)?.strip_suffix('.'));
+        [without_domain, Some(name), self.without_network_name(name)].into_iter().flatten()
+    }
+
+    /// Returns `NAME` for `NAME.NETWORK`.
+    pub(crate) fn without_network_name<'a>(&self, name: &'a str) -> Option<&'a str> {
+        name.strip_suffix(&self.name)?.strip_suffix('.')
     }
 
     /// Returns the addresses of all containers that have exactly this name.
@@ -175,8 +186,7 @@ impl NetworkIndex {
         if let Some(addresses) = self.names.get(name) {
             return Some(addresses);
         }
-        let short_name = name.strip_suffix(&self.name)?.strip_suffix('.')?;
-        self.names.get(short_name).map(Vec::as_slice)
+        self.names.get(self.without_network_name(name)?).map(Vec::as_slice)
     }
 
     /// Whether `name` is a container's name that may also exist in the public DNS, like the alias `example.com`.

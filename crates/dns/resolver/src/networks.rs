@@ -37,6 +37,9 @@ const PAUSE_FACTOR: u32 = 24;
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// The longest pause between two checks of a network's files.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// How often the files of remote containers are examined although their directory is unchanged. A file is overwritten
+/// in place if `/run` is full.
+const LISTING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The metadata by which a change or replacement of a file or directory is detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,6 +92,8 @@ struct WatchedNetwork {
     local: IndexedFile,
     /// The stat(2) metadata of the directory that lists the remote containers, as of the last read.
     hosts_version: Option<FileVersion>,
+    /// When that directory was last listed.
+    listed_at: Instant,
     /// The files with the containers of other hosts. The key is the file's name.
     hosts: HashMap<OsString, IndexedFile>,
     /// Until this time, the cached network is used without checking its files. `Networks::expire` sets it to `None`
@@ -180,14 +185,13 @@ impl Networks {
         network.map(Some)
     }
 
-    /// Calls [`Networks::get`] for each name, and returns the networks in the order in which a query searches them. As
-    /// in Docker, they are sorted by name, with internal networks last.
+    /// Calls [`Networks::get`] for each name, and returns the networks in the order in which a query searches them.
     pub(crate) fn get_all(&self, names: &[String]) -> Result<Vec<Rc<NetworkIndex>>, KernelError> {
         let mut networks: Vec<Rc<NetworkIndex>> = Vec::with_capacity(names.len());
         for name in names {
             networks.extend(self.get(name)?);
         }
-        networks.sort_by(|one, other| (one.internal, &one.name).cmp(&(other.internal, &other.name)));
+        networks.sort_by(|one, other| one.search_order().cmp(&other.search_order()));
         Ok(networks)
     }
 }
@@ -196,7 +200,8 @@ impl WatchedNetwork {
     fn new(name: &str) -> Self {
         let network = Rc::new(NetworkIndex::new(name));
         let local = IndexedFile::default();
-        Self { network, local, hosts_version: None, hosts: HashMap::new(), fresh_until: None, error: None }
+        let hosts = HashMap::new();
+        Self { network, local, hosts_version: None, listed_at: Instant::now(), hosts, fresh_until: None, error: None }
     }
 
     /// Returns the network as it was last read. Fails if its local file has never been read.
@@ -246,16 +251,19 @@ impl WatchedNetwork {
     }
 
     /// Reloads the changed files that list remote containers. `overlay-agent` replaces these files by rename(2), which
-    /// updates the directory's modification time. So an unchanged directory means that no file has changed.
+    /// updates the directory's modification time. So the files of an unchanged directory are examined only
+    /// after [`LISTING_INTERVAL`].
     ///
     /// # Errors
     /// If the directory or a file cannot be read. The other files are reloaded nevertheless.
     fn refresh_hosts(&mut self, directory: &Path) -> Result<(), KernelError> {
         let version = FileVersion::of(directory)?;
         let may_have_changed = self.fresh_until.is_none() && version.is_some_and(|version| version.is_recent);
-        if version == self.hosts_version && self.error.is_none() && !may_have_changed {
+        let is_due = self.listed_at.elapsed() > LISTING_INTERVAL;
+        if version == self.hosts_version && self.error.is_none() && !may_have_changed && !is_due {
             return Ok(());
         }
+        self.listed_at = Instant::now();
         self.hosts_version = version;
         let entries = fs::read_dir(directory).and_then(|entries| entries.collect::<io::Result<Vec<DirEntry>>>());
         let entries = unless_missing(directory, entries)?.unwrap_or_default();

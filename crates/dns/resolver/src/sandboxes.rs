@@ -28,7 +28,7 @@ use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
 use crate::networks::{FileVersion, Networks};
 use crate::redirection::{Redirection, detect_foreign_resolver, in_sandbox};
-use crate::services::{Follower, SandboxServices, ServiceAttachment};
+use crate::services::{SandboxServices, ServiceAttachment, Services};
 use crate::upstream::Upstream;
 use netns_path::find_netns_path;
 use served::ServedSandbox;
@@ -47,7 +47,9 @@ pub(crate) struct Sandboxes {
     /// The sandboxes that are served, by the inode of their network namespace.
     served: HashMap<u64, ServedSandbox>,
     gateways: Gateways,
-    pub(crate) follower: Rc<Follower>,
+    pub(crate) services: Services,
+    /// The containers whose virtual addresses the last [`Self::update`] has changed.
+    changed_services: Vec<Rc<SandboxServices>>,
     /// The sockets taken over from the resolver that ran before an upgrade. The first [`Self::update_all`] reuses or
     /// closes them.
     inherited: InheritedSockets,
@@ -97,7 +99,8 @@ impl Sandboxes {
         let gateways = Gateways::new(&networks, &upstream);
         Self {
             directory,
-            follower: Follower::new(&networks),
+            services: Services::start(&networks),
+            changed_services: Vec::new(),
             networks,
             upstream,
             attachments: HashMap::new(),
@@ -173,6 +176,7 @@ impl Sandboxes {
             self.logged.clear();
         }
         self.inherited = InheritedSockets::default();
+        self.changed_services.clear();
         errors
     }
 
@@ -202,11 +206,14 @@ impl Sandboxes {
     /// Handles a plugin's request to update the attachment `tag`, for example after ADD or DEL. Opens the sockets in
     /// the attachment's sandbox, or closes them if the sandbox has left its last network. Also updates the sockets on
     /// the gateway addresses.
-    pub(crate) fn update(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), String> {
+    ///
+    /// Returns the containers whose virtual addresses are still being written or deleted.
+    pub(crate) fn update(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<Vec<Rc<SandboxServices>>, String> {
         self.networks.expire();
         let updated = self.update_attachment(tag, plugin_pid);
         self.update_gateways();
-        updated
+        let changed_services = std::mem::take(&mut self.changed_services);
+        updated.map(|()| changed_services)
     }
 
     /// Calls [`Self::apply_sandbox_file`], and plans another attempt if that may help.
@@ -300,6 +307,7 @@ impl Sandboxes {
             // The sandbox has left its last network. Delete its rules if the namespace still exists.
             let Some(closed) = self.served.remove(&file.inode) else { return Ok(()) };
             let services_deleted = closed.update_services(&[]);
+            self.changed_services.push(Rc::clone(&closed.services));
             if closed.is_redirected
                 && let Some(path) = find_netns_path(file, plugin_pid)?
             {
@@ -331,22 +339,16 @@ impl Sandboxes {
             }
             sandbox.redirection = redirection;
         } else {
-            let services = SandboxServices::new(&self.networks);
-            let location = SocketLocation::Sandbox(Rc::clone(&services), Rc::clone(&self.follower));
+            let services = self.services.new_sandbox();
+            let location = SocketLocation::Sandbox(Rc::clone(&services));
             let handler = Handler::new(location, networks, &self.networks, &self.upstream);
             let sandbox = ServedSandbox::new(file, &path, redirection, handler, services, &mut self.inherited)?;
             self.served.insert(file.inode, sandbox);
         }
 
         let sandbox = &self.served[&file.inode];
-        sandbox.update_services(&attachments)?;
-        self.follower.follow(&sandbox.services);
-        // A repair must be complete when it gets its response. At the resolver's start, the follower writes the rules,
-        // so that queries need not wait.
-        if plugin_pid.is_some() && !sandbox.services.is_empty() {
-            sandbox.services.update_rules();
-        }
-        Ok(())
+        self.changed_services.push(Rc::clone(&sandbox.services));
+        Ok(sandbox.update_services(&attachments)?)
     }
 
     /// Whether a DNS server other than cnm's uses 127.0.0.11 in the sandbox that `file` describes. `path` opens the
@@ -379,8 +381,12 @@ impl Sandboxes {
     }
 
     /// Checks that DNS queries in the sandbox of the attachment `tag` can reach a DNS server. Also runs
-    /// [`Self::check_gateways`].
-    pub(crate) fn check(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), String> {
+    /// [`Self::check_gateways`]. Returns the rest of the check, which examines the virtual addresses.
+    pub(crate) fn check(
+        &mut self,
+        tag: &str,
+        plugin_pid: Option<i32>,
+    ) -> Result<impl Future<Output = Result<(), String>> + use<>, String> {
         self.check_gateways()?;
         let file = self.attachments.get(tag).ok_or("cnm-resolver does not know the container; run `cnm repair`")?;
         let sandbox = self.served.get(&file.inode);
@@ -396,7 +402,9 @@ impl Sandboxes {
         if sandbox.is_redirected && !sandbox.redirection.exists(&path)? {
             return Err(format!("the firewall rule for DNS queries is missing in {}; run `cnm repair`", file.path));
         }
-        sandbox.services.check().map_err(|error| format!("{error} in {}; run `cnm repair`", file.path))
+        let services = Rc::clone(&sandbox.services);
+        let path = file.path.clone();
+        Ok(async move { services.check().await.map_err(|error| format!("{error} in {path}; run `cnm repair`")) })
     }
 
     /// Checks the nftables rules that redirect DNS queries for the gateway addresses to the resolver. Fails if a rule

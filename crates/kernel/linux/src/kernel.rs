@@ -47,6 +47,11 @@ impl Linux {
         })
     }
 
+    /// Like [`Kernel::routes`], but includes the unicast routes of the table `local`.
+    pub fn routes_with_local_table(&mut self, netns: Netns, link: u32) -> Result<Vec<Route>, KernelError> {
+        route::list_with_local_table(&mut self.sockets, netns, link)
+    }
+
     /// Calls `read` with the network namespace at `path` as the sandbox. Returns `None` if the namespace is gone, is
     /// the host's, or may not be entered by this user.
     ///

@@ -136,7 +136,14 @@ pub fn netns_paths_of_processes() -> Result<Vec<String>, KernelError> {
 /// # Errors
 /// If the namespace cannot be entered. Then `work` was not run.
 pub fn run_in_netns_of<T>(socket: BorrowedFd<'_>, work: impl FnOnce() -> T) -> io::Result<T> {
-    let file = netns_of_socket(socket)?;
+    run_in_netns(netns_of_socket(socket)?, work)
+}
+
+/// Runs `work` in a network namespace that [`netns_of_socket`] has opened.
+///
+/// # Errors
+/// If the namespace cannot be entered. Then `work` was not run.
+pub fn run_in_netns<T>(file: File, work: impl FnOnce() -> T) -> io::Result<T> {
     let host = File::open(THREAD_NETNS)?;
     SandboxNetns { path: "of a socket".to_owned(), file, host }.enter(work).map_err(io::Error::other)
 }

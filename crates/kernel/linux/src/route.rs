@@ -190,6 +190,13 @@ fn parse_lookup(message: &Message<'_>) -> Option<RouteLookup> {
 /// Returns the IPv4 and IPv6 routes through the link with the interface index `link`, from all tables except `local`.
 /// If `link` is 0 (no link), returns the `unreachable` routes instead.
 pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec<Route>, KernelError> {
+    let mut routes = list_with_local_table(sockets, netns, link)?;
+    routes.retain(|route| route.table != Some(RT_TABLE_LOCAL.into()));
+    Ok(routes)
+}
+
+/// Like [`list`], but includes the unicast routes of the table `local`.
+pub(crate) fn list_with_local_table(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec<Route>, KernelError> {
     let request = |batch: &mut Batch| {
         let mut header = [0; HEADER];
         header[offset::TYPE] = type_of(link);
@@ -230,7 +237,7 @@ fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     let dst = attributes.find(RTA_DST).and_then(read_ip).unwrap_or(unspecified);
     let table = attributes.find(RTA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32);
     let Ok(dst) = IpNet::new(dst, prefix_length) else { return Vec::new() };
-    if header[offset::TYPE] != type_of(index) || table == u32::from(RT_TABLE_LOCAL) {
+    if header[offset::TYPE] != type_of(index) {
         return Vec::new();
     }
 

@@ -43,7 +43,8 @@ pub use description::plugin_kind;
 pub use description::resource::{BridgeEntries, Resource, SharedResource, Sysctl};
 pub use dns::server::{DnsEntry, DnsServer, RuntimeResolver, is_domain_name};
 pub use dns::service::{
-    EndpointMode, Readiness, ReadinessCauses, SHORT_ID_LENGTH, VIRTUAL_PREFIX, VirtualAddress, aliases,
+    DOCKER_GATEWAY_BRIDGE, EndpointMode, Readiness, ReadinessCauses, SHORT_ID_LENGTH, VIRTUAL_DOMAIN, VIRTUAL_PREFIX,
+    VirtualAddress, aliases, service_of_virtual_name, virtual_name,
 };
 pub use firewall::backend::Backend;
 pub use firewall::forwarding::{ACCEPT_PUBLISHED_PORTS, Forwarding, ForwardingBackend, Ingress};

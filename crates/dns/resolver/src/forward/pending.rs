@@ -1,5 +1,5 @@
-//! The UDP queries that wait for an upstream server. At an upgrade, they are handed to the new resolver, which forwards
-//! them again. Otherwise their clients would wait for a timeout.
+//! The UDP queries that wait for an upstream server or a virtual address. At an upgrade, they are handed to the new
+//! resolver. Otherwise their clients would wait for a timeout.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

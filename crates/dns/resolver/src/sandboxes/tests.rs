@@ -54,7 +54,7 @@ fn as_root_sockets_stay_open_while_something_cannot_be_read() {
             });
 
             assert_eq!(sandboxes.update_all(), [""; 0], "{path}");
-            assert_eq!(sandboxes.check("tag", None), Ok(()), "{path}");
+            assert_eq!(sandboxes.check("tag", None).err(), None, "{path}");
             assert!(!sandboxes.needs_retry(), "{path}");
         }
     });

@@ -13,7 +13,7 @@ use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 use resolver_client::Directory;
 use tokio::sync::Notify;
-use tokio::task::{spawn_local, yield_now};
+use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use super::sandbox::SandboxServices;
@@ -26,45 +26,59 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// After a check that has changed nothing, the follower pauses for the check's duration times this factor. So steady
 /// changes of other names in a large cluster take a fifth of the time at most.
 const PAUSE_FACTOR: u32 = 4;
+/// How long the follower works before it lets queries be answered.
+const TIME_SLICE: Duration = Duration::from_millis(1);
 
 /// The networks whose directories with remote containers are watched.
 type Watches = BTreeMap<WatchDescriptor, String>;
 
 /// The containers with virtual addresses, and the task that updates them.
 #[derive(Debug)]
-pub(crate) struct Follower {
+pub(super) struct Follower {
     networks: Rc<Networks>,
     sandboxes: RefCell<Vec<Weak<SandboxServices>>>,
     changed: Arc<Notify>,
 }
 
 impl Follower {
-    pub(crate) fn new(networks: &Rc<Networks>) -> Rc<Self> {
+    pub(super) fn new(networks: &Rc<Networks>) -> Rc<Self> {
         Rc::new(Self { networks: Rc::clone(networks), sandboxes: RefCell::default(), changed: Arc::default() })
     }
 
-    /// Starts the task. It costs nothing until a container has a virtual address.
-    pub(crate) fn start(self: &Rc<Self>) {
-        spawn_local(Rc::clone(self).run());
-    }
-
     /// Follows the services of a container, unless it does so already or there are none.
-    pub(crate) fn follow(&self, sandbox: &Rc<SandboxServices>) {
+    pub(super) fn follow(&self, sandbox: &Rc<SandboxServices>) {
         let mut sandboxes = self.sandboxes.borrow_mut();
-        if !sandbox.is_empty() && sandboxes.iter().all(|known| known.as_ptr() != Rc::as_ptr(sandbox)) {
+        if !sandbox.is_unused() && sandboxes.iter().all(|known| known.as_ptr() != Rc::as_ptr(sandbox)) {
             sandboxes.push(Rc::downgrade(sandbox));
             self.changed.notify_one();
         }
     }
 
-    async fn run(self: Rc<Self>) {
+    /// Compares each container's services with their replicas. Returns the containers that wait for the writer.
+    pub(super) async fn update_all(&self) -> Vec<Rc<SandboxServices>> {
+        let sandboxes = self.sandboxes.borrow().clone();
+        let mut waiting = Vec::new();
+        let mut resumed_at = Instant::now();
+        for sandbox in sandboxes.iter().filter_map(Weak::upgrade) {
+            if sandbox.update() {
+                waiting.push(sandbox);
+            }
+            if resumed_at.elapsed() > TIME_SLICE {
+                yield_now().await;
+                resumed_at = Instant::now();
+            }
+        }
+        waiting
+    }
+
+    pub(super) async fn run(self: Rc<Self>) {
         let mut inotify = None;
         let (sender, receiver) = mpsc::channel();
         let mut watches = None;
         let mut last_full_check = Instant::now();
         loop {
             let events = Vec::from_iter(receiver.try_iter());
-            self.sandboxes.borrow_mut().retain(|sandbox| sandbox.upgrade().is_some_and(|sandbox| !sandbox.is_empty()));
+            self.sandboxes.borrow_mut().retain(|sandbox| sandbox.upgrade().is_some_and(|sandbox| !sandbox.is_unused()));
             let sandboxes = self.sandboxes.borrow().clone();
             if sandboxes.is_empty() {
                 watches = None;
@@ -87,14 +101,9 @@ impl Follower {
                 }
             }
 
-            // Write the rules of all containers first, because a scan of conntrack takes much longer.
-            let sockets = for_each(&sandboxes, SandboxServices::update_rules).await;
-            for_each(&sandboxes, |sandbox| sandbox.delete_stale_flows().then_some(())).await;
-            if sockets.is_empty() {
+            if self.update_all().await.is_empty() {
                 sleep(POLL_INTERVAL.min(start.elapsed() * PAUSE_FACTOR)).await;
             }
-            // Close the sockets last, so that all containers share one wait for the grace period.
-            drop(sockets);
 
             let interval = if watches.is_some() { CHECK_INTERVAL } else { POLL_INTERVAL };
             // The timeout is no error.
@@ -134,7 +143,11 @@ fn watch_networks(inotify: &Inotify, sandboxes: &[Weak<SandboxServices>]) -> Opt
     let directory = Directory::unlocked();
     let networks: BTreeSet<String> =
         sandboxes.iter().filter_map(Weak::upgrade).flat_map(|sandbox| sandbox.network_names()).collect();
-    let flags = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_CREATE;
+    // A file is written in place if the file system has no room for a new one.
+    let flags = AddWatchFlags::IN_MOVED_TO
+        | AddWatchFlags::IN_DELETE
+        | AddWatchFlags::IN_CREATE
+        | AddWatchFlags::IN_CLOSE_WRITE;
     inotify.add_watch(&directory.networks(), flags).ok()?;
     inotify.add_watch(&directory.hosts(), flags).ok()?;
 
@@ -148,17 +161,4 @@ fn watch_networks(inotify: &Inotify, sandboxes: &[Weak<SandboxServices>]) -> Opt
         }
     }
     Some(watches)
-}
-
-/// Calls `update` for each container, and lets queries be answered after each one that had work to do. Returns the
-/// results of those.
-async fn for_each<T>(sandboxes: &[Weak<SandboxServices>], update: fn(&SandboxServices) -> Option<T>) -> Vec<T> {
-    let mut results = Vec::new();
-    for sandbox in sandboxes {
-        if let Some(result) = sandbox.upgrade().and_then(|sandbox| update(&sandbox)) {
-            results.push(result);
-            yield_now().await;
-        }
-    }
-    results
 }

@@ -1,75 +1,187 @@
-//! Writes the rules and routes of virtual addresses in a container's network namespace.
+//! Changes and checks the rules, routes and conntrack entries of virtual addresses. These functions block, and work in
+//! the network namespace of the calling thread, which is what `Netns::Host` means here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::os::fd::AsFd;
 
 use linux::Linux;
-use model::errno::EEXIST;
+use model::errno::{EEXIST, ESRCH};
 use model::{Change, Family, Kernel, KernelError, Netns, Route, VirtualAddress};
-use netfilter::service_table::ServiceTable;
+use netfilter::Conntrack;
+use netfilter::service_table::{ServiceTable, VirtualService};
+use nix::libc::{RT_TABLE_LOCAL, RT_TABLE_MAIN};
+use system::message::short_list;
 
-use crate::network::NetworkIndex;
+/// The tables that have the routes to a virtual address. The kernel searches `local` before any routing rule of the
+/// container, such as a VPN's. `ip route` shows only `main`, and 0.5.0 has its routes there.
+const ROUTING_TABLES: [u8; 2] = [RT_TABLE_LOCAL, RT_TABLE_MAIN];
+const MAX_LISTED_NAMES: usize = 4;
 
-/// Sockets in a container's network namespace. `Netns::Host` means that namespace, because they were opened there.
-pub(crate) struct ContainerKernel {
+/// A network, as far as routes need it.
+#[derive(Debug, Clone)]
+pub(super) struct RoutedNetwork {
+    pub(super) name: String,
+    /// The addresses of the network's containers on this host.
+    pub(super) local_addresses: BTreeSet<IpAddr>,
+}
+
+/// The changes of one turn of a container.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// If set, the rules of all other virtual addresses are deleted.
+    pub(super) kept: Option<BTreeSet<VirtualAddress>>,
+    /// The addresses whose routes are deleted.
+    pub(super) unrouted: Vec<VirtualAddress>,
+    /// The addresses that get routes, each with its network.
+    pub(super) routed: Vec<(VirtualAddress, RoutedNetwork)>,
+    /// The services whose rules are written.
+    pub(super) services: Vec<VirtualService>,
+    /// The addresses of the `services` that may have lost a replica.
+    pub(super) reduced: Vec<VirtualAddress>,
+}
+
+/// The result of [`Changes::apply`].
+#[derive(Debug)]
+pub(super) struct Applied {
+    /// For each address in [`Changes::routed`], the address families in which the container can use it.
+    pub(super) families: BTreeMap<VirtualAddress, Result<BTreeSet<Family>, KernelError>>,
+    /// Whether conntrack may have entries that lead to a replica which gets no new connections.
+    pub(super) has_stale_flows: bool,
+}
+
+impl Changes {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.kept.is_none() && self.unrouted.is_empty() && self.services.is_empty()
+    }
+
+    /// Applies the changes. Routes come first, so that a new replica sees the right source address.
+    pub(super) fn apply(&self, table: &mut ServiceTable) -> Result<Applied, KernelError> {
+        let mut families = BTreeMap::new();
+        if !self.unrouted.is_empty() || !self.routed.is_empty() {
+            let mut routes = Routes::open()?;
+            self.unrouted.iter().try_for_each(|address| routes.delete(*address))?;
+            families.extend(self.routed.iter().map(|(address, network)| (*address, routes.add(network, *address))));
+        }
+
+        if let Some(kept) = &self.kept {
+            table.retain(kept)?;
+        }
+        if self.services.is_empty() {
+            return Ok(Applied { families, has_stale_flows: false });
+        }
+        // Most changes only replace the replicas of a table that is intact. Otherwise the table has not noted all flows.
+        let is_written = self.routed.is_empty() && table.set(&self.services).is_ok();
+        let was_intact = is_written || table.restore_shared_part()?;
+        if !is_written {
+            table.set(&self.services)?;
+        }
+        let has_stale_flows = !self.reduced.is_empty() && (!was_intact || table.has_movable_flows(&self.reduced)?);
+        Ok(Applied { families, has_stale_flows })
+    }
+}
+
+/// What a container's table and routes must contain.
+#[derive(Debug, Default)]
+pub(super) struct Expected {
+    pub(super) services: Vec<VirtualService>,
+    /// Each network, with the addresses that need routes in it.
+    pub(super) routed: Vec<(RoutedNetwork, Vec<VirtualAddress>)>,
+}
+
+impl Expected {
+    /// Compares with the kernel, and describes the first difference.
+    pub(super) fn find_difference(&self, table: &mut ServiceTable) -> Result<Option<String>, KernelError> {
+        let mut routes = Routes::open()?;
+        for (network, addresses) in &self.routed {
+            let missing = routes.find_missing(network, addresses)?;
+            if let Some(service) = self.services.iter().find(|service| Some(service.address) == missing) {
+                return Ok(Some(format!("a rule or route for the virtual address of {} is missing", service.name)));
+            }
+        }
+        if table.is_intact(&self.services)? {
+            return Ok(None);
+        }
+        let names = short_list(self.services.iter().map(|service| &service.name), MAX_LISTED_NAMES);
+        Ok(Some(format!("a rule for the virtual address of {names} is missing or changed")))
+    }
+}
+
+/// Moves UDP clients and unanswered connection attempts away from the replicas that get no new connections.
+pub(super) fn delete_stale_flows(services: &[VirtualService]) -> Result<(), KernelError> {
+    let mut replicas = BTreeMap::new();
+    for service in services {
+        replicas.extend(Family::BOTH.map(|family| (service.address.ip(family), &service.targets.replicas)));
+    }
+    Conntrack::open()?.delete_misdirected(&replicas)
+}
+
+/// The routes to virtual addresses.
+///
+/// The kernel chooses a connection's source address before DNAT. Without a route, that would be the address of the
+/// interface with the default route, which may be in another network.
+struct Routes {
     linux: Linux,
-    pub(super) table: ServiceTable,
+    /// The container's addresses, each with the index of its link.
+    own_addresses: Vec<(u32, IpAddr)>,
 }
 
-/// Runs `work` in the network namespace of one of the resolver's sockets.
-pub(super) fn in_container<T>(
-    socket: &impl AsFd,
-    work: impl FnOnce() -> Result<T, KernelError>,
-) -> Result<T, KernelError> {
-    linux::run_in_netns_of(socket.as_fd(), work).map_err(|error| KernelError::io("enter the container", &error))?
-}
+impl Routes {
+    fn open() -> Result<Self, KernelError> {
+        let mut linux = Linux::open(None)?;
+        let addresses = linux.all_addresses(Netns::Host)?;
+        Ok(Self { linux, own_addresses: addresses.into_iter().map(|(link, address)| (link, address.addr())).collect() })
+    }
 
-impl ContainerKernel {
-    pub(super) fn open(socket: &impl AsFd) -> Result<Self, KernelError> {
-        in_container(socket, || Ok(Self { linux: Linux::open(None)?, table: ServiceTable::open()? }))
+    /// Returns the container's link in `network`, for each family in which it has an address there.
+    fn links_in(&self, network: &RoutedNetwork) -> Result<BTreeMap<Family, u32>, KernelError> {
+        let mut links = BTreeMap::new();
+        for (link, address) in self.own_addresses.iter().filter(|(_, own)| network.local_addresses.contains(own)) {
+            links.entry(Family::of(*address)).or_insert(*link);
+        }
+        if links.is_empty() {
+            let reason = format!("the container has no address in {}", network.name);
+            return Err(KernelError::other("add a route to a virtual address", reason));
+        }
+        Ok(links)
     }
 
     /// Adds the routes to a virtual address. Returns the address families in which the container can use it.
-    pub(super) fn add_routes(
-        &mut self,
-        network: &NetworkIndex,
-        address: VirtualAddress,
-    ) -> Result<BTreeSet<Family>, KernelError> {
-        let routes = self.routes(network, address)?;
-        let changes = Vec::from_iter(routes.iter().cloned().map(Change::AddRoute));
-        for outcome in self.linux.apply(Netns::Host, &changes) {
-            outcome.or_else(|error| if error.errno == EEXIST { Ok(()) } else { Err(error) })?;
-        }
-        Ok(routes.iter().map(|route| Family::of(route.dst.addr())).collect())
+    fn add(&mut self, network: &RoutedNetwork, address: VirtualAddress) -> Result<BTreeSet<Family>, KernelError> {
+        let links = self.links_in(network)?;
+        let routes = links.iter().flat_map(|(family, link)| routes_to(address.ip(*family), *link));
+        self.apply(routes.map(Change::AddRoute).collect(), EEXIST)?;
+        Ok(links.into_keys().collect())
     }
 
-    /// Whether the routes to a virtual address exist.
-    pub(super) fn has_routes(&mut self, network: &NetworkIndex, address: VirtualAddress) -> Result<bool, KernelError> {
-        for route in self.routes(network, address)? {
-            if !self.linux.routes(Netns::Host, route.link)?.iter().any(|existing| existing.dst == route.dst) {
-                return Ok(false);
+    fn delete(&mut self, address: VirtualAddress) -> Result<(), KernelError> {
+        let routes = self.own_addresses.iter().flat_map(|(link, own)| routes_to(address.ip(Family::of(*own)), *link));
+        self.apply(routes.map(Change::DeleteRoute).collect(), ESRCH)
+    }
+
+    fn apply(&mut self, changes: Vec<Change>, ignored_errno: i32) -> Result<(), KernelError> {
+        let mut errors = self.linux.apply(Netns::Host, &changes).into_iter().filter_map(Result::err);
+        errors.find(|error| error.errno != ignored_errno).map_or(Ok(()), Err)
+    }
+
+    /// Returns one of the `addresses` that lacks a route.
+    fn find_missing(
+        &mut self,
+        network: &RoutedNetwork,
+        addresses: &[VirtualAddress],
+    ) -> Result<Option<VirtualAddress>, KernelError> {
+        for (family, link) in self.links_in(network)? {
+            let listed = self.linux.routes_with_local_table(Netns::Host, link)?;
+            let existing = BTreeSet::from_iter(listed.iter().map(|route| (route.dst, route.table)));
+            let exists = |route: &Route| existing.contains(&(route.dst, route.table));
+            let missing = addresses.iter().find(|address| !routes_to(address.ip(family), link).iter().all(exists));
+            if missing.is_some() {
+                return Ok(missing.copied());
             }
         }
-        Ok(true)
+        Ok(None)
     }
+}
 
-    /// Returns a route to `address` for each family in which the container has an address in `network`.
-    ///
-    /// The kernel chooses a connection's source address before DNAT. Without the route, that would be the address of
-    /// the interface with the default route, which may be in another network.
-    fn routes(&mut self, network: &NetworkIndex, address: VirtualAddress) -> Result<Vec<Route>, KernelError> {
-        let own_addresses = self.linux.all_addresses(Netns::Host)?;
-        let route = |family: Family| {
-            let is_in_network = |own: IpAddr| Family::of(own) == family && network.has_container_at(own);
-            let (link, _) = own_addresses.iter().find(|(_, own)| is_in_network(own.addr()))?;
-            Some(Route { link: *link, ..Route::new(address.ip(family).into(), None) })
-        };
-        let routes: Vec<Route> = Family::BOTH.into_iter().filter_map(route).collect();
-        if routes.is_empty() {
-            let what = format!("add a route to {}", address.0);
-            return Err(KernelError::other(what, format!("the container has no address in {}", network.name)));
-        }
-        Ok(routes)
-    }
+fn routes_to(address: IpAddr, link: u32) -> [Route; 2] {
+    ROUTING_TABLES.map(|table| Route { link, table: Some(table.into()), ..Route::new(address.into(), None) })
 }

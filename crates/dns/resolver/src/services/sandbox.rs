@@ -1,355 +1,308 @@
-//! The services whose virtual addresses one container has asked for.
+//! The virtual addresses of one container, as queries and requests see them. A change puts the container into the
+//! writer's queue, and the caller may wait for the container's turns.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::net::IpAddr;
+use std::os::fd::AsFd;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
-use model::{Family, KernelError, Readiness, VirtualAddress};
-use netfilter::Conntrack;
-use netfilter::service_table::{ServiceTargets, VirtualService};
-use resolver_client::{Directory, MAX_SERVICES, SavedService};
+use model::KernelError;
+use netfilter::service_table::VirtualService;
 use system::log;
-use system::message::short_list;
 use tokio::net::UdpSocket;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{oneshot, watch};
 
-use super::kernel::{ContainerKernel, in_container};
-use crate::network::{NetworkIndex, most_ready};
+use super::kernel::{Applied, Changes, Expected};
+use super::registry::{Registry, ServiceAttachment};
+use crate::network::NetworkIndex;
 use crate::networks::Networks;
 
 /// How long a container gets no further service after the kernel has refused one. A refused transaction blocks the
-/// resolver for milliseconds, which a container must not be able to repeat at will.
+/// writer for milliseconds, which a container must not be able to repeat at will.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
-const MAX_LISTED_NAMES: usize = 4;
 
-/// An attachment of a container. The services of its network are saved in its file.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ServiceAttachment {
-    pub(crate) tag: String,
-    /// The name of the network's file.
-    pub(crate) network: String,
+/// The result of [`SandboxServices::resolve`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Resolution {
+    /// The forms of the virtual address, which work in the container.
+    Addresses(Vec<IpAddr>),
+    /// The rules are not written yet. Ask again after [`SandboxServices::wait_for_turn`].
+    Pending,
+    /// The container cannot get the address. The log says why.
+    Failed,
 }
 
-#[derive(Debug)]
-struct Service {
-    address: VirtualAddress,
-    /// `None` if the kernel's rules are unknown, as after a restart of the resolver.
-    installed: Option<Installed>,
-}
-
-#[derive(Debug)]
-struct Installed {
-    targets: ServiceTargets,
-    /// The address families in which the container has a route to the virtual address.
-    families: BTreeSet<Family>,
-}
-
-/// The services of one attachment, by name.
-type ServicesByName = BTreeMap<String, Service>;
+/// Receives the result of a check.
+pub(super) type CheckSender = oneshot::Sender<Result<(), String>>;
 
 /// The virtual addresses of one container.
 #[derive(Debug)]
 pub(crate) struct SandboxServices {
     networks: Rc<Networks>,
+    queue: UnboundedSender<Rc<Self>>,
     /// One of the resolver's sockets in the container, through which it enters the network namespace.
     socket: RefCell<Weak<UdpSocket>>,
-    attachments: RefCell<BTreeMap<ServiceAttachment, ServicesByName>>,
+    /// The network namespace for the next turn, which deletes the rules after the sockets are closed.
+    last_netns: RefCell<Option<File>>,
+    registry: RefCell<Registry>,
+    /// Whether the container is in the writer's queue, or has its turn.
+    is_queued: Cell<bool>,
+    begun_turns: Cell<u64>,
+    ended_turns: watch::Sender<u64>,
+    checks: RefCell<Vec<CheckSender>>,
     /// Whether conntrack may have entries that lead to a replica which gets no new connections.
-    has_stale_flows: Cell<bool>,
+    pub(super) has_stale_flows: Cell<bool>,
     /// The last failure and its time. A failure is logged only once.
     failure: RefCell<Option<(String, Instant)>>,
 }
 
 impl SandboxServices {
-    pub(crate) fn new(networks: &Rc<Networks>) -> Rc<Self> {
+    pub(crate) fn new(networks: &Rc<Networks>, queue: UnboundedSender<Rc<Self>>) -> Rc<Self> {
         Rc::new(Self {
             networks: Rc::clone(networks),
+            queue,
             socket: RefCell::default(),
-            attachments: RefCell::default(),
+            last_netns: RefCell::default(),
+            registry: RefCell::default(),
+            is_queued: Cell::new(false),
+            begun_turns: Cell::new(0),
+            ended_turns: watch::Sender::new(0),
+            checks: RefCell::default(),
             has_stale_flows: Cell::new(false),
             failure: RefCell::default(),
         })
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.attachments.borrow().values().all(BTreeMap::is_empty)
+    /// Whether the container has no services, and the kernel has nothing of former ones.
+    pub(super) fn is_unused(&self) -> bool {
+        let registry = self.registry.borrow();
+        registry.is_empty() && !registry.has_failed()
     }
 
     /// Returns the endpoint hashes of the container's attachments to `network`.
     pub(crate) fn endpoints_in(&self, network: &NetworkIndex) -> Vec<String> {
-        let attachments = self.attachments.borrow();
-        let in_network = attachments.keys().filter(|attachment| attachment.network == network.file_name);
+        let registry = self.registry.borrow();
+        let in_network = registry.attachments().filter(|attachment| attachment.network == network.file_name);
         in_network.filter_map(|attachment| Some(attachment.tag.split_once('-')?.1.to_owned())).collect()
     }
 
     pub(super) fn network_names(&self) -> Vec<String> {
-        self.attachments.borrow().keys().map(|attachment| attachment.network.clone()).collect()
+        self.registry.borrow().attachments().map(|attachment| attachment.network.clone()).collect()
     }
 
-    /// Reads the saved services of new attachments, and deletes the services of the attachments that are gone. The next
-    /// [`Self::update_rules`] writes all remaining rules again.
+    /// Returns the container's networks whose files can be read. Do not keep them across an `await`: a change of the
+    /// files would then copy the whole index.
+    fn indexes(&self) -> Vec<Rc<NetworkIndex>> {
+        let names = self.network_names();
+        let mut indexes = Vec::from_iter(names.iter().filter_map(|name| self.networks.get(name).ok().flatten()));
+        indexes.sort_by(|one, other| one.search_order().cmp(&other.search_order()));
+        indexes
+    }
+
+    /// Takes over the saved services of new attachments, deletes the services of the attachments that are gone, and
+    /// writes all remaining rules again. [`Self::wait_for_changes`] waits for the kernel.
     pub(crate) fn set_attachments(
-        &self,
+        self: &Rc<Self>,
         current: &[ServiceAttachment],
         socket: Weak<UdpSocket>,
     ) -> Result<(), KernelError> {
         self.socket.replace(socket);
-        let had_services = !self.is_empty();
-        let directory = Directory::unlocked();
-        let mut attachments = self.attachments.borrow_mut();
-        for (attachment, services) in attachments.iter() {
-            // DEL has deleted the file, but a query may have created it again since.
-            if !current.contains(attachment) && !services.is_empty() {
-                directory.write_services(&attachment.tag, &[])?;
-            }
+        self.registry.borrow_mut().set_attachments(current)?;
+        if current.is_empty() && self.registry.borrow().needs_clean_up() {
+            self.last_netns.replace(Some(self.open_netns()?));
         }
-        attachments.retain(|attachment, _| current.contains(attachment));
-        for attachment in current {
-            if !attachments.contains_key(attachment) {
-                let saved = directory.read_services(&attachment.tag)?.into_iter();
-                let services = saved.map(|saved| (saved.name, Service { address: saved.address, installed: None }));
-                attachments.insert(attachment.clone(), services.collect());
-            }
-        }
-
-        let mut kept = BTreeSet::new();
-        for service in attachments.values_mut().flat_map(BTreeMap::values_mut) {
-            service.installed = None;
-            kept.insert(service.address);
-        }
-        if had_services || !kept.is_empty() { self.open_kernel()?.table.retain(&kept) } else { Ok(()) }
+        self.update();
+        Ok(())
     }
 
-    /// Whether the container has the virtual address of the service `name`.
+    /// Whether the container has the virtual address of the service `name` of `network`.
     pub(crate) fn has(&self, network: &NetworkIndex, name: &str) -> bool {
-        let attachments = self.attachments.borrow();
-        attachments
-            .iter()
-            .any(|(attachment, services)| attachment.network == network.file_name && services.contains_key(name))
+        self.registry.borrow_mut().find(Some(network), name).is_some()
     }
 
     /// Returns the name for a reverse lookup of one of the container's virtual addresses.
     pub(crate) fn name_of(&self, ip: IpAddr) -> Option<String> {
-        self.attachments.borrow().iter().find_map(|(attachment, services)| {
-            let (name, _) = services.iter().find(|(_, service)| service.address.ip(Family::of(ip)) == ip)?;
-            Some(format!("vip.{name}.{}", attachment.network.to_ascii_lowercase()))
-        })
+        self.registry.borrow().name_of(ip)
     }
 
-    /// Returns the virtual addresses of the service `name`, after making them work in the container. `None` if that
-    /// fails; the log says why.
-    pub(crate) fn resolve(&self, network: &NetworkIndex, name: &str) -> Option<Vec<IpAddr>> {
-        self.try_resolve(network, name).inspect_err(|error| self.note_failure(error)).ok().flatten()
-    }
-
-    fn try_resolve(&self, network: &NetworkIndex, name: &str) -> Result<Option<Vec<IpAddr>>, KernelError> {
-        let is_new = !self.has(network, name);
-        if is_new && (self.has_just_failed() || !self.add(network, name)?) {
-            return Ok(None);
-        }
-
-        let mut attachments = self.attachments.borrow_mut();
-        let is_owner = |(attachment, services): &(&ServiceAttachment, &mut ServicesByName)| {
-            attachment.network == network.file_name && services.contains_key(name)
-        };
-        let Some((attachment, services)) = attachments.iter_mut().find(is_owner) else { return Ok(None) };
-        let Some(service) = services.get_mut(name) else { return Ok(None) };
-        if service.installed.is_none()
-            && !self.has_just_failed()
-            && let Err(error) =
-                self.open_kernel().and_then(|mut kernel| install(&mut kernel, network, vec![(name, service)]))
-        {
-            if is_new {
-                services.remove(name);
-                save(attachment, services)?;
-                drop(attachments);
-                // The rules may exist although the routes were refused.
-                self.open_kernel()?.table.retain(&self.addresses())?;
+    /// Returns the virtual address of the service `name`, once it works in the container. `network` is `None` if it is
+    /// unknown which of the container's `networks` the service will be in.
+    pub(crate) fn resolve(
+        self: &Rc<Self>,
+        networks: &[Rc<NetworkIndex>],
+        network: Option<&NetworkIndex>,
+        name: &str,
+    ) -> Resolution {
+        let mut registry = self.registry.borrow_mut();
+        registry.choose_networks(networks);
+        if let Some((address, service)) = registry.find(network, name) {
+            service.asked_at = Instant::now();
+            let is_outdated = network.is_some_and(|network| service.lacks_first_replica(network));
+            match service.usable_addresses(address) {
+                Some(addresses) if service.has_failed || !is_outdated => return Resolution::Addresses(addresses),
+                None if service.has_failed => return Resolution::Failed,
+                _ => {}
             }
-            return Err(error);
-        }
-        Ok(service.usable_addresses())
-    }
-
-    /// Chooses and saves the address of a new service. Returns `false` if the container is not in `network`.
-    fn add(&self, network: &NetworkIndex, name: &str) -> Result<bool, KernelError> {
-        let used = self.addresses();
-        if used.len() >= MAX_SERVICES {
-            let reason = format!("it has asked for {MAX_SERVICES} virtual addresses already; restart the container");
-            return Err(KernelError::other("add a virtual address", reason));
-        }
-        let mut address = VirtualAddress::of(&network.name, name);
-        while used.contains(&address) || network.has_container_at(address.0.into()) {
-            address = address.next();
-        }
-
-        let mut attachments = self.attachments.borrow_mut();
-        let found = attachments.iter_mut().find(|(attachment, _)| attachment.network == network.file_name);
-        let Some((attachment, services)) = found else { return Ok(false) };
-        services.insert(name.to_owned(), Service { address, installed: None });
-        // Save before the kernel is changed, so that a killed resolver leaves no rule that the next one does not know.
-        save(attachment, services).inspect_err(|_| drop(services.remove(name)))?;
-        Ok(true)
-    }
-
-    fn addresses(&self) -> BTreeSet<VirtualAddress> {
-        self.attachments.borrow().values().flat_map(BTreeMap::values).map(|service| service.address).collect()
-    }
-
-    /// Rewrites the rules of the services whose replicas have changed. If any have, returns the sockets that it has
-    /// used. Closing them waits until an RCU grace period has passed since the change.
-    pub(crate) fn update_rules(&self) -> Option<ContainerKernel> {
-        let mut kernel = None;
-        let mut outcome = Ok(());
-        for (attachment, services) in self.attachments.borrow_mut().iter_mut() {
-            // While a network's file cannot be read, its services keep their rules.
-            let Ok(Some(network)) = self.networks.get(&attachment.network) else { continue };
-            let mut changed = Vec::new();
-            for (name, service) in services {
-                let old = service.installed.as_ref().map(|installed| &installed.targets);
-                let new = targets(&network, name);
-                if old == Some(&new) {
-                    continue;
-                }
-                // A scan of conntrack takes milliseconds, and a replica that is only added leaves no stale flow.
-                if old.is_none_or(|old| !old.replicas.is_subset(&new.replicas)) {
-                    self.has_stale_flows.set(true);
-                }
-                changed.push((name.as_str(), service));
-            }
-            if !changed.is_empty() {
-                let installed = match kernel.get_or_insert_with(|| self.open_kernel()) {
-                    Ok(kernel) => install(kernel, &network, changed),
-                    Err(error) => Err(error.clone()),
-                };
-                outcome = outcome.and(installed);
-            }
-        }
-        outcome.unwrap_or_else(|error| self.note_failure(&error));
-        kernel?.ok()
-    }
-
-    /// Moves UDP clients and unanswered connection attempts away from the replicas that get no new connections. Returns
-    /// whether that was necessary.
-    pub(super) fn delete_stale_flows(&self) -> bool {
-        let Some(socket) = self.socket.borrow().upgrade() else { return false };
-        if !self.has_stale_flows.take() {
-            return false;
-        }
-
-        let attachments = self.attachments.borrow();
-        let mut replicas = BTreeMap::new();
-        for service in attachments.values().flat_map(BTreeMap::values) {
-            if let Some(installed) = &service.installed {
-                replicas.extend(Family::BOTH.map(|family| (service.address.ip(family), &installed.targets.replicas)));
-            }
-        }
-        let deleted =
-            in_container(&socket, Conntrack::open).and_then(|mut conntrack| conntrack.delete_misdirected(&replicas));
-        if let Err(error) = deleted {
-            self.has_stale_flows.set(error.is_temporary());
+        } else if self.has_just_failed() {
+            return Resolution::Failed;
+        } else if !self.checks.borrow().is_empty() {
+            // The check needs a moment in which the list does not change.
+        } else if let Err(error) = registry.add(networks, network, name) {
             self.note_failure(&error);
+            return Resolution::Failed;
         }
-        true
+        self.enqueue();
+        Resolution::Pending
+    }
+
+    /// Compares the services with their replicas, and asks for a turn if the kernel must change. Returns whether the
+    /// container waits for a turn.
+    pub(super) fn update(self: &Rc<Self>) -> bool {
+        if !self.is_queued.get() {
+            self.registry.borrow_mut().retry();
+            if self.needs_turn() || self.has_stale_flows.get() {
+                self.enqueue();
+            }
+        }
+        self.is_queued.get()
+    }
+
+    fn needs_turn(&self) -> bool {
+        let indexes = self.indexes();
+        let mut registry = self.registry.borrow_mut();
+        registry.choose_networks(&indexes);
+        registry.needs_clean_up() || registry.has_outdated_services(&indexes) || !self.checks.borrow().is_empty()
+    }
+
+    fn enqueue(self: &Rc<Self>) {
+        if !self.is_queued.replace(true) {
+            // Sending fails only if the process is ending.
+            let _ = self.queue.send(Rc::clone(self));
+        }
+    }
+
+    /// Waits for the end of the container's current or next turn, if it has one.
+    pub(crate) async fn wait_for_turn(&self) {
+        if self.is_queued.get() {
+            // `self` has the sender, so there is no error.
+            let _ = self.ended_turns.subscribe().changed().await;
+        }
+    }
+
+    /// Whether a query or request waits for the container's turn.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.ended_turns.receiver_count() > 0 || !self.checks.borrow().is_empty()
+    }
+
+    /// Waits until the kernel has the changes that are due now. It does not wait for services that are added meanwhile.
+    pub(crate) async fn wait_for_changes(&self) -> Result<(), String> {
+        let last_turn = self.begun_turns.get() + u64::from(self.registry.borrow().needs_clean_up());
+        while self.is_queued.get() && (*self.ended_turns.borrow() < last_turn || self.has_wrong_rules()) {
+            self.wait_for_turn().await;
+        }
+        match &*self.failure.borrow() {
+            Some((message, _)) if self.registry.borrow().has_failed() => Err(message.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn has_wrong_rules(&self) -> bool {
+        let indexes = self.indexes();
+        self.registry.borrow().has_wrong_rules(&indexes)
     }
 
     /// Fails if a rule or route of a service is missing.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        if self.is_empty() {
+    pub(crate) async fn check(self: &Rc<Self>) -> Result<(), String> {
+        if self.registry.borrow().is_empty() {
             return Ok(());
         }
-        self.update_rules();
-        let mut kernel = self.open_kernel().map_err(|error| error.to_string())?;
-        let attachments = self.attachments.borrow();
-        let mut written = Vec::new();
-        for (attachment, services) in attachments.iter() {
-            let network = self.networks.get(&attachment.network).map_err(|error| error.to_string())?;
-            for (name, Service { address, installed }) in services {
-                written.extend(installed.as_ref().map(|to| describe(&attachment.network, name, *address, &to.targets)));
-                if let Some(network) = &network
-                    && (installed.is_none()
-                        || !kernel.has_routes(network, *address).map_err(|error| error.to_string())?)
-                {
-                    return Err(format!("a rule or route for the virtual address of {name} is missing"));
-                }
-            }
-        }
-        if kernel.table.is_intact(&written).map_err(|error| error.to_string())? {
-            return Ok(());
-        }
-        let names = short_list(attachments.values().flat_map(BTreeMap::keys), MAX_LISTED_NAMES);
-        Err(format!("a rule for the virtual address of {names} is missing or changed"))
+        let (sender, receiver) = oneshot::channel();
+        self.checks.borrow_mut().push(sender);
+        self.update();
+        receiver.await.map_err(|error| error.to_string())?
     }
 
-    fn open_kernel(&self) -> Result<ContainerKernel, KernelError> {
-        let socket = self.socket.borrow().upgrade();
-        ContainerKernel::open(&socket.ok_or_else(|| KernelError::other("enter the container", "it has no DNS socket"))?)
+    /// Begins a turn of the writer, and returns its changes.
+    pub(super) fn begin_turn(&self) -> Changes {
+        self.begun_turns.set(self.begun_turns.get() + 1);
+        let indexes = self.indexes();
+        let mut registry = self.registry.borrow_mut();
+        registry.choose_networks(&indexes);
+        if let Err(error) = registry.save() {
+            registry.remove_new();
+            self.note_failure(&error);
+        }
+        registry.plan(&indexes)
+    }
+
+    /// Notes the `outcome` of the turn's `changes`.
+    pub(super) fn record(&self, changes: Changes, outcome: Result<Applied, KernelError>) {
+        let mut registry = self.registry.borrow_mut();
+        match outcome {
+            Ok(applied) => {
+                self.has_stale_flows.set(self.has_stale_flows.get() || applied.has_stale_flows);
+                registry.record(changes, applied).unwrap_or_else(|error| self.note_failure(&error));
+            }
+            Err(error) => {
+                registry.record_failure(changes);
+                self.note_failure(&error);
+            }
+        }
+    }
+
+    /// Returns the waiting checks, and what they must find. `None` if there are none, or changes must come first.
+    pub(super) fn take_checks(&self) -> Option<(Vec<CheckSender>, Result<Expected, String>)> {
+        if self.checks.borrow().is_empty() {
+            return None;
+        }
+        let indexes = self.indexes();
+        let registry = self.registry.borrow();
+        let has_changes = registry.needs_clean_up() || registry.has_outdated_services(&indexes);
+        if has_changes { None } else { Some((self.checks.take(), registry.expected(&indexes))) }
+    }
+
+    /// Ends a turn, and asks for another if changes are left.
+    pub(super) fn end_turn(self: &Rc<Self>) {
+        self.is_queued.set(false);
+        if self.needs_turn() {
+            self.enqueue();
+        }
+        self.ended_turns.send_replace(self.begun_turns.get());
+    }
+
+    /// Returns the services with the replicas that their rules have.
+    pub(super) fn installed(&self) -> Vec<VirtualService> {
+        self.registry.borrow().installed()
+    }
+
+    /// Opens the container's network namespace.
+    pub(super) fn open_netns(&self) -> Result<File, KernelError> {
+        const WHAT: &str = "enter the container";
+        if let Some(netns) = self.last_netns.take() {
+            return Ok(netns);
+        }
+        let socket = self.socket.borrow().upgrade().ok_or_else(|| KernelError::other(WHAT, "it has no DNS socket"))?;
+        linux::netns_of_socket(socket.as_fd()).map_err(|error| KernelError::io(WHAT, &error))
+    }
+
+    /// Whether the resolver has closed its sockets in the container, so that no failed change can be repeated.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.socket.borrow().strong_count() == 0
     }
 
     fn has_just_failed(&self) -> bool {
         self.failure.borrow().as_ref().is_some_and(|(_, time)| time.elapsed() < FAILURE_PAUSE)
     }
 
-    fn note_failure(&self, error: &KernelError) {
+    pub(super) fn note_failure(&self, error: &KernelError) {
         let message = error.to_string();
-        if self.failure.replace(Some((message.clone(), Instant::now()))).is_none_or(|(last, _)| last != message) {
+        let is_new =
+            self.failure.replace(Some((message.clone(), Instant::now()))).is_none_or(|(last, _)| last != message);
+        if is_new && !self.is_closed() {
             log::warn(format!("a virtual address does not work in a container: {message}"));
         }
     }
-}
-
-/// Writes the rules and routes of services, which are given with their names.
-fn install(
-    kernel: &mut ContainerKernel,
-    network: &NetworkIndex,
-    services: Vec<(&str, &mut Service)>,
-) -> Result<(), KernelError> {
-    let all_targets = Vec::from_iter(services.iter().map(|(name, _)| targets(network, name)));
-    let pairs = services.iter().zip(&all_targets);
-    let described = pairs.map(|((name, service), to)| describe(&network.file_name, name, service.address, to));
-    kernel.table.set(&Vec::from_iter(described))?;
-
-    for ((_, service), targets) in services.into_iter().zip(all_targets) {
-        let families = match service.installed.take() {
-            Some(installed) => installed.families,
-            None => kernel.add_routes(network, service.address)?,
-        };
-        service.installed = Some(Installed { targets, families });
-    }
-    Ok(())
-}
-
-impl Service {
-    /// Returns the forms of the virtual address that reach a replica. Without replicas, returns all forms that the
-    /// container can use, because a client may keep them until the replicas are back.
-    fn usable_addresses(&self) -> Option<Vec<IpAddr>> {
-        let Installed { targets, families } = self.installed.as_ref()?;
-        let has_replica = |family: &&Family| {
-            targets.replicas.is_empty() || targets.replicas.iter().any(|replica| Family::of(*replica) == **family)
-        };
-        Some(families.iter().filter(has_replica).map(|family| self.address.ip(*family)).collect())
-    }
-}
-
-fn describe<'a>(network: &str, name: &str, address: VirtualAddress, targets: &'a ServiceTargets) -> VirtualService<'a> {
-    VirtualService { name: format!("vip.{name}.{}", network.to_ascii_lowercase()), address, targets }
-}
-
-/// Returns where the virtual address of the service `name` must lead.
-fn targets(network: &NetworkIndex, name: &str) -> ServiceTargets {
-    let all = network.replicas(name);
-    let count = |family| all.iter().filter(|address| Family::of(address.ip) == family).count();
-    let is_leaving = all.iter().any(|address| matches!(address.readiness, Readiness::Drained | Readiness::Stopping));
-    ServiceTargets {
-        replicas: most_ready(all).iter().map(|address| address.ip).collect(),
-        // A second try helps only if another replica can take it. The successor of a replica that is on its way out may
-        // not be known on this host yet.
-        retries: is_leaving || Family::BOTH.into_iter().any(|family| count(family) > 1),
-    }
-}
-
-fn save(attachment: &ServiceAttachment, services: &ServicesByName) -> Result<(), KernelError> {
-    let saved = services.iter().map(|(name, service)| SavedService { name: name.clone(), address: service.address });
-    Directory::unlocked().write_services(&attachment.tag, &Vec::from_iter(saved))
 }

@@ -16,7 +16,7 @@ use model::KernelError;
 
 use crate::nftables::definition::Chain;
 use crate::nftables::former_comments::has_comment;
-use crate::wire::{ChainState, Element, MAX_STEPS, Nft, Reply, Request, Set, Step, Table, Value};
+use crate::wire::{ChainState, Element, MAX_STEPS, Nft, Reply, Request, Set, Step, Table};
 
 /// The desired content of a private table, or of a part of it.
 #[derive(Debug)]
@@ -82,7 +82,7 @@ impl PrivateTable {
         for (&set, reply) in self.sets.iter().zip(set_replies) {
             if !reply.exists() {
                 plan.objects.push(Step::AddSet(set));
-            } else if !matches!(set.value, Value::Timeout(_)) {
+            } else if set.value.dynamic_limits().is_none() {
                 compared_sets.push(set);
             }
         }

@@ -5,82 +5,26 @@
 //! Each service has a chain with one DNAT rule for each address family in which it has replicas. The base chains are
 //! never deleted while a service remains: without a NAT chain, the kernel would stop translating open connections.
 
+mod sets;
+mod shared_chains;
+
 use std::collections::BTreeSet;
 use std::mem::take;
 use std::net::IpAddr;
 
-use DataType::{Integer, Ipv4, Ipv6, Port};
-use model::{Family, KernelError, Protocol, VirtualAddress};
+use model::{Family, KernelError, VirtualAddress};
 
+pub use self::sets::SERVICES_PER_TRANSACTION;
+pub(crate) use self::sets::TABLE;
+use self::sets::{DUAL_STACK_RETRY_ADDRESSES6, address_sets, named_sets, sets};
+use self::shared_chains::shared_chains;
 use crate::balancing::choose;
 use crate::nftables::definition::Chain;
 use crate::nftables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks, plan_elements};
-use crate::wire::{
-    ANONYMOUS, DataType, Element, Expression, Hook, HookPoint, Key, MAX_STEPS, Nft, Reply, Request, Rule, Selector,
-    Set, Step, Table, TableFamily, Value, Verdict,
-};
+use crate::wire::{Element, Expression, Key, MAX_STEPS, Nft, Reply, Request, Rule, Set, Step, Value, Verdict};
 
-pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-services" };
-const REFUSE_CHAIN: &str = "refuse";
 /// The longest comment that nft(8) accepts when it restores a saved ruleset.
 const MAX_COMMENT: usize = 127;
-/// The kernel validates the whole table in each transaction, which takes milliseconds with a thousand services.
-const SERVICES_PER_TRANSACTION: usize = 16;
-
-/// The sets of one address family.
-struct FamilySets {
-    /// Maps each virtual address to its service's chain.
-    services: Set,
-    /// The virtual addresses once more, because a filter chain cannot use a map that leads to NAT rules.
-    addresses: Set,
-    /// The virtual addresses whose refused connections get a second try.
-    retry_addresses: Set,
-    /// The connections (virtual address and local port) that have recently got their second try.
-    retried: Set,
-    /// The anonymous maps from a hash to a replica. Each service of a transaction needs one with another id.
-    replicas: [Set; SERVICES_PER_TRANSACTION],
-}
-
-impl FamilySets {
-    /// Returns the sets whose keys are virtual addresses.
-    const fn of_addresses(&self) -> [&Set; 3] {
-        [&self.services, &self.addresses, &self.retry_addresses]
-    }
-}
-
-const fn set(name: &'static str, key: &'static [DataType], value: Value) -> Set {
-    Set { table: TABLE, name, key, value, intervals: false, anonymous_id: 0 }
-}
-
-const fn replica_maps(first_id: u32, value: &'static [DataType]) -> [Set; SERVICES_PER_TRANSACTION] {
-    let mut maps = [const { set(ANONYMOUS, &[Integer], Value::None) }; SERVICES_PER_TRANSACTION];
-    let mut index = 0;
-    while index < maps.len() {
-        maps[index].value = Value::Data(value);
-        maps[index].anonymous_id = first_id + index as u32;
-        index += 1;
-    }
-    maps
-}
-
-static SETS4: FamilySets = FamilySets {
-    services: set("services4", &[Ipv4], Value::Verdict),
-    addresses: set("addresses4", &[Ipv4], Value::None),
-    retry_addresses: set("retry_addresses4", &[Ipv4], Value::None),
-    retried: set("retried4", &[Ipv4, Port], Value::Timeout(3)),
-    replicas: replica_maps(100, &[Ipv4]),
-};
-static SETS6: FamilySets = FamilySets {
-    services: set("services6", &[Ipv6], Value::Verdict),
-    addresses: set("addresses6", &[Ipv6], Value::None),
-    retry_addresses: set("retry_addresses6", &[Ipv6], Value::None),
-    retried: set("retried6", &[Ipv6, Port], Value::Timeout(3)),
-    replicas: replica_maps(200, &[Ipv6]),
-};
-
-fn sets(family: Family) -> &'static FamilySets {
-    if family.is_v6() { &SETS6 } else { &SETS4 }
-}
 
 /// Where a virtual address leads.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -94,13 +38,13 @@ pub struct ServiceTargets {
 
 /// A virtual address of a container.
 #[derive(Debug)]
-pub struct VirtualService<'a> {
+pub struct VirtualService {
     /// The name for people who list the rules.
     pub name: String,
     /// The address.
     pub address: VirtualAddress,
     /// Where the address leads.
-    pub targets: &'a ServiceTargets,
+    pub targets: ServiceTargets,
 }
 
 /// The table in the network namespace of the thread that has opened it.
@@ -115,9 +59,16 @@ impl ServiceTable {
         Ok(Self { nft: Nft::open(&[])?.0 })
     }
 
-    /// Adds services, or replaces their rules. Each service changes at once. Also restores what the services share.
-    pub fn set(&mut self, services: &[VirtualService<'_>]) -> Result<(), KernelError> {
-        let mut transaction = shared_part().plan(&mut self.nft, Rewrite::Damaged)?.begin(&mut self.nft)?;
+    /// Creates or restores the sets and chains that all services share. Returns whether they were intact.
+    pub fn restore_shared_part(&mut self) -> Result<bool, KernelError> {
+        let plan = shared_part().plan(&mut self.nft, Rewrite::Damaged)?;
+        let is_intact = plan.change_count() == 0;
+        plan.commit(&mut self.nft).map(|()| is_intact)
+    }
+
+    /// Adds services, or replaces their rules. Each service changes at once. The shared part must exist.
+    pub fn set(&mut self, services: &[VirtualService]) -> Result<(), KernelError> {
+        let mut transaction = Vec::new();
         for chunk in services.chunks(SERVICES_PER_TRANSACTION) {
             for (index, service) in chunk.iter().enumerate() {
                 let steps = self.plan(service, index)?;
@@ -132,7 +83,7 @@ impl ServiceTable {
     }
 
     /// Returns the steps that write a service. `map_index` selects its anonymous maps.
-    fn plan(&mut self, service: &VirtualService<'_>, map_index: usize) -> Result<Vec<Step>, KernelError> {
+    fn plan(&mut self, service: &VirtualService, map_index: usize) -> Result<Vec<Step>, KernelError> {
         let (chain, replica_maps) = service.chain(map_index);
         let mut steps = vec![Step::EnsureChain(TABLE, chain.name.clone())];
         steps.extend(replica_maps);
@@ -144,8 +95,21 @@ impl ServiceTable {
         Ok(steps)
     }
 
+    /// Whether conntrack may have entries of these virtual addresses that must move when their replica leaves: flows
+    /// without a connection, and unanswered SYNs. This is much faster than a scan of conntrack.
+    pub fn has_movable_flows(&mut self, addresses: &[VirtualAddress]) -> Result<bool, KernelError> {
+        for family in Family::BOTH {
+            let keys = Vec::from_iter(addresses.iter().map(|address| key(*address, family).into_bytes()));
+            let elements = self.nft.elements(&[&sets(family).attempts, &sets(family).with_flows])?;
+            if elements.iter().any(|element| keys.iter().any(|key| element.key.starts_with(key))) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Whether the table that [`ServiceTable::set`] has written for `services` is intact.
-    pub fn is_intact(&mut self, services: &[VirtualService<'_>]) -> Result<bool, KernelError> {
+    pub fn is_intact(&mut self, services: &[VirtualService]) -> Result<bool, KernelError> {
         let mut table = shared_part();
         table.chains.extend(services.iter().map(|service| service.chain(0).0));
         table.elements = Some(services.iter().flat_map(VirtualService::elements).collect());
@@ -161,7 +125,7 @@ impl ServiceTable {
 
         let kept_elements = kept.iter().flat_map(|address| possible_elements(*address));
         let kept_keys = BTreeSet::from_iter(kept_elements.map(|element| element.key));
-        let mut elements = self.nft.elements(&Family::BOTH.map(|family| sets(family).of_addresses()).concat())?;
+        let mut elements = self.nft.elements(&Family::BOTH.map(address_sets).concat())?;
         elements.retain(|element| !kept_keys.contains(&element.key));
         let mut steps = Vec::from_iter(elements.into_iter().map(Step::DeleteElement));
 
@@ -173,7 +137,7 @@ impl ServiceTable {
     }
 }
 
-impl VirtualService<'_> {
+impl VirtualService {
     /// Returns the service's chain, and the steps that create the anonymous maps of its rules.
     fn chain(&self, map_index: usize) -> (Chain, Vec<Step>) {
         let mut rules = Vec::new();
@@ -191,9 +155,16 @@ impl VirtualService<'_> {
     }
 
     fn elements(&self) -> Vec<Element> {
-        let is_for_retries = |set: &Set| Family::BOTH.iter().any(|family| *set == sets(*family).retry_addresses);
-        let mut elements = possible_elements(self.address);
-        elements.retain(|element| self.targets.retries || !is_for_retries(element.set));
+        let mut elements = Vec::new();
+        for family in Family::BOTH {
+            let sets = sets(family);
+            elements.extend([&sets.services, &sets.addresses].map(|set| element(set, self.address, family)));
+            if self.targets.retries {
+                let is_second_family = family.is_v6() && self.targets.replicas.iter().any(IpAddr::is_ipv4);
+                let set = if is_second_family { &DUAL_STACK_RETRY_ADDRESSES6 } else { &sets.retry_addresses };
+                elements.push(element(set, self.address, family));
+            }
+        }
         elements
     }
 }
@@ -202,61 +173,29 @@ fn chain_name(address: VirtualAddress) -> String {
     format!("service-{}", address.0)
 }
 
+fn key(address: VirtualAddress, family: Family) -> Key {
+    Key::default().address(address.ip(family))
+}
+
+fn element(set: &'static Set, address: VirtualAddress, family: Family) -> Element {
+    let verdict = (set.value == Value::Verdict).then(|| Verdict::Goto(chain_name(address)));
+    Element { verdict, ..Element::new(set, key(address, family)) }
+}
+
 /// Returns each element that a service can have.
 fn possible_elements(address: VirtualAddress) -> Vec<Element> {
-    let mut elements = Vec::new();
-    for family in Family::BOTH {
-        for set in sets(family).of_addresses() {
-            let verdict = (set.value == Value::Verdict).then(|| Verdict::Goto(chain_name(address)));
-            elements.push(Element { verdict, ..Element::new(set, Key::default().address(address.ip(family))) });
-        }
-    }
-    elements
+    let of_family = |family| address_sets(family).into_iter().map(move |set| element(set, address, family));
+    Family::BOTH.into_iter().flat_map(of_family).collect()
 }
 
 /// Describes the sets and chains that all services share.
 fn shared_part() -> PrivateTable {
-    let all_sets = |sets: &'static FamilySets| sets.of_addresses().into_iter().chain([&sets.retried]);
     PrivateTable {
         table: TABLE,
         comment: "virtual addresses of services; made by cnm-resolver",
-        sets: Family::BOTH.map(sets).into_iter().flat_map(all_sets).collect(),
+        sets: named_sets(),
         elements: None,
-        chains: base_chains(),
+        chains: shared_chains(),
         is_whole: false,
     }
-}
-
-fn base_chains() -> Vec<Chain> {
-    let translate = |family| {
-        let rule = Rule::default().family(family).lookup(&[Selector::daddr(family)], &sets(family).services);
-        rule.comment("load-balance between the replicas of a service")
-    };
-    // A reject in the NAT chain would not reach the client, which would then wait for its timeout.
-    let untranslated = |family| {
-        let rule = Rule::default().family(family).lookup(&[Selector::daddr(family)], &sets(family).addresses);
-        rule.verdict(Verdict::Goto(REFUSE_CHAIN.into())).comment("the address is not translated: it has no replica")
-    };
-    let refuse = vec![
-        Rule::default().invalid().verdict(Verdict::Drop).comment("a stray packet must not reset its connection"),
-        Rule::default().l4proto(Protocol::Tcp.number()).then([Expression::RejectWithReset]),
-        Rule::default().then([Expression::Reject]),
-    ];
-    // conntrack forgets a connection when it sees the reset. So the client's repeated SYN is load-balanced anew.
-    let retry = |family| {
-        let source = Selector::saddr(family);
-        let refused = Rule::default().refusal().family(family).lookup(&[source], &sets(family).retry_addresses);
-        let first = refused.once_per_key(&[source, Selector::DPORT], &sets(family).retried);
-        first.verdict(Verdict::Drop).comment("drop a replica's first refusal, so that the retry gets one that listens")
-    };
-
-    let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
-    vec![
-        chain(REFUSE_CHAIN, None, refuse),
-        // The container's own iptables rules, at priority -100, take precedence.
-        chain("translate", Some(Hook::nat(HookPoint::Output, -99)), Family::BOTH.map(translate).into()),
-        chain("untranslated", Some(Hook::OUTPUT), Family::BOTH.map(untranslated).into()),
-        // At priority 100, NAT has given a reply the virtual address as its source.
-        chain("retry", Some(Hook::filter(HookPoint::Input, 101)), Family::BOTH.map(retry).into()),
-    ]
 }

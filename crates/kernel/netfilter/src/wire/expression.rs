@@ -41,6 +41,16 @@ pub(crate) enum Operator {
     Greater = NFT_CMP_GT,
 }
 
+/// What a rule does with an element of a dynamic set (`NFT_DYNSET_OP_*`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SetOperation {
+    /// Adds the element. Ends the rule if the set is full.
+    Add = 0,
+    /// Like `Add`, but also restarts the timeout of an existing element.
+    Update = 1,
+    Delete = 2,
+}
+
 /// A value of a packet or its connection that a rule can load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Selector {
@@ -104,6 +114,11 @@ impl Selector {
         let (offset, length) = if family.is_v6() { (24, 16) } else { (16, 4) };
         Self::Payload { base: NETWORK_HEADER, offset, length }
     }
+
+    /// `ct original ip daddr` or `ct original ip6 daddr`: the destination before NAT.
+    pub(crate) const fn ct_original_daddr(family: Family) -> Self {
+        Self::CtOriginal(if family.is_v6() { 22 } else { 20 })
+    }
 }
 
 /// `NFT_NAT_SNAT`: the NAT type that changes the source.
@@ -152,8 +167,8 @@ pub(crate) enum Expression {
     Map(&'static Set, u32),
     /// Searches a set for the key that the first register holds, and ends the rule if the key is found: `!= @<set>`.
     NotIn(&'static Set),
-    /// Adds the key in the first register to a set. Ends the rule if the set is full.
-    Add(&'static Set),
+    /// Changes the element of a dynamic set whose key is in the first register.
+    ChangeSet(SetOperation, &'static Set),
     /// Loads bytes into the first register.
     Immediate(Vec<u8>),
     /// Sets conntrack labels on the packet's connection: `ct label set`. The first register holds the labels as a
@@ -221,7 +236,7 @@ impl Expression {
             Self::Mask(_) | Self::SetBits(_) => "bitwise",
             Self::Compare { .. } => "cmp",
             Self::Lookup(_) | Self::Map(..) | Self::NotIn(_) => "lookup",
-            Self::Add(_) => "dynset",
+            Self::ChangeSet(..) => "dynset",
             Self::Immediate(_) | Self::Verdict(_) => "immediate",
             Self::Masquerade | Self::MasqueradeRandomly => "masq",
             Self::Snat { .. } | Self::Dnat { .. } | Self::DnatAddress { .. } => "nat",
@@ -332,7 +347,7 @@ impl Expression {
                     data.be32(NFTA_LOOKUP_SET_ID, set.anonymous_id);
                 }
                 match set.value {
-                    Value::None | Value::Timeout(_) => {}
+                    Value::None | Value::Timeout(_) | Value::FewWithTimeout(_) => {}
                     Value::Verdict => data.be32(NFTA_LOOKUP_DREG, NFT_REG_VERDICT),
                     Value::Data(_) => data.be32(NFTA_LOOKUP_DREG, FIRST_REGISTER),
                 }
@@ -346,9 +361,8 @@ impl Expression {
                 write_numbers(&[(NFTA_LOOKUP_SREG, FIRST_REGISTER), (NFTA_LOOKUP_FLAGS, INVERTED)]);
                 data.text(NFTA_LOOKUP_SET, set.name);
             }
-            Self::Add(set) => {
-                const ADD: u32 = 0;
-                write_numbers(&[(NFTA_DYNSET_SREG_KEY, FIRST_REGISTER), (NFTA_DYNSET_OP, ADD)]);
+            Self::ChangeSet(operation, set) => {
+                write_numbers(&[(NFTA_DYNSET_SREG_KEY, FIRST_REGISTER), (NFTA_DYNSET_OP, *operation as u32)]);
                 data.text(NFTA_DYNSET_SET_NAME, set.name);
             }
             Self::Immediate(bytes) => {

@@ -17,7 +17,7 @@ mod socket;
 mod step;
 
 pub(crate) use expression::{
-    Expression, FIRST_REGISTER, NETWORK_HEADER, Operator, Selector, TRANSPORT_HEADER, nfproto, register,
+    Expression, FIRST_REGISTER, NETWORK_HEADER, Operator, Selector, SetOperation, TRANSPORT_HEADER, nfproto, register,
 };
 pub(crate) use message::HEADER;
 pub(crate) use notification::{Event, Notification};

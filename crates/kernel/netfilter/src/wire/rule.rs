@@ -10,9 +10,17 @@ use model::{Family, Protocol};
 use netlink::Batch;
 
 use crate::wire::attributes::*;
-use crate::wire::expression::{Expression, FIRST_REGISTER, NETWORK_HEADER, Operator, Selector, nfproto, register};
+use crate::wire::expression::{
+    Expression, FIRST_REGISTER, NETWORK_HEADER, Operator, Selector, SetOperation, nfproto, register,
+};
 use crate::wire::object::{Verdict, comment_data};
 use crate::wire::set::{Key, Set, Value, octets};
+
+// The flags of a TCP header.
+const SYN: u8 = 2;
+const RST: u8 = 4;
+/// `IP_CT_DIR_REPLY`.
+const REPLY: u8 = 1;
 
 /// An nftables rule to send to the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -180,7 +188,12 @@ impl Rule {
     /// `<key> != @<set> add @<set> { <key> }`: matches the first packet with a given key. Further packets with that key
     /// do not match until the key expires from the set.
     pub(crate) fn once_per_key(self, selectors: &[Selector], set: &'static Set) -> Self {
-        self.not_in(selectors, set).load_key(selectors, set).then([Expression::Add(set)])
+        self.not_in(selectors, set).change_set(SetOperation::Add, selectors, set)
+    }
+
+    /// Changes a dynamic set, as in `update @<set> { ip daddr . tcp dport }`.
+    pub(crate) fn change_set(self, operation: SetOperation, selectors: &[Selector], set: &'static Set) -> Self {
+        self.load_key(selectors, set).then([Expression::ChangeSet(operation, set)])
     }
 
     /// Matches if the concatenation of the packet properties `selectors` is not in `set`, as in
@@ -239,6 +252,17 @@ impl Rule {
         self.compare_masked(Selector::CT_STATUS, IPS_DST_NAT.to_ne_bytes().to_vec(), Operator::Equal, vec![0; 4])
     }
 
+    /// Matches a server's response to a SYN, and its later resets: `tcp flags & (syn | rst) != 0 ct direction reply`.
+    pub(crate) fn syn_or_reset_of_server(self) -> Self {
+        let segment = self.l4proto(Protocol::Tcp.number()).has_any_bit(Selector::TCP_FLAGS, vec![SYN | RST]);
+        segment.is(Selector::CT_DIRECTION, [REPLY])
+    }
+
+    /// `tcp flags & syn == syn`.
+    pub(crate) fn syn(self) -> Self {
+        self.l4proto(Protocol::Tcp.number()).has_all_bits(Selector::TCP_FLAGS, vec![SYN])
+    }
+
     /// Matches the TCP reset that a server sends to refuse a connection:
     /// `tcp flags & rst == rst ct direction reply ct status dying`.
     ///
@@ -246,8 +270,6 @@ impl Rule {
     /// deletes the connection at once, which sets that status. After a reset in an established connection, conntrack
     /// keeps the connection for a while, so the rule does not match.
     pub(crate) fn refusal(self) -> Self {
-        const RST: u8 = 4;
-        const REPLY: u8 = 1;
         const IPS_DYING: u32 = 1 << 9;
         let reset = self.l4proto(Protocol::Tcp.number()).has_all_bits(Selector::TCP_FLAGS, vec![RST]);
         reset.is(Selector::CT_DIRECTION, [REPLY]).has_any_bit(Selector::CT_STATUS, IPS_DYING.to_ne_bytes().to_vec())

@@ -96,16 +96,29 @@ pub(crate) enum Value {
     /// A dynamic set, which rules fill as packets pass. Each element expires after this many seconds. The set holds at
     /// most [`MAX_DYNAMIC_ELEMENTS`] elements.
     Timeout(u64),
+    /// Like `Timeout`, but the set holds at most [`MAX_FEW_ELEMENTS`] elements, so that it is quick to list.
+    FewWithTimeout(u64),
 }
 
 impl Value {
     const fn belongs_to_map(self) -> bool {
         matches!(self, Self::Verdict | Self::Data(_))
     }
+
+    /// Returns a dynamic set's timeout in seconds, and its maximum number of elements. `None` for other sets.
+    pub(crate) const fn dynamic_limits(self) -> Option<(u64, u32)> {
+        match self {
+            Self::Timeout(seconds) => Some((seconds, MAX_DYNAMIC_ELEMENTS)),
+            Self::FewWithTimeout(seconds) => Some((seconds, MAX_FEW_ELEMENTS)),
+            Self::None | Self::Verdict | Self::Data(_) => None,
+        }
+    }
 }
 
 /// The maximum number of elements in a dynamic set.
 const MAX_DYNAMIC_ELEMENTS: u32 = 65535;
+/// The maximum number of elements in a set with [`Value::FewWithTimeout`].
+const MAX_FEW_ELEMENTS: u32 = 1024;
 
 /// A set's flags and data types as the kernel stores them. Sets with equal `SetType`s can hold the same elements.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -195,7 +208,7 @@ impl Set {
         let kind = match self.value {
             Value::None => 0,
             Value::Verdict | Value::Data(_) => MAP,
-            Value::Timeout(_) => TIMEOUT_DYNAMIC,
+            Value::Timeout(_) | Value::FewWithTimeout(_) => TIMEOUT_DYNAMIC,
         };
         let anonymous_flags = if self.anonymous_id == 0 { 0 } else { ANONYMOUS_CONSTANT };
         let interval_flag = if self.intervals { INTERVAL } else { 0 };
@@ -209,7 +222,7 @@ impl Set {
             flags: anonymous_flags | kind | interval_flag | concatenation_flag,
             key: type_of(self.key),
             value: match self.value {
-                Value::None | Value::Timeout(_) => 0,
+                Value::None | Value::Timeout(_) | Value::FewWithTimeout(_) => 0,
                 Value::Verdict => VERDICT,
                 Value::Data(parts) => type_of(parts),
             },
@@ -228,9 +241,9 @@ impl Set {
             batch.be32(NFTA_SET_DATA_TYPE, value);
             batch.be32(NFTA_SET_DATA_LEN, if let Value::Data(parts) = self.value { value_length(parts) } else { 0 });
         }
-        if let Value::Timeout(seconds) = self.value {
+        if let Some((seconds, size)) = self.value.dynamic_limits() {
             batch.attribute(NFTA_SET_TIMEOUT, &(seconds * 1000).to_be_bytes());
-            batch.nest(NFTA_SET_DESC, |description| description.be32(NFTA_SET_DESC_SIZE, MAX_DYNAMIC_ELEMENTS));
+            batch.nest(NFTA_SET_DESC, |description| description.be32(NFTA_SET_DESC_SIZE, size));
         }
         if self.has_concatenated_ranges() {
             // The kernel matches each part of a concatenated key against a separate range, so it must know the length

@@ -7,7 +7,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use crate::Family;
 use crate::hash::hash;
 
-/// The prefix that turns a name into the name of its virtual address.
+/// The domain with the names of virtual addresses, like `api.vip.internal`. ICANN has reserved `internal` for private
+/// use, so no public name is in it.
+pub const VIRTUAL_DOMAIN: &str = "vip.internal";
+/// COMPAT(0.5.0): the prefix of that release's names of virtual addresses, like `vip.api`. Such a name may be a public
+/// one, too.
 pub const VIRTUAL_PREFIX: &str = "vip.";
 /// The first IPv4 virtual address. The range is reserved (class E), so hardly any network uses it.
 const FIRST_ADDRESS: u32 = Ipv4Addr::new(240, 0, 0, 0).to_bits();
@@ -15,6 +19,9 @@ const FIRST_ADDRESS: u32 = Ipv4Addr::new(240, 0, 0, 0).to_bits();
 const ADDRESS_COUNT: u32 = 15 << 24;
 /// The /96 of the IPv6 virtual addresses, with a randomly chosen prefix (RFC 4193).
 const PREFIX6: u128 = Ipv6Addr::new(0xfd4f, 0xd378, 0x53ee, 0, 0, 0, 0, 0).to_bits();
+/// The bridge of the interface that Docker adds to an overlay's container for the default route. That network has no
+/// names.
+pub const DOCKER_GATEWAY_BRIDGE: &str = "docker_gwbridge";
 /// The length of the short container ids that podman and Docker print.
 pub const SHORT_ID_LENGTH: usize = 12;
 
@@ -120,6 +127,18 @@ impl VirtualAddress {
     pub fn ip(self, family: Family) -> IpAddr {
         if family.is_v6() { Ipv6Addr::from_bits(PREFIX6 | u128::from(self.0.to_bits())).into() } else { self.0.into() }
     }
+}
+
+/// Returns the name of a service's virtual address.
+#[must_use]
+pub fn virtual_name(service: &str) -> String {
+    format!("{service}.{VIRTUAL_DOMAIN}")
+}
+
+/// Reverses [`virtual_name`]. `None` if the name, which must be in lower case, is not in [`VIRTUAL_DOMAIN`].
+#[must_use]
+pub fn service_of_virtual_name(name: &str) -> Option<&str> {
+    name.strip_suffix(VIRTUAL_DOMAIN)?.strip_suffix('.')
 }
 
 /// Returns the aliases among a container's DNS names. `id` is the container id.
