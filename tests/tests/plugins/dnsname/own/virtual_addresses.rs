@@ -1,4 +1,9 @@
-//! `vip.NAME` on one host: the rules in the client, and what happens to them when replicas and the resolver change.
+//! Virtual addresses on one host: the rules in the client, and what happens to them when replicas and the resolver
+//! change. These tests use the name `vip.NAME` of 0.5.0, and the submodules use `NAME.vip.internal`.
+
+mod clients;
+mod names;
+mod threads;
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -180,16 +185,24 @@ fn open_connections_stay_while_udp_clients_and_unanswered_attempts_move() {
 
 #[test]
 fn a_connection_that_a_stopping_replica_refuses_reaches_another() {
+    assert_refusal_is_retried(0);
+}
+
+/// `family` is the position of the address in the result of [`resolve`].
+fn assert_refusal_is_retried(family: usize) {
     let (host, shop) = (Host::new(), Network::new("shop", 1));
     let (mut a, _b) = (start_replica(&host, &shop, "a"), start_replica(&host, &shop, "b"));
     let client = shop.attach(&host, "client", &[]);
     set_causes(&host, "shop", "b", "!starting");
-    let address = resolve(&client.sandbox, "vip.api")[0];
+    let address = resolve(&client.sandbox, "vip.api")[family];
     assert_answers(&client.sandbox, address, &["a"]);
     let target = SocketAddr::new(address, PORT);
 
     a.server = None;
     assert!(ask_patiently(&client.sandbox, target, false).contains("refused"), "only one refusal is hidden");
+    a.server = Some(NamedServer::start(&a.container.sandbox, PORT, "a"));
+    assert_answers(&client.sandbox, address, &["a"]);
+    a.server = None;
     std::thread::scope(|scope| {
         let attempt = scope.spawn(|| ask_patiently(&client.sandbox, target, false));
         eventually("the refusal is dropped", || match client.sandbox.run("ss -Htn state syn-sent") {
@@ -197,7 +210,7 @@ fn a_connection_that_a_stopping_replica_refuses_reaches_another() {
             _ => Ok(()),
         });
         set_causes(&host, "shop", "a", "!stopping");
-        assert!(attempt.join().unwrap().starts_with("b "));
+        assert!(attempt.join().expect("an answer").starts_with("b "));
     });
 }
 
@@ -242,6 +255,7 @@ fn a_new_resolver_and_a_repair_restore_the_address() {
         format!("nft flush chain inet {TABLE} service-{}", addresses[0]),
         format!("nft flush map inet {TABLE} services6"),
         format!("ip route del {}", addresses[0]),
+        format!("ip route del {} table local", addresses[1]),
     ] {
         shop.check(&host, &client).succeeds_silently();
         client.sandbox.run(&damage);

@@ -1,6 +1,6 @@
 //! Containers without `--dns`: `cnm-resolver` takes their queries first, and passes the unknown names on to Docker.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -90,6 +90,30 @@ fn dockers_other_names_still_work() {
         let left = (list_daemons(&docker.processes()), docker.try_run("find /run/cnm-dns -type f -size +0").text());
         if left.0.is_empty() && left.1.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     });
+}
+
+#[test]
+fn a_late_dockerd_does_not_turn_its_name_into_the_overlays() {
+    let docker = Docker::start(Box::new(Host::with_root(&Root::with_docker())));
+    let _outside = docker.outside();
+    // An upstream server that never responds makes Docker silent about each name that it does not have.
+    docker.write_file("/etc/resolv.conf", format!("nameserver {UPSTREAM}\n"));
+    let _silent = docker.enter(|| UdpSocket::bind((UPSTREAM, 53))).unwrap();
+    docker.command(CREATE);
+    docker.command("network create --subnet 10.71.0.0/24 local");
+    let app = docker.run_container("app", "--network shop --stop-timeout 0");
+    docker.command("network connect local app");
+    let db = run_db(&docker, &app);
+    drop(docker.run_container("cache", "--network local --ip 10.71.0.9 --network-alias store"));
+    let ask =
+        |name: &str| describe(&exchange(&app, RESOLVER, TRANSPORTS[0], &query(name, TYPE::A)).expect("a response"));
+    assert_eq!(ask("db"), db);
+
+    docker.shell("kill -STOP $(cat /run/docker.pid)");
+    let while_late = ["store", "db", "tasks.db"].map(ask);
+    docker.shell("kill -CONT $(cat /run/docker.pid)");
+    assert_eq!(while_late, ["ServerFailure", &db, &db]);
+    assert_eq!(ask("store"), "10.71.0.9");
 }
 
 #[test]
