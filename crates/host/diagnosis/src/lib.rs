@@ -1,8 +1,9 @@
 //! Examines this host's networks for `cnm status` ([`status`]) and `cnm trace` ([`trace`]), and returns what it has
-//! found. It also lists their [`services`]. It repairs nothing and prints nothing.
+//! found. It also lists their [`services`], and what a [`drain`] leaves. It repairs nothing and prints nothing.
 
 #![warn(clippy::print_stderr)]
 
+pub mod drain;
 pub mod services;
 pub mod status;
 pub mod trace;

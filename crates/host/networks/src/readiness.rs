@@ -12,8 +12,8 @@ use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
-use model::{KernelNames, Readiness, ReadinessCauses, aliases};
-use resolver_client::{Container, Directory, change_readiness};
+use model::{KernelNames, Readiness, ReadinessCauses};
+use resolver_client::change_readiness;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use system::file::{self, Access, Durability};
@@ -131,18 +131,6 @@ fn tell_agent(
     }
     let response = agent::require::<IgnoredAny>(&request(links));
     response.map(|_| true).map_err(|error| error.context("the other hosts do not know of the change yet"))
-}
-
-/// Returns the aliases for which an attachment's container still gets new connections, although it is not ready,
-/// because no other replica is better.
-pub fn aliases_still_served(saved: &SavedResult) -> Result<Vec<String>, Error> {
-    let containers = Directory::unlocked().containers(&saved.id.network)?;
-    let is_own = |container: &&Container| saved.ips().any(|address| container.addresses.contains(&address));
-    let Some(own) = containers.iter().find(is_own) else { return Ok(Vec::new()) };
-
-    let has_better_replica =
-        |alias: &String| containers.iter().any(|other| other.readiness < own.readiness && other.names.contains(alias));
-    Ok(aliases(&own.id, &own.names).iter().filter(|alias| !has_better_replica(alias)).cloned().collect())
 }
 
 /// Saves for `cnm status` why the watcher cannot read the health checks of `engine`. `None` deletes the reason.

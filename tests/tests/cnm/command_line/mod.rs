@@ -1,6 +1,7 @@
 //! Which commands `cnm` accepts, from which users, and what it prints.
 
 mod docker_commands;
+mod drain;
 mod graph;
 mod mistakes;
 pub(crate) mod output;

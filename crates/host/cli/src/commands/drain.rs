@@ -10,6 +10,7 @@ use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::Sandbox;
+use diagnosis::drain::list_remaining_traffic;
 use networks::readiness;
 use serde_json::json;
 
@@ -27,23 +28,26 @@ pub(crate) fn drain(runtime: &Runtime, argument: &str, style: Style) -> Result<O
     let saved_results = runtime.saved_results()?;
     let attachments = find_attachments(&saved_results, argument)?;
     let has_waited = readiness::drain(runtime, &attachments)?;
+    let mut warnings = Vec::new();
+    if let Err(error) = resolver_client::wait_for_virtual_addresses() {
+        warnings.push(format!("{argument} may still get connections at virtual addresses: {error}; run `cnm repair`"));
+    }
     if !has_waited {
         #[expect(clippy::disallowed_methods, reason = "no event reports that a client has used a DNS response")]
         thread::sleep(LOCAL_DRAIN_TIME);
     }
 
-    for saved in &attachments {
-        let aliases = readiness::aliases_still_served(saved)?;
-        if !aliases.is_empty() {
-            runtime.warn(escape_control_characters(&format!(
-                "{argument} still gets connections for {} in {}, because no other replica is ready; start one before \
-                 you stop {argument}",
-                system::message::short_list(&aliases, 5),
-                saved.id.network
-            )));
-        }
+    match list_remaining_traffic(runtime, argument, &attachments) {
+        Ok(remaining) => warnings.extend(remaining),
+        Err(error) => warnings.push(format!("cannot find out whether {argument} still gets connections: {error}")),
     }
-    Ok(report(argument, &attachments, "is drained", ": it gets no new connections; existing ones stay open", style))
+    warnings.iter().for_each(|warning| runtime.warn(escape_control_characters(warning)));
+    let effect = if warnings.is_empty() {
+        ": it gets no new connections; existing ones stay open"
+    } else {
+        ", but see the warning: it may still get new connections"
+    };
+    Ok(report(argument, &attachments, "is drained", effect, style))
 }
 
 /// `cnm drain --undo`.

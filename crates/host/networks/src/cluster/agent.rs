@@ -90,7 +90,7 @@ pub fn is_running() -> bool {
 }
 
 /// Whether this host may have an agent, running or not. Without one, its overlays have no other hosts.
-pub(crate) fn is_set_up() -> bool {
+pub fn is_set_up() -> bool {
     // An agent that has run without `CONFIG_FILE` uses another file.
     let ids = [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].map(|directory| Path::new(directory).join("id"));
     ids.into_iter().chain([CONFIG_FILE.into()]).any(|file| !matches!(file.try_exists(), Ok(false)))

@@ -115,7 +115,7 @@ fn a_drained_container_gets_no_new_connections_until_it_is_connected_again() {
         if name.starts_with("leaves") { Ok(stream) } else { Err(name) }
     });
 
-    assert!(other.cnm("drain leaves").contains("leaves is drained in shop"));
+    assert!(other.cnm("drain leaves").contains("leaves is drained in shop: it gets no new connections"));
     [false, true].into_iter().for_each(|udp| assert_answers(udp, &["stays"]));
     assert!(answer(&mut open).expect("an open connection").starts_with("leaves"));
 
@@ -137,6 +137,9 @@ fn a_drained_container_gets_no_new_connections_until_it_is_connected_again() {
 
     other.cnm("drain leaves");
     assert_answers(false, &["stays"]);
+    let warning = entry.try_cnm("drain stays").error_text();
+    assert!(warning.contains(&format!("stays still gets connections for the port {PORT}/tcp")), "{warning}");
+    entry.cnm("drain --undo stays");
     other.cnm("drain --undo leaves");
     assert_answers(false, &["leaves", "stays"]);
 
