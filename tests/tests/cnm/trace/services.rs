@@ -61,7 +61,7 @@ fn a_virtual_address_is_followed_to_a_replica() {
     let shop = Shop::new(&host, "");
     let words =
         ["virtual address of the service api in the network shop", "load-balanced to the replica", "delivered to"];
-    for to in ["vip.api:80", "vip.api.shop:80/udp", "vip.api", "vip.api:80 -6", VIP4, VIP6] {
+    for to in ["api.vip.internal:80", "api.shop.vip.internal:80/udp", "vip.api", "vip.api:80 -6", VIP4, VIP6] {
         let report = shop.assert_reached(&format!("client {to}"), &words);
         assert_eq!(report["hints"][0], Value::Null, "{report}");
     }
@@ -135,6 +135,7 @@ fn a_service_without_a_replica_is_named() {
     Outage::default().cause("server", &words).assert_named_in(&shop.trace("client vip.api:80"));
     shop.shell.run("cnm connect shop one");
     Outage::default().cause("name", &words).assert_named_in(&shop.trace("one vip.api:80"));
+    Outage::default().cause("server", &words).assert_named_in(&shop.trace("one api.vip.internal:80"));
 
     shop.shell.run("cnm connect shop two --alias api");
     shop.connection(VIP4).assert_works(&shop.shell);
@@ -145,10 +146,11 @@ fn a_client_without_the_rule_learns_how_to_connect() {
     let host = Host::new();
     let shop = Shop::new(&host, "");
     for to in [VIP4, VIP6] {
-        let outage = Outage::default().cause("routing", &["client has never resolved it", "connect to vip.api:80"]);
+        let outage =
+            Outage::default().cause("routing", &["client has never resolved it", "connect to api.vip.internal:80"]);
         outage.assert_traced(&shop.shell, &shop.connection(to));
     }
-    for to in [VIP4, "vip.api:80"] {
+    for to in [VIP4, "vip.api:80", "api.vip.internal:80"] {
         let outage =
             Outage::default().cause("routing", &["the service api", "not on the host", "connect to 10.80.0.2:80"]);
         outage.assert_named_in(&shop.trace(&format!("host {to}")));
@@ -160,8 +162,12 @@ fn a_client_without_the_rule_learns_how_to_connect() {
         .assert_traced(&shop.shell, &shop.connection(VIP4));
     let report = shop.trace("client vip.api:80");
     Outage::default().cause("name", &["the service api in the network shop"]).assert_named_in(&report);
+    let without_replica = shop.trace("client api.vip.internal:80");
+    Outage::default().cause("name", &["client is not in the network shop"]).assert_named_in(&without_replica);
+    assert_eq!(without_replica["cause"]["advice"], report["cause"]["advice"]);
     shop.shell.run(report["cause"]["advice"].as_str().expect("a remedy"));
     shop.assert_reached("client vip.api:80", &[]);
+    shop.assert_reached("client api.vip.internal:80", &[]);
 }
 
 #[test]
@@ -172,7 +178,7 @@ fn a_repair_is_advised_for_a_deleted_rule_or_route() {
     for (damage, kind, words) in [
         ("nft flush chain inet cnm-services service-251.168.66.65", "firewall", "client has lost the rule"),
         ("nft delete table inet cnm-services", "firewall", "client has lost the rule"),
-        ("ip route delete 251.168.66.65", "routing", "client has lost the route"),
+        ("ip route flush table all 251.168.66.65", "routing", "client has lost the route"),
     ] {
         shop.client.run(damage);
         Outage::default().cause(kind, &[words, "cnm repair shop"]).assert_traced(&shop.shell, &shop.connection(VIP4));

@@ -9,7 +9,7 @@ use super::candidates;
 pub(super) const TRACE_HELP: &str = "\
 Examples:
   cnm trace web db:5432              from one container to another, with TCP
-  cnm trace web vip.api:80           through a virtual address to its replicas
+  cnm trace web api.vip.internal:80  through a virtual address to its replicas
   cnm trace web 192.0.2.53:53/udp    from a container to another machine, with UDP
   cnm trace 192.0.2.66 host:8080     from another machine to a published port
   cnm trace host web --size 1500     a large ping";

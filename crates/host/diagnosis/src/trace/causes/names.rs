@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use cni_protocol::Error;
-use model::{KernelNames, RuntimeResolver, VIRTUAL_PREFIX};
+use model::{KernelNames, RuntimeResolver, VIRTUAL_PREFIX, service_of_virtual_name};
 use networks::cluster::agent;
 use networks::text::misspelling::most_similar;
 use packet_trace::{Answer, Cause, CauseKind, Report, ask};
@@ -38,11 +38,12 @@ pub(crate) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
     cause.map_or_else(|| dns_servers::explain(lookup, server, answer), Ok)
 }
 
-/// Explains a name like `vip.api`. `None` if it may be a public name, or if it should resolve.
+/// Explains a name like `api.vip.internal` or `vip.api`. `None` if it may be a public name, or if it should resolve.
 fn explain_virtual_name(lookup: &Lookup<'_>) -> Result<Option<Cause>, Error> {
     let connection = lookup.connection;
     let full_name = lookup.name.to_ascii_lowercase();
-    let Some(name) = full_name.strip_prefix(VIRTUAL_PREFIX) else { return Ok(None) };
+    let internal_name = service_of_virtual_name(full_name.trim_end_matches('.'));
+    let Some(name) = internal_name.or(full_name.strip_prefix(VIRTUAL_PREFIX)) else { return Ok(None) };
     if connection.inventory.containers.iter().any(|container| container.is_called(&full_name)) {
         return Ok(None);
     }
@@ -62,19 +63,24 @@ fn explain_virtual_name(lookup: &Lookup<'_>) -> Result<Option<Cause>, Error> {
 
     let is_cnms = |network: &&KnownNetwork| client.saved_results.iter().any(|saved| saved.id.network == network.name);
     for network in client.networks().filter(is_cnms).filter(|network| network.has_dns) {
+        // Such a name resolves even without a replica.
+        if internal_name.is_some() {
+            return explain_unused_resolver(lookup, client, "does not know virtual addresses");
+        }
         let name = service::strip_domain(name, &network.name)?;
         if name.contains('.') {
             continue;
         }
         let has_stopped_replica = virtual_address::find_stopped_replica(connection, client, &name).is_some();
-        if !has_stopped_replica && is_in_cni_overlay(client) && !agent::is_running() {
+        if !has_stopped_replica && client.is_in_cni_overlay() && !agent::is_running() {
             return Ok(Some(explain_missing_agent(lookup)));
         }
         let reason = format!("the service {name} has no replica in {}", describe_networks(client));
         let advice = virtual_address::advise_replica(connection, client, &network.name, &name);
         return Ok(Some(lookup.failure(reason).with_advice(advice)));
     }
-    if !connection.inventory.containers.iter().any(|other| other.is_called(name) && is_near(client, other)) {
+    let is_neighbour = |other: &KnownContainer| other.is_called(name) && is_near(client, other);
+    if internal_name.is_none() && !connection.inventory.containers.iter().any(is_neighbour) {
         return Ok(None);
     }
     let reason = "only cnm's networks with DNS have virtual addresses";
@@ -125,16 +131,12 @@ fn explain_without_neighbour(
         Some(container) => explain_distant_container(lookup, client, container),
         None if lookup.name.contains('.') => explain_wrong_domain(lookup, client),
         None if dns_servers::is_known_to_host(lookup) => None,
-        None if remote.is_none() && is_in_cni_overlay(client) => Some(explain_missing_agent(lookup)),
+        None if remote.is_none() && client.is_in_cni_overlay() => Some(explain_missing_agent(lookup)),
         None => explain_unknown_container(lookup, client, answer),
     })
 }
 
 /// The overlays of Docker Swarm have no saved results, and need no overlay-agent.
-fn is_in_cni_overlay(client: &KnownContainer) -> bool {
-    !client.saved_results.is_empty() && client.networks().any(|network| network.driver == "overlay")
-}
-
 fn explain_missing_agent(lookup: &Lookup<'_>) -> Cause {
     let reason = "overlay-agent does not answer, so cnm cannot tell whether a container of another host has that name";
     Cause { kind: CauseKind::Unknown, ..lookup.failure(reason).with_advice("cnm status") }

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::Error;
-use model::{Family, VIRTUAL_PREFIX};
+use model::{Family, virtual_name};
 use packet_trace::{Cause, CauseKind, Protocol, Report, Source, Step, StepKind, Translator};
 use system::message::short_list;
 
@@ -13,7 +13,8 @@ use crate::services::Replica;
 use crate::trace::connection::Connection;
 use crate::trace::inventory::{KnownContainer, State};
 use crate::trace::remedy;
-use crate::trace::service::TracedService;
+use crate::trace::service::{self, TracedService};
+use networks::cluster::agent;
 
 /// The maximum number of replicas that are probed at their own addresses.
 const MAX_PROBED_REPLICAS: usize = 16;
@@ -64,8 +65,8 @@ fn explain_translation(
     let service = &traced.service.name;
     let target = report.redirection.map(|target| target.ip());
     if target.is_none() && traced.service.replicas.is_empty() {
-        let cause = restate(CauseKind::Server, format!("{} has no replica", traced.describe()));
-        return Ok(Some(cause.with_advice(advise_replica(connection, client, &traced.network, service))));
+        let (kind, text, advice) = explain_missing_replica(connection, client, traced)?;
+        return Ok(Some(restate(kind, text).with_advice(advice)));
     }
     if target.is_none() && traced.used_replicas(family).next().is_none() {
         let family = if family.is_v6() { "IPv6" } else { "IPv4" };
@@ -85,6 +86,29 @@ fn explain_translation(
     let text = format!("{} {fault} the virtual address of {service}", client.name);
     Ok(setup::find_difference(connection, &[client])
         .map(|difference| restate(kind, text).with_advice(difference.remedy)))
+}
+
+/// Returns the kind, the text and the advice of the cause why a service has no replica.
+fn explain_missing_replica(
+    connection: &Connection<'_>,
+    client: &KnownContainer,
+    traced: &TracedService,
+) -> Result<(CauseKind, String, String), Error> {
+    let name = &traced.service.name;
+    let text = format!("{} has no replica", traced.describe());
+    if find_stopped_replica(connection, client, name).is_none() {
+        let other = service::find_by_name(connection, name)?;
+        if let Some(other) = other.filter(|other| client.networks().all(|network| network.name != other.network)) {
+            let text = format!("{text}; {} is not in the network {}, which has one", client.name, other.network);
+            let advice = remedy::join_by_name(connection.inventory, client, &other.network).into_text();
+            return Ok((CauseKind::Name, text, advice));
+        }
+        if client.is_in_cni_overlay() && !agent::is_running() {
+            let text = format!("{text} on this host, and overlay-agent, which knows the other hosts, does not answer");
+            return Ok((CauseKind::Unknown, text, "cnm status".to_owned()));
+        }
+    }
+    Ok((CauseKind::Server, text, advise_replica(connection, client, &traced.network, name)))
 }
 
 /// Probes the replicas other than the `chosen` one at their own addresses, because the client's next connection may go
@@ -187,7 +211,7 @@ pub(crate) fn explain_unresolved(connection: &Connection<'_>, traced: &TracedSer
 }
 
 fn connect_to_name(connection: &Connection<'_>, traced: &TracedService) -> String {
-    let name = format!("{VIRTUAL_PREFIX}{}", traced.service.name);
+    let name = virtual_name(&traced.service.name);
     format!("connect to {}", format_target(&name, connection.options.to.port))
 }
 

@@ -185,6 +185,10 @@ impl KnownContainer {
         self.networks().any(|own| own.is_same_as(network))
     }
 
+    pub(crate) fn is_in_cni_overlay(&self) -> bool {
+        !self.saved_results.is_empty() && self.networks().any(|network| network.driver == "overlay")
+    }
+
     pub(crate) fn networks_shared_with<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a KnownNetwork> {
         self.networks().filter(|network| other.is_in(network))
     }
