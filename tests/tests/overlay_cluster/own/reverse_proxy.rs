@@ -13,6 +13,8 @@ const NGINX: u16 = 8080;
 const CADDY: u16 = 8090;
 /// The published port of nginx when its upstream is the virtual address.
 const UPSTREAM: u16 = 8100;
+/// The same without the page's header `Connection`, so that nginx keeps its connection.
+const KEEPING: u16 = 8110;
 
 /// Returns the page's code blocks in this language.
 fn code_blocks(language: &str) -> Vec<&'static str> {
@@ -34,6 +36,12 @@ fn start_nginx(host: &Node, sandbox: &str, servers: &str) -> Running {
 /// Starts a web server that responds with this status, and with the name of its sandbox.
 fn start_replica(host: &Node, sandbox: &str, status: u16) -> Running {
     start_nginx(host, sandbox, &format!("server {{ listen 8000; return {status} {sandbox}; }}"))
+}
+
+/// Gives a configuration the defaults of nginx 1.29.7 and later, which keeps its connections to an upstream.
+fn with_keepalive(servers: &str) -> String {
+    let servers = servers.replace(".vip.internal:8000;", ".vip.internal:8000; keepalive 32;");
+    format!(r#"proxy_http_version 1.1; proxy_set_header Connection ""; {servers}"#)
 }
 
 fn start_caddy(host: &Node, sandbox: &str) -> Running {
@@ -76,7 +84,7 @@ fn nginx_and_caddy_follow_the_replicas_on_two_hosts() {
         host.cnm("network create -d overlay --subnet 10.94.0.0/16 shop");
         host.cnm(&format!("connect shop {replica} --alias api"));
     }
-    first.cnm(&format!("connect shop proxy -p {NGINX}:80 -p {UPSTREAM}:81"));
+    first.cnm(&format!("connect shop proxy -p {NGINX}:80 -p {UPSTREAM}:81 -p {KEEPING}:82"));
     first.cnm(&format!("connect shop caddy -p {CADDY}:80"));
     eventually("the first host knows api2", || {
         let lookup = first.try_run("ip netns exec proxy getent hosts api2.dns.podman.");
@@ -86,13 +94,25 @@ fn nginx_and_caddy_follow_the_replicas_on_two_hosts() {
     let _api1 = start_replica(first, "api1", 200);
     let api2 = start_replica(second, "api2", 200);
     let [upstream, resolving] = code_blocks("nginx")[..] else { panic!("two configurations of nginx") };
-    let _nginx = start_nginx(first, "proxy", &[&upstream.replace("80;", "81;"), resolving].concat());
+    let keeping = upstream.replace("80;", "82;").replace("proxy_set_header", "#");
+    let keeping = keeping.replace("upstream api", "upstream kept").replace("//api", "//kept");
+    let servers = [&upstream.replace("80;", "81;"), &keeping, resolving].concat();
+    let _nginx = start_nginx(first, "proxy", &with_keepalive(&servers));
     let _caddy = start_caddy(first, "caddy");
     let wait_for_both_replicas = || {
         for port in [NGINX, CADDY, UPSTREAM] {
             wait_for_responses(&cluster, Family::V4, port, &["api1:200", "api2:200"]);
         }
     };
+    wait_for_both_replicas();
+
+    // A kept connection stays with its replica, whereas the page's configuration follows a drain.
+    let [kept] = &Vec::from_iter(responses(&cluster, Family::V4, KEEPING))[..] else { panic!("one connection") };
+    let (host, drained, other) = if kept == "api1:200" { (first, "api1", "api2") } else { (second, "api2", "api1") };
+    host.cnm(&format!("drain {drained}"));
+    assert_eq!(Vec::from_iter(responses(&cluster, Family::V4, UPSTREAM)), [format!("{other}:200")]);
+    assert_eq!(Vec::from_iter(responses(&cluster, Family::V4, KEEPING)), [kept.as_str()]);
+    host.cnm(&format!("drain --undo {drained}"));
     wait_for_both_replicas();
 
     // A replica is restarted, and another container starts in between.
