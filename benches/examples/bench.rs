@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use cnm_benches::cases::{self, Paths};
-use cnm_benches::{commands, counts, data_path, names, published, report, rule_costs, services, two_hosts};
+use cnm_benches::{busy_host, commands, counts, data_path, names, published, report, rule_costs, services, two_hosts};
 
 const USAGE: &str = "\
 usage: bench [--ours DIR] [--reference DIR] [--netavark COMMAND] [--minimum FILE] [--json FILE] [--endpoints N]
@@ -117,6 +117,9 @@ fn main() -> Result<()> {
     }
     if wanted(services::CLUSTER_CASE) {
         print!("{}", services::run_in_cluster(&options.paths).context(services::CLUSTER_CASE)?);
+    }
+    if let Some(ours) = options.paths.ours.as_deref().filter(|_| wanted(busy_host::CASE)) {
+        print!("{}", busy_host::run(ours).context(busy_host::CASE)?);
     }
     if wanted(data_path::CASE) {
         print!("{}", data_path::run(&options.paths, &options.netavark).context(data_path::CASE)?);

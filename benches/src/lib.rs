@@ -3,6 +3,7 @@
 //! All candidates run as separate processes in network and mount namespaces. None of the project's code is linked into
 //! the benchmark.
 
+pub mod busy_host;
 pub mod candidate;
 pub mod cases;
 pub mod commands;

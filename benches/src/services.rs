@@ -12,6 +12,7 @@ use nix::unistd::Pid;
 
 use crate::cases::Paths;
 use crate::data_path::Site;
+use crate::host::Host;
 use crate::names::{self, HOSTS, RESOLVER, TIMEOUT};
 use crate::traffic::{self, Path};
 
@@ -95,9 +96,7 @@ pub fn run(paths: &Paths) -> Result<String> {
 pub fn run_in_cluster(paths: &Paths) -> Result<String> {
     let Some(plugins) = &paths.ours else { return Ok(String::new()) };
     let site = connect_clients(plugins)?;
-    let control_socket = site.host.run(|| UnixStream::connect("/run/cnm-dns/resolver.sock"))??;
-    let resolver = Pid::from_raw(getsockopt(&control_socket, sockopt::PeerCredentials)?.pid());
-    drop(control_socket);
+    let resolver = find_resolver(&site.host)?;
 
     let unused = measure_changes(&site, resolver, |number| names::write_host(number % HOSTS, number, ""))?;
     let unused = median(unused.into_iter());
@@ -128,23 +127,36 @@ fn connect_clients(plugins: &path::Path) -> Result<Site> {
 
 /// Returns the resolver's CPU time for each `change`, in milliseconds.
 fn measure_changes(site: &Site, resolver: Pid, change: fn(u32) -> std::io::Result<()>) -> Result<Vec<f64>> {
-    let clock = clock_getcpuclockid(resolver)?;
     let mut times = Vec::new();
     for number in 1..=CHANGES {
-        let start = Duration::from(clock_gettime(clock)?);
+        let start = cpu_time(resolver)?;
         site.host.run(move || change(number))??;
-        let mut end = start;
-        for _ in 0..MAX_PAUSES {
-            pause();
-            let now = Duration::from(clock_gettime(clock)?);
-            if now == end {
-                break;
-            }
-            end = now;
-        }
-        times.push((end - start).as_secs_f64() * 1000.0);
+        times.push((wait_until_idle(resolver)? - start).as_secs_f64() * 1000.0);
     }
     Ok(times)
+}
+
+pub(crate) fn find_resolver(host: &Host) -> Result<Pid> {
+    let control_socket = host.run(|| UnixStream::connect("/run/cnm-dns/resolver.sock"))??;
+    Ok(Pid::from_raw(getsockopt(&control_socket, sockopt::PeerCredentials)?.pid()))
+}
+
+/// Returns the CPU time of all threads of a process.
+pub(crate) fn cpu_time(process: Pid) -> Result<Duration> {
+    Ok(clock_gettime(clock_getcpuclockid(process)?)?.into())
+}
+
+/// Waits until the resolver has finished its work, and returns its CPU time.
+pub(crate) fn wait_until_idle(resolver: Pid) -> Result<Duration> {
+    let mut time = cpu_time(resolver)?;
+    for _ in 0..MAX_PAUSES {
+        pause();
+        let before = std::mem::replace(&mut time, cpu_time(resolver)?);
+        if time == before {
+            break;
+        }
+    }
+    Ok(time)
 }
 
 #[expect(clippy::disallowed_methods, reason = "the resolver does not report when it is idle")]
@@ -152,7 +164,7 @@ fn pause() {
     std::thread::sleep(PAUSE);
 }
 
-fn median(values: impl Iterator<Item = f64>) -> f64 {
+pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values = Vec::from_iter(values);
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]
@@ -160,18 +172,33 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 
 /// Asks the resolver in a container for the only IPv4 address of `name`.
 fn resolve(site: &Site, container: usize, name: &str) -> Result<Ipv4Addr> {
+    let socket = open_dns_socket(&site.host, container)?;
+    send_query(&socket, name)?;
+    receive_address(&socket).with_context(|| format!("resolve {name}"))
+}
+
+pub(crate) fn open_dns_socket(host: &Host, container: usize) -> Result<UdpSocket> {
+    let socket = host.run_in_sandbox(container, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))??;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    Ok(socket)
+}
+
+/// Asks for the IPv4 addresses of `name`.
+pub(crate) fn send_query(socket: &UdpSocket, name: &str) -> Result<()> {
     let mut query = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0".to_vec();
     for label in name.split('.') {
         query.push(u8::try_from(label.len())?);
         query.extend(label.bytes());
     }
     query.extend(b"\0\0\x01\0\x01");
-
-    let socket = site.host.run_in_sandbox(container, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))??;
-    socket.set_read_timeout(Some(TIMEOUT))?;
     socket.send_to(&query, (RESOLVER, 53))?;
+    Ok(())
+}
+
+/// Receives a response with exactly one address.
+pub(crate) fn receive_address(socket: &UdpSocket) -> Result<Ipv4Addr> {
     let mut response = [0; 512];
-    let length = socket.recv(&mut response).with_context(|| format!("resolve {name}"))?;
-    ensure!(length > query.len() && response[7] == 1, "{name} has not one address: {:?}", &response[..length]);
+    let length = socket.recv(&mut response)?;
+    ensure!(response[7] == 1, "the response has not one address: {:?}", &response[..length]);
     Ok(<[u8; 4]>::try_from(&response[length - 4..length])?.into())
 }
