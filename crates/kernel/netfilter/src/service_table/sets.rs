@@ -8,11 +8,13 @@ use crate::wire::{ANONYMOUS, DataType, Set, Table, TableFamily, Value};
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-services" };
 /// The kernel validates the whole table in each transaction, which takes milliseconds with a thousand services.
 pub const SERVICES_PER_TRANSACTION: usize = 16;
-/// The default of `nf_conntrack_tcp_timeout_syn_sent`, in seconds.
-const ATTEMPT_TIMEOUT: u64 = 120;
-/// The longest default timeout of a conntrack entry other than TCP's (`nf_conntrack_generic_timeout`), in seconds.
-const FLOW_TIMEOUT: u64 = 600;
-const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
+const RETRIED: Value = Value::Limited { seconds: 3, size: 8192 };
+/// The timeout is the default of `nf_conntrack_tcp_timeout_syn_sent`.
+const ATTEMPTS: Value = Value::Limited { seconds: 120, size: 1024 };
+/// The timeout is conntrack's longest default for other protocols than TCP (`nf_conntrack_generic_timeout`). A
+/// container has at most 1,024 virtual addresses at a time.
+const WITH_FLOWS: Value = Value::Limited { seconds: 600, size: 1536 };
+const ACCEPTING: Value = Value::Limited { seconds: 24 * 60 * 60, size: 1536 };
 
 /// The sets of one address family.
 pub(super) struct FamilySets {
@@ -51,18 +53,18 @@ static SETS4: FamilySets = FamilySets {
     services: set("services4", &[Ipv4], Value::Verdict),
     addresses: set("addresses4", &[Ipv4], Value::None),
     retry_addresses: set("retry_addresses4", &[Ipv4], Value::None),
-    retried: set("retried4", &[Ipv4, Port], Value::Timeout(3)),
-    attempts: set("attempts4", &[Ipv4, Port], Value::FewWithTimeout(ATTEMPT_TIMEOUT)),
-    with_flows: set("with_flows4", &[Ipv4], Value::Timeout(FLOW_TIMEOUT)),
+    retried: set("retried4", &[Ipv4, Port], RETRIED),
+    attempts: set("attempts4", &[Ipv4, Port], ATTEMPTS),
+    with_flows: set("with_flows4", &[Ipv4], WITH_FLOWS),
     replicas: replica_maps(100, &[Ipv4]),
 };
 static SETS6: FamilySets = FamilySets {
     services: set("services6", &[Ipv6], Value::Verdict),
     addresses: set("addresses6", &[Ipv6], Value::None),
     retry_addresses: set("retry_addresses6", &[Ipv6], Value::None),
-    retried: set("retried6", &[Ipv6, Port], Value::Timeout(3)),
-    attempts: set("attempts6", &[Ipv6, Port], Value::FewWithTimeout(ATTEMPT_TIMEOUT)),
-    with_flows: set("with_flows6", &[Ipv6], Value::Timeout(FLOW_TIMEOUT)),
+    retried: set("retried6", &[Ipv6, Port], RETRIED),
+    attempts: set("attempts6", &[Ipv6, Port], ATTEMPTS),
+    with_flows: set("with_flows6", &[Ipv6], WITH_FLOWS),
     replicas: replica_maps(200, &[Ipv6]),
 };
 
@@ -70,7 +72,7 @@ static SETS6: FamilySets = FamilySets {
 /// clients try IPv6 first, and need its refusal at once. So only the ports in [`ACCEPTING6`] get a second try.
 pub(super) static DUAL_STACK_RETRY_ADDRESSES6: Set = set("dual_stack_retry_addresses6", &[Ipv6], Value::None);
 /// The IPv6 virtual addresses and ports that have accepted their last connection.
-pub(super) static ACCEPTING6: Set = set("accepting6", &[Ipv6, Port], Value::FewWithTimeout(SECONDS_PER_DAY));
+pub(super) static ACCEPTING6: Set = set("accepting6", &[Ipv6, Port], ACCEPTING);
 
 pub(super) fn sets(family: Family) -> &'static FamilySets {
     if family.is_v6() { &SETS6 } else { &SETS4 }

@@ -347,7 +347,7 @@ impl Expression {
                     data.be32(NFTA_LOOKUP_SET_ID, set.anonymous_id);
                 }
                 match set.value {
-                    Value::None | Value::Timeout(_) | Value::FewWithTimeout(_) => {}
+                    Value::None | Value::Timeout(_) | Value::Limited { .. } => {}
                     Value::Verdict => data.be32(NFTA_LOOKUP_DREG, NFT_REG_VERDICT),
                     Value::Data(_) => data.be32(NFTA_LOOKUP_DREG, FIRST_REGISTER),
                 }

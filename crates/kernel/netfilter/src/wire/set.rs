@@ -96,8 +96,9 @@ pub(crate) enum Value {
     /// A dynamic set, which rules fill as packets pass. Each element expires after this many seconds. The set holds at
     /// most [`MAX_DYNAMIC_ELEMENTS`] elements.
     Timeout(u64),
-    /// Like `Timeout`, but the set holds at most [`MAX_FEW_ELEMENTS`] elements, so that it is quick to list.
-    FewWithTimeout(u64),
+    /// Like `Timeout`, with a lower limit for the number of elements. The kernel allocates a hash table for that many
+    /// elements, which takes milliseconds for [`MAX_DYNAMIC_ELEMENTS`].
+    Limited { seconds: u64, size: u32 },
 }
 
 impl Value {
@@ -109,7 +110,7 @@ impl Value {
     pub(crate) const fn dynamic_limits(self) -> Option<(u64, u32)> {
         match self {
             Self::Timeout(seconds) => Some((seconds, MAX_DYNAMIC_ELEMENTS)),
-            Self::FewWithTimeout(seconds) => Some((seconds, MAX_FEW_ELEMENTS)),
+            Self::Limited { seconds, size } => Some((seconds, size)),
             Self::None | Self::Verdict | Self::Data(_) => None,
         }
     }
@@ -117,8 +118,6 @@ impl Value {
 
 /// The maximum number of elements in a dynamic set.
 const MAX_DYNAMIC_ELEMENTS: u32 = 65535;
-/// The maximum number of elements in a set with [`Value::FewWithTimeout`].
-const MAX_FEW_ELEMENTS: u32 = 1024;
 
 /// A set's flags and data types as the kernel stores them. Sets with equal `SetType`s can hold the same elements.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -208,7 +207,7 @@ impl Set {
         let kind = match self.value {
             Value::None => 0,
             Value::Verdict | Value::Data(_) => MAP,
-            Value::Timeout(_) | Value::FewWithTimeout(_) => TIMEOUT_DYNAMIC,
+            Value::Timeout(_) | Value::Limited { .. } => TIMEOUT_DYNAMIC,
         };
         let anonymous_flags = if self.anonymous_id == 0 { 0 } else { ANONYMOUS_CONSTANT };
         let interval_flag = if self.intervals { INTERVAL } else { 0 };
@@ -222,7 +221,7 @@ impl Set {
             flags: anonymous_flags | kind | interval_flag | concatenation_flag,
             key: type_of(self.key),
             value: match self.value {
-                Value::None | Value::Timeout(_) | Value::FewWithTimeout(_) => 0,
+                Value::None | Value::Timeout(_) | Value::Limited { .. } => 0,
                 Value::Verdict => VERDICT,
                 Value::Data(parts) => type_of(parts),
             },
