@@ -186,6 +186,15 @@ pub fn follow_lease(
     if new == old { Ok(()) } else { directory.write(&attachment.network, &new) }
 }
 
+/// Returns for each of a network's `attachments` why its container is not ready, or `None` if it has no DNS names.
+pub fn read_readiness(
+    network: &str,
+    attachments: &[&AttachmentId],
+) -> Result<Vec<Option<ReadinessCauses>>, KernelError> {
+    let file = Directory::unlocked().read(network)?.map(|network| network.file).unwrap_or_default();
+    Ok(attachments.iter().map(|attachment| file.causes(attachment)).collect())
+}
+
 /// Lets `change` set why an attachment's container is not ready. Returns `false` if the attachment has no DNS names.
 ///
 /// The resolver and `overlay-agent` notice the changed file by themselves.

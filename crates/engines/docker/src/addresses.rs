@@ -15,6 +15,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::runtime::{Runtime, lock_network};
 use cni_runtime::views::IpamConf;
+use engine_client::docker::api;
 use host_local::HostLocal;
 use ipnet::IpNet;
 use model::interface::first_address;
@@ -27,7 +28,7 @@ use crate::advice::suggest_create_command;
 use crate::clean_up::{disconnect, disconnect_ended, find_saved_result, is_docker_endpoint};
 use crate::messages::{AddressRequest, DRIVER, NetworkSettings, PoolRequest};
 use crate::network::{complete_from_api, find_by_subnet};
-use crate::{api, requester};
+use crate::requester;
 
 /// The IPv6 subnet that an error message suggests if the user has given none.
 const IPV6_EXAMPLE: &str = "fd00:94::/64";

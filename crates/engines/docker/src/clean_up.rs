@@ -15,13 +15,14 @@ use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_chain::detach;
 use cni_runtime::runtime::{Runtime, lock_network};
 use cni_runtime::sandbox::lock;
+use engine_client::docker::api;
+use engine_client::network::NetworkInfo;
 use linux::named_netns;
 use model::LockMode;
 use networks::engines::multi_engine;
 use networks::remove::prune::{PruneOptions, prune};
 use networks::store::docker as docker_store;
 
-use crate::api::{self, NetworkInfo};
 use crate::before_28;
 
 /// Disconnects deleted containers from Docker's networks, and releases their addresses.

@@ -8,13 +8,11 @@
 //! The details are stored in the saved result. Until the details are stored, its `capabilities` contain the key
 //! `STARTING_UNTIL`, which marks the container as still starting.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cni_protocol::Error;
 use cni_runtime::cache::{STARTING_UNTIL, SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::container::{ENGINE_ID, POD_NAME};
 use cni_runtime::endpoint::Locator;
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_chain::join_errors;
@@ -22,16 +20,17 @@ use cni_runtime::port_mapping::{PORT_MAPPINGS, PortMapping};
 use cni_runtime::repair::{RepairMode, repair};
 use cni_runtime::runtime::{Runtime, lock_network};
 use cni_runtime::sandbox::{Sandbox, lock};
-use host_local::Identity;
+use engine_client::container::{ContainerInfo, PortBinding, PortBindings};
+use engine_client::docker::api;
+use engine_client::network::NetworkInfo;
+use engine_client::owner::DOCKERS_PORTS;
 use ipnet::IpNet;
 use model::errno::EEXIST;
 use model::{Address, Change, Kernel as _, LinkName, LockMode, Netns};
-use networks::engines::multi_engine;
+use networks::engines::{docker_names, multi_engine};
 use networks::readiness;
-use networks::store::docker::DOCKERS_PORTS;
 use serde_json::json;
 
-use crate::api::{self, ContainerInfo, NetworkInfo, PortBinding};
 use crate::clean_up::{disconnect_forgotten, find_saved_result, is_docker_endpoint};
 use crate::messages::EndpointRequest;
 use crate::{before_28, endpoint, hand_over};
@@ -129,11 +128,7 @@ fn apply_container_info(runtime: &Runtime, listed: &SavedResult, container: &Con
     let mut saved = before.clone();
     copy_container_info(&mut saved, container);
 
-    // Save the container's id and name in `host-local`, so that the container gets its addresses back after a
-    // restart.
-    let mut identity = Identity::new(&container.id, container.name.trim_start_matches('/'));
-    identity.has_restart_policy = container.has_restart_policy();
-    let remembered = host_local::set_holder(&saved.id.network, saved.ips(), &identity);
+    let remembered = docker_names::save_holder(&saved, container);
     if saved == before {
         return handed_over.and(remembered);
     }
@@ -181,21 +176,12 @@ fn add_link_local_addresses(saved: &SavedResult, container: &ContainerInfo) -> R
 /// Copies a container's id, names and ports from Docker's API response into the saved result's `CNI_ARGS` and
 /// capabilities.
 pub(crate) fn copy_container_info(saved: &mut SavedResult, container: &ContainerInfo) {
-    let name = container.name.trim_start_matches('/');
-    saved.args = [("IgnoreUnknown", "1"), (POD_NAME, name), (ENGINE_ID, &container.id)]
-        .map(|(key, value)| (key.into(), value.into()))
-        .into();
-
-    let settings = &container.network_settings;
-    let endpoints = settings.networks.values().filter(|endpoint| endpoint.id == saved.id.container);
-    let names: Vec<&String> =
-        endpoints.flat_map(|endpoint| endpoint.dns_names.iter().chain(&endpoint.aliases)).collect();
+    docker_names::copy_names(saved, container);
     let (cluster_ports, local_ports): (Vec<_>, Vec<_>) =
-        to_port_mappings(&settings.ports).into_iter().partition(works_on_all_hosts);
+        to_port_mappings(&container.network_settings.ports).into_iter().partition(works_on_all_hosts);
 
     let capabilities = &mut saved.capabilities;
     capabilities.remove(STARTING_UNTIL);
-    capabilities.insert("aliases".into(), json!({&saved.id.network: names}));
     capabilities.insert(PORT_MAPPINGS.into(), json!(cluster_ports));
     // `local_ports` are the ports that cnm's routing mesh cannot publish, such as UDP ports. Docker publishes them
     // itself, on this host only.
@@ -212,7 +198,7 @@ fn works_on_all_hosts(mapping: &PortMapping) -> bool {
 
 /// Converts the published ports, like `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`, to entries of
 /// `portMappings`.
-fn to_port_mappings(published: &BTreeMap<String, Vec<PortBinding>>) -> Vec<PortMapping> {
+fn to_port_mappings(published: &PortBindings) -> Vec<PortMapping> {
     let mut mappings = Vec::new();
     for (port, bindings) in published {
         let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));

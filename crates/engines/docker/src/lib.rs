@@ -12,12 +12,10 @@
 
 mod addresses;
 mod advice;
-mod api;
 mod before_28;
 mod clean_up;
 mod container;
 mod endpoint;
-pub mod events;
 mod hand_over;
 mod http;
 mod messages;
@@ -33,14 +31,14 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
-pub use api::{inspect_containers, inspect_networks};
 pub use clean_up::is_forgotten;
 use cni_protocol::{Code, Error};
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::Runtime;
 pub use container::{Containers, catch_up};
+use engine_client::docker::api::parse;
 pub use messages::DRIVER;
-use messages::{NetworkSettings, parse};
+use messages::NetworkSettings;
 pub use network::{learn_names, remove_forgotten};
 use networks::connect::mistakes::missing_cluster_advice;
 use networks::ingress;

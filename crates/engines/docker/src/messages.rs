@@ -5,40 +5,12 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use cni_protocol::{Code, Error};
 use ipnet::IpNet;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 /// The name of the driver, and of its binary.
 pub const DRIVER: &str = "cnm-overlay";
-
-/// Parses JSON from Docker, and treats empty fields as missing.
-pub(crate) fn parse<T: DeserializeOwned>(document: &Value) -> Result<T, Error> {
-    T::deserialize(without_empty_fields(document)).map_err(|error| {
-        Error::new(Code::Decoding, format!("Docker has sent unexpected JSON: {error}"))
-            .with_details("please report this as a bug in cnm, with the output of `docker version`")
-    })
-}
-
-/// Removes the fields that are `null`, and the addresses that are empty strings, so that they get their defaults.
-fn without_empty_fields(document: &Value) -> Value {
-    match document {
-        Value::Object(fields) => fields
-            .iter()
-            .filter(|(name, value)| !is_empty_field(name, value))
-            .map(|(name, value)| (name.clone(), without_empty_fields(value)))
-            .collect(),
-        Value::Array(values) => values.iter().map(without_empty_fields).collect(),
-        other => other.clone(),
-    }
-}
-
-fn is_empty_field(name: &str, value: &Value) -> bool {
-    let is_address = matches!(name, "Address" | "AddressIPv6" | "Pool" | "IPRange");
-    value.is_null() || (is_address && *value == "")
-}
 
 /// Parses and validates a network or endpoint id, because the id becomes part of file names.
 fn id<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {

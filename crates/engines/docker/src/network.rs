@@ -18,6 +18,7 @@ use cni_runtime::id::short_id;
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::runtime::Runtime;
+use engine_client::docker::api;
 use ipnet::IpNet;
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
@@ -30,7 +31,6 @@ use networks::{ingress, store};
 use serde_json::{Value, json};
 use system::wait::try_wait_until;
 
-use crate::api;
 use crate::clean_up::{disconnect, is_docker_endpoint};
 use crate::messages::{NetworkRequest, NetworkSettings};
 use crate::network_checks::{

@@ -18,11 +18,11 @@ use std::time::{Duration, Instant};
 
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
+use engine_client::docker::api;
 use host_local::{Holder, Identity, RequestKind};
 use ipnet::IpNet;
 use serde_json::Value;
 
-use crate::api;
 use crate::messages::AddressRequest;
 
 /// The option of `RequestAddress` with the container's name, since Docker 29.

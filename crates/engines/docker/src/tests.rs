@@ -29,17 +29,6 @@ fn a_call_that_docker_repeats_without_arguments_is_refused() {
 }
 
 #[test]
-fn an_answer_of_docker_is_read() {
-    let read = |text: &str| http::parse_response(&mut BufReader::new(text.as_bytes()));
-    assert_eq!(
-        read("HTTP/1.0 200 OK\r\nServer: Docker\r\n\r\n{\"Name\":\"shop\"}\n").unwrap().unwrap()["Name"],
-        "shop"
-    );
-    assert_eq!(read("HTTP/1.0 404 Not Found\r\n\r\n{}").unwrap(), None);
-    assert!(read("HTTP/1.0 500 Internal Server Error\r\n\r\n{}").unwrap_err().to_string().contains("500"));
-}
-
-#[test]
 fn a_container_has_the_names_and_ports_that_docker_reports() {
     let container = json!({
         "Id": "77f2a2", "Name": "/web",

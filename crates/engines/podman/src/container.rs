@@ -8,6 +8,7 @@ use cni_runtime::container::POD_NAME;
 use cni_runtime::plugin_chain::{detach, parse_result};
 use cni_runtime::runtime::{Runtime, is_rootless_podman, lock_network};
 use cni_runtime::sandbox::{Sandbox, lock};
+use engine_client::owner::STARTING;
 use linux::Linux;
 use model::{AttachmentId, KernelNames, LockMode};
 use networks::connect::attach::Connector;
@@ -16,7 +17,7 @@ use networks::engines::podman_copies::has_copy;
 use networks::ingress::has_ingress;
 use networks::new_network::Driver;
 use networks::readiness::is_health_followed;
-use networks::store::podman::{HAS_FORWARDER, STARTING, configuration, warn_if_refused};
+use networks::store::podman::{HAS_FORWARDER, configuration, warn_if_refused};
 use serde_json::{Value, json};
 
 use crate::messages::{PortMapping, Request, status_block};

@@ -105,6 +105,9 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         // signal interrupts a repair, the next start completes that repair.
         return require_root().and_then(|()| repair::watch(runtime, arguments));
     }
+    if let NetworkCommand::Repair(RepairArguments { shutdown: true, .. }) = &command {
+        return require_root().and_then(|()| repair::announce_shutdown(runtime));
+    }
     if command.is_change() {
         prepare_change()?;
     }

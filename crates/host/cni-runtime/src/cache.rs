@@ -4,6 +4,7 @@
 //! users of that library have attached, and those programs can detach what `cnm` has attached.
 
 mod saved_result;
+mod tracker;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,6 +16,7 @@ use cni_protocol::{Code, Error};
 use system::file::{self, Access, Durability, is_failed_read};
 
 pub use saved_result::{Object, SavedInterface, SavedResult, attached_to};
+pub use tracker::{Changes, Tracker};
 
 /// The key in `SavedResult::capabilities` that cnm's Docker driver sets while Docker is still starting the container.
 /// Its value is a deadline in Unix time. Until then, a missing network namespace does not mean that the container was

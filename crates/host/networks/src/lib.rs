@@ -19,7 +19,7 @@
 //! | [`probes`] | the test packets of `cnm status`, `cnm check` and `cnm upgrade` |
 //! | [`default_drop`] | which networks and published ports are blocked by firewalls that drop by default |
 //! | [`ingress`] | sets up an overlay's links and rules on a host that has no container in the overlay |
-//! | [`engines`] | the overlay configurations that `cnm`, podman and Docker each store, and podman's processes |
+//! | [`engines`] | the overlay configurations that `cnm`, podman and Docker each store, and Docker's container names |
 //! | [`cluster`] | requests to `overlay-agent`, cluster membership, and the overlay settings that all hosts share |
 //! | [`store`] | finds the networks of CNI, podman and Docker, and the subnets in use |
 //! | [`properties`] | the driver, scope and address families of a network |

@@ -6,67 +6,27 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::SystemTime;
 
 use agent_protocol::Request;
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::plugin_chain::join_errors;
 use cni_runtime::runtime::Runtime;
+use engine_client::owner::followed_id;
 use model::{KernelNames, Readiness, ReadinessCauses, aliases};
 use resolver_client::{Container, Directory, change_readiness};
-use serde::Deserialize;
 use serde::de::IgnoredAny;
 use system::file::{self, Access, Durability};
 use system::lock::is_watcher_running;
 
 use crate::cluster::{agent, definitions};
 use crate::ingress::has_ingress;
+use crate::store::stop_signals;
 
 /// The directory with a file for each engine whose health checks the watcher cannot read. The file has the reason.
 pub(crate) const ENGINE_PROBLEMS: &str = "/run/cnm-engine-problems";
-
-/// The part of `docker inspect` and `podman inspect` that decides whether a container is ready.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct EngineState {
-    /// Whether the container's process runs. Docker also says so for a paused container.
-    pub running: bool,
-    paused: bool,
-    /// The container's process, or 0.
-    pub pid: u32,
-    health: Option<HealthCheck>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct HealthCheck {
-    status: String,
-}
-
-impl EngineState {
-    /// Returns the container's readiness as far as its engine decides it.
-    #[must_use]
-    pub fn health(&self) -> Readiness {
-        if self.paused {
-            Readiness::Paused
-        } else if self.running {
-            self.health.as_ref().map_or(Readiness::Ready, |check| health_of_status(&check.status))
-        } else {
-            // A connected container without a process is about to be started, or started again.
-            Readiness::Starting
-        }
-    }
-}
-
-/// Converts the status of an engine's health check. A container without a check has an empty status.
-#[must_use]
-pub fn health_of_status(status: &str) -> Readiness {
-    match status {
-        "starting" => Readiness::Starting,
-        "unhealthy" => Readiness::Unhealthy,
-        _ => Readiness::Ready,
-    }
-}
 
 /// Whether the watcher runs, and so will report when a container becomes healthy. Otherwise a new container must count
 /// as ready, or it would never get a connection.
@@ -75,19 +35,27 @@ pub fn is_health_followed() -> bool {
     is_watcher_running().unwrap_or(false)
 }
 
-/// Saves the health of an attachment's container. A container that is stopping stays so, because it may go on passing
-/// its health check.
+/// Saves the health of an attachment's container.
 pub fn set_health(runtime: &Runtime, saved: &SavedResult, health: Readiness) -> Result<(), Error> {
-    let has_names = change_readiness(&saved.id, |causes| {
-        if causes.health != Readiness::Stopping {
-            causes.health = health;
-        }
-    })?;
+    let has_names = change_readiness(&saved.id, |causes| causes.health = health)?;
     if has_names || !has_ingress(&NetworkConfig::from_saved(&saved.config, &runtime.config_dir)?) {
         return Ok(());
     }
     let request = Request::Health { link: saved.id.host_link(), health: health.name().to_owned() };
     agent::ask::<IgnoredAny>(&request).map(drop)
+}
+
+/// Marks all containers as stopping, because the host shuts down. Does not wait for the other hosts.
+pub fn announce_shutdown(runtime: &Runtime) -> Result<(), Error> {
+    let mut errors = Vec::new();
+    for saved in runtime.saved_results()? {
+        // Save the signal first, so that the watcher does not undo the health.
+        if let Some(id) = followed_id(&saved) {
+            errors.extend(stop_signals::write(id, SystemTime::now()).err());
+        }
+        errors.extend(set_health(runtime, &saved, Readiness::Stopping).err());
+    }
+    join_errors(&errors)
 }
 
 /// Drains the container with these attachments. Returns whether `overlay-agent` was asked, which responds only after
@@ -104,6 +72,7 @@ pub fn drain(runtime: &Runtime, attachments: &[&SavedResult]) -> Result<bool, Er
 pub fn undo_drain(runtime: &Runtime, attachments: &[&SavedResult]) -> Result<(), Error> {
     let is_followed = is_health_followed();
     for saved in attachments {
+        followed_id(saved).map(stop_signals::remove).transpose()?;
         change_readiness(&saved.id, |causes| {
             let keeps_health = is_followed && causes.health != Readiness::Stopping;
             let health = if keeps_health { causes.health } else { Readiness::Ready };
@@ -161,21 +130,4 @@ pub fn set_engine_problem(engine: &str, reason: Option<&str>) -> Result<(), Erro
 /// Returns what [`set_engine_problem`] has saved.
 pub fn engine_problem(engine: &str) -> Result<Option<String>, Error> {
     Ok(resolver_client::read_file(&Path::new(ENGINE_PROBLEMS).join(engine))?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_states_of_both_engines_are_ranked() {
-        let health = |state: &str| serde_json::from_str::<EngineState>(state).unwrap().health();
-        assert_eq!(health(r#"{"Running": true}"#), Readiness::Ready);
-        assert_eq!(health(r#"{"Running": true, "Health": {"Status": "", "Log": null}}"#), Readiness::Ready);
-        assert_eq!(health(r#"{"Running": true, "Health": {"Status": "healthy"}}"#), Readiness::Ready);
-        assert_eq!(health(r#"{"Running": true, "Health": {"Status": "starting"}}"#), Readiness::Starting);
-        assert_eq!(health(r#"{"Running": true, "Health": {"Status": "unhealthy"}}"#), Readiness::Unhealthy);
-        assert_eq!(health(r#"{"Running": false, "Paused": true}"#), Readiness::Paused);
-        assert_eq!(health(r#"{"Running": false}"#), Readiness::Starting);
-    }
 }

@@ -1,6 +1,6 @@
 //! Tracks the failed repairs of `cnm repair --watch`, and schedules their retries with an exponential back-off.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use cni_protocol::Error;
@@ -109,6 +109,15 @@ impl Failures {
     /// Whether the target's repair has failed, and the time for its retry has come.
     pub(super) fn is_due(&self, target: &RepairTarget) -> bool {
         self.0.get(target).is_some_and(|failure| failure.retry_at <= Instant::now())
+    }
+
+    /// Returns the attachments for which [`Self::is_due`] is true.
+    pub(super) fn due_endpoints(&self) -> HashSet<AttachmentId> {
+        let due_endpoint = |target: &RepairTarget| match target {
+            RepairTarget::Endpoint(id) if self.is_due(target) => Some(id.clone()),
+            _ => None,
+        };
+        self.0.keys().filter_map(due_endpoint).collect()
     }
 
     /// The time of the next retry.

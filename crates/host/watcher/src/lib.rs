@@ -26,6 +26,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use cni_protocol::Error;
+use cni_runtime::cache::Tracker;
 use cni_runtime::runtime::Runtime;
 use system::daemon::{UPGRADE_INTERVAL, watch_binary};
 use system::{lock, log, process};
@@ -33,7 +34,7 @@ use system::{lock, log, process};
 use events::{CheckScope, Event, EventSummary, Monitors};
 use failures::{Failures, RepairTarget};
 use networks::repair::host;
-use round::{KnownAttachments, Round};
+use round::Round;
 use schedule::{RoundOutcome, Schedule};
 
 /// How long the watcher waits for a lock. It is short, so that one locked container does not delay the repair of other
@@ -114,7 +115,8 @@ struct Watcher<'a> {
     /// What the events since the last check may have broken.
     summary: EventSummary,
     failures: Failures,
-    known_attachments: KnownAttachments,
+    /// The saved results as of the last round, by which the next round recognises new and reconnected containers.
+    saved_results: Tracker,
     /// The start time of the last round that had to handle a sign of damage, such as a deleted rule or link.
     last_damage: Option<Instant>,
     /// Whether the watcher checks each newly connected container. It does so until [`LONGEST_ADD`] has passed since
@@ -132,7 +134,7 @@ impl<'a> Watcher<'a> {
             schedule: Schedule::new(Instant::now()),
             summary: EventSummary::default(),
             failures: Failures::default(),
-            known_attachments: KnownAttachments::default(),
+            saved_results: Tracker::new(runtime.cache.clone()),
             last_damage: None,
             checks_new_results: false,
             is_first_round: true,
@@ -230,7 +232,7 @@ impl<'a> Watcher<'a> {
         summary.has_new_results = self.checks_new_results;
         let round =
             Round { runtime: self.runtime.batched(), network: self.network, summary, failures: &mut self.failures };
-        let outcome = round.run(&mut self.known_attachments);
+        let outcome = round.run(&mut self.saved_results);
         self.schedule.end_round(start, Instant::now(), outcome);
     }
 }

@@ -8,10 +8,9 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::time::SystemTime;
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::SavedResult;
+use cni_runtime::cache::{SavedResult, Tracker};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
@@ -29,10 +28,6 @@ use networks::ingress;
 use networks::repair::{Outcome, follow_podman, host, repair_attachments};
 
 const MAX_NAMES_IN_LOG: usize = 5;
-
-/// The attachments that the previous round saw, each with the time at which its CNI result was saved. The next round
-/// uses them to recognise new and reconnected containers.
-pub(super) type KnownAttachments = HashSet<(AttachmentId, Option<SystemTime>)>;
 
 pub(super) struct Round<'a> {
     pub(super) runtime: Runtime,
@@ -52,9 +47,10 @@ struct RepairedAttachment {
 
 impl Round<'_> {
     /// Checks and repairs the containers and networks that may be broken, and retries the failed repairs that are due.
-    pub(super) fn run(mut self, known_attachments: &mut KnownAttachments) -> RoundOutcome {
+    /// `tracker` has the saved results as of the previous round.
+    pub(super) fn run(mut self, tracker: &mut Tracker) -> RoundOutcome {
         self.repair_host();
-        let repaired = self.repair_containers(known_attachments);
+        let repaired = self.repair_containers(tracker);
 
         let new_overlays = self.follow_podman();
         let listed = ingress::networks(&self.runtime).map(|networks| self.repair_overlays(&networks, &new_overlays));
@@ -69,8 +65,8 @@ impl Round<'_> {
     }
 
     /// Checks and repairs the containers that may be broken, and returns the repaired attachments.
-    fn repair_containers(&mut self, known_attachments: &mut KnownAttachments) -> Vec<RepairedAttachment> {
-        let (mut selected, mut unchecked) = self.select_attachments(known_attachments);
+    fn repair_containers(&mut self, tracker: &mut Tracker) -> Vec<RepairedAttachment> {
+        let (mut selected, mut unchecked) = self.select_attachments(tracker);
         let samples =
             if self.summary.scope == CheckScope::Sample { self.choose_samples(&unchecked) } else { HashSet::new() };
         selected.extend(unchecked.extract_if(.., |saved| samples.contains(&saved.id)));
@@ -136,20 +132,37 @@ impl Round<'_> {
     }
 
     /// Splits the attachments of cnm's running containers into two lists. The first list has the attachments that may
-    /// be broken or are due for a retry, and the second list has the rest.
+    /// be broken or are due for a retry. The second list has the rest, if the round takes samples.
     ///
-    /// Also updates `known_attachments`, and forgets the failures of attachments that are gone.
-    fn select_attachments(&mut self, known_attachments: &mut KnownAttachments) -> (Vec<SavedResult>, Vec<SavedResult>) {
-        let mut selected = Vec::new();
-        let mut unchecked = Vec::new();
-        let mut existing_targets = HashSet::new();
+    /// Also forgets the failures of attachments that are gone.
+    fn select_attachments(&mut self, tracker: &mut Tracker) -> (Vec<SavedResult>, Vec<SavedResult>) {
+        let changes = tracker.refresh();
+        let new_results: HashSet<&AttachmentId> = changes.added.iter().map(|saved| &saved.id).collect();
         // A container that an earlier round could not list may have any damage.
         let checks_all = self.summary.scope == CheckScope::All || self.failures.contains(&RepairTarget::SavedResults);
-        let mut saved_results = self.read_saved_results();
+        let due_endpoints = self.failures.due_endpoints();
+        let is_affected = |summary: &EventSummary, saved: &SavedResult| {
+            checks_all
+                || due_endpoints.contains(&saved.id)
+                || (summary.has_new_results && new_results.contains(&saved.id))
+                || summary.links.iter().any(|link| needs_link(saved, link))
+        };
+
+        // A connect or disconnect starts a round, too. Such a round reads and locates only the affected attachments.
+        let needs_all = self.summary.scope != CheckScope::OnlyAffected || !self.summary.sandboxes.is_empty();
+        let mut saved_results = if checks_all || needs_all || changes.error.is_some() {
+            self.read_saved_results()
+        } else {
+            let affected = tracker.saved_results().filter(|saved| is_affected(&self.summary, saved));
+            affected.filter(|saved| !tracker.is_delegated(saved)).cloned().collect()
+        };
         saved_results.retain(|saved| self.is_watched(&saved.id.network));
+
+        let mut selected = Vec::new();
+        let mut unchecked = Vec::new();
+        // Each due retry is among `saved_results`, unless its container is gone.
+        let mut gone_endpoints = due_endpoints.clone();
         let locator = Locator::default();
-        let previous_attachments = std::mem::take(known_attachments);
-        let EventSummary { links, sandboxes, has_new_results, .. } = &self.summary;
         for saved in saved_results {
             let target = RepairTarget::Endpoint(saved.id.clone());
             let endpoint = match locator.try_locate(&saved) {
@@ -157,7 +170,7 @@ impl Round<'_> {
                 Err(error) => {
                     let message = format!("cannot check {}, trying again: {}", describe(&saved), one_line(&[error]));
                     self.failures.add(target.clone(), message, self.summary.describe_causes());
-                    existing_targets.insert(target);
+                    gone_endpoints.remove(&saved.id);
                     continue;
                 }
             };
@@ -169,18 +182,15 @@ impl Round<'_> {
                 continue;
             }
 
-            let version = (saved.id.clone(), self.runtime.cache.saved_at(&saved));
-            let is_selected = checks_all
-                || self.failures.is_due(&target)
-                || (*has_new_results && !previous_attachments.contains(&version))
-                || endpoint.netns_id.is_some_and(|id| sandboxes.contains(&id))
-                || links.iter().any(|link| needs_link(&saved, link));
-            known_attachments.insert(version);
-            existing_targets.insert(target);
+            gone_endpoints.remove(&saved.id);
+            let is_selected = is_affected(&self.summary, &saved)
+                || endpoint.netns_id.is_some_and(|id| self.summary.sandboxes.contains(&id));
             if is_selected { selected.push(saved) } else { unchecked.push(saved) }
         }
-        self.failures
-            .retain(|target| !matches!(target, RepairTarget::Endpoint(_)) || existing_targets.contains(target));
+
+        gone_endpoints
+            .extend(changes.removed.iter().map(|saved| &saved.id).filter(|id| !new_results.contains(id)).cloned());
+        self.failures.retain(|target| !matches!(target, RepairTarget::Endpoint(id) if gone_endpoints.contains(id)));
         (selected, unchecked)
     }
 

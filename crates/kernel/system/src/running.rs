@@ -185,22 +185,24 @@ impl RunningProcess {
     }
 }
 
-/// Returns the `/proc/PID` directories of the processes that are called `name` and run as root.
+/// Returns the `/proc/PID` directories of the processes for which [`is_process_named`] is true.
+pub fn processes_named(name: &str) -> Vec<String> {
+    let entries = file_names(Path::new("/proc")).unwrap_or_default();
+    entries.iter().map(|entry| format!("/proc/{entry}")).filter(|process| is_process_named(process, name)).collect()
+}
+
+/// Whether the process with the directory `/proc/PID` is called `name`, and runs as root.
 ///
 /// A process counts only if it is in the same network namespace and the same user namespace as the calling process.
 /// That leaves out rootless container engines, and engines that run inside a container.
-pub fn processes_named(name: &str) -> Vec<String> {
+#[must_use]
+pub fn is_process_named(process: &str, name: &str) -> bool {
     let inode = |path: &str| fs::metadata(path).ok().map(|metadata| metadata.ino());
-    let entries = file_names(Path::new("/proc")).unwrap_or_default();
-    let mut processes = Vec::from_iter(entries.iter().map(|entry| format!("/proc/{entry}")));
-    processes.retain(|process| {
-        let is_shared = |kind| inode(&format!("{process}/ns/{kind}")) == inode(&format!("/proc/self/ns/{kind}"));
-        fs::read_to_string(format!("{process}/comm")).is_ok_and(|comm| comm.trim_end() == name)
-            && fs::metadata(process).is_ok_and(|metadata| metadata.uid() == 0)
-            && is_shared("net")
-            && is_shared("user")
-    });
-    processes
+    let is_shared = |kind| inode(&format!("{process}/ns/{kind}")) == inode(&format!("/proc/self/ns/{kind}"));
+    fs::read_to_string(format!("{process}/comm")).is_ok_and(|comm| comm.trim_end() == name)
+        && fs::metadata(process).is_ok_and(|metadata| metadata.uid() == 0)
+        && is_shared("net")
+        && is_shared("user")
 }
 
 #[cfg(test)]

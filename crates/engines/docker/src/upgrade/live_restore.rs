@@ -11,10 +11,10 @@ use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::Runtime;
+use engine_client::docker::api;
 use linux::named_netns;
 use networks::engines::multi_engine;
 
-use crate::api;
 use crate::clean_up::is_docker_endpoint;
 use crate::hand_over::HANDED_OVER;
 

@@ -65,6 +65,9 @@ pub(crate) struct RepairArguments {
     /// Keep running, and immediately restore what other programs delete on the host. Used by cnm-repair.service
     #[arg(long, conflicts_with_all = ["dry_run", "ingress"])]
     pub(crate) watch: bool,
+    /// If the host is shutting down, mark all containers as stopping. Used by cnm-shutdown.service
+    #[arg(long, hide = true, conflicts_with_all = ["network", "dry_run", "ingress", "watch"])]
+    pub(crate) shutdown: bool,
 }
 
 /// The arguments of `install`.

@@ -11,7 +11,7 @@ use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::Runtime;
 use docker_driver::Containers;
 use networks::repair::{self, Outcome, advice};
-use networks::store;
+use networks::{readiness, store};
 use serde_json::{Value, json};
 
 use crate::arguments::RepairArguments;
@@ -38,6 +38,15 @@ pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Styl
 /// `cnm repair --watch`. Returns only if it fails.
 pub(crate) fn watch(runtime: &Runtime, arguments: &RepairArguments) -> Result<Output, Error> {
     match watcher::watch(runtime, network_name(runtime, arguments)?.as_deref())? {}
+}
+
+/// `cnm repair --shutdown`.
+pub(crate) fn announce_shutdown(runtime: &Runtime) -> Result<Output, Error> {
+    // systemd also stops the unit when the user stops or upgrades cnm.
+    if system::programs::systemctl(&["show", "--property=SystemState"])?.trim() == "SystemState=stopping" {
+        readiness::announce_shutdown(runtime)?;
+    }
+    Ok(Output::new(String::new(), json!([])))
 }
 
 /// Returns the name of the network that the command line selects, or `None` if the command applies to all networks.

@@ -3,10 +3,10 @@
 use std::io;
 
 use cni_protocol::{AttachmentId, Code, Error};
+use engine_client::storage::engine_command;
 use linux::named_netns;
 use networks::connect::name_files;
 use networks::remove::IfInUse;
-use networks::store::engine_containers::engine_command;
 use serde_json::json;
 
 use crate::inspect::endpoints_json;

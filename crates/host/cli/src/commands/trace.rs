@@ -2,7 +2,7 @@
 
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
-use diagnosis::trace::{self, Continuation, Inspection, TraceOptions};
+use diagnosis::trace::{self, Continuation, TraceOptions};
 use model::Family;
 use packet_trace::{Cause, Protocol, Report, StepKind, Verdict};
 use serde_json::json;
@@ -19,7 +19,7 @@ pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) 
     let family = if ipv6 { Some(Family::V6) } else { ipv4.then_some(Family::V4) };
     let options = TraceOptions { from, to, family, interface, size, lists_rules: verbose };
 
-    let (report, continuation) = trace::trace(runtime, &options, inspect_docker())?;
+    let (report, continuation) = trace::trace(runtime, &options)?;
 
     let mut text = format_report(&report, if verbose { Detail::Verbose } else { Detail::Summary }, style);
     if let Some(Continuation { host, command }) = &continuation {
@@ -29,11 +29,6 @@ pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) 
     json["verdict"] = json!(report.verdict());
     json["continue"] = json!(continuation);
     Ok(Output::new(text, json).with_problems(report.cause.as_slice()))
-}
-
-fn inspect_docker() -> Result<Inspection, Error> {
-    let containers = docker_driver::inspect_containers()?;
-    Ok(Inspection { containers, networks: docker_driver::inspect_networks()?, pods: Vec::new() })
 }
 
 /// Whether the report speaks of links and chains, too.

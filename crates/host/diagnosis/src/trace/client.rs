@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use cni_protocol::{Code, Error};
+use engine_client::storage::engine_command;
 use linux::outside_address;
 use model::Family;
-use networks::store::engine_containers::engine_command;
 use packet_trace::{Namespace, Source};
 
 use super::causes::overlap;

@@ -26,7 +26,6 @@ use system::message::short_list;
 use self::connection::Connection;
 pub use self::connection::TraceOptions;
 pub use self::continuation::Continuation;
-pub use self::inventory::Inspection;
 use self::inventory::Inventory;
 use self::server::{Resolved, Server};
 use self::service::{AddressUse, TracedService};
@@ -40,13 +39,9 @@ const MAX_PROBED_ADDRESSES: usize = 16;
 ///
 /// # Errors
 /// If the client or the server does not exist, or the kernel cannot trace. A connection that fails is no error.
-pub fn trace(
-    runtime: &Runtime,
-    options: &TraceOptions,
-    docker: Result<Inspection, Error>,
-) -> Result<(Report, Option<Continuation>), Error> {
+pub fn trace(runtime: &Runtime, options: &TraceOptions) -> Result<(Report, Option<Continuation>), Error> {
     let host = Namespace::host()?;
-    let mut inventory = Inventory::read(runtime, docker)?;
+    let mut inventory = Inventory::read(runtime)?;
     inventory.add_netns(&options.from)?;
     inventory.add_netns(&options.to.name)?;
     let (source, client) = client::find(&host, &inventory, options)?;

@@ -8,11 +8,12 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::Sandbox;
+use engine_client::storage::engine_command;
 use serde::de::IgnoredAny;
 
 use crate::cluster::agent;
 use crate::connect::target::Selector;
-use crate::store::{self, engine_containers::engine_command};
+use crate::store;
 
 /// Adds advice to the `error` of a failed `cnm connect`, `cnm disconnect` or `cnm check`. `command` is the name of the
 /// subcommand, and `selector` holds its arguments. The error keeps its code.

@@ -44,7 +44,7 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
 ///
 /// The list omits the lock files in [`LOCK_FILES`]. It also omits the files of the host's cluster membership, which are
 /// deleted when the host leaves the cluster.
-const OWN_STATE: [&str; 9] = [
+const OWN_STATE: [&str; 10] = [
     "/var/lib/cnm",
     "/run/cnm-repaired",
     OVERLAY_AGENT_SOCKET,
@@ -53,6 +53,7 @@ const OWN_STATE: [&str; 9] = [
     "/run/overlay-agent.drained",
     "/run/overlay-agent.health",
     crate::readiness::ENGINE_PROBLEMS,
+    crate::store::stop_signals::DIRECTORY,
     "/run/docker/plugins/cnm-overlay.sock",
 ];
 const MAX_NAMED_CONTAINERS: usize = 5;

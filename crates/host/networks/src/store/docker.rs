@@ -37,9 +37,6 @@ pub const INTERCEPT_DNS: &str = "interceptDns";
 /// A CNI capability of the plugin `vxlan-overlay`. If it is true, ADD assigns no IPv6 address. The driver sets it when
 /// Docker has requested no IPv6 address, because the container may then have IPv6 switched off.
 pub const IPV4_ONLY: &str = "ipv4Only";
-/// The key in `SavedResult::capabilities` that lists the ports which Docker publishes itself, without `portmap`. The
-/// list is saved only for `cnm graph` to show, and no plugin receives it.
-pub const DOCKERS_PORTS: &str = "dockerPortMappings";
 /// The prefix of a placeholder: a made-up container id under which an IP address is reserved.
 ///
 /// Docker requests an address before the container has a network namespace. The real container takes the address over

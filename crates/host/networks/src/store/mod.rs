@@ -6,11 +6,11 @@
 
 pub mod conflist;
 pub mod docker;
-pub mod engine_containers;
 mod engine_files;
 pub mod holders;
 pub mod podman;
 pub mod results;
+pub mod stop_signals;
 pub mod subnets;
 pub(crate) mod unlisted;
 
@@ -116,7 +116,7 @@ fn network_or_advice(runtime: &Runtime, argument: &str, advice: &str) -> Result<
     } else if runtime.cache.has_attachment_to(argument) {
         "containers still use this network; if its file is in another directory, set NETCONFPATH to that directory"
             .to_owned()
-    } else if let Some(engine) = engine_containers::engine_command(argument) {
+    } else if let Some(engine) = engine_client::storage::engine_command(argument) {
         format!("{argument} is a {engine} container, but this argument must be a network; {LIST_ADVICE}")
     } else if !argument.contains('/') && named_netns::is_namespace(&named_netns::path(argument)) {
         format!("{argument} is a sandbox, but this argument must be a network; {LIST_ADVICE}")

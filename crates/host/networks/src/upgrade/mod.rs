@@ -12,7 +12,10 @@
 //! - With an allow-list, the upgrade does not write the setting, which would admit all clients. Instead, it prints ufw
 //!   commands with which the administrator can open the ports.
 
+mod stop_signals;
 pub mod ufw_rules;
+
+pub use stop_signals::save_stop_signals;
 
 use std::collections::HashSet;
 use std::fs;

@@ -1,129 +1,93 @@
-//! Follows the health of Docker's containers.
+//! Reads the health of Docker's containers. The survey is Docker's list of containers.
 
-use std::convert::Infallible;
-use std::io;
+use std::collections::BTreeMap;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
-use cni_runtime::container::engine_id;
-use cni_runtime::runtime::Runtime;
-use docker_driver::events::{self, ContainerChange, Events, Pings};
-use model::Readiness;
-use networks::store::docker::DOCKERS_PORTS;
+use engine_client::container::ContainerInfo;
+use engine_client::docker::{DockerEvent, Session};
+use engine_client::owner::docker_id;
 
-use super::containers::Containers;
+use super::engine::{Container, Containers, Engine, Event, Signal, Summary};
 
-/// The pause between two looks for a running dockerd with containers in cnm's networks.
-const CONNECT_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause while dockerd is stopped, starts or shuts down.
-const STOPPED_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two looks for a running dockerd.
+const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the stop signals are awaited after dockerd has closed its API. It sends them all at once.
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Docker's containers, each with its stop signals.
-type DockerContainers<'a> = Containers<'a, [i32; 2]>;
+#[derive(Default)]
+pub(super) struct DockerEngine {
+    session: Option<Session>,
+    /// When and why the last attempt to open a session has failed.
+    failure: Option<(Instant, Error)>,
+}
 
-/// Follows Docker whenever it has containers in cnm's networks.
-pub(super) fn follow(runtime: &Runtime) -> Infallible {
-    let mut containers = DockerContainers::new(runtime, "Docker", container_id);
-    loop {
-        containers.refresh();
-        let pause = if containers.by_id.is_empty() {
-            containers.report(None);
-            CONNECT_INTERVAL
-        } else {
-            if let Err(error) = follow_daemon(runtime, &mut containers) {
-                containers.report(Some(error.msg));
-            }
-            STOPPED_INTERVAL
+impl DockerEngine {
+    fn session(&mut self) -> Result<&mut Session, Error> {
+        let session = match (self.session.take(), &self.failure) {
+            (Some(session), _) => session,
+            (None, Some((time, error))) if time.elapsed() < CONNECT_INTERVAL => return Err(error.clone()),
+            (None, _) => Session::open().inspect_err(|error| self.failure = Some((Instant::now(), error.clone())))?,
         };
-        #[expect(clippy::disallowed_methods, reason = "no event reports a new saved result or the start of dockerd")]
-        thread::sleep(pause);
+        Ok(self.session.insert(session))
     }
 }
 
-/// Returns Docker's id of an attachment's container. The driver saves the id together with Docker's ports, after it has
-/// saved the container's first health.
-fn container_id(saved: &SavedResult) -> Option<&str> {
-    if saved.capabilities.contains_key(DOCKERS_PORTS) { engine_id(saved) } else { None }
+/// Whether a session has nothing more to report. It must then be closed, because dockerd's shutdown waits for it.
+fn is_finished(session: &Session, containers: &Containers) -> bool {
+    let Some(closed_at) = session.closed_at() else { return containers.is_empty() };
+    let awaits_signal =
+        |container: &Container| container.run().is_some() && !container.is_in_run(container.stop_signal);
+    !session.expects_events() || !containers.values().any(awaits_signal) || closed_at.elapsed() > SIGNAL_TIMEOUT
 }
 
-/// Follows the running dockerd until it ends, has hung, or has no container left.
-fn follow_daemon(runtime: &Runtime, containers: &mut DockerContainers<'_>) -> Result<(), Error> {
-    let failed = |error: io::Error| Error::internal(format!("dockerd does not answer: {error}"));
-    if !events::may_connect()? {
-        return Err(Error::internal("dockerd is not running"));
-    }
-    let mut pings = Pings::open().map_err(failed)?;
-    if wait_while_hung(&mut pings, containers).map_err(failed)? {
-        return Ok(());
+impl Engine for DockerEngine {
+    const NAME: &str = "Docker";
+    const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+    const INSPECTION_INTERVAL: Duration = Duration::from_secs(300);
+    const MAX_INSPECTED: usize = 1;
+
+    fn container_id(saved: &SavedResult) -> Option<&str> {
+        docker_id(saved)
     }
 
-    // Subscribe first, so that no change is missed between the inspection and the first event.
-    let mut events = Events::open().map_err(failed)?;
-    containers.inspect_all_again();
-    while !containers.by_id.is_empty() {
-        inspect(containers);
-        let Ok(event) = events.next_event() else { break };
-        containers.refresh();
-        match event {
-            Some((_, ContainerChange::Renamed)) if !events::may_connect()? => {}
-            Some((id, ContainerChange::Renamed)) if containers.by_id.contains_key(&id) => {
-                docker_driver::catch_up(runtime, docker_driver::Containers::All);
+    fn wait_for_events(&mut self, containers: &Containers, timeout: Duration) -> Vec<Event> {
+        if self.session.take_if(|session| is_finished(session, containers)).is_some() && !containers.is_empty() {
+            // systemd needs a moment to learn that dockerd is stopping.
+            self.failure = Some((Instant::now(), Session::not_running()));
+        }
+        let Some(session) = &mut self.session else {
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "no event reports a new saved result or the start of dockerd"
+            )]
+            thread::sleep(timeout);
+            return Vec::new();
+        };
+
+        let convert = |event| match event {
+            DockerEvent::Changed(id) => Some(Event::Changed(id)),
+            DockerEvent::Signalled { id, signal, time } => {
+                Some(Event::Signalled(Signal { container: id, number: signal, time }))
             }
-            Some((id, change)) => apply(containers, &id, change),
-            // End the stream when dockerd closes the other connection, because an open stream delays its shutdown.
-            None if wait_while_hung(&mut pings, containers).unwrap_or(true) => break,
-            None => {}
-        }
-        containers.save();
-    }
-    Ok(())
-}
-
-/// Pings dockerd, and waits until it answers. Returns whether it has hung. It may then have dropped events.
-fn wait_while_hung(pings: &mut Pings, containers: &mut DockerContainers<'_>) -> io::Result<bool> {
-    let mut has_hung = false;
-    while !pings.is_answered()? {
-        has_hung = true;
-        containers.report(Some("dockerd does not answer".to_owned()));
-    }
-    Ok(has_hung)
-}
-
-/// Inspects the containers that need it, and saves their health.
-fn inspect(containers: &mut DockerContainers<'_>) {
-    let mut pending = containers.by_id.iter_mut().filter(|(_, container)| container.needs_inspection).peekable();
-    if pending.peek().is_some() && !events::may_connect().unwrap_or(false) {
-        return;
+            DockerEvent::Reloaded => None,
+        };
+        session.wait_for_events(timeout).into_iter().filter_map(convert).collect()
     }
 
-    let outcome = pending.try_for_each(|(id, container)| {
-        if let Some(inspected) = events::inspect(id)? {
-            container.details = Some(inspected.stop_signals);
-            container.set_health(inspected.health);
+    fn survey(&mut self, _: &Containers) -> Result<BTreeMap<String, Summary>, Error> {
+        let mut summaries = BTreeMap::new();
+        for listed in self.session()?.list()? {
+            let summary = Summary { health: listed.health(), name: Some(listed.name().to_owned()) };
+            summaries.insert(listed.id, summary);
         }
-        container.needs_inspection = false;
-        Ok::<(), Error>(())
-    });
-    containers.save();
-    containers.report(outcome.err().map(|error| error.msg));
-}
-
-fn apply(containers: &mut DockerContainers<'_>, id: &str, change: ContainerChange) {
-    if containers.by_id.get(id).is_some_and(|container| container.details.is_none()) {
-        inspect(containers);
+        Ok(summaries)
     }
-    let Some(container) = containers.by_id.get_mut(id) else { return };
-    match change {
-        ContainerChange::Checked(health) if container.health < Some(Readiness::Stopping) => {
-            container.set_health(health)
-        }
-        ContainerChange::Signalled(signal) => {
-            if container.details.is_some_and(|stop_signals| stop_signals.contains(&signal)) {
-                container.set_health(Readiness::Stopping);
-            }
-        }
-        _ => container.needs_inspection = true,
+
+    fn inspect(&mut self, _: &Containers, ids: &[&str]) -> Result<Vec<ContainerInfo>, Error> {
+        let session = self.session()?;
+        ids.iter().map(|id| Ok(session.inspect(id)?.unwrap_or_else(|| ContainerInfo::without_process(id)))).collect()
     }
 }

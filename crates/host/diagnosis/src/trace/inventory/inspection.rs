@@ -1,37 +1,80 @@
-//! Reads the JSON in which Docker and podman describe their containers and networks. Both engines describe containers
-//! alike.
+//! Asks Docker and podman about their containers and networks, and converts the answers to the trace's form.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::str::FromStr;
+use std::time::Duration;
 
-use serde_json::Value;
+use cni_protocol::Error;
+use cni_runtime::runtime::is_rootless_podman;
+use engine_client::container::{ContainerInfo, PortBindings};
+use engine_client::docker::api;
+use engine_client::network::{NetworkInfo, PodmanNetworkInfo};
+use engine_client::owner::Engine;
+use engine_client::podman::{Conmon, Conmons, PodInfo, Podman};
+use engine_client::storage::has_podman_containers;
+use system::programs;
 
-use super::known::{Attachment, ComposeService, Engine, KnownContainer, KnownNetwork, PublishedPort, State};
+use super::known::{Attachment, ComposeService, KnownContainer, KnownNetwork, PublishedPort, State};
 
-/// What an engine says about all its containers and networks.
-#[derive(Debug, Clone, Default)]
-pub struct Inspection {
-    /// The output of `container inspect` for each container, running or not.
-    pub containers: Vec<Value>,
-    /// The output of `network inspect` for each network.
-    pub networks: Vec<Value>,
-    /// The output of `podman pod ps`.
-    pub pods: Vec<Value>,
+const PODMAN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What an engine says about all its containers, running or not, and about its networks.
+#[derive(Default)]
+pub(super) struct Inspection {
+    pub(super) containers: Vec<ContainerInfo>,
+    pub(super) networks: Vec<KnownNetwork>,
+    pub(super) pods: Vec<PodInfo>,
 }
 
-/// Parses one of Docker's networks. `None` for `host` and `none`.
-pub(super) fn parse_docker_network(network: &Value) -> Option<KnownNetwork> {
-    let option = |name: &str| network["Options"][format!("com.docker.network.bridge.{name}")].as_str();
+impl Inspection {
+    pub(super) fn of_docker() -> Result<Self, Error> {
+        let containers = api::inspect_containers()?;
+        let networks = api::inspect_networks()?.into_iter().filter_map(describe_docker_network).collect();
+        Ok(Self { containers, networks, pods: Vec::new() })
+    }
+
+    /// Asks each podman of this host. podman is not run if it has no container, because it would create its directories.
+    pub(super) fn of_podman(conmons: &Conmons) -> Result<Self, Error> {
+        let mut podmans = BTreeSet::from_iter(conmons.iter().filter_map(Conmon::podman));
+        // CRI-O shares podman's storage, but its conmon processes name no podman.
+        if conmons.iter().next().is_none()
+            && (is_rootless_podman() || has_podman_containers())
+            && programs::find("podman", "podman").is_ok()
+        {
+            podmans.insert(Podman::default());
+        }
+
+        let mut inspection = Self::default();
+        let mut inspected = BTreeSet::new();
+        for podman in podmans {
+            // Two podmans may have the same containers, and differ only in an option like `--events-backend`.
+            let listed = podman.container_ids(PODMAN_TIMEOUT)?;
+            let ids = Vec::from_iter(listed.iter().filter(|id| inspected.insert((*id).clone())).map(String::as_str));
+            if !ids.is_empty() {
+                inspection.containers.extend(podman.inspect(&ids, PODMAN_TIMEOUT)?);
+                inspection.pods.extend(podman.pods(PODMAN_TIMEOUT)?);
+                inspection.networks.extend(podman.networks(PODMAN_TIMEOUT)?.into_iter().map(describe_podman_network));
+            }
+        }
+        Ok(inspection)
+    }
+}
+
+/// Describes one of Docker's networks. `None` for `host` and `none`.
+fn describe_docker_network(network: NetworkInfo) -> Option<KnownNetwork> {
+    let NetworkInfo { name, driver, internal: is_internal, options, ipam, .. } = network;
+    if driver == "host" || driver == "null" {
+        return None;
+    }
+    let option = |name: &str| options.get(&format!("com.docker.network.bridge.{name}")).map(String::as_str);
     let is_off = |name| matches!(option(name).map(str::to_ascii_lowercase).as_deref(), Some("false" | "f" | "0"));
-    let driver = network["Driver"].as_str().filter(|driver| !["host", "null"].contains(driver))?;
-    let is_internal = network["Internal"] == true;
     let is_gateway = driver == "bridge" && !is_internal;
     Some(KnownNetwork {
-        name: network["Name"].as_str()?.to_owned(),
+        name,
         engine: Engine::Docker,
         driver: driver.trim_start_matches("cnm-").to_owned(),
-        subnets: items(&network["IPAM"]["Config"]).filter_map(|config| parse(&config["Subnet"])).collect(),
+        subnets: ipam.config.iter().filter_map(|config| config.subnet.parse().ok()).collect(),
         is_internal,
         has_dns: option("default_bridge") != Some("true"),
         isolates_containers: is_off("enable_icc"),
@@ -41,114 +84,109 @@ pub(super) fn parse_docker_network(network: &Value) -> Option<KnownNetwork> {
     })
 }
 
-pub(super) fn parse_podman_network(network: &Value) -> Option<KnownNetwork> {
-    let driver = network["driver"].as_str()?.trim_start_matches("cnm-");
-    let is_internal = network["internal"] == true;
-    Some(KnownNetwork {
-        name: network["name"].as_str()?.to_owned(),
+fn describe_podman_network(network: PodmanNetworkInfo) -> KnownNetwork {
+    let driver = network.driver.trim_start_matches("cnm-");
+    let is_internal = network.internal;
+    let is_unmanaged = network.options.get("mode").is_some_and(|mode| mode == "unmanaged");
+    KnownNetwork {
+        name: network.name,
         engine: Engine::Podman,
         driver: driver.to_owned(),
-        subnets: items(&network["subnets"]).filter_map(|subnet| parse(&subnet["subnet"])).collect(),
+        subnets: network.subnets.iter().filter_map(|config| config.subnet.parse().ok()).collect(),
         is_internal,
-        has_dns: network["dns_enabled"] == true,
+        has_dns: network.dns_enabled,
         isolates_containers: false,
-        masquerades: driver == "bridge" && !is_internal && network["options"]["mode"] != "unmanaged",
+        masquerades: driver == "bridge" && !is_internal && !is_unmanaged,
         can_publish_ports: !is_internal && !driver.ends_with("vlan"),
-        dns_servers: items(&network["network_dns_servers"]).filter_map(parse).collect(),
-    })
+        dns_servers: network.network_dns_servers,
+    }
 }
 
-/// Parses a container, without looking at the kernel. `networks` are its engine's networks.
+/// Describes a container, without looking at the kernel. `networks` are its engine's networks.
 ///
 /// If the container has joined another one's network namespace, `netns_owner` is that container's id or name.
-pub(super) fn parse_container(
+pub(super) fn describe_container(
     engine: Engine,
-    container: &Value,
+    container: &ContainerInfo,
     networks: &[Rc<KnownNetwork>],
-) -> Option<KnownContainer> {
-    let state = match container["State"]["Status"].as_str()? {
+) -> KnownContainer {
+    let state = match container.state.status.as_str() {
         "paused" => State::Paused,
         "running" | "stopping" => State::Running,
         _ => State::Stopped,
     };
-    let pid = container["State"]["Pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
-    let label = |name: &str| container["Config"]["Labels"][format!("com.docker.compose.{name}")].as_str();
-    let mode = container["HostConfig"]["NetworkMode"].as_str().unwrap_or_default();
+    let label = |name: &str| container.config.labels.get(&format!("com.docker.compose.{name}")).cloned();
+    let mode = &container.host_config.network_mode;
 
-    let settings = &container["NetworkSettings"];
-    let attachments = entries(&settings["Networks"]).filter_map(|(name, endpoint)| {
-        let addresses = ["IPAddress", "GlobalIPv6Address"].iter().filter_map(|key| parse(&endpoint[key]));
+    let attachments = container.network_settings.networks.iter().filter_map(|(name, endpoint)| {
         Some(Attachment {
             network: Rc::clone(networks.iter().find(|network| network.name == *name)?),
-            addresses: addresses.collect(),
-            aliases: items(&endpoint["Aliases"]).chain(items(&endpoint["DNSNames"])).filter_map(parse).collect(),
+            addresses: endpoint.addresses().collect(),
+            aliases: endpoint.names().cloned().collect(),
         })
     });
     // The engine lists the ports that it has published, with the numbers that it has chosen. If there are none, the
     // container may still have asked for some.
-    let mut ports = parse_ports(&settings["Ports"]);
+    let mut ports = list_ports(&container.network_settings.ports);
     if ports.is_empty() {
-        ports = parse_ports(&container["HostConfig"]["PortBindings"]);
+        ports = list_ports(&container.host_config.port_bindings);
     }
 
     // A container of `compose run` does not get its service's name.
-    let is_one_off = label("oneoff") == Some("True");
+    let is_one_off = label("oneoff").as_deref() == Some("True");
     let service = if is_one_off { None } else { label("project").zip(label("service")) };
 
-    Some(KnownContainer {
-        name: container["Name"].as_str()?.trim_start_matches('/').to_owned(),
-        id: container["Id"].as_str()?.to_owned(),
+    KnownContainer {
+        name: container.name().to_owned(),
+        id: container.id.clone(),
         engine,
         state,
-        pid: pid.filter(|pid| *pid != 0 && state != State::Stopped),
+        pid: Some(container.state.pid).filter(|pid| *pid != 0 && state != State::Stopped),
         uses_host_network: mode == "host",
         uses_pasta: mode == "pasta",
         is_one_off,
         netns_owner: mode.strip_prefix("container:").map(str::to_owned),
-        is_restarting: container["State"]["Restarting"] == true,
-        service: service.map(|(project, name)| ComposeService { project: project.to_owned(), name: name.to_owned() }),
+        is_restarting: container.state.restarting,
+        service: service.map(|(project, name)| ComposeService { project, name }),
         attachments: attachments.collect(),
         ports,
-        dns_servers: items(&container["HostConfig"]["Dns"]).filter_map(parse).collect(),
+        dns_servers: container.host_config.dns.iter().filter_map(|server| server.parse().ok()).collect(),
+        ..KnownContainer::default()
+    }
+}
+
+/// Describes a container of podman or CRI-O, as far as its conmon's command line does.
+pub(super) fn container_of_conmon(conmon: &Conmon) -> Option<KnownContainer> {
+    Some(KnownContainer {
+        id: conmon.container_id()?.clone(),
+        pid: Some(conmon.container_pid().ok()??),
+        name: conmon.container_name()?.clone(),
+        engine: if conmon.podman().is_some() { Engine::Podman } else { Engine::Other },
         ..KnownContainer::default()
     })
 }
 
 /// Gives a pod's infra container the name of its pod, by which users and DNS know it.
-pub(super) fn name_after_pod(container: &mut KnownContainer, pods: &[Value]) {
-    if let Some(name) = pods.iter().find(|pod| pod["InfraId"] == *container.id).and_then(|pod| parse(&pod["Name"])) {
-        container.infra_container = Some(std::mem::replace(&mut container.name, name));
+pub(super) fn name_after_pod(container: &mut KnownContainer, pods: &[PodInfo]) {
+    if let Some(pod) = pods.iter().find(|pod| pod.infra_id == container.id) {
+        container.infra_container = Some(std::mem::replace(&mut container.name, pod.name.clone()));
     }
 }
 
-/// Parses an object like `{"80/tcp": [{"HostIp": "", "HostPort": "8080"}]}`.
-fn parse_ports(bindings: &Value) -> Vec<PublishedPort> {
+fn list_ports(bindings: &PortBindings) -> Vec<PublishedPort> {
     let mut ports = Vec::new();
-    for (key, list) in entries(bindings) {
+    for (key, list) in bindings {
         let Some((port, protocol)) = key.split_once('/') else { continue };
         let (Ok(container_port), Some(protocol)) = (port.parse(), PublishedPort::parse_protocol(protocol)) else {
             continue;
         };
-        for binding in items(list) {
-            let Some(host_port) = parse(&binding["HostPort"]) else { continue };
-            let host_address = parse::<IpAddr>(&binding["HostIp"]).filter(|address| !address.is_unspecified());
+        for binding in list {
+            let Ok(host_port) = binding.host_port.parse() else { continue };
+            let host_address = binding.host_ip.parse::<IpAddr>().ok().filter(|address| !address.is_unspecified());
             ports.push(PublishedPort { host_address, host_port, container_port, protocol });
         }
     }
     // Docker lists a port once for each address family.
     ports.dedup();
     ports
-}
-
-/// Returns the items of an array. The engines write `null` for an empty one.
-fn items(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
-}
-
-fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    object.as_object().into_iter().flatten()
-}
-
-fn parse<T: FromStr>(string: &Value) -> Option<T> {
-    string.as_str()?.parse().ok()
 }

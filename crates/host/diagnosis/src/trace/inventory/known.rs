@@ -6,33 +6,9 @@ use std::rc::Rc;
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
+use engine_client::owner::Engine;
 use ipnet::IpNet;
 use packet_trace::{Container, Namespace, Protocol};
-
-/// The program with which the user manages a container or network.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Engine {
-    Docker,
-    Podman,
-    /// `cnm` itself, for sandboxes and the networks in `/etc/cni/net.d`.
-    Cnm,
-    Kubernetes,
-    /// A runtime that cannot connect a running container, such as nerdctl or Nomad.
-    #[default]
-    Other,
-}
-
-impl Engine {
-    /// Returns the command that has the subcommands `network create` and `network connect`.
-    pub(crate) const fn command(self) -> Option<&'static str> {
-        match self {
-            Self::Docker => Some("docker"),
-            Self::Podman => Some("podman"),
-            Self::Cnm => Some("cnm"),
-            Self::Kubernetes | Self::Other => None,
-        }
-    }
-}
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum State {

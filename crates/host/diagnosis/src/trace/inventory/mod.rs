@@ -3,7 +3,6 @@
 //! The sources are the saved CNI results, Docker, podman, and the conmon processes of CRI-O. A container can appear in
 //! several of them, and is recognised by its network namespace.
 
-mod conmon;
 mod inspection;
 mod known;
 pub(super) mod remote;
@@ -19,12 +18,14 @@ use cni_runtime::cache::SavedResult;
 use cni_runtime::container;
 use cni_runtime::id::is_prefix_of;
 use cni_runtime::runtime::Runtime;
+use engine_client::podman::Conmons;
 use linux::named_netns;
-use networks::engines::conmon::Conmon;
 use networks::store;
 
-pub use self::inspection::Inspection;
-pub(super) use self::known::{Engine, KnownContainer, KnownNetwork, PublishedPort, State};
+pub(super) use engine_client::owner::Engine;
+
+use self::inspection::Inspection;
+pub(super) use self::known::{KnownContainer, KnownNetwork, PublishedPort, State};
 
 /// The containers and networks of this host.
 pub(super) struct Inventory {
@@ -38,8 +39,9 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    /// Reads the inventory. `docker` is Docker's part, or the reason why it is missing.
-    pub(super) fn read(runtime: &Runtime, docker: Result<Inspection, Error>) -> Result<Self, Error> {
+    /// Reads the inventory.
+    pub(super) fn read(runtime: &Runtime) -> Result<Self, Error> {
+        let docker = Inspection::of_docker();
         let mut saved_results = runtime.saved_results()?;
         saved_results.retain(|saved| !saved.is_loopback());
         let mut inventory = Self {
@@ -53,19 +55,19 @@ impl Inventory {
             Err(error) => runtime.warn(format!("networks without containers are not examined: {error}")),
         }
 
-        let conmons = Conmon::list();
+        let conmons = Conmons::list();
         // `podman inspect` fails as a whole if one container is removed just before it.
-        let podman = conmon::inspect_podman(&conmons).or_else(|_| conmon::inspect_podman(&conmons));
+        let podman = Inspection::of_podman(&conmons).or_else(|_| Inspection::of_podman(&conmons));
         for (engine, name, inspection) in [(Engine::Docker, "Docker", docker), (Engine::Podman, "podman", podman)] {
             match inspection {
-                Ok(inspection) => inventory.add_engine(engine, &inspection),
+                Ok(inspection) => inventory.add_engine(engine, inspection),
                 Err(error) => {
                     runtime.warn(format!("{name} has not described its containers: {error}"));
                     inventory.is_complete = false;
                 }
             }
         }
-        for container in conmons.iter().filter_map(conmon::container_of) {
+        for container in conmons.iter().filter_map(inspection::container_of_conmon) {
             if inventory.containers.iter().all(|known| known.id != container.id) {
                 inventory.add(container);
             }
@@ -73,14 +75,10 @@ impl Inventory {
         Ok(inventory)
     }
 
-    fn add_engine(&mut self, engine: Engine, inspection: &Inspection) {
-        let parse =
-            if engine == Engine::Docker { inspection::parse_docker_network } else { inspection::parse_podman_network };
-        let networks = Vec::from_iter(inspection.networks.iter().filter_map(parse).map(Rc::new));
-        let containers = inspection.containers.iter();
-        let mut containers = Vec::from_iter(
-            containers.filter_map(|container| inspection::parse_container(engine, container, &networks)),
-        );
+    fn add_engine(&mut self, engine: Engine, inspection: Inspection) {
+        let networks = Vec::from_iter(inspection.networks.into_iter().map(Rc::new));
+        let describe = |container| inspection::describe_container(engine, container, &networks);
+        let mut containers = Vec::from_iter(inspection.containers.iter().map(describe));
 
         containers.iter_mut().for_each(|container| inspection::name_after_pod(container, &inspection.pods));
         containers.sort_by_cached_key(|container| (container.netns_owner.is_some(), container.name.clone()));

@@ -1,7 +1,6 @@
 //! Describes the networks that cnm has a configuration of, and the containers that have a saved CNI result.
 
 use std::net::IpAddr;
-use std::path::Path;
 use std::rc::Rc;
 
 use cni_runtime::cache::SavedResult;
@@ -12,12 +11,12 @@ use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
-use linux::named_netns;
+use engine_client::owner::Engine;
 use networks::properties::{driver, masquerades_ipv4};
 use resolver_client::Directory;
 
 use super::inode;
-use super::known::{Attachment, Engine, KnownContainer, KnownNetwork, PublishedPort};
+use super::known::{Attachment, KnownContainer, KnownNetwork, PublishedPort};
 
 pub(super) fn describe_network(network: &NetworkConfig) -> KnownNetwork {
     let conf = network.driver_conf();
@@ -54,7 +53,7 @@ pub(super) fn list_containers(runtime: &Runtime, saved_results: &[SavedResult]) 
             containers.push(KnownContainer {
                 name: container::name_or_sandbox(saved),
                 id: container::engine_id(saved).unwrap_or(&saved.id.container).to_owned(),
-                engine: find_engine(saved, network.as_ref()),
+                engine: Engine::of(saved, network.as_ref().map(|network| network.metadata.origin)),
                 netns: endpoint.netns,
                 inode: Some(inode),
                 ..KnownContainer::default()
@@ -64,18 +63,6 @@ pub(super) fn list_containers(runtime: &Runtime, saved_results: &[SavedResult]) 
         add_attachment(&mut containers[index], saved, network.as_ref());
     }
     containers
-}
-
-fn find_engine(saved: &SavedResult, network: Option<&NetworkConfig>) -> Engine {
-    if Path::new(&saved.netns) == named_netns::path(&container::name_or_sandbox(saved)) {
-        return Engine::Cnm;
-    }
-    match network.map(|network| network.metadata.origin) {
-        Some(Origin::Docker) => Engine::Docker,
-        Some(Origin::Podman) => Engine::Podman,
-        _ if saved.args.iter().any(|(key, _)| key == "K8S_POD_NAMESPACE") => Engine::Kubernetes,
-        _ => Engine::Other,
-    }
 }
 
 fn add_attachment(container: &mut KnownContainer, saved: &SavedResult, network: Option<&NetworkConfig>) {

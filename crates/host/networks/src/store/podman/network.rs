@@ -8,16 +8,13 @@ use cni_protocol::Error;
 use cni_runtime::metadata::PODMAN_ID;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{is_rootless_podman, state_directory};
+use engine_client::owner::STARTING;
 use ipnet::IpNet;
 use model::interface::first_address;
 use serde::Deserialize;
 
 use super::pasta;
 use crate::new_network::{Conflist, Driver, Families, IpamDriver, NewNetwork, NewSubnet, Route};
-
-/// A CNI capability of the plugin `dnsname`. It makes a new container count as not ready, until the watcher has asked
-/// podman about its health check.
-pub const STARTING: &str = "starting";
 
 /// The metric of routes in podman's own bridge networks.
 const BRIDGE_METRIC: u32 = 100;

@@ -1,11 +1,11 @@
-//! Finds out whether a container belongs to Docker or podman by reading these engines' files, so that an error can
-//! suggest the right engine's command.
+//! Finds out whether a container belongs to Docker or podman by reading these engines' files. That also works for a
+//! container that is not running.
 //!
 //! Only the engines' default directories below `/var/lib` are read. So the containers of a rootless engine, or of an
 //! engine with a custom data directory, are not found.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cni_runtime::id::is_prefix_of;
 use serde::Deserialize;
@@ -62,12 +62,23 @@ pub fn has_podman_containers() -> bool {
     !list_podman_containers().is_empty()
 }
 
+/// Whether podman's default storage, or one of the `storages`, has the container with this id.
+pub(crate) fn is_in_podman_storage<'a>(id: &str, storages: impl Iterator<Item = &'a Path>) -> bool {
+    let mut directories = storages.chain([Path::new(PODMAN_STORAGE)]).flat_map(container_directories);
+    directories.any(|directory| directory.join(id).exists())
+}
+
+/// Returns the directories in which a storage of podman keeps its containers.
+fn container_directories(storage: &Path) -> impl Iterator<Item = PathBuf> {
+    let names = file_names(storage).unwrap_or_default();
+    names.into_iter().filter(|name| name.ends_with("-containers")).map(|name| storage.join(name))
+}
+
 fn list_podman_containers() -> Vec<PodmanContainer> {
-    let storage = Path::new(PODMAN_STORAGE);
     let mut containers = Vec::new();
-    for directory in file_names(storage).unwrap_or_default().iter().filter(|name| name.ends_with("-containers")) {
+    for directory in container_directories(Path::new(PODMAN_STORAGE)) {
         for file in ["containers.json", "volatile-containers.json"] {
-            containers.append(&mut read_json(&storage.join(directory).join(file)).unwrap_or_default());
+            containers.append(&mut read_json(&directory.join(file)).unwrap_or_default());
         }
     }
     containers

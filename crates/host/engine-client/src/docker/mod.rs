@@ -1,0 +1,12 @@
+//! Asks dockerd at its socket.
+//!
+//! - [`api`] makes single requests, for commands and for the driver.
+//! - [`Session`] stays connected, for the watcher.
+
+pub mod api;
+mod events;
+pub mod http;
+mod session;
+
+pub use events::DockerEvent;
+pub use session::Session;
