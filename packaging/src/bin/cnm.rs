@@ -17,6 +17,7 @@ const UNITS: &[(&str, &str)] = &[
     ("cnm-ingress.path", include_str!("../../systemd/cnm-ingress.path")),
     ("cnm-ingress.service", include_str!("../../systemd/cnm-ingress.service")),
     ("cnm-repair.service", include_str!("../../systemd/cnm-repair.service")),
+    ("cnm-shutdown.service", include_str!("../../systemd/cnm-shutdown.service")),
 ];
 
 fn main() -> ExitCode {

@@ -65,7 +65,7 @@ pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path
     let plugin_text = escape_directory(plugin_dir)?;
     let mut unit = String::new();
     for line in template.lines() {
-        if let Some(command) = line.strip_prefix("ExecStart=") {
+        if let Some((key @ ("ExecStart" | "ExecStop"), command)) = line.split_once('=') {
             // A command line may begin with `@`, as in `ExecStart=@cnm cnm-overlay`. systemd then runs `cnm` with
             // `cnm-overlay` as its `argv[0]`. The `@` must stay in front when the directory is inserted.
             let (prefix, command) = command.split_at(usize::from(command.starts_with('@')));
@@ -73,7 +73,7 @@ pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path
             if !is_default_plugin_dir(plugin_dir) && program == "cnm" {
                 unit += &format!("Environment={}\n", quote(&format!("CNI_PATH={plugin_text}:{DEFAULT_CNI_PATH}")));
             }
-            unit += &format!("ExecStart={}{arguments}\n", quote(&format!("{prefix}{bin_text}/{program}")));
+            unit += &format!("{key}={}{arguments}\n", quote(&format!("{prefix}{bin_text}/{program}")));
         } else if line == "ProtectHome=yes" && ["/home", "/root"].iter().any(|home| bin_dir.starts_with(home)) {
             // `ProtectHome=yes` would hide the binary from its own service.
             unit += "ProtectHome=read-only\n";
