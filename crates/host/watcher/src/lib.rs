@@ -134,7 +134,7 @@ impl<'a> Watcher<'a> {
             schedule: Schedule::new(Instant::now()),
             summary: EventSummary::default(),
             failures: Failures::default(),
-            saved_results: Tracker::new(runtime.cache.clone()),
+            saved_results: Tracker::new(&runtime.cache),
             last_damage: None,
             checks_new_results: false,
             is_first_round: true,

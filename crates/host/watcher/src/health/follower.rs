@@ -286,11 +286,11 @@ impl<E: Engine, H: Host> Follower<E, H> {
         }
 
         let attachment = &mut container.attachments[index];
-        if saved_health.or(attachment.written_health) != Some(health) {
-            attachment.written_health = None;
+        let known_health = attachment.written_health.take();
+        if saved_health.or(known_health) != Some(health) {
             self.host.write_health(&attachment.saved, health)?;
-            attachment.written_health = Some(health);
         }
+        attachment.written_health = Some(health);
         outcome
     }
 }

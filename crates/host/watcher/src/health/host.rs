@@ -55,7 +55,7 @@ impl RealHost {
     pub(super) fn new(runtime: &Runtime, engine: &'static str) -> Self {
         // Delete the problem that an earlier watcher has left.
         set_engine_problem(engine, None).unwrap_or_else(log::warn);
-        let saved_results = Tracker::new(runtime.cache.clone());
+        let saved_results = Tracker::new(&runtime.cache);
         Self { runtime: runtime.clone(), engine, saved_results, problem: None, renamings: None }
     }
 }
