@@ -101,7 +101,7 @@ fn the_package_has_the_version_of_the_binaries() {
 fn unit_manual_and_completion_are_valid() {
     for host in hosts_with_package() {
         let verified =
-            host.try_run("systemd-analyze verify cnm-repair.service overlay-agent.service cnm-overlay.socket cnm-overlay@one.service cnm-ingress.service cnm-ingress.path");
+            host.try_run("systemd-analyze verify cnm-repair.service cnm-shutdown.service overlay-agent.service cnm-overlay.socket cnm-overlay@one.service cnm-ingress.service cnm-ingress.path");
         assert_eq!(verified.expect_success(), "");
         // systemd 252 has neither `PollLimitIntervalSec` nor the limit that it configures.
         let is_problem = |line: &&str| !line.contains("'PollLimitIntervalSec'");

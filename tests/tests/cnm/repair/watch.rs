@@ -382,3 +382,38 @@ fn the_host_joins_and_leaves_the_overlays_of_podman() {
     host.cnm("disconnect shop one");
     wait_for_link(false);
 }
+
+#[test]
+fn a_connect_makes_the_watcher_read_no_other_containers_result() {
+    let host = TestHost::new();
+    let _containers = two_containers(&host);
+    // Make one result much larger than all else that the watcher reads.
+    const PADDING: usize = 4_000_000;
+    let path = format!("/var/lib/cni/results/{}", host.list_directory("/var/lib/cni/results")[0]);
+    host.write_file(&path, host.read_file(&path).unwrap() + &" ".repeat(PADDING));
+
+    let watcher = Watcher::start(&host, "/run/conf");
+    let bytes_read = || {
+        let counters = std::fs::read_to_string(format!("/proc/{}/io", watcher.process.pid())).unwrap();
+        counters.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap()
+    };
+    let repair_port = |port: &str| {
+        let lines = watcher.log().len();
+        host.run(&format!("ip link set {port} down"));
+        watcher.wait_for_after(lines, "repaired 1 connection");
+    };
+    let ports = || host.links().into_iter().map(|link| link.name).filter(|name| name.starts_with("veth"));
+    let old_ports = Vec::from_iter(ports());
+    let connect_and_repair = || {
+        host.cnm("connect web job");
+        repair_port(&ports().find(|port| !old_ports.contains(port)).unwrap());
+        host.cnm("disconnect web job");
+    };
+    host.cnm("sandbox create job");
+
+    connect_and_repair();
+    let before = bytes_read();
+    connect_and_repair();
+    let bytes = bytes_read() - before;
+    assert!(bytes < PADDING, "the watcher has read {bytes} bytes");
+}

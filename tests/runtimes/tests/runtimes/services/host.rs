@@ -23,6 +23,8 @@ const CHECK: &str = r"
 while test -e /srv/hold; do sleep 0.1; done
 test ! -e /srv/sick && wget -q -O /dev/null http://127.0.0.1/
 ";
+/// The file with the names and the readiness of the containers in `shop`.
+pub(crate) const DNS_FILE: &str = "/run/cnm-dns/networks/shop";
 const WATCHER_LOG: &str = "/run/watcher.log";
 
 pub(crate) enum Engine<'a> {

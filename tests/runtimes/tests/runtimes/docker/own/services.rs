@@ -5,7 +5,7 @@ use cnm_tests::{Host, Root, eventually};
 use crate::cluster::others::start_with_engines;
 use crate::services::client::RESOLVER;
 use crate::services::deployment;
-use crate::services::host::ServiceHost;
+use crate::services::host::{DNS_FILE, ServiceHost};
 use crate::services::readiness::{self, Observer, wait_for_warning};
 
 /// Starts Docker, the watcher, a client, and the healthy replicas `one` and `two`.
@@ -57,6 +57,53 @@ fn only_the_stop_signal_takes_a_replica_out() {
 }
 
 #[test]
+fn stopping_lasts_as_long_as_the_run_that_got_the_signal() {
+    let host = Host::with_root(&Root::with_docker());
+    let _outside = host.outside();
+    let (host, observer) = start_service(&host);
+
+    // The watcher reads the event of the signal only when `two` runs again.
+    host.shell("kill -STOP $(cat /run/watcher.pid)");
+    host.command("restart --time 0 two");
+    observer.client.assert_resolves(RESOLVER, "tasks.api", &[host.address("one"), host.address("two")]);
+    host.shell("kill -CONT $(cat /run/watcher.pid)");
+    observer.assert_serving(&[(&host, "one"), (&host, "two")]);
+
+    host.set_flag("two", "linger");
+    host.command("kill --signal TERM two");
+    observer.assert_serving(&[(&host, "one")]);
+    // The next watcher restores the health, which shows that it knows of the signal.
+    host.kill_watcher();
+    host.shell(&format!("sed -i s/!stopping// {DNS_FILE}"));
+    observer.assert_serving(&[(&host, "one"), (&host, "two")]);
+    host.start_watcher();
+    observer.assert_serving(&[(&host, "one")]);
+
+    // COMPAT(0.5.0): that release's watcher leaves only the health.
+    host.kill_watcher();
+    host.shell("rm -r /run/cnm-stop-signals");
+    host.start_watcher();
+    host.shell(&format!("sed -i s/!stopping// {DNS_FILE}"));
+    observer.assert_serving(&[(&host, "one")]);
+}
+
+#[test]
+fn replicas_are_stopping_while_dockerd_stops_them() {
+    let host = Host::with_root(&Root::with_docker());
+    let _outside = host.outside();
+    let (host, _observer) = start_service(&host);
+    for replica in ["one", "two"] {
+        host.set_flag(replica, "linger");
+    }
+
+    host.shell("kill -TERM $(cat /run/docker.pid)");
+    eventually("the replicas and the client are stopping", || match host.read_file(DNS_FILE).unwrap_or_default() {
+        names if names.matches("!stopping").count() == 3 => Ok(()),
+        names => Err(names + &host.watcher_log()),
+    });
+}
+
+#[test]
 fn a_renamed_replica_keeps_its_health() {
     let host = Host::with_root(&Root::with_docker());
     let _outside = host.outside();
@@ -69,6 +116,12 @@ fn a_renamed_replica_keeps_its_health() {
     assert_eq!(observer.client.resolve(RESOLVER, "api"), Ok(vec![host.address("one")]));
     host.clear_flag("two", "sick");
     observer.client.assert_resolves(RESOLVER, "api", &[host.address("one"), host.address("other")]);
+
+    // No event reports this name.
+    host.kill_watcher();
+    host.command("rename other third");
+    host.start_watcher();
+    observer.client.assert_resolves(RESOLVER, "tasks.third", &[host.address("third")]);
 }
 
 #[test]
@@ -133,6 +186,8 @@ fn the_watcher_does_not_start_a_stopped_docker() {
         log => Err(log),
     });
     assert_eq!(host.try_run("systemctl is-active docker.socket docker.service").text(), "active\ninactive\n");
+    let names = host.run(&format!("cat {DNS_FILE}"));
+    assert!(names.contains("web") && !names.contains('!'), "the container goes on, and stays ready: {names}");
 
     host.run("systemctl start docker");
     wait_for_warning("Docker", false, status);

@@ -1,6 +1,7 @@
 //! Features that the reference plugins do not have.
 
 mod names;
+mod readiness;
 
 use cnm_runtime_tests::Podman;
 use cnm_tests::{Plugins, UPLINK};

@@ -6,7 +6,7 @@ use cnm_tests::{Host, Root, eventually};
 use crate::cluster::others::start_with_engines;
 use crate::services::client::RESOLVER;
 use crate::services::deployment;
-use crate::services::host::ServiceHost;
+use crate::services::host::{DNS_FILE, ServiceHost};
 use crate::services::readiness::{self, Observer};
 
 #[test]
@@ -56,6 +56,32 @@ fn the_watcher_follows_the_checks_that_systemd_runs() {
     let service = host.run("systemctl status --full cnm-repair");
     assert!(service.contains("--events-backend journald events"), "{service}");
     host.run("podman rm --force --time 0 one two");
+}
+
+/// podman reports no stop signal, so the replica must be out before it gets one.
+#[test]
+fn a_shutdown_marks_all_containers_as_stopping_before_it_stops_one() {
+    let host = Host::with_root(&Root::with_podman());
+    host.plugins().copy_to(&host, "/root/cnm");
+    host.write_file("/root/api/serve", "trap 'cp /dns/networks/shop /srv/at-signal; exit' TERM\nsleep 600 &\nwait\n");
+    let host = start_with_engines(host, "h1");
+    host.run("/root/cnm/cnm install");
+    host.run("systemctl start cnm-repair cnm-shutdown podman-restart");
+    host.run(&format!("podman import {} busybox", host.image()));
+    host.run("podman network create -d cnm-bridge shop");
+    host.run("cnm sandbox create plain");
+    host.run("cnm connect shop plain");
+    let volumes = "-v /root/api:/srv -v /run/cnm-dns:/dns:ro";
+    host.run(&format!("podman run -d --pull=never --restart always --network shop {volumes} busybox sh /srv/serve"));
+    let names = || host.run(&format!("cat {DNS_FILE}"));
+    eventually("the replica is ready", || if names().contains('!') { Err(names()) } else { Ok(()) });
+
+    // An upgrade restarts the units.
+    host.run("systemctl restart cnm-repair cnm-shutdown");
+    assert!(!names().contains('!'), "{}", names());
+
+    let names = host.shut_down().read_file("/root/api/at-signal").expect("the replica has got its signal");
+    assert_eq!(names.matches("!stopping").count(), 2, "{names}");
 }
 
 #[test]
