@@ -10,11 +10,11 @@ use cni_runtime::endpoint::Locator;
 use cni_runtime::metadata::Origin;
 use cni_runtime::port_mapping::PortMapping;
 use cni_runtime::runtime::Runtime;
+use engine_client::owner::DOCKERS_PORTS;
 use linux::Linux;
 use model::{DOCKER_GATEWAY_BRIDGE, Kernel, LinkName, Netns, aliases};
 use networks::cluster::agent;
 use networks::ingress::has_ingress;
-use networks::store::docker::DOCKERS_PORTS;
 use resolver_client::{Container, Directory};
 use system::message::short_list;
 
