@@ -36,7 +36,7 @@ pub use request::{OK, PING, PROGRAM, UNKNOWN_REQUEST};
 pub use resolv_conf::ResolvConf;
 pub use resolver::{close_deleted_sandboxes, start_resolver, wait_for_virtual_addresses};
 pub use sandbox_file::SandboxFile;
-pub use services::{MAX_SERVICES, SavedService};
+pub use services::{MAX_SERVICES, SavedService, ServiceRole};
 
 /// The resolver's address inside each container.
 pub const RESOLVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);

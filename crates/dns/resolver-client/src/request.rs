@@ -8,7 +8,8 @@
 //!   changed since the last `catch-up`.
 //! - `check TAG`: checks that the attachment's DNS sockets are open, and that queries reach them.
 //! - `check`: checks only the sockets at the networks' gateway addresses, where the resolver can listen as well.
-//! - `follow`: responds when all virtual addresses lead to the replicas that the files list.
+//! - `follow NETWORK`: responds when the virtual addresses in that network's containers lead to the replicas that the
+//!   files list.
 //! - `ready`: responds when the DNS sockets in all sandboxes are open.
 //!
 //! COMPAT(0.1.0): `add TAG` is a synonym of `update TAG`, and `version` is a synonym of `ready`. The resolver of 0.1.0

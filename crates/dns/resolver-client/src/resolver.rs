@@ -8,7 +8,7 @@ use system::daemon::Daemon;
 use system::process::own_path;
 use system::programs;
 
-use crate::directory::Directory;
+use crate::directory::{Directory, file_name};
 use crate::request::{OK, PROGRAM, UNKNOWN_REQUEST, ask};
 use crate::upgrade::{self, ask_unless_outdated};
 
@@ -79,17 +79,17 @@ pub fn close_deleted_sandboxes() {
     let _ = ask(&Directory::unlocked(), "update");
 }
 
-/// Waits until the virtual addresses of all containers lead to the replicas that the files list now.
+/// Waits until the virtual addresses in the containers of a network lead to the replicas that the files list now.
 ///
 /// # Errors
 /// If a container has virtual addresses, and the resolver is not running or cannot change its rules.
-pub fn wait_for_virtual_addresses() -> Result<(), KernelError> {
+pub fn wait_for_virtual_addresses(network: &str) -> Result<(), KernelError> {
     let directory = Directory::unlocked();
-    if !directory.has_services()? {
+    if !directory.has_services(network)? {
         return Ok(());
     }
     let failure = |reason: &str| Err(KernelError::other("update the virtual addresses", reason));
-    match ask(&directory, "follow")?.as_deref() {
+    match ask(&directory, &format!("follow {}", file_name(network)))?.as_deref() {
         Some(OK) => Ok(()),
         // COMPAT(0.5.0): that release's resolver follows the files, too, but does not say when it is done.
         Some(error) if error.starts_with(UNKNOWN_REQUEST) => Ok(()),

@@ -1,19 +1,33 @@
 //! The files in `/run/cnm-dns/services`. Each lists the virtual addresses that one attachment's container has asked
-//! for, so that a restarted resolver and a repair can restore them. A line is `NAME IPV4_ADDRESS`, followed by
-//! `any-network` if the service has no network yet.
+//! for, so that a restarted resolver and a repair can restore them. A service has a line `NAME IPV4_ADDRESS`, and may
+//! have a line like `default=IPV4_ADDRESS` for its [`ServiceRole`]. 0.5.0 ignores the second kind of line.
 //!
 //! Only the resolver writes these files, so it needs no lock for them.
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 
-use model::{KernelError, VirtualAddress};
+use model::{KernelError, OwnerTag, VirtualAddress};
 
 use crate::directory::{Directory, list, read, remove, replace};
 
 /// The maximum number of virtual addresses in one container.
 pub const MAX_SERVICES: usize = 1024;
 
-const ANY_NETWORK: &str = " any-network";
+/// What a service is to `NAME.vip.internal`, which names no network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ServiceRole {
+    /// That name stands for the service, which has never had a replica. The first of the container's networks that gets
+    /// one becomes the service's network.
+    AnyNetwork,
+    /// The container has asked for the service only by other names.
+    Named,
+    /// That name stands for the service, whatever the container's other networks have.
+    Default,
+}
+
+const ROLE_KEYS: [(ServiceRole, &str); 2] =
+    [(ServiceRole::AnyNetwork, "any-network"), (ServiceRole::Default, "default")];
 
 /// A service whose virtual address a container has.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,9 +37,8 @@ pub struct SavedService {
     /// The address in this container. It differs from [`VirtualAddress::of`] after a collision, and if the container
     /// had the address before the service had this network.
     pub address: VirtualAddress,
-    /// Whether the service is known to be in the attachment's network. If not, the first of the container's networks
-    /// that gets a replica becomes the service's network.
-    pub has_network: bool,
+    /// Whether the service has its network for good, and whether it is the default for its name.
+    pub role: ServiceRole,
 }
 
 impl Directory {
@@ -37,19 +50,25 @@ impl Directory {
         self.services().join(tag)
     }
 
-    /// Whether any container has a virtual address.
-    pub(crate) fn has_services(&self) -> Result<bool, KernelError> {
-        Ok(!list(&self.services())?.is_empty())
+    /// Whether a container has a virtual address of `network`.
+    pub(crate) fn has_services(&self, network: &str) -> Result<bool, KernelError> {
+        let hash = OwnerTag::network_hash(network);
+        Ok(list(&self.services())?.iter().any(|tag| tag.starts_with(&hash)))
     }
 
     /// Reads the services of the attachment `tag`. Skips invalid lines.
     pub fn read_services(&self, tag: &str) -> Result<Vec<SavedService>, KernelError> {
+        let text = read(&self.services_path(tag))?.unwrap_or_default();
+        let keys = HashMap::<_, _>::from_iter(
+            text.lines().filter_map(|line| line.split_once('=')).map(|(key, address)| (address, key)),
+        );
         let parse = |line: &str| {
-            let (name, address) = line.trim_end_matches(ANY_NETWORK).split_once(' ')?;
-            let address = VirtualAddress(address.parse().ok()?);
-            Some(SavedService { name: name.to_owned(), address, has_network: !line.ends_with(ANY_NETWORK) })
+            let (name, address) = line.split_once(' ')?;
+            let role = ROLE_KEYS.iter().find(|(_, key)| keys.get(address) == Some(key));
+            let role = role.map_or(ServiceRole::Named, |(role, _)| *role);
+            Some(SavedService { name: name.to_owned(), address: VirtualAddress(address.parse().ok()?), role })
         };
-        Ok(read(&self.services_path(tag))?.unwrap_or_default().lines().filter_map(parse).collect())
+        Ok(text.lines().filter_map(parse).collect())
     }
 
     /// Replaces the services of the attachment `tag`. Deletes the file if there are none.
@@ -57,10 +76,13 @@ impl Directory {
         if services.is_empty() {
             return remove(&self.services_path(tag));
         }
-        let line = |SavedService { name, address, has_network }: &SavedService| {
-            format!("{name} {}{}\n", address.0, if *has_network { "" } else { ANY_NETWORK })
-        };
-        let text: String = services.iter().map(line).collect();
+        let mut text = String::new();
+        for SavedService { name, address: VirtualAddress(address), role } in services {
+            text += &format!("{name} {address}\n");
+            if let Some((_, key)) = ROLE_KEYS.iter().find(|(other, _)| other == role) {
+                text += &format!("{key}={address}\n");
+            }
+        }
         replace(&self.services_path(tag), &self.path().join("new-services"), &text)
     }
 }

@@ -166,9 +166,9 @@ async fn execute(request: &str, plugin_pid: Option<i32>, sandboxes: &RefCell<San
             let rest = sandboxes.borrow_mut().check(tag, plugin_pid)?;
             rest.await
         }
-        None if line == "follow" => {
+        Some(("follow", network)) => {
             let services = sandboxes.borrow().services.clone();
-            services.follow_files().await
+            services.follow_files(network).await
         }
         None if matches!(line, "ready" | "version") => Ok(()),
         None if line == "update" => first_error(sandboxes.borrow_mut().update_all()),

@@ -6,10 +6,11 @@ use std::rc::Rc;
 
 use model::{EndpointMode, VIRTUAL_DOMAIN, VIRTUAL_PREFIX, is_domain_name, service_of_virtual_name};
 use rand::seq::SliceRandom;
+use resolver_client::ServiceRole;
 
 use crate::message::{A, AAAA, ANY, PTR, Query, Rcode, Record};
 use crate::network::{Address, NetworkIndex, most_ready};
-use crate::services::{Resolution, SandboxServices};
+use crate::services::{Resolution, SandboxServices, WantedService};
 
 /// The result of looking up a query among the names of containers.
 #[derive(Debug, PartialEq, Eq)]
@@ -66,7 +67,11 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>], sender: Send
         if !asks_for_address {
             // If the container has a network alias like `example.com`, the public DNS may have records such as MX for
             // that name, so ask the upstream server.
-            return if network.is_public_alias(name) { Lookup::OtherRecords } else { respond(&[]) };
+            return if network.is_public_alias(name) && !is_in_virtual_domain(name) {
+                Lookup::OtherRecords
+            } else {
+                respond(&[])
+            };
         }
         // The local container may be in another of the sender's overlays.
         let mut preferring = networks.iter().filter(|network| sender.prefers_local(network));
@@ -81,7 +86,7 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>], sender: Send
             && let Some(alias) = alias.filter(|alias| network.is_alias(alias))
             && let Some(services) = services
         {
-            match services.resolve(networks, Some(network), alias) {
+            match services.resolve(networks, WantedService { name: alias, network, role: ServiceRole::Named }) {
                 Resolution::Addresses(addresses) => return respond(&virtual_records(query, addresses)),
                 Resolution::Pending => return Lookup::Pending,
                 Resolution::Failed => {}
@@ -92,17 +97,14 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>], sender: Send
 
     let service = match service_of_virtual_name(name) {
         Some(service) if !is_domain_name(service) => return Lookup::Response(query.response(Rcode::NXDOMAIN, &[])),
-        Some(service) => Some(choose_service(service, networks, services)),
-        None => find_known_service(name, networks, services).map(|(network, service)| (Some(network), service)),
+        Some(service) => choose_service(service, networks, services),
+        None => find_known_service(name, networks, services),
     };
-    if let Some((network, service)) = service {
+    if let Some(service) = service {
         return match services {
             _ if !asks_for_address => respond(&[]),
-            None => {
-                let replicas = network.map(|network| network.replicas(service)).unwrap_or_default();
-                respond(&address_records(query, most_ready(replicas)))
-            }
-            Some(services) => match services.resolve(networks, network, service) {
+            None => respond(&address_records(query, most_ready(service.network.replicas(service.name)))),
+            Some(services) => match services.resolve(networks, service) {
                 Resolution::Addresses(addresses) => respond(&virtual_records(query, addresses)),
                 Resolution::Pending => Lookup::Pending,
                 Resolution::Failed => Lookup::Response(query.response(Rcode::SERVFAIL, &[])),
@@ -142,29 +144,33 @@ pub(crate) fn is_in_virtual_domain(name: &str) -> bool {
     name == VIRTUAL_DOMAIN || service_of_virtual_name(name).is_some()
 }
 
-/// Returns the network and the service that `NAME.vip.internal` stands for. The network is `None` if the service may
-/// still appear in any of them.
+/// Returns the service that `NAME.vip.internal` stands for. `None` only if there are no `networks`.
 fn choose_service<'a>(
     name: &'a str,
     networks: &'a [Rc<NetworkIndex>],
     services: Option<&Rc<SandboxServices>>,
-) -> (Option<&'a NetworkIndex>, &'a str) {
+) -> Option<WantedService<'a>> {
+    let mut candidates = Vec::new();
     for network in networks.iter().map(Rc::as_ref) {
-        let is_known = |service: &&str| {
-            !network.replicas(service).is_empty() || services.is_some_and(|services| services.has(network, service))
-        };
-        if let Some(service) = network.service_names(name).find(is_known) {
-            return (Some(network), service);
+        for service in network.service_names(name) {
+            let names_network = network.without_network_name(name) == Some(service);
+            let role = if names_network { ServiceRole::Named } else { ServiceRole::Default };
+            candidates.push(WantedService { name: service, network, role });
         }
     }
 
-    for network in networks.iter().map(Rc::as_ref) {
-        if let Some(service) = network.without_network_name(name) {
-            return (Some(network), service);
-        }
-    }
-    let shortest = networks.iter().flat_map(|network| network.service_names(name)).min_by_key(|service| service.len());
-    (None, shortest.unwrap_or(name))
+    let is_default = |service: &&WantedService<'_>| {
+        service.role == ServiceRole::Default
+            && services.is_some_and(|services| services.role_of(service.network, service.name) == Some(service.role))
+    };
+    let chosen = candidates.iter().find(is_default);
+    let chosen =
+        chosen.or_else(|| candidates.iter().find(|service| !service.network.replicas(service.name).is_empty()));
+    let chosen = chosen.or_else(|| candidates.iter().find(|service| service.role == ServiceRole::Named));
+    chosen.copied().or_else(|| {
+        let name = candidates.iter().map(|service| service.name).min_by_key(|name| name.len())?;
+        Some(WantedService { name, network: networks.first()?, role: ServiceRole::AnyNetwork })
+    })
 }
 
 /// Finds the service whose virtual address `name` stands for, given that no container has that name. `name` is
@@ -176,7 +182,7 @@ fn find_known_service<'a>(
     name: &'a str,
     networks: &'a [Rc<NetworkIndex>],
     services: Option<&Rc<SandboxServices>>,
-) -> Option<(&'a NetworkIndex, &'a str)> {
+) -> Option<WantedService<'a>> {
     let unprefixed = name.strip_prefix(VIRTUAL_PREFIX);
     let mut without_replicas = None;
     for network in networks.iter().map(Rc::as_ref) {
@@ -186,11 +192,12 @@ fn find_known_service<'a>(
         });
         let plain = (network.endpoint_mode == EndpointMode::VirtualAddress).then(|| network.service_names(name));
         for service in prefixed.chain(plain.into_iter().flatten()) {
+            let wanted = WantedService { name: service, network, role: ServiceRole::Named };
             if !network.replicas(service).is_empty() {
-                return Some((network, service));
+                return Some(wanted);
             }
-            if services.is_some_and(|services| services.has(network, service)) {
-                without_replicas = without_replicas.or(Some((network, service)));
+            if services.is_some_and(|services| services.role_of(network, service).is_some()) {
+                without_replicas = without_replicas.or(Some(wanted));
             }
         }
     }

@@ -28,6 +28,7 @@ pub fn list_remaining_traffic(
 ) -> Result<Vec<String>, Error> {
     let mut warnings = Vec::new();
     let mut local_ports = BTreeSet::new();
+    let mut is_replica = false;
     for saved in attachments {
         let network = NetworkConfig::from_saved(&saved.config, &runtime.config_dir)?;
         let (ingress_ports, ports) = list_ports(saved, &network);
@@ -36,7 +37,11 @@ pub fn list_remaining_traffic(
         let containers = Directory::unlocked().containers(&network.name)?;
         let own = containers.iter().find(|container| saved.ips().any(|ip| container.addresses.contains(&ip)));
         let mut unrelieved = Vec::new();
+        is_replica |= !ingress_ports.is_empty();
         if let Some(own) = own {
+            let shares_name =
+                |other: &Container| other != own && other.names.iter().any(|name| own.names.contains(name));
+            is_replica |= !aliases(&own.id, &own.names).is_empty() || containers.iter().any(shares_name);
             unrelieved.extend(aliases_without_better_replica(own, containers.iter()));
             warnings.extend(warn_of_local_preference(name, own, &containers, &network));
         } else if ingress_ports.is_empty() {
@@ -69,6 +74,12 @@ pub fn list_remaining_traffic(
         warnings.push(format!(
             "{name} still gets connections at {}, which is in none of cnm's networks; disconnect it from that network",
             short_list(&foreign_addresses, MAX_LISTED)
+        ));
+    }
+    if warnings.is_empty() && !is_replica {
+        warnings.push(format!(
+            "{name} still gets connections, because it shares no name with another container; give it and its \
+             successor the same alias"
         ));
     }
     Ok(warnings)

@@ -33,6 +33,9 @@ fn each_way_by_which_connections_still_arrive_is_named() {
     }
     let warnings = drain(&host, "plain");
     assert!(warnings.contains("in nameless, because cnm has no DNS name for it"), "{warnings}");
+    host.cnm("disconnect nameless plain");
+    host.cnm("connect shop plain");
+    assert!(drain(&host, "plain").contains("shares no name with another container"));
     host.cnm("drain --undo one");
     assert_eq!(drain(&host, "two"), "");
 }

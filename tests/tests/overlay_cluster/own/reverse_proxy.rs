@@ -40,7 +40,7 @@ fn start_replica(host: &Node, sandbox: &str, status: u16) -> Running {
 
 /// Gives a configuration the defaults of nginx 1.29.7 and later, which keeps its connections to an upstream.
 fn with_keepalive(servers: &str) -> String {
-    let servers = servers.replace(".vip.internal:8000;", ".vip.internal:8000; keepalive 32;");
+    let servers = servers.replace("max_fails=0;", "max_fails=0; keepalive 32;");
     format!(r#"proxy_http_version 1.1; proxy_set_header Connection ""; {servers}"#)
 }
 

@@ -45,8 +45,10 @@ pub(super) struct Changes {
 pub(super) struct Applied {
     /// For each address in [`Changes::routed`], the address families in which the container can use it.
     pub(super) families: BTreeMap<VirtualAddress, Result<BTreeSet<Family>, KernelError>>,
-    /// Whether conntrack may have entries that lead to a replica which gets no new connections.
-    pub(super) has_stale_flows: bool,
+    /// Whether the part of the table that all services share has needed no change.
+    pub(super) was_intact: bool,
+    /// Whether the table has noted flows to one of the addresses in [`Changes::reduced`].
+    pub(super) has_movable_flows: bool,
 }
 
 impl Changes {
@@ -67,16 +69,17 @@ impl Changes {
             table.retain(kept)?;
         }
         if self.services.is_empty() {
-            return Ok(Applied { families, has_stale_flows: false });
+            return Ok(Applied { families, was_intact: true, has_movable_flows: false });
         }
-        // Most changes only replace the replicas of a table that is intact. Otherwise the table has not noted all flows.
+        // Most changes only replace replicas. A look at the shared part would take longer than they do, so its damage
+        // is left to a repair.
         let is_written = self.routed.is_empty() && table.set(&self.services).is_ok();
         let was_intact = is_written || table.restore_shared_part()?;
         if !is_written {
             table.set(&self.services)?;
         }
-        let has_stale_flows = !self.reduced.is_empty() && (!was_intact || table.has_movable_flows(&self.reduced)?);
-        Ok(Applied { families, has_stale_flows })
+        let has_movable_flows = !self.reduced.is_empty() && table.has_movable_flows(&self.reduced)?;
+        Ok(Applied { families, was_intact, has_movable_flows })
     }
 }
 
@@ -160,7 +163,8 @@ impl Routes {
 
     fn apply(&mut self, changes: Vec<Change>, ignored_errno: i32) -> Result<(), KernelError> {
         let mut errors = self.linux.apply(Netns::Host, &changes).into_iter().filter_map(Result::err);
-        errors.find(|error| error.errno != ignored_errno).map_or(Ok(()), Err)
+        let Some(error) = errors.find(|error| error.errno != ignored_errno) else { return Ok(()) };
+        Err(KernelError::new("change a container's route to a virtual address", error.errno, error.message))
     }
 
     /// Returns one of the `addresses` that lacks a route.

@@ -23,7 +23,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::spawn_local;
 
 use self::follower::Follower;
-pub(crate) use self::registry::ServiceAttachment;
+pub(crate) use self::registry::{ServiceAttachment, WantedService};
 pub(crate) use self::sandbox::{Resolution, SandboxServices};
 use crate::networks::Networks;
 
@@ -50,12 +50,14 @@ impl Services {
         SandboxServices::new(&self.networks, self.queue.clone())
     }
 
-    /// Reads the files, and waits until the rules of all containers agree with them.
-    pub(crate) async fn follow_files(&self) -> Result<(), String> {
+    /// Reads the files, and waits until the rules in the containers of a network agree with them.
+    pub(crate) async fn follow_files(&self, network: &str) -> Result<(), String> {
         self.networks.expire();
         let mut outcome = Ok(());
         for sandbox in self.follower.update_all().await {
-            outcome = outcome.and(sandbox.wait_for_changes().await);
+            if sandbox.network_names().iter().any(|name| name == network) {
+                outcome = outcome.and(sandbox.wait_for_changes().await);
+            }
         }
         outcome
     }

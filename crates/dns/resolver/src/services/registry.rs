@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use model::{Family, KernelError, Readiness, VIRTUAL_PREFIX, VirtualAddress, virtual_name};
 use netfilter::service_table::{SERVICES_PER_TRANSACTION, ServiceTargets, VirtualService};
-use resolver_client::{Directory, MAX_SERVICES, SavedService};
+use resolver_client::{Directory, MAX_SERVICES, SavedService, ServiceRole};
 
 use super::kernel::{Applied, Changes, Expected, RoutedNetwork};
 use crate::network::{NetworkIndex, most_ready};
@@ -25,12 +25,20 @@ pub(crate) struct ServiceAttachment {
 /// out, so its services keep their rules.
 type Networks<'a> = &'a [Rc<NetworkIndex>];
 
+/// The service that a query asks for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WantedService<'a> {
+    pub(crate) name: &'a str,
+    /// The service's network, or for [`ServiceRole::AnyNetwork`] the first of the container's.
+    pub(crate) network: &'a NetworkIndex,
+    pub(crate) role: ServiceRole,
+}
+
 #[derive(Debug)]
 pub(super) struct Service {
     name: String,
     attachment: Rc<ServiceAttachment>,
-    /// See [`SavedService::has_network`].
-    has_network: bool,
+    role: ServiceRole,
     pub(super) asked_at: Instant,
     rules: Rules,
     /// Whether the last change of the service has failed. It then waits for [`Registry::retry`].
@@ -83,9 +91,9 @@ impl Registry {
             if self.attachments().all(|known| known != attachment) {
                 let saved = directory.read_services(&attachment.tag)?;
                 self.attachments.push(Rc::new(attachment.clone()));
-                for SavedService { name, address, has_network } in saved {
+                for SavedService { name, address, role } in saved {
                     let attachment = Rc::clone(&self.attachments[self.attachments.len() - 1]);
-                    self.services.insert(address, Service::new(name, attachment, has_network, Rules::Unknown));
+                    self.services.insert(address, Service::new(name, attachment, role, Rules::Unknown));
                 }
             }
         }
@@ -101,7 +109,7 @@ impl Registry {
         for (address, mut service) in take(&mut self.services) {
             if !current.contains(&service.attachment) {
                 self.unrouted.push(address);
-                let Some(other) = self.attachments.first().filter(|_| !service.has_network) else { continue };
+                let Some(other) = self.attachments.first().filter(|_| !service.has_network()) else { continue };
                 service.attachment = Rc::clone(other);
                 self.is_unsaved = true;
             }
@@ -111,50 +119,57 @@ impl Registry {
         Ok(())
     }
 
-    /// Finds the service `name` of a network. Without a network, finds a service that has this name in any network.
-    pub(super) fn find(
-        &mut self,
-        network: Option<&NetworkIndex>,
-        name: &str,
-    ) -> Option<(VirtualAddress, &mut Service)> {
-        let is_meant = |service: &Service| {
-            service.name == name && network.is_none_or(|network| service.has_network && service.is_in(network))
+    /// Returns the role of the service `name` of `network`, if the container has it there for good.
+    pub(super) fn role_of(&self, network: &NetworkIndex, name: &str) -> Option<ServiceRole> {
+        let services = self.services.values().filter(|service| service.name == name && service.is_in(network));
+        services.filter(|service| service.has_network()).map(|service| service.role).max()
+    }
+
+    /// Finds a service, and makes it the default for its name if that is wanted.
+    pub(super) fn find(&mut self, wanted: WantedService<'_>) -> Option<(VirtualAddress, &mut Service)> {
+        let is_meant = |service: &Service| match wanted.role {
+            ServiceRole::AnyNetwork => !service.has_network(),
+            ServiceRole::Named | ServiceRole::Default => service.has_network() && service.is_in(wanted.network),
         };
-        self.services.iter_mut().find(|(_, service)| is_meant(service)).map(|(address, service)| (*address, service))
+        let services = self.services.iter_mut().filter(|(_, service)| service.name == wanted.name && is_meant(service));
+        let (address, service) = services.max_by_key(|(_, service)| service.role)?;
+        if service.role < wanted.role {
+            service.role = wanted.role;
+            self.is_unsaved = true;
+        }
+        Some((*address, service))
+    }
+
+    pub(super) const fn is_unsaved(&self) -> bool {
+        self.is_unsaved
     }
 
     /// Returns the name for a reverse lookup of a virtual address.
     pub(super) fn name_of(&self, ip: IpAddr) -> Option<String> {
         let (_, service) = self.services.iter().find(|(address, _)| address.ip(Family::of(ip)) == ip)?;
         // COMPAT(0.5.0): programs may compare this name, so it keeps that release's form.
-        Some(if service.has_network {
+        Some(if service.has_network() {
             format!("{VIRTUAL_PREFIX}{}", service.qualified_name())
         } else {
             virtual_name(&service.name)
         })
     }
 
-    /// Chooses the address of a new service. Without a `network`, the first of the container's `networks` has the
-    /// service until one of them gets a replica.
-    pub(super) fn add(
-        &mut self,
-        networks: Networks<'_>,
-        network: Option<&NetworkIndex>,
-        name: &str,
-    ) -> Result<(), KernelError> {
-        let first = network.or(networks.first().map(Rc::as_ref));
-        let Some((first, attachment)) = first.and_then(|first| Some((first, self.attachment_to(first)?))) else {
+    /// Chooses the address of a new service.
+    pub(super) fn add(&mut self, networks: Networks<'_>, wanted: WantedService<'_>) -> Result<(), KernelError> {
+        let WantedService { name, network, role } = wanted;
+        let Some(attachment) = self.attachment_to(network) else {
             return Err(KernelError::other("add a virtual address", "the container is not in the network"));
         };
         if self.services.len() >= MAX_SERVICES {
             self.make_room(networks)?;
         }
 
-        let mut address = VirtualAddress::of(&first.name, name);
-        while self.services.contains_key(&address) || first.has_container_at(address.0.into()) {
+        let mut address = VirtualAddress::of(&network.name, name);
+        while self.services.contains_key(&address) || network.has_container_at(address.0.into()) {
             address = address.next();
         }
-        self.services.insert(address, Service::new(name.to_owned(), attachment, network.is_some(), Rules::New));
+        self.services.insert(address, Service::new(name.to_owned(), attachment, role, Rules::New));
         self.is_unsaved = true;
         Ok(())
     }
@@ -171,7 +186,7 @@ impl Registry {
             has_no_replica && !matches!(service.rules, Rules::New)
         };
         let unused = self.services.iter().filter(|(_, service)| is_unused(service));
-        let Some((&address, _)) = unused.min_by_key(|(_, service)| (service.has_network, service.asked_at)) else {
+        let Some((&address, _)) = unused.min_by_key(|(_, service)| (service.has_network(), service.asked_at)) else {
             let reason =
                 format!("it has {MAX_SERVICES} virtual addresses with replicas already; restart the container");
             return Err(KernelError::other("add a virtual address", reason));
@@ -190,7 +205,7 @@ impl Registry {
     /// Gives each service without a network the first of the `networks` in which it has a replica. The service then
     /// stays there, so that another network's `db` does not stand in for a `db` that is stopped.
     pub(super) fn choose_networks(&mut self, networks: Networks<'_>) {
-        for (address, service) in self.services.iter_mut().filter(|(_, service)| !service.has_network) {
+        for (address, service) in self.services.iter_mut().filter(|(_, service)| !service.has_network()) {
             let Some((network, name)) = networks.iter().find_map(|network| {
                 let name = network.service_names(&service.name).find(|name| !network.replicas(name).is_empty())?;
                 Some((network, name.to_owned()))
@@ -206,7 +221,7 @@ impl Registry {
                 self.unrouted.push(*address);
             }
             service.name = name;
-            service.has_network = true;
+            service.role = ServiceRole::Default;
             self.is_unsaved = true;
         }
     }
@@ -287,7 +302,7 @@ impl Registry {
             let saved = services.map(|(address, service)| SavedService {
                 name: service.name.clone(),
                 address: *address,
-                has_network: service.has_network,
+                role: service.role,
             });
             Directory::unlocked().write_services(&attachment.tag, &Vec::from_iter(saved))?;
         }
@@ -366,15 +381,19 @@ impl Registry {
 }
 
 impl Service {
-    fn new(name: String, attachment: Rc<ServiceAttachment>, has_network: bool, rules: Rules) -> Self {
-        Self { name, attachment, has_network, asked_at: Instant::now(), rules, has_failed: false }
+    fn new(name: String, attachment: Rc<ServiceAttachment>, role: ServiceRole, rules: Rules) -> Self {
+        Self { name, attachment, role, asked_at: Instant::now(), rules, has_failed: false }
+    }
+
+    fn has_network(&self) -> bool {
+        self.role != ServiceRole::AnyNetwork
     }
 
     fn is_in(&self, network: &NetworkIndex) -> bool {
         self.attachment.network == network.file_name
     }
 
-    fn network<'a>(&self, networks: Networks<'a>) -> Option<&'a NetworkIndex> {
+    pub(super) fn network<'a>(&self, networks: Networks<'a>) -> Option<&'a NetworkIndex> {
         networks.iter().map(Rc::as_ref).find(|network| self.is_in(network))
     }
 

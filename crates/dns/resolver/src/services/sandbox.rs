@@ -9,14 +9,15 @@ use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use model::KernelError;
-use netfilter::service_table::VirtualService;
+use netfilter::service_table::{FLOW_TIMEOUT, VirtualService};
+use resolver_client::ServiceRole;
 use system::log;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 
 use super::kernel::{Applied, Changes, Expected};
-use super::registry::{Registry, ServiceAttachment};
+use super::registry::{Registry, ServiceAttachment, WantedService};
 use crate::network::NetworkIndex;
 use crate::networks::Networks;
 
@@ -55,6 +56,8 @@ pub(crate) struct SandboxServices {
     checks: RefCell<Vec<CheckSender>>,
     /// Whether conntrack may have entries that lead to a replica which gets no new connections.
     pub(super) has_stale_flows: Cell<bool>,
+    /// Until this time, conntrack may have flows that the table has not noted, because it was missing or damaged.
+    has_unnoted_flows_until: Cell<Instant>,
     /// The last failure and its time. A failure is logged only once.
     failure: RefCell<Option<(String, Instant)>>,
 }
@@ -72,6 +75,7 @@ impl SandboxServices {
             ended_turns: watch::Sender::new(0),
             checks: RefCell::default(),
             has_stale_flows: Cell::new(false),
+            has_unnoted_flows_until: Cell::new(Instant::now()),
             failure: RefCell::default(),
         })
     }
@@ -111,16 +115,19 @@ impl SandboxServices {
     ) -> Result<(), KernelError> {
         self.socket.replace(socket);
         self.registry.borrow_mut().set_attachments(current)?;
-        if current.is_empty() && self.registry.borrow().needs_clean_up() {
-            self.last_netns.replace(Some(self.open_netns()?));
+        if current.is_empty() {
+            if self.registry.borrow().needs_clean_up() {
+                self.last_netns.replace(Some(self.open_netns()?));
+            }
+            self.socket.take();
         }
         self.update();
         Ok(())
     }
 
-    /// Whether the container has the virtual address of the service `name` of `network`.
-    pub(crate) fn has(&self, network: &NetworkIndex, name: &str) -> bool {
-        self.registry.borrow_mut().find(Some(network), name).is_some()
+    /// Returns the role of the service `name` of `network`, if the container has its virtual address.
+    pub(crate) fn role_of(&self, network: &NetworkIndex, name: &str) -> Option<ServiceRole> {
+        self.registry.borrow().role_of(network, name)
     }
 
     /// Returns the name for a reverse lookup of one of the container's virtual addresses.
@@ -128,29 +135,29 @@ impl SandboxServices {
         self.registry.borrow().name_of(ip)
     }
 
-    /// Returns the virtual address of the service `name`, once it works in the container. `network` is `None` if it is
-    /// unknown which of the container's `networks` the service will be in.
-    pub(crate) fn resolve(
-        self: &Rc<Self>,
-        networks: &[Rc<NetworkIndex>],
-        network: Option<&NetworkIndex>,
-        name: &str,
-    ) -> Resolution {
+    /// Returns the virtual address of a service, once it works in the container. `networks` are the container's.
+    pub(crate) fn resolve(self: &Rc<Self>, networks: &[Rc<NetworkIndex>], wanted: WantedService<'_>) -> Resolution {
         let mut registry = self.registry.borrow_mut();
         registry.choose_networks(networks);
-        if let Some((address, service)) = registry.find(network, name) {
+        if let Some((address, service)) = registry.find(wanted) {
             service.asked_at = Instant::now();
-            let is_outdated = network.is_some_and(|network| service.lacks_first_replica(network));
+            // No turn changes a service that has failed, or whose network is unknown.
+            let network = service.network(networks).filter(|_| !service.has_failed);
             match service.usable_addresses(address) {
-                Some(addresses) if service.has_failed || !is_outdated => return Resolution::Addresses(addresses),
-                None if service.has_failed => return Resolution::Failed,
+                Some(addresses) if network.is_none_or(|network| !service.lacks_first_replica(network)) => {
+                    if registry.is_unsaved() && !self.has_just_failed() {
+                        self.enqueue();
+                    }
+                    return Resolution::Addresses(addresses);
+                }
+                None if network.is_none() => return Resolution::Failed,
                 _ => {}
             }
         } else if self.has_just_failed() {
             return Resolution::Failed;
         } else if !self.checks.borrow().is_empty() {
             // The check needs a moment in which the list does not change.
-        } else if let Err(error) = registry.add(networks, network, name) {
+        } else if let Err(error) = registry.add(networks, wanted) {
             self.note_failure(&error);
             return Resolution::Failed;
         }
@@ -243,7 +250,14 @@ impl SandboxServices {
         let mut registry = self.registry.borrow_mut();
         match outcome {
             Ok(applied) => {
-                self.has_stale_flows.set(self.has_stale_flows.get() || applied.has_stale_flows);
+                if !changes.reduced.is_empty() {
+                    if !applied.was_intact {
+                        self.has_unnoted_flows_until.set(Instant::now() + FLOW_TIMEOUT);
+                    }
+                    if applied.has_movable_flows || Instant::now() < self.has_unnoted_flows_until.get() {
+                        self.has_stale_flows.set(true);
+                    }
+                }
                 registry.record(changes, applied).unwrap_or_else(|error| self.note_failure(&error));
             }
             Err(error) => {

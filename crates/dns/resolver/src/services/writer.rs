@@ -111,7 +111,7 @@ async fn scan(mut arrivals: UnboundedReceiver<Weak<SandboxServices>>, worker: Rc
         // One scan serves all changes of a container that have happened before it.
         batch.sort_by_key(Weak::as_ptr);
         batch.dedup_by_key(|sandbox| sandbox.as_ptr());
-        for sandbox in batch.drain(..).filter_map(|sandbox| sandbox.upgrade()) {
+        for sandbox in batch.drain(..).filter_map(|sandbox| sandbox.upgrade()).filter(|sandbox| !sandbox.is_closed()) {
             let netns = sandbox.open_netns();
             let services = sandbox.installed();
             if let Err(error) = worker.run(move || in_container(netns?, || delete_stale_flows(&services))).await {

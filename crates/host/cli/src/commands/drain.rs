@@ -29,7 +29,8 @@ pub(crate) fn drain(runtime: &Runtime, argument: &str, style: Style) -> Result<O
     let attachments = find_attachments(&saved_results, argument)?;
     let has_waited = readiness::drain(runtime, &attachments)?;
     let mut warnings = Vec::new();
-    if let Err(error) = resolver_client::wait_for_virtual_addresses() {
+    let mut networks = attachments.iter().map(|saved| saved.id.network.as_str());
+    if let Err(error) = networks.try_for_each(resolver_client::wait_for_virtual_addresses) {
         warnings.push(format!("{argument} may still get connections at virtual addresses: {error}; run `cnm repair`"));
     }
     if !has_waited {

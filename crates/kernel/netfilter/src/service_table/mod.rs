@@ -14,9 +14,9 @@ use std::net::IpAddr;
 
 use model::{Family, KernelError, VirtualAddress};
 
-pub use self::sets::SERVICES_PER_TRANSACTION;
 pub(crate) use self::sets::TABLE;
 use self::sets::{DUAL_STACK_RETRY_ADDRESSES6, address_sets, named_sets, sets};
+pub use self::sets::{FLOW_TIMEOUT, SERVICES_PER_TRANSACTION};
 use self::shared_chains::shared_chains;
 use crate::balancing::choose;
 use crate::nftables::definition::Chain;

@@ -1,5 +1,7 @@
 //! The sets and maps of the table `inet cnm-services`.
 
+use std::time::Duration;
+
 use DataType::{Integer, Ipv4, Ipv6, Port};
 use model::Family;
 
@@ -11,9 +13,10 @@ pub const SERVICES_PER_TRANSACTION: usize = 16;
 const RETRIED: Value = Value::Limited { seconds: 3, size: 8192 };
 /// The timeout is the default of `nf_conntrack_tcp_timeout_syn_sent`.
 const ATTEMPTS: Value = Value::Limited { seconds: 120, size: 1024 };
-/// The timeout is conntrack's longest default for other protocols than TCP (`nf_conntrack_generic_timeout`). A
-/// container has at most 1,024 virtual addresses at a time.
-const WITH_FLOWS: Value = Value::Limited { seconds: 600, size: 1536 };
+/// How long conntrack keeps an idle flow without a connection at most, by default (`nf_conntrack_generic_timeout`).
+pub const FLOW_TIMEOUT: Duration = Duration::from_secs(600);
+/// A container has at most 1,024 virtual addresses at a time.
+const WITH_FLOWS: Value = Value::Limited { seconds: FLOW_TIMEOUT.as_secs(), size: 1536 };
 const ACCEPTING: Value = Value::Limited { seconds: 24 * 60 * 60, size: 1536 };
 
 /// The sets of one address family.

@@ -136,7 +136,6 @@ fn explain_without_neighbour(
     })
 }
 
-/// The overlays of Docker Swarm have no saved results, and need no overlay-agent.
 fn explain_missing_agent(lookup: &Lookup<'_>) -> Cause {
     let reason = "overlay-agent does not answer, so cnm cannot tell whether a container of another host has that name";
     Cause { kind: CauseKind::Unknown, ..lookup.failure(reason).with_advice("cnm status") }

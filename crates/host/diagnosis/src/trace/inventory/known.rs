@@ -161,6 +161,7 @@ impl KnownContainer {
         self.networks().any(|own| own.is_same_as(network))
     }
 
+    /// The overlays of Docker Swarm have no saved results, and need no overlay-agent.
     pub(crate) fn is_in_cni_overlay(&self) -> bool {
         !self.saved_results.is_empty() && self.networks().any(|network| network.driver == "overlay")
     }

@@ -54,6 +54,7 @@ fn a_name_belongs_to_the_network_that_gets_its_first_replica() {
     let client = &in_shop.sandbox;
     let addresses = resolve(client, "api.vip.internal");
     let only_back = resolve(client, "api2.back.vip.internal");
+    let unqualified = resolve(client, "api2.vip.internal");
 
     kill_servers(&host);
     let a = shop.attach(&host, "a", &["api", "api2"]);
@@ -64,6 +65,7 @@ fn a_name_belongs_to_the_network_that_gets_its_first_replica() {
     }
     assert_eq!(resolve(client, "api.vip.internal"), addresses);
     assert_refused(client, only_back[0]);
+    assert_answers(client, unqualified[0], &["a"]);
     shop.check(&host, &in_shop).succeeds_silently();
 
     // Another network's service does not stand in for the stopped one.
@@ -71,6 +73,9 @@ fn a_name_belongs_to_the_network_that_gets_its_first_replica() {
     let _b = start_replica(&host, &back, "b");
     assert_answers(client, resolve(client, "api.back.vip.internal")[0], &["b"]);
     addresses.into_iter().for_each(|address| assert_refused(client, address));
+    kill_servers(&host);
+    shop.call(&host, "REPAIR", &in_shop.dns, client).run().succeeds_silently();
+    assert_eq!(resolve(client, "api.vip.internal"), addresses);
 }
 
 #[test]
