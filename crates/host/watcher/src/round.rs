@@ -375,7 +375,7 @@ impl Round<'_> {
 /// Whether a plugin's error says that the container's interface is not in its sandbox. That is normal for a moment
 /// while Docker connects or disconnects a container, because the interface passes through the host.
 fn is_interface_away(saved: &SavedResult, error: &Error) -> bool {
-    error.msg.contains(&format!("interface {} in the sandbox is missing", saved.id.ifname))
+    error.is_missing_interface(&saved.id.ifname)
 }
 
 /// Describes an attachment for the log, like `web (eth0) in network shop`.

@@ -100,6 +100,19 @@ impl Error {
         Self { code, msg: msg.into(), details: String::new() }
     }
 
+    /// Creates the error with which CHECK reports that the container's interface is not in its sandbox.
+    #[must_use]
+    pub fn missing_interface(ifname: &str) -> Self {
+        Self::new(Code::DRIFT, format!("interface {ifname} in the sandbox is missing"))
+    }
+
+    /// Whether a plugin has returned [`Error::missing_interface`]. Only the code and the message get from a plugin to its
+    /// caller, which may put the plugin's name before the message.
+    #[must_use]
+    pub fn is_missing_interface(&self, ifname: &str) -> bool {
+        self.msg.contains(&Self::missing_interface(ifname).msg)
+    }
+
     /// Creates an error with `Code::InvalidConfig`.
     #[must_use]
     pub fn config(msg: impl Into<String>) -> Self {

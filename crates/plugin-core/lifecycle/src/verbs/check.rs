@@ -128,7 +128,7 @@ fn check_addresses(session: &mut Session<'_>, attachment: &AttachmentId, previou
     }
 
     let Some(link) = session.link(Netns::Sandbox, &attachment.ifname)? else {
-        return Err(missing(format!("interface {} in the sandbox", attachment.ifname)));
+        return Err(Error::missing_interface(&attachment.ifname));
     };
     let addresses = session.kernel.addresses(Netns::Sandbox, link.index)?;
     match ips.iter().find(|ip| !addresses.contains(&ip.address)) {

@@ -51,7 +51,7 @@ pub(crate) fn check(session: &mut Session<'_>, entries: &BridgeEntries) -> Resul
 
 fn mac_of(session: &mut Session<'_>, link: &str) -> Result<Mac, Error> {
     let mac = session.link(Netns::Sandbox, link)?.and_then(|link| link.mac);
-    mac.ok_or_else(|| missing(format!("interface {link} in the sandbox")))
+    mac.ok_or_else(|| Error::missing_interface(link))
 }
 
 /// Deletes an endpoint's neighbour entries from the bridge.

@@ -182,7 +182,7 @@ fn missing_default_route(source: &Source, routes: &[Route], table: u32) -> Optio
 pub(crate) fn check(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {
     let rules = session.kernel.source_rules()?;
     let Some(link) = session.link(Netns::Sandbox, &routing.link)? else {
-        return Err(missing(format!("interface {} in the sandbox", routing.link)));
+        return Err(Error::missing_interface(&routing.link));
     };
     let routes = session.kernel.routes(Netns::Sandbox, link.index)?;
 
