@@ -67,6 +67,12 @@ pub struct ContainerState {
     /// The container's process, or 0.
     pub pid: u32,
     started_at: String,
+    finished_at: String,
+    exit_code: i32,
+    #[serde(rename = "OOMKilled")]
+    oom_killed: bool,
+    /// Only podman 5 and later say this.
+    stopped_by_user: bool,
     health: HealthCheck,
 }
 
@@ -103,6 +109,22 @@ impl ContainerState {
             // A connected container without a process is about to be started, or started again.
             Readiness::Starting
         }
+    }
+
+    /// Returns the exit status of the last run if the program has failed, or has ended by itself right after its start.
+    /// `None` if the container was stopped, or may have been.
+    #[must_use]
+    pub fn crash_status(&self) -> Option<i32> {
+        const SHORT_RUN: Duration = Duration::from_secs(5);
+        // The statuses after SIGKILL and SIGTERM.
+        const STOPPED: [i32; 2] = [137, 143];
+        // Docker's status for a run that it has lost sight of, as at a power cut.
+        const LOST: i32 = 255;
+        if self.has_process() || self.stopped_by_user || (STOPPED.contains(&self.exit_code) && !self.oom_killed) {
+            return None;
+        }
+        let duration = parse_time(&self.finished_at)?.duration_since(self.started_at()?).unwrap_or_default();
+        (duration < SHORT_RUN || ![0, LOST].contains(&self.exit_code)).then_some(self.exit_code)
     }
 
     /// Returns when the run began. `None` if the container has never run.
