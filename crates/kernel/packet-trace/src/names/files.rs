@@ -5,10 +5,13 @@ use std::io::Read;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::thread;
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
+use super::library::{self, Library};
 use crate::namespace::Container;
+use nix::sched::{CloneFlags, setns};
 
 /// The maximum number of bytes that are read from a file.
 const MAX_FILE_SIZE: u64 = 64 << 20;
@@ -51,23 +54,30 @@ impl RootDirectory {
         self.read(&format!("etc/{file}"))
     }
 
-    /// Whether the programs use musl, as in Alpine, instead of glibc.
-    ///
-    /// A static program shows no library. It counts as musl's if the root directory has no other library. Go's own
-    /// resolver follows glibc.
-    pub(super) fn uses_musl(&self) -> bool {
-        if let Self::Process(id) = self {
-            let mapped_files = fs::read_to_string(format!("/proc/{id}/maps")).unwrap_or_default();
-            if mapped_files.contains("/ld-musl-") || mapped_files.contains("-musl/libc.so") {
-                return true;
-            }
-            if mapped_files.contains("/libc.so.6") {
-                return false;
-            }
+    /// Returns the library by which the programs resolve names, if that is certain. Any program may enter a named
+    /// network namespace.
+    pub(super) fn library(&self) -> Option<Library> {
+        match self {
+            Self::Host if self.has("etc/ld.so.cache") => Some(Library::Glibc),
+            Self::Host | Self::NamedNetns(_) => None,
+            Self::Process(id) => library::of_container(*id),
         }
-        let glibc_files = ["etc/ld.so.cache", "etc/ld.so.conf", "lib64/ld-linux-x86-64.so.2"];
-        self.has(&format!("lib/ld-musl-{}.so.1", std::env::consts::ARCH))
-            && !glibc_files.iter().any(|file| self.has(file))
+    }
+
+    /// Returns what follows the first dot of the programs' host name.
+    pub(super) fn host_name_domain(&self) -> Option<String> {
+        let read = || {
+            if let Self::Process(id) = self {
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "this is no network namespace, and the thread ends in it"
+                )]
+                setns(File::open(format!("/proc/{id}/ns/uts")).ok()?, CloneFlags::CLONE_NEWUTS).ok()?;
+            }
+            fs::read_to_string("/proc/sys/kernel/hostname").ok()
+        };
+        let host_name = thread::scope(|scope| scope.spawn(read).join().ok())??;
+        Some(host_name.trim_end().split_once('.')?.1.to_owned())
     }
 
     /// Returns the environment variables by which a process overrides `resolv.conf`, as lines of that file.

@@ -19,9 +19,12 @@ pub(super) fn resolve(
     name: &str,
     mut from_hosts: Option<Resolution>,
 ) -> Resolution {
+    let Some(sources) = list_sources(&root.read_etc("nsswitch.conf").unwrap_or_default()) else {
+        return Resolution::Unknown("/etc/nsswitch.conf has an action after files or dns".into());
+    };
     let mut failure = None;
     let mut other_module = None;
-    for source in list_sources(&root.read_etc("nsswitch.conf").unwrap_or_default()) {
+    for source in sources {
         let has_resolved = source == "resolve" && root.has(RESOLVED_SOCKET);
         let resolution = match source.as_str() {
             "files" => from_hosts.take(),
@@ -57,12 +60,15 @@ pub(super) fn resolve(
     })
 }
 
-/// Returns the sources in the line `hosts:` of an `nsswitch.conf`, or the default.
-fn list_sources(nsswitch: &str) -> Vec<String> {
+/// Returns the sources in the line `hosts:` of an `nsswitch.conf`, or the default. `None` if one that is imitated has an
+/// action like `[NOTFOUND=return]`, and is not the last.
+fn list_sources(nsswitch: &str) -> Option<Vec<String>> {
     let line = nsswitch.lines().find_map(|line| line.split('#').next()?.trim_start().strip_prefix("hosts:"));
-    let words = line.unwrap_or("files dns").split_whitespace();
-    // An action like `[NOTFOUND=return]` is no source.
-    words.filter(|word| !word.contains(['[', ']', '='])).map(str::to_owned).collect()
+    let words = Vec::from_iter(line.unwrap_or("files dns").split_whitespace());
+    if words.windows(3).any(|words| ["files", "dns"].contains(&words[0]) && words[1].starts_with('[')) {
+        return None;
+    }
+    Some(words.into_iter().filter(|word| !word.contains(['[', ']', '='])).map(str::to_owned).collect())
 }
 
 /// Whether an NSS module that cnm does not imitate is responsible for a name.
@@ -85,9 +91,8 @@ fn search(lookup: &Lookup<'_>, name: &str) -> Resolution {
         }
     }
 
-    let in_domains = lookup.names_in_search_domains(name);
-    for full_name in &in_domains {
-        let resolution = query(lookup, full_name);
+    for full_name in lookup.names_in_search_domains(name) {
+        let resolution = query(lookup, &full_name);
         match &resolution {
             Resolution::Found { .. } => return resolution,
             Resolution::Failed(_, answer) if answer.is_final() || *answer == Answer::ServerFailure => {}
@@ -99,8 +104,7 @@ fn search(lookup: &Lookup<'_>, name: &str) -> Resolution {
         }
     }
 
-    let skips_name = lookup.has_flag("no-tld-query") && !name.contains('.') && !in_domains.is_empty();
-    if is_tried_first || skips_name {
+    if is_tried_first {
         return result.unwrap_or(Resolution::Failed(lookup.servers[0], Answer::NoName));
     }
     query(lookup, name)
@@ -154,7 +158,8 @@ mod tests {
     #[test]
     fn the_sources_are_read_without_their_actions() {
         let nsswitch = "#hosts: dns\r\npasswd: files\r\n hosts:\tfiles mdns4_minimal [NOTFOUND=return] dns # wins\r\n";
-        assert_eq!(list_sources(nsswitch), ["files", "mdns4_minimal", "dns"]);
-        assert_eq!(list_sources(""), ["files", "dns"]);
+        assert_eq!(list_sources(nsswitch).unwrap(), ["files", "mdns4_minimal", "dns"]);
+        assert_eq!(list_sources("").unwrap(), ["files", "dns"]);
+        assert_eq!(list_sources("hosts: files [NOTFOUND=return] dns"), None);
     }
 }

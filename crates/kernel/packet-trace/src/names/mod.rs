@@ -1,11 +1,14 @@
 //! Resolves a name as a container's C library would: with the container's own files, from its own network namespace,
 //! and with the timeouts and search rules of glibc or musl.
 //!
-//! The library itself is not run, because cnm must not execute a container's code as root.
+//! The library itself is not run, because cnm must not execute a container's code as root. The imitation covers only
+//! ordinary files. For anything else, and if the libraries differ and the container's is not known, the result is
+//! [`Resolution::Unknown`].
 
 mod exchange;
 mod files;
 mod glibc;
+mod library;
 mod musl;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,6 +20,7 @@ use resolver_client::ResolvConf;
 use self::exchange::Query;
 pub use self::exchange::{Answer, DNS_PORT, ask};
 pub use self::files::RootDirectory;
+use self::library::Library;
 use crate::namespace::Namespace;
 
 /// Only this many `nameserver` lines of `resolv.conf` are used. glibc and musl have the same limit.
@@ -25,6 +29,22 @@ const MAX_SERVERS: usize = 3;
 const DEFAULT_TIMEOUT_SECONDS: u64 = 5;
 /// No further query is sent after this time. A `resolv.conf` can make a lookup last for hours.
 const TIME_LIMIT: Duration = Duration::from_secs(90);
+
+/// musl ignores longer lines of `resolv.conf`.
+const MAX_LINE: usize = 254;
+/// The options of `resolv.conf` that are imitated, or that do not change the result of a lookup.
+const ORDINARY_OPTIONS: [&str; 10] = [
+    "ndots",
+    "timeout",
+    "attempts",
+    "use-vc",
+    "edns0",
+    "trust-ad",
+    "single-request",
+    "single-request-reopen",
+    "no-reload",
+    "debug",
+];
 
 /// The result of [`StubResolver::resolve`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,7 +96,7 @@ impl<'a> StubResolver<'a> {
     #[must_use]
     pub fn find_in_hosts(&self, name: &str) -> Vec<IpAddr> {
         let hosts = self.root.read_etc("hosts").unwrap_or_default();
-        find_in_hosts(&hosts, name)
+        find_in_hosts(&hosts, name, Library::Glibc)
     }
 
     /// Looks up the addresses of `name`, like `getaddrinfo`. Without a `family`, looks up both families.
@@ -86,14 +106,47 @@ impl<'a> StubResolver<'a> {
         if !self.root.has(".") {
             return Resolution::Unknown("its root directory cannot be opened".into());
         }
-        let mut addresses = self.find_in_hosts(name);
+        if let Some(library) = self.root.library() {
+            return self.resolve_with(library, name, family);
+        }
+
+        let by_glibc = self.resolve_with(Library::Glibc, name, family);
+        // No library does better with servers that do not respond.
+        if matches!(by_glibc, Resolution::Failed(_, Answer::NoResponse(_)) | Resolution::Unknown(_)) {
+            return by_glibc;
+        }
+        let difference = match (&by_glibc, self.resolve_with(Library::Musl, name, family)) {
+            (Resolution::Found { .. }, Resolution::Found { .. }) => return by_glibc,
+            (_, Resolution::Found { .. }) => "musl (Alpine) finds it, but glibc and Go do not".to_owned(),
+            (Resolution::Found { .. }, Resolution::Rejected { reason, advice }) => {
+                format!("glibc and Go find it, but in Alpine, {reason} ({advice})")
+            }
+            (Resolution::Found { .. }, _) => "glibc and Go find it, but musl (Alpine) may not".to_owned(),
+            _ => return by_glibc,
+        };
+        Resolution::Unknown(format!("its processes do not show which resolver it uses; {difference}"))
+    }
+
+    fn resolve_with(&self, library: Library, name: &str, family: Option<Family>) -> Resolution {
+        let mut addresses = find_in_hosts(&self.root.read_etc("hosts").unwrap_or_default(), name, library);
         addresses.retain(|address| family.is_none_or(|family| family == Family::of(*address)));
         let from_hosts = (!addresses.is_empty()).then_some(Resolution::Found { addresses, server: None });
 
-        let uses_musl = self.root.uses_musl();
-        // musl ignores the environment variables that override `resolv.conf`.
-        let overrides = if uses_musl { String::new() } else { self.root.resolver_variables() };
-        let conf = ResolvConf::parse(&format!("{}\n{overrides}", self.resolv_conf));
+        // musl ignores the host name's domain, and the environment variables that override `resolv.conf`.
+        let text = match library {
+            Library::Glibc => {
+                let domain =
+                    self.root.host_name_domain().map(|domain| format!("search {domain}\n")).unwrap_or_default();
+                format!("{domain}{}\n{}", self.resolv_conf, self.root.resolver_variables())
+            }
+            Library::Musl => self.resolv_conf.clone(),
+        };
+        let conf = ResolvConf::parse(&text);
+        if from_hosts.is_none()
+            && let Some(oddity) = find_oddity(&self.resolv_conf, &conf)
+        {
+            return Resolution::Unknown(format!("its /etc/resolv.conf has {oddity}, on which the C libraries differ"));
+        }
         let lookup = Lookup {
             namespace: self.namespace,
             servers: servers_of(&conf),
@@ -101,10 +154,9 @@ impl<'a> StubResolver<'a> {
             deadline: Instant::now() + TIME_LIMIT,
             conf,
         };
-        let resolution = if uses_musl {
-            from_hosts.unwrap_or_else(|| musl::resolve(&lookup, name))
-        } else {
-            glibc::resolve(&lookup, &self.root, name, from_hosts)
+        let resolution = match library {
+            Library::Glibc => glibc::resolve(&lookup, &self.root, name, from_hosts),
+            Library::Musl => from_hosts.unwrap_or_else(|| musl::resolve(&lookup, name)),
         };
 
         if matches!(resolution, Resolution::Failed(..)) {
@@ -170,13 +222,44 @@ fn servers_of(conf: &ResolvConf) -> Vec<IpAddr> {
     if servers.is_empty() { vec![Ipv4Addr::LOCALHOST.into()] } else { servers }
 }
 
+/// Describes the first thing in a `resolv.conf` that is not ordinary. `conf` has its settings.
+fn find_oddity(text: &str, conf: &ResolvConf) -> Option<String> {
+    for line in text.split('\n') {
+        let mut words = line.split_whitespace();
+        let is_odd = match words.next() {
+            Some("nameserver") => {
+                let address = words.next().and_then(|word| word.split('%').next());
+                address.is_none_or(|address| address.parse::<IpAddr>().is_err())
+            }
+            Some("search" | "domain" | "options") => line.contains(['#', ';']),
+            _ => continue,
+        };
+        if line.len() > MAX_LINE {
+            return Some(format!("a line of more than {MAX_LINE} characters"));
+        }
+        if is_odd || line.starts_with(char::is_whitespace) || line.contains('\r') {
+            return Some(format!("the line {line:?}"));
+        }
+    }
+
+    let is_ordinary = |option: &&String| {
+        ORDINARY_OPTIONS.contains(&option.split(':').next().unwrap_or_default())
+            || (*option == "rotate" && conf.nameservers.len() <= 1)
+    };
+    conf.options.iter().find(|option| !is_ordinary(option)).map(|option| format!("the option {option}"))
+}
+
 /// Returns the addresses that `hosts`, the text of an `/etc/hosts` file, lists for `name`.
-fn find_in_hosts(hosts: &str, name: &str) -> Vec<IpAddr> {
+fn find_in_hosts(hosts: &str, name: &str, library: Library) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     for line in hosts.lines() {
+        let is_name = |word: &str| match library {
+            Library::Glibc => word.eq_ignore_ascii_case(name),
+            Library::Musl => word == name && !line.starts_with(char::is_whitespace),
+        };
         let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
         if let Some(Ok(address)) = words.next().map(str::parse)
-            && words.any(|word| word.eq_ignore_ascii_case(name))
+            && words.any(is_name)
         {
             addresses.push(address);
         }
@@ -198,7 +281,8 @@ mod tests {
     #[test]
     fn hosts_is_read_as_people_write_it() {
         let hosts = "#10.0.0.1 db\r\n10.0.0.2\tweb DB\r\n10.0.0.3 other # db\n";
-        assert_eq!(find_in_hosts(hosts, "db"), [IpAddr::from([10, 0, 0, 2])]);
+        assert_eq!(find_in_hosts(hosts, "db", Library::Glibc), [IpAddr::from([10, 0, 0, 2])]);
+        assert!(find_in_hosts(hosts, "db", Library::Musl).is_empty());
     }
 
     #[test]

@@ -14,6 +14,8 @@ use super::exchange::{self, Answer, Query, Timing};
 use super::{DEFAULT_TIMEOUT_SECONDS, Lookup, Resolution};
 
 const MAX_TIMEOUT_SECONDS: u64 = 60;
+/// If two servers contradict each other within this time, it is chance which of them counts.
+const RACE_TIME: Duration = Duration::from_millis(300);
 
 pub(super) fn resolve(lookup: &Lookup<'_>, name: &str) -> Resolution {
     let mut names = lookup.names_in_search_domains(name);
@@ -30,6 +32,12 @@ pub(super) fn resolve(lookup: &Lookup<'_>, name: &str) -> Resolution {
     let mut discarded = None;
     for full_name in names.by_ref() {
         let answers = collect_answers(lookup, &full_name);
+        if let Some((knowing, denying)) = find_contradiction(lookup, &full_name) {
+            return Resolution::Unknown(format!(
+                "its C library, musl, takes the faster of two DNS servers, and {knowing} knows the name, but {denying} \
+                 does not"
+            ));
+        }
         resolution = judge(&answers, name);
         match resolution {
             // NXDOMAIN for one family counts for both, and the search goes on.
@@ -56,6 +64,21 @@ pub(super) fn resolve(lookup: &Lookup<'_>, name: &str) -> Resolution {
         },
         None => discarded.unwrap_or(resolution),
     }
+}
+
+/// Returns a server that knows a name, and one that denies it, if both respond at once.
+fn find_contradiction(lookup: &Lookup<'_>, name: &str) -> Option<(IpAddr, IpAddr)> {
+    if lookup.servers.len() < 2 {
+        return None;
+    }
+    let queries = lookup.queries(&lookup.servers);
+    let answers =
+        exchange::by_udp(lookup.namespace, &queries, name, Timing { interval: RACE_TIME, total: RACE_TIME }, &|_| {
+            false
+        });
+    let knowing = answers.iter().position(|answer| !answer.addresses().is_empty())?;
+    let denying = answers.iter().position(|answer| *answer == Answer::NoName)?;
+    Some((queries[knowing].server, queries[denying].server)).filter(|(knowing, denying)| knowing != denying)
 }
 
 /// Combines the answers for all families. `name` is the name without a search domain.
