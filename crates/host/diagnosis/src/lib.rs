@@ -3,7 +3,9 @@
 
 #![warn(clippy::print_stderr)]
 
+mod cluster;
 pub mod drain;
+pub mod probes;
 pub mod services;
 pub mod status;
 pub mod trace;

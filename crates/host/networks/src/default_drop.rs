@@ -13,6 +13,7 @@ use cni_protocol::Error;
 use cni_runtime::cache::{Cache, SavedResult};
 use cni_runtime::runtime::state_directory;
 use model::{Family, Protocol, ingress_addresses};
+use netfilter::commands::Admitted;
 use netfilter::settings::FILE;
 use netfilter::{HostFirewall, Redirection};
 use serde::{Serialize, Serializer};
@@ -102,7 +103,7 @@ fn read_pod_addresses() -> BTreeSet<IpAddr> {
 /// The result also has the ports that only containers on other hosts publish, through an overlay's routing mesh. The
 /// host forwards these ports to virtual addresses in 240.0.0.0/4. This function does not look up the exact address:
 /// `target` is always 240.0.0.0, with the container's port, or with `UNKNOWN_PORT` if that port is unknown.
-pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, Error> {
+pub fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, Error> {
     let mut ports = firewall.redirections()?;
     let local: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.port)).collect();
     // Other machines cannot reach a port at a loopback address, so its packets are never forwarded.
@@ -170,14 +171,17 @@ pub(crate) fn ufw_commands(ports: &[Redirection]) -> String {
     for range in targets.chunk_by(|(protocol, port), next| *next == (*protocol, port.wrapping_add(1))) {
         let (protocol, first) = range[0];
         let (_, last) = range[range.len() - 1];
-        let numbers = if first == last { first.to_string() } else { format!("{first}:{last}") };
         text += &if protocol == Protocol::Sctp {
+            let numbers = if first == last { first.to_string() } else { format!("{first}:{last}") };
             format!(
                 "  ufw has no command for {numbers}/sctp: set `acceptPublishedPorts` to true in the network's \
                  `firewall` plugin\n"
             )
         } else {
-            format!("  ufw route allow to any port {numbers} proto {protocol}\n")
+            format!(
+                "  {}\n",
+                Admitted { client: None, server: None, ports: first..=last, protocol }.in_ufw("route allow")
+            )
         };
     }
     text

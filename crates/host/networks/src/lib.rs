@@ -16,7 +16,6 @@
 //! | [`readiness`] | saves the health of containers, and drains them |
 //! | [`held_ports`] | which container publishes each host port |
 //! | [`cni_status`] | CNI's STATUS: whether containers can be connected to a network |
-//! | [`probes`] | the test packets of `cnm status`, `cnm check` and `cnm upgrade` |
 //! | [`default_drop`] | which networks and published ports are blocked by firewalls that drop by default |
 //! | [`ingress`] | sets up an overlay's links and rules on a host that has no container in the overlay |
 //! | [`engines`] | the overlay configurations that `cnm`, podman and Docker each store, and Docker's container names |
@@ -41,7 +40,6 @@ pub mod held_ports;
 pub mod ingress;
 pub mod new_network;
 pub mod privileges;
-pub mod probes;
 pub mod properties;
 pub mod readiness;
 pub mod remove;

@@ -74,7 +74,7 @@ pub fn ipam_driver(network: &NetworkConfig) -> &str {
 /// bridge. `None` if the host does not route the packets.
 ///
 /// A `ptp` network has one host interface per container, so the result is then their common name prefix, `veth`.
-pub(crate) fn forwarding_device(network: &NetworkConfig) -> Option<String> {
+pub fn forwarding_device(network: &NetworkConfig) -> Option<String> {
     if network.main_plugin().kind() == PluginKind::Ptp {
         return Some("veth".into());
     }

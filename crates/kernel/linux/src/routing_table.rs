@@ -3,6 +3,7 @@
 //! `cnm status` and the packet trace use the descriptions to name the cause when packets are diverted or dropped, for
 //! example by a VPN's route.
 
+use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -106,6 +107,34 @@ struct Rule {
     table: u32,
 }
 
+/// Why the kernel routes a packet nowhere. It is formatted as the subject of a sentence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the fields name a sysctl or a link")]
+pub enum RoutingDrop {
+    /// No table has a route.
+    MissingRoute,
+    /// The described route or policy rule rejects the packet.
+    Rejection(String),
+    /// The sysctl `rp_filter`.
+    ReversePath { key: String, value: String },
+    /// The packet has an address that must not arrive at the link.
+    Martian { link: String },
+    /// The sysctl `forwarding` is 0.
+    Forwarding { key: String },
+}
+
+impl fmt::Display for RoutingDrop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::MissingRoute => f.write_str("a missing route"),
+            Self::Rejection(description) => f.write_str(description),
+            Self::ReversePath { key, value } => write!(f, "the sysctl {key}={value}"),
+            Self::Martian { link } => write!(f, "the kernel's check for invalid (martian) addresses on {link}"),
+            Self::Forwarding { key } => write!(f, "the sysctl {key}=0"),
+        }
+    }
+}
+
 /// The routes and rules of the host.
 #[derive(Debug)]
 pub struct RoutingTable(Sockets);
@@ -166,18 +195,17 @@ impl RoutingTable {
         Ok(describe_route(&text, route.table, &self.rules_for(packet)?))
     }
 
-    /// Explains why the kernel drops a packet, after [`RoutingTable::route`] has returned `None` for it. The result
-    /// names the cause, such as a `blackhole` route, a policy rule, a sysctl or a missing route.
-    pub fn describe_refusal(&mut self, packet: Packet<'_>) -> Result<String, KernelError> {
+    /// Finds out why the kernel drops a packet, after [`RoutingTable::route`] has returned `None` for it.
+    pub fn explain_drop(&mut self, packet: Packet<'_>) -> Result<RoutingDrop, KernelError> {
         if let Some(refusal) = self.find_refusal(packet)? {
-            return Ok(refusal);
+            return Ok(RoutingDrop::Rejection(refusal));
         }
 
         // No rule or route rejects the packet, so the cause may be one of the sysctls `rp_filter` and `forwarding`. The
         // code below reads their IPv4 versions, which affect only IPv4 packets that have arrived on a link.
         let link = match packet.from {
             Some(source) if source.address.is_ipv4() && source.link_index.is_some() => source.link_name,
-            _ => return Ok("a missing route".into()),
+            _ => return Ok(RoutingDrop::MissingRoute),
         };
         // The kernel returns `EXDEV` if rp_filter rejects the source address, and `EINVAL` for a martian address.
         let is_source_invalid = self.look_up(packet)?.is_err_and(|refusal| matches!(refusal.errno, EINVAL | EXDEV));
@@ -185,16 +213,16 @@ impl RoutingTable {
             for link in [link, "all"] {
                 let key = format!("net/ipv4/conf/{link}/rp_filter");
                 if let Some(value) = sysctl::read(&mut self.0, Netns::Host, &key)?.filter(|value| value != "0") {
-                    return Ok(format!("the sysctl {key}={value}"));
+                    return Ok(RoutingDrop::ReversePath { key, value });
                 }
             }
-            return Ok(format!("the kernel's check for invalid (martian) addresses on {link}"));
+            return Ok(RoutingDrop::Martian { link: link.to_owned() });
         }
         let key = format!("net/ipv4/conf/{link}/forwarding");
         if sysctl::read(&mut self.0, Netns::Host, &key)?.is_some_and(|value| value == "0") {
-            return Ok(format!("the sysctl {key}=0"));
+            return Ok(RoutingDrop::Forwarding { key });
         }
-        Ok("a missing route".into())
+        Ok(RoutingDrop::MissingRoute)
     }
 
     /// Describes the route or rule that rejects a packet.

@@ -29,7 +29,7 @@ pub use conntrack::{Connection, Conntrack, IsOwnAddress, TrackedConnection};
 pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets, PASSED_QUERY_SOURCE, tcp_socket_address};
 pub use firewall::HostFirewall;
 pub use foreign::default_drop::DefaultDropChain;
-pub use foreign::settings;
+pub use foreign::{commands, settings};
 pub use gateway_dns::{GatewayClients, GatewayRedirection};
 pub use iptables::interfaces::ListLinks;
 pub use monitor::host::{FirewallChange, FirewallDamage, FirewallMonitor};

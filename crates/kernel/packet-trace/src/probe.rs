@@ -58,6 +58,18 @@ pub enum Protocol {
     Icmp,
 }
 
+impl Protocol {
+    /// Returns the protocol if it has ports.
+    #[must_use]
+    pub const fn with_ports(self) -> Option<model::Protocol> {
+        match self {
+            Self::Tcp => Some(model::Protocol::Tcp),
+            Self::Udp => Some(model::Protocol::Udp),
+            Self::Icmp => None,
+        }
+    }
+}
+
 impl fmt::Display for Protocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&format!("{self:?}").to_ascii_lowercase())

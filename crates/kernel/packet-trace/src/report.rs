@@ -16,6 +16,9 @@ pub struct Report {
     pub blind: Vec<String>,
     /// Observations that do not stop the probe, but may disturb a real connection.
     pub hints: Vec<String>,
+    /// Why the real connection may fail although the probe has got through.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub caveat: Option<String>,
     /// Whether the client has got a TCP reset, after which most programs try the server's next address.
     #[serde(skip)]
     pub is_reset: bool,
@@ -193,6 +196,10 @@ pub enum Fault {
     Diversion,
     /// `rp_filter` has refused the packet's source.
     ReversePath,
+    /// Forwarding is switched off.
+    NoForwarding,
+    /// The way to another host loses the packets of a tunnel.
+    BetweenHosts,
     /// A link on the way has no carrier.
     NoCarrier,
     /// This address does not answer ARP or neighbour discovery.
@@ -238,6 +245,9 @@ pub struct DroppingRule {
     pub chain: String,
     /// The rule as iptables or nft prints it, or `policy drop`.
     pub text: String,
+    /// `text`, followed by the rule that has jumped to its chain, if any.
+    #[serde(skip)]
+    pub text_with_caller: String,
     /// The rule as the kernel's trace event reports it: its table, chain, handle and verdict.
     #[serde(skip)]
     pub matched: MatchedRule,

@@ -83,8 +83,9 @@ fn run_disconnect(
 /// Runs `cnm check NETWORK SANDBOX`.
 pub(crate) fn check(runtime: &Runtime, arguments: AttachmentArguments, style: Style) -> Result<Output, Error> {
     let selector = arguments.into();
-    let Checked { saved, is_checked } =
+    let Checked { saved, network, is_checked } =
         connect::check(runtime, &selector).map_err(|error| mistakes::explain(runtime, &selector, "check", error))?;
+    diagnosis::probes::check_attachment(runtime, &network, &saved)?;
     let SavedResult { id: AttachmentId { network, ifname, .. }, netns, .. } = saved;
 
     let text = if is_checked {

@@ -4,11 +4,11 @@
 
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
+use diagnosis::probes::{ProbedConnection, Probes};
 use diagnosis::status::{self, Findings, NetworkReport, NetworkStatus};
 use docker_driver::Containers;
 use model::Problem;
 use networks::default_drop;
-use networks::probes::{ProbedConnection, Probes};
 use serde_json::json;
 use system::process::is_root;
 

@@ -1,73 +1,24 @@
-//! Adds the problems that `overlay-agent` reports, and the unreachable hosts, to `cnm status`.
+//! Adds the problems of the cluster to `cnm status`.
 
-use agent_protocol::Vni;
 use agent_protocol::status::{Host, Status};
 use cni_runtime::configuration::NetworkConfig;
-use model::{Problem, Severity};
 
 use super::findings::Findings;
-use networks::cluster::definitions;
+use crate::cluster::{Coverage, list_overlays, list_problems};
 
-/// Which of the cluster's problems are reported.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Coverage {
-    /// All problems.
-    WholeHost,
-    /// Only the problems that can affect the networks that `cnm status` examines.
-    OnlyNetworks,
-}
-
-/// Adds the problems and unreachable hosts that `overlay-agent` reports in `status` to `findings`. Each problem is
-/// labelled with the overlay in `networks` that it concerns, if any.
+/// Adds the problems that `overlay-agent` reports in `status` to `findings`, and which paths it has tested.
 pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[NetworkConfig], coverage: Coverage) {
-    let overlays: Vec<(Vni, &String)> =
-        networks.iter().filter_map(|network| Some((definitions::definition(network)?.vni, &network.name))).collect();
-    for problem in &status.problems {
-        let network = overlays.iter().find(|(vni, _)| Some(*vni) == problem.vni).map(|(_, name)| (*name).clone());
-        // A problem without a VNI is not specific to one overlay, so it is never skipped.
-        if coverage == Coverage::WholeHost || problem.vni.is_none() || network.is_some() {
-            findings.add(Problem { network, ..problem.clone() });
-        }
-    }
-
-    for host in status.hosts.iter().filter(|host| !host.alive) {
-        let common_overlays =
-            Vec::from_iter(overlays.iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)));
-        let with_containers = common_overlays.iter().find(|(vni, _)| !host.idle_networks.contains(vni));
-        if coverage == Coverage::WholeHost || !common_overlays.is_empty() {
-            let network = with_containers.or(common_overlays.first()).map(|(_, name)| (*name).clone());
-            let severity = if with_containers.is_some() { Severity::Error } else { Severity::Warning };
-            findings.add(Problem { network, severity, ..unreachable_host_problem(host) });
-        }
-    }
+    list_problems(status, networks, coverage).into_iter().for_each(|problem| findings.add(problem));
 
     // `host.ports` holds a host's test results, and is empty if the host was not tested.
     if status.hosts.iter().any(|host| !host.ports.is_empty()) {
         findings.record_check("the paths to other hosts", Ok(()));
     }
+    let overlays = list_overlays(networks);
     let has_tunnel = |host: &Host| overlays.iter().any(|(vni, _)| host.tunnel_addresses.contains_key(vni));
     let untested = status.hosts.iter().filter(|host| host.alive && host.ports.is_empty() && has_tunnel(host));
     let untested = Vec::from_iter(untested.map(|host| host.name.as_str()));
     if !untested.is_empty() {
         findings.not_examined.push(format!("the VXLAN port and the path MTU towards {}", untested.join(", ")));
     }
-}
-
-/// Returns the problem to report for a host whose agent sends no heartbeats.
-///
-/// A host that does not answer pings either (`down`) is reported as down. For any other host, only the agent is
-/// reported as unreachable.
-fn unreachable_host_problem(Host { name, down, address, .. }: &Host) -> Problem {
-    let problem = if *down {
-        // The shell would split a host name that contains a space, so the advice has the host's address in that case.
-        let argument = if name.contains(' ') { address.ip().to_string() } else { name.clone() };
-        Problem::error(
-            format!("{name} is down"),
-            format!("start that host; if it is gone for good, run: cnm cluster rm {argument}"),
-        )
-    } else {
-        let msg = format!("the agent of {name} is unreachable, so this host may miss container changes there");
-        Problem::error(msg, "run `cnm status` on that host")
-    };
-    Problem { host: Some(name.clone()), ..problem }
 }

@@ -4,7 +4,7 @@ use cni_protocol::Error;
 use model::{Problem, Severity};
 use serde::{Serialize, Serializer};
 
-use networks::probes::Probes;
+use crate::probes::Probes;
 
 /// A [`Problem`] as `cnm status --json` prints it. It has no field for the severity, because the JSON has separate
 /// lists `problems` and `warnings`.

@@ -32,15 +32,15 @@ use serde::Serialize;
 use system::process::is_root;
 use system::progress;
 
-use self::cluster::Coverage;
 pub use self::daemons::Daemon;
 pub use self::findings::Findings;
 use self::findings::network_problem;
+use crate::cluster::Coverage;
+use crate::probes::{self, ProbedPorts, Probes};
 use networks::cluster::{agent, definitions};
 use networks::create::remote_overlays;
 use networks::default_drop::{ChainPorts, default_drop_chains};
 use networks::engines::multi_engine;
-use networks::probes::{self, ProbedPorts, Probes};
 use networks::properties::driver;
 use networks::repair::host;
 use networks::store::conflist::is_for_pods;
@@ -99,6 +99,8 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     let saved_results = runtime.saved_results()?;
     store::results::add_networks(runtime, &mut networks, &saved_results);
     networks.retain(|network| !network.is_built_in() || attached_to(&saved_results, &network.name).next().is_some());
+    // podman's package brings a file for its default network, which podman 5 does not use.
+    networks.retain(|network| network.name != "podman" || is_used(runtime, network, &saved_results));
     let mut report = Report::default();
     let mut invalid_files = stored.invalid_files;
     // Root's containers and daemons are outside rootless podman's namespaces.
@@ -192,14 +194,14 @@ fn is_used(runtime: &Runtime, network: &NetworkConfig, saved_results: &[SavedRes
         || attached_to(saved_results, &network.name).any(|saved| locator.netns_state(saved) != NetnsState::Deleted)
 }
 
-/// Rewords the advice for a network that nothing seems to use. Following the plugin's advice could harm the networks of
-/// the program that has installed the file: podman 5, for example, uses its old file's subnet for another bridge.
+/// Replaces the advice for a network that nothing seems to use. Following the plugin's advice could harm the networks of
+/// the program that has installed the file.
 fn advise_for_unused(network: &NetworkConfig, error: Error) -> Error {
-    let mut advice = format!("no container is known to use {}, so you may ignore this", network.file.display());
-    if !error.details.is_empty() {
-        advice += &format!("; only if a runtime needs that file: {}", error.details);
-    }
-    error.with_details(advice)
+    error.with_details(format!(
+        "no container is known to use {}, so you may ignore this; if a runtime needs that file, see `cnm status {}`",
+        network.file.display(),
+        network.name
+    ))
 }
 
 /// Checks that a network is ready for new containers (see [`cni_status::check_network`]). Records in `findings` whether

@@ -9,13 +9,13 @@ use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::container::describe;
 use linux::outside_address;
-use linux::routing_table::{ChosenRoute, Packet, RoutingTable, Source};
+use linux::routing_table::{ChosenRoute, Packet, RoutingDrop, RoutingTable, Source};
 use model::{Family, LinkKind, OwnerTag};
 use packet_trace::Namespace;
 use system::message::and_more;
 
 use super::findings::{Findings, network_problem};
-use networks::probes::routed::{RoutedAddress, routed_addresses};
+use crate::probes::routed::{RoutedAddress, routed_addresses};
 
 const SYSCTL_ADVICE: &str = "change the sysctl, both now and in the file or program that sets it";
 
@@ -97,12 +97,15 @@ impl HostRouting<'_> {
                     gateway_link.name
                 )
             }
-            None => format!("{} drops the packets to the container", self.table.describe_refusal(packet)?),
+            None => {
+                let drop = self.table.explain_drop(packet)?;
+                let msg = format!("{drop} drops the packets to the container");
+                if is_sysctl(&drop) {
+                    return Ok(Some(Error::config(msg).with_details(SYSCTL_ADVICE)));
+                }
+                msg
+            }
         };
-        // `describe_refusal` names a route, a policy rule, or a sysctl like `rp_filter`. A sysctl needs other advice.
-        if msg.starts_with("the sysctl") {
-            return Ok(Some(Error::config(msg).with_details(SYSCTL_ADVICE)));
-        }
         let ip = if subnet.addr().is_ipv6() { "ip -6" } else { "ip" };
         Ok(Some(Error::config(msg).with_details(format!(
             "change that route or rule, or configure the program that added it to exclude {subnet}; to \
@@ -135,8 +138,9 @@ impl HostRouting<'_> {
                 self.lacks_internet_route = true;
                 return Ok(None);
             }
-            let msg = format!("{} drops the container's outgoing packets", self.table.describe_refusal(packet)?);
-            if msg.starts_with("the sysctl") {
+            let drop = self.table.explain_drop(packet)?;
+            let msg = format!("{drop} drops the container's outgoing packets");
+            if is_sysctl(&drop) {
                 return Ok(Some(Error::config(msg).with_details(SYSCTL_ADVICE)));
             }
             return Ok(Some(Error::config(msg).with_details(
@@ -172,4 +176,8 @@ impl HostRouting<'_> {
         let link = self.host.links.get(&route.links[0]).map_or("?", |link| &link.name);
         Ok(self.table.describe(packet, route, link)?)
     }
+}
+
+const fn is_sysctl(drop: &RoutingDrop) -> bool {
+    matches!(drop, RoutingDrop::ReversePath { .. } | RoutingDrop::Forwarding { .. })
 }

@@ -9,8 +9,8 @@ use cni_runtime::published_ports::accept_published_ports_of;
 use model::{ACCEPT_PUBLISHED_PORTS, Family, Problem, Severity};
 use netfilter::settings::{FILE, FirewallSettings};
 
-use super::cluster::Coverage;
 use super::findings::{Findings, network_problem};
+use crate::cluster::Coverage;
 use networks::cluster::definitions::is_agent_overlay;
 use networks::cni_status::safety_keys;
 use networks::new_network::safety_options::opening_key;

@@ -39,7 +39,6 @@ use crate::connect::publish::Publish;
 use crate::connect::target::{ResolvedSelector, Selector};
 use crate::create::remote_overlays;
 use crate::new_network::INTERFACE_PREFIX;
-use crate::probes::{self, ProbedPorts};
 use crate::properties::DEFAULT_IFNAME;
 use crate::text::misspelling::most_similar;
 use crate::{held_ports, store};
@@ -379,6 +378,8 @@ fn unsaved_attachment(
 pub struct Checked {
     /// The attachment that the command line has selected for the check.
     pub saved: SavedResult,
+    /// The attachment's network.
+    pub network: NetworkConfig,
     /// Whether the plugins were called. They are not called if the network has `disableCheck`.
     pub is_checked: bool,
 }
@@ -408,15 +409,6 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
         return Err(difference.with_details("`cnm repair` restores the order of the default routes"));
     }
 
-    // Fail only if a chain's policy or catch-all rule drops the probes. If a more specific rule drops them, assume that
-    // the administrator wants that.
-    let probes = probes::run(std::slice::from_ref(&network), std::slice::from_ref(&saved), ProbedPorts::None);
-    if let Some(error) = &probes.failure {
-        runtime.note(format!("connections through the firewall were not tested: {error}"));
-    }
-    if let Some(cut_off) = probes.cut_off.into_iter().find(|cut_off| cut_off.is_default_drop) {
-        return Err(cut_off.error);
-    }
     check_host_addresses(&network)?;
-    Ok(Checked { saved: SavedResult { netns: target.sandbox.path, ..saved }, is_checked })
+    Ok(Checked { saved: SavedResult { netns: target.sandbox.path, ..saved }, network, is_checked })
 }

@@ -37,7 +37,6 @@ use system::{programs, text};
 
 use crate::default_drop::{self, ChainPorts, default_drop_chains, format_ports, ports_left_to_ufw, ufw_commands};
 use crate::ingress::has_ingress;
-use crate::probes::{self, ProbedPorts};
 use crate::properties::forwarding_device;
 use crate::repair::repair;
 use crate::store;
@@ -284,21 +283,8 @@ fn is_unprotected(network: &NetworkConfig) -> bool {
     Family::BOTH.into_iter().any(|family| conf.gateway_mode(family) == Some(GatewayMode::NatUnprotected))
 }
 
-/// Sends test packets from every network. Returns a message with advice for each network whose outgoing packets the
-/// host drops.
-pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
-    let mut cut_off = probes::run(&all_networks(runtime)?, &runtime.saved_results()?, ProbedPorts::None).cut_off;
-    // Report a network only once if both address families are cut off.
-    cut_off.dedup_by(|ipv6, ipv4| ipv6.network == ipv4.network);
-    Ok(cut_off
-        .iter()
-        .map(|cut_off| {
-            format!("the containers of {} are cut off from other networks: {}", cut_off.network, cut_off.error)
-        })
-        .collect())
-}
-
-fn all_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
+/// Returns the networks that have a file or a container.
+pub fn all_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::read_networks(runtime)?.networks;
     store::results::add_networks(runtime, &mut networks, &runtime.saved_results()?);
     Ok(networks)

@@ -48,6 +48,7 @@
 mod admin_jump;
 pub(crate) mod backends;
 pub(crate) mod chain_default;
+pub mod commands;
 pub(crate) mod default_drop;
 pub(crate) mod firewalld;
 pub(crate) mod forward_accept;

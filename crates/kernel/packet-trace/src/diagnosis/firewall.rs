@@ -55,7 +55,8 @@ pub(super) fn explain(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>
         return Ok(Cause { is_in_forward_hook, ..explain_untraced(hop) });
     };
     let text = hop.namespace.print_rule(rule)?;
-    let mut location = format!("chain {} of table {}: {text}", rule.chain, rule.table());
+    let place = format!("chain {} of table {}", rule.chain, rule.table());
+    let location = format!("{place}: {text}");
     // `Divert` is a rule like `queue` or `synproxy`, which hands the packet to code that the trace cannot follow.
     if rule.action == Action::Divert {
         let text =
@@ -64,6 +65,11 @@ pub(super) fn explain(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>
     }
 
     let callers = find_callers(hop, rule);
+    // Many firewalls refuse all packets in one shared chain, so only the jump to it shows why this packet was refused.
+    let text_with_caller = match callers.first() {
+        Some(caller) => format!("{text} (from chain {}: {})", caller.chain, hop.namespace.print_rule(caller)?),
+        None => text.clone(),
+    };
     let program = find_managing_program(hop, rule);
     let option =
         DROPPING_OPTIONS.iter().find(|(chain, ..)| rule.table_name() == "cnm" && rule.chain.starts_with(chain));
@@ -72,12 +78,8 @@ pub(super) fn explain(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>
     } else if let Some((_, option, advice)) = option {
         Cause::new(CauseKind::Option, format!("the network's option {option}, in {location}")).with_advice(*advice)
     } else {
-        // Also name the rule that jumps to this chain. Many firewalls refuse all packets in one shared chain, so only
-        // the jump shows why this packet was refused.
-        if let Some(caller) = callers.first() {
-            location += &format!(" (from chain {}: {})", caller.chain, hop.namespace.print_rule(caller)?);
-        }
-        let text = format!("{} {}, in {location}", program.unwrap_or("the firewall"), hop.namespace.place());
+        let text =
+            format!("{} {}, in {place}: {text_with_caller}", program.unwrap_or("the firewall"), hop.namespace.place());
         let advice = match program {
             Some("ufw") => advise_for_ufw(diagnosis, hop, rule),
             Some("firewalld") => advise_for_firewalld(diagnosis, path, hop),
@@ -97,6 +99,7 @@ pub(super) fn explain(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>
         table: rule.table(),
         chain,
         text,
+        text_with_caller,
         matched: rule.clone(),
         program,
         hook: hop.checkpoint.hook,

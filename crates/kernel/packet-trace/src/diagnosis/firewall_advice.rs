@@ -1,12 +1,12 @@
-//! Builds the commands that let a dropped packet through ufw and firewalld. For a traced connection, they admit only
+//! Chooses the commands that let a dropped packet through ufw and firewalld. For a traced connection, they admit only
 //! its client, server and port.
 
-use model::{is_endpoint_group, is_shared_group};
+use model::{Protocol, is_endpoint_group, is_shared_group};
+use netfilter::commands::Admitted;
 use netfilter::tracer::{Action, HookPoint, MatchedRule};
 
 use super::Diagnosis;
 use crate::path::Hop;
-use crate::probe::Protocol;
 
 pub(super) fn is_ufw_user_chain(chain: &str) -> bool {
     chain.starts_with("ufw-user-") || chain.starts_with("ufw6-user-")
@@ -28,21 +28,22 @@ pub(super) fn advise_for_ufw(diagnosis: &Diagnosis<'_>, hop: &Hop<'_>, rule: &Ma
     // cnm recognises its bridges, and the host's ends of its veth pairs, by their link group.
     let input = hop.namespace.links.get(&hop.checkpoint.input);
     let is_from_container = input.is_some_and(|link| is_shared_group(link.group) || is_endpoint_group(link.group));
-    let has_real_source = !diagnosis.is_sample || is_from_container;
-    let from = if has_real_source { format!("from {} ", headers.source.ip()) } else { String::new() };
-    let to = if diagnosis.is_sample { "any".into() } else { headers.destination.ip().to_string() };
-    let packets = format!("{from}to {to} port {} proto {}", headers.destination.port(), protocol?);
+    let mut packets = Admitted::connection(headers.source.ip(), headers.destination, protocol?);
+    if diagnosis.is_sample {
+        packets.server = None;
+        packets.client = packets.client.filter(|_| is_from_container);
+    }
 
     // ufw does not prepend a rule for the same packets as an existing one, but `allow` replaces that rule.
     let text = hop.namespace.print_rule(rule).unwrap_or_default();
-    let parts = [format!("-s {}/", headers.source.ip()), format!("-d {to}/"), "--dport".into()];
+    let parts = [format!("-s {}/", headers.source.ip()), format!("-d {}/", headers.destination.ip()), "--dport".into()];
     let is_same_rule = parts.iter().all(|part| text.contains(part));
     let allow = if is_denied_by_user && !is_same_rule { "prepend allow" } else { "allow" };
-    Some(match hop.checkpoint.hook {
-        HookPoint::Forward => format!("ufw route {allow} {packets}"),
-        HookPoint::Input => format!("ufw {allow} {packets}"),
-        _ => format!("ufw {allow} out {packets}"),
-    })
+    Some(packets.in_ufw(&match hop.checkpoint.hook {
+        HookPoint::Forward => format!("route {allow}"),
+        HookPoint::Input => allow.to_owned(),
+        _ => format!("{allow} out"),
+    }))
 }
 
 /// Returns advice on how to let the packet through firewalld, or `None` if there is no advice for this case.
@@ -61,13 +62,7 @@ pub(super) fn advise_for_firewalld(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], 
                 Action::Jump(chain) => chain.strip_prefix("filter_IN_").filter(|zone| !zone.starts_with("policy_")),
                 _ => None,
             })?;
-            let source = headers.source.ip();
-            let family = if source.is_ipv6() { "ipv6" } else { "ipv4" };
-            let port = headers.destination.port();
-            let rule =
-                format!("rule family={family} source address={source} port port={port} protocol={protocol} accept");
-            let options = format!("--zone={zone} --add-rich-rule='{rule}'");
-            Some(format!("firewall-cmd {options} && firewall-cmd --permanent {options}"))
+            Some(Admitted::connection(headers.source.ip(), headers.destination, protocol).in_firewalld(zone))
         }
         // The destination has changed since the start of the trace, so DNAT was applied, as for a published port.
         HookPoint::Forward if headers.destination != original => {
@@ -79,6 +74,5 @@ pub(super) fn advise_for_firewalld(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], 
 
 /// Returns the protocol that a firewall must allow: UDP for a packet in a tunnel. `None` if the packet has no ports.
 fn protocol_at(diagnosis: &Diagnosis<'_>, hop: &Hop<'_>) -> Option<Protocol> {
-    let protocol = if hop.is_tunnelled { Protocol::Udp } else { diagnosis.probe.protocol };
-    (protocol != Protocol::Icmp).then_some(protocol)
+    if hop.is_tunnelled { Some(Protocol::Udp) } else { diagnosis.probe.protocol.with_ports() }
 }

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use cni_protocol::Error;
-use linux::routing_table::{Packet, Source};
+use linux::routing_table::{Packet, RoutingDrop, Source};
 use netfilter::tracer::{HookPoint, Layer, Position};
 
 use super::firewall::INTERNAL_ADVICE;
@@ -94,7 +94,7 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
     if !is_local && packet.to.is_ipv6() && namespace.read_proc(&format!("sys/{IPV6_FORWARDING}")) == "0" {
         let text = format!("the sysctl {IPV6_FORWARDING}=0 {} drops the packet to {}", namespace.place(), packet.to);
         let advice = namespace.command(&["sysctl", "-w", &format!("{IPV6_FORWARDING}=1")]);
-        return Ok(Cause::new(CauseKind::Routing, text).with_advice(advice));
+        return Ok(Cause::new(CauseKind::Routing, text).with_fault(Fault::NoForwarding).with_advice(advice));
     }
 
     let output = namespace.links.get(&route.links[0]);
@@ -125,27 +125,29 @@ pub(crate) fn explain_missing_route(
     }
 
     let mut table = namespace.routing_table()?;
-    let reason = namespace.run(|| table.describe_refusal(packet))??;
+    let reason = namespace.run(|| table.explain_drop(packet))??;
     let text = format!("{reason} {} drops the packet to {}", namespace.place(), packet.to);
     if let Some(network) = &origin.internal_network {
         let text = format!("the network {network} is internal: {text}");
         return Ok(Cause::new(CauseKind::Option, text).with_advice(INTERNAL_ADVICE));
     }
 
-    // Add advice if the sysctl `rp_filter` or `forwarding` drops the packet. Recognise these cases by searching
-    // `reason`, which names such a sysctl in the form `path/to/sysctl=value`.
     let cause = Cause::new(CauseKind::Routing, text);
-    Ok(match packet.from {
-        Some(Source { address, link_name, .. }) if reason.contains("/rp_filter=") => cause
+    Ok(match (reason, packet.from) {
+        (RoutingDrop::ReversePath { .. }, Some(Source { address, link_name, .. })) => cause
             .with_fault(Fault::ReversePath)
             .with_advice(format!("route {address} through {link_name}, or relax rp_filter")),
-        Some(Source { link_name, .. }) if reason.contains("/forwarding=") => {
+        (RoutingDrop::Forwarding { .. }, Some(Source { link_name, .. })) => {
             // If forwarding is off for all links, enabling it for the input link would not let the reply pass.
             let is_off_everywhere = namespace.read_proc("sys/net/ipv4/ip_forward") == "0";
             let link = if is_off_everywhere { "all" } else { link_name };
-            cause.with_advice(namespace.command(&["sysctl", "-w", &format!("net/ipv4/conf/{link}/forwarding=1")]))
+            cause.with_fault(Fault::NoForwarding).with_advice(namespace.command(&[
+                "sysctl",
+                "-w",
+                &format!("net/ipv4/conf/{link}/forwarding=1"),
+            ]))
         }
-        _ if reason == "a missing route" => cause.with_fault(Fault::MissingRoute),
+        (RoutingDrop::MissingRoute, _) => cause.with_fault(Fault::MissingRoute),
         _ => cause,
     })
 }

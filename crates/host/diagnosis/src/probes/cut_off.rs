@@ -14,12 +14,13 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_kind::PluginKind;
 use ipnet::IpNet;
 use model::Family;
+use netfilter::commands::accept_in_nftables;
 use netfilter::settings::{FILE, FirewallSettings};
 use packet_trace::{Cause, CauseKind, DroppingRule};
 
 use super::way_out::WayOut;
-use crate::default_drop::{ChainPorts, default_drop_chains};
-use crate::properties::{forwarding_device, has_pod_routes};
+use networks::default_drop::{ChainPorts, default_drop_chains};
+use networks::properties::{forwarding_device, has_pod_routes};
 
 /// A network whose containers cannot open a connection to the outside.
 #[derive(Debug, Clone)]
@@ -50,8 +51,7 @@ pub(super) fn explain(
 
     let lost_packet = if cause.is_for_reply { "a reply" } else { "a new connection" };
     let mut msg = match cause.rule.as_deref() {
-        Some(DroppingRule { chain, .. }) => {
-            let (_location, rule) = cause.text.split_once(": ").unwrap_or_default();
+        Some(DroppingRule { chain, text_with_caller: rule, .. }) => {
             format!(
                 "chain {chain} of table {table} drops packets between {subnet} and other networks: {lost_packet} is \
                  dropped by {rule}"
@@ -200,9 +200,6 @@ fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &Dr
             format!("{inbound_match} ct status dnat"),
         ]
     };
-    let commands: Vec<_> = rules.iter().map(|rule| format!("insert rule {table} {chain} {rule} accept")).collect();
-    format!(
-        "to let the containers bypass that chain, run this (it lasts until the firewall is reloaded): nft '{}'",
-        commands.join("; ")
-    )
+    let command = accept_in_nftables(table, chain, &rules);
+    format!("to let the containers bypass that chain, run this (it lasts until the firewall is reloaded): {command}")
 }

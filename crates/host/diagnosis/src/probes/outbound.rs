@@ -17,7 +17,7 @@ use super::outside_addresses::{INTERNET, find_outside_addresses};
 use super::way_out::{self, WayOut};
 use super::{ProbedConnection, Prober, cut_off, inconclusive};
 use crate::probes::routed::routed_addresses;
-use crate::properties::{forwarding_device, masquerades_ipv4};
+use networks::properties::{forwarding_device, masquerades_ipv4};
 
 /// The destination port of the test packets. A firewall that limits outgoing connections most likely allows HTTPS.
 const HTTPS_PORT: u16 = 443;

@@ -12,11 +12,13 @@ pub mod routed;
 mod way_out;
 
 use std::net::{IpAddr, SocketAddr};
+use std::slice;
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::runtime::is_rootless_podman;
+use cni_runtime::runtime::{Runtime, is_rootless_podman};
+use networks::upgrade::all_networks;
 use packet_trace::{Cause, CauseKind, HostProbes, Namespace, Protocol, Verdict};
 use serde::Serialize;
 
@@ -91,6 +93,26 @@ pub fn run(networks: &[NetworkConfig], saved_results: &[SavedResult], ports: Pro
         results.failure = Some(error);
     }
     results
+}
+
+/// Fails if a chain's policy or catch-all rule drops the packets of an attachment. If a more specific rule drops them,
+/// the administrator is assumed to want that.
+pub fn check_attachment(runtime: &Runtime, network: &NetworkConfig, saved: &SavedResult) -> Result<(), Error> {
+    let probes = run(slice::from_ref(network), slice::from_ref(saved), ProbedPorts::None);
+    if let Some(error) = &probes.failure {
+        runtime.note(format!("connections through the firewall were not tested: {error}"));
+    }
+    probes.cut_off.into_iter().find(|cut_off| cut_off.is_default_drop).map_or(Ok(()), |cut_off| Err(cut_off.error))
+}
+
+/// Returns a message with advice for each of the host's networks whose outgoing packets the host drops.
+pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
+    let mut cut_off = run(&all_networks(runtime)?, &runtime.saved_results()?, ProbedPorts::None).cut_off;
+    // Report a network only once if both address families are cut off.
+    cut_off.dedup_by(|ipv6, ipv4| ipv6.network == ipv4.network);
+    let describe =
+        |one: &CutOff| format!("the containers of {} are cut off from other networks: {}", one.network, one.error);
+    Ok(cut_off.iter().map(describe).collect())
 }
 
 /// The state of one run of the probes.

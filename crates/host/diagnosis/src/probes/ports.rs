@@ -9,14 +9,15 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::plugin_choice::has_foreign_link;
 use cni_runtime::port_mapping::PortMapping;
-use model::{Family, ingress_addresses};
+use linux::Linux;
+use model::{Family, Kernel, Netns, ingress_addresses};
 use netfilter::{HostFirewall, Redirection};
 use packet_trace::{Cause, CauseKind, Observation, Protocol};
 
 use super::outside_addresses::{find_lan_address, find_outside_addresses};
 use super::{ProbedConnection, ProbedPorts, Prober, inconclusive};
-use crate::default_drop::forwarded_ports;
 use crate::probes::routed::{examine_output, examine_unknown_target};
+use networks::default_drop::forwarded_ports;
 
 /// The maximum number of ports to probe. It is small, because each probe uses up part of a firewall's rate limit, like
 /// a real connection.
@@ -121,7 +122,14 @@ impl Prober<'_> {
             |mapping: &PortMapping| (mapping.host_port, mapping.container_port) == (port.port, destination.port());
         let mut servers =
             Vec::from_iter(self.saved_results.iter().filter(|server| server.ips().any(|ip| ip == address)));
-        if servers.is_empty() && destination == port.target {
+        // The container may also be in a network of another driver, whose rule has come first.
+        let has_address = |server: &SavedResult| {
+            let addresses =
+                Linux::read_netns(&Locator::default().path(server), |kernel| kernel.all_addresses(Netns::Sandbox));
+            addresses.is_ok_and(|addresses| addresses.into_iter().flatten().any(|(_, own)| own.addr() == address))
+        };
+        let mut publishers = self.saved_results.iter().filter(|saved| saved.port_mappings().iter().any(is_wanted));
+        if servers.is_empty() && (destination == port.target || publishers.any(has_address)) {
             return examine_unknown_target(self.host, address, output);
         }
         servers.retain(|server| destination == port.target || server.port_mappings().iter().any(is_wanted));
@@ -151,5 +159,6 @@ impl Prober<'_> {
 
 /// Whether the rule that has dropped a probe has a rate limit. Then the earlier probes may have caused the drop.
 fn is_rate_limit(cause: &Cause) -> bool {
-    ["limit rate", "-m limit", "-m hashlimit", "-m recent"].iter().any(|syntax| cause.text.contains(syntax))
+    let is_in_rule = |syntax: &&str| cause.rule.as_ref().is_some_and(|rule| rule.text_with_caller.contains(syntax));
+    ["limit rate", "-m limit", "-m hashlimit", "-m recent"].iter().any(is_in_rule)
 }
