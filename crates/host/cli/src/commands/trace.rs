@@ -63,7 +63,11 @@ fn format_report(report: &Report, detail: Detail, style: Style) -> String {
     for hint in &report.hints {
         text += &format!("hint: {}\n", escape_control_characters(hint));
     }
-    text + &report.cause.as_ref().map_or_else(|| style.green("REACHED") + "\n", |cause| format_cause(cause, style))
+    text += &report.cause.as_ref().map_or_else(|| style.green("REACHED") + "\n", |cause| format_cause(cause, style));
+    if let Some(caveat) = &report.caveat {
+        text += &format!("but: {}\n", escape_control_characters(caveat));
+    }
+    text
 }
 
 /// Formats the verdict of a failed trace, such as `DROPPED by RULE`, and the remedy if one is known.

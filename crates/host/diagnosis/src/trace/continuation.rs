@@ -4,7 +4,7 @@
 //! trace on that host can show why.
 
 use model::{Family, ingress_addresses};
-use packet_trace::{CauseKind, Departure, Namespace, Protocol, Report};
+use packet_trace::{CauseKind, Departure, Fault, Namespace, Protocol, Report};
 use serde::Serialize;
 
 use super::connection::TraceOptions;
@@ -23,7 +23,9 @@ pub struct Continuation {
 /// sent to another host of the cluster and then lost or refused.
 pub(super) fn find(host: &Namespace, options: &TraceOptions, report: &Report) -> Option<Continuation> {
     let cause = report.cause.as_ref()?;
-    if cause.is_for_reply || !matches!(cause.kind, CauseKind::Unknown | CauseKind::Refused) {
+    let may_end_there =
+        matches!(cause.kind, CauseKind::Unknown | CauseKind::Refused) || cause.fault == Some(Fault::BetweenHosts);
+    if cause.is_for_reply || !may_end_there {
         return None;
     }
     let departure = report.departure?;

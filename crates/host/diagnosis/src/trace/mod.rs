@@ -20,7 +20,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
-use packet_trace::{Cause, Namespace, Protocol, Report, Source, Step, StepKind};
+use packet_trace::{Cause, CauseKind, Namespace, Protocol, Report, Source, Step, StepKind};
 use system::message::short_list;
 
 use self::connection::Connection;
@@ -75,6 +75,10 @@ pub fn trace(runtime: &Runtime, options: &TraceOptions) -> Result<(Report, Optio
     if report.cause.is_some() && lost_netns.is_some() {
         report.cause = lost_netns;
     }
+    if report.cause.is_none() {
+        report.caveat = server.caveat;
+        causes::cluster::examine_arrival(&connection, &mut report);
+    }
     report.hints.extend(server.hints);
     let continuation = continuation::find(&host, options, &report);
     Ok((report, continuation))
@@ -93,7 +97,8 @@ fn probe_without_name(connection: &Connection<'_>, name_cause: Cause) -> Report 
         }
     };
 
-    let text = format!("{name} does not resolve, so the probe goes to the address of that container");
+    let outcome = if name_cause.kind == CauseKind::Unknown { "may not" } else { "does not" };
+    let text = format!("{name} {outcome} resolve, so the probe goes to the address of that container");
     report.steps.insert(0, Step::new(StepKind::Name, text));
     if let Some(path_cause) = report.cause.replace(name_cause) {
         report.hints.push(format!("the probe to the address has not got through either: {}", path_cause.text));

@@ -1,9 +1,27 @@
 //! Builds remedies in the commands and options of the engine that manages a container.
 
+use std::collections::BTreeMap;
+
 use system::message::quote;
 
 use super::inventory::{Engine, Inventory, KnownContainer, KnownNetwork, PublishedPort};
 use crate::services::Replica;
+
+/// The options of a bridge network that a second network must not have: they name its link, or close the way that the
+/// second network is to open.
+const UNKEPT_OPTIONS: [&str; 11] = [
+    "name",
+    "vlan",
+    "mode",
+    "parent",
+    "icc",
+    "enable_icc",
+    "enable_ip_masquerade",
+    "no_default_route",
+    "inhibit_ipv4",
+    "gateway_mode_ipv4",
+    "gateway_mode_ipv6",
+];
 
 /// The steps that make a connection work.
 pub(super) enum Remedy {
@@ -42,7 +60,7 @@ pub(super) fn engine_command(container: &KnownContainer, verb: &str) -> Option<S
 
 /// Advises how a stopped container comes to run.
 pub(super) fn start(container: &KnownContainer) -> String {
-    let advice = if container.is_restarting { read_logs(container) } else { engine_command(container, "start") };
+    let advice = if container.has_crashed() { read_logs(container) } else { engine_command(container, "start") };
     advice.unwrap_or_else(|| format!("start {}", container.name))
 }
 
@@ -148,8 +166,9 @@ pub(super) fn share_network(
     let network = unused_name(inventory, &format!("{}-{}", client.owner_name(), server.owner_name()));
     let is_internal = client.internal_network().is_some() || server.internal_network().is_some();
     let option = if is_internal { "--internal " } else { "" };
+    let kept = kept_options(inventory, &[server, client]);
     Remedy::Command(format!(
-        "{engine} network create {option}{network} && {} && {}",
+        "{engine} network create {kept}{option}{network} && {} && {}",
         connect_command(engine, client, &network, None),
         connect_command(engine, server, &network, alias)
     ))
@@ -191,11 +210,42 @@ pub(super) fn add_outside_network(inventory: &Inventory, container: &KnownContai
     let network = unused_name(inventory, &format!("{name}-outside"));
     match container.engine.command() {
         Some(engine) if can_be_connected(container) => Remedy::Command(format!(
-            "{engine} network create {network} && {}",
+            "{engine} network create {}{network} && {}",
+            kept_options(inventory, &[container]),
             connect_command(engine, container, &network, None)
         )),
         _ => Remedy::Advice(format!("start {name} in a network that is not internal")),
     }
+}
+
+/// Returns the driver and the options for a new bridge network of these `containers`, so that it protects them as their
+/// present networks do. The result is empty, or ends with a space.
+fn kept_options(inventory: &Inventory, containers: &[&KnownContainer]) -> String {
+    let mut driver = "";
+    let mut options = BTreeMap::new();
+    for network in
+        inventory.networks.iter().filter(|network| !network.engine_driver.is_empty() && !network.is_default())
+    {
+        if !containers.iter().any(|container| container.engine == network.engine && container.is_in(network)) {
+            continue;
+        }
+        // cnm's networks are closed to each other, whereas podman's own are open.
+        if network.engine == Engine::Podman
+            && !["bridge", "macvlan", "ipvlan"].contains(&network.engine_driver.as_str())
+        {
+            driver = "-d cnm-bridge ";
+        }
+        if network.driver == "bridge" {
+            options.extend(
+                network
+                    .options
+                    .iter()
+                    .filter(|(key, _)| !UNKEPT_OPTIONS.contains(&key.trim_start_matches("com.docker.network.bridge."))),
+            );
+        }
+    }
+    let options = options.iter().map(|(key, value)| format!("-o {} ", quote(&format!("{key}={value}"))));
+    driver.to_owned() + &String::from_iter(options)
 }
 
 fn can_connect(inventory: &Inventory, container: &KnownContainer, network: &KnownNetwork) -> bool {

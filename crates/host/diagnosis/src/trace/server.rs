@@ -9,12 +9,12 @@ use model::Family;
 use packet_trace::{Cause, CauseKind, Resolution, RootDirectory, Source, StubResolver};
 use system::message::short_list;
 
-use super::causes::explain_lost_netns;
 use super::causes::names::{self, Lookup};
+use super::causes::{explain_lost_netns, format_target};
 use super::connection::Connection;
-use super::inventory::{Engine, KnownContainer, State, remote};
+use super::inventory::{Engine, KnownContainer, PublishedPort, State, remote};
 use super::remedy;
-use super::target::{HOST, check_unicast};
+use super::target::{HOST, Target, check_unicast};
 
 const MAX_LISTED_ADDRESSES: usize = 4;
 /// A lookup that takes this long is reported, because many programs give up or seem to hang.
@@ -27,6 +27,8 @@ pub(super) struct Server {
     /// Where the client has found the server's name: `/etc/hosts` or a DNS server. `None` if no name was looked up.
     pub(super) name_source: Option<String>,
     pub(super) hints: Vec<String>,
+    /// Why the client's programs would not use `addresses`.
+    pub(super) caveat: Option<String>,
 }
 
 impl Server {
@@ -93,7 +95,8 @@ pub(super) fn find(connection: &Connection<'_>) -> Result<Resolved, Error> {
         }
     }
 
-    let addresses = match container? {
+    let container = container?;
+    let addresses = match container {
         Some(server) if let Some(cause) = explain_lost_netns(server) => return Ok(Resolved::Failure(cause)),
         Some(server) if server.state == State::Stopped => {
             let cause = Cause::new(CauseKind::Server, format!("{} {}", server.name, server.describe_stop()));
@@ -118,8 +121,45 @@ pub(super) fn find(connection: &Connection<'_>) -> Result<Resolved, Error> {
             "the trace has used the address of the container {name}; only the containers of its networks can resolve \
              that name"
         ));
+        if connection.client.is_none() {
+            server.caveat = explain_name_outside(connection, container, &server.addresses);
+        }
     }
     Ok(Resolved::Server(server))
+}
+
+/// Says what a program outside of containers must use in place of a container's name. `None` if the host resolves the
+/// name to one of the container's `addresses`.
+fn explain_name_outside(
+    connection: &Connection<'_>,
+    container: Option<&KnownContainer>,
+    addresses: &[IpAddr],
+) -> Option<String> {
+    let Target { name, port, protocol } = &connection.options.to;
+    let (problem, host_address) = if let Source::Elsewhere { address, .. } = connection.source {
+        (format!("other machines do not know {name} by that name"), connection.host.address_for(address)?)
+    } else {
+        let problem =
+            match StubResolver::new(connection.host, RootDirectory::Host).resolve(name, connection.options.family) {
+                Resolution::Found { addresses: found, .. } if found.iter().any(|one| addresses.contains(one)) => {
+                    return None;
+                }
+                Resolution::Found { addresses: found, .. } => format!("the host resolves {name} to {}", found[0]),
+                Resolution::Unknown(_) => format!("the host may not resolve {name}"),
+                Resolution::Failed(..) | Resolution::Rejected { .. } => format!("the host cannot resolve {name}"),
+            };
+        (problem, Ipv4Addr::LOCALHOST.into())
+    };
+
+    let owner = container.and_then(|container| connection.inventory.in_netns(&container.netns));
+    let is_meant = |published: &&PublishedPort| (published.container_port, published.protocol) == (*port, *protocol);
+    let target = match owner.into_iter().flat_map(|owner| &owner.ports).find(is_meant) {
+        Some(published) => {
+            format_target(&published.host_address.unwrap_or(host_address).to_string(), published.host_port)
+        }
+        None => format_target(&addresses.first()?.to_string(), *port),
+    };
+    Some(format!("{problem}; connect to {target}"))
 }
 
 /// Finds the server among this host's running containers, without a DNS lookup.

@@ -38,6 +38,11 @@ impl Lookup<'_> {
         Cause::new(CauseKind::Name, format!("{client} cannot resolve {}: {}", self.name, reason.as_ref()))
     }
 
+    /// Returns the network namespace from which an upstream server is queried.
+    const fn asker(&self, upstream: &Upstream) -> &Namespace {
+        if upstream.is_queried_by_host { self.connection.host } else { self.namespace }
+    }
+
     fn host_resolver(&self) -> StubResolver<'_> {
         StubResolver::new(self.connection.host, RootDirectory::Host)
     }
@@ -149,6 +154,12 @@ fn is_embedded(connection: &Connection<'_>, client: &KnownContainer, server: IpA
     is_gateway || server == RESOLVER_ADDRESS || server == ALTERNATIVE_ADDRESS && !client.saved_results.is_empty()
 }
 
+/// Whether a server that has failed for a name without a dot answers for one with a dot. systemd-resolved forwards only
+/// those.
+pub(super) fn needs_dot(namespace: &Namespace, server: IpAddr, name: &str) -> bool {
+    !name.contains('.') && ask(namespace, server, &format!("{name}.invalid"), USUAL_WAIT).is_final()
+}
+
 /// Whether the host's `/etc/hosts` has the name.
 pub(super) fn is_known_to_host(lookup: &Lookup<'_>) -> bool {
     !lookup.host_resolver().find_in_hosts(lookup.name).is_empty()
@@ -250,7 +261,7 @@ impl Outcome {
 }
 
 fn ask_upstream(lookup: &Lookup<'_>, upstream: &Upstream) -> Result<Outcome, Error> {
-    let namespace = if upstream.is_queried_by_host { lookup.connection.host } else { lookup.namespace };
+    let namespace = lookup.asker(upstream);
     let mut outcome = Outcome::of(lookup, upstream, ask(namespace, upstream.address, lookup.name, USUAL_WAIT))?;
     let may_be_slow = outcome.loss.as_ref().is_none_or(|loss| loss.kind == CauseKind::Unknown);
     if outcome.answer == Answer::timeout() && may_be_slow {
@@ -279,6 +290,10 @@ fn explain_upstream(lookup: &Lookup<'_>, upstream: &Upstream, Outcome { answer, 
         Some(loss) if !matches!(loss.kind, CauseKind::Unknown | CauseKind::Refused) => {
             return wrap(lookup, &format!("queries to {subject} are lost"), loss.clone());
         }
+        _ if !answer.is_final() && needs_dot(lookup.asker(upstream), address, lookup.name) => {
+            return lookup
+                .failure(format!("it is no container's name here, and {subject} resolves only names with a dot"));
+        }
         _ => format!("{subject} {answer}"),
     };
 
@@ -290,14 +305,15 @@ fn explain_upstream(lookup: &Lookup<'_>, upstream: &Upstream, Outcome { answer, 
         return lookup.failure(reason).with_advice(format!("make {later} the first DNS server"));
     }
     let Some(client) = lookup.connection.isolated_client() else { return lookup.failure(reason) };
+    // If the server works, the fault is on the container's way to it.
+    let is_shared = !upstream.is_queried_by_host && !address.is_loopback();
+    if is_shared && !answer.is_final() && ask(lookup.connection.host, address, lookup.name, USUAL_WAIT).is_final() {
+        let way = loss.as_ref().map(|loss| format!(": {}", loss.text)).unwrap_or_default();
+        return lookup.failure(format!("{subject} answers the host, but not {}{way}", client.name));
+    }
     let mut host_servers = lookup.host_resolver().servers();
     host_servers.retain(|server| *server != address || !upstream.is_queried_by_host);
     match host_servers.into_iter().find(|server| knows_name(lookup.connection.host, *server)) {
-        // The server works, so the fault is on the container's way to it.
-        Some(working) if working == address && !address.is_loopback() => {
-            let way = loss.as_ref().map(|loss| format!(": {}", loss.text)).unwrap_or_default();
-            lookup.failure(format!("{subject} answers the host, but not {}{way}", client.name))
-        }
         Some(working) => lookup
             .failure(format!("{reason}; the host resolves the name with {working}"))
             .with_advice(advise_host_servers(client, upstream, working)),

@@ -15,6 +15,9 @@ const ENGINE_FIREWALLS: [&str; 3] = ["cnm", "Docker", "netavark"];
 
 pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
     let Failure { connection, destination, cause, .. } = *failure;
+    if let Some(cause) = explain_internal_publisher(failure) {
+        return Ok(Some(cause));
+    }
     let client = connection.isolated_client();
     let server = connection.inventory.with_address(destination.ip());
     let network = server.and_then(|server| Some(&*server.attachment_with(destination.ip())?.network));
@@ -26,7 +29,16 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
     {
         return Ok(explain_missing_family(failure, client));
     }
-    if !client_lacks_route && cause.kind != CauseKind::Option && !is_dropped_by_engine(failure, network) {
+    // Without this drop, the networks would still stop the probe.
+    let is_closed_anyway = is_dropped_in_forwarding(cause)
+        && (client.is_some_and(|client| client.internal_network().is_some())
+            || network
+                .is_some_and(|network| network.is_internal || network.engine == Engine::Docker && client.is_some()));
+    if !client_lacks_route
+        && !is_closed_anyway
+        && cause.kind != CauseKind::Option
+        && !is_dropped_by_engine(failure, network)
+    {
         return Ok(None);
     }
     Ok(match (client, server.zip(network)) {
@@ -35,6 +47,24 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         (None, Some((server, network))) => explain_direct_access(failure, server, network),
         (None, None) => None,
     })
+}
+
+/// Whether the host has refused to forward the probe, by a sysctl or a firewall rule.
+fn is_dropped_in_forwarding(cause: &Cause) -> bool {
+    !cause.is_for_reply && (cause.fault == Some(Fault::NoForwarding) || cause.is_in_forward_hook)
+}
+
+/// Explains why a published port that leads into an internal network is closed, whatever has dropped the probe first.
+fn explain_internal_publisher(failure: &Failure<'_>) -> Option<Cause> {
+    let target = failure.report.redirection.filter(|_| is_dropped_in_forwarding(failure.cause))?.ip();
+    let server = failure.connection.inventory.with_address(target)?;
+    let network = &server.attachment_with(target)?.network;
+    if !network.is_internal || failure.connection.client.is_some_and(|client| client.is_in(network)) {
+        return None;
+    }
+    let text = format!("the port leads to {} in the network {}, which is internal", server.name, network.name);
+    let advice = format!("start {} in a network that is not internal, too, and publish the port there", server.name);
+    Some(Cause { kind: CauseKind::Option, ..failure.restate(text).with_advice(advice) })
 }
 
 /// Whether the probe was dropped by a rule with which an engine separates networks. `network` has the destination.

@@ -4,6 +4,7 @@
 //! submodule compares one kind of such causes with the inventory. It restates a cause only if the facts that it names
 //! were observed, and account for that loss.
 
+pub(super) mod cluster;
 mod default_drop;
 mod dns_servers;
 mod host_ports;
@@ -80,6 +81,7 @@ fn restate(connection: &Connection<'_>, destination: SocketAddr, report: &mut Re
         overlap::explain,
         macvlan::explain,
         isolation::explain,
+        cluster::explain,
         mtu::explain,
         setup::explain,
         default_drop::explain,
@@ -117,7 +119,7 @@ pub(super) fn explain_lost_netns(container: &KnownContainer) -> Option<Cause> {
 }
 
 /// Formats a name or address with a port, as in the argument `TO`. The port 0 stands for a ping.
-fn format_target(name: &str, port: u16) -> String {
+pub(super) fn format_target(name: &str, port: u16) -> String {
     match name.parse() {
         _ if port == 0 => name.to_owned(),
         Ok(address) => SocketAddr::new(address, port).to_string(),

@@ -5,14 +5,13 @@ use std::net::IpAddr;
 
 use cni_protocol::Error;
 use model::{KernelNames, RuntimeResolver, VIRTUAL_PREFIX, service_of_virtual_name};
-use networks::cluster::agent;
 use networks::text::misspelling::most_similar;
 use packet_trace::{Answer, Cause, CauseKind, Report, ask};
 use resolver_client::{ALTERNATIVE_ADDRESS, Directory};
 
 pub(crate) use super::dns_servers::Lookup;
 use super::{
-    describe_networks, describe_separation, dns_servers, explain_lost_netns, format_target, ports, setup,
+    cluster, describe_networks, describe_separation, dns_servers, explain_lost_netns, format_target, ports, setup,
     virtual_address,
 };
 use crate::trace::connection::Connection;
@@ -72,8 +71,8 @@ fn explain_virtual_name(lookup: &Lookup<'_>) -> Result<Option<Cause>, Error> {
             continue;
         }
         let has_stopped_replica = virtual_address::find_stopped_replica(connection, client, &name).is_some();
-        if !has_stopped_replica && client.is_in_cni_overlay() && !agent::is_running() {
-            return Ok(Some(explain_missing_agent(lookup)));
+        if !has_stopped_replica && let Some(cause) = explain_missing_host(lookup, client) {
+            return Ok(Some(cause));
         }
         let reason = format!("the service {name} has no replica in {}", describe_networks(client));
         let advice = virtual_address::advise_replica(connection, client, &network.name, &name);
@@ -128,17 +127,31 @@ fn explain_without_neighbour(
     }
     Ok(match distant {
         Some(_) if lookup.name.contains('.') && !answer.is_final() => None,
-        Some(container) => explain_distant_container(lookup, client, container),
-        None if lookup.name.contains('.') => explain_wrong_domain(lookup, client),
+        Some(container) => {
+            explain_missing_host(lookup, client).or_else(|| explain_distant_container(lookup, client, container))
+        }
+        None if !is_container_name(lookup, client)? => explain_wrong_domain(lookup, client),
         None if dns_servers::is_known_to_host(lookup) => None,
-        None if remote.is_none() && client.is_in_cni_overlay() => Some(explain_missing_agent(lookup)),
-        None => explain_unknown_container(lookup, client, answer),
+        None => explain_missing_host(lookup, client).or_else(|| explain_unknown_container(lookup, client, answer)),
     })
 }
 
-fn explain_missing_agent(lookup: &Lookup<'_>) -> Cause {
-    let reason = "overlay-agent does not answer, so cnm cannot tell whether a container of another host has that name";
-    Cause { kind: CauseKind::Unknown, ..lookup.failure(reason).with_advice("cnm status") }
+/// Whether the name has no dot, except before the name or the domain of one of the client's overlays.
+fn is_container_name(lookup: &Lookup<'_>, client: &KnownContainer) -> Result<bool, Error> {
+    let mut name = lookup.name.to_owned();
+    for overlay in client.networks().filter(|network| network.driver == "overlay") {
+        name = service::strip_domain(&name, &overlay.name)?;
+    }
+    Ok(!name.contains('.'))
+}
+
+/// Explains a name that this host does not know, if it may lack containers of the client's overlays.
+fn explain_missing_host(lookup: &Lookup<'_>, client: &KnownContainer) -> Option<Cause> {
+    let problem = cluster::find_missing_host(lookup.connection, client)?;
+    let cause = lookup.failure(format!("this host knows no container of that name, but {}", problem.msg));
+    // Without the agent, not even the hosts are known.
+    let kind = if problem.host.is_some() { CauseKind::Name } else { CauseKind::Unknown };
+    Some(Cause { kind, ..cause.with_advice(problem.details) })
 }
 
 /// Finds the container that the client means by the server's name. Prefers one in the client's networks or Compose
@@ -179,7 +192,7 @@ fn explain_container(lookup: &Lookup<'_>, client: &KnownContainer, server: &Know
 
     let (reason, advice) = if server.state == State::Stopped {
         let start = remedy::start(server);
-        let needs_network = !has_dns && !server.attachments.is_empty() && !server.is_restarting;
+        let needs_network = !has_dns && !server.attachments.is_empty() && !server.has_crashed();
         let advice = match share_network() {
             Remedy::Command(command) if needs_network => format!("{start} && {command}"),
             _ => start,
@@ -307,7 +320,7 @@ fn explain_unknown_container(lookup: &Lookup<'_>, client: &KnownContainer, answe
     let resolves_containers =
         matches!(ask(lookup.namespace, resolver, client.owner_name(), dns_servers::USUAL_WAIT), Answer::Addresses(_));
     let is_settled = answer.is_final() || similar.is_some() || client.internal_network().is_some();
-    if !resolves_containers || !is_settled {
+    if !resolves_containers || !(is_settled || dns_servers::needs_dot(lookup.namespace, resolver, lookup.name)) {
         return None;
     }
     let cause = lookup.failure(format!("no container in {} has that name", describe_networks(client)));

@@ -1,6 +1,6 @@
 //! Explains why a container has received the probe, but has no server for it.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::Error;
 use packet_trace::{Cause, CauseKind, Listener, Protocol};
@@ -54,7 +54,7 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
             missing.explain_host_port(published)
         }
         Some(published) if !is_direct => missing.explain_other_ports(Some(published)),
-        _ if is_direct => missing.explain_other_ports(None),
+        _ if is_direct => missing.explain_former_address().unwrap_or_else(|| missing.explain_other_ports(None)),
         _ => return Ok(None),
     }))
 }
@@ -99,6 +99,24 @@ impl MissingServer<'_> {
             server.name
         );
         failure.restate(text).with_advice(format!("connect to {}", self.target(container_port)))
+    }
+
+    /// Explains an address that the user may take for a neighbour's, which has the port. Addresses change at a restart.
+    fn explain_former_address(&self) -> Option<Cause> {
+        let Self { failure, server, port, protocol } = *self;
+        let connection = failure.connection;
+        let address = connection.options.to.name.parse::<IpAddr>().ok()?;
+        let network = &server.attachment_with(address)?.network;
+        let mut others = connection.inventory.netns_owners().filter(|other| other.is_in(network));
+        let is_client = |other: &KnownContainer| connection.client.is_some_and(|client| client.inode == other.inode);
+        let other = others.find(|other| !is_client(other) && list_open_ports(other, protocol).contains(&port))?;
+
+        let text =
+            format!("{}, which has the address {address}; {} listens on that port", failure.cause.text, other.name);
+        let advice = connection.isolated_client().map(|client| {
+            format!("only if you mean {}: {}", other.name, advise_container(connection, client, other, port))
+        });
+        Some(Cause { advice, ..failure.restate(text) })
     }
 
     /// Says on which ports the container listens instead. `published` is the published port that the probe has used.

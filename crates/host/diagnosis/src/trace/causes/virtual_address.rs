@@ -8,13 +8,12 @@ use packet_trace::{Cause, CauseKind, Protocol, Report, Source, Step, StepKind, T
 use system::message::short_list;
 
 use super::ports::MAX_LISTED;
-use super::{format_target, readiness, setup};
+use super::{cluster, format_target, readiness, setup};
 use crate::services::Replica;
 use crate::trace::connection::Connection;
 use crate::trace::inventory::{KnownContainer, State};
 use crate::trace::remedy;
 use crate::trace::service::{self, TracedService};
-use networks::cluster::agent;
 
 /// The maximum number of replicas that are probed at their own addresses.
 const MAX_PROBED_REPLICAS: usize = 16;
@@ -103,9 +102,12 @@ fn explain_missing_replica(
             let advice = remedy::join_by_name(connection.inventory, client, &other.network).into_text();
             return Ok((CauseKind::Name, text, advice));
         }
-        if client.is_in_cni_overlay() && !agent::is_running() {
-            let text = format!("{text} on this host, and overlay-agent, which knows the other hosts, does not answer");
-            return Ok((CauseKind::Unknown, text, "cnm status".to_owned()));
+        if let Some(problem) = cluster::find_missing_host(connection, client) {
+            return Ok((
+                CauseKind::Unknown,
+                format!("{text} that this host knows, but {}", problem.msg),
+                problem.details,
+            ));
         }
     }
     Ok((CauseKind::Server, text, advise_replica(connection, client, &traced.network, name)))

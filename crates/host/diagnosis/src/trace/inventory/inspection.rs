@@ -81,6 +81,8 @@ fn describe_docker_network(network: NetworkInfo) -> Option<KnownNetwork> {
         masquerades: is_gateway && !is_off("enable_ip_masquerade") && option("gateway_mode_ipv4") != Some("routed"),
         can_publish_ports: !is_internal && !driver.ends_with("vlan"),
         dns_servers: Vec::new(),
+        engine_driver: driver,
+        options,
     })
 }
 
@@ -99,6 +101,8 @@ fn describe_podman_network(network: PodmanNetworkInfo) -> KnownNetwork {
         masquerades: driver == "bridge" && !is_internal && !is_unmanaged,
         can_publish_ports: !is_internal && !driver.ends_with("vlan"),
         dns_servers: network.network_dns_servers,
+        engine_driver: network.driver,
+        options: network.options,
     }
 }
 
@@ -147,6 +151,7 @@ pub(super) fn describe_container(
         is_one_off,
         netns_owner: mode.strip_prefix("container:").map(str::to_owned),
         is_restarting: container.state.restarting,
+        crash_status: container.state.crash_status(),
         service: service.map(|(project, name)| ComposeService { project, name }),
         attachments: attachments.collect(),
         ports,

@@ -1,5 +1,6 @@
 //! Containers, networks and published ports, in one form for all engines.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -36,6 +37,10 @@ pub(crate) struct KnownNetwork {
     pub(crate) can_publish_ports: bool,
     /// The upstream DNS servers that the network has instead of the host's.
     pub(crate) dns_servers: Vec<IpAddr>,
+    /// The driver, as its engine's `network create` takes it. Empty if the engine has not described the network.
+    pub(crate) engine_driver: String,
+    /// The options with which the network was created.
+    pub(crate) options: BTreeMap<String, String>,
 }
 
 impl KnownNetwork {
@@ -135,6 +140,8 @@ pub(crate) struct KnownContainer {
     pub(crate) has_lost_netns: bool,
     /// Whether the container is stopped because it ends at once each time that its engine starts it.
     pub(crate) is_restarting: bool,
+    /// The exit status, if the container's program has ended without being stopped.
+    pub(crate) crash_status: Option<i32>,
     /// For a pod of podman and its members: the name of the pod's infra container, which has the network namespace.
     pub(crate) infra_container: Option<String>,
     pub(crate) service: Option<ComposeService>,
@@ -199,8 +206,14 @@ impl KnownContainer {
     }
 
     /// Says that a stopped container does not run, to follow its name.
-    pub(crate) const fn describe_stop(&self) -> &'static str {
-        if self.is_restarting { "keeps ending, and is being restarted" } else { "is not running" }
+    pub(crate) fn describe_stop(&self) -> String {
+        let state = if self.is_restarting { "keeps ending, and is being restarted" } else { "is not running" };
+        self.crash_status.map_or(state.to_owned(), |status| format!("{state} (it has exited with status {status})"))
+    }
+
+    /// Whether the container would probably end again if it were started.
+    pub(crate) const fn has_crashed(&self) -> bool {
+        self.is_restarting || self.crash_status.is_some()
     }
 
     /// Whether the container has addresses, but cnm knows none of their networks.

@@ -15,6 +15,7 @@ use std::rc::Rc;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::SavedResult;
+use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::id::is_prefix_of;
 use cni_runtime::runtime::Runtime;
@@ -32,6 +33,8 @@ pub(super) struct Inventory {
     /// A container that owns a network namespace comes before the containers that have joined it.
     pub(super) containers: Vec<KnownContainer>,
     pub(super) networks: Vec<Rc<KnownNetwork>>,
+    /// The configurations of the networks that use cnm's plugins.
+    pub(super) configurations: Vec<NetworkConfig>,
     /// The saved results of all containers, including those that have ended without DEL.
     pub(super) saved_results: Vec<SavedResult>,
     /// Whether all engines have answered. If not, a container that is missing here may still exist.
@@ -47,11 +50,15 @@ impl Inventory {
         let mut inventory = Self {
             containers: saved::list_containers(runtime, &saved_results),
             networks: Vec::new(),
+            configurations: Vec::new(),
             saved_results,
             is_complete: true,
         };
         match store::read_networks(runtime) {
-            Ok(stored) => inventory.networks.extend(stored.networks.iter().map(saved::describe_network).map(Rc::new)),
+            Ok(stored) => {
+                inventory.networks.extend(stored.networks.iter().map(saved::describe_network).map(Rc::new));
+                inventory.configurations = stored.networks;
+            }
             Err(error) => runtime.warn(format!("networks without containers are not examined: {error}")),
         }
 

@@ -38,6 +38,8 @@ pub(super) fn describe_network(network: &NetworkConfig) -> KnownNetwork {
         // Docker publishes the ports of an overlay's containers itself.
         can_publish_ports: network.accepts_port_mappings() || engine == Engine::Docker && !conf.is_internal(),
         dns_servers: Vec::new(),
+        engine_driver: if engine == Engine::Cnm { driver(network).to_owned() } else { String::new() },
+        options: network.metadata.options.clone(),
     }
 }
 
