@@ -38,8 +38,6 @@ pub(super) struct Follower<E, H> {
     survey_at: Instant,
     survey_failure: Option<String>,
     compare_at: Instant,
-    /// The failure of the last comparison that has had one, which is logged only once.
-    logged_failure: Option<String>,
 }
 
 impl<E: Engine, H: Host> Follower<E, H> {
@@ -53,7 +51,6 @@ impl<E: Engine, H: Host> Follower<E, H> {
             survey_at: now,
             survey_failure: None,
             compare_at: now,
-            logged_failure: None,
         }
     }
 
@@ -244,10 +241,8 @@ impl<E: Engine, H: Host> Follower<E, H> {
         for attachments in Vec::from_iter(networks.into_values()) {
             failure = self.compare_network(&attachments).err().or(failure);
         }
-        if let Some(Error { msg, .. }) = failure
-            && self.logged_failure.replace(msg.clone()).as_ref() != Some(&msg)
-        {
-            log::warn(format!("cannot save the health of {}'s containers, trying again: {msg}", E::NAME));
+        if let Some(error) = failure {
+            self.host.log_failed_save(error);
         }
     }
 

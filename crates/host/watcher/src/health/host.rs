@@ -37,6 +37,9 @@ pub(super) trait Host {
     /// Begins to give an attachment the names of its Docker container. Does not wait.
     fn rename(&mut self, saved: &SavedResult, container: &ContainerInfo);
 
+    /// Logs why a health cannot be saved, unless that was the last reason, too.
+    fn log_failed_save(&mut self, error: Error);
+
     /// Logs why the engine's health checks cannot be read, and saves it for `cnm status`. `None` ends the problem.
     fn report_problem(&mut self, problem: Option<&String>);
 }
@@ -47,6 +50,7 @@ pub(super) struct RealHost {
     saved_results: Tracker,
     /// What `cnm status` says about the engine.
     problem: Option<String>,
+    logged_failure: Option<String>,
     /// The queue of the thread that renames attachments. A renaming waits for locks, and runs the plugins.
     renamings: Option<SyncSender<(SavedResult, ContainerInfo)>>,
 }
@@ -56,7 +60,7 @@ impl RealHost {
         // Delete the problem that an earlier watcher has left.
         set_engine_problem(engine, None).unwrap_or_else(log::warn);
         let saved_results = Tracker::new(&runtime.cache);
-        Self { runtime: runtime.clone(), engine, saved_results, problem: None, renamings: None }
+        Self { runtime: runtime.clone(), engine, saved_results, problem: None, logged_failure: None, renamings: None }
     }
 }
 
@@ -99,6 +103,13 @@ impl Host for RealHost {
         if let Some(renamings) = &self.renamings {
             // Ignore a full queue: the next survey finds the old name again.
             let _ = renamings.try_send((saved.clone(), container.clone()));
+        }
+    }
+
+    fn log_failed_save(&mut self, error: Error) {
+        let message = format!("cannot save the health of {}'s containers, trying again: {error}", self.engine);
+        if self.logged_failure.replace(message.clone()).as_ref() != Some(&message) {
+            log::warn(message);
         }
     }
 

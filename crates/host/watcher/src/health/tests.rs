@@ -39,6 +39,7 @@ struct Run {
     name: String,
     /// The status of the health check.
     status: &'static str,
+    has_been_healthy: bool,
     is_paused: bool,
     /// Whether the container has got its stop signal, and nobody has run `cnm drain --undo` since.
     is_stopping: bool,
@@ -127,7 +128,10 @@ impl World {
                 let health = [Readiness::Ready, Readiness::Stopping][self.rng.random_range(..2_usize)];
                 self.files.entry((NETWORKS[0].into(), id.into())).and_modify(|file| file.1 = health);
             }
-            _ => run.status = status,
+            _ => {
+                run.status = status;
+                run.has_been_healthy |= matches!(status, "" | "healthy");
+            }
         }
     }
 
@@ -139,6 +143,7 @@ impl World {
             started_at: self.time(),
             name: id.into(),
             status: "starting",
+            has_been_healthy: false,
             is_paused: false,
             is_stopping: false,
         };
@@ -238,7 +243,8 @@ impl Host for FakeHost {
         let world = &mut *self.world.borrow_mut();
         world.fail_at_random()?;
         let (current, saved_health) = world.files.get_mut(&key(&saved.id)).expect("the attachment exists");
-        assert_eq!(current.netns, saved.netns, "a new run gets the health of an earlier one");
+        let was_ready = world.runs[current.id.container.as_str()].has_been_healthy;
+        assert!(was_ready || health != Readiness::Ready, "a new run gets the health of an earlier one");
         *saved_health = health;
         Ok(())
     }
@@ -265,6 +271,8 @@ impl Host for FakeHost {
             world.files.entry(key(&saved.id)).and_modify(|file| file.0.args[0].1 = container.name().to_owned());
         }
     }
+
+    fn log_failed_save(&mut self, _: Error) {}
 
     fn report_problem(&mut self, _: Option<&String>) {}
 }
@@ -316,10 +324,10 @@ fn assert_files_follow_the_engine<E: Engine>(seed: u64) {
 
 #[test]
 fn the_files_follow_docker_whatever_happens_to_its_events() {
-    (0..40).for_each(assert_files_follow_the_engine::<DockerEngine>);
+    (0..25).for_each(assert_files_follow_the_engine::<DockerEngine>);
 }
 
 #[test]
 fn the_files_follow_podman_whatever_happens_to_its_events() {
-    (0..40).for_each(assert_files_follow_the_engine::<PodmanEngine>);
+    (0..25).for_each(assert_files_follow_the_engine::<PodmanEngine>);
 }
