@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use simple_dns::rdata::{A, RData};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, QTYPE, Question, RCODE, ResourceRecord, TYPE};
 
-use crate::{Namespace, eventually};
+use crate::{Host, Namespace, Running, eventually};
 
 /// How long to wait for a response. On a busy machine, a server can be descheduled for seconds.
 const ANSWER: Duration = Duration::from_secs(3);
@@ -53,6 +53,21 @@ enum Protocol {
     /// UDP, with the timeout for the response.
     Udp(Duration),
     Tcp,
+}
+
+impl Host {
+    /// Starts systemd-resolved, which forwards to `upstream`, and makes it the host's DNS server. The host needs
+    /// [`Root::debian_13`](crate::Root::debian_13).
+    #[must_use]
+    #[track_caller]
+    pub fn start_resolved(&self, upstream: IpAddr) -> Running {
+        self.write_file("/etc/systemd/resolved.conf", format!("[Resolve]\nDNS={upstream}\nDNSSEC=no\nLLMNR=no\n"));
+        self.write_file("/etc/resolv.conf", "nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch .\n");
+        self.run("mkdir -p /run/systemd");
+        let server = self.start("/usr/lib/systemd/systemd-resolved", &[]);
+        eventually("systemd-resolved answers", || self.resolve(IpAddr::from([127, 0, 0, 53]), "localhost"));
+        server
+    }
 }
 
 impl Namespace {

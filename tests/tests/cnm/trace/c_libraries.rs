@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use cnm_tests::trace::Outage;
 use cnm_tests::{DnsReply, Host, eventually};
 
 use super::bridge_site;
@@ -94,4 +95,25 @@ fn the_report_counts_all_addresses_of_a_name_that_were_not_probed() {
     let report = site.shell.trace("cnm trace client many.lan:443");
     assert_eq!(report["verdict"], "reached", "{report}");
     assert!(report.to_string().contains("198.51.100.18 and 3 more, which a client may try first"), "{report}");
+}
+
+#[test]
+fn the_verdict_is_unknown_where_the_libraries_differ() {
+    let host = Host::new();
+    let site = bridge_site(&host);
+    let _server = site.outside.start_dns_server_with(reply);
+    let long_search = format!("search shop.lan{}", " other.lan".repeat(30));
+
+    // Any program may enter the client's namespace, so its library is not known.
+    for (name, settings, words) in [
+        ("db", "search shop.lan\noptions ndots:0", "musl"),
+        ("db.shop.lan", "nameserver 10.80.0.3\noptions rotate", "the option rotate"),
+        ("db.shop.lan", "  nameserver 10.80.0.3", "the line"),
+        ("db.shop.lan", "nameserver 10.80.0.3\r", "the line"),
+        ("db", &long_search, "more than 254 characters"),
+    ] {
+        host.write_file("/etc/netns/client/resolv.conf", format!("{settings}\nnameserver {SERVER}\n"));
+        let report = site.shell.trace(&format!("cnm trace client {name}:443"));
+        Outage::default().cause("unknown", &[words]).assert_named_in(&report);
+    }
 }

@@ -2,8 +2,8 @@
 
 use std::net::TcpListener;
 
-use cnm_tests::trace::Outage;
 use cnm_tests::trace::site::{INBOUND, INBOUND_UDP, OUTBOUND, PEER, Site};
+use cnm_tests::trace::{Outage, Shell};
 use cnm_tests::{DnsReply, Host, OUTSIDE};
 use serde_json::Value;
 
@@ -162,4 +162,30 @@ fn a_udp_server_does_not_get_the_probe_of_another_machine() {
     assert!(socket.recv(&mut [0; 64]).is_err(), "the server could reply after the trace has ended");
     assert_eq!(site.shell.trace("cnm trace client 10.80.0.1:8080/udp")["verdict"], "reached");
     assert!(socket.recv(&mut [0; 64]).is_ok());
+}
+
+#[test]
+fn an_internal_network_is_named_before_the_forwarding_sysctl() {
+    let host = Host::new();
+    let _outside = host.outside();
+    let shell = Shell::new(&host);
+    shell.run(
+        "sysctl net.ipv4.ip_forward=0; cnm network create --internal shop
+         cnm sandbox create web; cnm connect shop web -p 8080:80",
+    );
+    Outage::default().cause("option", &["internal"]).assert_named_in(&shell.trace(&format!("cnm trace {INBOUND}")));
+}
+
+#[test]
+fn a_name_that_only_containers_resolve_comes_with_the_published_port() {
+    let host = Host::new();
+    let site = bridge_site(&host);
+    let _upstream = site.outside.start_dns_server_with(|_, _| DnsReply::NoName);
+    site.shell.run(&format!("echo nameserver {} >/etc/resolv.conf", OUTSIDE[0]));
+    let last_line = |arguments| site.shell.run(&format!("cnm trace {arguments}")).lines().last().unwrap().to_owned();
+
+    assert_eq!(last_line("host server:80"), "but: the host cannot resolve server; connect to 127.0.0.1:8080");
+    assert!(last_line("198.51.100.2 server:80").ends_with("connect to 198.51.100.1:8080"));
+    site.shell.run("echo 10.80.0.3 server >>/etc/hosts");
+    assert_eq!(last_line("host server:80"), "REACHED");
 }

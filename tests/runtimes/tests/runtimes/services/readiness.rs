@@ -29,7 +29,7 @@ impl Observer<'_> {
         self.client.assert_resolves(RESOLVER, "api", &addresses);
 
         let names = Vec::from_iter(replicas.iter().map(|(_, name)| *name));
-        assert_responses(&self.client, self.resolve_one("vip.api"), 80, &names);
+        assert_responses(&self.client, self.resolve_one("api.vip.internal"), 80, &names);
         if let Some((outside, port)) = self.ingress {
             assert_responses(outside, port.ip(), port.port(), &names);
         }
@@ -169,6 +169,6 @@ pub(crate) fn assert_aliases_have_virtual_addresses(host: &ServiceHost<'_>) {
     assert_eq!(observer.resolve_one(&id[..12]), host.address("two"));
 
     let address = observer.resolve_one("api");
-    assert_eq!(address, observer.resolve_one("vip.api"));
+    assert_eq!(address, observer.resolve_one("api.vip.internal"));
     assert_responses(&observer.client, address, 80, &["one", "two"]);
 }

@@ -27,9 +27,9 @@ const WINDOW: usize = 30;
 pub(super) enum Client {
     /// Resolves `api` for each request. Like curl, it tries the next address if a connection is refused.
     Name,
-    /// Resolves `vip.api` once.
+    /// Resolves `api.vip.internal` once.
     VirtualAddress,
-    /// Asks an nginx whose `upstream` names `vip.api`.
+    /// Asks an nginx whose `upstream` names `api.vip.internal`.
     Nginx,
 }
 
@@ -53,9 +53,9 @@ pub(super) struct Traffic {
 impl Traffic {
     /// Sends requests from `container` while `work` runs, and returns them all.
     pub(super) fn record(container: &Sandbox, work: impl FnOnce(&Self)) -> Vec<Request> {
-        let virtual_address = container.resolve(RESOLVER, "vip.api").expect("a response")[0];
+        let virtual_address = container.resolve(RESOLVER, "api.vip.internal").expect("a response")[0];
         let programs = ClientPrograms::new(container);
-        let _nginx = programs.start_nginx("vip.api");
+        let _nginx = programs.start_nginx("api.vip.internal");
         eventually("nginx responds", || send(container, Client::Nginx, virtual_address));
 
         let traffic = Self::default();

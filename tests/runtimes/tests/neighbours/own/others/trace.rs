@@ -161,3 +161,45 @@ fn netavarks_rules_are_restored_by_the_advice_after_firewalld_has_lost_them() {
     }
     podman.remove_container("web");
 }
+
+#[test]
+fn a_crashed_container_gets_its_logs_and_a_stopped_one_a_start() {
+    let docker = Docker::start(Box::new(Host::with_root(&Root::debian_13())));
+    let shell = Shell::with_runner(&docker, |script| docker.try_shell(script));
+    docker.command("network create shop");
+    let _app = docker.run_container("app", "--network shop");
+    let _web = docker.run_container("web", "--network shop");
+    docker.command("stop --time 0 web");
+    let group = docker.control_group();
+    shell.run(&format!("docker run --cgroup-parent={group} --name db --network shop busybox sh -c 'exit 3' || :"));
+
+    let crash = Outage::default().cause("name", &["has exited with status 3", "docker logs"]);
+    crash.assert_named_in(&shell.trace("cnm trace app db:80"));
+    assert_eq!(shell.trace("cnm trace app web:80")["cause"]["advice"], "docker start web");
+    docker.command("rm --force app web db");
+}
+
+#[test]
+fn status_raises_no_alarm_about_podmans_own_networks() {
+    let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::debian_13())));
+    let shell = Shell::with_runner(&podman, |script| podman.try_shell(script));
+    let outside = podman.outside();
+    // Debian's podman brings this file, although it uses netavark.
+    podman.write_file(
+        "/etc/cni/net.d/87-podman-bridge.conflist",
+        r#"{"cniVersion": "0.4.0", "name": "podman", "plugins": [{"type": "bridge", "bridge": "cni-podman0",
+            "isGateway": true, "ipam": {"type": "host-local", "ranges": [[{"subnet": "10.88.0.0/16"}]]}}]}"#,
+    );
+    let _app = podman.run_container("app", "");
+    podman.command("network create -d cnm-bridge front");
+    podman.command("network create --disable-dns back");
+    let web = podman.run_container("web", "--network front --network back --publish 8080:80");
+    let _server = NamedServer::start(&web, 80, "server");
+    Connection::new(&outside, INBOUND).assert_works(&shell);
+
+    let status = shell.status();
+    assert!(status.is_success && !status.problems.to_string().contains("podman0"), "{status}");
+    assert_eq!(status.probes[&Tcp4]["state"], "open", "{status}");
+    podman.remove_container("web");
+    podman.remove_container("app");
+}

@@ -132,7 +132,7 @@ fn a_user_has_virtual_addresses_and_drains_a_replica() {
         podman.command(&format!("run -d {options} local/busybox httpd -f -p 80 -h /etc"));
     }
     let assert_serving = |expected: &[&str]| {
-        let urls = "http://vip.api/hostname ".repeat(30);
+        let urls = "http://api.vip.internal/hostname ".repeat(30);
         eventually(&format!("{expected:?} respond"), || {
             let finished = podman.try_command(&format!("exec client wget -q -O - {urls}"));
             let text = finished.text();

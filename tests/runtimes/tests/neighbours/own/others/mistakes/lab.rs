@@ -3,7 +3,7 @@
 use cnm_runtime_tests::{Docker, Machine, Podman};
 use cnm_tests::connectivity::{NamedServer, ask};
 use cnm_tests::trace::Shell;
-use cnm_tests::{DnsReply, FakeDnsServer, Finished, Host, OUTSIDE, Root, Sandbox, try_eventually};
+use cnm_tests::{DnsReply, FakeDnsServer, Finished, Host, OUTSIDE, Root, Running, Sandbox, try_eventually};
 use serde_json::Value;
 
 use super::{Container, Mistake, remedy};
@@ -20,6 +20,15 @@ pub(super) enum Engine {
     Podman,
 }
 
+/// The programs that a host has beside its engine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HostKind {
+    Plain,
+    Resolved,
+    /// Like Ubuntu.
+    ResolvedAndUfw,
+}
+
 enum Runtime {
     Docker(Docker),
     Podman(Podman),
@@ -28,6 +37,7 @@ enum Runtime {
 /// The machine outside has a web server, and is the host's DNS server. It knows only `www.example.com`.
 pub(super) struct Lab {
     _dns_server: FakeDnsServer,
+    _resolved: Option<Running>,
     outside: Sandbox,
     runtime: Runtime,
 }
@@ -45,7 +55,7 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Lab {
-    pub(super) fn start(engine: Engine) -> Self {
+    pub(super) fn start(engine: Engine, kind: HostKind) -> Self {
         let root = if engine == Engine::Docker { Root::with_docker() } else { Root::with_podman() };
         let host = Box::new(Host::with_root(&root));
         let outside = host.outside();
@@ -57,12 +67,17 @@ impl Lab {
         });
         host.write_file("/etc/resolv.conf", format!("nameserver {}\n", OUTSIDE[0]));
         host.write_file("/etc/hosts", "127.0.0.1 localhost\n");
+        let upstream = OUTSIDE[0].parse().expect("an address");
+        let resolved = (kind != HostKind::Plain).then(|| host.start_resolved(upstream));
+        if kind == HostKind::ResolvedAndUfw {
+            host.run("ufw --force enable");
+        }
         let runtime = match engine {
             Engine::Docker => Runtime::Docker(Docker::start(host)),
             Engine::Podman => Runtime::Podman(Podman::with_netavark(host)),
         };
 
-        let lab = Self { _dns_server: dns_server, outside, runtime };
+        let lab = Self { _dns_server: dns_server, _resolved: resolved, outside, runtime };
         lab.machine().shell("ip netns exec outside busybox httpd -p 80 -h /etc");
         lab
     }
@@ -93,7 +108,20 @@ impl Lab {
     }
 
     /// Makes a mistake, traces it, and applies the remedy. The error says what has gone wrong.
-    pub(super) fn check(&self, mistake: Mistake) -> Result<(), String> {
+    pub(super) fn check(&self, mistake: &Mistake) -> Result<(), String> {
+        self.with_mistake(mistake, |attempt| attempt.correct(mistake))
+    }
+
+    /// Makes a mistake, which may have several causes, and applies remedies until the connection works.
+    pub(super) fn follow_remedies(&self, mistake: &Mistake) -> Result<(), String> {
+        self.with_mistake(mistake, |attempt| attempt.follow_remedies())
+    }
+
+    fn with_mistake(
+        &self,
+        mistake: &Mistake,
+        correct: impl FnOnce(&mut Attempt<'_>) -> Result<(), String>,
+    ) -> Result<(), String> {
         let networks = mistake.networks.iter().map(|(name, options)| ((*name).to_owned(), (*options).to_owned()));
         let mut attempt = Attempt {
             lab: self,
@@ -105,22 +133,64 @@ impl Lab {
             host_server: mistake.host_server.map(str::to_owned),
             udp_server: None,
         };
-        let result = attempt.make_and_correct(&mistake);
+        let result = attempt.make(mistake).and_then(|()| correct(&mut attempt));
         attempt.remove_all()?;
         self.run(mistake.clean_up)?;
-        result.map_err(|error| format!("{} {} ({:?}): {error}", mistake.from, mistake.to, mistake.words))
+        result.map_err(|error| format!("{mistake:?}: {error}"))
     }
 }
 
 impl Attempt<'_> {
-    fn make_and_correct(&mut self, mistake: &Mistake) -> Result<(), String> {
+    fn make(&mut self, mistake: &Mistake) -> Result<(), String> {
         self.create_all()?;
         if self.to.contains("IP") {
             let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}";
             let addresses = self.lab.run(&format!("engine inspect --format '{format}' web"))?;
             self.to = self.to.replace("IP", addresses.split_whitespace().last().unwrap_or_default());
         }
-        self.lab.run(mistake.damage)?;
+        self.run(&mistake.damage)
+    }
+
+    fn follow_remedies(&mut self) -> Result<(), String> {
+        const MAX_REMEDIES: usize = 8;
+        // The remedies that are still in effect.
+        let mut followed = Vec::new();
+        for _ in 0..MAX_REMEDIES {
+            let report = self.trace()?;
+            match (report["verdict"] == "reached", self.connect()) {
+                (true, Ok(())) => return Ok(()),
+                (false, Err(_)) => {}
+                (_, real) => return Err(format!("after {followed:?}, the client says {real:?}, but: {report:#}")),
+            }
+            let advice = report["cause"]["advice"].as_str().unwrap_or_default().to_owned();
+            if advice.is_empty() || followed.contains(&advice) {
+                return Err(format!("after {followed:?}, there is no new remedy: {report:#}"));
+            }
+
+            let definitions = format!("{:?} {:?}", self.networks, self.containers);
+            remedy::apply(self, &advice).map_err(|error| format!("the remedy {advice:?} fails: {error}"))?;
+            if definitions != format!("{:?} {:?}", self.networks, self.containers) {
+                // New containers lack what a command has done to the old ones.
+                followed.retain(|old: &String| !old.starts_with("docker ") && !old.starts_with("podman "));
+            }
+            followed.push(advice);
+            self.wait_for_servers()?;
+        }
+        Err(format!("the connection still fails after {followed:?}"))
+    }
+
+    /// Waits until each running container listens. A remedy may have started it just now.
+    fn wait_for_servers(&self) -> Result<(), String> {
+        for Container { name, listens_on, .. } in &self.containers {
+            let status = self.lab.run(&format!("engine inspect --format '{{{{.State.Status}}}}' {name}"))?;
+            if let Some(address) = listens_on.as_ref().filter(|_| status.trim() == "running") {
+                try_eventually(|| self.run(&format!("engine exec {name} busybox netstat -ltn | grep -w {address}")))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn correct(&mut self, mistake: &Mistake) -> Result<(), String> {
         // The C library may prefer one replica, so the connection need not ever fail.
         if !mistake.fails_sometimes && self.connect().is_ok() {
             return Err("the real connection works".into());
@@ -135,6 +205,7 @@ impl Attempt<'_> {
 
         remedy::apply(self, advice).map_err(|error| format!("the remedy {advice:?} fails: {error}"))?;
         try_eventually(|| self.connect()).map_err(|error| format!("the remedy {advice:?} does not help: {error}"))?;
+        self.run(mistake.check).map_err(|error| format!("the remedy {advice:?} does harm: {error}"))?;
         let report = self.trace()?;
         if report["verdict"] == "reached" { Ok(()) } else { Err(format!("it works after {advice:?}, but: {report:#}")) }
     }

@@ -4,10 +4,11 @@
 mod lab;
 mod names;
 mod networks;
+mod pairs;
 mod ports;
 mod remedy;
 
-use self::lab::{Engine, Lab};
+use self::lab::{Engine, HostKind, Lab};
 
 /// A row of the table.
 #[derive(Debug, Clone, Default)]
@@ -24,7 +25,9 @@ struct Mistake {
     /// The address of a web server on the host.
     host_server: Option<&'static str>,
     /// A script that runs when the containers have started. `engine` is the command of Docker or podman.
-    damage: &'static str,
+    damage: String,
+    /// A script that must succeed after the remedy.
+    check: &'static str,
     /// A script that runs at the end.
     clean_up: &'static str,
     /// Whether the real connection fails only if it gets a particular replica.
@@ -33,6 +36,8 @@ struct Mistake {
     words: Vec<&'static str>,
     /// The only engine with which the mistake is possible.
     only_with: Option<Engine>,
+    /// Whether the connection works on a host with systemd-resolved.
+    is_mended_by_resolved: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -81,8 +86,16 @@ impl Mistake {
         Self { host_server: Some(address), ..self }
     }
 
-    fn after(self, damage: &'static str) -> Self {
-        Self { damage, ..self }
+    fn after(self, damage: &str) -> Self {
+        Self { damage: damage.to_owned(), ..self }
+    }
+
+    fn then_check(self, check: &'static str) -> Self {
+        Self { check, ..self }
+    }
+
+    fn only_without_resolved(self) -> Self {
+        Self { is_mended_by_resolved: true, ..self }
     }
 
     fn clean_up(self, clean_up: &'static str) -> Self {
@@ -100,27 +113,38 @@ impl Mistake {
 
 /// Starts an engine, and checks each mistake that is possible with it.
 #[track_caller]
-fn check_all(engine: Engine, mistakes: Vec<Mistake>) {
-    let lab = Lab::start(engine);
-    let mistakes = mistakes.into_iter().filter(|mistake| mistake.only_with.is_none_or(|only| only == engine));
-    let failures = Vec::from_iter(mistakes.filter_map(|mistake| lab.check(mistake).err()));
+fn check_all(engine: Engine, kind: HostKind, mut mistakes: Vec<Mistake>) {
+    let lab = Lab::start(engine, kind);
+    mistakes.retain(|mistake| mistake.only_with.is_none_or(|only| only == engine));
+    mistakes.retain(|mistake| kind == HostKind::Plain || !mistake.is_mended_by_resolved);
+    let failures = Vec::from_iter(mistakes.iter().filter_map(|mistake| lab.check(mistake).err()));
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
-/// Makes two tests of each function that returns mistakes: one with Docker, and one with podman.
+/// Makes four tests of each function that returns mistakes: with Docker and podman, with and without systemd-resolved.
 macro_rules! with_both_engines {
     ($($group:ident),*) => {
         $(mod $group {
-            use super::super::{Engine, check_all};
+            use super::super::{Engine, HostKind, check_all};
 
             #[test]
             fn with_docker() {
-                check_all(Engine::Docker, super::$group());
+                check_all(Engine::Docker, HostKind::Plain, super::$group());
             }
 
             #[test]
             fn with_podman() {
-                check_all(Engine::Podman, super::$group());
+                check_all(Engine::Podman, HostKind::Plain, super::$group());
+            }
+
+            #[test]
+            fn with_resolved_and_docker() {
+                check_all(Engine::Docker, HostKind::Resolved, super::$group());
+            }
+
+            #[test]
+            fn with_resolved_and_podman() {
+                check_all(Engine::Podman, HostKind::Resolved, super::$group());
             }
         })*
     };

@@ -25,6 +25,14 @@ fn of_containers() -> Vec<Mistake> {
             .says(&["network back", "network shop"]),
         shop("web:80").app(IN_SHOP).web("", "80").says(&["web is in the network", "network shop"]),
         shop("web:80").app(IN_SHOP).web(IN_SHOP, "80").after("engine stop web").says(&["web is not running"]),
+        // The new network has the options of the old one.
+        Mistake::connecting("app", "web:80")
+            .network("shop", "--disable-dns -o isolate=strict")
+            .app(IN_SHOP)
+            .web(IN_SHOP, "80")
+            .says(&["has no DNS"])
+            .then_check("test $(engine network ls --format '{{.Options}}' | grep -c isolate:strict) = 2")
+            .only_with(Podman),
         shop("wbe:80").app(IN_SHOP).web(IN_SHOP, "80").says(&["no container in the network shop has that name"]),
         shop("web:8000").app(IN_SHOP).web("--network host", "8000").says(&["web uses the host's network"]),
         shop("web:80")
@@ -65,13 +73,16 @@ fn of_services() -> Vec<Mistake> {
             .only_with(Docker)
     };
     vec![
-        shop("vip.api:80")
+        shop("api.vip.internal:80")
             .app(IN_SHOP)
             .web(REPLICA, "80")
             .says(&["only cnm's networks with DNS have virtual addresses"]),
-        in_overlay("vip.api:80").after("engine stop web").says(&["the service api has no replica"]),
-        in_overlay("vip.api:80").after("engine pause web").says(&["web is paused"]),
-        in_overlay("vip.api:80").container("idle", REPLICA, None).fails_sometimes().says(&["port 80/tcp in idle"]),
+        in_overlay("api.vip.internal:80").after("engine stop web").says(&["the service api has no replica"]),
+        in_overlay("api.vip.internal:80").after("engine pause web").says(&["web is paused"]),
+        in_overlay("api.vip.internal:80")
+            .container("idle", REPLICA, None)
+            .fails_sometimes()
+            .says(&["port 80/tcp in idle"]),
     ]
 }
 
@@ -126,12 +137,18 @@ fn of_other_machines() -> Vec<Mistake> {
     let example = || shop("www.example.com:80");
     vec![
         // podman defines this name by itself.
-        shop("host.docker.internal:5000").app(IN_SHOP).host_server("0.0.0.0:5000").says(&["/etc/hosts"]).only_with(Docker),
+        shop("host.docker.internal:5000")
+            .app(IN_SHOP)
+            .host_server("0.0.0.0:5000")
+            .says(&["/etc/hosts"])
+            .only_with(Docker),
         // podman copies the host's file.
         shop("nas.lan:80")
             .app(IN_SHOP)
             .after("echo 198.51.100.2 nas.lan >>/etc/hosts")
-            .says(&["in the host's /etc/hosts"]).only_with(Docker),
+            .says(&["in the host's /etc/hosts"])
+            .only_without_resolved()
+            .only_with(Docker),
         example().app("--network shop --dns 198.51.100.53").says(&["198.51.100.53 does not respond"]),
         example().app("--dns 127.0.0.53").says(&["127.0.0.53 is the container itself"]),
         Mistake::connecting("app", "www.example.com:80")
@@ -142,9 +159,15 @@ fn of_other_machines() -> Vec<Mistake> {
         // The host has moved to another network since the container has started.
         example()
             .app("")
-            .after("echo nameserver 198.51.100.53 >/etc/resolv.conf; engine restart app; echo nameserver 198.51.100.2 >/etc/resolv.conf")
-            .says(&["198.51.100.53 does not respond", "the host resolves the name with 198.51.100.2"]),
-        Mistake::connecting("app", "www.example.com:80").network("shop", "--internal").app(IN_SHOP).says(&["shop is internal"]),
+            .after(
+                r#"settings=$(cat /etc/resolv.conf); echo nameserver 198.51.100.53 >/etc/resolv.conf
+                   engine restart app; echo "$settings" >/etc/resolv.conf"#,
+            )
+            .says(&["198.51.100.53 does not respond", "the host resolves the name with"]),
+        Mistake::connecting("app", "www.example.com:80")
+            .network("shop", "--internal")
+            .app(IN_SHOP)
+            .says(&["shop is internal"]),
         example().app("--network none").says(&["app is in no network"]),
         shop("web:80")
             .app(IN_SHOP)

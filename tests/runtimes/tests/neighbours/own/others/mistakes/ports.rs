@@ -18,6 +18,11 @@ fn from_containers() -> Vec<Mistake> {
         from_app("web:80").web(IN_SHOP, "3000").says(&["web listens on 3000"]),
         from_app("web:80").web(IN_SHOP, "127.0.0.1:80").says(&["listens only on 127.0.0.1"]),
         from_app("web:80").web(IN_SHOP, "80").after("engine pause web").says(&["web is paused"]),
+        // The client has kept an address that now belongs to another container.
+        from_app("10.70.0.9:5000")
+            .container("worker", "--network shop --ip 10.70.0.9", None)
+            .web(IN_SHOP, "5000")
+            .says(&["in worker", "web listens on that port"]),
         from_app("localhost:5432").web(IN_SHOP, "5432").says(&["the container app itself", "belongs to web"]),
         from_app("127.0.0.1:8080").web("-p 8080:80", "80").says(&["the container app itself", "belongs to web"]),
         from_app("localhost:5000").host_server("0.0.0.0:5000").says(&["the container app itself", "the host has"]),

@@ -1,9 +1,12 @@
 //! The outages of `cnm trace` that need two hosts: the client is on the first host, and the server on the second.
 
+mod slow;
+
 use cnm_tests::cluster::{Agents, Cluster, Family, Plan};
 use cnm_tests::trace::Probe::{Out4, Tcp4, Udp4};
 use cnm_tests::trace::{Connection, Outage, Shell};
 use cnm_tests::{Sandbox, eventually};
+use serde_json::Value;
 
 use super::ingress::PORT;
 use super::ingress::faults::{port_of, start};
@@ -12,6 +15,7 @@ use super::ingress::faults::{port_of, start};
 struct Hosts<'a> {
     first: Shell<'a>,
     second: Shell<'a>,
+    second_uplink: String,
     server: &'a Sandbox,
     /// From a container on the first host to the server.
     overlay: Connection<'a>,
@@ -33,6 +37,7 @@ fn with_hosts(test: impl FnOnce(&Hosts<'_>)) {
     let hosts = Hosts {
         first: Shell::new(cluster.host(1)),
         second: Shell::new(cluster.host(2)),
+        second_uplink: cluster.host(2).uplink(0),
         server: &server,
         overlay: Connection::new(&client, &format!("client {}:80", server.addresses("eth0")[0].address.addr())),
         ingress: Connection::new(cluster.outside(), &format!("{outside} {}", port_of(cluster.host(1)))),
@@ -50,8 +55,22 @@ impl Hosts<'_> {
     #[track_caller]
     fn assert_continues(&self, connection: &Connection<'_>, outage: &Outage) {
         let report = Outage::default().cause("unknown", &["nothing returns"]).assert_traced(&self.first, connection);
+        self.assert_continuation_finds(&report, outage);
+    }
+
+    #[track_caller]
+    fn assert_continuation_finds(&self, report: &Value, outage: &Outage) {
         assert_eq!(report["continue"]["host"], self.second.host.label(), "{report}");
         outage.assert_named_in(&self.second.trace(report["continue"]["command"].as_str().expect("a command")));
+    }
+
+    /// Checks that `cnm status` on the first host has a trace's cause and remedy, word for word.
+    #[track_caller]
+    fn assert_status_has_cause_of(&self, report: &Value) {
+        let problems = self.first.status().problems.to_string();
+        for key in ["text", "advice"] {
+            assert!(problems.contains(&report["cause"][key].to_string()), "{report}\n{problems}");
+        }
     }
 
     #[track_caller]
@@ -82,9 +101,50 @@ fn the_first_host_closes_the_vxlan_port() {
 fn the_second_host_closes_the_vxlan_port() {
     with_hosts(|hosts| {
         hosts.second.run("iptables -I INPUT -p udp --dport 4789 -j DROP");
-        hosts.assert_continues(&hosts.overlay, &Outage::default().cause("firewall", &["-A INPUT", "--dport 4789"]));
-        hosts.assert_status_names_the_vxlan_port();
+        let report = Outage::default().cause("firewall", &["4789"]).assert_traced(&hosts.first, &hosts.overlay);
+        hosts.assert_continuation_finds(&report, &Outage::default().cause("firewall", &["-A INPUT", "--dport 4789"]));
+        hosts.assert_status_has_cause_of(&report);
     });
+}
+
+#[test]
+fn a_vxlan_port_that_is_closed_between_the_hosts_is_named_on_both() {
+    with_hosts(|hosts| {
+        let report = hosts.second.trace("cnm trace client server:80");
+        assert!(report["caveat"].to_string().contains("nor the way from there"), "{report}");
+
+        // Neither host's firewall sees this filter.
+        let uplink = hosts.second_uplink.as_str();
+        hosts.second.run(&format!(
+            "ip link add sink type veth; tc qdisc add dev {uplink} clsact
+             tc filter add dev {uplink} egress protocol ip u32 match ip dport 4789 0xffff \
+                 action mirred egress redirect dev sink"
+        ));
+        let outage = Outage::default().cause("firewall", &["4789"]);
+        hosts.assert_status_has_cause_of(&outage.assert_traced(&hosts.first, &hosts.overlay));
+        assert_ne!(hosts.second.trace("cnm trace client server:80")["verdict"], "reached");
+    });
+}
+
+#[test]
+fn a_host_that_is_down_is_named() {
+    let cluster = Cluster::build(Plan::hosts(2).switched());
+    let _agents = Agents::start(&cluster);
+    for host in cluster.hosts() {
+        host.cnm("network create -d overlay --internal -o vni=94 --subnet 10.94.0.0/16 shop");
+    }
+    let (_client_listener, _client) = start(cluster.host(1), "client", []);
+    let (_listener, server) = start(cluster.host(2), "server", []);
+    let shell = Shell::new(cluster.host(1));
+    cluster.unplug(2, 0);
+    let text = format!("{} is down", cluster.host(2).label());
+    eventually(&text, || shell.status().problems.to_string().contains(&text).then_some(()).ok_or(String::new()));
+
+    for to in [server.addresses("eth0")[0].address.addr().to_string(), "server".to_owned()] {
+        let report = shell.trace(&format!("cnm trace client {to}:80"));
+        assert!(report["cause"]["text"].to_string().contains(&text), "{report}");
+        assert!(report["cause"]["advice"].to_string().contains("start that host"), "{report}");
+    }
 }
 
 #[test]
@@ -168,7 +228,9 @@ fn a_path_that_loses_large_packets_gets_a_hint() {
         hosts.second.run("iptables -t raw -A PREROUTING -p udp -m length --length 1401:65535 -j DROP");
         let report = hosts.overlay.assert_works(&hosts.first);
         let (_, command) = report["hints"][0].as_str().and_then(|hint| hint.split_once("run: ")).expect("a command");
-        assert_ne!(hosts.first.trace(command)["verdict"], "reached", "{report}");
+        let report = hosts.first.trace(command);
+        assert_eq!(report["cause"]["kind"], "mtu", "{report}");
+        hosts.assert_status_has_cause_of(&report);
     });
 }
 
@@ -187,17 +249,17 @@ fn a_replica_on_another_host_is_listed_and_traced() {
         assert!(first.run("cnm overlay --json").contains("getsConnections"));
         assert!(first.run("cnm graph").contains(&replica));
 
-        let report = first.trace("cnm trace client vip.api:80");
+        let report = first.trace("cnm trace client api.vip.internal:80");
         assert_eq!(report["verdict"], "reached", "{report}");
         assert!(report["steps"].to_string().contains(&format!("load-balanced to the replica {replica}")), "{report}");
         assert!(report["hints"].to_string().contains(&format!("`cnm drain --undo server` on {host}")), "{report}");
 
-        let report = first.trace("cnm trace client vip.api:81");
+        let report = first.trace("cnm trace client api.vip.internal:81");
         Outage::default().cause("refused", &["the service api sends connections to server"]).assert_named_in(&report);
         let report = second.trace(report["continue"]["command"].as_str().expect("a command"));
         Outage::default().cause("server", &["port 81/tcp in server"]).assert_named_in(&report);
 
         let elsewhere = Outage::default().cause("unknown", &["run the trace on its host"]);
-        elsewhere.assert_named_in(&second.trace("cnm trace client vip.api:80"));
+        elsewhere.assert_named_in(&second.trace("cnm trace client api.vip.internal:80"));
     });
 }
