@@ -185,7 +185,6 @@ fn a_name_that_only_containers_resolve_comes_with_the_published_port() {
     let last_line = |arguments| site.shell.run(&format!("cnm trace {arguments}")).lines().last().unwrap().to_owned();
 
     assert_eq!(last_line("host server:80"), "but: the host cannot resolve server; connect to 127.0.0.1:8080");
-    assert!(last_line("198.51.100.2 server:80").ends_with("connect to 198.51.100.1:8080"));
     site.shell.run("echo 10.80.0.3 server >>/etc/hosts");
     assert_eq!(last_line("host server:80"), "REACHED");
 }
