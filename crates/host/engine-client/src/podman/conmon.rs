@@ -106,7 +106,12 @@ impl Conmon {
             return None;
         }
         let line = fs::read_to_string(process.join("cmdline")).ok()?;
-        Some(Self(line.split('\0').map(str::to_owned).collect()))
+        let mut words = Vec::from_iter(line.split('\0').map(str::to_owned));
+        // `podman run --pidfile` passes on a relative path. `join` leaves an absolute one as it is.
+        if let Some(pid_file) = words.iter_mut().skip_while(|word| *word != "-p").nth(1) {
+            *pid_file = process.join("cwd").join(&*pid_file).to_string_lossy().into_owned();
+        }
+        Some(Self(words))
     }
 
     /// Returns the values of an option.

@@ -1,6 +1,7 @@
 //! Reads the health of podman's containers. The survey looks at their processes and at the logs of their checks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,8 @@ use super::engine::{Containers, Engine, Event, Summary};
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest time between two starts of `podman events`.
 const SUBSCRIPTION_INTERVAL: Duration = Duration::from_secs(30);
+/// How often podman is asked about a container that seems to have no process. Its conmon or PID file may be gone.
+const DOUBT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A run of `podman events`.
 struct Subscription {
@@ -36,6 +39,8 @@ pub(super) struct PodmanEngine {
     conmons: Conmons,
     /// The podman of each container that has had a process.
     owners: BTreeMap<String, Podman>,
+    /// When podman is asked next about each container that seems to have no process.
+    doubts: BTreeMap<String, Instant>,
     subscriptions: BTreeMap<Podman, Subscription>,
     sender: Sender<PodmanEvent>,
     events: Receiver<PodmanEvent>,
@@ -44,12 +49,20 @@ pub(super) struct PodmanEngine {
 impl PodmanEngine {
     pub(super) fn new() -> Self {
         let (sender, events) = mpsc::channel();
-        Self { conmons: Conmons::default(), owners: BTreeMap::new(), subscriptions: BTreeMap::new(), sender, events }
+        Self {
+            conmons: Conmons::default(),
+            owners: BTreeMap::new(),
+            doubts: BTreeMap::new(),
+            subscriptions: BTreeMap::new(),
+            sender,
+            events,
+        }
     }
 
     /// Runs `podman events` for each podman that has containers, and for no other.
     fn update_subscriptions(&mut self, containers: &Containers) {
         self.owners.retain(|id, _| containers.contains_key(id));
+        self.doubts.retain(|id, _| containers.contains_key(id));
         let podmans = BTreeSet::from_iter(self.owners.values());
         self.subscriptions.retain(|podman, subscription| {
             podmans.contains(podman)
@@ -84,6 +97,26 @@ impl PodmanEngine {
     fn has_process(&self, id: &str) -> Result<bool, Error> {
         let pid = self.conmons.get(id).map_or(Ok(None), Conmon::container_pid);
         Ok(pid.map_err(|error| Error::internal(format!("cannot read a container's PID file: {error}")))?.is_some())
+    }
+
+    /// Inspects a container for which no PID file shows a process. podman is asked if the process of the `last_run`
+    /// still exists, and otherwise only seldom, and an error counts as a start that is not finished.
+    fn inspect_without_pid(&mut self, id: &str, last_run: Option<&ContainerInfo>) -> Result<ContainerInfo, Error> {
+        let podman = self.owners.get(id).cloned().or_else(|| self.conmons.get(id)?.podman()).unwrap_or_default();
+        let inspect = || podman.inspect(&[id], INSPECTION_TIMEOUT).map(|mut answers| answers.pop());
+        let due = self.doubts.entry(id.to_owned()).or_insert_with(|| Instant::now() + DOUBT_INTERVAL);
+        let answer = if last_run.is_some_and(|run| Path::new(&format!("/proc/{}", run.state.pid)).exists()) {
+            inspect()?
+        } else if Instant::now() > *due {
+            *due = Instant::now() + DOUBT_INTERVAL;
+            inspect().unwrap_or_default()
+        } else {
+            None
+        };
+        if answer.is_some() {
+            self.owners.insert(id.to_owned(), podman);
+        }
+        Ok(answer.unwrap_or_else(|| ContainerInfo::without_process(id)))
     }
 }
 
@@ -131,10 +164,11 @@ impl Engine for PodmanEngine {
             };
             match podman.flatten() {
                 Some(podman) if self.has_process(id)? => {
+                    self.doubts.remove(*id);
                     self.owners.insert((*id).to_owned(), podman.clone());
                     running.entry(podman).or_default().push(id);
                 }
-                _ if is_owned => inspections.push(ContainerInfo::without_process(id)),
+                _ if is_owned => inspections.push(self.inspect_without_pid(id, containers[*id].run())?),
                 _ => {}
             }
         }
