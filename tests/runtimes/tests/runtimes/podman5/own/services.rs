@@ -76,12 +76,35 @@ fn a_shutdown_marks_all_containers_as_stopping_before_it_stops_one() {
     let names = || host.run(&format!("cat {DNS_FILE}"));
     eventually("the replica is ready", || if names().contains('!') { Err(names()) } else { Ok(()) });
 
+    // Outside of tests, podman starts each container in such a scope.
+    let order = host.run("systemd-run --scope --unit libpod-1 systemctl show --property Before libpod-1.scope");
+    assert!(order.contains("cnm-shutdown.service"), "{order}");
+
     // An upgrade restarts the units.
     host.run("systemctl restart cnm-repair cnm-shutdown");
     assert!(!names().contains('!'), "{}", names());
 
     let names = host.shut_down().read_file("/root/api/at-signal").expect("the replica has got its signal");
     assert_eq!(names.matches("!stopping").count(), 2, "{names}");
+}
+
+#[test]
+fn a_replica_stays_ready_without_its_pid_file() {
+    let host = Host::with_root(&Root::with_podman());
+    let host = ServiceHost::with_polled_podman(&host);
+    host.start_watcher();
+    host.command("network create -d cnm-bridge shop");
+    let observer = Observer::new(&host);
+    host.run_replica("one", "--pidfile /run/one.pid");
+    host.run_replica("two", "");
+    host.wait_for_health("one", "healthy");
+    observer.assert_serving(&[(&host, "one")]);
+
+    host.run("rm /run/one.pid");
+    host.command("pause one");
+    host.command("unpause one");
+    host.wait_for_health("two", "healthy");
+    observer.assert_serving(&[(&host, "one"), (&host, "two")]);
 }
 
 #[test]
