@@ -71,8 +71,11 @@ pub struct ContainerState {
     exit_code: i32,
     #[serde(rename = "OOMKilled")]
     oom_killed: bool,
-    /// Only podman 5 and later say this.
-    stopped_by_user: bool,
+    /// Whether the engine has ended the last run, if that is known. podman 5 reports only `true`. For Docker, it is
+    /// taken from the recent events.
+    pub(crate) stopped_by_user: Option<bool>,
+    /// Why the last start has failed. Empty if it has not.
+    pub error: String,
     health: HealthCheck,
 }
 
@@ -116,15 +119,22 @@ impl ContainerState {
     #[must_use]
     pub fn crash_status(&self) -> Option<i32> {
         const SHORT_RUN: Duration = Duration::from_secs(5);
-        // The statuses after SIGKILL and SIGTERM.
-        const STOPPED: [i32; 2] = [137, 143];
+        // The statuses after SIGINT, SIGKILL and SIGTERM.
+        const SIGNALLED: [i32; 3] = [130, 137, 143];
         // Docker's status for a run that it has lost sight of, as at a power cut.
         const LOST: i32 = 255;
-        if self.has_process() || self.stopped_by_user || (STOPPED.contains(&self.exit_code) && !self.oom_killed) {
+        if self.has_process() || self.stopped_by_user == Some(true) {
             return None;
         }
-        let duration = parse_time(&self.finished_at)?.duration_since(self.started_at()?).unwrap_or_default();
-        (duration < SHORT_RUN || ![0, LOST].contains(&self.exit_code)).then_some(self.exit_code)
+
+        let is_short =
+            parse_time(&self.finished_at)?.duration_since(self.started_at()?).unwrap_or_default() < SHORT_RUN;
+        let has_crashed = if SIGNALLED.contains(&self.exit_code) {
+            self.oom_killed || (is_short && self.stopped_by_user == Some(false))
+        } else {
+            is_short || ![0, LOST].contains(&self.exit_code)
+        };
+        has_crashed.then_some(self.exit_code)
     }
 
     /// Returns when the run began. `None` if the container has never run.

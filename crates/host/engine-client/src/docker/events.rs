@@ -59,11 +59,7 @@ impl Events {
     pub(super) fn open(timeout: Duration) -> io::Result<Self> {
         let actions = ["health_status", "kill", "pause", "unpause", "rename", "start", "reload"];
         let filters = api::encode_filters(&json!({"type": ["container", "daemon"], "event": actions}));
-        let mut connection = http::send_once(api::SOCKET, &format!("/events?filters={filters}"), timeout)?;
-        let head = http::read_head(&mut connection)?;
-        if head.status() != Some("200") {
-            return Err(io::Error::other(head.start_line));
-        }
+        let connection = request(&format!("filters={filters}"), timeout)?;
         connection.get_ref().set_nonblocking(true)?;
         Ok(Self { connection, line: Vec::new() })
     }
@@ -88,6 +84,30 @@ impl AsFd for Events {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.connection.get_ref().as_fd()
     }
+}
+
+fn request(query: &str, timeout: Duration) -> io::Result<http::Connection> {
+    let mut connection = http::send_once(api::SOCKET, &format!("/events?{query}"), timeout)?;
+    let head = http::read_head(&mut connection)?;
+    if head.status() == Some("200") { Ok(connection) } else { Err(io::Error::other(head.start_line)) }
+}
+
+/// Returns by container id whether Docker has sent a signal since the container's last start. Docker remembers only
+/// its last 256 events, so containers may be missing.
+pub(super) fn list_recently_signalled() -> io::Result<BTreeMap<String, bool>> {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let filters = api::encode_filters(&json!({"type": ["container"], "event": ["start", "kill"]}));
+    let query = format!("since=1&until={}.{:09}&filters={filters}", now.as_secs(), now.subsec_nanos());
+
+    let mut signalled = BTreeMap::new();
+    for line in request(&query, api::TIMEOUT)?.lines() {
+        match parse_event(line?.as_bytes()) {
+            Some(DockerEvent::Changed(id)) => signalled.insert(id, false),
+            Some(DockerEvent::Signalled { id, .. }) => signalled.insert(id, true),
+            _ => None,
+        };
+    }
+    Ok(signalled)
 }
 
 fn parse_event(line: &[u8]) -> Option<DockerEvent> {
