@@ -101,7 +101,8 @@ fn the_report_counts_all_addresses_of_a_name_that_were_not_probed() {
 fn the_verdict_is_unknown_where_the_libraries_differ() {
     let host = Host::new();
     let site = bridge_site(&host);
-    let _server = site.outside.start_dns_server_with(reply);
+    let _servers =
+        [site.outside.start_dns_server_with(reply), site.server.start_dns_server_with(|_, _| DnsReply::NoName)];
     let long_search = format!("search shop.lan{}", " other.lan".repeat(30));
 
     // Any program may enter the client's namespace, so its library is not known.

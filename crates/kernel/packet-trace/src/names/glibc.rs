@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use model::Family;
+
 use super::exchange::{self, Answer, Timing};
 use super::{DEFAULT_TIMEOUT_SECONDS, Lookup, Resolution, RootDirectory};
 
@@ -14,7 +16,7 @@ const RESOLVED_SOCKET: &str = "run/systemd/resolve/io.systemd.Resolve";
 
 /// Resolves a name. `from_hosts` is what `/etc/hosts` says about it.
 pub(super) fn resolve(
-    lookup: &Lookup<'_>,
+    lookup: &mut Lookup<'_>,
     root: &RootDirectory,
     name: &str,
     mut from_hosts: Option<Resolution>,
@@ -22,6 +24,9 @@ pub(super) fn resolve(
     let Some(sources) = list_sources(&root.read_etc("nsswitch.conf").unwrap_or_default()) else {
         return Resolution::Unknown("/etc/nsswitch.conf has an action after files or dns".into());
     };
+    if lookup.has_flag("no-aaaa") {
+        lookup.families = vec![Family::V4];
+    }
     let mut failure = None;
     let mut other_module = None;
     for source in sources {
@@ -29,7 +34,9 @@ pub(super) fn resolve(
         let resolution = match source.as_str() {
             "files" => from_hosts.take(),
             // On the host, `resolv.conf` leads to systemd-resolved, or lists the same servers.
-            _ if source == "dns" || has_resolved && lookup.namespace.is_host() => Some(search(lookup, name)),
+            _ if source == "dns" || has_resolved && lookup.namespace.is_host() => {
+                Some(search_in_any_order(lookup, name))
+            }
             _ if has_resolved || may_know(&source, name) => {
                 return Resolution::Unknown(format!("/etc/nsswitch.conf passes the name to the module {source}"));
             }
@@ -78,6 +85,22 @@ fn may_know(module: &str, name: &str) -> bool {
         Some("localhost" | "_gateway") => module == "myhostname",
         _ => false,
     }
+}
+
+/// With the option `rotate`, any server may be the first one.
+fn search_in_any_order(lookup: &mut Lookup<'_>, name: &str) -> Resolution {
+    let resolution = search(lookup, name);
+    let is_found = |resolution: &Resolution| matches!(resolution, Resolution::Found { .. });
+    if lookup.has_flag("rotate") {
+        for _ in 1..lookup.servers.len() {
+            lookup.servers.rotate_left(1);
+            if is_found(&search(lookup, name)) != is_found(&resolution) {
+                let reason = "its /etc/resolv.conf has the option rotate, and only some of its servers know the name";
+                return Resolution::Unknown(reason.into());
+            }
+        }
+    }
+    resolution
 }
 
 /// Tries the name itself and the name in each search domain.

@@ -8,6 +8,8 @@ use system::file::{file_names, is_same_file};
 
 /// The end of the header of the ELF note that each Go program has: its type, and its owner `Go`.
 const GO_NOTE: &[u8] = b"\x04\0\0\0Go\0\0";
+/// The header of the ELF note with which glibc marks each program that is linked with it, even statically.
+const GLIBC_NOTE: &[u8] = b"\x10\0\0\0\x01\0\0\0GNU\0";
 /// The notes are in the first page of a program, or just after it.
 const NOTES_END: u64 = 8192;
 
@@ -38,11 +40,12 @@ fn of_process(id: &str) -> Option<Library> {
     let mapped_files = fs::read_to_string(format!("/proc/{id}/maps")).ok()?;
     let mut start = Vec::new();
     File::open(format!("/proc/{id}/exe")).ok()?.take(NOTES_END).read_to_end(&mut start).ok()?;
-    let is_go = start.windows(GO_NOTE.len()).any(|bytes| bytes == GO_NOTE);
+    let has_note = |note: &[u8]| start.windows(note.len()).any(|bytes| bytes == note);
+    let is_go = has_note(GO_NOTE);
 
     if mapped_files.contains("/ld-musl-") || mapped_files.contains("-musl/libc.so") {
         // A Go program with a C library chooses between the two resolvers by itself.
         return (!is_go).then_some(Library::Musl);
     }
-    (is_go || mapped_files.contains("/libc.so.6")).then_some(Library::Glibc)
+    (is_go || has_note(GLIBC_NOTE) || mapped_files.contains("/libc.so.6")).then_some(Library::Glibc)
 }

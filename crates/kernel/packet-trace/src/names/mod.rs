@@ -33,11 +33,13 @@ const TIME_LIMIT: Duration = Duration::from_secs(90);
 /// musl ignores longer lines of `resolv.conf`.
 const MAX_LINE: usize = 254;
 /// The options of `resolv.conf` that are imitated, or that do not change the result of a lookup.
-const ORDINARY_OPTIONS: [&str; 10] = [
+const ORDINARY_OPTIONS: [&str; 12] = [
     "ndots",
     "timeout",
     "attempts",
     "use-vc",
+    "rotate",
+    "no-aaaa",
     "edns0",
     "trust-ad",
     "single-request",
@@ -147,7 +149,7 @@ impl<'a> StubResolver<'a> {
         {
             return Resolution::Unknown(format!("its /etc/resolv.conf has {oddity}, on which the C libraries differ"));
         }
-        let lookup = Lookup {
+        let mut lookup = Lookup {
             namespace: self.namespace,
             servers: servers_of(&conf),
             families: family.map_or(Family::BOTH.to_vec(), |family| vec![family]),
@@ -155,7 +157,7 @@ impl<'a> StubResolver<'a> {
             conf,
         };
         let resolution = match library {
-            Library::Glibc => glibc::resolve(&lookup, &self.root, name, from_hosts),
+            Library::Glibc => glibc::resolve(&mut lookup, &self.root, name, from_hosts),
             Library::Musl => from_hosts.unwrap_or_else(|| musl::resolve(&lookup, name)),
         };
 
@@ -242,10 +244,7 @@ fn find_oddity(text: &str, conf: &ResolvConf) -> Option<String> {
         }
     }
 
-    let is_ordinary = |option: &&String| {
-        ORDINARY_OPTIONS.contains(&option.split(':').next().unwrap_or_default())
-            || (*option == "rotate" && conf.nameservers.len() <= 1)
-    };
+    let is_ordinary = |option: &&String| ORDINARY_OPTIONS.contains(&option.split(':').next().unwrap_or_default());
     conf.options.iter().find(|option| !is_ordinary(option)).map(|option| format!("the option {option}"))
 }
 
