@@ -1,27 +1,17 @@
 //! Builds remedies in the commands and options of the engine that manages a container.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use system::message::quote;
 
 use super::inventory::{Engine, Inventory, KnownContainer, KnownNetwork, PublishedPort};
 use crate::services::Replica;
 
-/// The options of a bridge network that a second network must not have: they name its link, or close the way that the
-/// second network is to open.
-const UNKEPT_OPTIONS: [&str; 11] = [
-    "name",
-    "vlan",
-    "mode",
-    "parent",
-    "icc",
-    "enable_icc",
-    "enable_ip_masquerade",
-    "no_default_route",
-    "inhibit_ipv4",
-    "gateway_mode_ipv4",
-    "gateway_mode_ipv6",
-];
+/// The options that a new network takes over from a container's present ones. The others name a link or an address of
+/// the old network, open it to more clients, or close the way that the new network is to open.
+const KEPT_OPTIONS: [&str; 5] =
+    ["isolate", "mtu", "com.docker.network.driver.mtu", "vrf", "com.docker.network.bridge.host_binding_ipv4"];
 
 /// The steps that make a connection work.
 pub(super) enum Remedy {
@@ -60,7 +50,12 @@ pub(super) fn engine_command(container: &KnownContainer, verb: &str) -> Option<S
 
 /// Advises how a stopped container comes to run.
 pub(super) fn start(container: &KnownContainer) -> String {
-    let advice = if container.has_crashed() { read_logs(container) } else { engine_command(container, "start") };
+    let command = engine_command(container, "start");
+    let advice = match &container.start_error {
+        Some(_) => command.map(|command| format!("correct what the error names, then run `{command}`")),
+        None if container.has_crashed() => read_logs(container),
+        None => command,
+    };
     advice.unwrap_or_else(|| format!("start {}", container.name))
 }
 
@@ -164,8 +159,16 @@ pub(super) fn share_network(
         return Remedy::Advice(format!("start {} and {} in one network that has DNS", client.name, server.name));
     };
     let network = unused_name(inventory, &format!("{}-{}", client.owner_name(), server.owner_name()));
-    let is_internal = client.internal_network().is_some() || server.internal_network().is_some();
-    let option = if is_internal { "--internal " } else { "" };
+    let is_unrouted = |network: &KnownNetwork| network.options.contains_key("no_default_route");
+    let is_unmasqueraded = |network: &KnownNetwork| network.driver == "bridge" && !network.masquerades;
+    let has_only = |container: &KnownContainer, is_such: &dyn Fn(&KnownNetwork) -> bool| {
+        !container.attachments.is_empty() && container.networks().all(|network| network.is_internal || is_such(network))
+    };
+    let option = match [client, server] {
+        both if both.iter().any(|one| has_only(one, &is_unmasqueraded)) => "--internal ",
+        both if both.iter().any(|one| has_only(one, &is_unrouted)) => "-o no_default_route=true ",
+        _ => "",
+    };
     let kept = kept_options(inventory, &[server, client]);
     Remedy::Command(format!(
         "{engine} network create {kept}{option}{network} && {} && {}",
@@ -174,11 +177,13 @@ pub(super) fn share_network(
     ))
 }
 
-/// Whether a network connects a newcomer with its containers, without giving it a way out that it does not have yet.
+/// Whether a network connects a newcomer with its containers, without giving it a way out that it does not have yet,
+/// and without opening it to the containers of further networks.
 pub(super) fn is_safe_to_join(newcomer: &KnownContainer, network: &KnownNetwork) -> bool {
     !network.isolates_containers
         && !network.driver.ends_with("vlan")
         && (network.is_internal || newcomer.internal_network().is_none())
+        && newcomer.networks().map(KnownNetwork::isolation).min().is_none_or(|own| own <= network.isolation())
 }
 
 /// Returns how a container joins an existing network.
@@ -223,25 +228,22 @@ pub(super) fn add_outside_network(inventory: &Inventory, container: &KnownContai
 fn kept_options(inventory: &Inventory, containers: &[&KnownContainer]) -> String {
     let mut driver = "";
     let mut options = BTreeMap::new();
-    for network in
-        inventory.networks.iter().filter(|network| !network.engine_driver.is_empty() && !network.is_default())
-    {
-        if !containers.iter().any(|container| container.engine == network.engine && container.is_in(network)) {
-            continue;
-        }
-        // cnm's networks are closed to each other, whereas podman's own are open.
-        if network.engine == Engine::Podman
-            && !["bridge", "macvlan", "ipvlan"].contains(&network.engine_driver.as_str())
-        {
-            driver = "-d cnm-bridge ";
-        }
-        if network.driver == "bridge" {
-            options.extend(
-                network
-                    .options
-                    .iter()
-                    .filter(|(key, _)| !UNKEPT_OPTIONS.contains(&key.trim_start_matches("com.docker.network.bridge."))),
-            );
+    for container in containers {
+        let is_own = |network: &&KnownNetwork| {
+            network.engine == container.engine && !network.engine_driver.is_empty() && container.is_in(network)
+        };
+        for network in inventory.networks.iter().map(Rc::as_ref).filter(is_own).filter(|own| !own.is_default()) {
+            // cnm's networks are closed to each other, whereas podman's own are open.
+            if network.engine == Engine::Podman && !["bridge", "macvlan", "ipvlan"].contains(&&*network.engine_driver) {
+                driver = "-d cnm-bridge ";
+            }
+            for (key, value) in network.options.iter().filter(|_| network.driver == "bridge") {
+                if key == "isolate" && value == "strict" {
+                    options.insert(key, value);
+                } else if KEPT_OPTIONS.contains(&key.as_str()) && !["0", "false"].contains(&value.as_str()) {
+                    options.entry(key).or_insert(value);
+                }
+            }
         }
     }
     let options = options.iter().map(|(key, value)| format!("-o {} ", quote(&format!("{key}={value}"))));

@@ -152,7 +152,11 @@ fn explain_name_outside(
     };
 
     let owner = container.and_then(|container| connection.inventory.in_netns(&container.netns));
-    let is_meant = |published: &&PublishedPort| (published.container_port, published.protocol) == (*port, *protocol);
+    let owner = owner.filter(|owner| owner.networks().any(|network| network.can_publish_ports));
+    let is_meant = |published: &&PublishedPort| {
+        (published.container_port, published.protocol) == (*port, *protocol)
+            && (host_address.is_loopback() || published.is_at(host_address))
+    };
     let target = match owner.into_iter().flat_map(|owner| &owner.ports).find(is_meant) {
         Some(published) => {
             format_target(&published.host_address.unwrap_or(host_address).to_string(), published.host_port)

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use agent_protocol::status::{Host, Status};
 use cni_protocol::Error;
 use model::Problem;
-use networks::cluster::agent;
+use networks::cluster::{agent, definitions};
 use packet_trace::{Cause, CauseKind, Fault, Report, Source};
 
 use super::Failure;
@@ -27,7 +27,7 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
     let is_destination =
         |host: &Host| has_container_at(host, address) || host.tunnel_addresses.values().any(|own| Some(*own) == peer);
     let overhead = report.departure.map_or(0, |departure| departure.overhead);
-    Ok(find_fault(connection, is_destination, overhead)
+    Ok(find_fault(connection, address, is_destination, overhead)
         .map(|fault| Cause { detail: Some(cause.text.clone()), ..fault }))
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn examine_arrival(connection: &Connection<'_>, report: &mut Report) 
     else {
         return;
     };
-    report.cause = find_fault(connection, |other| other.name == host.name, 0);
+    report.cause = find_fault(connection, address, |other| other.name == host.name, 0);
     if report.cause.is_none() {
         report.caveat = Some(format!(
             "the probe has begun on this host, so this trace has seen neither {0} nor the way from there; if a trace on \
@@ -53,30 +53,42 @@ fn has_container_at(host: &Host, address: IpAddr) -> bool {
     host.subnets.iter().any(|subnet| subnet.contains(&address))
 }
 
-/// Lets the agent test the way to a host. Returns the problem that stops a probe with this tunnel `overhead`.
-fn find_fault(connection: &Connection<'_>, is_wanted: impl Fn(&Host) -> bool, overhead: u32) -> Option<Cause> {
+/// Lets the agent test the way to the host of the container with this `address`. Returns the problem that stops a probe
+/// with this tunnel `overhead`.
+fn find_fault(
+    connection: &Connection<'_>,
+    address: IpAddr,
+    is_wanted: impl Fn(&Host) -> bool,
+    overhead: u32,
+) -> Option<Cause> {
     // The test takes a moment, and most probes have nothing to do with the cluster.
     agent::status().ok()?.hosts.iter().find(|host| is_wanted(host))?;
     let status = agent::examine_hosts().ok()?;
     let host = status.hosts.iter().find(|host| is_wanted(host))?;
 
+    let configurations = &connection.inventory.configurations;
+    let overlays = Vec::from_iter(configurations.iter().filter_map(definitions::definition));
+    let overlay = overlays.iter().find(|overlay| overlay.subnets.iter().any(|subnet| subnet.contains(&address)))?;
+    let ports = Vec::from_iter(host.ports.iter().filter(|port| port.address.port() == overlay.port));
+
     let size = u32::from(connection.options.size.unwrap_or(SMALL_PROBE)) + overhead;
     let (kind, fault) = if host.down {
         (CauseKind::Link, None)
-    } else if host.ports.is_empty() {
+    } else if ports.is_empty() {
         return None;
-    } else if host.ports.iter().all(|port| !port.open) {
+    } else if ports.iter().all(|port| !port.open) {
         (CauseKind::Firewall, Some(Fault::BetweenHosts))
-    } else if host.ports.iter().all(|port| port.path_mtu.is_some_and(|mtu| mtu < size)) {
+    } else if ports.iter().all(|port| port.path_mtu.is_some_and(|mtu| mtu < size)) {
         (CauseKind::Mtu, Some(Fault::BetweenHosts))
     } else {
         return None;
     };
 
     // A problem of the path names its overlay, whereas that of a host does not.
-    let problems = list_problems(&status, &connection.inventory.configurations, Coverage::OnlyNetworks);
-    let is_cause = |problem: &Problem| problem.host.as_ref() == Some(&host.name) && problem.vni.is_none() == host.down;
-    let problem = problems.into_iter().find(is_cause)?;
+    let vni = (!host.down).then_some(overlay.vni);
+    let problems = list_problems(&status, configurations, Coverage::OnlyNetworks);
+    let problem =
+        problems.into_iter().find(|problem| problem.host.as_ref() == Some(&host.name) && problem.vni == vni)?;
     Some(Cause { fault, ..Cause::new(kind, problem.msg).with_advice(problem.details) })
 }
 

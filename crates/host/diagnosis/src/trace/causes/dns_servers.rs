@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cni_protocol::Error;
 use packet_trace::{Answer, Cause, CauseKind, DNS_PORT, Namespace, Protocol, RootDirectory, Source, StubResolver, ask};
-use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS};
+use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS, ResolvConf};
 
 use super::{describe_networks, restate, setup};
 use crate::trace::connection::{Connection, TraceOptions};
@@ -36,6 +36,15 @@ impl Lookup<'_> {
     pub(crate) fn failure(&self, reason: impl AsRef<str>) -> Cause {
         let client = self.connection.client.map_or("the host", |client| &client.name);
         Cause::new(CauseKind::Name, format!("{client} cannot resolve {}: {}", self.name, reason.as_ref()))
+    }
+
+    /// Whether a server that has failed for a name without a dot answers for it in all search domains. systemd-resolved
+    /// forwards only names with a dot.
+    pub(super) fn needs_dot(&self, asker: &Namespace, server: IpAddr) -> bool {
+        let search = ResolvConf::parse(&self.resolver.resolv_conf).search;
+        let mut domains = search.iter().map(String::as_str).filter(|domain| *domain != ".").chain(["invalid"]);
+        !self.name.contains('.')
+            && domains.all(|domain| ask(asker, server, &format!("{}.{domain}", self.name), USUAL_WAIT).is_final())
     }
 
     /// Returns the network namespace from which an upstream server is queried.
@@ -152,12 +161,6 @@ fn is_embedded(connection: &Connection<'_>, client: &KnownContainer, server: IpA
     let is_gateway = client.networks().any(|network| network.has_dns && network.subnet_with(server).is_some())
         && connection.is_host_address(server);
     is_gateway || server == RESOLVER_ADDRESS || server == ALTERNATIVE_ADDRESS && !client.saved_results.is_empty()
-}
-
-/// Whether a server that has failed for a name without a dot answers for one with a dot. systemd-resolved forwards only
-/// those.
-pub(super) fn needs_dot(namespace: &Namespace, server: IpAddr, name: &str) -> bool {
-    !name.contains('.') && ask(namespace, server, &format!("{name}.invalid"), USUAL_WAIT).is_final()
 }
 
 /// Whether the host's `/etc/hosts` has the name.
@@ -290,7 +293,7 @@ fn explain_upstream(lookup: &Lookup<'_>, upstream: &Upstream, Outcome { answer, 
         Some(loss) if !matches!(loss.kind, CauseKind::Unknown | CauseKind::Refused) => {
             return wrap(lookup, &format!("queries to {subject} are lost"), loss.clone());
         }
-        _ if !answer.is_final() && needs_dot(lookup.asker(upstream), address, lookup.name) => {
+        _ if !answer.is_final() && lookup.needs_dot(lookup.asker(upstream), address) => {
             return lookup
                 .failure(format!("it is no container's name here, and {subject} resolves only names with a dot"));
         }

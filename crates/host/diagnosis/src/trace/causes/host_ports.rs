@@ -5,13 +5,14 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use cni_protocol::Error;
 use cni_runtime::runtime::is_rootless_podman;
+use netfilter::tracer::HookPoint;
 use packet_trace::{Cause, CauseKind, Protocol};
 use system::message::short_list;
 
 use super::ports::{MAX_LISTED, advise_container, list_open_ports, upper_case};
 use super::{Failure, describe_networks, setup};
 use crate::trace::connection::Connection;
-use crate::trace::inventory::{KnownContainer, PublishedPort, State};
+use crate::trace::inventory::{Engine, KnownContainer, PublishedPort, State};
 use crate::trace::remedy;
 
 pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
@@ -20,7 +21,8 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
     let is_for_host = failure.report.delivery.as_ref().is_some_and(|delivery| {
         delivery.netns.is_none() && delivery.destination == destination && connection.is_host_address(destination.ip())
     });
-    if !is_for_host || failure.cause.kind != CauseKind::Server || protocol == Protocol::Icmp {
+    let lacks_server = is_for_host && failure.cause.kind == CauseKind::Server || is_dropped_without_server(failure);
+    if !lacks_server || protocol == Protocol::Icmp {
         return Ok(None);
     }
     if is_rootless_podman() {
@@ -42,7 +44,7 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
     }
 
     let mut findings = find_unpublished_servers(failure);
-    for (container, _) in stopped.into_iter().filter(|(_, published)| mismatches(published) == (false, false)) {
+    for (container, _) in stopped.into_iter().filter(|(_, published)| published.protocol == protocol) {
         let text = format!("{} publishes that port, but {}", container.name, container.describe_stop());
         findings.push(Finding { text, advice: Some(remedy::start(container)) });
     }
@@ -57,6 +59,21 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         // Only the user knows which container is meant.
         _ => Some(cause),
     })
+}
+
+/// Whether the host's firewall has dropped a probe that no server of the host would have taken anyway.
+fn is_dropped_without_server(failure: &Failure<'_>) -> bool {
+    let Failure { connection, destination, cause, .. } = *failure;
+    let packet = cause.rule.as_ref().filter(|rule| rule.hook == HookPoint::Input).and_then(|rule| rule.host_packet);
+    // conmon's socket only reserves a published port, whereas Docker's is a proxy.
+    let is_reserved = connection.find_publisher(destination).is_some_and(|owner| owner.engine != Engine::Docker);
+    let may_accept = |address: SocketAddr| {
+        address.port() == destination.port() && (address.ip().is_unspecified() || address.ip() == destination.ip())
+    };
+    let sockets = || connection.host.listeners(connection.options.to.protocol);
+    !cause.is_for_reply
+        && packet.is_some_and(|packet| packet.destination == destination)
+        && (is_reserved || !sockets().iter().any(|socket| may_accept(socket.address)))
 }
 
 /// A container that the user may mean by a port of the host, and what would make it get the connection.

@@ -127,9 +127,12 @@ fn explain_without_neighbour(
     }
     Ok(match distant {
         Some(_) if lookup.name.contains('.') && !answer.is_final() => None,
-        Some(container) => {
-            explain_missing_host(lookup, client).or_else(|| explain_distant_container(lookup, client, container))
-        }
+        Some(container) => explain_distant_container(lookup, client, container).map(|mut cause| {
+            if let Some(problem) = cluster::find_missing_host(lookup.connection, client) {
+                cause.text += &format!("; in case you mean a container of another host: {}", problem.msg);
+            }
+            cause
+        }),
         None if !is_container_name(lookup, client)? => explain_wrong_domain(lookup, client),
         None if dns_servers::is_known_to_host(lookup) => None,
         None => explain_missing_host(lookup, client).or_else(|| explain_unknown_container(lookup, client, answer)),
@@ -320,7 +323,9 @@ fn explain_unknown_container(lookup: &Lookup<'_>, client: &KnownContainer, answe
     let resolves_containers =
         matches!(ask(lookup.namespace, resolver, client.owner_name(), dns_servers::USUAL_WAIT), Answer::Addresses(_));
     let is_settled = answer.is_final() || similar.is_some() || client.internal_network().is_some();
-    if !resolves_containers || !(is_settled || dns_servers::needs_dot(lookup.namespace, resolver, lookup.name)) {
+    let all_names = Vec::from_iter(inventory.containers.iter().flat_map(KnownContainer::names));
+    let similar = similar.or_else(|| most_similar(lookup.name, &all_names).filter(|name| *name != client.name));
+    if !(resolves_containers || similar.is_some()) || !(is_settled || lookup.needs_dot(lookup.namespace, resolver)) {
         return None;
     }
     let cause = lookup.failure(format!("no container in {} has that name", describe_networks(client)));

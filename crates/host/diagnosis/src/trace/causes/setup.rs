@@ -2,14 +2,13 @@
 
 use cni_protocol::Error;
 use cni_runtime::repair::RepairMode;
-use netfilter::tracer::HookPoint;
 use networks::repair::{Outcome, repair_attachments};
 use packet_trace::{Cause, CauseKind, Fault};
 use system::message::quote;
 
 use super::Failure;
 use crate::trace::connection::Connection;
-use crate::trace::inventory::{Engine, KnownContainer};
+use crate::trace::inventory::{Engine, KnownContainer, State};
 use crate::trace::remedy;
 
 /// Something that cnm has set up for a container, and that is missing or changed.
@@ -35,8 +34,7 @@ pub(super) fn find_difference(connection: &Connection<'_>, containers: &[&KnownC
 
 pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
     let Failure { connection, report, cause, .. } = *failure;
-    let explanations =
-        [explain_missing_masquerading, explain_missing_redirection, explain_flushed_docker, explain_reloaded_firewalld];
+    let explanations = [explain_missing_masquerading, explain_flushed_docker, explain_reloaded_firewalld];
     if let Some(cause) = explanations.iter().find_map(|explain| explain(failure)) {
         return Ok(Some(cause));
     }
@@ -80,24 +78,6 @@ fn explain_missing_masquerading(failure: &Failure<'_>) -> Option<Cause> {
     // cnm leaves some destinations unmasqueraded on purpose. Its rules are then intact, and there is no remedy.
     let cause = explain_missing_rule(failure, client, text);
     if cause.advice.is_some() { Some(Cause { kind: CauseKind::Firewall, ..cause }) } else { None }
-}
-
-/// Explains that the firewall has dropped a packet for a published port as one for the host itself. Opening the host's
-/// port would not help, except with Docker, whose proxy listens there.
-fn explain_missing_redirection(failure: &Failure<'_>) -> Option<Cause> {
-    let rule =
-        failure.cause.rule.as_ref().filter(|rule| rule.hook == HookPoint::Input && rule.host_packet.is_some())?;
-    let container = failure.connection.find_publisher(failure.destination)?;
-    if failure.cause.is_for_reply
-        || container.engine == Engine::Docker
-        || rule.host_packet?.destination != failure.destination
-    {
-        return None;
-    }
-    let port = failure.destination.port();
-    let text =
-        format!("{} publishes port {port}, but no firewall rule redirects this connection to it", container.name);
-    Some(explain_missing_rule(failure, container, text)).filter(|cause| cause.advice.is_some())
 }
 
 /// Explains that firewalld refuses the packets of a netavark container. netavark puts its subnets into the zone
@@ -146,6 +126,8 @@ pub(super) fn explain_missing_rule(failure: &Failure<'_>, container: &KnownConta
             "restart Docker, which restores its rules unless /etc/docker/daemon.json has \"iptables\": false"
                 .to_owned(),
         ),
+        // podman reloads only the networks of a container that runs.
+        Engine::Podman if container.state == State::Paused => remedy::engine_command(container, "unpause"),
         Engine::Podman if container.saved_results.is_empty() => remedy::engine_command(container, "network reload"),
         _ => None,
     };

@@ -152,6 +152,7 @@ pub(super) fn describe_container(
         netns_owner: mode.strip_prefix("container:").map(str::to_owned),
         is_restarting: container.state.restarting,
         crash_status: container.state.crash_status(),
+        start_error: Some(container.state.error.trim().to_owned()).filter(|error| !error.is_empty()),
         service: service.map(|(project, name)| ComposeService { project, name }),
         attachments: attachments.collect(),
         ports,

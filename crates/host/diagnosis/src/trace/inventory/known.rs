@@ -19,6 +19,15 @@ pub(crate) enum State {
     Stopped,
 }
 
+/// Which containers of other networks can reach a network's containers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Isolation {
+    Open,
+    /// Only those of networks that are `Open`.
+    Partial,
+    Closed,
+}
+
 /// A network of cnm, Docker or podman.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KnownNetwork {
@@ -53,6 +62,18 @@ impl KnownNetwork {
 
     pub(crate) fn subnet_with(&self, address: IpAddr) -> Option<IpNet> {
         self.subnets.iter().copied().find(|subnet| subnet.contains(&address))
+    }
+
+    /// Returns how well the network keeps out the containers of other networks.
+    pub(crate) fn isolation(&self) -> Isolation {
+        let is_podmans_own = self.engine == Engine::Podman && self.engine_driver == "bridge";
+        match self.options.get("isolate").map(String::as_str) {
+            _ if self.is_internal => Isolation::Closed,
+            Some("false") => Isolation::Open,
+            None if is_podmans_own => Isolation::Open,
+            Some("true") if is_podmans_own => Isolation::Partial,
+            _ => Isolation::Closed,
+        }
     }
 
     /// Whether this is the default network of Docker or podman, which cannot be removed.
@@ -142,6 +163,8 @@ pub(crate) struct KnownContainer {
     pub(crate) is_restarting: bool,
     /// The exit status, if the container's program has ended without being stopped.
     pub(crate) crash_status: Option<i32>,
+    /// The engine's error, if it has failed to start the container.
+    pub(crate) start_error: Option<String>,
     /// For a pod of podman and its members: the name of the pod's infra container, which has the network namespace.
     pub(crate) infra_container: Option<String>,
     pub(crate) service: Option<ComposeService>,
@@ -207,6 +230,9 @@ impl KnownContainer {
 
     /// Says that a stopped container does not run, to follow its name.
     pub(crate) fn describe_stop(&self) -> String {
+        if let Some(error) = &self.start_error {
+            return format!("is not running (its start has failed: {error})");
+        }
         let state = if self.is_restarting { "keeps ending, and is being restarted" } else { "is not running" };
         self.crash_status.map_or(state.to_owned(), |status| format!("{state} (it has exited with status {status})"))
     }

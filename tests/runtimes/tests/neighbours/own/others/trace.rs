@@ -176,7 +176,14 @@ fn a_crashed_container_gets_its_logs_and_a_stopped_one_a_start() {
     let crash = Outage::default().cause("name", &["has exited with status 3", "docker logs"]);
     crash.assert_named_in(&shell.trace("cnm trace app db:80"));
     assert_eq!(shell.trace("cnm trace app web:80")["cause"]["advice"], "docker start web");
-    docker.command("rm --force app web db");
+
+    // The status of a killed program is that of a stopped one.
+    shell.run(&format!("docker run --cgroup-parent={group} --name job --network shop busybox sh -c 'exit 137' || :"));
+    Outage::default().cause("name", &["status 137", "docker logs"]).assert_named_in(&shell.trace("cnm trace app job"));
+    shell.run(&format!("docker run --cgroup-parent={group} --name broken --network shop busybox /missing || :"));
+    let failure = Outage::default().cause("name", &["its start has failed", "/missing"]);
+    failure.assert_named_in(&shell.trace("cnm trace app broken"));
+    docker.command("rm --force app web db job broken");
 }
 
 #[test]

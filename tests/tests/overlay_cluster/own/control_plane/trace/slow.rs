@@ -21,8 +21,8 @@ struct Mistake {
 
 const CLOSED_GOSSIP: Mistake = Mistake {
     host: 2,
-    damage: "iptables -I INPUT -p udp --dport 4794 -j DROP",
-    correction: "iptables -D INPUT -p udp --dport 4794 -j DROP",
+    damage: "iptables -I INPUT -p udp --dport 4794 -j DROP; iptables -I OUTPUT -p udp --dport 4794 -j DROP",
+    correction: "iptables -D INPUT -p udp --dport 4794 -j DROP; iptables -D OUTPUT -p udp --dport 4794 -j DROP",
     words: "4794",
 };
 
@@ -136,7 +136,7 @@ impl Hosts<'_> {
 }
 
 fn check_pairs(has_resolved_and_ufw: bool) {
-    let seed = std::env::var("TRACE_SEED").map_or(0x7ace_5eed, |seed| seed.parse::<u64>().unwrap());
+    let seed = std::env::var("TRACE_SEED").map_or(0x7ace_5eed, |seed| seed.parse::<u64>().expect("a number"));
     let mut random = Random(seed + u64::from(has_resolved_and_ufw));
     let cluster = Cluster::build(Plan::hosts(2).switched().root(&Root::debian_13()));
     let (first, second) = (cluster.host(1), cluster.host(2));
@@ -156,6 +156,8 @@ fn check_pairs(has_resolved_and_ufw: bool) {
     let (_client, server) = (first.sandbox("client"), second.sandbox("server"));
     let _listener = NamedServer::start(&server, 80, "server");
     hosts.run(1, "cnm network create --subnet 10.80.0.0/24 front; cnm connect shop client; echo 80 >/run/port");
+    // A host learns an overlay's names only while it has a container there.
+    hosts.run(1, "cnm sandbox create idle; cnm connect shop idle");
     hosts.run(2, "cnm connect shop server");
     hosts.correct(Vec::new());
 

@@ -36,8 +36,8 @@ struct Mistake {
     words: Vec<&'static str>,
     /// The only engine with which the mistake is possible.
     only_with: Option<Engine>,
-    /// Whether the connection works on a host with systemd-resolved.
-    is_mended_by_resolved: bool,
+    /// Whether the mistake is impossible on a host with systemd-resolved.
+    excludes_resolved: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -95,7 +95,7 @@ impl Mistake {
     }
 
     fn only_without_resolved(self) -> Self {
-        Self { is_mended_by_resolved: true, ..self }
+        Self { excludes_resolved: true, ..self }
     }
 
     fn clean_up(self, clean_up: &'static str) -> Self {
@@ -116,7 +116,7 @@ impl Mistake {
 fn check_all(engine: Engine, kind: HostKind, mut mistakes: Vec<Mistake>) {
     let lab = Lab::start(engine, kind);
     mistakes.retain(|mistake| mistake.only_with.is_none_or(|only| only == engine));
-    mistakes.retain(|mistake| kind == HostKind::Plain || !mistake.is_mended_by_resolved);
+    mistakes.retain(|mistake| kind == HostKind::Plain || !mistake.excludes_resolved);
     let failures = Vec::from_iter(mistakes.iter().filter_map(|mistake| lab.check(mistake).err()));
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }

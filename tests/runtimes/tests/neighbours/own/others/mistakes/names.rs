@@ -33,6 +33,14 @@ fn of_containers() -> Vec<Mistake> {
             .says(&["has no DNS"])
             .then_check("test $(engine network ls --format '{{.Options}}' | grep -c isolate:strict) = 2")
             .only_with(Podman),
+        // The server must not join the client's network, which is open to all containers.
+        Mistake::connecting("app", "web:80")
+            .network("shop", "")
+            .network("back", "--disable-dns -o isolate=strict")
+            .app(IN_SHOP)
+            .web("--network back", "80")
+            .then_check("test $(engine network ls --format '{{.Options}}' | grep -c isolate:strict) = 2")
+            .only_with(Podman),
         shop("wbe:80").app(IN_SHOP).web(IN_SHOP, "80").says(&["no container in the network shop has that name"]),
         shop("web:8000").app(IN_SHOP).web("--network host", "8000").says(&["web uses the host's network"]),
         shop("web:80")
@@ -77,7 +85,9 @@ fn of_services() -> Vec<Mistake> {
             .app(IN_SHOP)
             .web(REPLICA, "80")
             .says(&["only cnm's networks with DNS have virtual addresses"]),
-        in_overlay("api.vip.internal:80").after("engine stop web").says(&["the service api has no replica"]),
+        in_overlay("api.vip.internal:80")
+            .after("engine stop web")
+            .says(&["the service api in the network shop has no replica"]),
         in_overlay("api.vip.internal:80").after("engine pause web").says(&["web is paused"]),
         in_overlay("api.vip.internal:80")
             .container("idle", REPLICA, None)
@@ -163,7 +173,8 @@ fn of_other_machines() -> Vec<Mistake> {
                 r#"settings=$(cat /etc/resolv.conf); echo nameserver 198.51.100.53 >/etc/resolv.conf
                    engine restart app; echo "$settings" >/etc/resolv.conf"#,
             )
-            .says(&["198.51.100.53 does not respond", "the host resolves the name with"]),
+            .says(&["198.51.100.53 does not respond", "the host resolves the name with 198.51.100.2"])
+            .only_without_resolved(),
         Mistake::connecting("app", "www.example.com:80")
             .network("shop", "--internal")
             .app(IN_SHOP)

@@ -114,7 +114,7 @@ fn choose_pair(random: &mut Random) -> Mistake {
 
 #[track_caller]
 fn check_pairs(engine: Engine, kind: HostKind) {
-    let seed = std::env::var("TRACE_SEED").map_or(0x7ace_5eed, |seed| seed.parse::<u64>().unwrap());
+    let seed = std::env::var("TRACE_SEED").map_or(0x7ace_5eed, |seed| seed.parse::<u64>().expect("a number"));
     let mut random = Random(seed + 2 * kind as u64 + engine as u64);
     let lab = Lab::start(engine, kind);
     let failures = Vec::from_iter((0..PAIRS).filter_map(|_| lab.follow_remedies(&choose_pair(&mut random)).err()));
