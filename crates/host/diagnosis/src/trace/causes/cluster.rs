@@ -103,7 +103,7 @@ pub(super) fn find_missing_host(connection: &Connection<'_>, client: &KnownConta
     };
     let mut overlays = connection.inventory.configurations.clone();
     overlays.retain(|overlay| client.networks().any(|network| network.name == overlay.name));
-    let mut problems = list_problems(&status, &overlays, Coverage::OnlyNetworks);
+    let mut problems = list_problems(&status, &overlays, Coverage::WholeHost);
     problems.retain(|problem| hides_containers(&status, problem));
     problems.into_iter().min_by_key(Problem::is_warning)
 }
@@ -111,7 +111,9 @@ pub(super) fn find_missing_host(connection: &Connection<'_>, client: &KnownConta
 /// Whether a problem keeps another host's containers from being known: that host is silent, or has never been reached.
 fn hides_containers(status: &Status, problem: &Problem) -> bool {
     match status.hosts.iter().find(|host| Some(&host.name) == problem.host.as_ref()) {
-        Some(host) => !host.alive && problem.vni.is_none(),
+        _ if problem.vni.is_some() && problem.network.is_none() => false,
+        // A host that is not down may have joined the overlay since its last heartbeat.
+        Some(host) => !host.alive && problem.vni.is_none() && (problem.network.is_some() || !host.down),
         None => !problem.is_warning() && problem.host.is_some() && problem.host != status.name,
     }
 }
