@@ -29,11 +29,11 @@ use crate::upstream::{DNS_PORT, Origin, Upstream};
 const SUBNETS_LIFETIME: Duration = Duration::from_millis(100);
 /// How long Docker may still take to say that it has a name, after it has answered the control query.
 const FIRST_DELAY: Duration = Duration::from_millis(250);
-/// The same for a name that Docker did not have last time, if it has answered the control query faster than this.
+/// Replaces `FIRST_DELAY` for a name that Docker did not have last time, if the control query was faster than this.
 const REPEATED_DELAY: Duration = Duration::from_millis(10);
 /// How long a query waits for a late Docker. Clients wait five seconds.
 const LATE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same after Docker has missed that timeout, until it responds again.
+/// Replaces `LATE_TIMEOUT` after Docker has missed that timeout, until it responds again.
 const SILENT_TIMEOUT: Duration = Duration::from_millis(300);
 /// The maximum number of names for which Docker's last response is remembered.
 const MAX_REMEMBERED: usize = 4096;

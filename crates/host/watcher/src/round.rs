@@ -134,7 +134,7 @@ impl Round<'_> {
     /// Splits the attachments of cnm's running containers into two lists. The first list has the attachments that may
     /// be broken or are due for a retry. The second list has the rest, if the round takes samples.
     ///
-    /// Also forgets the failures of attachments that are gone.
+    /// The failures of attachments that are gone are forgotten.
     fn select_attachments(&mut self, tracker: &mut Tracker) -> (Vec<SavedResult>, Vec<SavedResult>) {
         let changes = tracker.refresh();
         let new_results: HashSet<&AttachmentId> = changes.added.iter().map(|saved| &saved.id).collect();

@@ -13,7 +13,7 @@ const NGINX: u16 = 8080;
 const CADDY: u16 = 8090;
 /// The published port of nginx when its upstream is the virtual address.
 const UPSTREAM: u16 = 8100;
-/// The same without the page's header `Connection`, so that nginx keeps its connection.
+/// Like `UPSTREAM`, but without the page's header `Connection`, so that nginx keeps its connection.
 const KEEPING: u16 = 8110;
 
 /// Returns the page's code blocks in this language.

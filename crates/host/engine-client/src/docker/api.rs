@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use system::running::processes_named;
 
-use super::{events, http};
+use super::http;
 use crate::container::{ContainerInfo, health_of_status};
 use crate::network::NetworkInfo;
 
@@ -115,12 +115,6 @@ pub fn inspect_containers() -> Result<Vec<ContainerInfo>, Error> {
     }
     for summary in get::<Vec<ContainerSummary>>("/containers/json?all=1", TIMEOUT)?.unwrap_or_default() {
         containers.extend(container(&summary.id, TIMEOUT)?);
-    }
-    if containers.iter().any(|container| !container.state.has_process()) {
-        let signalled = events::list_recently_signalled().unwrap_or_default();
-        for container in &mut containers {
-            container.state.stopped_by_user = signalled.get(&container.id).copied();
-        }
     }
     Ok(containers)
 }

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{api, http};
-use crate::container::parse_signal;
+use crate::container::{ContainerInfo, parse_signal};
 
 /// What Docker reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,9 +92,19 @@ fn request(query: &str, timeout: Duration) -> io::Result<http::Connection> {
     if head.status() == Some("200") { Ok(connection) } else { Err(io::Error::other(head.start_line)) }
 }
 
-/// Returns by container id whether Docker has sent a signal since the container's last start. Docker remembers only
-/// its last 256 events, so containers may be missing.
-pub(super) fn list_recently_signalled() -> io::Result<BTreeMap<String, bool>> {
+/// Adds to the inspections whether Docker has stopped each container. Docker remembers only its last 256 events, so
+/// that may stay unknown.
+pub fn add_stop_reasons(containers: &mut [ContainerInfo]) {
+    if containers.iter().any(|container| !container.state.has_process()) {
+        let signalled = list_recently_signalled().unwrap_or_default();
+        for container in containers {
+            container.state.stopped_by_user = signalled.get(&container.id).copied();
+        }
+    }
+}
+
+/// Returns by container id whether Docker has sent a signal since the container's last start.
+fn list_recently_signalled() -> io::Result<BTreeMap<String, bool>> {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let filters = api::encode_filters(&json!({"type": ["container"], "event": ["start", "kill"]}));
     let query = format!("since=1&until={}.{:09}&filters={filters}", now.as_secs(), now.subsec_nanos());

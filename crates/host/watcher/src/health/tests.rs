@@ -41,7 +41,7 @@ struct Run {
     status: &'static str,
     has_been_healthy: bool,
     is_paused: bool,
-    /// Whether the container has got its stop signal, and nobody has run `cnm drain --undo` since.
+    /// Whether the container has got its stop signal, and no `cnm drain --undo` has followed.
     is_stopping: bool,
 }
 

@@ -56,7 +56,7 @@ impl RootDirectory {
 
     /// Returns the library by which the programs resolve names, if that is certain. Any program may enter a named
     /// network namespace.
-    pub(super) fn library(&self) -> Option<Library> {
+    pub(super) fn find_library(&self) -> Option<Library> {
         match self {
             Self::Host if self.has("etc/ld.so.cache") => Some(Library::Glibc),
             Self::Host | Self::NamedNetns(_) => None,

@@ -108,7 +108,7 @@ impl<'a> StubResolver<'a> {
         if !self.root.has(".") {
             return Resolution::Unknown("its root directory cannot be opened".into());
         }
-        if let Some(library) = self.root.library() {
+        if let Some(library) = self.root.find_library() {
             return self.resolve_with(library, name, family);
         }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use cni_protocol::Error;
 use cni_runtime::runtime::is_rootless_podman;
 use engine_client::container::{ContainerInfo, PortBindings};
-use engine_client::docker::api;
+use engine_client::docker::{add_stop_reasons, api};
 use engine_client::network::{NetworkInfo, PodmanNetworkInfo};
 use engine_client::owner::Engine;
 use engine_client::podman::{Conmon, Conmons, PodInfo, Podman};
@@ -29,7 +29,8 @@ pub(super) struct Inspection {
 
 impl Inspection {
     pub(super) fn of_docker() -> Result<Self, Error> {
-        let containers = api::inspect_containers()?;
+        let mut containers = api::inspect_containers()?;
+        add_stop_reasons(&mut containers);
         let networks = api::inspect_networks()?.into_iter().filter_map(describe_docker_network).collect();
         Ok(Self { containers, networks, pods: Vec::new() })
     }
