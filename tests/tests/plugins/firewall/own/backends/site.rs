@@ -218,8 +218,9 @@ impl Site {
         } else {
             self.host.run("nft -s list ruleset")
         };
-        let lines =
-            listing.lines().filter(|line| !line.starts_with('#') && NAMES.iter().any(|name| line.contains(name)));
+        // A chain's counters, as in `:OUTPUT ACCEPT [8:808]`, change, and may look like a port.
+        let lines = listing.lines().map(|line| line.strip_prefix(':').and(line.split(" [").next()).unwrap_or(line));
+        let lines = lines.filter(|line| !line.starts_with('#') && NAMES.iter().any(|name| line.contains(name)));
         // The order of a set's elements varies, so remove what shows the first and the last element.
         let lines = lines.map(|line| line.trim().trim_start_matches("elements = { ").trim_end_matches([',', ' ', '}']));
         let mut lines = Vec::from_iter(lines.map(str::to_owned));
