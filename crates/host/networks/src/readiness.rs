@@ -13,6 +13,7 @@ use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_chain::join_errors;
+use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use engine_client::owner::followed_id;
 use model::{KernelNames, Readiness, ReadinessCauses};
@@ -37,8 +38,13 @@ pub fn is_health_followed() -> bool {
 
 /// Saves the health of an attachment's container.
 pub fn set_health(runtime: &Runtime, saved: &SavedResult, health: Readiness) -> Result<(), Error> {
-    let has_names = change_readiness(&saved.id, |causes| causes.health = health)?;
-    if has_names || !has_ingress(&NetworkConfig::from_saved(&saved.config, &runtime.config_dir)?) {
+    if change_readiness(&saved.id, |causes| causes.health = health)? {
+        return Ok(());
+    }
+    // The saved result exists before ADD has written the names. The agent would keep a health from that time for good,
+    // because all later ones go to the names.
+    let network = NetworkConfig::from_saved(&saved.config, &runtime.config_dir)?;
+    if network.has_plugin(PluginKind::Dnsname) || !has_ingress(&network) {
         return Ok(());
     }
     let request = Request::Health { link: saved.id.host_link(), health: health.name().to_owned() };
