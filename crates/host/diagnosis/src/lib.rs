@@ -1,6 +1,6 @@
 //! Examines this host's networks for `cnm status` ([`status`]) and `cnm trace` ([`trace`]), and returns what it has
-//! found. It also [`probes`] the host's firewall, and lists [`services`] and what a [`drain`] leaves. It repairs nothing
-//! and prints nothing.
+//! found. It also [`probes`] the host's firewall, and lists [`services`] and what a [`drain`] leaves. It repairs
+//! nothing and prints nothing.
 
 #![warn(clippy::print_stderr)]
 

@@ -106,8 +106,8 @@ impl Error {
         Self::new(Code::DRIFT, format!("interface {ifname} in the sandbox is missing"))
     }
 
-    /// Whether a plugin has returned [`Error::missing_interface`]. Only the code and the message get from a plugin to its
-    /// caller, which may put the plugin's name before the message.
+    /// Whether a plugin has returned [`Error::missing_interface`]. Only the code and the message get from a plugin to
+    /// its caller, which may put the plugin's name before the message.
     #[must_use]
     pub fn is_missing_interface(&self, ifname: &str) -> bool {
         self.msg.contains(&Self::missing_interface(ifname).msg)

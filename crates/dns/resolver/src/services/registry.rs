@@ -109,7 +109,10 @@ impl Registry {
         for (address, mut service) in take(&mut self.services) {
             if !current.contains(&service.attachment) {
                 self.unrouted.push(address);
-                let Some(other) = self.attachments.first().filter(|_| !service.has_network()) else { continue };
+                if service.has_network() {
+                    continue;
+                }
+                let Some(other) = self.attachments.first() else { continue };
                 service.attachment = Rc::clone(other);
                 self.is_unsaved = true;
             }

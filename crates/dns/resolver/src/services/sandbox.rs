@@ -142,7 +142,7 @@ impl SandboxServices {
         if let Some((address, service)) = registry.find(wanted) {
             service.asked_at = Instant::now();
             // No turn changes a service that has failed, or whose network is unknown.
-            let network = service.network(networks).filter(|_| !service.has_failed);
+            let network = if service.has_failed { None } else { service.network(networks) };
             match service.usable_addresses(address) {
                 Some(addresses) if network.is_none_or(|network| !service.lacks_first_replica(network)) => {
                     if registry.is_unsaved() && !self.has_just_failed() {

@@ -194,8 +194,8 @@ fn is_used(runtime: &Runtime, network: &NetworkConfig, saved_results: &[SavedRes
         || attached_to(saved_results, &network.name).any(|saved| locator.netns_state(saved) != NetnsState::Deleted)
 }
 
-/// Replaces the advice for a network that nothing seems to use. Following the plugin's advice could harm the networks of
-/// the program that has installed the file.
+/// Replaces the advice for a network that nothing seems to use. Following the plugin's advice could harm the networks
+/// of the program that has installed the file.
 fn advise_for_unused(network: &NetworkConfig, error: Error) -> Error {
     error.with_details(format!(
         "no container is known to use {}, so you may ignore this; if a runtime needs that file, see `cnm status {}`",

@@ -237,7 +237,10 @@ fn kept_options(inventory: &Inventory, containers: &[&KnownContainer]) -> String
             if network.engine == Engine::Podman && !["bridge", "macvlan", "ipvlan"].contains(&&*network.engine_driver) {
                 driver = "-d cnm-bridge ";
             }
-            for (key, value) in network.options.iter().filter(|_| network.driver == "bridge") {
+            if network.driver != "bridge" {
+                continue;
+            }
+            for (key, value) in &network.options {
                 if key == "isolate" && value == "strict" {
                     options.insert(key, value);
                 } else if KEPT_OPTIONS.contains(&key.as_str()) && !["0", "false"].contains(&value.as_str()) {

@@ -74,8 +74,8 @@ pub(super) struct Container {
 
 pub(super) struct Attachment {
     pub(super) saved: SavedResult,
-    /// The health that was last written or found. It counts only for an attachment without DNS names, whose health is with
-    /// `overlay-agent` and cannot be read back.
+    /// The health that was last written or found. It counts only for an attachment without DNS names, whose health is
+    /// with `overlay-agent` and cannot be read back.
     pub(super) written_health: Option<Readiness>,
 }
 

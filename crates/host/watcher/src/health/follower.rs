@@ -122,7 +122,7 @@ impl<E: Engine, H: Host> Follower<E, H> {
         }
     }
 
-    /// Saves those of the signals that stop a container's current run. `docker kill` also sends others, such as SIGHUP.
+    /// Saves the signals that stop a container's current run. `docker kill` also sends others, such as SIGHUP.
     fn save_stop_signals(&mut self) {
         let now = self.host.now();
         let mut stopping = Vec::new();

@@ -28,7 +28,8 @@ impl Admitted {
     }
 
     fn ports(&self, separator: char) -> String {
-        let (first, last) = (self.ports.start(), self.ports.end());
+        let first = self.ports.start();
+        let last = self.ports.end();
         if first == last { first.to_string() } else { format!("{first}{separator}{last}") }
     }
 
@@ -60,7 +61,8 @@ impl Admitted {
     pub fn in_iptables(&self, chain: &str) -> [String; 2] {
         let insert = format!("{} -I {chain}", if self.is_ipv6() { "ip6tables" } else { "iptables" });
         let addresses = |source, destination| argument("-s", source) + &argument("-d", destination);
-        let (protocol, ports) = (self.protocol, self.ports(':'));
+        let protocol = self.protocol;
+        let ports = self.ports(':');
         [
             format!("{insert} {}-p {protocol} --dport {ports} -j ACCEPT", addresses(self.client, self.server)),
             format!("{insert} {}-m conntrack --ctstate ESTABLISHED -j ACCEPT", addresses(self.server, self.client)),

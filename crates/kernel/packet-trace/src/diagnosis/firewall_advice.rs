@@ -31,7 +31,9 @@ pub(super) fn advise_for_ufw(diagnosis: &Diagnosis<'_>, hop: &Hop<'_>, rule: &Ma
     let mut packets = Admitted::connection(headers.source.ip(), headers.destination, protocol?);
     if diagnosis.is_sample {
         packets.server = None;
-        packets.client = packets.client.filter(|_| is_from_container);
+        if !is_from_container {
+            packets.client = None;
+        }
     }
 
     // ufw does not prepend a rule for the same packets as an existing one, but `allow` replaces that rule.

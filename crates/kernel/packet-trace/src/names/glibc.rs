@@ -67,8 +67,8 @@ pub(super) fn resolve(
     })
 }
 
-/// Returns the sources in the line `hosts:` of an `nsswitch.conf`, or the default. `None` if one that is imitated has an
-/// action like `[NOTFOUND=return]`, and is not the last.
+/// Returns the sources in the line `hosts:` of an `nsswitch.conf`, or the default. `None` if one that is imitated has
+/// an action like `[NOTFOUND=return]`, and is not the last.
 fn list_sources(nsswitch: &str) -> Option<Vec<String>> {
     let line = nsswitch.lines().find_map(|line| line.split('#').next()?.trim_start().strip_prefix("hosts:"));
     let words = Vec::from_iter(line.unwrap_or("files dns").split_whitespace());

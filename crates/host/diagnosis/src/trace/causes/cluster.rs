@@ -84,7 +84,7 @@ fn find_fault(
         return None;
     };
 
-    // A problem of the path names its overlay, whereas that of a host does not.
+    // A problem of the path names its overlay, whereas a host's problem does not.
     let vni = (!host.down).then_some(overlay.vni);
     let problems = list_problems(&status, configurations, Coverage::OnlyNetworks);
     let problem =

@@ -56,7 +56,10 @@ fn is_dropped_in_forwarding(cause: &Cause) -> bool {
 
 /// Explains why a published port that leads into an internal network is closed, whatever has dropped the probe first.
 fn explain_internal_publisher(failure: &Failure<'_>) -> Option<Cause> {
-    let target = failure.report.redirection.filter(|_| is_dropped_in_forwarding(failure.cause))?.ip();
+    if !is_dropped_in_forwarding(failure.cause) {
+        return None;
+    }
+    let target = failure.report.redirection?.ip();
     let server = failure.connection.inventory.with_address(target)?;
     let network = &server.attachment_with(target)?.network;
     if !network.is_internal || failure.connection.client.is_some_and(|client| client.is_in(network)) {

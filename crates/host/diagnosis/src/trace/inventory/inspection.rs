@@ -35,7 +35,7 @@ impl Inspection {
         Ok(Self { containers, networks, pods: Vec::new() })
     }
 
-    /// Asks each podman of this host. podman is not run if it has no container, because it would create its directories.
+    /// Asks each podman of this host. Without a container, podman is not run, because it would create directories.
     pub(super) fn of_podman(conmons: &Conmons) -> Result<Self, Error> {
         let mut podmans = BTreeSet::from_iter(conmons.iter().filter_map(Conmon::podman));
         // CRI-O shares podman's storage, but its conmon processes name no podman.

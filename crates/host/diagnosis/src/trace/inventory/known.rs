@@ -23,7 +23,7 @@ pub(crate) enum State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Isolation {
     Open,
-    /// Only those of networks that are `Open`.
+    /// Only the containers of networks that are `Open`.
     Partial,
     Closed,
 }

@@ -177,7 +177,7 @@ fn a_crashed_container_gets_its_logs_and_a_stopped_one_a_start() {
     crash.assert_named_in(&shell.trace("cnm trace app db:80"));
     assert_eq!(shell.trace("cnm trace app web:80")["cause"]["advice"], "docker start web");
 
-    // The status of a killed program is that of a stopped one.
+    // A killed program has the same status as a stopped one.
     shell.run(&format!("docker run --cgroup-parent={group} --name job --network shop busybox sh -c 'exit 137' || :"));
     Outage::default().cause("name", &["status 137", "docker logs"]).assert_named_in(&shell.trace("cnm trace app job"));
     shell.run(&format!("docker run --cgroup-parent={group} --name broken --network shop busybox /missing || :"));
