@@ -17,10 +17,12 @@ use system::trace::Trace;
 pub use self::pods::TrackedConnection;
 pub use self::single::Connection;
 use crate::socket::NetfilterSocket;
-use crate::wire::{HEADER, be32, nfproto};
+use crate::wire::{HEADER, be32, label, nfproto};
 
 /// The number of netfilter's conntrack subsystem (`NFNL_SUBSYS_CTNETLINK`). It is the upper byte of a message type.
 const SUBSYSTEM: u16 = 1;
+/// The type of the message that changes a conntrack entry (`IPCTNL_MSG_CT_NEW` without `NLM_F_CREATE`).
+const UPDATE: u16 = SUBSYSTEM << 8;
 /// The type of the message that reads conntrack entries (`IPCTNL_MSG_CT_GET`).
 const GET: u16 = SUBSYSTEM << 8 | 1;
 /// The type of the message that deletes a conntrack entry (`IPCTNL_MSG_CT_DELETE`).
@@ -32,6 +34,8 @@ const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_STATUS: u16 = 3;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
+const CTA_LABELS: u16 = 22;
+const CTA_LABELS_MASK: u16 = 23;
 const CTA_FILTER: u16 = 25;
 
 // The attributes inside a tuple and a filter.
@@ -56,9 +60,9 @@ const BY_PROTOCOL: u32 = 1 << 3;
 /// The flag that makes the kernel filter a dump by destination port (`CTA_FILTER_F_CTA_PROTO_DST_PORT`).
 const BY_PORT: u32 = 1 << 5;
 
-/// The maximum number of delete requests that are sent to the kernel at once. The kernel acknowledges each request, and
+/// The maximum number of changes that are sent to the kernel at once. The kernel acknowledges each request, and
 /// all acknowledgements must fit into the socket's receive buffer.
-const DELETIONS_PER_SEND: usize = 64;
+const CHANGES_PER_SEND: usize = 64;
 
 /// One tracked connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -174,26 +178,45 @@ impl Conntrack {
 
     /// Deletes connections. Ignores connections that have ended meanwhile.
     pub(crate) fn delete(&mut self, flows: &[Flow]) -> Result<(), KernelError> {
-        let io = |error| KernelError::io("delete connections", &error);
-        for chunk in flows.chunks(DELETIONS_PER_SEND) {
+        self.change("delete", DELETE, flows, |_| {})
+    }
+
+    /// Takes the label `bit` from all connections.
+    pub(crate) fn clear_label(&mut self, bit: u8) -> Result<(), KernelError> {
+        let mask = label(bit);
+        let flows = self.dump_all(|message| {
+            let labels = message.attributes(HEADER).find(CTA_LABELS)?;
+            if labels.iter().zip(&mask).any(|(byte, mask)| byte & mask != 0) { parse_flow(message) } else { None }
+        })?;
+        self.change("relabel", UPDATE, &flows, |batch| {
+            batch.attribute(CTA_LABELS, &vec![0; mask.len()]);
+            batch.attribute(CTA_LABELS_MASK, &mask);
+        })
+    }
+
+    /// Sends a message of the type `kind` for each connection. `fill` adds attributes, and `verb` is for errors.
+    fn change(&mut self, verb: &str, kind: u16, flows: &[Flow], fill: impl Fn(&mut Batch)) -> Result<(), KernelError> {
+        let io = |error| KernelError::io(format!("{verb} connections"), &error);
+        for chunk in flows.chunks(CHANGES_PER_SEND) {
             let mut batch = self.socket.batch();
             for flow in chunk {
-                batch.message(DELETE, flags::ACK, &header(Family::of(flow.destination)));
+                batch.message(kind, flags::ACK, &header(Family::of(flow.destination)));
                 batch.attribute(NESTED | CTA_TUPLE_ORIG, &flow.tuple);
                 batch.attribute(CTA_ID, &flow.id);
                 if let Some(zone) = &flow.zone {
                     batch.attribute(CTA_ZONE, zone);
                 }
+                fill(&mut batch);
             }
 
             let trace = Trace::start();
             let replies = self.socket.exchange(&batch, |_| {}).map_err(io)?;
-            trace.print([format!("delete {} tracked connections", chunk.len())]);
+            trace.print([format!("{verb} {} tracked connections", chunk.len())]);
             for reply in replies {
                 if let Err(refusal) = reply
                     && refusal.errno != ENOENT
                 {
-                    return Err(refused("delete a connection", refusal));
+                    return Err(refused(format!("{verb} a connection"), refusal));
                 }
             }
         }

@@ -14,9 +14,9 @@ use model::pod_policy::{Allowed, Condition, Direction, Index};
 use model::{Family, Protocol};
 
 use super::layout::{REFUSE, TABLE, numbered_name};
-use super::sets::{ConditionSets, intern, port_range};
+use super::sets::{ConditionSets, port_range};
 use crate::nftables::definition::{Chain, map};
-use crate::wire::{DataType, Element, Rule, Selector, Set, Verdict};
+use crate::wire::{DataType, Element, Rule, Selector, Set, Verdict, intern};
 
 const CHAIN_PREFIX: &str = "index";
 const PEER_CHAIN_PREFIX: &str = "port_peers";

@@ -12,9 +12,8 @@
 //!
 //! The sets for IPv6 have a 6 in their names instead of the 4.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 
 use model::Family;
 use model::pod_policy::{Condition, Direction, Member, Ruleset};
@@ -22,7 +21,7 @@ use model::pod_policy::{Condition, Direction, Member, Ruleset};
 use super::layout::{TABLE, numbered_name};
 use crate::nftables::definition::set;
 use crate::wire::DataType::{self, Ipv4, Ipv6, Port};
-use crate::wire::{Element, Key, Rule, Selector, Set, octets};
+use crate::wire::{Element, Key, Rule, Selector, Set, intern, octets};
 
 /// The nftables sets for one condition of a NetworkPolicy rule.
 #[derive(Debug, Clone, Copy)]
@@ -116,14 +115,4 @@ pub(super) fn conditions(ruleset: &Ruleset) -> BTreeSet<&Condition> {
         conditions.extend(filter.index.iter().flat_map(|index| &index.conditions));
     }
     conditions
-}
-
-/// Returns the definition of the set `name` as a `'static` reference. The first call for a name creates the definition
-/// with `define` and leaks it; later calls return the same definition.
-///
-/// The leaked memory does not grow without limit, because new sets reuse the names of deleted sets, like `peers4-7`.
-pub(super) fn intern(name: String, define: impl FnOnce(&'static str) -> Set) -> &'static Set {
-    static SETS: Mutex<BTreeMap<String, &'static Set>> = Mutex::new(BTreeMap::new());
-    let mut sets = SETS.lock().unwrap_or_else(PoisonError::into_inner);
-    sets.entry(name).or_insert_with_key(|name| Box::leak(Box::new(define(name.clone().leak()))))
 }

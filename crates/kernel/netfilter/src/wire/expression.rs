@@ -11,6 +11,7 @@ use netlink::Batch;
 
 use crate::wire::attributes::*;
 use crate::wire::object::Verdict;
+use crate::wire::selector::Selector;
 use crate::wire::set::{Set, Value};
 
 /// `NFT_REG_1`, the first 16-byte register. Rules load their values into it.
@@ -23,13 +24,6 @@ pub(crate) const FIRST_REGISTER: u32 = 1;
 pub(crate) const fn register(offset: usize) -> u32 {
     (if offset.is_multiple_of(16) { FIRST_REGISTER as usize + offset / 16 } else { 8 + offset / 4 }) as u32
 }
-
-/// `NFT_PAYLOAD_LL_HEADER`: the Ethernet header.
-const LINK_HEADER: u32 = 0;
-/// `NFT_PAYLOAD_NETWORK_HEADER`: the IPv4 or IPv6 header.
-pub(crate) const NETWORK_HEADER: u32 = 1;
-/// `NFT_PAYLOAD_TRANSPORT_HEADER`: the header of TCP, UDP, SCTP or ICMP.
-pub(crate) const TRANSPORT_HEADER: u32 = 2;
 
 /// The operator of a comparison in a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,76 +45,8 @@ pub(crate) enum SetOperation {
     Delete = 2,
 }
 
-/// A value of a packet or its connection that a rule can load.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Selector {
-    /// Packet metadata, such as the input interface. The `u32` is an `NFT_META_*` key.
-    Meta(u32),
-    /// A property of the packet's conntrack entry. The `u32` is an `NFT_CT_*` key.
-    Ct(u32),
-    /// A conntrack property in the connection's original direction (`ct original`). The `u32` is an `NFT_CT_*` key.
-    CtOriginal(u32),
-    /// Bytes of a header.
-    Payload {
-        /// The header from whose start `offset` counts: `NFT_PAYLOAD_*_HEADER`.
-        base: u32,
-        offset: u32,
-        length: u32,
-    },
-}
-
-impl Selector {
-    /// `meta protocol`: the frame's EtherType, such as IPv4 or ARP.
-    pub(crate) const PROTOCOL: Self = Self::Meta(1);
-    pub(crate) const MARK: Self = Self::Meta(NFT_META_MARK);
-    pub(crate) const IIF: Self = Self::Meta(4);
-    pub(crate) const IIFNAME: Self = Self::Meta(6);
-    pub(crate) const OIFNAME: Self = Self::Meta(7);
-    pub(crate) const NFPROTO: Self = Self::Meta(15);
-    pub(crate) const L4PROTO: Self = Self::Meta(16);
-    pub(crate) const IIFGROUP: Self = Self::Meta(21);
-    pub(crate) const OIFGROUP: Self = Self::Meta(22);
-    pub(crate) const CT_STATE: Self = Self::Ct(0);
-    pub(crate) const CT_DIRECTION: Self = Self::Ct(1);
-    pub(crate) const CT_STATUS: Self = Self::Ct(2);
-    pub(crate) const CT_LABEL: Self = Self::Ct(NFT_CT_LABELS);
-    /// `ct original proto-dst`: the destination port before NAT.
-    pub(crate) const CT_ORIGINAL_DPORT: Self = Self::CtOriginal(12);
-    pub(crate) const ETHER_DADDR: Self = Self::Payload { base: LINK_HEADER, offset: 0, length: 6 };
-    pub(crate) const ETHER_SADDR: Self = Self::Payload { base: LINK_HEADER, offset: 6, length: 6 };
-    pub(crate) const ICMP_TYPE: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 0, length: 1 };
-    /// The source port of TCP, UDP and SCTP.
-    pub(crate) const SPORT: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 0, length: 2 };
-    /// The destination port of TCP, UDP and SCTP.
-    pub(crate) const DPORT: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 2, length: 2 };
-    pub(crate) const TCP_FLAGS: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 13, length: 1 };
-    /// The VNI of a VXLAN packet and the following reserved byte (`@th,96,32`). They come after the 8 bytes of the UDP
-    /// header and 4 bytes of the VXLAN header.
-    pub(crate) const VNI: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 12, length: 4 };
-
-    /// `ip ttl` or `ip6 hoplimit`.
-    pub(crate) const fn ttl(family: Family) -> Self {
-        Self::Payload { base: NETWORK_HEADER, offset: if family.is_v6() { 7 } else { 8 }, length: 1 }
-    }
-
-    /// `ip saddr` or `ip6 saddr`.
-    pub(crate) const fn saddr(family: Family) -> Self {
-        let (offset, length) = if family.is_v6() { (8, 16) } else { (12, 4) };
-        Self::Payload { base: NETWORK_HEADER, offset, length }
-    }
-
-    /// `ip daddr` or `ip6 daddr`.
-    pub(crate) const fn daddr(family: Family) -> Self {
-        let (offset, length) = if family.is_v6() { (24, 16) } else { (16, 4) };
-        Self::Payload { base: NETWORK_HEADER, offset, length }
-    }
-
-    /// `ct original ip daddr` or `ct original ip6 daddr`: the destination before NAT.
-    pub(crate) const fn ct_original_daddr(family: Family) -> Self {
-        Self::CtOriginal(if family.is_v6() { 22 } else { 20 })
-    }
-}
-
+/// `IP_CT_DIR_REPLY`.
+pub(super) const REPLY: u8 = 1;
 /// `NFT_NAT_SNAT`: the NAT type that changes the source.
 const SNAT: u32 = 0;
 /// `NFT_NAT_DNAT`: the NAT type that changes the destination.
@@ -225,12 +151,12 @@ impl Expression {
     pub(super) const fn name(&self) -> &'static str {
         match self {
             Self::Load(Selector::Meta(_), _) | Self::SetMark | Self::SetTrace => "meta",
-            Self::Load(Selector::Ct(_) | Selector::CtOriginal(_), _) | Self::SetLabels => "ct",
+            Self::Load(Selector::Ct(_) | Selector::CtOriginal(_) | Selector::CtReply(_), _) | Self::SetLabels => "ct",
             Self::Load(Selector::Payload { .. }, _) | Self::SetPayload { .. } => "payload",
             Self::SocketTransparent => "socket",
             Self::Fib { .. } => "fib",
             Self::ToNetworkOrder(_) => "byteorder",
-            Self::RouteMss => "rt",
+            Self::RouteMss | Self::Load(Selector::NextHop(_), _) => "rt",
             Self::LowerMss => "exthdr",
             Self::Hash { .. } => "hash",
             Self::Mask(_) | Self::SetBits(_) => "bitwise",
@@ -260,6 +186,16 @@ impl Expression {
                 write_numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]);
                 // 0 is `IP_CT_DIR_ORIGINAL`.
                 data.u8(NFTA_CT_DIRECTION, 0);
+            }
+            Self::Load(Selector::CtReply(key), register) => {
+                write_numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]);
+                data.u8(NFTA_CT_DIRECTION, REPLY);
+            }
+            Self::Load(Selector::NextHop(family), register) => {
+                const NEXTHOP4: u32 = 1;
+                const NEXTHOP6: u32 = 2;
+                let key = if family.is_v6() { NEXTHOP6 } else { NEXTHOP4 };
+                write_numbers(&[(NFTA_RT_DREG, *register), (NFTA_RT_KEY, key)]);
             }
             Self::Load(Selector::Payload { base, offset, length }, register) => {
                 write_numbers(&[

@@ -12,13 +12,12 @@ mod object;
 mod read;
 mod request;
 mod rule;
+mod selector;
 mod set;
 mod socket;
 mod step;
 
-pub(crate) use expression::{
-    Expression, FIRST_REGISTER, NETWORK_HEADER, Operator, Selector, SetOperation, TRANSPORT_HEADER, nfproto, register,
-};
+pub(crate) use expression::{Expression, FIRST_REGISTER, Operator, SetOperation, nfproto, register};
 pub(crate) use message::HEADER;
 pub(crate) use notification::{Event, Notification};
 pub use object::HookPoint;
@@ -27,7 +26,8 @@ pub(crate) use read::{
     ChainState, ListedChain, ListedRule, be32, data_value, expressions, rule_comment, rule_handle, verdict,
 };
 pub(crate) use request::{Reply, Request, View};
-pub(crate) use rule::{ESTABLISHED_RELATED, IPS_DST_NAT, Rule};
-pub(crate) use set::{ANONYMOUS, DataType, Element, Key, Set, Value, octets};
+pub(crate) use rule::{ESTABLISHED_RELATED, IPS_DST_NAT, Rule, label};
+pub(crate) use selector::{NETWORK_HEADER, Selector, TRANSPORT_HEADER};
+pub(crate) use set::{ANONYMOUS, DataType, Element, Key, Set, Value, intern, octets};
 pub(crate) use socket::Nft;
 pub(crate) use step::{MAX_STEPS, Step};

@@ -7,9 +7,9 @@ use netlink::{Attributes, Message, read_text};
 
 use crate::foreign::chain_default::Effect;
 use crate::wire::attributes::*;
-use crate::wire::expression::Selector;
 use crate::wire::message::HEADER;
 use crate::wire::object::{Hook, HookPoint, TableFamily, Verdict, WRITER_MARK, find_user_data, read_comment};
+use crate::wire::selector::Selector;
 use crate::wire::set::{Element, Set, SetType};
 
 /// A chain as the kernel lists it.

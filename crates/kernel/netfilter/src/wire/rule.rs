@@ -10,17 +10,14 @@ use model::{Family, Protocol};
 use netlink::Batch;
 
 use crate::wire::attributes::*;
-use crate::wire::expression::{
-    Expression, FIRST_REGISTER, NETWORK_HEADER, Operator, Selector, SetOperation, nfproto, register,
-};
+use crate::wire::expression::{Expression, FIRST_REGISTER, Operator, REPLY, SetOperation, nfproto, register};
 use crate::wire::object::{Verdict, comment_data};
+use crate::wire::selector::{NETWORK_HEADER, Selector};
 use crate::wire::set::{Key, Set, Value, octets};
 
 // The flags of a TCP header.
 const SYN: u8 = 2;
 const RST: u8 = 4;
-/// `IP_CT_DIR_REPLY`.
-const REPLY: u8 = 1;
 
 /// An nftables rule to send to the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -230,6 +227,31 @@ impl Rule {
         self.has_any_bit(Selector::CT_STATE, NEW.to_ne_bytes().to_vec())
     }
 
+    /// `ct state related`.
+    pub(crate) fn related(self) -> Self {
+        const RELATED: u32 = 4;
+        self.has_any_bit(Selector::CT_STATE, RELATED.to_ne_bytes().to_vec())
+    }
+
+    /// `ct direction reply`.
+    pub(crate) fn reply(self) -> Self {
+        self.is(Selector::CT_DIRECTION, [REPLY])
+    }
+
+    /// `ct direction original`.
+    pub(crate) fn original(self) -> Self {
+        self.differs(Selector::CT_DIRECTION, [REPLY])
+    }
+
+    /// Matches the first segments of a TCP connection that conntrack has picked up after its handshake:
+    /// `tcp flags & (syn | rst) == 0 ct status & assured == 0`.
+    pub(crate) fn without_handshake(self) -> Self {
+        const IPS_ASSURED: u32 = 1 << 2;
+        self.l4proto(Protocol::Tcp.number())
+            .compare_masked(Selector::TCP_FLAGS, vec![SYN | RST], Operator::Equal, vec![0])
+            .compare_masked(Selector::CT_STATUS, IPS_ASSURED.to_ne_bytes().to_vec(), Operator::Equal, vec![0; 4])
+    }
+
     /// `ct state invalid`.
     pub(crate) fn invalid(self) -> Self {
         const INVALID: u32 = 1;
@@ -255,7 +277,7 @@ impl Rule {
     /// Matches a server's response to a SYN, and its later resets: `tcp flags & (syn | rst) != 0 ct direction reply`.
     pub(crate) fn syn_or_reset_of_server(self) -> Self {
         let segment = self.l4proto(Protocol::Tcp.number()).has_any_bit(Selector::TCP_FLAGS, vec![SYN | RST]);
-        segment.is(Selector::CT_DIRECTION, [REPLY])
+        segment.reply()
     }
 
     /// `tcp flags & syn == syn`.
@@ -272,7 +294,7 @@ impl Rule {
     pub(crate) fn refusal(self) -> Self {
         const IPS_DYING: u32 = 1 << 9;
         let reset = self.l4proto(Protocol::Tcp.number()).has_all_bits(Selector::TCP_FLAGS, vec![RST]);
-        reset.is(Selector::CT_DIRECTION, [REPLY]).has_any_bit(Selector::CT_STATUS, IPS_DYING.to_ne_bytes().to_vec())
+        reset.reply().has_any_bit(Selector::CT_STATUS, IPS_DYING.to_ne_bytes().to_vec())
     }
 
     /// `ct label <bit>`.
@@ -394,7 +416,7 @@ const SADDR: u32 = 1;
 const DADDR: u32 = 2;
 
 /// Returns the 128-bit mask of conntrack labels with only `bit` set, as two words in host byte order.
-fn label(bit: u8) -> Vec<u8> {
+pub(crate) fn label(bit: u8) -> Vec<u8> {
     let mut words = [0u64; 2];
     words[usize::from(bit) / 64] = 1 << (bit % 64);
     words.iter().flat_map(|word| word.to_ne_bytes()).collect()

@@ -5,8 +5,10 @@
 
 mod element;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::{Mutex, PoisonError};
 
 use model::{Mac, Protocol};
 use netlink::{Batch, read_text};
@@ -148,6 +150,16 @@ pub(crate) struct Set {
     pub(crate) anonymous_id: u32,
 }
 
+/// Returns the definition of the set `name` as a `'static` reference. The first call for a name creates the definition
+/// with `define` and leaks it; later calls return the same definition.
+///
+/// A daemon must keep the leaked memory from growing: its new sets reuse the names of deleted sets, like `peers4-7`.
+pub(crate) fn intern(name: String, define: impl FnOnce(&'static str) -> Set) -> &'static Set {
+    static SETS: Mutex<BTreeMap<String, &'static Set>> = Mutex::new(BTreeMap::new());
+    let mut sets = SETS.lock().unwrap_or_else(PoisonError::into_inner);
+    sets.entry(name).or_insert_with_key(|name| Box::leak(Box::new(define(name.clone().leak()))))
+}
+
 /// The name with which every anonymous set is created. The kernel replaces `%d` with an unused number.
 pub(crate) const ANONYMOUS: &str = "__map%d";
 
@@ -250,7 +262,7 @@ impl Set {
             batch.nest(NFTA_SET_DESC, |description| {
                 description.nest(NFTA_SET_DESC_CONCAT, |parts| {
                     for part in self.key {
-                        parts.nest(NFTA_LIST_ELEM, |field| field.be32(NFTA_SET_FIELD_LEN, part.length() as u32));
+                        parts.nest(NFTA_LIST_ELEM, |field| field.be32(NFTA_SET_FIELD_LEN, length_of(&[*part])));
                     }
                 });
             });
