@@ -6,7 +6,7 @@ use cni_protocol::json::Node;
 use cni_protocol::{Command, Error, Request};
 use model::configuration::is_deleting;
 use model::keys::firewall as keys;
-use model::{Backend, Context, ForwardingBackend, Ingress};
+use model::{AllowLists, Backend, Context, ForwardingBackend, Ingress};
 
 /// The longest name of an iptables chain, in bytes: `XT_EXTENSION_MAXNAMELEN` without the terminating zero.
 const MAX_CHAIN_NAME: usize = 28;
@@ -25,6 +25,9 @@ pub struct Firewall {
     /// `firewalldZone`: the firewalld zone to which the containers' subnets are added.
     pub(crate) zone: String,
     pub(crate) foreign_port: ForeignPort,
+    /// `allowTo` and `allowFrom`. Empty for DEL and GC, which find the rules without them.
+    pub(crate) allow_lists: AllowLists,
+    pub(crate) is_add: bool,
 }
 
 /// Whether a bridge port that another project's plugin has created needs the flag `isolated`.
@@ -45,6 +48,8 @@ pub(crate) fn parse(request: &Request, context: &Context<'_>) -> Result<Firewall
     }
 
     let mut firewall = parsed?;
+    firewall.allow_lists = AllowLists::read(&request.conf())?;
+    firewall.is_add = request.command == Command::Add;
     if firewall.ingress == Ingress::Isolated {
         firewall.foreign_port = match (request.command, filters_bridged_packets(context)) {
             (Command::Add, false) => ForeignPort::Isolated,
@@ -76,6 +81,8 @@ fn parse_keys(conf: &Node<'_>) -> Result<Firewall, Error> {
         admin_chain: parse_admin_chain(conf)?.to_owned(),
         zone: zone.to_owned(),
         foreign_port: ForeignPort::Unchanged,
+        allow_lists: AllowLists::default(),
+        is_add: false,
     })
 }
 
@@ -88,6 +95,8 @@ impl Default for Firewall {
             admin_chain: keys::IPTABLES_ADMIN_CHAIN_NAME.default().into(),
             zone: keys::FIREWALLD_ZONE.default().into(),
             foreign_port: ForeignPort::Unchanged,
+            allow_lists: AllowLists::default(),
+            is_add: false,
         }
     }
 }

@@ -1,10 +1,12 @@
 //! The CNI plugin `firewall`: accepts the forwarded traffic of a container where firewall rules of other programs
-//! (Docker, kube-proxy) would drop it. With `ingressPolicy` it also isolates networks from each other.
+//! (Docker, kube-proxy) would drop it. With `ingressPolicy` it also isolates networks from each other, and with
+//! `allowTo` and `allowFrom` it limits their connections.
 
 #![forbid(unsafe_code)]
 
 mod attachment;
 mod conf;
+mod restriction;
 
 use cni_protocol::{AddResult, Error, Request};
 use model::{
@@ -38,6 +40,10 @@ container. The host's settings are in /etc/cni/cnm-firewall.json.";
         } else if let Some(link) = foreign_port_to_isolate(self.foreign_port, &previous, host)? {
             endpoint.push(Resource::IsolatedPort { link });
         }
+        if self.allow_lists.restricts() {
+            let restriction = restriction::describe(self, &container, &previous, host)?;
+            endpoint.push(Resource::Firewall(Intent::Restrict(restriction)));
+        }
         if !container.addresses.is_empty() {
             endpoint.push(Resource::Firewall(Intent::Forward(Forwarding {
                 addresses: container.addresses,
@@ -58,6 +64,10 @@ container. The host's settings are in /etc/cni/cnm-firewall.json.";
     }
 
     fn needs(&self) -> Vec<Need> {
-        vec![Need::Forwarding(self.forwarding_backend)]
+        let mut needs = vec![Need::Forwarding(self.forwarding_backend)];
+        if self.allow_lists.restricts() {
+            needs.push(Need::AllowLists);
+        }
+        needs
     }
 }

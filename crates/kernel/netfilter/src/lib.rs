@@ -35,6 +35,11 @@ pub use iptables::interfaces::ListLinks;
 pub use monitor::host::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use monitor::notifications::{NFTABLES_GROUP, concerns_published_ports};
 pub use monitor::sandbox::{SandboxChange, SandboxMonitor};
+pub use nftables::features::allow_lists::applied::{
+    ALLOW_LISTS_DIRECTORY, applied_allow_lists, has_allow_lists, is_interface_restricted, may_have_no_way_out,
+};
+pub use nftables::features::allow_lists::outer_host::ROOTLESS_ALLOW_FROM;
+pub use nftables::features::allow_lists::parse_allow_list_chain;
 pub use nftables::ingress::hosts::IngressHost;
 pub use nftables::ingress::targets::{IngressPorts, PortTargets};
 pub use nftables::ports::HeldPort;

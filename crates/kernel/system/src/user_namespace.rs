@@ -13,6 +13,12 @@ pub fn is_in_user_namespace() -> bool {
     !map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
+/// Whether this process is in the namespaces of rootless podman.
+#[must_use]
+pub fn is_rootless_podman() -> bool {
+    std::env::var("_CONTAINERS_ROOTLESS_UID").is_ok_and(|user| !matches!(user.as_str(), "" | "0"))
+}
+
 /// Returns the path that this process must use for a lock, socket or state file in `/run`.
 ///
 /// Normally, this is `path` itself. But RootlessKit gives a user a new `/run`, in which each entry of the host's `/run`

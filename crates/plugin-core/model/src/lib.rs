@@ -46,6 +46,9 @@ pub use dns::service::{
     DOCKER_GATEWAY_BRIDGE, EndpointMode, Readiness, ReadinessCauses, SHORT_ID_LENGTH, VIRTUAL_DOMAIN, VIRTUAL_PREFIX,
     VirtualAddress, aliases, service_of_virtual_name, virtual_name,
 };
+pub use firewall::allow_list::{
+    ALLOW_LIST_KEYS, AllowEntry, AllowList, AllowLists, AllowedPeer, PortRange, Restriction, similar_allow_list_key,
+};
 pub use firewall::backend::Backend;
 pub use firewall::forwarding::{ACCEPT_PUBLISHED_PORTS, Forwarding, ForwardingBackend, Ingress};
 pub use firewall::intent::{ControlPlane, Inbound, Intent, VxlanSenders};

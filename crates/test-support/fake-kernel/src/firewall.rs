@@ -56,7 +56,8 @@ fn storage_of(intent: &Intent) -> Storage<'_> {
                 backend: Backend::Nftables,
             })
         }
-        Intent::SpoofCheck { .. } => Storage::Endpoint,
+        Intent::Restrict(restriction) if restriction.shared => Storage::Network(intent.clone()),
+        Intent::SpoofCheck { .. } | Intent::Restrict(_) => Storage::Endpoint,
         Intent::Publish(publication) => Storage::Ports(publication),
         Intent::Isolate { internal: false, isolated: false, .. }
         | Intent::DropRouterAdvertisements
@@ -85,7 +86,7 @@ fn storage_of(intent: &Intent) -> Storage<'_> {
 /// Returns the plugin that installs an intent.
 const fn plugin_of(intent: &Intent) -> PluginRules {
     match intent {
-        Intent::Forward(_) => PluginRules::Firewall,
+        Intent::Forward(_) | Intent::Restrict(_) => PluginRules::Firewall,
         Intent::Publish(_) => PluginRules::Portmap,
         _ => PluginRules::Driver,
     }
@@ -107,6 +108,7 @@ fn describe(intent: &Intent, mac_text: impl Fn(Mac) -> String) -> String {
             let from = if trusted.is_empty() { String::new() } else { format!(", trusted {}", trusted.join(" ")) };
             format!("inbound to {address} of {device}: {mode:?}{from}")
         }
+        Intent::Restrict(restriction) => format!("allow-lists of {}", restriction.device),
         Intent::AcceptRouted(subnet) => format!("accept {subnet}"),
         Intent::Ingress { device, family } => format!("ingress addresses of {device}, {family:?}"),
         Intent::DropRouterAdvertisementsToHost => "router advertisements to the host dropped".to_owned(),

@@ -7,6 +7,7 @@
 //! Containers that the reference plugins have connected may still be running, so `compare` and `remove` also handle the
 //! reference plugins' rules.
 
+mod allow_lists;
 pub(crate) mod host;
 mod ingress;
 mod publishing;
@@ -32,6 +33,7 @@ use crate::foreign::settings::FirewallSettings;
 use crate::foreign::{backends, zones};
 use crate::iptables::interfaces::{Interfaces, ListLinks};
 use crate::iptables::masquerade::{self, Masqueraded};
+use crate::nftables::features::allow_lists::applied;
 use crate::nftables::upgrade::{find_lost_versions, has_outdated_rules, overlays, upgrade_all};
 use crate::nftables::vxlan::Overlay;
 use crate::nftables::{RequiredObjects, reference, ruleset, vxlan_senders};
@@ -52,6 +54,10 @@ impl Firewall for HostFirewall {
         self.check_forwarding_backend(backend)
     }
 
+    fn can_restrict(&mut self) -> Result<(), KernelError> {
+        self.check_allow_list_support()
+    }
+
     fn check_settings(&mut self) -> Result<(), KernelError> {
         FirewallSettings::read()?;
         Ok(())
@@ -69,7 +75,9 @@ impl Firewall for HostFirewall {
     }
 
     fn needs_exclusive_lock(&mut self, intents: &[Intent]) -> bool {
-        publishing::has_iptables_ports(intents) || self.may_run_iptables_binaries(intents)
+        allow_lists::find_restriction(intents).is_some()
+            || publishing::has_iptables_ports(intents)
+            || self.may_run_iptables_binaries(intents)
     }
 
     fn has_outdated_rules(&mut self, network: &str) -> Result<bool, KernelError> {
@@ -85,6 +93,8 @@ impl Firewall for HostFirewall {
         {
             ruleset::restore_base_objects(nft)?;
         }
+        // The lists come before the accept rules, which let packets through other firewalls.
+        self.install_allow_lists(attachment, intents)?;
         self.planned_members.clear();
         let intents = &self.resolve_auto_backends(intents);
         let settings = if has_accept_rules(intents) { FirewallSettings::read() } else { Ok(Default::default()) };
@@ -132,10 +142,12 @@ impl Firewall for HostFirewall {
         {
             // `cnm-firewall.json` is invalid. Report that in the list of differences instead of failing. A repair calls
             // `compare` first, so a failure here would keep it from restoring the rules that isolate networks.
+            self.has_differences |= !self.compare_allow_lists(attachment, intents)?.is_empty();
             return Ok(vec![error.to_string()]);
         }
         let intents = self.resolve_auto_backends(intents);
         let contradictions = self.find_contradictions(attachment, &intents)?;
+        let mut differences = self.compare_allow_lists(attachment, &intents)?;
 
         // Masquerading, forwarding and published ports each get a comparison of their own below. For these three, rules
         // in the format of the CNI reference plugins also count as correct, because the container may have started
@@ -147,7 +159,7 @@ impl Firewall for HostFirewall {
         // The reference plugins do not drop router advertisements, so `compare_additions` checks that rule.
         other_intents.retain(|intent| *intent != Intent::DropRouterAdvertisements);
 
-        let mut differences = self.compare_nftables(attachment, &other_intents)?;
+        differences.extend(self.compare_nftables(attachment, &other_intents)?);
         if has_vxlan(&other_intents) {
             differences.extend(vxlan_senders::compare(self.required_nft()?, &attachment.network, &other_intents)?);
         }
@@ -219,6 +231,8 @@ impl Firewall for HostFirewall {
         let Some(nft) = self.nft()? else { return Ok(()) };
         let is_network_tag = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
         ruleset::delete_owners(nft, &is_network_tag, &backends::delete_accepts(network))?;
+        // After a flush, no chain leads to the files of the network's allow-lists.
+        applied::delete(&OwnerTag::network_hash(network))?;
         vxlan_senders::delete(nft, network)
     }
 

@@ -114,6 +114,7 @@ impl HostFirewall {
                 &delete_accepts(&attachment.network),
             )?;
         }
+        self.delete_unwanted_lists(&chain_owners, attachment, intents)?;
 
         // The accept rules may still reflect an earlier value of `acceptPublishedPorts`. Update them in two cases:
         // - There were stale chains, so the network's configuration has changed.

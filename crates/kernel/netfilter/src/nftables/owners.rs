@@ -19,7 +19,7 @@ use model::{AttachmentId, ForwardingBackend, Intent, KernelError, KernelNames, O
 use crate::foreign::forward_accept::InboundConnections;
 use crate::foreign::marker_chains;
 use crate::nftables::definition::{CHAIN_OWNERS, Scope, SharedChain};
-use crate::nftables::features::{ingress_policy, masquerade};
+use crate::nftables::features::{allow_lists, ingress_policy, masquerade};
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects};
 use crate::nftables::vxlan::OVERLAYS;
 use crate::wire::{Element, Nft};
@@ -109,9 +109,10 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     let Some(chain) = &chain_of(chain_owner) else { return false };
     let overlaps = |address: &IpNet| chain.subnet.is_some_and(|net| net.contains(address) || address.contains(&net));
     // A chain applies either to a whole interface or to a subnet. Of the per-interface chains, the ones for
-    // `ingressPolicy` belong to the plugin `firewall`, and all others belong to the main plugin.
+    // `ingressPolicy` and allow-lists belong to the plugin `firewall`, and all others belong to the main plugin.
     let is_policy = ptr::eq(chain.kind.base, &ingress_policy::POLICY_BASE);
-    let is_main_option = chain.kind.scope == Scope::Interface && !is_policy;
+    let is_allow_list = ptr::eq(chain.kind.base, &allow_lists::BASE);
+    let is_main_option = chain.kind.scope == Scope::Interface && !is_policy && !is_allow_list;
     let inbound = marker_chains::accept_of(chain).map(|accept| accept.inbound);
     match intent {
         Intent::Forward(forwarding) => {

@@ -104,18 +104,30 @@ impl PrivateTable {
 
     /// Returns the steps that delete the chains and sets that are not described.
     pub(crate) fn plan_deletions(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
-        let mut chains = Vec::from_iter(nft.chains(Some(self.table))?.iter().map(|chain| chain.name.clone()));
-        chains.retain(|name| self.chains.iter().all(|chain| chain.name != *name));
-        let mut sets = Vec::from_iter(nft.sets(self.table)?.into_iter().map(|(name, _)| name));
-        // An anonymous set is deleted with its rule.
-        sets.retain(|name| !name.starts_with("__") && self.sets.iter().all(|set| set.name != name));
-
-        // Flush first: the kernel refuses to delete a chain or a set that something still refers to.
-        let mut steps = Vec::from_iter(chains.iter().map(|name| Step::FlushChain(self.table, name.clone())));
-        steps.extend(sets.into_iter().map(|name| Step::DeleteSet(self.table, name)));
-        steps.extend(chains.into_iter().map(|name| Step::DeleteChain(self.table, name)));
-        Ok(steps)
+        let is_described = |name: &str| {
+            self.chains.iter().any(|chain| chain.name == name) || self.sets.iter().any(|set| set.name == name)
+        };
+        plan_deletions(nft, self.table, |name| !is_described(name))
     }
+}
+
+/// Returns the steps that delete the chains and sets whose names `select` accepts.
+pub(crate) fn plan_deletions(
+    nft: &mut Nft,
+    table: Table,
+    select: impl Fn(&str) -> bool,
+) -> Result<Vec<Step>, KernelError> {
+    let mut chains = Vec::from_iter(nft.chains(Some(table))?.iter().map(|chain| chain.name.clone()));
+    chains.retain(|name| select(name));
+    let mut sets = Vec::from_iter(nft.sets(table)?.into_iter().map(|(name, _)| name));
+    // An anonymous set is deleted with its rule.
+    sets.retain(|name| !name.starts_with("__") && select(name));
+
+    // Flush first: the kernel refuses to delete a chain or a set that something still refers to.
+    let mut steps = Vec::from_iter(chains.iter().map(|name| Step::FlushChain(table, name.clone())));
+    steps.extend(sets.into_iter().map(|name| Step::DeleteSet(table, name)));
+    steps.extend(chains.into_iter().map(|name| Step::DeleteChain(table, name)));
+    Ok(steps)
 }
 
 impl Plan {

@@ -7,19 +7,22 @@
 use std::ptr;
 
 use ipnet::IpNet;
-use model::{AttachmentId, Backend, Family, Forwarding, ForwardingBackend, Inbound, Intent, ingress_addresses};
+use model::{
+    AttachmentId, Backend, Family, Forwarding, ForwardingBackend, Inbound, Intent, Restriction, ingress_addresses,
+};
 
 use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::marker_chains;
 use crate::nftables::definition::{Base, ChainKind, SharedChain};
 use crate::nftables::features::{
-    forward_filter, gateway_mode, ingress_policy, isolation, masquerade, overlay, router_advertisements, spoof_check,
+    allow_lists, forward_filter, gateway_mode, ingress_policy, isolation, masquerade, overlay, router_advertisements,
+    spoof_check,
 };
 use crate::nftables::{ingress, modules, port_maps, vxlan};
 use crate::wire::{Element, Set};
 
 /// The base chains and sets of the firewall features.
-pub(super) static BASES: [&Base; 15] = [
+pub(super) static BASES: [&Base; 17] = [
     &masquerade::BASE,
     &isolation::BASE,
     &overlay::BASE,
@@ -35,10 +38,12 @@ pub(super) static BASES: [&Base; 15] = [
     &router_advertisements::BASE,
     &router_advertisements::HOST_BASE,
     &spoof_check::BASE,
+    &allow_lists::BASE,
+    &allow_lists::UNGROUPED_BASE,
 ];
 
 /// All kinds of chains that cnm creates for a bridge or a subnet.
-pub(super) static KINDS: [&ChainKind; 19] = [
+pub(super) static KINDS: [&ChainKind; 20] = [
     &masquerade::SUBNET,
     &masquerade::TO_ADDRESS,
     &masquerade::BESIDE_IPTABLES,
@@ -58,6 +63,7 @@ pub(super) static KINDS: [&ChainKind; 19] = [
     &gateway_mode::TRUSTED4,
     &gateway_mode::TRUSTED6,
     &ingress::ADDRESSES,
+    &allow_lists::MARKER,
 ];
 
 /// The sets whose elements each belong to a single endpoint, not to a network. These are the two sets of the MAC
@@ -95,8 +101,9 @@ pub(crate) struct RequiredObjects {
 impl RequiredObjects {
     /// Returns the chains, sets and elements that an attachment needs for `intents`.
     ///
-    /// The result omits published ports and the filter for incoming VXLAN packets, which other modules handle. It also
-    /// omits the objects for the backend iptables: see [`Self::filter_beside_iptables`] and [`Self::beside_iptables`].
+    /// The result omits published ports, allow-lists and the filter for incoming VXLAN packets, which other modules
+    /// handle. It also omits the objects for the backend iptables: see [`Self::filter_beside_iptables`] and
+    /// [`Self::beside_iptables`].
     pub(crate) fn for_intents(attachment: &AttachmentId, intents: &[Intent]) -> Self {
         let mut required = Self::default();
         for intent in intents {
@@ -139,7 +146,10 @@ impl RequiredObjects {
                     required.add_base(&spoof_check::BASE);
                     required.elements.extend(endpoint_elements(attachment, std::slice::from_ref(intent)));
                 }
-                Intent::Masquerade { backend: Backend::Iptables, .. } | Intent::Publish(_) | Intent::Vxlan { .. } => {}
+                Intent::Masquerade { backend: Backend::Iptables, .. }
+                | Intent::Publish(_)
+                | Intent::Restrict(_)
+                | Intent::Vxlan { .. } => {}
             }
         }
         required
@@ -182,7 +192,7 @@ impl RequiredObjects {
     }
 
     /// Returns the base chains and sets of the firewall features in `bases`, and of the features that they depend on.
-    pub(super) fn of_bases(bases: &[&'static Base]) -> Self {
+    pub(crate) fn of_bases(bases: &[&'static Base]) -> Self {
         let mut required = Self::default();
         bases.iter().for_each(|base| required.add_base(base));
         required
@@ -281,7 +291,25 @@ impl RequiredObjects {
     /// Returns the chains, sets and elements that the plugin `firewall` needs in `inet cnm` if its backend is iptables.
     pub(crate) fn beside_iptables(attachment: &AttachmentId, forwarding: &Forwarding) -> Self {
         let mut required = Self::default();
-        required.add_forwarding_chains(attachment, forwarding, marker_chains::chains_beside_iptables(forwarding));
+        required.add_forwarding_chains(
+            attachment,
+            forwarding.shared,
+            marker_chains::chains_beside_iptables(forwarding),
+        );
+        required
+    }
+
+    /// Returns the base chains of allow-lists, and the marker chain of the restricted interface.
+    pub(crate) fn for_allow_lists(
+        attachment: &AttachmentId,
+        restriction: &Restriction,
+        id: &allow_lists::ListsId,
+    ) -> Self {
+        let mut required = Self::default();
+        required.add_forwarding_chains(attachment, restriction.shared, vec![id.marker(&restriction.device)]);
+        if !restriction.has_link_group {
+            required.add_base(&allow_lists::UNGROUPED_BASE);
+        }
         required
     }
 
@@ -289,7 +317,11 @@ impl RequiredObjects {
     /// chains for that backend.
     fn add_forwarding(&mut self, attachment: &AttachmentId, forwarding: &Forwarding) {
         if forwarding.forwarding_backend != ForwardingBackend::Iptables {
-            self.add_forwarding_chains(attachment, forwarding, marker_chains::firewall_plugin_chains(forwarding));
+            self.add_forwarding_chains(
+                attachment,
+                forwarding.shared,
+                marker_chains::firewall_plugin_chains(forwarding),
+            );
         }
     }
 
@@ -297,21 +329,21 @@ impl RequiredObjects {
     ///
     /// For these chains, the map `chain_users` lists either the network or the endpoint:
     ///
-    /// - The network, if a cnm plugin such as `bridge` has created the container's interface (`forwarding.shared`).
+    /// - The network, if a cnm plugin such as `bridge` has created the container's interface (`shared`).
     ///   That plugin deletes the chains when the network's last endpoint is removed.
     /// - The endpoint, in all other cases. The endpoint is also added to the set `firewall_owners`, which shows DEL
     ///   that it must search for this endpoint's chains.
-    fn add_forwarding_chains(&mut self, attachment: &AttachmentId, forwarding: &Forwarding, chains: Vec<SharedChain>) {
+    fn add_forwarding_chains(&mut self, attachment: &AttachmentId, shared: bool, chains: Vec<SharedChain>) {
         self.add_base(&forward_filter::MINIMAL_BASE);
         for chain in chains {
-            let owner_element = if forwarding.shared {
+            let owner_element = if shared {
                 chain.network_owner_element(&attachment.network)
             } else {
                 chain.endpoint_owner_element(attachment)
             };
             self.add_chain(owner_element, chain);
         }
-        if !forwarding.shared {
+        if !shared {
             self.elements.push(marker_chains::owner_element(attachment));
         }
     }

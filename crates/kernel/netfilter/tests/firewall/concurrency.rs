@@ -53,6 +53,7 @@ fn chains(number: usize) -> BTreeSet<String> {
         | Intent::DropRouterAdvertisementsToHost
         | Intent::Vxlan { .. }
         | Intent::Forward(_)
+        | Intent::Restrict(_)
         | Intent::Publish(_) => None,
     };
     endpoint_of(number).1.into_iter().filter_map(name).collect()

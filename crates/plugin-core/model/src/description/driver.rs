@@ -162,6 +162,8 @@ pub enum Need {
     ForSome(Box<Need>),
     /// The host must be able to use this backend of the plugin `firewall` ([`Forwarding`](crate::Forwarding)).
     Forwarding(ForwardingBackend),
+    /// The kernel must support the rules of [`AllowLists`](crate::AllowLists).
+    AllowLists,
     /// The host must have a parent interface of this name. STATUS reports `Code::NotAvailable` if the interface is
     /// missing, and `Code::LimitedConnectivity` if it is down.
     Parent(String),

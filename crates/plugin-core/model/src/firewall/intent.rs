@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::{Backend, Family, Forwarding, Mac, Publication};
+use crate::{Backend, Family, Forwarding, Mac, Publication, Restriction};
 
 /// An *intent*: a goal that a plugin asks of the firewall, such as "masquerade this subnet". The trait
 /// [`Firewall`](crate::Firewall) turns it into rules.
@@ -96,6 +96,9 @@ pub enum Intent {
     },
     /// The rules of the `firewall` plugin. [`Forwarding`] says which backend they use, and whether they are shared.
     Forward(Forwarding),
+    /// Refuses the connections that the network's allow-lists do not have. The lists are shared, and replace the
+    /// network's earlier ones. [`Restriction::shared`] says whether the network or the endpoint keeps them alive.
+    Restrict(Restriction),
     /// Lets the traffic of a routed subnet pass other programs' firewalls. If such a firewall has a chain that drops
     /// packets by default, cnm adds accept rules to that chain. The chain's explicit drop rules still apply.
     ///
@@ -122,6 +125,7 @@ impl Intent {
             | Self::DropRouterAdvertisementsToHost
             | Self::Vxlan { .. }
             | Self::Forward(_)
+            | Self::Restrict(_)
             | Self::AcceptRouted(_)
             | Self::Publish(_) => None,
         }

@@ -1,5 +1,6 @@
 //! Describes firewall rules independently of the backend that creates them.
 
+pub(crate) mod allow_list;
 pub(crate) mod backend;
 pub(crate) mod forwarding;
 pub(crate) mod intent;

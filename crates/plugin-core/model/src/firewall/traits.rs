@@ -34,6 +34,11 @@ pub trait Firewall {
     /// Says what is missing, and how to install or enable it.
     fn can_forward(&mut self, backend: ForwardingBackend) -> Result<(), KernelError>;
 
+    /// Fails if the kernel lacks something that [`Intent::Restrict`] needs.
+    fn can_restrict(&mut self) -> Result<(), KernelError> {
+        self.usable(Backend::Nftables)
+    }
+
     /// Fails if the settings file `/etc/cni/cnm-firewall.json` is invalid. The file controls the accept rules in other
     /// programs' firewalls.
     fn check_settings(&mut self) -> Result<(), KernelError> {
@@ -58,7 +63,8 @@ pub trait Firewall {
     /// installs `intents`.
     ///
     /// That is the case if `install` may run the iptables binaries. It then reads the rules with one command and writes
-    /// them with another, so a change that another plugin makes in between would be lost.
+    /// them with another, so a change that another plugin makes in between would be lost. Allow-lists, too, are
+    /// written in several steps.
     fn needs_exclusive_lock(&mut self, _intents: &[Intent]) -> bool {
         false
     }

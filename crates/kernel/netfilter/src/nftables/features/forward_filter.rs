@@ -122,7 +122,8 @@ pub(crate) fn masqueraded(family: Family) -> &'static Set {
     if family.is_v6() { &MASQUERADED6 } else { &MASQUERADED4 }
 }
 
-fn chain(name: &str, rules: Vec<Rule>) -> Chain {
+/// Returns a chain of `table inet cnm` that has no hook.
+pub(super) fn chain(name: &str, rules: Vec<Rule>) -> Chain {
     Chain { table: INET, name: name.into(), hook: None, rules }
 }
 
@@ -188,13 +189,6 @@ fn invalid_rules() -> Vec<Rule> {
 /// 2. The packet comes from a masqueraded subnet. This also works for a bridge that another program has created. This
 ///    test comes last, and its set lookup costs each connection 1 % more CPU time.
 fn syn_rules() -> Vec<Rule> {
-    // This value and mask match the link groups (`IFLA_GROUP`) that cnm gives to its endpoints and bridges. See
-    // `model::network_group` and `model::shared_group`.
-    const GROUPS: u32 = 0x4000_0000;
-    const MASK: u32 = 0xc000_0000;
-    let match_cnm_link = |group| {
-        Rule::default().compare_masked(group, MASK.to_ne_bytes().into(), Operator::Equal, GROUPS.to_ne_bytes().into())
-    };
     let clamp = |rule: Rule| rule.then(Expression::CLAMP_MSS).verdict(Verdict::Return);
     let mut rules = vec![
         match_cnm_link(Selector::OIFGROUP).verdict(Verdict::Return).comment("keep the MSS of packets to containers"),
@@ -206,6 +200,14 @@ fn syn_rules() -> Vec<Rule> {
         clamp(from_masqueraded(family)).comment("clamp the MSS of a masqueraded container on another program's bridge")
     }));
     rules
+}
+
+/// Matches if the link group (`IFLA_GROUP`) that `group` loads is one that cnm gives to its endpoints and bridges. See
+/// `model::network_group` and `model::shared_group`.
+pub(super) fn match_cnm_link(group: Selector) -> Rule {
+    const GROUPS: u32 = 0x4000_0000;
+    const MASK: u32 = 0xc000_0000;
+    Rule::default().compare_masked(group, MASK.to_ne_bytes().into(), Operator::Equal, GROUPS.to_ne_bytes().into())
 }
 
 fn from_masqueraded(family: Family) -> Rule {

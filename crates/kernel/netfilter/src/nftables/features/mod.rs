@@ -1,5 +1,6 @@
 //! One module per firewall feature, such as masquerading.
 
+pub(crate) mod allow_lists;
 pub(crate) mod forward_filter;
 pub(crate) mod gateway_mode;
 pub(crate) mod ingress_policy;

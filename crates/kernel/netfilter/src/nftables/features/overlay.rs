@@ -9,7 +9,7 @@ use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 /// A verdict map that sends the packets from each overlay's bridge to the chain `overlay-<bridge>`.
 static CHAINS_BY_INPUT: Set = map("overlay_from", &[DataType::Ifname]);
 /// The bridges of all overlays.
-static OVERLAY_BRIDGES: Set = set("overlays", &[DataType::Ifname]);
+pub(super) static OVERLAY_BRIDGES: Set = set("overlays", &[DataType::Ifname]);
 
 /// The sets and the base chain `overlays-forward`, which all overlays of the host share.
 pub(crate) static BASE: Base = Base {

@@ -13,6 +13,7 @@ use super::snapshot::{has_same_range_and_verdict, look_up};
 use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::{marker_chains, other_tables};
 use crate::nftables::definition::{CHAIN_OWNERS, INET, SharedChain};
+use crate::nftables::features::allow_lists;
 use crate::nftables::features::spoof_check::port_element;
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects, endpoint_elements};
 use crate::wire::{Element, MAX_STEPS, Nft, Reply, Request, Set, Step};
@@ -183,7 +184,7 @@ fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, owners: &[Element]) -
 ///
 /// - the elements `owners` from the map `CHAIN_OWNERS`
 /// - the unused `chains`, and the map elements that jump to them
-/// - the accept rules of the marker chains among them
+/// - the accept rules and allow-lists of the marker chains among them
 fn plan_deletion(
     nft: &mut Nft,
     owners: Vec<Element>,
@@ -194,9 +195,10 @@ fn plan_deletion(
     // `delete_unused_chains` deletes the remaining chains in further transactions.
     chains.truncate(MAX_STEPS);
     let accepts = marker_chains::accepts(&chains);
+    let mut steps = allow_lists::deletion::plan_for_markers(nft, &chains)?;
     let snapshot = look_up(nft, &RequiredObjects { chains, ..RequiredObjects::default() }, &[])?;
 
-    let mut steps: Vec<Step> = owners.into_iter().map(Step::DeleteElement).collect();
+    steps.extend(owners.into_iter().map(Step::DeleteElement));
     // `wanted` is an element as cnm would create it, and `existing` is what the kernel has under the same key. Leave
     // `existing` alone if it differs, for example because it jumps to another chain.
     for (wanted, existing) in snapshot.elements {

@@ -153,6 +153,7 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
         Need::ForSome(need) => check_need(kernel, *need).map_err(into_limited_connectivity),
         Need::BridgeNetfilter => check_bridge_netfilter(kernel),
         Need::DnsServer => kernel.dns_server().and_then(|dns| dns.usable()).map_err(not_available),
+        Need::AllowLists => kernel.firewall().can_restrict().map_err(not_available),
         Need::Forwarding(backend) => kernel.firewall().can_forward(backend).map_err(not_available),
         Need::Parent(name) => refuse_down(&find_parent(kernel, &name)?),
         Need::NotDown(name) => match kernel.link(Netns::Host, &LinkName::Name(name.clone()))? {

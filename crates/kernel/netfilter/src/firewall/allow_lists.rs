@@ -1,0 +1,227 @@
+//! Installs, compares and replaces a network's allow-lists, which use nftables with every backend.
+
+use model::errno::{EEXIST, ENOENT, EOPNOTSUPP};
+use model::{AllowLists, AttachmentId, Intent, KernelError, KernelNames, OwnerTag, Restriction};
+
+use crate::conntrack::Conntrack;
+use crate::firewall::host::HostFirewall;
+use crate::foreign::backends::{delete_accepts, forwardings};
+use crate::nftables::definition::{CHAIN_OWNERS, INET, SharedChain};
+use crate::nftables::features::allow_lists::outer_host::OuterHost;
+use crate::nftables::features::allow_lists::{ALLOWED_LABEL, BASE, ListsId, MARKER, applied, chains};
+use crate::nftables::private_table::{PrivateTable, Rewrite, plan_deletions};
+use crate::nftables::{RequiredObjects, modules, owners, ruleset};
+use crate::wire::{Element, Nft, Request, Step};
+
+/// What a name has between the [`ListsId`] and the hash of the lists.
+const VERSION: &str = "version-";
+
+pub(super) fn find_restriction(intents: &[Intent]) -> Option<&Restriction> {
+    intents.iter().find_map(|intent| if let Intent::Restrict(restriction) = intent { Some(restriction) } else { None })
+}
+
+/// The objects that a network's lists need, and what the kernel has of them.
+struct WantedLists {
+    id: ListsId,
+    /// The name of the empty chain which says that exactly these lists are applied completely. The names of their sets
+    /// begin with it.
+    version: String,
+    objects: PrivateTable,
+    /// Whether the chain `version` and the file exist.
+    is_applied: bool,
+    /// The steps that add the missing elements for the endpoint's interface.
+    device_steps: Vec<Step>,
+    /// Whether the interface has another network's lists.
+    is_device_taken: bool,
+}
+
+impl WantedLists {
+    fn look_up(nft: &mut Nft, network: &str, restriction: &Restriction) -> Result<Self, KernelError> {
+        let Restriction { lists, device, is_bridge, .. } = restriction;
+        let id = ListsId::new(network, is_bridge.then_some(device));
+        let outer_host = OuterHost::read(lists)?;
+        let file = applied::format(lists);
+        let version = id.name(VERSION) + &OwnerTag::short_hash(&format!("{file}{outer_host:?}"));
+        let mut subnets = chains::read_subnets(nft, &id)?;
+        subnets.extend(&restriction.subnets);
+        let objects = chains::describe(&id, &version, lists, subnets, outer_host.as_ref())?;
+
+        let elements = id.device_elements(device);
+        let mut requests = vec![Request::Chain(INET, &version)];
+        requests.extend(elements.iter().map(Request::Element));
+        let mut replies = nft.ask(&requests)?.replies;
+        let is_applied = replies.remove(0).exists() && applied::read(&id)?.as_deref() == Some(file.as_bytes());
+        let mut device_steps = Vec::new();
+        let mut is_device_taken = false;
+        for (element, reply) in elements.into_iter().zip(replies) {
+            match reply.element() {
+                None => device_steps.push(Step::AddElement(element)),
+                Some(existing) => is_device_taken |= existing.verdict != element.verdict,
+            }
+        }
+        Ok(Self { id, version, objects, is_applied, device_steps, is_device_taken })
+    }
+
+    /// Whether the kernel has the chains and sets. Does not list the sets' elements, which is too slow for ADD.
+    fn has_objects(&mut self, nft: &mut Nft) -> Result<bool, KernelError> {
+        let elements = self.objects.elements.take();
+        let is_intact = self.objects.is_intact(nft);
+        self.objects.elements = elements;
+        is_intact
+    }
+
+    /// Replaces the network's lists. Each packet meets either the old lists or the new ones. The chain `version` comes
+    /// last, so that CHECK notices an interrupted call.
+    fn apply(&self, nft: &mut Nft, lists: &AllowLists) -> Result<(), KernelError> {
+        let any_version = self.id.name(VERSION);
+        let mut steps = vec![Step::AddSet(self.id.interfaces())];
+        for chain in nft.chains(Some(INET))?.iter().filter(|chain| chain.name.starts_with(&any_version)) {
+            steps.push(Step::DeleteChain(INET, chain.name.clone()));
+        }
+        nft.commit(&steps)?;
+
+        self.objects.restore(nft, Rewrite::All)?;
+        self.add_device(nft)?;
+        // Without their label, the open connections meet the new lists with their next packet.
+        Conntrack::open()?.clear_label(ALLOWED_LABEL)?;
+        applied::write(&self.id, lists)?;
+
+        let is_outdated = |name: &str| name.starts_with(&any_version) && !name.starts_with(&self.version);
+        let mut steps = plan_deletions(nft, INET, is_outdated)?;
+        steps.push(Step::EnsureChain(INET, self.version.clone()));
+        nft.commit(&steps)
+    }
+
+    fn add_device(&self, nft: &mut Nft) -> Result<(), KernelError> {
+        if self.device_steps.is_empty() { Ok(()) } else { nft.commit(&self.device_steps) }
+    }
+}
+
+impl HostFirewall {
+    /// Fails if the kernel lacks something that allow-lists need.
+    pub(super) fn check_allow_list_support(&mut self) -> Result<(), KernelError> {
+        let nft = self.nft_for_allow_lists()?;
+        let steps = ruleset::plan_chains(nft, &RequiredObjects::of_bases(&[&BASE]))?;
+        if !steps.is_empty() && matches!(nft.dry_run(&steps)?, Some((_, ENOENT | EOPNOTSUPP))) {
+            return Err(unsupported_kernel());
+        }
+        Ok(())
+    }
+
+    fn nft_for_allow_lists(&mut self) -> Result<&mut Nft, KernelError> {
+        if modules::is_old_kernel() {
+            return Err(unsupported_kernel());
+        }
+        self.nft()?.ok_or_else(unsupported_kernel)
+    }
+
+    /// Installs the lists in `intents`.
+    pub(super) fn install_allow_lists(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<(), KernelError> {
+        let is_repair = self.has_differences;
+        let Some(restriction) = find_restriction(intents) else { return Ok(()) };
+        let nft = self.nft_for_allow_lists()?;
+        let mut wanted = WantedLists::look_up(nft, &attachment.network, restriction)?;
+        if let Some(bypass) = &restriction.bypass
+            && applied::read(&wanted.id)?.is_none()
+        {
+            return Err(KernelError::other("apply the new lists", format!("{bypass}; remove them from the file")));
+        }
+        if wanted.is_device_taken {
+            let what = MARKER.purpose.replace("{device}", &restriction.device);
+            return Err(KernelError::new(what, EEXIST, MARKER.conflict));
+        }
+        if nft.ask(&[Request::Table(INET)])?.replies[0].is_dormant() {
+            nft.commit(&[Step::WakeTable(INET)])?;
+        }
+
+        // The marker comes first, so that DEL finds the other objects even if this call is killed.
+        let mut required = RequiredObjects::for_allow_lists(attachment, restriction, &wanted.id);
+        required.lists_rules = is_repair;
+        if let Err(error) = ruleset::install(nft, &required) {
+            return self.check_allow_list_support().and(Err(error));
+        }
+        let is_intact =
+            wanted.is_applied && if is_repair { wanted.objects.is_intact(nft)? } else { wanted.has_objects(nft)? };
+        if is_intact { wanted.add_device(nft) } else { wanted.apply(nft, &restriction.lists) }
+    }
+
+    /// Returns a message for each difference between the lists in `intents` and the kernel's.
+    pub(super) fn compare_allow_lists(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<Vec<String>, KernelError> {
+        let Some(restriction) = find_restriction(intents) else {
+            let (Some(device), Some(nft)) = (unrestricted_device(intents), self.nft()?) else { return Ok(Vec::new()) };
+            let mut has_lists = !find_markers(&nft.shared_elements(&CHAIN_OWNERS)?, attachment, device).is_empty();
+            for id in possible_ids(attachment, device) {
+                has_lists |= applied::read(&id)?.is_some();
+            }
+            let difference = "the firewall has allow-lists from another configuration of the network";
+            return Ok(if has_lists { vec![difference.into()] } else { Vec::new() });
+        };
+
+        let nft = self.nft_for_allow_lists()?;
+        let wanted = WantedLists::look_up(nft, &attachment.network, restriction)?;
+        let required = RequiredObjects::for_allow_lists(attachment, restriction, &wanted.id);
+        let mut differences = Vec::from_iter(restriction.bypass.clone());
+        differences.extend(ruleset::compare(nft, &required)?);
+        if !wanted.is_applied || !wanted.objects.is_intact(nft)? {
+            differences.push("the rules for allowTo and allowFrom differ from the network's configuration".into());
+        }
+        if wanted.is_device_taken || !wanted.device_steps.is_empty() {
+            differences.push(format!("the rules for allowTo and allowFrom do not apply to {}", restriction.device));
+        }
+        Ok(differences)
+    }
+
+    /// Deletes the lists of an endpoint whose configuration has none. Unlike a repair, an ADD deletes only lists from
+    /// a saved ruleset: its configuration may be an outdated copy, or a second entry of the plugin.
+    pub(super) fn delete_unwanted_lists(
+        &mut self,
+        chain_owners: &[Element],
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<(), KernelError> {
+        let Some(device) = unrestricted_device(intents) else { return Ok(()) };
+        let markers = find_markers(chain_owners, attachment, device);
+        if !self.has_differences && !markers.iter().all(owners::is_loaded) {
+            return Ok(());
+        }
+        if !markers.is_empty() {
+            let is_marker = |chain_owner: &Element| markers.contains(chain_owner);
+            ruleset::delete_owner_elements(self.required_nft()?, &is_marker, &delete_accepts(&attachment.network))?;
+        }
+        possible_ids(attachment, device).iter().try_for_each(|id| applied::delete(&id.0))
+    }
+}
+
+/// Returns the interface to the container, if `intents` come from a plugin `firewall` without lists.
+fn unrestricted_device(intents: &[Intent]) -> Option<&str> {
+    if find_restriction(intents).is_some() { None } else { forwardings(intents).next()?.device.as_deref() }
+}
+
+/// Returns the `chain_owners` by which an endpoint or its network owns the marker of `device`.
+fn find_markers(chain_owners: &[Element], attachment: &AttachmentId, device: &str) -> Vec<Element> {
+    let is_own = |tag: &OwnerTag| *tag == OwnerTag::shared(&attachment.network) || *tag == attachment.tag();
+    let owns_marker = |chain_owner: &&Element| {
+        let marker = chain_owner.target().and_then(|name| SharedChain::parse(name, &[&MARKER]));
+        marker.is_some_and(|marker| marker.device == device) && ruleset::has_selected_owner(chain_owner, &is_own)
+    };
+    chain_owners.iter().filter(owns_marker).cloned().collect()
+}
+
+/// Returns the ids that an endpoint's lists have if `device` is a bridge, and if it is not.
+fn possible_ids(attachment: &AttachmentId, device: &str) -> [ListsId; 2] {
+    [Some(device), None].map(|bridge| ListsId::new(&attachment.network, bridge))
+}
+
+fn unsupported_kernel() -> KernelError {
+    let message = "they need Linux 5.8 with CONFIG_NF_CONNTRACK_LABELS and the modules nf_tables, nft_chain_nat, \
+                   nft_ct, nft_fib_inet and nft_reject_inet, whatever the backend is; boot a kernel that has them";
+    KernelError::other("apply allowTo and allowFrom", message)
+}

@@ -1,0 +1,250 @@
+//! Describes the chains of one network's allow-lists.
+//!
+//! A packet from the network passes `sources` and `leaving`, and a packet to the network passes `entering`. These
+//! chains call `allowTo` or `allowFrom`, which return if the list allows the connection. The two lists read addresses
+//! and ports from conntrack, so they give the same verdict for both directions, and before and after NAT.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv6Addr};
+
+use ipnet::IpNet;
+use model::keys::firewall::{ALLOW_FROM, ALLOW_TO};
+use model::{AllowList, AllowLists, AllowedPeer, Family, KernelError, ingress_addresses};
+
+use super::outer_host::OuterHost;
+use super::sets::ListSets;
+use super::{ALLOWED_LABEL, FORGED_LABEL, INTERFACES, ListsId, REFUSE_CHAIN, accept_allowed, label_forged};
+use crate::nftables::definition::INET;
+use crate::nftables::features::forward_filter::chain;
+use crate::nftables::features::overlay::OVERLAY_BRIDGES;
+use crate::nftables::port_maps::TO_HOST_LABEL;
+use crate::nftables::private_table::PrivateTable;
+use crate::wire::{Nft, Operator, Rule, Selector, SetOperation, Verdict};
+
+/// The comment of the rules for one of the network's subnets, which follows it.
+const SUBNET_COMMENT: &str = "one end of the connection is in the network's subnet ";
+const LINK_LOCAL: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10);
+
+/// The addresses that `internet` does not include.
+const NOT_PUBLIC: [&str; 13] = [
+    "0.0.0.0/8",
+    "10.0.0.0/8",
+    "100.64.0.0/10",
+    "127.0.0.0/8",
+    "169.254.0.0/16",
+    "172.16.0.0/12",
+    "192.0.0.0/24",
+    "192.168.0.0/16",
+    "198.18.0.0/15",
+    "224.0.0.0/3",
+    "::/3",
+    "4000::/2",
+    "8000::/1",
+];
+
+/// Returns the subnets that the network's rules in the kernel have. An ADD knows only its own container's subnets.
+pub(crate) fn read_subnets(nft: &mut Nft, id: &ListsId) -> Result<BTreeSet<IpNet>, KernelError> {
+    let rules = nft.rules(INET, &id.name("sources"))?;
+    Ok(rules.iter().filter_map(|rule| rule.comment.strip_prefix(SUBNET_COMMENT)?.parse().ok()).collect())
+}
+
+/// Describes a network's chains and sets. The names of the sets begin with `version`.
+pub(crate) fn describe(
+    id: &ListsId,
+    version: &str,
+    lists: &AllowLists,
+    subnets: BTreeSet<IpNet>,
+    outer_host: Option<&OuterHost>,
+) -> Result<PrivateTable, KernelError> {
+    let mut sets = ListSets::new(version);
+    let mut to = Vec::new();
+    if let Some(list) = &lists.to {
+        let list = &outer_host.map_or_else(|| list.clone(), |host| host.expand_host_entries(list));
+        to = internet_rules(&mut sets, list, outer_host);
+        to.extend(entry_rules(&mut sets, list)?);
+    }
+    let from = lists.from.as_ref().map(|list| from_rules(&mut sets, list));
+    let chains = vec![
+        chain(&id.name(ALLOW_TO.name), to),
+        chain(&id.name(ALLOW_FROM.name), from.unwrap_or_default()),
+        chain(&id.name("labels"), label_rules(lists)),
+        chain(&id.name("leaving"), leaving_rules(id, lists)),
+        chain(&id.name("sources"), source_rules(id, lists, subnets)),
+        chain(&id.name("entering"), entering_rules(id, lists)),
+    ];
+    let ListSets { sets, elements, .. } = sets;
+    Ok(PrivateTable { table: INET, comment: "", sets, elements: Some(elements), chains, is_whole: false })
+}
+
+/// Returns the rules for a connection's first packet, before DNAT.
+fn label_rules(lists: &AllowLists) -> Vec<Rule> {
+    let mut rules = vec![label_forged(Rule::default())];
+    if lists.to.iter().flat_map(|list| &list.0).any(|entry| entry.peer == AllowedPeer::Host) {
+        let to_host = Rule::default().daddr_local().set_label(TO_HOST_LABEL);
+        rules.push(to_host.comment("label connections to the host's addresses"));
+    }
+    rules
+}
+
+/// Returns the rules that keep a container from sending packets as a part of others' connections.
+fn source_rules(id: &ListsId, lists: &AllowLists, mut subnets: BTreeSet<IpNet>) -> Vec<Rule> {
+    let go_on = |rule: Rule| rule.verdict(Verdict::Goto(id.name("leaving")));
+    if lists.to.is_none() {
+        return vec![go_on(Rule::default()).comment("without allowTo, any source address may leave")];
+    }
+
+    let mut rules = Vec::new();
+    subnets.insert(LINK_LOCAL);
+    for subnet in subnets {
+        let family = Family::of(subnet.addr());
+        for end in [Selector::ct_original_saddr(family), Selector::ct_reply_saddr(family)] {
+            let rule = go_on(Rule::default().address(end, subnet, Operator::Equal));
+            rules.push(rule.comment(&format!("{SUBNET_COMMENT}{subnet}")));
+        }
+    }
+    for family in Family::BOTH {
+        let rule =
+            Rule::default().address(Selector::ct_reply_saddr(family), ingress_addresses(family), Operator::Equal);
+        let rule = rule.redirected().lookup(&[Selector::IIFNAME], &OVERLAY_BRIDGES);
+        rules.push(go_on(rule).comment("the connection leads to an ingress address of the overlay"));
+    }
+    rules.push(accept_inside(id));
+    rules
+        .push(Rule::default().verdict(Verdict::Drop).comment("allowTo: only the network's own addresses may leave it"));
+    rules
+}
+
+fn leaving_rules(id: &ListsId, lists: &AllowLists) -> Vec<Rule> {
+    let mut rules = vec![accept_allowed(Rule::default()), accept_inside(id)];
+    if lists.to.is_some() {
+        rules.push(drop_forged());
+        rules.push(refuse_picked_up(Rule::default().reply()));
+    }
+    if lists.from.is_some() {
+        rules.push(refuse_picked_up(Rule::default().original()));
+    }
+    let to_host = Rule::default().reply().daddr_local().set_label(ALLOWED_LABEL).verdict(Verdict::Accept);
+    let to_client = Rule::default().reply().verdict(Verdict::Goto(id.name(ALLOW_FROM.name)));
+    let label = Rule::default().not_in(&[Selector::OIFNAME], &INTERFACES).set_label(ALLOWED_LABEL);
+    rules.extend([
+        to_host.comment("allow the host's own connections"),
+        to_client.comment("check the client that gets this response"),
+        Rule::default().verdict(Verdict::Jump(id.name(ALLOW_TO.name))).comment("check the destination"),
+        label.comment("label the connection as allowed, unless another network's lists follow"),
+    ]);
+    rules
+}
+
+fn entering_rules(id: &ListsId, lists: &AllowLists) -> Vec<Rule> {
+    let accept_error =
+        |family| Rule::default().icmp(family).related().verdict(Verdict::Accept).comment("allow ICMP errors");
+    let from_server = Rule::default().reply().verdict(Verdict::Goto(id.name(ALLOW_TO.name)));
+    let mut rules = Vec::from(Family::BOTH.map(accept_error));
+    if lists.to.is_some() {
+        rules.push(refuse_picked_up(Rule::default().original()));
+    }
+    rules.extend([
+        from_server.comment("check the server that sends this response"),
+        Rule::default().verdict(Verdict::Jump(id.name(ALLOW_FROM.name))).comment("check the client"),
+        Rule::default().set_label(ALLOWED_LABEL).comment("label the connection as allowed"),
+    ]);
+    rules
+}
+
+fn from_rules(sets: &mut ListSets, list: &AllowList) -> Vec<Rule> {
+    let mut rules = vec![drop_forged()];
+    for (family, set) in sets.add_addresses("clients", &subnets_without_ports(list)) {
+        let rule = Rule::default().lookup(&[Selector::ct_original_saddr(family)], set);
+        rules.push(allow(rule, "allowFrom has the client"));
+    }
+    rules.push(refuse(Rule::default(), "allowFrom has no entry for the client"));
+    rules
+}
+
+/// Returns the rules for the entries of `allowTo` other than `internet`, and the final refusal.
+fn entry_rules(sets: &mut ListSets, list: &AllowList) -> Result<Vec<Rule>, KernelError> {
+    let mut rules = Vec::new();
+    for (family, set) in sets.add_addresses("servers", &subnets_without_ports(list)) {
+        let rule = Rule::default().lookup(&[Selector::ct_original_daddr(family)], set);
+        rules.push(allow(rule, "allowTo has the address"));
+    }
+    for rule in sets.match_addresses_with_ports(list)? {
+        rules.push(allow(rule, "allowTo has the address with this port"));
+    }
+    for rule in sets.match_ports("host", list, AllowedPeer::Host) {
+        rules.push(allow(rule.clone().not_redirected().daddr_local(), "allowTo has the host"));
+        rules.push(allow(rule.has_label(TO_HOST_LABEL), "allowTo has the host, which publishes this port"));
+    }
+    rules.push(refuse(Rule::default(), "allowTo has no entry for the destination"));
+    Ok(rules)
+}
+
+fn internet_rules(sets: &mut ListSets, list: &AllowList, outer_host: Option<&OuterHost>) -> Vec<Rule> {
+    const ARPHRD_ETHER: u16 = 1;
+    const WITHOUT_OPTIONS: u8 = 0x45;
+    let ports = sets.match_ports("internet", list, AllowedPeer::Internet);
+    if ports.is_empty() {
+        return Vec::new();
+    }
+
+    let mut private = Vec::from_iter(NOT_PUBLIC.iter().filter_map(|subnet| subnet.parse().ok()));
+    private.extend(outer_host.into_iter().flat_map(OuterHost::subnets));
+    let mut rules = Vec::new();
+    for (family, private) in sets.add_addresses("private", &private) {
+        let next_hop = Selector::NextHop(family);
+        let next_hops = sets.add_next_hops(family);
+        for rule in &ports {
+            // The host redirects only connections to its own addresses, or to services behind it.
+            let mut rule = rule.clone().family(family).not_redirected();
+            if family == Family::V4 {
+                // A source route in the options could hide the destination.
+                rule = rule.is(Selector::IPV4_VERSION_AND_LENGTH, [WITHOUT_OPTIONS]);
+            }
+            let public = |rule: Rule| rule.not_in(&[Selector::ct_original_daddr(family)], private);
+            if outer_host.is_some() {
+                rules.push(allow(public(rule), "allowTo has the internet"));
+                continue;
+            }
+
+            // The host and its neighbours are their own next hop. nftables cannot compare two values, but the set has
+            // only equal pairs.
+            let routed = public(rule.clone()).change_set(SetOperation::Update, &[next_hop, next_hop], next_hops);
+            let routed = routed.not_in(&[Selector::daddr(family), next_hop], next_hops);
+            let tunnel = rule.clone().differs(Selector::OIFTYPE, ARPHRD_ETHER.to_ne_bytes());
+            rules.extend([
+                allow(routed, "allowTo has the internet: through a router, and so not to a neighbour"),
+                allow(public(tunnel), "allowTo has the internet: through a tunnel, which has no neighbours"),
+                allow(public(rule.reply()), "allowTo has the internet: a response"),
+            ]);
+        }
+    }
+    rules
+}
+
+fn subnets_without_ports(list: &AllowList) -> Vec<IpNet> {
+    let peers = list.0.iter().filter(|entry| entry.ports.is_none()).map(|entry| entry.peer);
+    peers.filter_map(|peer| if let AllowedPeer::Subnet(subnet) = peer { Some(subnet) } else { None }).collect()
+}
+
+fn accept_inside(id: &ListsId) -> Rule {
+    let rule = Rule::default().lookup(&[Selector::OIFNAME], id.interfaces());
+    rule.verdict(Verdict::Accept).comment("allow traffic that stays in the network")
+}
+
+fn drop_forged() -> Rule {
+    let rule = Rule::default().has_label(FORGED_LABEL).verdict(Verdict::Drop);
+    rule.comment("a container has begun this connection with a forged source")
+}
+
+/// Conntrack takes the first sender that it sees for the client. After a time without rules, that may be the server.
+fn refuse_picked_up(rule: Rule) -> Rule {
+    refuse(rule.without_handshake(), "without the handshake, it is unknown which list applies")
+}
+
+fn allow(rule: Rule, reason: &str) -> Rule {
+    rule.verdict(Verdict::Return).comment(reason)
+}
+
+fn refuse(rule: Rule, reason: &str) -> Rule {
+    rule.verdict(Verdict::Goto(REFUSE_CHAIN.into())).comment(reason)
+}

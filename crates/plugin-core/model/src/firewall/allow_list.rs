@@ -1,0 +1,265 @@
+//! A network's allow-lists: the keys `allowTo` and `allowFrom` of the plugin `firewall`.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use cni_protocol::Error;
+use cni_protocol::json::{Json, Node};
+use ipnet::IpNet;
+
+use crate::Protocol;
+use crate::keys::firewall::{ALLOW_FROM, ALLOW_TO};
+
+const MAX_ENTRIES: usize = 10_000;
+/// The only entry of a list that allows nothing.
+const NONE: &str = "none";
+
+/// The names of the two keys.
+pub const ALLOW_LIST_KEYS: [&str; 2] = [ALLOW_TO.name, ALLOW_FROM.name];
+
+/// Returns the key that `name` means, whatever its case and separators are, as in `allow_to`.
+#[must_use]
+pub fn similar_allow_list_key(name: &str) -> Option<&'static str> {
+    let letters = name.replace(['_', '-', ' '], "");
+    ALLOW_LIST_KEYS.into_iter().find(|key| key.eq_ignore_ascii_case(&letters))
+}
+
+/// A network's allow-lists. A missing list allows everything.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AllowLists {
+    /// `allowTo`: where the containers may connect.
+    pub to: Option<AllowList>,
+    /// `allowFrom`: who may connect to the containers.
+    pub from: Option<AllowList>,
+}
+
+/// The entries of an allow-list, sorted and without duplicates. The list `none` has no entries.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AllowList(pub Vec<AllowEntry>);
+
+/// An entry of an allow-list, such as `192.168.7.66:5432`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AllowEntry {
+    /// The other end of the connection.
+    pub peer: AllowedPeer,
+    /// The server's ports. `None` allows all ports and protocols.
+    pub ports: Option<PortRange>,
+}
+
+/// The addresses of an [`AllowEntry`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AllowedPeer {
+    /// Public unicast addresses, except the host's own and its neighbours'.
+    Internet,
+    /// The host's own addresses.
+    Host,
+    /// A subnet without host bits, or a single address.
+    Subnet(IpNet),
+}
+
+/// An inclusive range of TCP or UDP ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PortRange {
+    /// TCP or UDP.
+    pub protocol: Protocol,
+    /// The lowest port.
+    pub first: u16,
+    /// The highest port.
+    pub last: u16,
+}
+
+/// A network's allow-lists, and the host interface at which they apply to one endpoint.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Restriction {
+    /// The lists, of which at least one is set.
+    pub lists: AllowLists,
+    /// The network's bridge, or else the host's end of the endpoint's veth pair.
+    pub device: String,
+    /// Whether `device` is a bridge.
+    pub is_bridge: bool,
+    /// Whether `device` is in a link group, like every link that cnm has created.
+    pub has_link_group: bool,
+    /// The endpoint's subnets. With `allowTo`, packets with other source addresses cannot leave the network.
+    pub subnets: Vec<IpNet>,
+    /// See [`Forwarding::shared`](crate::Forwarding::shared).
+    pub shared: bool,
+    /// The message, if a running container has a way around `device`. Lists that were applied before are then still
+    /// restored. New ones are refused, because `device` may be the host's uplink.
+    pub bypass: Option<String>,
+}
+
+impl AllowLists {
+    /// Reads the lists from the configuration of the plugin `firewall`.
+    pub fn read(conf: &Node<'_>) -> Result<Self, Error> {
+        if let Json::Object(members) = conf.value() {
+            for (name, _) in members {
+                if let Some(key) = similar_allow_list_key(name).filter(|key| !key.eq_ignore_ascii_case(name)) {
+                    return Err(Error::config(format!("unknown key {name:?}; did you mean {key}?")));
+                }
+            }
+        }
+        Ok(Self { to: AllowList::read(conf, ALLOW_TO.name)?, from: AllowList::read(conf, ALLOW_FROM.name)? })
+    }
+
+    /// Replaces the lists in the configuration of the plugin `firewall`.
+    pub fn write(&self, conf: &mut Json) {
+        for (key, list) in self.by_key() {
+            match list {
+                Some(list) => conf.set(key, Json::Array(list.to_strings().into_iter().map(Json::String).collect())),
+                None => conf.remove(key),
+            }
+        }
+    }
+
+    /// Returns each key with its list.
+    #[must_use]
+    pub const fn by_key(&self) -> [(&'static str, Option<&AllowList>); 2] {
+        [(ALLOW_TO.name, self.to.as_ref()), (ALLOW_FROM.name, self.from.as_ref())]
+    }
+
+    /// Whether at least one of the lists is set.
+    #[must_use]
+    pub const fn restricts(&self) -> bool {
+        self.to.is_some() || self.from.is_some()
+    }
+
+    /// Whether `allowTo` is `none`.
+    #[must_use]
+    pub fn has_no_way_out(&self) -> bool {
+        self.to.as_ref().is_some_and(|list| list.0.is_empty())
+    }
+}
+
+impl AllowList {
+    fn read(conf: &Node<'_>, key: &str) -> Result<Option<Self>, Error> {
+        // Unlike for other keys, `null` does not count as missing: a template writes it for an unset variable.
+        if conf.value().values_of(key).is_empty() {
+            return Ok(None);
+        }
+        Self::parse(key, conf.strings(key)?).map(Some).map_err(|error| error.context(key))
+    }
+
+    /// Parses the value of the option `key`, in which commas or line breaks separate the entries.
+    pub fn parse_option(key: &str, value: &str) -> Result<Self, Error> {
+        let entries = value.trim_start_matches('\u{feff}').split([',', '\n', '\r']);
+        Self::parse(key, entries.filter(|entry| !entry.trim().is_empty()).collect())
+    }
+
+    fn parse(key: &str, texts: Vec<&str>) -> Result<Self, Error> {
+        let count = texts.len();
+        if count == 0 {
+            return Err(Error::config(format!("the list is empty; write {NONE} to allow nothing, or leave {key} out")));
+        }
+        if count > MAX_ENTRIES {
+            let msg = format!("{count} entries, but a list can have at most {MAX_ENTRIES}; join addresses to subnets");
+            return Err(Error::config(msg));
+        }
+        if count == 1 && texts[0].trim().eq_ignore_ascii_case(NONE) {
+            return Ok(Self::default());
+        }
+
+        let mut entries = Vec::with_capacity(count);
+        for text in texts {
+            let invalid = |reason| Error::config(format!("entry {:?}: {reason}", text.trim()));
+            let entry = parse_entry(&text.to_ascii_lowercase()).map_err(invalid)?;
+            if key == ALLOW_FROM.name && !matches!(entry, AllowEntry { peer: AllowedPeer::Subnet(_), ports: None }) {
+                return Err(invalid("expected a client's address or subnet, without a port"));
+            }
+            entries.push(entry);
+        }
+        entries.sort_unstable();
+        entries.dedup();
+        Ok(Self(entries))
+    }
+
+    /// Returns the entries as a configuration has them.
+    #[must_use]
+    pub fn to_strings(&self) -> Vec<String> {
+        if self.0.is_empty() { vec![NONE.to_owned()] } else { self.0.iter().map(ToString::to_string).collect() }
+    }
+}
+
+/// Parses an entry in lower case.
+fn parse_entry(text: &str) -> Result<AllowEntry, &'static str> {
+    let whole = parse_peer(text);
+    let (Err(_), Some((peer, ports))) = (whole, text.rsplit_once(':')) else {
+        return Ok(AllowEntry { peer: whole?, ports: None });
+    };
+    if peer.contains(':') && !peer.contains([']', '/']) {
+        return Err("expected an IPv6 address or subnet; with a port, write it in brackets, like [2001:db8::1]:443");
+    }
+    Ok(AllowEntry { peer: parse_peer(peer)?, ports: Some(parse_ports(ports)?) })
+}
+
+fn parse_peer(text: &str) -> Result<AllowedPeer, &'static str> {
+    let text = strip_brackets(text);
+    match text {
+        "internet" => return Ok(AllowedPeer::Internet),
+        "host" => return Ok(AllowedPeer::Host),
+        NONE => return Err("none must stand alone"),
+        _ => {}
+    }
+
+    let (address, prefix) = text.split_once('/').map_or((text, None), |(address, prefix)| (address, Some(prefix)));
+    match (strip_brackets(address).parse::<IpAddr>(), prefix.map(str::trim)) {
+        (_, Some("tcp" | "udp")) => Err("a protocol needs ports before it, like :53/udp or :1-65535/udp"),
+        (Ok(address), None) => Ok(AllowedPeer::Subnet(address.to_canonical().into())),
+        (Ok(address), Some(prefix)) => {
+            let subnet = prefix.parse().ok().and_then(|length| IpNet::new(address, length).ok());
+            let subnet = subnet.ok_or("expected a prefix length from 0 to 32, or to 128 for IPv6")?;
+            Ok(AllowedPeer::Subnet(subnet.trunc()))
+        }
+        (Err(_), _) if text.contains([' ', ',', ';']) => Err("expected one entry; put a comma between entries"),
+        (Err(_), _) if text.contains(char::is_alphabetic) && !text.contains(':') => {
+            Err("host names are not supported; write an address or a subnet, or in allowTo also internet or host")
+        }
+        (Err(_), _) => Err("expected an address or a subnet, like 192.168.7.0/24"),
+    }
+}
+
+fn strip_brackets(text: &str) -> &str {
+    let text = text.trim();
+    text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).map_or(text, str::trim)
+}
+
+fn parse_ports(text: &str) -> Result<PortRange, &'static str> {
+    let (range, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let protocol = match protocol.trim() {
+        "tcp" => Protocol::Tcp,
+        "udp" => Protocol::Udp,
+        _ => return Err("expected /tcp or /udp after the port"),
+    };
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    match (first.trim().parse(), last.trim().parse()) {
+        (Ok(first @ 1..), Ok(last)) if first <= last => Ok(PortRange { protocol, first, last }),
+        _ => Err("expected a port from 1 to 65535, or a range like 8000-8099"),
+    }
+}
+
+impl fmt::Display for AllowEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let peer = match self.peer {
+            AllowedPeer::Internet => "internet".to_owned(),
+            AllowedPeer::Host => "host".to_owned(),
+            AllowedPeer::Subnet(subnet) if subnet.prefix_len() == subnet.max_prefix_len() => subnet.addr().to_string(),
+            AllowedPeer::Subnet(subnet) => subnet.to_string(),
+        };
+        let Some(PortRange { protocol, first, last }) = self.ports else { return f.write_str(&peer) };
+
+        if peer.contains(':') {
+            write!(f, "[{peer}]:{first}")?;
+        } else {
+            write!(f, "{peer}:{first}")?;
+        }
+        if last != first {
+            write!(f, "-{last}")?;
+        }
+        if protocol != Protocol::Tcp {
+            write!(f, "/{protocol}")?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,77 @@
+use proptest::prelude::*;
+
+use super::*;
+
+fn normalize(value: &str) -> Result<String, String> {
+    AllowList::parse_option("allowTo", value).map(|list| list.to_strings().join(",")).map_err(|error| error.msg)
+}
+
+#[test]
+fn entries_are_read_as_people_type_them() {
+    for (typed, expected) in [
+        (" NONE ", "none"),
+        ("Host : 53 / UDP, Internet:443/tcp,", "internet:443,host:53/udp"),
+        ("\u{feff}192.168.7.66/24\r\n192.168.7.0/24\r\n", "192.168.7.0/24"),
+        ("10.0.0.0/8:8000 - 8099", "10.0.0.0/8:8000-8099"),
+        ("2001:DB8::1,[2001:db8::1]:443", "2001:db8::1,[2001:db8::1]:443"),
+        ("[fd00::1/64]:1,[fd00::]/64:1,fd00::/64:1", "[fd00::/64]:1"),
+        ("::ffff:10.0.0.1", "10.0.0.1"),
+    ] {
+        assert_eq!(normalize(typed).as_deref(), Ok(expected));
+    }
+}
+
+#[test]
+fn an_invalid_list_is_refused_with_its_cause() {
+    for (typed, cause) in [
+        (" , ", "empty"),
+        ("none,host", "alone"),
+        ("example.com:443", "host names"),
+        ("internet host", "comma"),
+        ("10.0.0.1/33", "prefix length"),
+        ("10.0.0.256", "expected an address"),
+        ("010.0.0.1", "expected an address"),
+        ("host/udp", "needs ports"),
+        ("host:0", "port from 1"),
+        ("host:9-8", "port from 1"),
+        ("host:65536", "port from 1"),
+        ("host:1/sctp", "/tcp or /udp"),
+        ("fd00::1:11434", "brackets"),
+        (&"host,".repeat(MAX_ENTRIES + 1), "at most 10000"),
+    ] {
+        assert!(normalize(typed).unwrap_err().contains(cause), "{typed}: {:?}", normalize(typed));
+    }
+    for typed in ["internet", "host", "10.0.0.1:80"] {
+        assert!(AllowList::parse_option("allowFrom", typed).unwrap_err().msg.contains("client's address"));
+    }
+}
+
+#[test]
+fn a_key_without_a_list_is_refused() {
+    for value in ["null", "[]", r#""""#, r#""internet""#, r#"[""]"#, "[null]", "[1]", "false"] {
+        let conf = Json::parse(format!(r#"{{"ALLOWTO": {value}}}"#).as_bytes()).unwrap();
+        assert!(AllowLists::read(&Node::root(&conf)).is_err(), "{value}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_printed_entry_is_read_back(address: IpAddr, length: u8, ports: Option<(u16, u16, bool)>) {
+        let address = IpNet::from(address.to_canonical());
+        let subnet = IpNet::new(address.addr(), length.min(address.prefix_len())).unwrap().trunc();
+        let ports = ports.map(|(one, other, is_udp)| PortRange {
+            protocol: if is_udp { Protocol::Udp } else { Protocol::Tcp },
+            first: one.min(other).max(1),
+            last: one.max(other).max(1),
+        });
+        let entry = AllowEntry { peer: AllowedPeer::Subnet(subnet), ports };
+        prop_assert_eq!(parse_entry(&entry.to_string()), Ok(entry));
+    }
+
+    #[test]
+    fn any_string_is_refused_or_has_a_stable_form(text in r"(host|10\.0\.0\.1|fd00::|udp|[\[\]:/, ä0-9-]){0,6}") {
+        if let Ok(normal) = normalize(&text) {
+            prop_assert_eq!(normalize(&normal), Ok(normal));
+        }
+    }
+}
