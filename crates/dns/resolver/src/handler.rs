@@ -279,7 +279,7 @@ impl Handler {
     /// gateways. The same goes for a query that has arrived inside a container's namespace.
     fn reply_to_own_query(&self, query: Query, networks: &[Rc<NetworkIndex>]) -> Reply {
         let uses_gateway_as_upstream =
-            |network: &Rc<NetworkIndex>| !network.internal && network.forwards_only_to_gateways();
+            |network: &Rc<NetworkIndex>| !network.is_closed() && network.forwards_only_to_gateways();
         if self.location.is_sandbox() || !networks.iter().any(uses_gateway_as_upstream) {
             return Reply::Response(query.response(Rcode::SERVFAIL, &[]));
         }
@@ -324,10 +324,10 @@ impl Handler {
         networks: &[Rc<NetworkIndex>],
         listening_socket: &Weak<UdpSocket>,
     ) -> Vec<Attempt> {
-        let is_internal_only = networks.iter().all(|network| network.internal);
+        let is_internal_only = networks.iter().all(|network| network.is_closed());
         // Use an internal network's upstream servers only if all of the container's networks are internal.
-        let mut usable = networks.iter().filter(|network| !network.internal || is_internal_only);
-        let forwarding_network = usable.find(|network| !network.upstream_servers.is_empty());
+        let mut with_servers = networks.iter().filter(|network| !network.upstream_servers.is_empty());
+        let forwarding_network = with_servers.find(|network| is_internal_only || !network.is_closed());
         let servers = match forwarding_network {
             Some(network) => network.upstream_servers.iter().map(|ip| SocketAddr::new(*ip, DNS_PORT)).collect(),
             None => self.upstream.host_servers(),

@@ -93,6 +93,11 @@ impl NetworkIndex {
         (self.internal, &self.name)
     }
 
+    /// Whether queries must not carry data out of the network. `allowTo=none` counts like `internal`.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.internal || netfilter::may_have_no_way_out(&self.name)
+    }
+
     /// Updates the indexes after one of the network's files in `/run/cnm-dns` has changed. `old` and `new` have one
     /// line per container. Only the lines that differ are parsed.
     pub(crate) fn replace_containers(&mut self, old: &str, new: &str) {
