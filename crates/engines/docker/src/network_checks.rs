@@ -96,6 +96,7 @@ pub(crate) fn check_subnets_are_free(
 /// `requested` has the settings from `docker network create`. `with_inherited` has the inherited settings as well.
 pub(crate) fn check_inherited_options(requested: &DockerNetwork, with_inherited: &NewNetwork) -> Result<(), Error> {
     let name = &with_inherited.name;
+    refuse_allow_lists(&with_inherited.options).map_err(|error| error.context(format!("network {name}")))?;
     if requested.internal {
         return Ok(());
     }
@@ -127,12 +128,21 @@ pub(crate) fn check_inherited_options(requested: &DockerNetwork, with_inherited:
 /// Refuses options that cannot work with Docker, which handles published ports, outbound traffic and interface names
 /// itself.
 pub(crate) fn check_options(options: &BTreeMap<String, String>) -> Result<(), Error> {
+    refuse_allow_lists(options)?;
     for (names, instead) in REFUSED_OPTIONS {
         if let Some(name) = names.iter().find(|name| options.contains_key(**name)) {
             return Err(Error::config(format!("option {name} has no effect with Docker")).with_details(instead));
         }
     }
     Ok(())
+}
+
+fn refuse_allow_lists(options: &BTreeMap<String, String>) -> Result<(), Error> {
+    let Some(key) = model::ALLOW_LIST_KEYS.into_iter().find(|key| options.contains_key(*key)) else { return Ok(()) };
+    let msg = format!(
+        "option {key} cannot be enforced with Docker, whose containers have a second interface in docker_gwbridge"
+    );
+    Err(Error::config(msg).with_details("use a network with --internal instead, or run these containers with podman"))
 }
 
 /// Whether a subnet is in Docker's default address pools, and so was probably not chosen by the user.

@@ -52,7 +52,9 @@ pub fn run(units: &[(&str, &str)]) -> ExitCode {
 }
 
 fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error> {
-    let runtime = Runtime::from_environment().with_warning_handler(|warning| eprintln!("{warning}"));
+    let runtime = Runtime::from_environment()
+        .with_warning_handler(|warning| eprintln!("{warning}"))
+        .with_engine_networks(networks::store::podman::read_current);
     let style = Style::for_stream(&io::stdout());
     match command {
         Command::Network(command) | Command::NetworkGroup(command) => run_network_command(&runtime, command, style),

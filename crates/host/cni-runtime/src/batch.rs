@@ -20,7 +20,7 @@ use crate::published_ports::CurrentNetworks;
 /// The state that is kept between plugin calls during one `cnm` command: running plugin processes, and cached lookups.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// A cache of the networks' current configurations, for looking up the key `acceptPublishedPorts`.
+    /// A cache of the networks' current configurations, for looking up `acceptPublishedPorts` and the allow-lists.
     pub(crate) networks: CurrentNetworks,
     /// The configuration keys that each plugin binary supports. `None` if the binary does not list its keys.
     pub(crate) keys: HashMap<PathBuf, Option<Vec<String>>>,

@@ -99,11 +99,12 @@ impl NetworkConfig {
             )));
         }
 
+        let firewall = plugins.iter().find(|plugin| plugin.kind() == PluginKind::Firewall);
         Ok(Self {
             version: choose_version(&conf)?,
             disable_check: read_flag(&conf, "disableCheck")?,
             disable_gc: read_flag(&conf, "disableGC")?,
-            metadata: Metadata::parse(&name, &bytes),
+            metadata: Metadata::parse(&name, &bytes).with_allow_lists(firewall.map(|plugin| &plugin.conf)),
             name,
             plugins,
             bytes,

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use cni_protocol::json::{Json, Node};
+use model::AllowLists;
 use serde_json::Value;
 
 use crate::id::network_id;
@@ -25,7 +27,8 @@ pub struct Metadata {
     pub id: String,
     /// The network's labels, read from the keys in which podman and nerdctl save them.
     pub labels: BTreeMap<String, String>,
-    /// The options of the network driver (`--opt`), read from the key `args.podman_options`.
+    /// The options of the network driver (`--opt`), read from the key `args.podman_options`. The allow-lists are
+    /// read from the plugin `firewall`, where they can be changed.
     pub options: BTreeMap<String, String>,
     /// The options of the IPAM driver.
     pub ipam_options: BTreeMap<String, String>,
@@ -47,6 +50,19 @@ pub enum Origin {
 }
 
 impl Metadata {
+    /// Replaces the options `allowTo` and `allowFrom` with the keys in the configuration of the plugin `firewall`. An
+    /// invalid list changes nothing.
+    pub(crate) fn with_allow_lists(mut self, firewall: Option<&Json>) -> Self {
+        let lists = firewall.map_or(Ok(AllowLists::default()), |conf| AllowLists::read(&Node::root(conf)));
+        for (key, list) in lists.iter().flat_map(AllowLists::by_key) {
+            match list {
+                Some(list) => self.options.insert(key.to_owned(), list.to_strings().join(",")),
+                None => self.options.remove(key),
+            };
+        }
+        self
+    }
+
     pub(crate) fn parse(name: &str, bytes: &[u8]) -> Self {
         let conf: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let id = ["nerdctlID", PODMAN_ID, DOCKER_ID].into_iter().find_map(|key| conf[key].as_str());

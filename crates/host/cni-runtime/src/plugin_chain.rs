@@ -12,6 +12,7 @@ use model::keys::host_local::STABLE_ADDRESSES;
 use plugin_process::delegate;
 use serde_json::{Value, json};
 
+use crate::allow_lists;
 use crate::cache::{Object, STARTING_UNTIL, SavedResult};
 use crate::configuration::{NetworkConfig, Plugin, read_directory};
 use crate::metadata::Origin;
@@ -240,15 +241,21 @@ pub fn attach(
         runtime.cache.write(saved)?;
     }
 
-    let added = chain.add(ifname_state).and_then(|result| {
+    let restricts_early =
+        network.has_allow_lists() && runtime.find_foreign_plugin(&network.main_plugin().name).is_none();
+    let restricted = if restricts_early { allow_lists::install_early(network, &saved.id) } else { Ok(()) };
+    let added = restricted.and_then(|()| chain.add(ifname_state)).and_then(|result| {
         match runtime.cache.write(&SavedResult { result: Some(result.clone()), ..saved.clone() }) {
             Ok(()) => Ok(result),
             Err(error) => Err(with_del_errors(error, &chain.del(&network.plugins, Some(&result)))),
         }
     });
 
+    // Ignore the errors of the clean-up: the original error is more useful.
+    if added.is_err() && restricts_early {
+        let _ = allow_lists::delete_unused(&network.name);
+    }
     if added.is_err() && ifname_state == IfnameState::Free {
-        // Ignore an error of this clean-up: the original error is more useful.
         let _ = runtime.cache.remove(saved);
     }
     added
@@ -262,6 +269,7 @@ pub fn detach(runtime: &Runtime, saved: &SavedResult) -> Result<(), Error> {
     let network = network_of(runtime, saved)?;
     let runtime = &runtime.for_detaching(&network, saved);
     let chain = PluginChain::new(runtime, &network, saved)?;
+    allow_lists::disable_link(&network, &saved.id)?;
     let errors = chain.del(&network.plugins, chain.add_result().as_ref());
     let SavedResult { id: AttachmentId { network, ifname, .. }, netns, .. } = saved;
     let context = format!("{ifname} of {} is not completely disconnected from {network}", short_name(netns));

@@ -75,12 +75,7 @@ impl CurrentNetworks {
         let Some(firewall) = network.plugins.iter().position(|plugin| plugin.kind() == PluginKind::Firewall) else {
             return Ok(Certainty::Current);
         };
-        let files = match &mut self.files {
-            Some(files) => files,
-            unread => unread.insert(read_directory(directory)?),
-        };
-        let file = files.networks.iter().find(|file| !file.is_built_in() && is_same_network(file, network));
-        let (value, certainty) = match file {
+        let (value, certainty) = match self.find_file(network, directory)? {
             Some(file) => (accept_published_ports_of(file), Certainty::Current),
             None => (self.last_known_value(network, directory, cache)?, Certainty::MayBeOutdated),
         };
@@ -91,6 +86,19 @@ impl CurrentNetworks {
             None => conf.remove(ACCEPT_PUBLISHED_PORTS),
         }
         Ok(certainty)
+    }
+
+    /// Returns the valid file in `directory` that describes the saved `network`.
+    pub(crate) fn find_file(
+        &mut self,
+        network: &NetworkConfig,
+        directory: &Path,
+    ) -> Result<Option<&NetworkConfig>, Error> {
+        let files = match &mut self.files {
+            Some(files) => files,
+            unread => unread.insert(read_directory(directory)?),
+        };
+        Ok(files.networks.iter().find(|file| !file.is_built_in() && is_same_network(file, network)))
     }
 
     fn last_known_value(

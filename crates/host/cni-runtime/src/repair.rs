@@ -78,6 +78,7 @@ pub fn repair(
     };
 
     let mut network = network_of(runtime, saved)?;
+    let list_mistake = runtime.refresh_allow_lists(&mut network);
     let runtime = &runtime.for_network(&network);
     let mut not_checked = prepare_check(runtime, &mut network)?;
     // The automatic repair (`cnm repair --watch`, mode `HostOnly`) can race with a disconnect: the DEL of `portmap`,
@@ -101,7 +102,7 @@ pub fn repair(
         return Ok(RepairReport { not_checked, ..RepairReport::default() });
     }
 
-    let certainty = use_current_accept_setting(runtime, &mut network, mode);
+    let certainty = list_mistake.clone().and(use_current_accept_setting(runtime, &mut network, mode));
     put_firewall_before_portmap(&mut network);
 
     let located = saved.with_netns(&endpoint.netns);
@@ -111,7 +112,9 @@ pub fn repair(
             && runtime.cache.try_read_again(saved)? == saved_before)
     };
     let repair = ChainRepair { runtime, chain, saved, endpoint: &endpoint, mode, is_host_only, is_renamed, certainty };
-    repair.run(&network.plugins, is_unchanged)
+    let mut report = repair.run(&network, is_unchanged)?;
+    report.errors.extend(list_mistake.unwrap_or_default());
+    Ok(report)
 }
 
 /// Updates `acceptPublishedPorts` in `network`, the configuration that was saved at ADD. Returns whether the new value
@@ -147,9 +150,13 @@ struct ChainRepair<'a> {
 }
 
 impl ChainRepair<'_> {
-    /// Checks and repairs the `plugins` in order. `is_unchanged` returns false if a concurrent DEL or ADD has changed
+    /// Checks and repairs the plugins in order. `is_unchanged` returns false if a concurrent DEL or ADD has changed
     /// the attachment.
-    fn run(&self, plugins: &[Plugin], is_unchanged: impl Fn() -> Result<bool, Error>) -> Result<RepairReport, Error> {
+    fn run(
+        &self,
+        network: &NetworkConfig,
+        is_unchanged: impl Fn() -> Result<bool, Error>,
+    ) -> Result<RepairReport, Error> {
         let Self { chain, saved, endpoint, mode, .. } = self;
         let result = chain.add_result();
         // If the namespace may belong to another container, report the CHECK errors but repair nothing. That doubt
@@ -160,10 +167,13 @@ impl ChainRepair<'_> {
         let mut report = RepairReport::default();
         let mut lock = None;
         let mut has_firewall_failed = false;
-        for plugin in plugins {
-            // Do not restore published ports after the repair of `firewall` has failed: its outdated accept rules could
-            // expose a port that should be closed.
-            if has_firewall_failed && plugin.kind() == PluginKind::Portmap && may_drop_by_default() {
+        for plugin in &network.plugins {
+            // Do not restore published ports after the repair of `firewall` has failed: its outdated or missing rules
+            // could expose a port that should be closed.
+            if has_firewall_failed
+                && plugin.kind() == PluginKind::Portmap
+                && (network.has_allow_lists() || may_drop_by_default())
+            {
                 report
                     .errors
                     .push(Error::config("published ports are not restored until the error above is corrected"));

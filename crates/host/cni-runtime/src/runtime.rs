@@ -16,7 +16,9 @@ use serde_json::Value;
 use system::file::copy_identity;
 use system::lock::{self, lock_file};
 use system::process::is_root;
+pub use system::user_namespace::is_rootless_podman;
 
+use crate::allow_lists;
 use crate::batch::Batch;
 use crate::cache::{Cache, SavedResult};
 use crate::configuration::{NetworkConfig, Plugin};
@@ -32,6 +34,9 @@ pub const DEFAULT_CNI_PATH: &str =
 /// plugins.
 pub const UNIQUE_PLUGIN: &str = "vxlan-overlay";
 
+/// Reads the present form of a saved network, if an engine stores it outside of the configuration directory.
+pub type ReadEngineNetwork = fn(&Runtime, &NetworkConfig) -> Result<Option<NetworkConfig>, Error>;
+
 /// The context for calling CNI plugins: the directories with network configurations, plugins and saved results.
 #[derive(Debug, Clone)]
 pub struct Runtime {
@@ -44,6 +49,7 @@ pub struct Runtime {
     /// The plugin processes that are reused between calls. `None` unless [`Runtime::batched`] has created this runtime.
     batch: Option<Arc<Mutex<Batch>>>,
     warning_handler: Option<fn(&str)>,
+    read_engine_network: ReadEngineNetwork,
 }
 
 /// The `CNI_*` variables that name a container and its interface. All are empty for GC and STATUS.
@@ -69,6 +75,7 @@ impl Runtime {
             cache: Cache::new(state_directory()),
             batch: None,
             warning_handler: None,
+            read_engine_network: |_, _| Ok(None),
         }
     }
 
@@ -79,6 +86,12 @@ impl Runtime {
     #[must_use]
     pub fn with_warning_handler(self, handler: fn(&str)) -> Self {
         Self { warning_handler: Some(handler), ..self }
+    }
+
+    /// Lets [`Runtime::refresh_allow_lists`] find the networks of engines.
+    #[must_use]
+    pub fn with_engine_networks(self, read_engine_network: ReadEngineNetwork) -> Self {
+        Self { read_engine_network, ..self }
     }
 
     /// Reports that something is wrong, although the action continues.
@@ -220,6 +233,21 @@ impl Runtime {
         }
     }
 
+    /// Updates `allowTo` and `allowFrom` in `network`, a configuration that was saved at a container's ADD. Returns the
+    /// mistake in the network's file if the earlier lists stay because of it.
+    ///
+    /// # Errors
+    /// If the lists are unknown, because reading a file has failed.
+    pub fn refresh_allow_lists(&self, network: &mut NetworkConfig) -> Result<Option<Error>, Error> {
+        let Some(mut batch) = self.batch() else { return self.batched().refresh_allow_lists(network) };
+        let in_directory = batch.networks.find_file(network, &self.config_dir)?.map(NetworkConfig::allow_lists);
+        let current = in_directory.or_else(|| {
+            let of_engine = (self.read_engine_network)(self, network).transpose()?;
+            Some(of_engine.and_then(|network| network.allow_lists()))
+        });
+        allow_lists::update(network, current)
+    }
+
     /// Locks the configuration directory, so that no other `cnm` command creates or removes a network until the
     /// returned file is closed. Creates the directory if it is missing.
     ///
@@ -300,11 +328,6 @@ pub fn lock_network(name: &str, mode: LockMode) -> Result<File, Error> {
 /// Returns the path of `cnm-plugins`, the multicall binary with all plugins, which `cargo install` puts next to `cnm`.
 pub fn multicall_binary_path() -> io::Result<PathBuf> {
     std::env::current_exe().and_then(fs::canonicalize).map(|cnm| cnm.with_file_name("cnm-plugins"))
-}
-
-/// Whether this process is in the namespaces of rootless podman.
-pub fn is_rootless_podman() -> bool {
-    std::env::var("_CONTAINERS_ROOTLESS_UID").is_ok_and(|user| !matches!(user.as_str(), "" | "0"))
 }
 
 /// Returns the directory in which libcni and the plugins save their state.

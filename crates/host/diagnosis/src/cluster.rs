@@ -1,7 +1,7 @@
 //! Lists the problems that `overlay-agent` reports, and the unreachable hosts, for `cnm status` and `cnm trace`.
 
 use agent_protocol::Vni;
-use agent_protocol::status::{Host, Status};
+use agent_protocol::status::{Host, Status, ignores_allow_lists};
 use cni_runtime::configuration::NetworkConfig;
 use model::{Problem, Severity};
 
@@ -31,6 +31,15 @@ pub(crate) fn list_problems(status: &Status, networks: &[NetworkConfig], coverag
         // A problem without a VNI is not specific to one overlay, so it is never skipped.
         if coverage == Coverage::WholeHost || problem.vni.is_none() || network.is_some() {
             problems.push(Problem { network, ..problem.clone() });
+        }
+    }
+
+    let restricted = Vec::from_iter(networks.iter().filter(|network| network.has_allow_lists()).cloned());
+    for host in status.hosts.iter().filter(|host| ignores_allow_lists(host.version.as_deref())) {
+        for (_, name) in list_overlays(&restricted).iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)) {
+            let msg = format!("the version of cnm on {} ignores the allow-lists of {name}", host.name);
+            let problem = Problem::error(msg, "upgrade cnm on that host, or remove the network there");
+            problems.push(Problem { network: Some((*name).clone()), host: Some(host.name.clone()), ..problem });
         }
     }
 

@@ -6,17 +6,18 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::SystemTime;
 use std::{fs, io, thread};
 
+use cni_protocol::Error;
 use cni_protocol::json::Json;
-use cni_runtime::configuration::read_directory;
 use cni_runtime::published_ports::accept_published_ports_of;
 use cni_runtime::runtime::Runtime;
-use model::KernelError;
+use model::{AllowLists, KernelError};
 use netfilter::settings::{FILE, FirewallSettings};
 use system::daemon::UPGRADE_INTERVAL;
 
 use super::events::Event;
 use networks::daemon_socket::{DaemonHealth, on_demand_daemons};
 use networks::store::podman::file_versions;
+use networks::store::read_networks;
 
 /// Starts the polling thread, and returns the receiver of its events. Polling has its own thread, so that it can kill a
 /// hanging daemon while a repair is waiting for that daemon.
@@ -35,17 +36,18 @@ struct KnownFiles {
     /// The versions of the files that the two kinds of settings are in.
     files: Vec<(SystemTime, u64)>,
     /// `None` if the networks could not be read.
-    network_settings: Option<Vec<(String, Json)>>,
+    network_settings: Option<Vec<NetworkSettings>>,
     podman_networks: Vec<(u64, Option<SystemTime>)>,
     saved_results: [Option<SystemTime>; 3],
 }
 
 impl KnownFiles {
-    fn read(Runtime { cache, config_dir, .. }: &Runtime) -> Self {
+    fn read(runtime: &Runtime) -> Self {
+        let Runtime { cache, config_dir, .. } = runtime;
         Self {
             files: list_file_versions(config_dir),
             host_settings: FirewallSettings::read(),
-            network_settings: read_network_settings(config_dir),
+            network_settings: read_network_settings(runtime),
             podman_networks: file_versions(),
             saved_results: cache.modification_times(),
         }
@@ -61,7 +63,8 @@ fn poll(runtime: &Runtime, mut known: KnownFiles, sender: &Sender<Event>) {
         #[expect(clippy::disallowed_methods, reason = "inotify cannot watch directories that do not exist yet")]
         thread::sleep(UPGRADE_INTERVAL);
         let mut events = Vec::new();
-        if has_changed(&mut known.podman_networks, file_versions()) {
+        let has_podman_changed = has_changed(&mut known.podman_networks, file_versions());
+        if has_podman_changed {
             events.push(Event::PodmanNetworks);
         }
         if has_changed(&mut known.saved_results, cache.modification_times()) {
@@ -69,8 +72,8 @@ fn poll(runtime: &Runtime, mut known: KnownFiles, sender: &Sender<Event>) {
         }
         let have_files_changed = has_changed(&mut known.files, list_file_versions(config_dir));
         let mut have_settings_changed = has_changed(&mut known.host_settings, FirewallSettings::read());
-        if have_files_changed || known.network_settings.is_none() {
-            have_settings_changed |= has_changed(&mut known.network_settings, read_network_settings(config_dir));
+        if have_files_changed || has_podman_changed || known.network_settings.is_none() {
+            have_settings_changed |= has_changed(&mut known.network_settings, read_network_settings(runtime));
         }
         if have_settings_changed {
             events.push(Event::FirewallSettings);
@@ -105,13 +108,28 @@ fn list_file_versions(config_dir: &Path) -> Vec<(SystemTime, u64)> {
     files.filter_map(|file| Some((file.modified().ok()?, file.len()))).collect()
 }
 
-/// Returns each network's name and its value of `acceptPublishedPorts`, omitting networks without that key. Other keys
-/// need no polling, because changing them does not affect running containers. Returns `None` if reading has failed.
-fn read_network_settings(directory: &Path) -> Option<Vec<(String, Json)>> {
-    let networks = read_directory(directory).ok()?.networks;
-    let settings =
-        networks.iter().filter_map(|network| Some((network.name.clone(), accept_published_ports_of(network)?)));
-    Some(settings.collect())
+/// The keys of a network whose change affects running containers.
+#[derive(PartialEq)]
+struct NetworkSettings {
+    name: String,
+    accepts_published: Option<Json>,
+    allow_lists: Result<AllowLists, Error>,
+}
+
+/// Returns the settings of the networks that have any. Returns `None` if reading has failed.
+fn read_network_settings(runtime: &Runtime) -> Option<Vec<NetworkSettings>> {
+    let mut settings = Vec::new();
+    for network in read_networks(runtime).ok()?.networks {
+        let accepts_published = accept_published_ports_of(&network);
+        if accepts_published.is_some() || network.has_allow_lists() {
+            settings.push(NetworkSettings {
+                allow_lists: network.allow_lists(),
+                accepts_published,
+                name: network.name,
+            });
+        }
+    }
+    Some(settings)
 }
 
 /// Stores the `current` value in `known`, and returns whether the value has changed.

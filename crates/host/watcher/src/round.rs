@@ -24,6 +24,7 @@ use super::events::{CheckScope, EventSummary, is_link_of_network, needs_link};
 use super::failures::{Failures, RepairTarget, one_line};
 use super::foreign_rules::may_belong_to_other_plugin;
 use super::schedule::RoundOutcome;
+use networks::cluster::definitions::advertise_changed_allow_lists;
 use networks::ingress;
 use networks::repair::{Outcome, follow_podman, host, repair_attachments};
 
@@ -53,7 +54,11 @@ impl Round<'_> {
         let repaired = self.repair_containers(tracker);
 
         let new_overlays = self.follow_podman();
-        let listed = ingress::networks(&self.runtime).map(|networks| self.repair_overlays(&networks, &new_overlays));
+        let mut listed =
+            ingress::networks(&self.runtime).map(|networks| self.repair_overlays(&networks, &new_overlays));
+        if self.summary.scope == CheckScope::All || self.failures.contains(&RepairTarget::Networks) {
+            listed = listed.and(advertise_changed_allow_lists(&self.runtime));
+        }
         if listed.is_err() {
             // The retry checks every overlay, so it replaces the retries of single overlays.
             self.failures.retain(|target| !matches!(target, RepairTarget::Ingress { .. }));

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use model::ALLOW_LIST_KEYS;
 use model::keys::{self, Safety, Scope};
 use serde::{Deserialize, Serialize};
 
@@ -171,8 +172,17 @@ impl OverlayDefinition {
     /// Returns the safety options, or `None` if the definition's options are unknown.
     fn safety_options(&self) -> Option<BTreeMap<String, String>> {
         let mut options = self.options.clone()?;
+        // The entries of an allow-list may differ, so that an administrator can change them host by host.
+        let lists = Vec::from_iter(ALLOW_LIST_KEYS.into_iter().filter(|key| options.contains_key(*key)));
         options.retain(|name, _| is_safety_option(name));
+        options.extend(lists.into_iter().map(|key| (key.to_owned(), "set".to_owned())));
         Some(options)
+    }
+
+    /// Whether the overlay is known to have `allowTo` or `allowFrom`.
+    #[must_use]
+    pub fn has_allow_lists(&self) -> bool {
+        self.options.iter().any(|options| ALLOW_LIST_KEYS.iter().any(|key| options.contains_key(*key)))
     }
 
     /// Whether this definition lacks a protection that `other` has. The two protections are encryption and `internal`.

@@ -146,3 +146,9 @@ pub struct EndpointStatus {
     #[serde(flatten)]
     pub endpoint: crate::EndpointDetails,
 }
+
+/// COMPAT(0.5.0): whether a host whose agent advertises this version ignores `allowTo` and `allowFrom`.
+#[must_use]
+pub fn ignores_allow_lists(version: Option<&str>) -> bool {
+    matches!(version, None | Some("0.1.0" | "0.2.0" | "0.3.0" | "0.4.0" | "0.5.0"))
+}

@@ -1,5 +1,6 @@
 //! Writes the configuration file of `overlay-agent`, and reads the agent's state files.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -10,7 +11,7 @@ use agent_protocol::{AGENT_PORT, CONFIG_FILE};
 use cni_protocol::Error;
 use model::{OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use system::file::{self, Access, Durability};
 use toml::Spanned;
 
@@ -25,7 +26,7 @@ struct SeedsInFile {
 struct ClaimedNetwork {
     name: String,
     /// The driver options with which this host has created the overlay. `None` if the agent does not know them.
-    options: Option<Map<String, Value>>,
+    options: Option<BTreeMap<String, String>>,
 }
 
 /// Writes the agent's configuration for `cnm cluster join`.
@@ -73,8 +74,9 @@ pub(super) fn claimed_networks() -> impl Iterator<Item = String> {
     claims().map(|(_, claimed)| claimed.name)
 }
 
-pub(super) fn has_claim_with_options(network: &str) -> bool {
-    claims().any(|(_, claimed)| claimed.name == network && claimed.options.is_some())
+/// Returns the driver options that the agent has saved for this host's overlays, by the overlay's name.
+pub(super) fn claimed_options() -> BTreeMap<String, BTreeMap<String, String>> {
+    claims().filter_map(|(_, claimed)| Some((claimed.name, claimed.options?))).collect()
 }
 
 /// Releases the host subnets that this host has reserved in the overlay `network`, by deleting the agent's state file

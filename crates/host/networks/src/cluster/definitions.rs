@@ -12,14 +12,14 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::views::OverlaySettings;
 use ipnet::IpNet;
-use model::default_host_prefix;
 use model::keys::vxlan_overlay::{CONTROL_PLANE, ENCRYPTED, HOST_PREFIX, INGRESS, MTU, PORT, UNDERLAY, VNI};
+use model::{ALLOW_LIST_KEYS, default_host_prefix};
 use serde::Deserialize;
 
 use crate::cluster::{agent, agent_files};
 use crate::new_network::options::names_of;
 use crate::new_network::safety_options::{is_advertised, may_be_copied};
-use crate::new_network::{Conflist, Driver, NewNetwork, NewSubnet, cluster_options, derived_vni};
+use crate::new_network::{Conflist, Driver, NewNetwork, NewSubnet, allow_lists, cluster_options, derived_vni};
 use crate::store;
 
 /// The two names of the driver option that sets the MTU.
@@ -173,7 +173,7 @@ pub fn is_claimed(name: &str) -> bool {
 /// Whether the state files of `overlay-agent` contain the driver options of this host's overlay `name`. The options are
 /// missing if the overlay was created while the agent was not running, or by a cnm before 0.3.0.
 pub(crate) fn has_agent_saved_options(name: &str) -> bool {
-    agent_files::has_claim_with_options(name)
+    agent_files::claimed_options().contains_key(name)
 }
 
 /// Returns the settings with which this host can create another host's overlay.
@@ -278,6 +278,35 @@ pub(crate) fn define_existing(network: &NetworkConfig) {
     }
 }
 
+/// Advertises the overlays whose allow-lists were changed in their files, so that new hosts get the current lists.
+pub fn advertise_changed_allow_lists(runtime: &Runtime) -> Result<(), Error> {
+    let advertised = agent_files::claimed_options();
+    if advertised.is_empty() {
+        return Ok(());
+    }
+    for network in store::read_networks(runtime)?.networks.iter().filter(|network| network.allow_lists().is_ok()) {
+        let options = definition(network).and_then(|overlay| overlay.options);
+        let Some((options, advertised)) = options.zip(advertised.get(&network.name)) else { continue };
+        if ALLOW_LIST_KEYS.iter().any(|key| options.get(*key) != advertised.get(*key)) {
+            // Another command may be removing the overlay.
+            let _lock = runtime.lock_configurations()?;
+            if network.file.exists() {
+                define(network);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the settings of an overlay that change only if it is created again: its definition without the allow-lists.
+pub(crate) fn fixed_definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
+    let mut overlay = definition(network)?;
+    if let Some(options) = &mut overlay.options {
+        options.retain(|name, _| !ALLOW_LIST_KEYS.contains(&name.as_str()));
+    }
+    Some(overlay)
+}
+
 fn unix_time(time: SystemTime) -> Option<u64> {
     Some(time.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
 }
@@ -305,6 +334,7 @@ fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creat
     let conflist = Conflist::from_network(network).ok()?;
     let mut options = network.metadata.options.clone();
     options.retain(|name, value| is_advertised(name, value));
+    allow_lists::shorten(&mut options);
     let creator = Creator::Cnm(CreateFlags {
         internal: network.driver_conf().is_internal(),
         disable_dns: !network.has_plugin(PluginKind::Dnsname),

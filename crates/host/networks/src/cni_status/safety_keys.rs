@@ -9,8 +9,8 @@ use cni_runtime::configuration::{NetworkConfig, Plugin};
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::published_ports::accept_published_ports_of;
 use cni_runtime::runtime::Runtime;
-use model::ACCEPT_PUBLISHED_PORTS;
 use model::keys::{self, macvlan, tuning};
+use model::{ACCEPT_PUBLISHED_PORTS, ALLOW_LIST_KEYS};
 
 use crate::new_network::safety_options::{find_conflicting_names, opening_key};
 
@@ -67,6 +67,7 @@ pub fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
         mistakes.push(error.with_details("set \"gatewayModeIPv4\": \"nat\" in the network's first plugin instead"));
     }
     mistakes.extend(check_accept_option(network));
+    mistakes.extend(ALLOW_LIST_KEYS.into_iter().filter_map(|key| check_label(network, key)));
     mistakes
 }
 
@@ -156,6 +157,16 @@ fn check_accept_option(network: &NetworkConfig) -> Option<Error> {
     }
 }
 
+/// Returns a message if a network has the allow-list `key` only as a label.
+fn check_label(network: &NetworkConfig, key: &str) -> Option<Error> {
+    let label = format!("cnm.{key}");
+    if !network.metadata.labels.contains_key(&label) || network.metadata.options.contains_key(key) {
+        return None;
+    }
+    let error = Error::config(format!("the label {label} has no effect, so the network lacks that list"));
+    Some(error.with_details(format!("add {key} to {}, and run `cnm repair`", network.file.display())))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -214,6 +225,13 @@ mod tests {
         ] {
             assert_eq!(mistakes(keys, plugins), [""; 0], "{keys} {plugins}");
         }
+    }
+
+    #[test]
+    fn an_allow_list_that_is_only_a_label_is_reported() {
+        let labels = r#""nerdctlLabels": {"cnm.allowTo": "none"},"#;
+        assert!(mistakes(labels, r#"{"type": "firewall"}"#).concat().contains("cnm.allowTo has no effect"));
+        assert_eq!(mistakes(labels, r#"{"type": "firewall", "allowTo": ["none"]}"#), [""; 0]);
     }
 
     #[test]

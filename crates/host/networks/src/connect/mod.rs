@@ -399,6 +399,9 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     };
 
     let mut network = network_of(runtime, &saved)?;
+    if let Some(mistake) = runtime.refresh_allow_lists(&mut network)? {
+        return Err(mistake);
+    }
     runtime.refresh_accept_published_ports(&mut network)?;
     let located = saved.with_netns(&Locator::default().path(&saved));
     let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;

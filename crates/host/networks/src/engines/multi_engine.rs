@@ -13,7 +13,7 @@ use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
 use serde_json::{Map, Value, json};
 
-use crate::cluster::definitions::{self, definition};
+use crate::cluster::definitions::{self, definition, fixed_definition};
 use crate::new_network::{Conflist, Driver, NewNetwork};
 use crate::store;
 
@@ -125,5 +125,7 @@ fn network_wide_keys(network: &NetworkConfig) -> Result<Map<String, Value>, Erro
 /// Whether both configurations describe one overlay.
 fn is_same_overlay(first: &NetworkConfig, second: &NetworkConfig) -> bool {
     first.name == second.name
-        && definition(first).zip(definition(second)).is_some_and(|(first, second)| first.difference(&second).is_none())
+        && fixed_definition(first)
+            .zip(fixed_definition(second))
+            .is_some_and(|(first, second)| first.difference(&second).is_none())
 }

@@ -72,7 +72,7 @@ fn is_removed(runtime: &Runtime, copy: &NetworkConfig) -> Result<bool, Error> {
 }
 
 fn has_same_definition(first: &NetworkConfig, second: &NetworkConfig) -> bool {
-    definitions::definition(first) == definitions::definition(second)
+    definitions::fixed_definition(first) == definitions::fixed_definition(second)
 }
 
 /// Whether a network's copy exists and is up to date.

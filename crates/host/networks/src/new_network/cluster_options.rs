@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use model::keys::{DefaultValue, Scope};
 
+use super::allow_lists;
 use super::driver::Driver;
 use super::options::{OPTIONS, find_option, parse_bits, parse_flag};
 
@@ -27,6 +28,7 @@ pub fn cluster_options(options: &BTreeMap<String, String>) -> BTreeMap<String, S
             normalized.insert(option.canonical_name().to_owned(), value);
         }
     }
+    allow_lists::shorten(&mut normalized);
     normalized
 }
 

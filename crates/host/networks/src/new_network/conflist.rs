@@ -74,13 +74,17 @@ impl NewNetwork {
             }
         }
 
+        // Users edit the allow-lists in the plugin `firewall`. A second copy would mislead them.
+        let mut shown_options = self.options.clone();
+        shown_options.retain(|name, _| !model::ALLOW_LIST_KEYS.contains(&name.as_str()));
+
         let versions: Vec<&str> = Version::ALL.iter().map(|version| version.as_str()).collect();
         Ok(Conflist::new(json!({
             "cniVersion": VERSION.as_str(),
             "cniVersions": versions,
             "name": self.name,
             // podman 4 reads labels and options from these keys, so it can show them, too.
-            "args": {"podman_labels": self.labels, "podman_options": self.options},
+            "args": {"podman_labels": self.labels, "podman_options": shown_options},
             "plugins": plugins,
         })))
     }

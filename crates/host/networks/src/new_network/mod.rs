@@ -1,5 +1,6 @@
 //! Translates the options of `docker network create` and `podman network create` to a CNI configuration (`.conflist`).
 
+pub(crate) mod allow_lists;
 mod cluster_options;
 mod conflist;
 mod description;

@@ -1,5 +1,6 @@
 //! Lists the driver options for `cnm network create --help`.
 
+use model::ALLOW_LIST_KEYS;
 use model::keys::DefaultValue::{Integer, Off, On, Word};
 use model::keys::help::format_entry;
 use model::keys::{Scope, ValueType};
@@ -30,6 +31,7 @@ fn describe(option: &OptionSpec) -> String {
     let mut default = None;
     if let Setting::Key(key) | Setting::Chained(_, key) = option.setting {
         match key.value_type {
+            ValueType::List if ALLOW_LIST_KEYS.contains(&key.name) => text += " [separated by commas]",
             ValueType::List => text += " [separated by colons]",
             ValueType::Bits => text += " [like 500k, 100M or 10G]",
             _ if !key.words.is_empty() => text += &format!(" [{}]", key.describe_type()),

@@ -8,6 +8,7 @@ use model::keys::vxlan_overlay::HOST_PREFIX;
 use model::keys::{Declaration, ValueType};
 use serde_json::{Map, Value, json};
 
+use super::allow_lists;
 use super::driver::Driver;
 use super::error::NetworkError;
 use super::options::Setting::{Chained, Isolate, Key, Metric, NoDefaultRoute, ReadByCnm, Unsupported};
@@ -45,6 +46,18 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
         host_prefix: None,
     };
     for (name, value) in options {
+        if let Some(key) = model::similar_allow_list_key(name) {
+            let entries = if key == name {
+                allow_lists::parse(driver, key, options)
+            } else {
+                Err(Error::config(format!("did you mean {key}?")))
+            };
+            let entries =
+                entries.map_err(|error| NetworkError::of_options(&[name], error.context(format!("option {name}"))))?;
+            parsed.chained_plugin_keys.entry("firewall").or_default().insert(name.clone(), json!(entries));
+            continue;
+        }
+
         let driver_options = OPTIONS.iter().filter(|option| option.is_for(driver));
         let Some(option) = driver_options.clone().find(|option| option.names.contains(&name.as_str())) else {
             // cnm does not know the keys of an arbitrary CNI plugin, so pass the option on.

@@ -186,6 +186,7 @@ fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
 pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<(), Error> {
     let is_selected = |network: &NetworkConfig| name.is_none_or(|name| network.name == name);
     define_missed_overlays(runtime)?;
+    definitions::advertise_changed_allow_lists(runtime)?;
     loop {
         let overlays = podman_copies::overlays(runtime)?;
         for error in follow_podman::apply_changes(runtime)?.removal_errors {

@@ -20,6 +20,7 @@
 //! on A, but not on B.
 
 use agent_protocol::{AdmitRequest, Creator, Difference, OverlayDefinition};
+use model::ALLOW_LIST_KEYS;
 
 use super::announcements::HostDefinition;
 use super::catalog::Entry;
@@ -304,6 +305,10 @@ pub(super) fn difference_problem(
     let Difference { setting, here, there } = difference;
     let what = format!("the {setting} is {here} on this host and {there} on {other_host}");
     let remedy = "remove the network, and create it again with the same command or file as on the other hosts";
-    let advice = format!("on {wrong_host}, stop the network's containers, {remedy}");
+    let advice = if ALLOW_LIST_KEYS.iter().any(|key| setting.contains(key)) {
+        format!("on {wrong_host}, write the other list into the network's file, and run `cnm repair`")
+    } else {
+        format!("on {wrong_host}, stop the network's containers, {remedy}")
+    };
     network_problem(network.vni, &network.name, other_host, &what, advice)
 }

@@ -10,6 +10,8 @@ use std::net::IpAddr;
 
 use model::Mac;
 
+use agent_protocol::status::ignores_allow_lists;
+
 use super::announcements::{EndpointAnnouncement, Endpoints, Member, NetworkAnnouncement};
 use super::decision::difference_problem;
 use super::problems::duplicate_vtep_problem;
@@ -46,6 +48,10 @@ pub(super) fn merge(vni: Vni, local: &NetworkAnnouncement, this_host: &Member, o
             if settings.network.name != *name {
                 problems.push(difference_problem(&own_settings, &difference, settings.host, "one of the two hosts"));
             }
+            continue;
+        }
+        // A container could use such a host as its gateway. `cnm status` names the host.
+        if own_settings.has_allow_lists() && ignores_allow_lists(host.announcement.version.as_deref()) {
             continue;
         }
         if network.vtep == local.vtep {

@@ -9,5 +9,5 @@ mod settings;
 pub use directories::{has_rootless_storage, is_manageable_here, is_rootless};
 pub use network::{DRIVERS, IPAM_DRIVER, PodmanNetwork, configuration, find_driver};
 pub use pasta::{HAS_FORWARDER, warn_if_refused};
-pub use saved::file_versions;
 pub(crate) use saved::{add_networks, read_network, subnets_by_network};
+pub use saved::{file_versions, read_current};

@@ -8,7 +8,8 @@ use std::time::SystemTime;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::{Directory, NetworkConfig};
-use cni_runtime::runtime::is_rootless_podman;
+use cni_runtime::metadata::Origin;
+use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::Value;
@@ -45,6 +46,14 @@ pub(crate) fn read_network(name: &str, config_dir: &Path) -> Result<Option<Netwo
         }
     }
     Ok(None)
+}
+
+/// Reads the present form of a network that was saved at a container's ADD, if the network is podman's.
+pub fn read_current(runtime: &Runtime, saved: &NetworkConfig) -> Result<Option<NetworkConfig>, Error> {
+    if saved.metadata.origin != Origin::Podman {
+        return Ok(None);
+    }
+    Ok(read_network(&saved.name, &runtime.config_dir)?.filter(|network| network.metadata.id == saved.metadata.id))
 }
 
 /// Returns the name and the subnets of each podman network, whatever its driver is.
