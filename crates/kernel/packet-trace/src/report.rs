@@ -268,6 +268,18 @@ pub struct DroppingRule {
     pub callers: Vec<MatchedRule>,
 }
 
+impl DroppingRule {
+    /// If an allow-list has refused the packet, returns the hash of its network's name, and its key.
+    #[must_use]
+    pub fn allow_list(&self) -> Option<(&str, &'static str)> {
+        find_allow_list(&self.matched, &self.callers)
+    }
+}
+
+pub(crate) fn find_allow_list<'a>(rule: &MatchedRule, callers: &'a [MatchedRule]) -> Option<(&'a str, &'static str)> {
+    if rule.table_name() == "cnm" { netfilter::parse_allow_list_chain(&callers.first()?.chain) } else { None }
+}
+
 /// The addresses with which a probe has left the host.
 #[derive(Debug, Clone, Copy)]
 pub struct Departure {

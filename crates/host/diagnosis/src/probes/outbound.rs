@@ -103,7 +103,8 @@ impl Prober<'_> {
             let host_has_default_route = INTERNET.contains(&to.ip());
             let expects_internet = way_out.has_default_route && host_has_default_route;
             // All probes were dropped, but the network may be isolated on purpose, as by a Kubernetes NetworkPolicy.
-            if (expects_internet || cut_off.is_default_drop) && !cause.is_network_policy {
+            let is_intended = cause.is_network_policy || cause.rule.iter().any(|rule| rule.allow_list().is_some());
+            if (expects_internet || cut_off.is_default_drop) && !is_intended {
                 if clients.iter().all(|(saved, _)| has_foreign_link(&Locator::default(), saved)) {
                     self.results.warnings.push((network.name.clone(), cut_off::warn_of_foreign(cut_off, *from)));
                 } else {

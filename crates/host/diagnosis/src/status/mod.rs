@@ -3,6 +3,7 @@
 //! [`examine_host`] checks everything, and [`examine_network`] checks one network. Both collect [`Findings`]: the
 //! problems, the checks that were run ("examined"), and the checks that were skipped ("not examined").
 
+mod allow_lists;
 mod cluster;
 mod containers;
 mod daemons;
@@ -144,6 +145,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
             }
         }
         let unchecked = containers::examine(findings, runtime, name, &saved_results);
+        allow_lists::examine(findings, runtime, network, &saved_results);
 
         report.networks.push(NetworkStatus {
             name: name.clone(),
@@ -285,6 +287,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     safety_settings::examine(&mut findings, std::slice::from_ref(&network), Coverage::OnlyNetworks);
     let saved_results = runtime.saved_results()?;
     let unchecked = containers::examine(&mut findings, runtime, &network.name, &saved_results);
+    allow_lists::examine(&mut findings, runtime, &network, &saved_results);
     containers::examine_port_conflicts(&mut findings, runtime, &saved_results, Some(&network.name));
     containers::record_unsaved_as_not_examined(&mut findings, &saved_results, Some(&network.name));
     if network.name == pod_routes::NETWORK {

@@ -165,6 +165,9 @@ pub(super) fn share_network(
         !container.attachments.is_empty() && container.networks().all(|network| network.is_internal || is_such(network))
     };
     let option = match [client, server] {
+        both if both.iter().any(|one| one.networks().any(KnownNetwork::has_allow_lists)) => {
+            "--internal -o allowTo=none "
+        }
         both if both.iter().any(|one| has_only(one, &is_unmasqueraded)) => "--internal ",
         both if both.iter().any(|one| has_only(one, &is_unrouted)) => "-o no_default_route=true ",
         _ => "",
@@ -183,6 +186,8 @@ pub(super) fn is_safe_to_join(newcomer: &KnownContainer, network: &KnownNetwork)
     !network.isolates_containers
         && !network.driver.ends_with("vlan")
         && (network.is_internal || newcomer.internal_network().is_none())
+        && !newcomer.networks().any(KnownNetwork::has_allow_lists)
+        && !network.has_allow_lists()
         && newcomer.networks().map(KnownNetwork::isolation).min().is_none_or(|own| own <= network.isolation())
 }
 

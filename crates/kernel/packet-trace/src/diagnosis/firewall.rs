@@ -10,7 +10,7 @@ use netfilter::tracer::{Action, HookPoint, Layer, MatchedRule, Position};
 use super::Diagnosis;
 use super::firewall_advice::{advise_for_firewalld, advise_for_ufw, is_ufw_user_chain};
 use crate::path::Hop;
-use crate::report::{Cause, CauseKind, DroppingRule};
+use crate::report::{Cause, CauseKind, DroppingRule, find_allow_list};
 
 pub(super) const ICC_ADVICE: &str = "start both containers in a network without that option";
 pub(super) const INTERNAL_ADVICE: &str = "also connect the container to a network that is not internal";
@@ -75,6 +75,8 @@ pub(super) fn explain(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>
         DROPPING_OPTIONS.iter().find(|(chain, ..)| rule.table_name() == "cnm" && rule.chain.starts_with(chain));
     let mut cause = if let Some(cause) = super::policy::explain_network_policy_drop(hop)? {
         cause
+    } else if let Some((_, key)) = find_allow_list(rule, &callers) {
+        Cause::new(CauseKind::Option, format!("the network's option {key}"))
     } else if let Some((_, option, advice)) = option {
         Cause::new(CauseKind::Option, format!("the network's option {option}, in {location}")).with_advice(*advice)
     } else {

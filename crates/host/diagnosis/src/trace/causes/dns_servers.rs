@@ -107,6 +107,15 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
         let reason = format!("the network {} is internal, so only its containers' names resolve", network.name);
         return Ok(lookup.failure(reason).with_advice(advice));
     }
+    if is_embedded
+        && !reaches_upstream
+        && client.networks().all(|network| network.is_internal || network.has_no_way_out())
+        && let Some(network) = client.networks().find(|network| network.has_no_way_out())
+    {
+        let reason = format!("the network {} has allowTo=none, so only its containers' names resolve", network.name);
+        let advice = "replace none with the destination's address in the network's file, and run `cnm repair`";
+        return Ok(lookup.failure(reason).with_advice(advice));
+    }
     if !is_embedded {
         let is_option = client.dns_servers.contains(&server);
         let chosen_by = if is_option { Setting::Container } else { Setting::Host };

@@ -4,6 +4,7 @@
 //! submodule compares one kind of such causes with the inventory. It restates a cause only if the facts that it names
 //! were observed, and account for that loss.
 
+mod allow_lists;
 pub(super) mod cluster;
 mod default_drop;
 mod dns_servers;
@@ -76,6 +77,7 @@ fn restate(connection: &Connection<'_>, destination: SocketAddr, report: &mut Re
     let Some(cause) = &report.cause else { return Ok(()) };
     let failure = Failure { connection, destination, report, cause };
     let explanations = [
+        allow_lists::explain,
         ports::explain,
         host_ports::explain,
         overlap::explain,

@@ -64,6 +64,14 @@ impl KnownNetwork {
         self.subnets.iter().copied().find(|subnet| subnet.contains(&address))
     }
 
+    pub(crate) fn has_no_way_out(&self) -> bool {
+        self.options.get(model::keys::firewall::ALLOW_TO.name).is_some_and(|list| list == "none")
+    }
+
+    pub(crate) fn has_allow_lists(&self) -> bool {
+        model::ALLOW_LIST_KEYS.iter().any(|key| self.options.contains_key(*key))
+    }
+
     /// Returns how well the network keeps out the containers of other networks.
     pub(crate) fn isolation(&self) -> Isolation {
         let is_podmans_own = self.engine == Engine::Podman && self.engine_driver == "bridge";

@@ -1,0 +1,94 @@
+//! The check of `cnm status` for containers that escape a network's allow-lists.
+
+use cni_protocol::Error;
+use cni_runtime::cache::{SavedResult, attached_to};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::container;
+use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::plugin_chain::network_of;
+use cni_runtime::runtime::Runtime;
+use linux::Linux;
+use model::{ALL_LINKS, AllowEntry, AllowList, AllowLists, AllowedPeer, Kernel, Netns};
+
+use super::findings::{Findings, network_problem};
+
+/// Reports each container of `network` that lacks the lists, or has another way in or out.
+pub(super) fn examine(
+    findings: &mut Findings,
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    saved_results: &[SavedResult],
+) {
+    let Some(lists) = network.allow_lists().ok().filter(AllowLists::restricts) else { return };
+    for saved in attached_to(saved_results, &network.name) {
+        let name = container::name_or_sandbox(saved);
+        match lacks_rules(saved) {
+            Ok(true) if !findings.has_problem_in(&network.name) => {
+                let error = Error::config(format!("the allow-lists are not in force for {name}"));
+                findings.add(network_problem(&network.name, error.with_details("restart the network's containers")));
+            }
+            Ok(_) => {}
+            Err(error) => findings.not_examined.push(format!("the allow-lists of {name}: {error}")),
+        }
+        match find_bypass(runtime, &lists, saved, saved_results) {
+            Ok(None) => {}
+            Ok(Some((way, key))) => {
+                let advice = format!("disconnect {name} there, or give that network the same {key}");
+                let warning = Error::config(format!("{name} also has {way}, which leads around {key}"));
+                findings.add_warning(&network.name, warning.with_details(advice));
+            }
+            Err(error) => findings.not_examined.push(format!("the other interfaces of {name}: {error}")),
+        }
+    }
+}
+
+/// Whether a running container has no lists in the kernel. This also covers the containers that a repair skips.
+fn lacks_rules(saved: &SavedResult) -> Result<bool, Error> {
+    for interface in saved.interfaces().filter(|interface| !interface.is_in_sandbox) {
+        if netfilter::is_interface_restricted(interface.name)? {
+            return Ok(false);
+        }
+    }
+    Ok(saved.result.is_some() && matches!(Locator::default().netns_state(saved), NetnsState::Exists))
+}
+
+/// Returns a container's network or interface that allows more than `lists`, and the key of the list that it bypasses.
+fn find_bypass(
+    runtime: &Runtime,
+    lists: &AllowLists,
+    saved: &SavedResult,
+    saved_results: &[SavedResult],
+) -> Result<Option<(String, &'static str)>, Error> {
+    let locator = Locator::default();
+    let netns = locator.path(saved);
+    let links = Linux::read_netns(&netns, |kernel| kernel.links(Netns::Sandbox, ALL_LINKS))?;
+    for link in links.iter().flatten().filter(|link| link.name != saved.id.ifname && link.name != "lo") {
+        let is_of_link = |other: &&SavedResult| {
+            other.id.ifname == link.name && system::file::is_same_file(netns.as_ref(), locator.path(other).as_ref())
+        };
+        let (way, other_lists) = match saved_results.iter().find(is_of_link) {
+            Some(other) => {
+                let mut network = network_of(runtime, other)?;
+                runtime.refresh_allow_lists(&mut network)?;
+                let mut other_lists = network.allow_lists()?;
+                // An internal network has no clients, but its containers reach the host.
+                if network.driver_conf().is_internal() {
+                    other_lists.from = Some(AllowList::default());
+                    other_lists.to.get_or_insert(AllowList(vec![AllowEntry { peer: AllowedPeer::Host, ports: None }]));
+                }
+                (format!("the network {}", network.name), other_lists)
+            }
+            None if link.parent_netns.is_some() => (format!("the interface {}", link.name), AllowLists::default()),
+            // A tunnel's packets leave by one of the other interfaces.
+            None => continue,
+        };
+
+        for ((key, list), (_, other)) in lists.by_key().into_iter().zip(other_lists.by_key()) {
+            let Some(list) = list else { continue };
+            if other.is_none_or(|other| other.0.iter().any(|entry| list.0.binary_search(entry).is_err())) {
+                return Ok(Some((way, key)));
+            }
+        }
+    }
+    Ok(None)
+}

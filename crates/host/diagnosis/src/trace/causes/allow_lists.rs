@@ -1,0 +1,50 @@
+//! Explains a probe that `allowTo` or `allowFrom` has refused.
+
+use cni_protocol::Error;
+use cni_runtime::metadata::Origin;
+use model::keys::firewall::ALLOW_TO;
+use model::{AllowEntry, AllowedPeer, OwnerTag, PortRange};
+use networks::store;
+use packet_trace::{Cause, Protocol};
+
+use super::Failure;
+
+/// Names the list, and the narrowest entry that would allow the connection.
+pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
+    let Failure { connection, destination, .. } = *failure;
+    let Some(rule) = &failure.cause.rule else { return Ok(None) };
+    let Some(((network_hash, key), packet)) = rule.allow_list().zip(rule.host_packet) else { return Ok(None) };
+
+    let entry = if key == ALLOW_TO.name {
+        let protocol = match connection.options.to.protocol {
+            Protocol::Tcp => Some(model::Protocol::Tcp),
+            Protocol::Udp => Some(model::Protocol::Udp),
+            Protocol::Icmp => None,
+        };
+        let ports =
+            protocol.map(|protocol| PortRange { protocol, first: destination.port(), last: destination.port() });
+        AllowEntry { peer: AllowedPeer::Subnet(destination.ip().into()), ports }
+    } else {
+        AllowEntry { peer: AllowedPeer::Subnet(packet.source.ip().into()), ports: None }
+    };
+
+    let runtime = connection.runtime;
+    let mut networks = store::read_networks(runtime)?.networks;
+    store::results::add_networks(runtime, &mut networks, &runtime.saved_results()?);
+    let Some(network) = networks.iter().find(|network| OwnerTag::network_hash(&network.name) == network_hash) else {
+        let cause = failure.restate(format!("a network's {key} has no entry for {entry}"));
+        return Ok(Some(cause.with_advice(format!("add {entry} to that list"))));
+    };
+
+    let change = match network.metadata.options.get(key) {
+        Some(list) if list == "none" => format!("replace none with {entry} in {key}"),
+        _ => format!("add {entry} to {key}"),
+    };
+    let advice = match network.metadata.origin {
+        _ if network.is_from_cached_result => format!("{change} in the network's file, and restart a container"),
+        Origin::Podman => format!("{change} under \"options\" in {}, and run `cnm repair`", network.file.display()),
+        _ => format!("{change} of the plugin firewall in {}, and run `cnm repair`", network.file.display()),
+    };
+    let text = format!("{key} of the network {} has no entry for {entry}", network.name);
+    Ok(Some(failure.restate(text).with_advice(advice)))
+}
