@@ -71,7 +71,7 @@ image: all cnm-kubernetes ## build the container image for Kubernetes: target/cn
 
 ##@ Try it
 
-demo: ## demonstrate a bridge network with two containers (root)
+demo: ## demonstrate a bridge network with two containers, and an allow-list (root)
 	@scripts/install-packages demo
 	scripts/dev-bin --without-daemons $(LOCKED)
 	BIN="$(DEV_BIN)" demo/bridge

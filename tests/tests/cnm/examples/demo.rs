@@ -40,6 +40,7 @@ fn run_demo(name: &str) -> String {
 fn demo_bridge() {
     let text = run_demo("bridge");
     assert!(text.contains("alice to bob: 3 of 3 answered"), "{text}");
+    assert!(text.contains("in the LAN: refused"), "{text}");
 }
 
 #[test]
