@@ -1,5 +1,6 @@
 //! A connectivity matrix: containers in every kind of network, and concurrent probes of who reaches whom.
 
+pub mod allow_lists;
 mod networks;
 mod questions;
 mod server;

@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic is a failed test")]
 
+mod allow_lists;
 mod command_line;
 mod documents;
 mod endpoints;

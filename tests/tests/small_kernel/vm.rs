@@ -20,6 +20,17 @@ fn remove_module(host: &Host, module: &str) {
 }
 
 #[test]
+fn allow_lists_fail_if_the_kernel_lacks_a_module() {
+    let host = Host::new();
+    remove_module(&host, "nft_reject_inet");
+    let (one, result) = host.attach(&Conf::bridge("web").subnet("10.1.2.0/24"), "one");
+    let firewall = Conf::new("firewall", "web").with("allowTo", json!(["none"]));
+    host.add_chained(&firewall, &one, &result).fails().assert_contains(&["allowTo", "nft_reject_inet"]);
+    host.status(&firewall.version("1.1.0")).fails().assert_contains(&["allowTo", "nft_reject_inet"]);
+    fs::remove_file(SETTINGS).expect("written before");
+}
+
+#[test]
 fn iptables_is_used_if_nftables_lacks_a_module() {
     for module in ["nft_masq", "nft_nat", "nft_fib_inet"] {
         let host = Host::new();

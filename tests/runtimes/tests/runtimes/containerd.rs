@@ -243,7 +243,33 @@ fn networks_of_installers_work() {
 }
 
 mod own {
+    use cnm_tests::connectivity::allow_lists::{ALLOW_FROM, ALLOW_TO, Surroundings};
+
     use super::*;
+
+    #[test]
+    fn allow_lists_hold_for_pods() {
+        let containerd = Containerd::with_network(&network());
+        let around = Surroundings::new(&containerd);
+        let admin = containerd.run_pod(&with_published_port(containerd.pod_config("admin"), 9090, 80)).sandbox();
+
+        let mut restricted = network();
+        restricted["name"] = json!("box");
+        restricted["plugins"][0]["bridge"] = json!("br-box");
+        restricted["plugins"][0]["ipam"]["ranges"] =
+            json!([[{"subnet": "10.94.0.0/24"}], [{"subnet": "fd00:94::/64"}]]);
+        let allow_to = Vec::from_iter(ALLOW_TO.split(','));
+        restricted["plugins"][2] = json!({"type": "firewall", "allowTo": allow_to, "allowFrom": [ALLOW_FROM]});
+        containerd.restart_after(|| containerd.write_network(&restricted));
+        let app = containerd.run_pod(&with_published_port(containerd.pod_config("app"), 8080, 80));
+        let peer = containerd.run_pod(&containerd.pod_config("peer"));
+        around.assert_both_lists(&containerd, [&app.sandbox(), &peer.sandbox(), &admin]);
+        around.assert_vpn_is_no_lan(&containerd, &app.sandbox());
+
+        app.delete();
+        peer.delete();
+        assert_eq!(containerd.ruleset().mentions("br-box"), [""; 0]);
+    }
 
     #[test]
     fn a_pod_gets_a_used_host_port_when_the_first_pod_is_deleted() {

@@ -1,6 +1,7 @@
 //! Overlays with a control plane that advertises the containers: `overlay-agent`, or BGP EVPN with the real FRR.
 
 mod agent;
+mod allow_lists;
 mod chaos;
 mod containers;
 mod definitions;

@@ -14,6 +14,7 @@ tests_in_parts!(
     del_cleans_up_after_a_killed_add_with_iptables,
     del_cleans_up_after_a_killed_del_with_iptables,
     del_of_our_bridge_cleans_up_after_a_killed_add,
+    del_cleans_up_after_a_killed_add_with_allow_lists,
 );
 
 /// Creates a test in which `firewall` is called after another project's bridge plugin. The host drops forwarded packets
@@ -64,10 +65,18 @@ fn del_cleans_up_after_a_killed_del_with_iptables(part: usize) {
 
 /// After cnm's bridge plugin, the rules belong to the network, and are deleted with its last endpoint.
 fn del_of_our_bridge_cleans_up_after_a_killed_add(part: usize) {
+    kill_add_after_our_bridge(part, &Network::new("web", 11).with("ingressPolicy", "same-bridge"));
+}
+
+fn del_cleans_up_after_a_killed_add_with_allow_lists(part: usize) {
+    let network = Network::new("web", 11).with("allowTo", json!(["none"])).with("allowFrom", json!(["10.1.2.0/24"]));
+    kill_add_after_our_bridge(part, &network);
+}
+
+fn kill_add_after_our_bridge(part: usize, network: &Network) {
     let host = Host::new();
     host.run(IPTABLES_DROPS);
     host.run(IP6TABLES_DROPS);
-    let network = Network::new("web", 11).with("ingressPolicy", "same-bridge");
     let sandbox = host.sandbox("one");
     let result = network.add(&host, &sandbox);
     network.del_without_prev_result(&host, &sandbox);

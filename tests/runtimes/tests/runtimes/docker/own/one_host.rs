@@ -10,7 +10,7 @@ use super::{CREATE, address, assert_finds, assert_reaches};
 use crate::{assert_answers, assert_no_answer};
 
 /// Commands that fail, and a part of the error, which is one line.
-const MISTAKES: [(&str, &str); 11] = [
+const MISTAKES: [(&str, &str); 12] = [
     (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 0.0.0.0/24 shop",
         "an overlay needs a subnet that is the same on all hosts",
@@ -46,6 +46,10 @@ const MISTAKES: [(&str, &str); 11] = [
     (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 -o vnii=7 shop",
         "did you mean vni?",
+    ),
+    (
+        "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 -o allowTo=internet shop",
+        "allowTo cannot be enforced with Docker",
     ),
     (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 -o com.docker.network.bridge.host_binding_ipv4=127.0.0.1 shop",

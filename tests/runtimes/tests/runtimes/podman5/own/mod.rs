@@ -3,6 +3,7 @@
 //! Do not give a network a name of only hexadecimal digits, like `db`. podman refuses such a name if another network's
 //! random id happens to start with it.
 
+mod allow_lists;
 mod calls;
 mod comparison;
 mod compose;

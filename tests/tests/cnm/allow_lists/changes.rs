@@ -1,0 +1,210 @@
+//! Changed lists, damaged rules, and the clean-up.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::time::Duration;
+
+use cnm_tests::connectivity::allow_lists::{ALLOW_TO, assert_open, assert_refused};
+use cnm_tests::{Namespace, Watcher};
+use serde_json::json;
+
+use super::{DRIVERS, FILE, Site};
+
+/// Returns the client's and the server's end of a new connection.
+fn open(client: &Namespace, target: &str, server: &Namespace, port: u16) -> [TcpStream; 2] {
+    let listener = server.enter(|| TcpListener::bind(("::", port))).unwrap();
+    let ends = [client.enter(|| TcpStream::connect(target)).unwrap(), listener.accept().unwrap().0];
+    ends.iter().for_each(|end| end.set_read_timeout(Some(Duration::from_secs(10))).unwrap());
+    assert_carries(&ends);
+    ends
+}
+
+#[track_caller]
+fn assert_carries([client, server]: &[TcpStream; 2]) {
+    for (mut sender, mut receiver) in [(server, client), (client, server)] {
+        sender.write_all(b"x").unwrap();
+        receiver.read_exact(&mut [0]).unwrap();
+    }
+}
+
+/// Checks that the next packet of `sender` is answered by a reset.
+#[track_caller]
+fn assert_ended(mut sender: &TcpStream) {
+    let error = sender.write_all(b"x").and_then(|()| sender.read_exact(&mut [0])).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+}
+
+#[test]
+fn a_changed_list_ends_exactly_the_connections_that_it_refuses() {
+    for driver in DRIVERS {
+        let site = Site::with_driver(driver);
+        site.set_list("allowTo", "internet,host,10.1.2.20,fd00:1:2::20");
+        site.set_list("allowFrom", "10.1.2.0/24");
+        let app = site.app();
+        let lan = &site.around.lan;
+        let kept = [open(&app, "198.51.100.2:81", &lan.router, 81), open(&lan.station, "10.1.2.10:8080", &app, 80)];
+        let to_host = open(&app, "10.1.2.10:81", &site, 81);
+        let refused = [(); 2].map(|()| {
+            [
+                open(&app, "10.1.2.20:81", &lan.station, 81),
+                open(&app, "[fd00:1:2::20]:81", &lan.station, 81),
+                open(&lan.router, "10.1.2.10:8080", &app, 80),
+            ]
+        });
+
+        site.set_list("allowTo", "internet");
+        site.set_list("allowFrom", "10.1.2.20");
+        site.assert_refuses("check box app", "allowTo");
+        site.cnm("repair");
+        site.cnm("check box app");
+        kept.iter().for_each(assert_carries);
+        assert_ended(&to_host[0]);
+        for (sender, connections) in refused.iter().enumerate() {
+            connections.iter().for_each(|ends| assert_ended(&ends[sender]));
+        }
+        assert!(!site.run("nft list ruleset").contains("fd00:1:2::20"));
+    }
+}
+
+#[test]
+fn lists_are_removed_from_and_added_to_running_containers() {
+    for driver in DRIVERS {
+        let site = Site::with_driver(driver);
+        let containers = [site.app(), site.connect("box", "peer", "")];
+        site.set_list("allowFrom", "");
+        site.apply_list("allowTo", "");
+        site.assert_no_lists();
+        let [client, _server] = open(&containers[0], "10.1.2.20:81", &site.around.lan.station, 81);
+
+        site.apply_list("allowTo", ALLOW_TO);
+        containers.iter().for_each(|container| site.around.assert_allow_to(container));
+        assert_ended(&client);
+    }
+}
+
+#[test]
+fn check_finds_and_repair_undoes_any_damage_to_the_rules() {
+    let site = Site::new();
+    let app = site.app();
+    let mut damages = vec!["flush ruleset".to_owned(), "add table inet cnm { flags dormant ; }".to_owned()];
+    for line in site.run("nft list table inet cnm").lines() {
+        let [kind, name, "{"] = Vec::from_iter(line.split_whitespace())[..] else { continue };
+        if kind == "chain" && name.contains("-version-") {
+            damages.push(format!("delete chain inet cnm {name}"));
+        } else if name.starts_with("allow") && !name.contains("nexthops") && !name.starts_with("allow-lists") {
+            damages.push(format!("flush {kind} inet cnm {name}"));
+        }
+        if name.ends_with("clients4") {
+            damages.push(format!("add element inet cnm {name} {{ 10.1.2.1 }}"));
+        }
+    }
+    assert!(damages.len() > 20, "{damages:?}");
+    for damage in damages {
+        site.run(&format!("nft {damage}"));
+        assert!(!site.run_cnm("check box app").status.success(), "{damage}");
+        site.cnm("repair");
+        site.around.assert_allow_to(&app);
+    }
+    site.cnm("check box app");
+}
+
+#[test]
+fn a_connection_from_a_time_without_rules_is_ended() {
+    let site = Site::new();
+    let app = site.app();
+    site.run("nft flush ruleset");
+    let [client, _server] = open(&app, "10.1.2.10:81", &site, 81);
+    let [second_client, mut server] = open(&app, "10.1.2.10:81", &site, 81);
+    site.cnm("repair");
+    assert_ended(&client);
+
+    // If the server sends first, the connection looks like one of the host's own.
+    server.write_all(b"x").unwrap();
+    (&second_client).read_exact(&mut [0]).unwrap();
+    assert_ended(&second_client);
+}
+
+#[test]
+fn the_plugin_is_added_to_and_removed_from_a_network_with_running_containers() {
+    for mut plugin in [json!({"type": "bridge", "isGateway": true}), json!({"type": "ptp"})] {
+        let site = Site::new();
+        plugin["ipam"] = json!({"type": "host-local", "subnet": "10.97.0.0/24"});
+        site.add_network("net", "1.0.0", json!([plugin]));
+        let containers = ["one", "two"].map(|name| site.connect("net", name, ""));
+
+        site.add_network("net", "1.0.0", json!([plugin, {"type": "firewall", "allowTo": ["none"]}]));
+        site.cnm("repair");
+        containers.iter().for_each(|container| assert_refused(container, &["10.97.0.1:80"]));
+
+        site.add_network("net", "1.0.0", json!([plugin]));
+        site.cnm("repair");
+        containers.iter().for_each(|container| assert_open(container, &["10.97.0.1:80"]));
+        site.assert_no_lists();
+    }
+}
+
+#[test]
+fn the_last_applied_lists_stay_while_the_file_is_invalid() {
+    let site = Site::new();
+    site.set_list("allowTo", "0.0.0.0/0");
+    let app = site.app();
+    site.apply_list("allowTo", ALLOW_TO);
+
+    site.set_list("allowTo", "example.com");
+    site.run("nft flush ruleset");
+    site.assert_reports("repair", "host names");
+    site.around.assert_allow_to(&app);
+
+    site.write_file(FILE, "{");
+    site.run("nft flush ruleset");
+    site.cnm("repair");
+    site.around.assert_allow_to(&app);
+}
+
+#[test]
+fn a_saved_ruleset_loads_and_does_not_bring_back_an_earlier_list() {
+    let site = Site::new();
+    site.set_list("allowTo", &format!("{ALLOW_TO},host:81,[fd00:9::/64]:1-9/udp"));
+    let app = site.app();
+    site.around.assert_allow_to(&app);
+    site.write_file("/run/saved.nft", format!("flush ruleset\n{}", site.run("nft list ruleset")));
+    site.run("nft -f /run/saved.nft");
+    site.around.assert_allow_to(&app);
+    site.cnm("check box app");
+
+    site.apply_list("allowTo", "none");
+    site.run("nft -f /run/saved.nft");
+    let peer = site.connect("box", "peer", "");
+    assert_refused(&peer, &["198.51.100.2:80"]);
+
+    site.cnm("rm --force box");
+    site.run("nft -f /run/saved.nft");
+    site.cnm("repair");
+    site.assert_no_lists();
+}
+
+#[test]
+fn the_watcher_applies_a_changed_list() {
+    let site = Site::new();
+    let app = site.app();
+    let watcher = Watcher::start(&site, "/run/conf");
+    site.set_list("allowTo", "host");
+    watcher.wait_for("allowTo");
+    assert_open(&app, &["10.1.2.10:80"]);
+    assert_refused(&app, &["198.51.100.2:80"]);
+}
+
+#[test]
+fn nothing_is_left_after_gc_or_after_a_flush_and_del() {
+    for driver in DRIVERS {
+        let site = Site::with_driver(driver);
+        site.delete(site.connect("box", "peer", ""));
+        site.cnm("prune box");
+        site.assert_no_lists();
+
+        let _app = site.app();
+        site.run("nft flush ruleset");
+        site.cnm("disconnect box app");
+        site.assert_no_lists();
+    }
+}

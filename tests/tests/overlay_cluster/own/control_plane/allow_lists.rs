@@ -1,0 +1,107 @@
+//! `allowTo` and `allowFrom` in an overlay.
+
+use cnm_tests::connectivity::allow_lists::{assert_open, assert_refused};
+use cnm_tests::eventually;
+
+use super::members::{Member, two_members, wait_until_reached};
+
+const FILE: &str = "/etc/cni/net.d/zz-shop.conflist";
+
+#[test]
+fn the_lists_hold_on_each_host_and_for_ingress_and_can_change() {
+    let (first, second, lan) = two_members();
+    let _servers = [lan.router.echo_on(80), lan.station.echo_on(80), second.echo_on(80)];
+    first.cnm("network create -d overlay -o vni=94 -o ingress -o allowTo=internet -o allowFrom=10.1.2.20 shop");
+    second.wait_for_network("shop");
+    second.cnm("network create -d overlay shop");
+    let web = first.sandbox("web");
+    let _web_server = web.echo_on(80);
+    first.cnm("connect shop web -p 8080:80");
+
+    // The second host has no container yet.
+    eventually("the port is published", || lan.station.query_tcp("10.1.2.11:8080").ok_or_else(String::new));
+    assert_open(&lan.station, &["10.1.2.10:8080"]);
+    assert_open(&second, &["10.1.2.11:8080"]);
+    assert_refused(&lan.router, &["10.1.2.10:8080", "10.1.2.11:8080"]);
+    let other_gateway = second.addresses("ov94")[0].address.addr();
+    web.run(&format!("ip route add 10.1.2.1 via {other_gateway}"));
+    assert_refused(&web, &["10.1.2.1:80", &format!("{other_gateway}:80")]);
+
+    let (db, address) = second.connect("shop", "db");
+    wait_until_reached(&web, address, "the containers are connected");
+    for container in [&web, &db] {
+        assert_open(container, &["198.51.100.2:80"]);
+        assert_refused(container, &["10.1.2.20:80"]);
+    }
+    second.wait_for_no_problems();
+
+    let change = |host: &Member| {
+        host.write_file(FILE, host.read_file(FILE).expect("a file").replace("\"internet\"", "\"10.1.2.20\""));
+        host.cnm("repair");
+    };
+    change(&first);
+    second.wait_for_problem("status", &["allowTo", "cnm repair"]);
+    web.assert_reaches(address);
+    change(&second);
+    second.wait_for_no_problems();
+
+    let mut third = Member::in_lan(&lan, 3);
+    third.join(&second);
+    for container in [&web, &db, &third.connect("shop", "new").0] {
+        assert_open(container, &["10.1.2.20:80"]);
+        assert_refused(container, &["198.51.100.2:80"]);
+    }
+}
+
+#[test]
+fn a_long_list_is_compared_but_not_copied() {
+    let (first, second, _lan) = two_members();
+    let list = String::from_iter((0..8000).map(|n| format!("10.7.{}.{},", n / 100, n % 100)));
+    first.cnm(&format!("network create -d overlay -o allowTo={list} shop"));
+    eventually("the overlay is known", || {
+        let warnings = second.try_cnm("ls").error_text();
+        if warnings.contains("too long") { Ok(()) } else { Err(warnings) }
+    });
+    assert!(second.cnm_fails("network create -d overlay shop").contains("too long to be copied"));
+    assert!(second.cnm_fails(&format!("network create -d overlay -o allowTo={list}host shop")).contains("different"));
+    second.cnm(&format!("network create -d overlay -o allowTo={list} shop"));
+    let (web, _) = first.connect("shop", "web");
+    let (_db, address) = second.connect("shop", "db");
+    wait_until_reached(&web, address, "the containers are connected");
+}
+
+mod released {
+    use cnm_tests::Plugins;
+    use cnm_tests::cluster::{Agents, Cluster, Plan};
+
+    use super::*;
+
+    #[test]
+    fn a_host_with_0_5_0_does_not_get_into_an_overlay_with_lists() {
+        let cluster = Cluster::build(Plan::hosts(2).switched());
+        let mut agents = Agents::start(&cluster);
+        let (new_host, old_host) = (cluster.host(1), cluster.host(2));
+        let released = Plugins::released("0.5.0");
+        agents.restart_with(old_host, &released);
+        let program = format!("env CNI_PATH={} {}", released.directory(), released.program("cnm").display());
+        let old_cnm = |line: &str| old_host.try_run(&format!("{program} {line}"));
+        let (web, _db) = (new_host.sandbox("web"), old_host.sandbox("db"));
+        new_host.cnm("network create -d overlay --subnet 10.94.0.0/16 -o allowTo=none shop");
+        new_host.cnm("connect shop web");
+        eventually("the overlay is known", || {
+            let warnings = old_cnm("ls").error_text();
+            if warnings.contains("allowTo") { Ok(()) } else { Err(warnings) }
+        });
+        assert!(!old_cnm("network create -d overlay shop").status.success());
+        assert!(!old_cnm("connect shop db").status.success());
+
+        // With a copy of the file, that release connects a container, but the new host exchanges no packets with it.
+        old_host.write_file(FILE, new_host.read_file(FILE).expect("a file"));
+        let _ = old_cnm("connect shop db --ip 10.94.200.2").expect_success();
+        eventually("the host is reported", || {
+            let errors = new_host.try_cnm("status").text();
+            if errors.contains("ignores the allow-lists of shop") { Ok(()) } else { Err(errors) }
+        });
+        web.assert_cannot_reach("10.94.200.2");
+    }
+}
