@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use cnm_benches::cases::{self, Paths};
-use cnm_benches::{busy_host, commands, counts, data_path, names, published, report, rule_costs, services, two_hosts};
+use cnm_benches::data_path::{self, allow_lists, rule_costs};
+use cnm_benches::{busy_host, commands, counts, names, published, report, services, two_hosts};
 
 const USAGE: &str = "\
 usage: bench [--ours DIR] [--reference DIR] [--netavark COMMAND] [--minimum FILE] [--json FILE] [--endpoints N]
@@ -123,6 +124,9 @@ fn main() -> Result<()> {
     }
     if wanted(data_path::CASE) {
         print!("{}", data_path::run(&options.paths, &options.netavark).context(data_path::CASE)?);
+    }
+    if let Some(ours) = options.paths.ours.as_deref().filter(|_| wanted(allow_lists::CASE)) {
+        print!("{}", allow_lists::run(ours).context(allow_lists::CASE)?);
     }
     // This case takes several minutes, so it runs only if `--only` names it.
     if options.only.as_deref() == Some(rule_costs::CASE) {

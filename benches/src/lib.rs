@@ -18,7 +18,6 @@ pub mod operation;
 pub mod process;
 pub mod published;
 pub mod report;
-pub mod rule_costs;
 pub mod services;
 pub mod statistics;
 pub mod traffic;

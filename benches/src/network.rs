@@ -40,13 +40,15 @@ pub struct Network {
     pub dual_stack: bool,
     /// The firewall backend of cnm's plugins.
     pub backend: &'static str,
+    /// The number of entries in `allowTo` and in `allowFrom`. With 0, the network has neither key.
+    pub list_entries: usize,
 }
 
 impl Network {
     /// Returns a network of the plugin `bridge` with IPv4 and nftables.
     #[must_use]
     pub const fn plain() -> Self {
-        Self { chain: Chain::Bridge, dual_stack: false, backend: "nftables" }
+        Self { chain: Chain::Bridge, dual_stack: false, backend: "nftables", list_entries: 0 }
     }
 
     /// Returns the network's name in the report.
@@ -129,6 +131,9 @@ impl Chain {
         for plugin in &mut list {
             plugin["cniVersion"] = json!(self.version());
             plugin["name"] = json!("bench");
+            if plugin["type"] == "firewall" && network.list_entries > 0 {
+                add_allow_lists(plugin, network.list_entries);
+            }
             let backend = match plugin["type"].as_str() {
                 Some("bridge") => "ipMasqBackend",
                 Some("portmap" | "firewall") => "backend",
@@ -140,6 +145,19 @@ impl Chain {
         }
         list
     }
+}
+
+/// Gives the plugin `firewall` lists that allow the benchmark's traffic. Half of the other destinations have a port.
+fn add_allow_lists(firewall: &mut Value, entries: usize) {
+    let mut to = vec!["internet".to_owned(), "192.168.7.66:80".to_owned()];
+    let mut from = vec!["192.0.2.2".to_owned(), "192.168.7.0/24".to_owned()];
+    for number in to.len()..entries {
+        let address = format!("172.20.{}.{}", number / 100, number % 100 * 2);
+        to.push(if number % 2 == 0 { address.clone() } else { format!("{address}:443") });
+        from.push(address);
+    }
+    firewall["allowTo"] = json!(to);
+    firewall["allowFrom"] = json!(from);
 }
 
 /// Returns a macvlan network with addresses of host-local.

@@ -1,5 +1,8 @@
 //! The CPU cost of traffic on one host, compared with the reference plugins and netavark, and with BIG TCP.
 
+pub mod allow_lists;
+pub mod rule_costs;
+
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path;
 
@@ -27,18 +30,18 @@ const USUAL: usize = 20;
 const BUSY: usize = 100;
 /// How often each set-up of a usual host is created. Equal hosts differ by up to 2 %, because of where their objects
 /// are in memory.
-const COPIES: usize = 5;
+pub(crate) const COPIES: usize = 5;
 
 /// A host with containers, and another machine. The traffic uses the two containers in the middle of the list.
 pub(crate) struct Site {
     pub(crate) host: Host,
-    outside: Host,
+    pub(crate) outside: Host,
     /// The endpoints to disconnect at the end, in order to stop the resolver.
     with_resolver: Vec<(Candidate, NumberedSandbox)>,
 }
 
 /// One of the methods of [`Site`] that return a path.
-type SelectPath = fn(&Site) -> Result<Path>;
+pub(crate) type SelectPath = fn(&Site) -> Result<Path>;
 
 const PATHS: [(&str, SelectPath); 3] = [
     ("container to container", Site::neighbours),
@@ -91,7 +94,7 @@ fn compare_usual_hosts(ours: &path::Path, reference: &path::Path, netavark: &str
 }
 
 /// Returns the median rates of each of `N` set-ups. `rates` has the set-ups of one copy after the other.
-fn medians_of_copies<const N: usize>(rates: &[Rates]) -> [Rates; N] {
+pub(crate) fn medians_of_copies<const N: usize>(rates: &[Rates]) -> [Rates; N] {
     let median = |set_up: usize, kind: usize| {
         let mut of_copies = Vec::from_iter(rates.iter().skip(set_up).step_by(N).map(|rates| rates[kind]));
         of_copies.sort_by(f64::total_cmp);
@@ -133,19 +136,18 @@ impl Site {
         self.with_plugins(Implementation::Ours, directory, chain)
     }
 
-    pub(crate) fn with_plugins(
-        mut self,
-        implementation: Implementation,
-        path: &path::Path,
-        chain: Chain,
-    ) -> Result<Self> {
+    pub(crate) fn with_plugins(self, implementation: Implementation, path: &path::Path, chain: Chain) -> Result<Self> {
         let candidate =
             Candidate { implementation, path: path.to_owned(), network: Network { chain, ..Network::plain() } };
+        self.with_candidate(&candidate)
+    }
+
+    pub(crate) fn with_candidate(mut self, candidate: &Candidate) -> Result<Self> {
         for (number, sandbox) in self.host.sandboxes().iter().enumerate() {
             let endpoint = NumberedSandbox { number, sandbox: sandbox.clone() };
             let add = candidate.operation(Verb::Add, &endpoint, None);
             self.host.run(move || add.run())??;
-            if chain == Chain::Names {
+            if candidate.network.chain == Chain::Names {
                 self.with_resolver.push((candidate.clone(), endpoint));
             }
         }
@@ -209,7 +211,7 @@ impl Site {
         Ok(Path { client, server: self.host.netns(Some(server))?, address, port: 80 })
     }
 
-    fn masqueraded(&self) -> Result<Path> {
+    pub(crate) fn masqueraded(&self) -> Result<Path> {
         let address = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 2), 80);
         Ok(Path { client: self.host.netns(Some(self.middle()))?, server: self.outside.netns(None)?, address, port: 80 })
     }
