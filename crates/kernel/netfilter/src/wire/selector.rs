@@ -41,6 +41,7 @@ impl Selector {
     pub(crate) const IIFNAME: Self = Self::Meta(6);
     pub(crate) const OIFNAME: Self = Self::Meta(7);
     pub(crate) const OIFTYPE: Self = Self::Meta(9);
+    pub(crate) const IIFTYPE: Self = Self::Meta(8);
     pub(crate) const NFPROTO: Self = Self::Meta(15);
     pub(crate) const L4PROTO: Self = Self::Meta(16);
     pub(crate) const IIFGROUP: Self = Self::Meta(21);
@@ -53,6 +54,7 @@ impl Selector {
     pub(crate) const CT_ORIGINAL_DPORT: Self = Self::CtOriginal(12);
     pub(crate) const ETHER_DADDR: Self = Self::Payload { base: LINK_HEADER, offset: 0, length: 6 };
     pub(crate) const ETHER_SADDR: Self = Self::Payload { base: LINK_HEADER, offset: 6, length: 6 };
+    pub(crate) const ETHER_SADDR_PREFIX: Self = Self::Payload { base: LINK_HEADER, offset: 6, length: 2 };
     pub(crate) const IPV4_VERSION_AND_LENGTH: Self = Self::Payload { base: NETWORK_HEADER, offset: 0, length: 1 };
     pub(crate) const ICMP_TYPE: Self = Self::Payload { base: TRANSPORT_HEADER, offset: 0, length: 1 };
     /// The source port of TCP, UDP and SCTP.

@@ -24,6 +24,9 @@ fn the_lists_hold_on_each_host_and_for_ingress_and_can_change() {
     assert_open(&second, &["10.1.2.11:8080"]);
     assert_refused(&lan.router, &["10.1.2.10:8080", "10.1.2.11:8080"]);
     let other_gateway = second.addresses("ov94")[0].address.addr();
+    // The agents need this ping.
+    first.assert_reaches(other_gateway);
+    web.assert_cannot_reach(other_gateway);
     web.run(&format!("ip route add 10.1.2.1 via {other_gateway}"));
     assert_refused(&web, &["10.1.2.1:80", &format!("{other_gateway}:80")]);
 

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 use model::keys::firewall::{ALLOW_FROM, ALLOW_TO};
-use model::{AllowList, AllowLists, AllowedPeer, Family, KernelError, ingress_addresses};
+use model::{AllowList, AllowLists, AllowedPeer, Family, KernelError, Mac, ingress_addresses};
 
 use super::outer_host::OuterHost;
 use super::sets::ListSets;
@@ -23,6 +23,7 @@ use crate::wire::{Nft, Operator, Rule, Selector, SetOperation, Verdict};
 
 /// The comment of the rules for one of the network's subnets, which follows it.
 const SUBNET_COMMENT: &str = "one end of the connection is in the network's subnet ";
+const ARPHRD_ETHER: u16 = 1;
 const LINK_LOCAL: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10);
 
 /// The addresses that `internet` does not include.
@@ -62,6 +63,8 @@ pub(crate) fn describe(
         let list = &outer_host.map_or_else(|| list.clone(), |host| host.expand_host_entries(list));
         to = internet_rules(&mut sets, list, outer_host);
         to.extend(entry_rules(&mut sets, list)?);
+        to.extend(subnets.iter().copied().map(allow_gateway_pings));
+        to.push(refuse(Rule::default(), "allowTo has no entry for the destination"));
     }
     let from = lists.from.as_ref().map(|list| from_rules(&mut sets, list));
     let chains = vec![
@@ -161,7 +164,7 @@ fn from_rules(sets: &mut ListSets, list: &AllowList) -> Vec<Rule> {
     rules
 }
 
-/// Returns the rules for the entries of `allowTo` other than `internet`, and the final refusal.
+/// Returns the rules for the entries of `allowTo` other than `internet`.
 fn entry_rules(sets: &mut ListSets, list: &AllowList) -> Result<Vec<Rule>, KernelError> {
     let mut rules = Vec::new();
     for (family, set) in sets.add_addresses("servers", &subnets_without_ports(list)) {
@@ -175,12 +178,10 @@ fn entry_rules(sets: &mut ListSets, list: &AllowList) -> Result<Vec<Rule>, Kerne
         rules.push(allow(rule.clone().not_redirected().daddr_local(), "allowTo has the host"));
         rules.push(allow(rule.has_label(TO_HOST_LABEL), "allowTo has the host, which publishes this port"));
     }
-    rules.push(refuse(Rule::default(), "allowTo has no entry for the destination"));
     Ok(rules)
 }
 
 fn internet_rules(sets: &mut ListSets, list: &AllowList, outer_host: Option<&OuterHost>) -> Vec<Rule> {
-    const ARPHRD_ETHER: u16 = 1;
     const WITHOUT_OPTIONS: u8 = 0x45;
     let ports = sets.match_ports("internet", list, AllowedPeer::Internet);
     if ports.is_empty() {
@@ -219,6 +220,21 @@ fn internet_rules(sets: &mut ListSets, list: &AllowList, outer_host: Option<&Out
         }
     }
     rules
+}
+
+/// `overlay-agent` pings the other hosts' gateways, to find broken paths and hosts that are down.
+fn allow_gateway_pings(subnet: IpNet) -> Rule {
+    let family = Family::of(subnet.addr());
+    let echo_request: u8 = if family == Family::V4 { 8 } else { 128 };
+    let Mac([first, second, ..]) = Mac::of_gateway(0);
+    let rule = Rule::default()
+        .lookup(&[Selector::IIFNAME], &OVERLAY_BRIDGES)
+        .is(Selector::IIFTYPE, ARPHRD_ETHER.to_ne_bytes())
+        .is(Selector::ETHER_SADDR_PREFIX, [first, second])
+        .family(family)
+        .address(Selector::saddr(family), subnet, Operator::Equal)
+        .address(Selector::daddr(family), subnet, Operator::Equal);
+    allow(rule.icmp(family).is(Selector::ICMP_TYPE, [echo_request]), "allow pings between an overlay's gateways")
 }
 
 fn subnets_without_ports(list: &AllowList) -> Vec<IpNet> {
