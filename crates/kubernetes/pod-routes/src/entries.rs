@@ -218,13 +218,19 @@ impl Entries {
         for (&ip, &mac) in changed(&self.neighbours, &new.neighbours) {
             changes.push(Change::SetNeighbour(link.clone(), Neighbour { ip, mac }));
         }
-        for route in new.routes.difference(&self.routes) {
-            changes.push(Change::AddRoute(route.to_kernel(tunnel)));
-        }
 
-        for route in self.routes.difference(&new.routes) {
-            changes.push(Change::DeleteRoute(route.to_kernel(tunnel)));
-        }
+        // Linux 6 refuses an IPv6 `onlink` gateway while a route leads to it by another link. So a direct route must
+        // go before the tunnel's route can replace it.
+        let added = Vec::from_iter(new.routes.difference(&self.routes).map(|route| route.to_kernel(tunnel)));
+        let onlink_subnets = BTreeSet::from_iter(added.iter().filter(|route| route.onlink).map(|route| route.dst));
+        let outdated = self.routes.difference(&new.routes).map(|route| route.to_kernel(tunnel));
+        let (blocking, outdated): (Vec<_>, Vec<_>) = outdated.partition(|route| {
+            route.dst.addr().is_ipv6() && route.link != NO_LINK && onlink_subnets.contains(&route.dst)
+        });
+        changes.extend(blocking.into_iter().map(Change::DeleteRoute));
+        changes.extend(added.into_iter().map(Change::AddRoute));
+        changes.extend(outdated.into_iter().map(Change::DeleteRoute));
+
         for (&ip, &mac) in removed(&self.neighbours, &new.neighbours) {
             changes.push(Change::DeleteNeighbour(link.clone(), Neighbour { ip, mac }));
         }
