@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use cnm_tests::connectivity::allow_lists::{ALLOW_TO, assert_open, assert_refused};
-use cnm_tests::{Namespace, Watcher};
+use cnm_tests::{Conf, Host, Namespace, Watcher};
 use serde_json::json;
 
 use super::{DRIVERS, FILE, Site};
@@ -206,5 +206,28 @@ fn nothing_is_left_after_gc_or_after_a_flush_and_del() {
         site.run("nft flush ruleset");
         site.cnm("disconnect box app");
         site.assert_no_lists();
+    }
+}
+
+#[test]
+fn a_further_add_keeps_intact_rules_and_restores_a_flushed_chain() {
+    let host = Host::new();
+    let bridge = Conf::bridge("web").subnet("10.1.2.0/24");
+    let firewall = Conf::new("firewall", "web").with("allowTo", json!(["host"])).with("allowFrom", json!(["none"]));
+    let connect = |name: &str| {
+        let (sandbox, result) = host.attach(&bridge, name);
+        host.add_chained(&firewall, &sandbox, &result).succeeds();
+        host.check(&firewall.clone().prev_result(&result), &sandbox).succeeds_silently();
+        sandbox
+    };
+    let mut containers = vec![connect("first")];
+    let rules = host.run("nft --handle list table inet cnm");
+    containers.push(connect("second"));
+    assert_eq!(host.run("nft --handle list table inet cnm"), rules);
+
+    let prefix = rules.split_whitespace().find_map(|word| word.strip_suffix("-sources")).unwrap();
+    for chain in ["sources", "labels", "entering", "leaving", "allowTo", "allowFrom"] {
+        host.run(&format!("nft flush chain inet cnm {prefix}-{chain}"));
+        containers.push(connect(chain));
     }
 }

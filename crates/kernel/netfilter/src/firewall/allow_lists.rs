@@ -7,6 +7,7 @@ use crate::conntrack::Conntrack;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::backends::{delete_accepts, forwardings};
 use crate::nftables::definition::{CHAIN_OWNERS, INET, SharedChain};
+use crate::nftables::features::allow_lists::chains::ExistingSources;
 use crate::nftables::features::allow_lists::outer_host::OuterHost;
 use crate::nftables::features::allow_lists::{ALLOWED_LABEL, BASE, ListsId, MARKER, applied, chains};
 use crate::nftables::private_table::{PrivateTable, Rewrite, plan_deletions};
@@ -26,7 +27,8 @@ struct WantedLists {
     /// The name of the empty chain which says that exactly these lists are applied completely. The names of their sets
     /// begin with it.
     version: String,
-    objects: PrivateTable,
+    outer_host: Option<OuterHost>,
+    sources: ExistingSources,
     /// Whether the chain `version` and the file exist.
     is_applied: bool,
     /// The steps that add the missing elements for the endpoint's interface.
@@ -42,9 +44,7 @@ impl WantedLists {
         let outer_host = OuterHost::read(lists)?;
         let file = applied::format(lists);
         let version = id.name(VERSION) + &OwnerTag::short_hash(&format!("{file}{outer_host:?}"));
-        let mut subnets = chains::read_subnets(nft, &id)?;
-        subnets.extend(&restriction.subnets);
-        let objects = chains::describe(&id, &version, lists, subnets, outer_host.as_ref())?;
+        let sources = ExistingSources::read(nft, &id)?;
 
         let elements = id.device_elements(device);
         let mut requests = vec![Request::Chain(INET, &version)];
@@ -59,20 +59,29 @@ impl WantedLists {
                 Some(existing) => is_device_taken |= existing.verdict != element.verdict,
             }
         }
-        Ok(Self { id, version, objects, is_applied, device_steps, is_device_taken })
+        Ok(Self { id, version, outer_host, sources, is_applied, device_steps, is_device_taken })
     }
 
-    /// Whether the kernel has the chains and sets. Does not list the sets' elements, which is too slow for ADD.
-    fn has_objects(&mut self, nft: &mut Nft) -> Result<bool, KernelError> {
-        let elements = self.objects.elements.take();
-        let is_intact = self.objects.is_intact(nft);
-        self.objects.elements = elements;
-        is_intact
+    fn describe(&self, restriction: &Restriction) -> Result<PrivateTable, KernelError> {
+        let subnets = self.sources.subnets.iter().chain(&restriction.subnets).copied().collect();
+        chains::describe(&self.id, &self.version, &restriction.lists, subnets, self.outer_host.as_ref())
+    }
+
+    /// Whether the kernel has exactly the wanted rules and elements.
+    fn is_intact(&self, nft: &mut Nft, restriction: &Restriction) -> Result<bool, KernelError> {
+        Ok(self.is_applied && self.describe(restriction)?.is_intact(nft)?)
+    }
+
+    /// Whether the lists are applied to the endpoint's subnets, and not flushed. Comparing them is too slow for ADD.
+    fn is_installed(&self, nft: &mut Nft, restriction: &Restriction) -> Result<bool, KernelError> {
+        let Restriction { lists, subnets, .. } = restriction;
+        let has_subnets = lists.to.is_none() || subnets.iter().all(|subnet| self.sources.subnets.contains(subnet));
+        Ok(self.is_applied && has_subnets && chains::have_rules(nft, &self.id, lists, &self.sources)?)
     }
 
     /// Replaces the network's lists. Each packet meets either the old lists or the new ones. The chain `version` comes
     /// last, so that CHECK notices an interrupted call.
-    fn apply(&self, nft: &mut Nft, lists: &AllowLists) -> Result<(), KernelError> {
+    fn apply(&self, nft: &mut Nft, objects: &PrivateTable, lists: &AllowLists) -> Result<(), KernelError> {
         let any_version = self.id.name(VERSION);
         let mut steps = vec![Step::AddSet(self.id.interfaces())];
         for chain in nft.chains(Some(INET))?.iter().filter(|chain| chain.name.starts_with(&any_version)) {
@@ -80,7 +89,7 @@ impl WantedLists {
         }
         nft.commit(&steps)?;
 
-        self.objects.restore(nft, Rewrite::All)?;
+        objects.restore(nft, Rewrite::All)?;
         self.add_device(nft)?;
         // Without their label, the open connections meet the new lists with their next packet.
         Conntrack::open()?.clear_label(ALLOWED_LABEL)?;
@@ -124,7 +133,7 @@ impl HostFirewall {
         let is_repair = self.has_differences;
         let Some(restriction) = find_restriction(intents) else { return Ok(()) };
         let nft = self.nft_for_allow_lists()?;
-        let mut wanted = WantedLists::look_up(nft, &attachment.network, restriction)?;
+        let wanted = WantedLists::look_up(nft, &attachment.network, restriction)?;
         if let Some(bypass) = &restriction.bypass
             && applied::read(&wanted.id)?.is_none()
         {
@@ -138,15 +147,20 @@ impl HostFirewall {
             nft.commit(&[Step::WakeTable(INET)])?;
         }
 
+        let is_current =
+            if is_repair { wanted.is_intact(nft, restriction)? } else { wanted.is_installed(nft, restriction)? };
+        let new_objects = if is_current { None } else { Some(wanted.describe(restriction)?) };
+
         // The marker comes first, so that DEL finds the other objects even if this call is killed.
         let mut required = RequiredObjects::for_allow_lists(attachment, restriction, &wanted.id);
         required.lists_rules = is_repair;
         if let Err(error) = ruleset::install(nft, &required) {
             return self.check_allow_list_support().and(Err(error));
         }
-        let is_intact =
-            wanted.is_applied && if is_repair { wanted.objects.is_intact(nft)? } else { wanted.has_objects(nft)? };
-        if is_intact { wanted.add_device(nft) } else { wanted.apply(nft, &restriction.lists) }
+        match new_objects {
+            Some(objects) => wanted.apply(nft, &objects, &restriction.lists),
+            None => wanted.add_device(nft),
+        }
     }
 
     /// Returns a message for each difference between the lists in `intents` and the kernel's.
@@ -170,7 +184,7 @@ impl HostFirewall {
         let required = RequiredObjects::for_allow_lists(attachment, restriction, &wanted.id);
         let mut differences = Vec::from_iter(restriction.bypass.clone());
         differences.extend(ruleset::compare(nft, &required)?);
-        if !wanted.is_applied || !wanted.objects.is_intact(nft)? {
+        if !wanted.is_intact(nft, restriction)? {
             differences.push("the rules for allowTo and allowFrom differ from the network's configuration".into());
         }
         if wanted.is_device_taken || !wanted.device_steps.is_empty() {

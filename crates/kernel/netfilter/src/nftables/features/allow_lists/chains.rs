@@ -19,7 +19,7 @@ use crate::nftables::features::forward_filter::chain;
 use crate::nftables::features::overlay::OVERLAY_BRIDGES;
 use crate::nftables::port_maps::TO_HOST_LABEL;
 use crate::nftables::private_table::PrivateTable;
-use crate::wire::{Nft, Operator, Rule, Selector, SetOperation, Verdict};
+use crate::wire::{Nft, Operator, Request, Rule, Selector, SetOperation, Verdict};
 
 /// The comment of the rules for one of the network's subnets, which follows it.
 const SUBNET_COMMENT: &str = "one end of the connection is in the network's subnet ";
@@ -43,10 +43,41 @@ const NOT_PUBLIC: [&str; 13] = [
     "8000::/1",
 ];
 
-/// Returns the subnets that the network's rules in the kernel have. An ADD knows only its own container's subnets.
-pub(crate) fn read_subnets(nft: &mut Nft, id: &ListsId) -> Result<BTreeSet<IpNet>, KernelError> {
-    let rules = nft.rules(INET, &id.name("sources"))?;
-    Ok(rules.iter().filter_map(|rule| rule.comment.strip_prefix(SUBNET_COMMENT)?.parse().ok()).collect())
+/// What the kernel has in a network's chain `sources`.
+pub(crate) struct ExistingSources {
+    /// The subnets of the network's containers. An ADD knows only its own container's subnets.
+    pub(crate) subnets: BTreeSet<IpNet>,
+    rule_count: usize,
+}
+
+impl ExistingSources {
+    pub(crate) fn read(nft: &mut Nft, id: &ListsId) -> Result<Self, KernelError> {
+        let rules = nft.rules(INET, &id.name("sources"))?;
+        let subnets = rules.iter().filter_map(|rule| rule.comment.strip_prefix(SUBNET_COMMENT)?.parse().ok());
+        Ok(Self { subnets: subnets.filter(|subnet| *subnet != LINK_LOCAL).collect(), rule_count: rules.len() })
+    }
+}
+
+/// Whether none of a network's chains is missing or flushed. A chain's use count is the number of its rules and of
+/// the jumps to it, so this needs neither a description nor a dump.
+pub(crate) fn have_rules(
+    nft: &mut Nft,
+    id: &ListsId,
+    lists: &AllowLists,
+    existing: &ExistingSources,
+) -> Result<bool, KernelError> {
+    const JUMPS_TO_LIST: usize = 2;
+    let names = ["sources", "labels", "entering", "leaving", ALLOW_TO.name, ALLOW_FROM.name].map(|name| id.name(name));
+    let replies = nft.ask(&names.each_ref().map(|name| Request::Chain(INET, name)))?.replies;
+    let use_counts = Vec::from_iter(replies.iter().filter_map(|reply| Some(reply.chain()?.use_count as usize)));
+    let [sources, labels, entering, leaving, to, from] = use_counts[..] else { return Ok(false) };
+
+    // Each interface jumps to the first three chains, and only the rules of `sources` lead to `leaving`.
+    let interfaces = sources.saturating_sub(existing.rule_count);
+    Ok(sources.min(labels).min(entering) > interfaces
+        && leaving > existing.rule_count
+        && (lists.to.is_none() || to > JUMPS_TO_LIST)
+        && (lists.from.is_none() || from > JUMPS_TO_LIST))
 }
 
 /// Describes a network's chains and sets. The names of the sets begin with `version`.
