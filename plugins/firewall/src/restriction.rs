@@ -2,7 +2,7 @@
 
 use cni_protocol::{AddResult, Error};
 use ipnet::IpNet;
-use model::{AllowLists, Host, Link, LinkKind, LinkName, Restriction, is_shared_group};
+use model::{AllowLists, Host, Link, LinkKind, LinkName, Restriction, is_endpoint_group, is_shared_group};
 
 use crate::attachment::AttachedContainer;
 use crate::conf::Firewall;
@@ -29,7 +29,7 @@ pub(crate) fn describe(
     Ok(Restriction {
         lists: lists.clone(),
         is_bridge: matches!(link.kind, LinkKind::Bridge { .. }),
-        has_link_group: link.group != 0,
+        is_foreign: !is_shared_group(link.group) && !is_endpoint_group(link.group),
         device: link.name,
         subnets: container.addresses.iter().map(IpNet::trunc).collect(),
         shared: container.shares_rules,

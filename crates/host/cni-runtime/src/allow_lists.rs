@@ -97,7 +97,7 @@ pub(crate) fn install_early(network: &NetworkConfig, attachment: &AttachmentId) 
         lists,
         device,
         is_bridge: !is_ptp,
-        has_link_group: true,
+        is_foreign: false,
         subnets,
         shared: !is_ptp,
         bypass: None,

@@ -226,7 +226,7 @@ fn a_further_add_keeps_intact_rules_and_restores_a_flushed_chain() {
     assert_eq!(host.run("nft --handle list table inet cnm"), rules);
 
     let prefix = rules.split_whitespace().find_map(|word| word.strip_suffix("-sources")).unwrap();
-    for chain in ["sources", "labels", "entering", "leaving", "allowTo", "allowFrom"] {
+    for chain in ["sources", "entering", "leaving", "responses", "allowTo", "allowFrom"] {
         host.run(&format!("nft flush chain inet cnm {prefix}-{chain}"));
         containers.push(connect(chain));
     }

@@ -183,13 +183,13 @@ impl HostFirewall {
         let wanted = WantedLists::look_up(nft, &attachment.network, restriction)?;
         let required = RequiredObjects::for_allow_lists(attachment, restriction, &wanted.id);
         let mut differences = Vec::from_iter(restriction.bypass.clone());
-        differences.extend(ruleset::compare(nft, &required)?);
         if !wanted.is_intact(nft, restriction)? {
             differences.push("the rules for allowTo and allowFrom differ from the network's configuration".into());
         }
         if wanted.is_device_taken || !wanted.device_steps.is_empty() {
             differences.push(format!("the rules for allowTo and allowFrom do not apply to {}", restriction.device));
         }
+        differences.extend(ruleset::compare(nft, &required)?);
         Ok(differences)
     }
 

@@ -22,7 +22,7 @@ use crate::nftables::{ingress, modules, port_maps, vxlan};
 use crate::wire::{Element, Set};
 
 /// The base chains and sets of the firewall features.
-pub(super) static BASES: [&Base; 17] = [
+pub(super) static BASES: [&Base; 18] = [
     &masquerade::BASE,
     &isolation::BASE,
     &overlay::BASE,
@@ -39,7 +39,8 @@ pub(super) static BASES: [&Base; 17] = [
     &router_advertisements::HOST_BASE,
     &spoof_check::BASE,
     &allow_lists::BASE,
-    &allow_lists::UNGROUPED_BASE,
+    &allow_lists::FOREIGN_BASE,
+    &allow_lists::HOST_ENTRY_BASE,
 ];
 
 /// All kinds of chains that cnm creates for a bridge or a subnet.
@@ -307,8 +308,8 @@ impl RequiredObjects {
     ) -> Self {
         let mut required = Self::default();
         required.add_forwarding_chains(attachment, restriction.shared, vec![id.marker(&restriction.device)]);
-        if !restriction.has_link_group {
-            required.add_base(&allow_lists::UNGROUPED_BASE);
+        for base in allow_lists::further_bases(restriction) {
+            required.add_base(base);
         }
         required
     }

@@ -77,8 +77,8 @@ pub struct Restriction {
     pub device: String,
     /// Whether `device` is a bridge.
     pub is_bridge: bool,
-    /// Whether `device` is in a link group, like every link that cnm has created.
-    pub has_link_group: bool,
+    /// Whether another program has created `device`, which is then in none of cnm's link groups.
+    pub is_foreign: bool,
     /// The endpoint's subnets. With `allowTo`, packets with other source addresses cannot leave the network.
     pub subnets: Vec<IpNet>,
     /// See [`Forwarding::shared`](crate::Forwarding::shared).

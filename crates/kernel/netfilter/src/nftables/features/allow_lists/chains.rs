@@ -1,8 +1,9 @@
 //! Describes the chains of one network's allow-lists.
 //!
-//! A packet from the network passes `sources` and `leaving`, and a packet to the network passes `entering`. These
-//! chains call `allowTo` or `allowFrom`, which return if the list allows the connection. The two lists read addresses
-//! and ports from conntrack, so they give the same verdict for both directions, and before and after NAT.
+//! A packet from the network passes `sources` and `leaving`, and a response also `responses`. A packet to the network
+//! passes `entering`. These chains call `allowTo` or `allowFrom`, which return if the list allows the connection. The two
+//! lists read addresses and ports from conntrack, so they give the same verdict for both directions, and before and after
+//! NAT.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
@@ -13,7 +14,7 @@ use model::{AllowList, AllowLists, AllowedPeer, Family, KernelError, Mac, ingres
 
 use super::outer_host::OuterHost;
 use super::sets::ListSets;
-use super::{ALLOWED_LABEL, FORGED_LABEL, INTERFACES, ListsId, REFUSE_CHAIN, accept_allowed, label_forged};
+use super::{ALLOWED_LABEL, FORGED_LABEL, INTERFACES, ListsId, REFUSE_CHAIN, accept_allowed};
 use crate::nftables::definition::INET;
 use crate::nftables::features::forward_filter::chain;
 use crate::nftables::features::overlay::OVERLAY_BRIDGES;
@@ -67,15 +68,17 @@ pub(crate) fn have_rules(
     existing: &ExistingSources,
 ) -> Result<bool, KernelError> {
     const JUMPS_TO_LIST: usize = 2;
-    let names = ["sources", "labels", "entering", "leaving", ALLOW_TO.name, ALLOW_FROM.name].map(|name| id.name(name));
+    let names =
+        ["sources", "entering", "leaving", "responses", ALLOW_TO.name, ALLOW_FROM.name].map(|name| id.name(name));
     let replies = nft.ask(&names.each_ref().map(|name| Request::Chain(INET, name)))?.replies;
     let use_counts = Vec::from_iter(replies.iter().filter_map(|reply| Some(reply.chain()?.use_count as usize)));
-    let [sources, labels, entering, leaving, to, from] = use_counts[..] else { return Ok(false) };
+    let [sources, entering, leaving, responses, to, from] = use_counts[..] else { return Ok(false) };
 
-    // Each interface jumps to the first three chains, and only the rules of `sources` lead to `leaving`.
+    // Each interface jumps to the first two chains, and only the rules of `sources` lead to `leaving`.
     let interfaces = sources.saturating_sub(existing.rule_count);
-    Ok(sources.min(labels).min(entering) > interfaces
+    Ok(sources.min(entering) > interfaces
         && leaving > existing.rule_count
+        && responses > 1
         && (lists.to.is_none() || to > JUMPS_TO_LIST)
         && (lists.from.is_none() || from > JUMPS_TO_LIST))
 }
@@ -92,8 +95,8 @@ pub(crate) fn describe(
     let mut to = Vec::new();
     if let Some(list) = &lists.to {
         let list = &outer_host.map_or_else(|| list.clone(), |host| host.expand_host_entries(list));
-        to = internet_rules(&mut sets, list, outer_host);
-        to.extend(entry_rules(&mut sets, list)?);
+        let internet = internet_rules(&mut sets, list, outer_host);
+        to = [internet.usual, entry_rules(&mut sets, list)?, internet.rare].concat();
         to.extend(subnets.iter().copied().map(allow_gateway_pings));
         to.push(refuse(Rule::default(), "allowTo has no entry for the destination"));
     }
@@ -101,23 +104,13 @@ pub(crate) fn describe(
     let chains = vec![
         chain(&id.name(ALLOW_TO.name), to),
         chain(&id.name(ALLOW_FROM.name), from.unwrap_or_default()),
-        chain(&id.name("labels"), label_rules(lists)),
+        chain(&id.name("responses"), response_rules(id, lists)),
         chain(&id.name("leaving"), leaving_rules(id, lists)),
         chain(&id.name("sources"), source_rules(id, lists, subnets)),
         chain(&id.name("entering"), entering_rules(id, lists)),
     ];
     let ListSets { sets, elements, .. } = sets;
     Ok(PrivateTable { table: INET, comment: "", sets, elements: Some(elements), chains, is_whole: false })
-}
-
-/// Returns the rules for a connection's first packet, before DNAT.
-fn label_rules(lists: &AllowLists) -> Vec<Rule> {
-    let mut rules = vec![label_forged(Rule::default())];
-    if lists.to.iter().flat_map(|list| &list.0).any(|entry| entry.peer == AllowedPeer::Host) {
-        let to_host = Rule::default().daddr_local().set_label(TO_HOST_LABEL);
-        rules.push(to_host.comment("label connections to the host's addresses"));
-    }
-    rules
 }
 
 /// Returns the rules that keep a container from sending packets as a part of others' connections.
@@ -152,19 +145,33 @@ fn leaving_rules(id: &ListsId, lists: &AllowLists) -> Vec<Rule> {
     let mut rules = vec![accept_allowed(Rule::default()), accept_inside(id)];
     if lists.to.is_some() {
         rules.push(drop_forged());
-        rules.push(refuse_picked_up(Rule::default().reply()));
     }
+    rules.push(Rule::default().reply().verdict(Verdict::Goto(id.name("responses"))).comment("check a response"));
     if lists.from.is_some() {
-        rules.push(refuse_picked_up(Rule::default().original()));
+        rules.push(refuse_picked_up(Rule::default()));
     }
-    let to_host = Rule::default().reply().daddr_local().set_label(ALLOWED_LABEL).verdict(Verdict::Accept);
-    let to_client = Rule::default().reply().verdict(Verdict::Goto(id.name(ALLOW_FROM.name)));
+
     let label = Rule::default().not_in(&[Selector::OIFNAME], &INTERFACES).set_label(ALLOWED_LABEL);
+    rules.extend([
+        Rule::default().verdict(Verdict::Jump(id.name(ALLOW_TO.name))).comment("check the destination"),
+        label
+            .verdict(Verdict::Accept)
+            .comment("label the connection as allowed, unless another network's lists follow"),
+    ]);
+    rules
+}
+
+/// Returns the rules for the containers' responses in a connection that is not labelled as allowed.
+fn response_rules(id: &ListsId, lists: &AllowLists) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    if lists.to.is_some() {
+        rules.push(refuse_picked_up(Rule::default()));
+    }
+    let to_host = Rule::default().daddr_local().set_label(ALLOWED_LABEL).verdict(Verdict::Accept);
+    let to_client = Rule::default().verdict(Verdict::Goto(id.name(ALLOW_FROM.name)));
     rules.extend([
         to_host.comment("allow the host's own connections"),
         to_client.comment("check the client that gets this response"),
-        Rule::default().verdict(Verdict::Jump(id.name(ALLOW_TO.name))).comment("check the destination"),
-        label.comment("label the connection as allowed, unless another network's lists follow"),
     ]);
     rules
 }
@@ -212,41 +219,49 @@ fn entry_rules(sets: &mut ListSets, list: &AllowList) -> Result<Vec<Rule>, Kerne
     Ok(rules)
 }
 
-fn internet_rules(sets: &mut ListSets, list: &AllowList, outer_host: Option<&OuterHost>) -> Vec<Rule> {
+/// The rules for the entries `internet`. The rare ones come after all other entries, whose packets then skip them.
+#[derive(Default)]
+struct InternetRules {
+    usual: Vec<Rule>,
+    rare: Vec<Rule>,
+}
+
+fn internet_rules(sets: &mut ListSets, list: &AllowList, outer_host: Option<&OuterHost>) -> InternetRules {
     const WITHOUT_OPTIONS: u8 = 0x45;
+    let mut rules = InternetRules::default();
     let ports = sets.match_ports("internet", list, AllowedPeer::Internet);
     if ports.is_empty() {
-        return Vec::new();
+        return rules;
     }
 
     let mut private = Vec::from_iter(NOT_PUBLIC.iter().filter_map(|subnet| subnet.parse().ok()));
     private.extend(outer_host.into_iter().flat_map(OuterHost::subnets));
-    let mut rules = Vec::new();
     for (family, private) in sets.add_addresses("private", &private) {
         let next_hop = Selector::NextHop(family);
         let next_hops = sets.add_next_hops(family);
         for rule in &ports {
+            let public = rule.clone().family(family).not_in(&[Selector::ct_original_daddr(family)], private);
             // The host redirects only connections to its own addresses, or to services behind it.
-            let mut rule = rule.clone().family(family).not_redirected();
+            let mut rule = public.not_redirected();
             if family == Family::V4 {
                 // A source route in the options could hide the destination.
                 rule = rule.is(Selector::IPV4_VERSION_AND_LENGTH, [WITHOUT_OPTIONS]);
             }
-            let public = |rule: Rule| rule.not_in(&[Selector::ct_original_daddr(family)], private);
             if outer_host.is_some() {
-                rules.push(allow(public(rule), "allowTo has the internet"));
+                rules.usual.push(allow(rule, "allowTo has the internet"));
                 continue;
             }
 
             // The host and its neighbours are their own next hop. nftables cannot compare two values, but the set has
             // only equal pairs.
-            let routed = public(rule.clone()).change_set(SetOperation::Update, &[next_hop, next_hop], next_hops);
+            let routed = rule.clone().change_set(SetOperation::Update, &[next_hop, next_hop], next_hops);
             let routed = routed.not_in(&[Selector::daddr(family), next_hop], next_hops);
+            rules.usual.push(allow(routed, "allowTo has the internet: through a router, and so not to a neighbour"));
+
             let tunnel = rule.clone().differs(Selector::OIFTYPE, ARPHRD_ETHER.to_ne_bytes());
-            rules.extend([
-                allow(routed, "allowTo has the internet: through a router, and so not to a neighbour"),
-                allow(public(tunnel), "allowTo has the internet: through a tunnel, which has no neighbours"),
-                allow(public(rule.reply()), "allowTo has the internet: a response"),
+            rules.rare.extend([
+                allow(tunnel, "allowTo has the internet: through a tunnel, which has no neighbours"),
+                allow(rule.reply(), "allowTo has the internet: a response"),
             ]);
         }
     }

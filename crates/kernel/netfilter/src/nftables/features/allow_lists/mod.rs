@@ -11,11 +11,12 @@ pub(crate) mod deletion;
 pub(crate) mod outer_host;
 pub(crate) mod sets;
 
-use model::{ALLOW_LIST_KEYS, Family, OwnerTag, Protocol};
+use model::{ALLOW_LIST_KEYS, AllowedPeer, Family, OwnerTag, Protocol, Restriction};
 
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map, set};
 use crate::nftables::features::forward_filter::{chain, match_cnm_link};
 use crate::nftables::features::overlay::OVERLAY_BRIDGES;
+use crate::nftables::port_maps::TO_HOST_LABEL;
 use crate::wire::{DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Verdict, intern};
 
 /// The conntrack label of a connection that the lists have allowed. Its further packets skip the lists.
@@ -25,7 +26,6 @@ const FORGED_LABEL: u8 = 124;
 
 /// The interfaces of all networks with allow-lists.
 static INTERFACES: Set = set("allow_interfaces", &[DataType::Ifname]);
-static LABELLING_CHAINS: Set = map("allow_labels", &[DataType::Ifname]);
 static CHAINS_BY_INPUT: Set = map("allow_leaving", &[DataType::Ifname]);
 static CHAINS_BY_OUTPUT: Set = map("allow_entering", &[DataType::Ifname]);
 
@@ -33,11 +33,14 @@ const REFUSE_CHAIN: &str = "allow-refuse";
 const HOST_CHAIN: &str = "allow-input-restricted";
 /// The priority of the filter chains. They come before other firewalls, which may move a connection to a flowtable.
 const PRIORITY: i32 = -2;
+/// The hook of the chains that label a connection. A NAT chain sees only the first packet, and must run before any
+/// chain redirects that packet.
+const BEFORE_DNAT: Hook = Hook::nat(HookPoint::Prerouting, -199);
 
 /// The chains and maps that all networks with allow-lists share.
 pub(crate) static BASE: Base = Base {
     table: INET,
-    sets: &[&CHAIN_OWNERS, &INTERFACES, &LABELLING_CHAINS, &CHAINS_BY_INPUT, &CHAINS_BY_OUTPUT, &OVERLAY_BRIDGES],
+    sets: &[&CHAIN_OWNERS, &INTERFACES, &CHAINS_BY_INPUT, &CHAINS_BY_OUTPUT, &OVERLAY_BRIDGES],
     empty_chains: &[],
     chains: || {
         let entering = Rule::default().lookup(&[Selector::OIFNAME], &CHAINS_BY_OUTPUT);
@@ -47,27 +50,40 @@ pub(crate) static BASE: Base = Base {
             accept_allowed(Rule::default()),
             entering.comment("check packets to a network with allow-lists"),
         ];
-        let to_host =
-            Rule::default().lookup(&[Selector::IIFNAME], &INTERFACES).verdict(Verdict::Goto(HOST_CHAIN.into()));
+        let to_host = from_restricted().verdict(Verdict::Goto(HOST_CHAIN.into()));
         let input_rules = vec![to_host.comment("check packets from a network with allow-lists to the host")];
+        let prerouting_rules = vec![label_forged(match_cnm_link(Selector::IIFGROUP))];
         vec![
             chain(REFUSE_CHAIN, refuse_rules()),
             chain(HOST_CHAIN, host_rules()),
-            // A NAT chain sees only a connection's first packet. It must run before any chain redirects that packet.
-            Chain::with_hook("allow-prerouting", Hook::nat(HookPoint::Prerouting, -199), label_rules()),
+            Chain::with_hook("allow-prerouting", BEFORE_DNAT, prerouting_rules),
             Chain::with_hook("allow-forward", Hook::filter(HookPoint::Forward, PRIORITY), forward_rules),
             Chain::with_hook("allow-input", Hook::filter(HookPoint::Input, PRIORITY), input_rules),
         ]
     },
 };
 
-/// The further chain for restricted interfaces without a link group, which other programs have created.
+/// The further chains for restricted interfaces that other programs have created.
 ///
-/// To save a look-up, `allow-forward` takes such an interface for an uplink, and trusts the labels of its packets.
-pub(crate) static UNGROUPED_BASE: Base = Base {
+/// To save look-ups, [`BASE`] recognises a container's interface by cnm's link groups. It takes an interface without a
+/// group for an uplink, and trusts the labels of its packets.
+pub(crate) static FOREIGN_BASE: Base = Base {
     chains: || {
-        let hook = Hook::filter(HookPoint::Forward, PRIORITY - 1);
-        vec![Chain::with_hook("allow-forward-ungrouped", hook, vec![check_leaving(from_ungrouped())])]
+        let forward = Hook::filter(HookPoint::Forward, PRIORITY - 1);
+        vec![
+            Chain::with_hook("allow-prerouting-foreign", BEFORE_DNAT, vec![label_forged(from_restricted())]),
+            Chain::with_hook("allow-forward-foreign", forward, vec![check_leaving(from_ungrouped())]),
+        ]
+    },
+    ..BASE
+};
+
+/// The further chain for the entry `host`, which includes the ports that any program publishes at the host's addresses.
+pub(crate) static HOST_ENTRY_BASE: Base = Base {
+    chains: || {
+        let label = from_restricted().daddr_local().set_label(TO_HOST_LABEL);
+        let rules = vec![label.comment("label connections from a network with allow-lists to the host's addresses")];
+        vec![Chain::with_hook("allow-prerouting-host", BEFORE_DNAT, rules)]
     },
     ..BASE
 };
@@ -114,11 +130,10 @@ impl ListsId {
     }
 
     /// Returns the elements that subject `device` to the network's lists.
-    pub(crate) fn device_elements(&self, device: &str) -> [Element; 5] {
+    pub(crate) fn device_elements(&self, device: &str) -> [Element; 4] {
         let member = |set| Element::new(set, Key::default().ifname(device));
         let jump = |map, purpose| Element { verdict: Some(Verdict::Jump(self.name(purpose))), ..member(map) };
         [
-            Element { verdict: Some(Verdict::Goto(self.name("labels"))), ..member(&LABELLING_CHAINS) },
             jump(&CHAINS_BY_INPUT, "sources"),
             jump(&CHAINS_BY_OUTPUT, "entering"),
             member(&INTERFACES),
@@ -127,12 +142,28 @@ impl ListsId {
     }
 }
 
+/// Returns the base chains that `restriction` needs in addition to [`BASE`].
+pub(crate) fn further_bases(restriction: &Restriction) -> Vec<&'static Base> {
+    let mut bases = Vec::new();
+    if restriction.is_foreign {
+        bases.push(&FOREIGN_BASE);
+    }
+    if restriction.lists.to.iter().flat_map(|list| &list.0).any(|entry| entry.peer == AllowedPeer::Host) {
+        bases.push(&HOST_ENTRY_BASE);
+    }
+    bases
+}
+
 /// If `chain` is a chain in which an allow-list refuses connections, returns the hash of the network's name, and the
 /// list's key.
 #[must_use]
 pub fn parse_allow_list_chain(chain: &str) -> Option<(&str, &'static str)> {
     let (network, rest) = chain.strip_prefix("allow-")?.split_once('.')?;
     Some((network, ALLOW_LIST_KEYS.into_iter().find(|key| rest.ends_with(key))?))
+}
+
+fn from_restricted() -> Rule {
+    Rule::default().lookup(&[Selector::IIFNAME], &INTERFACES)
 }
 
 fn from_ungrouped() -> Rule {
@@ -145,14 +176,6 @@ fn check_leaving(rule: Rule) -> Rule {
 
 fn accept_allowed(rule: Rule) -> Rule {
     rule.has_label(ALLOWED_LABEL).verdict(Verdict::Accept).comment("the lists have allowed this connection")
-}
-
-fn label_rules() -> Vec<Rule> {
-    let restricted = Rule::default().lookup(&[Selector::IIFNAME], &LABELLING_CHAINS);
-    vec![
-        restricted.comment("label new connections from a network with allow-lists"),
-        label_forged(match_cnm_link(Selector::IIFGROUP)),
-    ]
 }
 
 fn label_forged(rule: Rule) -> Rule {
