@@ -210,6 +210,21 @@ fn nothing_is_left_after_gc_or_after_a_flush_and_del() {
 }
 
 #[test]
+fn the_shared_chains_stay_until_the_last_network_with_lists_is_empty() {
+    let site = Site::new();
+    site.cnm("create --subnet 10.96.0.0/24 -o allowTo=host second");
+    let app = site.app();
+    let _client = site.connect("second", "client", "");
+    site.cnm("disconnect second client");
+    site.around.assert_allow_to(&app);
+
+    site.cnm("disconnect box app");
+    site.assert_no_lists();
+    site.cnm("connect box app");
+    site.around.assert_allow_to(&app);
+}
+
+#[test]
 fn a_further_add_keeps_intact_rules_and_restores_a_flushed_chain() {
     let host = Host::new();
     let bridge = Conf::bridge("web").subnet("10.1.2.0/24");

@@ -56,7 +56,8 @@ fn a_failed_main_plugin_leaves_no_lists() {
         let site = Site::with_driver(driver);
         let _app = site.sandbox("app");
         site.cnm_error("connect box app --cap {\"ips\":[\"10.7.0.2\"]}");
-        assert!(site.run("nft list ruleset").contains("allow-forward"));
+        // Only the lists can have created the table, because the main plugin has failed before its rules.
+        site.run("nft list table inet cnm");
         site.assert_no_lists();
     }
 }

@@ -101,8 +101,9 @@ impl Chain {
 /// The sets and chains that a firewall feature, such as masquerading, needs only once per host. The chains look packets
 /// up in the sets, and all networks that use the feature share them.
 ///
-/// The ADD of the first endpoint that needs the feature creates all these objects in one transaction. They are never
-/// deleted, because deleting a chain that is attached to a hook delays the next transaction by about 10 ms.
+/// The ADD of the first endpoint that needs the feature creates all these objects in one transaction. Except for
+/// allow-lists, they are never deleted, because deleting a chain that is attached to a hook delays the next transaction
+/// by about 10 ms.
 #[derive(Debug)]
 pub(crate) struct Base {
     pub(crate) table: Table,

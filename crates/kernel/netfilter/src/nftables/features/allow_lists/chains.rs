@@ -180,7 +180,8 @@ fn entering_rules(id: &ListsId, lists: &AllowLists) -> Vec<Rule> {
     let accept_error =
         |family| Rule::default().icmp(family).related().verdict(Verdict::Accept).comment("allow ICMP errors");
     let from_server = Rule::default().reply().verdict(Verdict::Goto(id.name(ALLOW_TO.name)));
-    let mut rules = Vec::from(Family::BOTH.map(accept_error));
+    let mut rules = vec![accept_allowed(Rule::default())];
+    rules.extend(Family::BOTH.map(accept_error));
     if lists.to.is_some() {
         rules.push(refuse_picked_up(Rule::default().original()));
     }

@@ -4,16 +4,18 @@ use std::collections::{BTreeSet, HashSet};
 
 use model::KernelError;
 
-use super::{ListsId, MARKER, applied};
+use super::{
+    BASE, CHAINS_BY_INPUT, CHAINS_BY_OUTPUT, FOREIGN_BASE, HOST_ENTRY_BASE, INTERFACES, ListsId, MARKER, applied,
+};
 use crate::nftables::definition::{INET, SharedChain};
 use crate::nftables::private_table::plan_deletions;
 use crate::wire::{Nft, Reply, Request, Step};
 
 /// Returns the further steps for a transaction that deletes `chains`. For each marker among them, the steps release its
-/// interface. With a network's last marker, they delete its lists.
+/// interface. With a network's last marker, they delete its lists, and with the host's last marker the base chains.
 pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
-    let mut unused = BTreeSet::new();
+    let mut released = BTreeSet::new();
     for marker in chains {
         let Some(id) = ListsId::of_marker(marker) else { continue };
         let elements = id.device_elements(&marker.device);
@@ -23,22 +25,37 @@ pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<
         if existing.iter().all(|element| elements.contains(element)) {
             steps.extend(existing.into_iter().map(Step::DeleteElement));
         }
-        unused.insert(id);
+        released.insert(id);
     }
-    if unused.is_empty() {
+    if released.is_empty() {
         return Ok(steps);
     }
 
     let deleted: HashSet<String> = chains.iter().map(SharedChain::name).collect();
+    let mut used = BTreeSet::new();
     for chain in nft.chains(Some(INET))?.iter().filter(|chain| !deleted.contains(&chain.name)) {
-        if let Some(id) = SharedChain::parse(&chain.name, &[&MARKER]).as_ref().and_then(ListsId::of_marker) {
-            unused.remove(&id);
-        }
+        used.extend(SharedChain::parse(&chain.name, &[&MARKER]).as_ref().and_then(ListsId::of_marker));
     }
-    for id in unused {
+
+    let mut prefixes = Vec::new();
+    for id in released.difference(&used) {
         applied::delete(&id.0)?;
-        let prefix = id.name("");
-        steps.extend(plan_deletions(nft, INET, |name| name.starts_with(&prefix))?);
+        prefixes.push(id.name(""));
+    }
+    // Unlike other features' base chains, these cost every forwarded packet several look-ups.
+    let base_names = if used.is_empty() { list_base_names() } else { Vec::new() };
+    let is_unused = |name: &str| {
+        prefixes.iter().any(|prefix| name.starts_with(prefix)) || base_names.iter().any(|base_name| base_name == name)
+    };
+    if !prefixes.is_empty() {
+        steps.extend(plan_deletions(nft, INET, is_unused)?);
     }
     Ok(steps)
+}
+
+/// Returns the names of the chains and sets that all networks with allow-lists share, and that nothing else needs.
+fn list_base_names() -> Vec<String> {
+    let chains = [&BASE, &FOREIGN_BASE, &HOST_ENTRY_BASE].into_iter().flat_map(|base| (base.chains)());
+    let sets = [&INTERFACES, &CHAINS_BY_INPUT, &CHAINS_BY_OUTPUT].map(|set| set.name.to_owned());
+    chains.map(|chain| chain.name).chain(sets).collect()
 }

@@ -3,7 +3,8 @@
 //!
 //! - [`BASE`] sends the packets of a restricted interface to its network's chains.
 //! - A network's chains and sets have its [`ListsId`] in their names. The modules `chains` and `sets` describe them.
-//! - An empty [`MARKER`] chain for each interface has the owners. The other objects are deleted with their last marker.
+//! - An empty [`MARKER`] chain for each interface has the owners. The other objects are deleted with their last marker,
+//!   and the base chains with the host's last marker.
 
 pub(crate) mod applied;
 pub(crate) mod chains;
@@ -47,7 +48,6 @@ pub(crate) static BASE: Base = Base {
         let forward_rules = vec![
             accept_allowed(from_ungrouped()),
             check_leaving(Rule::default()),
-            accept_allowed(Rule::default()),
             entering.comment("check packets to a network with allow-lists"),
         ];
         let to_host = from_restricted().verdict(Verdict::Goto(HOST_CHAIN.into()));
