@@ -6,6 +6,7 @@ use model::KernelError;
 
 use super::{
     BASE, CHAINS_BY_INPUT, CHAINS_BY_OUTPUT, FOREIGN_BASE, HOST_ENTRY_BASE, INTERFACES, ListsId, MARKER, applied,
+    parse_name,
 };
 use crate::nftables::definition::{INET, SharedChain};
 use crate::nftables::private_table::plan_deletions;
@@ -37,18 +38,20 @@ pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<
         used.extend(SharedChain::parse(&chain.name, &[&MARKER]).as_ref().and_then(ListsId::of_marker));
     }
 
-    let mut prefixes = Vec::new();
-    for id in released.difference(&used) {
-        applied::delete(&id.0)?;
-        prefixes.push(id.name(""));
-    }
-    // Unlike other features' base chains, these cost every forwarded packet several look-ups.
-    let base_names = if used.is_empty() { list_base_names() } else { Vec::new() };
-    let is_unused = |name: &str| {
-        prefixes.iter().any(|prefix| name.starts_with(prefix)) || base_names.iter().any(|base_name| base_name == name)
-    };
-    if !prefixes.is_empty() {
-        steps.extend(plan_deletions(nft, INET, is_unused)?);
+    let unused = Vec::from_iter(released.difference(&used));
+    unused.iter().try_for_each(|id| applied::delete(&id.0))?;
+
+    if used.is_empty() {
+        // Unlike other features' base chains, these cost every forwarded packet several look-ups. Lists that have lost
+        // their marker go, too, because they refer to the shared objects.
+        let base_names = list_base_names();
+        let is_of_lists = |name: &str| base_names.iter().any(|base| base == name) || parse_name(name).is_some();
+        steps.extend(plan_deletions(nft, INET, is_of_lists)?);
+    } else {
+        for id in unused {
+            let prefix = id.name("");
+            steps.extend(plan_deletions(nft, INET, |name| name.starts_with(&prefix))?);
+        }
     }
     Ok(steps)
 }

@@ -158,8 +158,15 @@ pub(crate) fn further_bases(restriction: &Restriction) -> Vec<&'static Base> {
 /// list's key.
 #[must_use]
 pub fn parse_allow_list_chain(chain: &str) -> Option<(&str, &'static str)> {
-    let (network, rest) = chain.strip_prefix("allow-")?.split_once('.')?;
+    let (network, rest) = parse_name(chain)?;
     Some((network, ALLOW_LIST_KEYS.into_iter().find(|key| rest.ends_with(key))?))
+}
+
+/// Splits a [`ListsId::name`] after the hash of the network's name. Returns `None` for any other name.
+fn parse_name(name: &str) -> Option<(&str, &str)> {
+    let (network, rest) = name.strip_prefix("allow-")?.split_once('.')?;
+    let is_hash = network.len() == OwnerTag::network_hash("").len() && network.chars().all(|c| c.is_ascii_hexdigit());
+    is_hash.then_some((network, rest))
 }
 
 fn from_restricted() -> Rule {
