@@ -42,15 +42,15 @@ impl WantedLists {
         let Restriction { lists, device, is_bridge, .. } = restriction;
         let id = ListsId::new(network, is_bridge.then_some(device));
         let outer_host = OuterHost::read(lists)?;
-        let file = applied::format(lists);
-        let version = id.name(VERSION) + &OwnerTag::short_hash(&format!("{file}{outer_host:?}"));
+        let hash = lists.hash();
+        let version = id.name(VERSION) + &OwnerTag::short_hash(&format!("{hash}{outer_host:?}"));
         let sources = ExistingSources::read(nft, &id)?;
 
         let elements = id.device_elements(device);
         let mut requests = vec![Request::Chain(INET, &version)];
         requests.extend(elements.iter().map(Request::Element));
         let mut replies = nft.ask(&requests)?.replies;
-        let is_applied = replies.remove(0).exists() && applied::read(&id)?.as_deref() == Some(file.as_bytes());
+        let is_applied = replies.remove(0).exists() && applied::has_hash(&id, &hash)?;
         let mut device_steps = Vec::new();
         let mut is_device_taken = false;
         for (element, reply) in elements.into_iter().zip(replies) {

@@ -81,6 +81,13 @@ impl<'a> Node<'a> {
 
     /// Returns the list of strings at `key`. The list is empty if it is missing or `null`.
     pub fn strings(&self, key: &str) -> Result<Vec<&'a str>, Error> {
+        // Avoid building the path of each element, which only an error needs.
+        if let Some(Json::Array(elements)) = self.get(key)?.map(|node| node.value()) {
+            let as_str = |element: &'a Json| if let Json::String(text) = element { Some(text.as_str()) } else { None };
+            if let Some(strings) = elements.iter().map(as_str).collect() {
+                return Ok(strings);
+            }
+        }
         self.list(key)?.iter().map(Node::as_str).collect()
     }
 

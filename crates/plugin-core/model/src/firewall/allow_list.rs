@@ -8,6 +8,7 @@ use cni_protocol::json::{Json, Node};
 use ipnet::IpNet;
 
 use crate::Protocol;
+use crate::hash::hex_of_sha512;
 use crate::keys::firewall::{ALLOW_FROM, ALLOW_TO};
 
 const MAX_ENTRIES: usize = 10_000;
@@ -115,6 +116,19 @@ impl AllowLists {
     #[must_use]
     pub const fn by_key(&self) -> [(&'static str, Option<&AllowList>); 2] {
         [(ALLOW_TO.name, self.to.as_ref()), (ALLOW_FROM.name, self.from.as_ref())]
+    }
+
+    /// Returns a hash of the lists, which is the same in every release. Hashing the entries' strings would take longer
+    /// than parsing them.
+    #[must_use]
+    pub fn hash(&self) -> String {
+        let mut bytes = Vec::new();
+        for (key, list) in self.by_key() {
+            let Some(list) = list else { continue };
+            bytes.extend(key.as_bytes());
+            list.0.iter().for_each(|entry| entry.encode(&mut bytes));
+        }
+        hex_of_sha512(&bytes, 32)
     }
 
     /// Whether at least one of the lists is set.
@@ -233,6 +247,30 @@ fn parse_ports(text: &str) -> Result<PortRange, &'static str> {
     match (first.trim().parse(), last.trim().parse()) {
         (Ok(first @ 1..), Ok(last)) if first <= last => Ok(PortRange { protocol, first, last }),
         _ => Err("expected a port from 1 to 65535, or a range like 8000-8099"),
+    }
+}
+
+impl AllowEntry {
+    /// Appends the entry to `bytes`. No entry's encoding begins with a letter, or with another entry's encoding.
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        match self.peer {
+            AllowedPeer::Internet => bytes.push(0),
+            AllowedPeer::Host => bytes.push(1),
+            AllowedPeer::Subnet(IpNet::V4(subnet)) => {
+                bytes.extend([4, subnet.prefix_len()]);
+                bytes.extend(subnet.addr().octets());
+            }
+            AllowedPeer::Subnet(IpNet::V6(subnet)) => {
+                bytes.extend([6, subnet.prefix_len()]);
+                bytes.extend(subnet.addr().octets());
+            }
+        }
+
+        bytes.push(self.ports.map_or(0, |ports| ports.protocol.number()));
+        if let Some(ports) = self.ports {
+            bytes.extend(ports.first.to_be_bytes());
+            bytes.extend(ports.last.to_be_bytes());
+        }
     }
 }
 

@@ -75,3 +75,32 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn different_lists_have_different_hashes() {
+    let values = [
+        "none",
+        "host",
+        "internet",
+        "host:1",
+        "host:1/udp",
+        "host:1-2",
+        "host:2",
+        "host,host:1",
+        "10.0.0.0/8",
+        "10.0.0.0/9",
+        "11.0.0.0/8",
+        "a00::/8",
+        "a01::/16",
+        "a02::/16",
+    ];
+    let mut lists = vec![None];
+    lists.extend(values.map(|value| Some(AllowList::parse_option("allowTo", value).unwrap())));
+    let mut hashes = std::collections::BTreeSet::new();
+    for to in &lists {
+        for from in &lists {
+            let both = AllowLists { to: to.clone(), from: from.clone() };
+            assert!(hashes.insert(both.hash()), "{both:?}");
+        }
+    }
+}

@@ -1,6 +1,7 @@
 //! Finds the allow-lists that were last applied to each network. Their files outlive a flush of the firewall.
 //!
 //! A repair uses them if it cannot read the network's file, and `cnm-resolver` learns of `allowTo=none` from them.
+//! A file's first line has the lists' hash, and the rest has the lists as JSON.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -22,7 +23,8 @@ const NO_WAY_OUT: &str = ".none";
 /// Returns the lists that were last applied to a network.
 pub fn applied_allow_lists(network: &str, bridge: Option<&str>) -> Result<Option<AllowLists>, KernelError> {
     let Some(content) = read(&ListsId::new(network, bridge))? else { return Ok(None) };
-    let lists = Json::parse(&content).and_then(|conf| AllowLists::read(&Node::root(&conf)));
+    let json = content.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default();
+    let lists = Json::parse(json).and_then(|conf| AllowLists::read(&Node::root(&conf)));
     lists.map(Some).map_err(|error| {
         let message = format!("{error}; delete the network's file there, and run `cnm repair`");
         KernelError::other(format!("read {ALLOW_LISTS_DIRECTORY}"), message)
@@ -58,10 +60,15 @@ pub fn may_have_no_way_out(network: &str) -> bool {
 }
 
 /// Returns the content of the file for `lists`.
-pub(crate) fn format(lists: &AllowLists) -> String {
+fn format(lists: &AllowLists) -> String {
     let mut conf = Json::Object(Vec::new());
     lists.write(&mut conf);
-    conf.pretty()
+    format!("{}\n{conf}\n", lists.hash())
+}
+
+/// Whether a network's file has the lists with this [`AllowLists::hash`].
+pub(crate) fn has_hash(id: &ListsId, hash: &str) -> Result<bool, KernelError> {
+    Ok(read(id)?.is_some_and(|content| content.starts_with(hash.as_bytes())))
 }
 
 pub(crate) fn read(id: &ListsId) -> Result<Option<Vec<u8>>, KernelError> {
