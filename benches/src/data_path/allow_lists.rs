@@ -5,9 +5,10 @@ use std::path;
 use std::time::Duration;
 
 use anyhow::Result;
+use serde_json::json;
 
 use crate::candidate::{Candidate, NumberedSandbox, Verb};
-use crate::data_path::{COPIES, SelectPath, Site, medians_of_copies};
+use crate::data_path::{SelectPath, Site, medians_of_copies};
 use crate::network::{Chain, Implementation, Network};
 use crate::statistics::Sample;
 use crate::traffic::{self, Path, heading, row};
@@ -21,6 +22,8 @@ const PATHS: [(&str, SelectPath); 3] = [
     ("to a listed port", |site| to_further_address(site, Ipv4Addr::new(192, 168, 7, 66))),
     ("published port", Site::published),
 ];
+/// How often each set-up is created. The differences are not much larger than the noise between equal hosts.
+const COPIES: usize = 11;
 const ADD_ROUNDS: usize = 20;
 const CONTAINERS: usize = 10;
 
@@ -43,21 +46,42 @@ fn to_further_address(site: &Site, address: Ipv4Addr) -> Result<Path> {
     Ok(Path { address: SocketAddrV4::new(address, 80), ..site.masqueraded()? })
 }
 
+/// Connects the container that the traffic does not use to a further network, which has the candidate's lists.
+fn connect_to_second_network(site: &Site, candidate: &Candidate) -> Result<()> {
+    let endpoint = NumberedSandbox { number: 2, sandbox: site.host.sandboxes()[1].clone() };
+    let mut add = candidate.operation(Verb::Add, &endpoint, None);
+    for (invocation, configuration) in &mut add.steps {
+        invocation.environment.retain(|(name, _)| name != "CNI_IFNAME");
+        invocation.environment.push(("CNI_IFNAME".into(), "eth1".into()));
+        let Some(configuration) = configuration else { continue };
+        configuration["name"] = json!("second");
+        if configuration["type"] == "bridge" {
+            configuration["bridge"] = json!("second0");
+            configuration["ipam"] = json!({"type": "host-local", "subnet": "10.89.0.0/24"});
+        }
+    }
+    site.host.run(move || add.run())?.map(drop)
+}
+
 fn compare_packets(candidates: &[Candidate; 3]) -> Result<String> {
     let mut sites = Vec::new();
     for _ in 0..COPIES {
         for candidate in candidates {
             sites.push(Site::new(2)?.with_candidate(candidate)?);
         }
+        let neighbour = Site::new(2)?.with_candidate(&candidates[0])?;
+        connect_to_second_network(&neighbour, &candidates[1])?;
+        sites.push(neighbour);
     }
 
     let mut table = heading(CASE);
     for (name, select_path) in PATHS {
         let paths = sites.iter().map(select_path).collect::<Result<_>>()?;
-        let rates: [_; 3] = medians_of_copies(&traffic::measure(paths)?);
+        let rates: [_; 4] = medians_of_copies(&traffic::measure(paths)?);
         for (length, with_lists) in LENGTHS.iter().zip(rates).skip(1) {
             table += &row(&format!("{name}, {length} entries, against no lists"), with_lists, rates[0]);
         }
+        table += &row(&format!("{name}, beside a network with lists, against none"), rates[3], rates[0]);
     }
     Ok(table)
 }

@@ -30,7 +30,7 @@ const USUAL: usize = 20;
 const BUSY: usize = 100;
 /// How often each set-up of a usual host is created. Equal hosts differ by up to 2 %, because of where their objects
 /// are in memory.
-pub(crate) const COPIES: usize = 5;
+const COPIES: usize = 5;
 
 /// A host with containers, and another machine. The traffic uses the two containers in the middle of the list.
 pub(crate) struct Site {
