@@ -45,7 +45,7 @@ use networks::engines::multi_engine;
 use networks::properties::driver;
 use networks::repair::host;
 use networks::store::conflist::is_for_pods;
-use networks::store::podman::is_rootless;
+use networks::store::podman::{find_ignored_allow_lists, is_rootless};
 use networks::{cni_status, store};
 
 /// What `cnm status` is never able to check. The report lists this text under "not examined".
@@ -129,6 +129,9 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     docker_policy::examine(findings);
     health::examine(findings);
     safety_settings::examine(findings, &networks, Coverage::WholeHost);
+    for (network, warning) in find_ignored_allow_lists() {
+        findings.add_warning(&network, warning);
+    }
     containers::examine_port_conflicts(findings, runtime, &saved_results, None);
 
     for network in progress::count("network", &networks) {

@@ -11,6 +11,7 @@ use cni_runtime::configuration::{Directory, NetworkConfig};
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use ipnet::IpNet;
+use model::ALLOW_LIST_KEYS;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -68,6 +69,28 @@ pub(crate) fn subnets_by_network() -> Vec<(String, Vec<IpNet>)> {
         networks.push((name, subnets));
     }
     networks
+}
+
+/// Returns a warning for each podman network that has an allow-list as a label, but none of cnm's drivers.
+pub fn find_ignored_allow_lists() -> Vec<(String, Error)> {
+    let mut warnings = Vec::new();
+    for (_, network) in read_all() {
+        // `add_networks` reports invalid files.
+        let Ok(network) = network else { continue };
+        let driver = network["driver"].as_str().unwrap_or_default();
+        let label = ALLOW_LIST_KEYS
+            .map(|key| format!("cnm.{key}"))
+            .into_iter()
+            .find(|label| network["labels"][label].is_string());
+        if let Some(label) = label
+            && find_driver(driver).is_none()
+        {
+            let error = Error::config(format!("the label {label} has no effect with podman's driver {driver}"));
+            let name = network["name"].as_str().unwrap_or_default();
+            warnings.push((name.to_owned(), error.with_details("create the network again with the driver cnm-bridge")));
+        }
+    }
+    warnings
 }
 
 /// Reads all podman networks with their paths. Returns untyped JSON, because networks of other drivers may have unknown

@@ -29,6 +29,15 @@ fn an_option_and_a_label_hold_and_a_changed_file_reaches_running_containers() {
 }
 
 #[test]
+fn status_names_a_label_that_podmans_own_driver_ignores() {
+    let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
+    podman.command("network create --label cnm.allowTo=none open");
+    podman.command(&format!("{CREATE} --label cnm.allowFrom=none closed"));
+    let status = podman.try_cnm(&[], "status").text();
+    assert!(status.contains("cnm.allowTo has no effect") && !status.contains("cnm.allowFrom"), "{status}");
+}
+
+#[test]
 fn allow_to_holds_without_root_and_allow_from_is_refused() {
     let podman = RootlessPodman::new();
     let around = Surroundings::new(&podman);
