@@ -9,11 +9,12 @@ use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use cni_protocol::{Code, Error, Request};
+use cni_protocol::{Code, Command, Error, Request};
 use lifecycle::{Failures, Problems, Scope};
 use linux::{Linux, Sandbox, SandboxError};
 use model::errno::is_temporary;
-use model::{Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET};
+use model::plugin_kind::PluginKind;
+use model::{ALLOW_LIST_KEYS, Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET};
 use resolver_client::HostDns;
 use system::socket::{self, Framing};
 
@@ -22,7 +23,8 @@ use crate::delegate::refuse_to_be_ipam;
 /// Opens the netlink connection to the kernel (`Linux`), and parses the configuration with `parse`.
 ///
 /// # Errors
-/// If either step fails, or if another plugin has called this one as its IPAM plugin.
+/// If either step fails, if another plugin has called this one as its IPAM plugin, or if the configuration has an
+/// allow-list that this plugin does not enforce.
 pub(crate) fn open<T>(
     plugin_type: &str,
     request: &Request,
@@ -30,6 +32,7 @@ pub(crate) fn open<T>(
     parse: impl FnOnce(&Context<'_>) -> Result<T, Error>,
 ) -> Result<(Linux, T), Error> {
     refuse_to_be_ipam(plugin_type)?;
+    refuse_misplaced_allow_lists(plugin_type, request)?;
     // cnm's DNS server needs the sandbox's path, because it listens inside the sandbox.
     let dns_server = HostDns::new(sandbox.as_ref().map(Sandbox::path), request.is_host_only());
     let mut linux = Linux::open(sandbox)?.with_dns_server(dns_server);
@@ -44,6 +47,19 @@ pub(crate) fn open<T>(
         read_file: &|path| std::fs::read_to_string(path),
     })?;
     Ok((linux, parsed))
+}
+
+/// Keeps a container from starting without the lists that its network's author has intended.
+fn refuse_misplaced_allow_lists(plugin_type: &str, request: &Request) -> Result<(), Error> {
+    if request.command != Command::Add || PluginKind::from_name(plugin_type) == PluginKind::Firewall {
+        return Ok(());
+    }
+    let conf = request.conf();
+    let Some(key) = ALLOW_LIST_KEYS.into_iter().find(|key| !conf.value().values_of(key).is_empty()) else {
+        return Ok(());
+    };
+    let error = Error::config(format!("the key {key} has no effect in the plugin {plugin_type}"));
+    Err(error.with_details("move it beside \"type\" of the plugin firewall"))
 }
 
 /// Timeout for a response from `overlay-agent`, after which the agent counts as not running. The agent closes

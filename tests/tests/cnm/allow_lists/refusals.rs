@@ -1,8 +1,9 @@
 //! No container starts if its lists cannot be read or enforced.
 
+use cnm_tests::{Conf, Host};
 use serde_json::json;
 
-use super::{DRIVERS, Site};
+use super::{DRIVERS, FILE, Site};
 use crate::test_host::{TestHost, has_link};
 
 #[test]
@@ -48,6 +49,37 @@ fn a_file_whose_lists_cannot_hold_connects_no_container() {
     site.cnm("check box first");
     site.cnm("disconnect box first");
     site.assert_no_lists();
+}
+
+#[test]
+fn a_plugin_other_than_firewall_refuses_a_list_but_still_deletes() {
+    let host = Host::new();
+    let bridge = Conf::bridge("web").subnet("10.1.2.0/24");
+    let misplaced = bridge.clone().with("allowto", json!(["none"]));
+    let refused = host.sandbox("refused");
+    host.add(&misplaced, &refused).fails_with(7, &["allowTo has no effect in the plugin bridge"]);
+    assert!(!has_link(&refused, "eth0"));
+
+    let (running, result) = host.attach(&bridge, "running");
+    let portmap = Conf::new("portmap", "web").with("allowFrom", json!(["none"]));
+    host.add_chained(&portmap, &running, &result).fails_with(7, &["allowFrom has no effect"]);
+    host.del(&misplaced, &running).succeeds_silently();
+    assert!(!has_link(&running, "eth0"));
+}
+
+#[test]
+fn connect_refuses_a_list_that_no_plugin_sees() {
+    let site = Site::new();
+    let app = site.sandbox("app");
+    site.set_list("allowTo", "");
+    let file = site.read_file(FILE).unwrap();
+    site.write_file(FILE, file.replacen('{', r#"{"allowTo": ["none"],"#, 1));
+    site.assert_refuses("connect box app", "allowTo has no effect beside");
+
+    site.write_file(FILE, file);
+    site.edit("firewall", |firewall| firewall["args"] = json!({"allowTo": ["none"]}));
+    site.assert_refuses("connect box app", "allowTo has no effect in \"args\"");
+    assert!(!has_link(&app, "eth0"));
 }
 
 #[test]

@@ -34,6 +34,18 @@ pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
     }
 }
 
+/// Fails if a network has `allowTo` or `allowFrom` in a place where nothing enforces it.
+pub(crate) fn refuse_misplaced_allow_lists(network: &NetworkConfig) -> Result<(), Error> {
+    // A network's `bytes` have been parsed before.
+    let document = Json::parse(&network.bytes).unwrap_or(Json::Null);
+    for key in ALLOW_LIST_KEYS {
+        if let Some(error) = check_place(network, &document, key, &["firewall"]).or_else(|| check_label(network, key)) {
+            return Err(error.context(format!("network {}", network.name)));
+        }
+    }
+    Ok(())
+}
+
 /// Returns a message for each of a network's safety keys that is empty, has different values, or is in a place where
 /// nothing reads it.
 pub fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
@@ -42,11 +54,7 @@ pub fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
 
     let mut mistakes = Vec::new();
     for (key, readers) in &safety_keys() {
-        if let Some(place) = find_wrong_place(network, &document, key, readers) {
-            let error = Error::config(format!("the key {key} has no effect {place}"));
-            mistakes
-                .push(error.with_details(format!("move it beside \"type\" of the plugin {}", readers.join(" or "))));
-        }
+        mistakes.extend(check_place(network, &document, key, readers));
         for reader in readers {
             let entries: Vec<&Plugin> = network.plugins.iter().filter(|plugin| plugin.name == *reader).collect();
             if *key == tuning::UNREACHABLE.name {
@@ -82,6 +90,13 @@ fn is_empty(value: &Json) -> bool {
 
 fn has_value(object: &Json, key: &str) -> bool {
     !object.values_of(key).into_iter().all(is_empty)
+}
+
+/// Returns a message if `key` is in a place where none of the plugins `readers` sees it.
+fn check_place(network: &NetworkConfig, document: &Json, key: &str, readers: &[&str]) -> Option<Error> {
+    let place = find_wrong_place(network, document, key, readers)?;
+    let error = Error::config(format!("the key {key} has no effect {place}"));
+    Some(error.with_details(format!("move it beside \"type\" of the plugin {}", readers.join(" or "))))
 }
 
 /// Describes a place that has `key`, although only the plugins `readers` read it. `document` is the whole conflist.

@@ -84,6 +84,7 @@ pub fn connect(
     // Find all plugins first, so that ADD does not fail in the middle because one is missing.
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
     unknown_keys::warn(&runtime.for_network(&network), &network);
+    safety_keys::refuse_misplaced_allow_lists(&network)?;
     safety_keys::warn(runtime, &network);
     target.check_container_is_running()?;
 
