@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use linux::Linux;
 use model::{
     ALLOW_LIST_KEYS, AllowLists, AttachmentId, Change, HostLock, Intent, Kernel, KernelNames, LinkName, LockMode,
-    Netns, Restriction, is_shared_group,
+    Netns, Restriction, RuleOwnerId, is_shared_group,
 };
 
 use crate::configuration::{NetworkConfig, Plugin};
@@ -99,7 +99,8 @@ pub(crate) fn install_early(network: &NetworkConfig, attachment: &AttachmentId) 
         is_bridge: !is_ptp,
         is_foreign: false,
         subnets,
-        shared: !is_ptp,
+        // The endpoint has no link yet, so a concurrent DEL would take the network for empty, and delete its rules.
+        shared: false,
         bypass: None,
     });
     let installed = HostLock::take(&mut host, LockMode::Exclusive)?.kernel().firewall().install(attachment, &[intent]);
@@ -111,9 +112,10 @@ pub(crate) fn install_early(network: &NetworkConfig, attachment: &AttachmentId) 
 }
 
 /// Undoes [`install_early`] after a failed ADD, unless other containers need the rules.
-pub(crate) fn delete_unused(network: &str) -> Result<(), Error> {
-    let is_of_network = |owner: &model::RuleOwnerId| owner.network() == Some(network);
-    lifecycle::delete_selected_stale_rules(&mut Linux::open(None)?, &is_of_network).map(drop)
+pub(crate) fn delete_unused(attachment: &AttachmentId) -> Result<(), Error> {
+    let is_attachment =
+        |owner: &RuleOwnerId| matches!(owner, RuleOwnerId::Endpoint { tag, .. } if *tag == attachment.tag());
+    lifecycle::delete_selected_stale_rules(&mut Linux::open(None)?, &is_attachment).map(drop)
 }
 
 /// Brings a container's link down before DEL if the network uses `ptp`, where the lists go before the link.

@@ -253,7 +253,7 @@ pub fn attach(
 
     // Ignore the errors of the clean-up: the original error is more useful.
     if added.is_err() && restricts_early {
-        let _ = allow_lists::delete_unused(&network.name);
+        let _ = allow_lists::delete_unused(&saved.id);
     }
     if added.is_err() && ifname_state == IfnameState::Free {
         let _ = runtime.cache.remove(saved);
