@@ -10,7 +10,7 @@ use model::{
     Netns, Restriction, RuleOwnerId, is_shared_group,
 };
 
-use crate::configuration::{NetworkConfig, Plugin};
+use crate::configuration::{NetworkConfig, Plugin, find_firewalls, has_list_key};
 use crate::plugin_kind::PluginKind;
 
 impl NetworkConfig {
@@ -20,8 +20,8 @@ impl NetworkConfig {
     /// If a list is invalid, or the plugin is listed several times with different lists.
     pub fn allow_lists(&self) -> Result<AllowLists, Error> {
         let mut all = Vec::new();
-        for firewall in self.plugins.iter().filter(|plugin| plugin.kind() == PluginKind::Firewall) {
-            all.push(AllowLists::read(&Node::root(&firewall.conf))?);
+        for firewall in find_firewalls(&self.plugins) {
+            all.push(AllowLists::read(&Node::root(&self.plugins[firewall].conf))?);
         }
         all.dedup();
         if all.len() > 1 {
@@ -37,15 +37,17 @@ impl NetworkConfig {
 
     fn set_allow_lists(&mut self, lists: &AllowLists) -> Result<(), Error> {
         // The file may have gained the plugin since the container's ADD. Removing its lists again needs it, too.
-        if !self.has_plugin(PluginKind::Firewall)
+        // A plugin with an unknown name may be a link to `firewall`, whose lists a second entry would delete.
+        if find_firewalls(&self.plugins).is_empty()
+            && !self.plugins.iter().any(has_list_key)
             && (lists.restricts() || netfilter::has_allow_lists(&self.name, self.bridge_name().as_deref())?)
         {
             let conf = Json::Object(vec![("type".into(), "firewall".into())]);
             let firewall = Plugin { name: "firewall".into(), conf, capabilities: Vec::new() };
             self.plugins.insert(self.main_plugin_index() + 1, firewall);
         }
-        for firewall in self.plugins.iter_mut().filter(|plugin| plugin.kind() == PluginKind::Firewall) {
-            lists.write(&mut firewall.conf);
+        for firewall in find_firewalls(&self.plugins) {
+            lists.write(&mut self.plugins[firewall].conf);
         }
         Ok(())
     }

@@ -99,7 +99,7 @@ impl NetworkConfig {
             )));
         }
 
-        let firewall = plugins.iter().find(|plugin| plugin.kind() == PluginKind::Firewall);
+        let firewall = find_firewalls(&plugins).first().map(|index| &plugins[*index]);
         Ok(Self {
             version: choose_version(&conf)?,
             disable_check: read_flag(&conf, "disableCheck")?,
@@ -398,6 +398,22 @@ fn parse_file(bytes: &[u8]) -> Result<Json, Error> {
         return Err(Error::new(Code::Decoding, "the file is empty, expected a CNI configuration as a JSON object"));
     }
     Json::parse(bytes)
+}
+
+/// Returns the indexes of the plugins that enforce a network's lists. A renamed plugin, like `cnm-firewall`, counts if
+/// it has a list, or if the network has no plugin `firewall`.
+pub(crate) fn find_firewalls(plugins: &[Plugin]) -> Vec<usize> {
+    let has_firewall = plugins.iter().any(|plugin| plugin.kind() == PluginKind::Firewall);
+    let is_firewall = |plugin: &Plugin| {
+        let is_similar = PluginKind::from_similar_name(&plugin.name) == PluginKind::Firewall;
+        plugin.kind() == PluginKind::Firewall || (is_similar && (!has_firewall || has_list_key(plugin)))
+    };
+    (0..plugins.len()).filter(|index| is_firewall(&plugins[*index])).collect()
+}
+
+/// Whether a plugin's configuration has `allowTo` or `allowFrom`.
+pub(crate) fn has_list_key(plugin: &Plugin) -> bool {
+    model::ALLOW_LIST_KEYS.iter().any(|key| !plugin.conf.values_of(key).is_empty())
 }
 
 /// Reads a boolean. Like libcni, also accepts the case-insensitive strings "true" and "false".

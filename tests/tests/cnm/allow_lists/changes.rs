@@ -144,6 +144,26 @@ fn the_plugin_is_added_to_and_removed_from_a_network_with_running_containers() {
 }
 
 #[test]
+fn a_renamed_firewall_gets_changed_lists_and_keeps_them_in_a_repair() {
+    for name in ["cnm-firewall", "buildkit-cni-firewall", "guard"] {
+        let site = Site::new();
+        site.run(&format!("ln -s {} /run/plugins/{name}", site.plugins().program("firewall").display()));
+        site.edit("firewall", |firewall| firewall["type"] = json!(name));
+        let app = site.app();
+        let rules = site.run("nft --handle list table inet cnm");
+        site.cnm("repair");
+        assert_eq!(site.run("nft --handle list table inet cnm"), rules, "{name}");
+
+        // Nothing shows that a plugin with an unrelated name is `firewall`.
+        if name != "guard" {
+            site.edit(name, |firewall| firewall["allowTo"] = json!(["none"]));
+            site.cnm("repair");
+            assert_refused(&app, &["198.51.100.2:80"]);
+        }
+    }
+}
+
+#[test]
 fn the_last_applied_lists_stay_while_the_file_is_invalid() {
     let site = Site::new();
     site.set_list("allowTo", "0.0.0.0/0");

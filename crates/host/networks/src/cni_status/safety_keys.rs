@@ -101,7 +101,10 @@ fn check_place(network: &NetworkConfig, document: &Json, key: &str, readers: &[&
 
 /// Describes a place that has `key`, although only the plugins `readers` read it. `document` is the whole conflist.
 fn find_wrong_place(network: &NetworkConfig, document: &Json, key: &str, readers: &[&str]) -> Option<String> {
-    let is_reader = |plugin: &Plugin| readers.contains(&plugin.name.as_str());
+    let is_reader = |plugin: &Plugin| {
+        let has_kind = |reader: &&str| is_known(plugin.kind()) && plugin.kind() == PluginKind::from_name(reader);
+        readers.contains(&plugin.name.as_str()) || readers.iter().any(has_kind)
+    };
     // Objects like `args` may have any content. Their key is meant for a reader only if the network has one.
     let has_reader = network.plugins.iter().any(is_reader);
 
