@@ -9,12 +9,13 @@ use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use cni_protocol::json::Json;
 use cni_protocol::{Code, Command, Error, Request};
 use lifecycle::{Failures, Problems, Scope};
 use linux::{Linux, Sandbox, SandboxError};
 use model::errno::is_temporary;
 use model::plugin_kind::PluginKind;
-use model::{ALLOW_LIST_KEYS, Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET};
+use model::{Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, similar_allow_list_key};
 use resolver_client::HostDns;
 use system::socket::{self, Framing};
 
@@ -51,15 +52,23 @@ pub(crate) fn open<T>(
 
 /// Keeps a container from starting without the lists that its network's author has intended.
 fn refuse_misplaced_allow_lists(plugin_type: &str, request: &Request) -> Result<(), Error> {
-    if request.command != Command::Add || PluginKind::from_name(plugin_type) == PluginKind::Firewall {
+    if request.command != Command::Add {
         return Ok(());
     }
     let conf = request.conf();
-    let Some(key) = ALLOW_LIST_KEYS.into_iter().find(|key| !conf.value().values_of(key).is_empty()) else {
-        return Ok(());
-    };
-    let error = Error::config(format!("the key {key} has no effect in the plugin {plugin_type}"));
-    Err(error.with_details("move it beside \"type\" of the plugin firewall"))
+    let mut places = conf.value().values_of("ipam");
+    if PluginKind::from_name(plugin_type) != PluginKind::Firewall {
+        places.push(conf.value());
+    }
+
+    for place in places {
+        let Json::Object(members) = place else { continue };
+        if let Some(key) = members.iter().find_map(|(name, _)| similar_allow_list_key(name)) {
+            let error = Error::config(format!("the key {key} has no effect in the plugin {plugin_type}"));
+            return Err(error.with_details("move it beside \"type\" of the plugin firewall"));
+        }
+    }
+    Ok(())
 }
 
 /// Timeout for a response from `overlay-agent`, after which the agent counts as not running. The agent closes

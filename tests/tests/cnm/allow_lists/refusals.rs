@@ -16,6 +16,7 @@ fn create_names_the_cause() {
         ("-o allowFrom=10.0.0.1:80", "without a port"),
         ("-d ptp -o allowto=none", "did you mean allowTo?"),
         ("-d ptp -o allow-from=none", "did you mean allowFrom?"),
+        ("--label cnm.allowTo=none", "give the option -o allowTo"),
         ("-d macvlan -o allowTo=none", "do not pass the host's routing"),
         ("-d ipvlan -o allowFrom=none", "do not pass the host's routing"),
         ("-d host-device -o allowTo=none", "do not pass the host's routing"),
@@ -58,6 +59,12 @@ fn a_plugin_other_than_firewall_refuses_a_list_but_still_deletes() {
     let misplaced = bridge.clone().with("allowto", json!(["none"]));
     let refused = host.sandbox("refused");
     host.add(&misplaced, &refused).fails_with(7, &["allowTo has no effect in the plugin bridge"]);
+    for conf in [
+        bridge.clone().with("allow_to", json!(["none"])),
+        bridge.clone().with("ipam", json!({"type": "host-local", "subnet": "10.1.2.0/24", "allowTo": ["none"]})),
+    ] {
+        host.add(&conf, &refused).fails_with(7, &["allowTo has no effect"]);
+    }
     assert!(!has_link(&refused, "eth0"));
 
     let (running, result) = host.attach(&bridge, "running");

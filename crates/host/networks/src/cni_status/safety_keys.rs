@@ -182,7 +182,12 @@ fn check_label(network: &NetworkConfig, key: &str) -> Option<Error> {
         return None;
     }
     let error = Error::config(format!("the label {label} has no effect, so the network lacks that list"));
-    Some(error.with_details(format!("add {key} to {}, and run `cnm repair`", network.file.display())))
+    let advice = if network.file.is_file() {
+        format!("in {}, delete the label, or add {key} and run `cnm repair`", network.file.display())
+    } else {
+        format!("give the option -o {key} instead")
+    };
+    Some(error.with_details(advice))
 }
 
 #[cfg(test)]
