@@ -125,6 +125,20 @@ fn a_connection_from_a_time_without_rules_is_ended() {
 }
 
 #[test]
+fn a_repair_ends_a_connection_that_only_the_other_networks_lists_have_seen() {
+    let site = Site::with_driver(DRIVERS[1]);
+    site.cnm("create -d ptp --subnet 10.96.0.0/24 -o allowTo=internet db");
+    let app = site.app();
+    site.run("nft flush ruleset");
+    let _new = site.connect("box", "new", "");
+    let db = site.connect("db", "db", "");
+    let [client, _server] = open(&app, "10.96.0.2:81", &db, 81);
+
+    site.cnm("repair");
+    assert_ended(&client);
+}
+
+#[test]
 fn the_plugin_is_added_to_and_removed_from_a_network_with_running_containers() {
     for mut plugin in [json!({"type": "bridge", "isGateway": true}), json!({"type": "ptp"})] {
         let site = Site::new();

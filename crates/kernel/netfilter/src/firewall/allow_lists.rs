@@ -159,6 +159,11 @@ impl HostFirewall {
         }
         match new_objects {
             Some(objects) => wanted.apply(nft, &objects, &restriction.lists),
+            // While the interface had no lists, another network's lists may have labelled its connections.
+            None if is_repair && !wanted.device_steps.is_empty() => {
+                wanted.add_device(nft)?;
+                Conntrack::open()?.clear_label(ALLOWED_LABEL)
+            }
             None => wanted.add_device(nft),
         }
     }
