@@ -196,6 +196,23 @@ fn the_last_applied_lists_stay_while_the_file_is_invalid() {
 }
 
 #[test]
+fn the_last_applied_lists_outlive_a_flush_and_another_containers_del() {
+    for driver in DRIVERS {
+        let site = Site::with_driver(driver);
+        site.set_list("allowTo", "0.0.0.0/0");
+        let app = site.app();
+        site.apply_list("allowTo", ALLOW_TO);
+        site.run("nft flush ruleset");
+        let _peer = site.connect("box", "peer", "");
+        site.cnm("disconnect box peer");
+
+        site.set_list("allowTo", "example.com");
+        site.assert_reports("repair", "host names");
+        site.around.assert_allow_to(&app);
+    }
+}
+
+#[test]
 fn a_saved_ruleset_loads_and_does_not_bring_back_an_earlier_list() {
     let site = Site::new();
     site.set_list("allowTo", &format!("{ALLOW_TO},host:81,[fd00:9::/64]:1-9/udp"));

@@ -67,6 +67,11 @@ fn the_lists_follow_the_reference_bridge_and_ptp() {
         site.around.assert_allow_to(&app);
         site.cnm("disconnect box app");
         site.assert_no_lists();
+
+        site.cnm("connect box app");
+        site.run("nft delete table inet cnm");
+        site.cnm("disconnect box app");
+        site.assert_no_lists();
     }
 }
 

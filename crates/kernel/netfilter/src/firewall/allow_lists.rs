@@ -1,7 +1,7 @@
 //! Installs, compares and replaces a network's allow-lists, which use nftables with every backend.
 
 use model::errno::{EEXIST, ENOENT, EOPNOTSUPP};
-use model::{AllowLists, AttachmentId, Intent, KernelError, KernelNames, OwnerTag, Restriction};
+use model::{AllowLists, AttachmentId, Intent, KernelError, KernelNames, OwnerTag, Restriction, network_group};
 
 use crate::conntrack::Conntrack;
 use crate::firewall::host::HostFirewall;
@@ -196,6 +196,20 @@ impl HostFirewall {
         }
         differences.extend(ruleset::compare(nft, &required)?);
         Ok(differences)
+    }
+
+    /// Deletes the files of a network's lists that the kernel does not have.
+    ///
+    /// After a flush, running containers have no lists in the kernel, and a repair may need the files. So they stay
+    /// while cnm has a link for one of the network's containers. The last DEL of cnm's main plugin deletes them.
+    pub(super) fn delete_unused_list_files(&mut self, network: &str) -> Result<(), KernelError> {
+        for id in applied::list_ids(network)? {
+            let has_chain = self.required_nft()?.ask(&[Request::Chain(INET, &id.name("sources"))])?.replies[0].exists();
+            if !has_chain && (self.list_links)(network_group(network))?.is_empty() {
+                applied::delete(&id.0)?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the lists of an endpoint whose configuration has none. Unlike a repair, an ADD deletes only lists from

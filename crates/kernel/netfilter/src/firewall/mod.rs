@@ -222,7 +222,10 @@ impl Firewall for HostFirewall {
                 errors.into_result()
             }
             PluginRules::Portmap => self.remove_ports(attachment),
-            PluginRules::Firewall => self.remove_forwarding(attachment, known.unwrap_or_default()),
+            PluginRules::Firewall => {
+                self.remove_forwarding(attachment, known.unwrap_or_default())?;
+                self.delete_unused_list_files(&attachment.network)
+            }
         }
     }
 
@@ -231,7 +234,6 @@ impl Firewall for HostFirewall {
         let Some(nft) = self.nft()? else { return Ok(()) };
         let is_network_tag = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
         ruleset::delete_owners(nft, &is_network_tag, &backends::delete_accepts(network))?;
-        // After a flush, no chain leads to the files of the network's allow-lists.
         applied::delete(&OwnerTag::network_hash(network))?;
         vxlan_senders::delete(nft, network)
     }
@@ -268,7 +270,10 @@ impl Firewall for HostFirewall {
                 errors.into_result()
             }
             PluginRules::Portmap => self.remove_invalid_ports(network, valid, &tags),
-            PluginRules::Firewall => self.remove_invalid_forwarding(network, &tags),
+            PluginRules::Firewall => {
+                self.remove_invalid_forwarding(network, &tags)?;
+                self.delete_unused_list_files(network)
+            }
         }
     }
 

@@ -68,7 +68,10 @@ impl HostFirewall {
         for rule_owner in rule_owners {
             match rule_owner {
                 RuleOwnerId::Network(network) => errors.add(self.remove_shared(network)),
-                RuleOwnerId::Endpoint { tag, network } => errors.add(self.delete_endpoint(tag, network)),
+                RuleOwnerId::Endpoint { tag, network } => {
+                    errors.add(self.delete_endpoint(tag, network));
+                    errors.add(self.delete_unused_list_files(network));
+                }
                 RuleOwnerId::Container(attachment) => {
                     // The whole container is gone, so it has no other interfaces whose rules would have to stay.
                     let mut interfaces = Interfaces::new(&attachment.network, |_| Ok(Vec::new()));

@@ -3,6 +3,7 @@
 //! A repair uses them if it cannot read the network's file, and `cnm-resolver` learns of `allowTo=none` from them.
 //! A file's first line has the lists' hash, and the rest has the lists as JSON.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 
@@ -19,6 +20,8 @@ use crate::wire::{Element, Key, Nft, Request};
 pub const ALLOW_LISTS_DIRECTORY: &str = "/run/cnm-allow-lists";
 /// The end of the name of an empty file which says that `allowTo` is `none`.
 const NO_WAY_OUT: &str = ".none";
+/// The end of the name of a file that is being written.
+const TEMPORARY: &str = ".new";
 
 /// Returns the lists that were last applied to a network.
 pub fn applied_allow_lists(network: &str, bridge: Option<&str>) -> Result<Option<AllowLists>, KernelError> {
@@ -84,9 +87,21 @@ pub(crate) fn write(id: &ListsId, lists: &AllowLists) -> Result<(), KernelError>
     let directory = run_path(ALLOW_LISTS_DIRECTORY);
     let path = |suffix: &str| directory.join(format!("{}{suffix}", id.0));
     let io = |error| KernelError::io(format!("write {}", path("").display()), &error);
-    file::replace(&path(""), &path(".new"), format(lists).as_bytes(), Access::Public, Durability::Volatile)
+    file::replace(&path(""), &path(TEMPORARY), format(lists).as_bytes(), Access::Public, Durability::Volatile)
         .map_err(io)?;
     if lists.has_no_way_out() { fs::write(path(NO_WAY_OUT), "") } else { file::remove(&path(NO_WAY_OUT)) }.map_err(io)
+}
+
+/// Returns the ids of a network's lists that have a file.
+pub(crate) fn list_ids(network: &str) -> Result<BTreeSet<ListsId>, KernelError> {
+    let directory = run_path(ALLOW_LISTS_DIRECTORY);
+    let io = |error| KernelError::io(format!("read {}", directory.display()), &error);
+    let hash = OwnerTag::network_hash(network);
+    let mut ids = BTreeSet::new();
+    for name in file::file_names(&directory).map_err(io)?.iter().filter(|name| name.starts_with(&hash)) {
+        ids.insert(ListsId(name.trim_end_matches(NO_WAY_OUT).trim_end_matches(TEMPORARY).to_owned()));
+    }
+    Ok(ids)
 }
 
 /// Deletes the files whose names begin with `prefix`, which is a [`ListsId`] or the hash of a network's name.

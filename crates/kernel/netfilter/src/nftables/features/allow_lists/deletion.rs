@@ -5,8 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use model::KernelError;
 
 use super::{
-    BASE, CHAINS_BY_INPUT, CHAINS_BY_OUTPUT, FOREIGN_BASE, HOST_ENTRY_BASE, INTERFACES, ListsId, MARKER, applied,
-    parse_name,
+    BASE, CHAINS_BY_INPUT, CHAINS_BY_OUTPUT, FOREIGN_BASE, HOST_ENTRY_BASE, INTERFACES, ListsId, MARKER, parse_name,
 };
 use crate::nftables::definition::{INET, SharedChain};
 use crate::nftables::private_table::plan_deletions;
@@ -38,17 +37,14 @@ pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<
         used.extend(SharedChain::parse(&chain.name, &[&MARKER]).as_ref().and_then(ListsId::of_marker));
     }
 
-    let unused = Vec::from_iter(released.difference(&used));
-    unused.iter().try_for_each(|id| applied::delete(&id.0))?;
-
     if used.is_empty() {
         // Unlike other features' base chains, these cost every forwarded packet several look-ups. Lists that have lost
         // their marker go, too, because they refer to the shared objects.
-        let base_names = list_base_names();
-        let is_of_lists = |name: &str| base_names.iter().any(|base| base == name) || parse_name(name).is_some();
+        let shared_names = shared_object_names();
+        let is_of_lists = |name: &str| shared_names.iter().any(|shared| shared == name) || parse_name(name).is_some();
         steps.extend(plan_deletions(nft, INET, is_of_lists)?);
     } else {
-        for id in unused {
+        for id in released.difference(&used) {
             let prefix = id.name("");
             steps.extend(plan_deletions(nft, INET, |name| name.starts_with(&prefix))?);
         }
@@ -57,7 +53,7 @@ pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<
 }
 
 /// Returns the names of the chains and sets that all networks with allow-lists share, and that nothing else needs.
-fn list_base_names() -> Vec<String> {
+fn shared_object_names() -> Vec<String> {
     let chains = [&BASE, &FOREIGN_BASE, &HOST_ENTRY_BASE].into_iter().flat_map(|base| (base.chains)());
     let sets = [&INTERFACES, &CHAINS_BY_INPUT, &CHAINS_BY_OUTPUT].map(|set| set.name.to_owned());
     chains.map(|chain| chain.name).chain(sets).collect()
