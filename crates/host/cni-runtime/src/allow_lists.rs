@@ -13,6 +13,9 @@ use model::{
 use crate::configuration::{NetworkConfig, Plugin, find_firewalls, has_list_key};
 use crate::plugin_kind::PluginKind;
 
+/// The start of the error for a mistake in the lists of a network with running containers.
+const LISTS_STAY: &str = "the allow-lists stay as they were";
+
 impl NetworkConfig {
     /// Returns the keys `allowTo` and `allowFrom` of the plugin `firewall`.
     ///
@@ -66,7 +69,7 @@ pub(crate) fn update(
             network.set_allow_lists(&lists)?;
             return Ok(None);
         }
-        Some(Err(error)) => Some(error.context("the allow-lists stay as they were")),
+        Some(Err(error)) => Some(error.context(LISTS_STAY)),
         None => None,
     };
     if let Some(lists) = netfilter::applied_allow_lists(&network.name, network.bridge_name().as_deref())? {
@@ -74,6 +77,12 @@ pub(crate) fn update(
     }
     // A network without lists may have an invalid file for other reasons, which do not concern a running container.
     Ok(mistake.filter(|error| network.has_allow_lists() || ALLOW_LIST_KEYS.iter().any(|key| error.msg.contains(key))))
+}
+
+/// Whether a repair's `error` is a mistake in the lists of the network's file, with which no container can start.
+#[must_use]
+pub fn is_list_mistake(error: &Error) -> bool {
+    error.msg.starts_with(LISTS_STAY)
 }
 
 /// Installs a network's lists before cnm's main plugin creates the container's interface. A running container could

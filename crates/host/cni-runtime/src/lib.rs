@@ -5,7 +5,7 @@
 
 #![warn(clippy::print_stderr)]
 
-mod allow_lists;
+pub mod allow_lists;
 mod batch;
 pub mod cache;
 pub mod configuration;

@@ -240,10 +240,13 @@ impl Runtime {
     /// If the lists are unknown, because reading a file has failed.
     pub fn refresh_allow_lists(&self, network: &mut NetworkConfig) -> Result<Option<Error>, Error> {
         let Some(mut batch) = self.batch() else { return self.batched().refresh_allow_lists(network) };
-        let in_directory = batch.networks.find_file(network, &self.config_dir)?.map(NetworkConfig::allow_lists);
+        let read_lists = |current: &NetworkConfig| {
+            current.allow_lists().map_err(|error| error.context(current.file.display().to_string()))
+        };
+        let in_directory = batch.networks.find_file(network, &self.config_dir)?.map(read_lists);
         let current = in_directory.or_else(|| {
             let of_engine = (self.read_engine_network)(self, network).transpose()?;
-            Some(of_engine.and_then(|network| network.allow_lists()))
+            Some(of_engine.and_then(|network| read_lists(&network)))
         });
         allow_lists::update(network, current)
     }

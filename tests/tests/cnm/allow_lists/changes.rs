@@ -186,7 +186,8 @@ fn the_last_applied_lists_stay_while_the_file_is_invalid() {
 
     site.set_list("allowTo", "example.com");
     site.run("nft flush ruleset");
-    site.assert_reports("repair", "host names");
+    site.assert_reports("repair", &format!("{FILE}: allowTo: entry"));
+    site.assert_reports("repair", "correct that error");
     site.around.assert_allow_to(&app);
 
     site.write_file(FILE, "{");

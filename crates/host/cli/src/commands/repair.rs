@@ -4,6 +4,7 @@
 //! In the output, an attachment is called a "connection".
 
 use cni_protocol::{AttachmentId, Code, Error};
+use cni_runtime::allow_lists::is_list_mistake;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
@@ -128,7 +129,7 @@ fn describe_outcomes(outcomes: &[(SavedResult, Outcome)], mode: RepairMode, styl
                 (state, differences.iter().map(ToString::to_string).collect())
             }
             Outcome::Failed(errors) => {
-                let remedy = if errors.iter().any(|error| error.code == Code::Io) {
+                let remedy = if errors.iter().any(|error| error.code == Code::Io || is_list_mistake(error)) {
                     "correct that error, and repeat the repair".to_owned()
                 } else {
                     advice(&locator, saved)
