@@ -67,7 +67,9 @@ pub(crate) fn have_rules(
     lists: &AllowLists,
     existing: &ExistingSources,
 ) -> Result<bool, KernelError> {
+    /// Each list's chain is called once for requests, and once for responses.
     const JUMPS_TO_LIST: usize = 2;
+    const JUMPS_TO_RESPONSES: usize = 1;
     let names =
         ["sources", "entering", "leaving", "responses", ALLOW_TO.name, ALLOW_FROM.name].map(|name| id.name(name));
     let replies = nft.ask(&names.each_ref().map(|name| Request::Chain(INET, name)))?.replies;
@@ -78,7 +80,7 @@ pub(crate) fn have_rules(
     let interfaces = sources.saturating_sub(existing.rule_count);
     Ok(sources.min(entering) > interfaces
         && leaving > existing.rule_count
-        && responses > 1
+        && responses > JUMPS_TO_RESPONSES
         && (lists.to.is_none() || to > JUMPS_TO_LIST)
         && (lists.from.is_none() || from > JUMPS_TO_LIST))
 }
@@ -96,7 +98,7 @@ pub(crate) fn describe(
     if let Some(list) = &lists.to {
         let list = &outer_host.map_or_else(|| list.clone(), |host| host.expand_host_entries(list));
         let internet = internet_rules(&mut sets, list, outer_host);
-        to = [internet.usual, entry_rules(&mut sets, list)?, internet.rare].concat();
+        to = [internet.through_router, entry_rules(&mut sets, list)?, internet.tunnels_and_responses].concat();
         to.extend(subnets.iter().copied().map(allow_gateway_pings));
         to.push(refuse(Rule::default(), "allowTo has no entry for the destination"));
     }
@@ -115,9 +117,9 @@ pub(crate) fn describe(
 
 /// Returns the rules that keep a container from sending packets as a part of others' connections.
 fn source_rules(id: &ListsId, lists: &AllowLists, mut subnets: BTreeSet<IpNet>) -> Vec<Rule> {
-    let go_on = |rule: Rule| rule.verdict(Verdict::Goto(id.name("leaving")));
+    let goto_leaving = |rule: Rule| rule.verdict(Verdict::Goto(id.name("leaving")));
     if lists.to.is_none() {
-        return vec![go_on(Rule::default()).comment("without allowTo, any source address may leave")];
+        return vec![goto_leaving(Rule::default()).comment("without allowTo, any source address may leave")];
     }
 
     let mut rules = Vec::new();
@@ -125,7 +127,7 @@ fn source_rules(id: &ListsId, lists: &AllowLists, mut subnets: BTreeSet<IpNet>) 
     for subnet in subnets {
         let family = Family::of(subnet.addr());
         for end in [Selector::ct_original_saddr(family), Selector::ct_reply_saddr(family)] {
-            let rule = go_on(Rule::default().address(end, subnet, Operator::Equal));
+            let rule = goto_leaving(Rule::default().address(end, subnet, Operator::Equal));
             rules.push(rule.comment(&format!("{SUBNET_COMMENT}{subnet}")));
         }
     }
@@ -133,7 +135,7 @@ fn source_rules(id: &ListsId, lists: &AllowLists, mut subnets: BTreeSet<IpNet>) 
         let rule =
             Rule::default().address(Selector::ct_reply_saddr(family), ingress_addresses(family), Operator::Equal);
         let rule = rule.redirected().lookup(&[Selector::IIFNAME], &OVERLAY_BRIDGES);
-        rules.push(go_on(rule).comment("the connection leads to an ingress address of the overlay"));
+        rules.push(goto_leaving(rule).comment("the connection leads to an ingress address of the overlay"));
     }
     rules.push(accept_inside(id));
     rules
@@ -220,11 +222,11 @@ fn entry_rules(sets: &mut ListSets, list: &AllowList) -> Result<Vec<Rule>, Kerne
     Ok(rules)
 }
 
-/// The rules for the entries `internet`. The rare ones come after all other entries, whose packets then skip them.
+/// The rules for the entries `internet`. Few packets need the second kind, so these rules come after all other entries.
 #[derive(Default)]
 struct InternetRules {
-    usual: Vec<Rule>,
-    rare: Vec<Rule>,
+    through_router: Vec<Rule>,
+    tunnels_and_responses: Vec<Rule>,
 }
 
 fn internet_rules(sets: &mut ListSets, list: &AllowList, outer_host: Option<&OuterHost>) -> InternetRules {
@@ -249,7 +251,7 @@ fn internet_rules(sets: &mut ListSets, list: &AllowList, outer_host: Option<&Out
                 rule = rule.is(Selector::IPV4_VERSION_AND_LENGTH, [WITHOUT_OPTIONS]);
             }
             if outer_host.is_some() {
-                rules.usual.push(allow(rule, "allowTo has the internet"));
+                rules.through_router.push(allow(rule, "allowTo has the internet"));
                 continue;
             }
 
@@ -257,10 +259,12 @@ fn internet_rules(sets: &mut ListSets, list: &AllowList, outer_host: Option<&Out
             // only equal pairs.
             let routed = rule.clone().change_set(SetOperation::Update, &[next_hop, next_hop], next_hops);
             let routed = routed.not_in(&[Selector::daddr(family), next_hop], next_hops);
-            rules.usual.push(allow(routed, "allowTo has the internet: through a router, and so not to a neighbour"));
+            rules
+                .through_router
+                .push(allow(routed, "allowTo has the internet: through a router, and so not to a neighbour"));
 
             let tunnel = rule.clone().differs(Selector::OIFTYPE, ARPHRD_ETHER.to_ne_bytes());
-            rules.rare.extend([
+            rules.tunnels_and_responses.extend([
                 allow(tunnel, "allowTo has the internet: through a tunnel, which has no neighbours"),
                 allow(rule.reply(), "allowTo has the internet: a response"),
             ]);
