@@ -23,7 +23,7 @@ const PATHS: [(&str, SelectPath); 3] = [
     ("published port", Site::published),
 ];
 /// How often each set-up is created. The differences are not much larger than the noise between equal hosts.
-const COPIES: usize = 11;
+const COPIES: usize = 7;
 const ADD_ROUNDS: usize = 20;
 const CONTAINERS: usize = 10;
 
@@ -69,19 +69,21 @@ fn compare_packets(candidates: &[Candidate; 3]) -> Result<String> {
         for candidate in candidates {
             sites.push(Site::new(2)?.with_candidate(candidate)?);
         }
-        let neighbour = Site::new(2)?.with_candidate(&candidates[0])?;
-        connect_to_second_network(&neighbour, &candidates[1])?;
-        sites.push(neighbour);
+        for second in &candidates[..2] {
+            let site = Site::new(2)?.with_candidate(&candidates[0])?;
+            connect_to_second_network(&site, second)?;
+            sites.push(site);
+        }
     }
 
     let mut table = heading(CASE);
     for (name, select_path) in PATHS {
         let paths = sites.iter().map(select_path).collect::<Result<_>>()?;
-        let rates: [_; 4] = medians_of_copies(&traffic::measure(paths)?);
+        let rates: [_; 5] = medians_of_copies(&traffic::measure(paths)?);
         for (length, with_lists) in LENGTHS.iter().zip(rates).skip(1) {
             table += &row(&format!("{name}, {length} entries, against no lists"), with_lists, rates[0]);
         }
-        table += &row(&format!("{name}, beside a network with lists, against none"), rates[3], rates[0]);
+        table += &row(&format!("{name}, only another network has lists"), rates[4], rates[3]);
     }
     Ok(table)
 }
