@@ -1,9 +1,9 @@
 //! Describes the chains of one network's allow-lists.
 //!
 //! A packet from the network passes `sources` and `leaving`, and a response also `responses`. A packet to the network
-//! passes `entering`. These chains call `allowTo` or `allowFrom`, which return if the list allows the connection. The two
-//! lists read addresses and ports from conntrack, so they give the same verdict for both directions, and before and after
-//! NAT.
+//! passes `entering`. These chains call `allowTo` or `allowFrom`, which return if the list allows the connection. The
+//! two lists read addresses and ports from conntrack, so they give the same verdict for both directions, and before and
+//! after NAT.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};

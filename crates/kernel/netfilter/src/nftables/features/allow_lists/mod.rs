@@ -32,8 +32,8 @@ static CHAINS_BY_OUTPUT: Set = map("allow_entering", &[DataType::Ifname]);
 
 const REFUSE_CHAIN: &str = "allow-refuse";
 const HOST_CHAIN: &str = "allow-input-restricted";
-/// The priority of the base chains in the hooks `forward` and `input`. They run before `firewall-forward` (-1) and other
-/// firewalls (0), which may move a connection to a flowtable.
+/// The priority of the base chains in the hooks `forward` and `input`. They run before `firewall-forward` (-1) and
+/// other firewalls (0), which may move a connection to a flowtable.
 const PRIORITY: i32 = -2;
 /// The hook of the chains that label a connection. A NAT chain sees only the first packet, and must run before any
 /// chain redirects that packet.
