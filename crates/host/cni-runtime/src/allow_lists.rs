@@ -1,14 +1,17 @@
 //! The runtime's part of a network's allow-lists: it finds the current lists for a repair, and keeps a running
 //! container restricted between the calls of two plugins.
 
+use std::fs::File;
+
 use cni_protocol::Error;
 use cni_protocol::json::{Json, Node};
 use ipnet::IpNet;
 use linux::Linux;
 use model::{
     ALLOW_LIST_KEYS, AllowLists, AttachmentId, Change, HostLock, Intent, Kernel, KernelNames, LinkName, LockMode,
-    Netns, Restriction, RuleOwnerId, is_shared_group,
+    Netns, OwnerTag, Restriction, RuleOwnerId, is_shared_group,
 };
+use system::lock::lock_allow_lists;
 
 use crate::configuration::{NetworkConfig, Plugin, find_firewalls, has_list_key};
 use crate::plugin_kind::PluginKind;
@@ -87,12 +90,14 @@ pub fn is_list_mistake(error: &Error) -> bool {
 
 /// Installs a network's lists before cnm's main plugin creates the container's interface. A running container could
 /// otherwise use the interface until the plugin `firewall` is called.
-pub(crate) fn install_early(network: &NetworkConfig, attachment: &AttachmentId) -> Result<(), Error> {
+///
+/// Without the interface, the lists look stale. The returned lock keeps other calls from deleting them.
+pub(crate) fn install_early(network: &NetworkConfig, attachment: &AttachmentId) -> Result<Option<File>, Error> {
     let lists = network.allow_lists()?;
     let bridge = network.bridge_name();
     let is_ptp = network.main_plugin().kind() == PluginKind::Ptp;
     if !is_ptp && (bridge.is_none() || network.driver_conf().is_unmanaged()?) {
-        return Ok(());
+        return Ok(None);
     }
 
     // Another program's bridge may be the host's uplink. `firewall` examines such a bridge first.
@@ -100,7 +105,7 @@ pub(crate) fn install_early(network: &NetworkConfig, attachment: &AttachmentId) 
     let device = bridge.unwrap_or_else(|| attachment.host_link());
     let link = host.link(Netns::Host, &LinkName::Name(device.clone()))?;
     if link.is_some_and(|link| !is_shared_group(link.group) || link.name != device) {
-        return Ok(());
+        return Ok(None);
     }
 
     let subnets = network.ip_subnets().iter().map(IpNet::trunc).collect();
@@ -110,23 +115,23 @@ pub(crate) fn install_early(network: &NetworkConfig, attachment: &AttachmentId) 
         is_bridge: !is_ptp,
         is_foreign: false,
         subnets,
-        // The endpoint has no link yet, so a concurrent DEL would take the network for empty, and delete its rules.
-        shared: false,
+        shared: !is_ptp,
         bypass: None,
     });
+    let owner = if is_ptp { attachment.tag() } else { OwnerTag::shared(&attachment.network) };
+    let lock = lock_allow_lists(&owner)?;
     let installed = HostLock::take(&mut host, LockMode::Exclusive)?.kernel().firewall().install(attachment, &[intent]);
     match installed {
         // The other network's lists may be stale, which `firewall` finds out.
-        Err(error) if error.errno == model::errno::EEXIST => Ok(()),
-        installed => Ok(installed?),
+        Err(error) if error.errno == model::errno::EEXIST => Ok(None),
+        installed => Ok(installed.map(|()| Some(lock))?),
     }
 }
 
 /// Undoes [`install_early`] after a failed ADD, unless other containers need the rules.
-pub(crate) fn delete_unused(attachment: &AttachmentId) -> Result<(), Error> {
-    let is_attachment =
-        |owner: &RuleOwnerId| matches!(owner, RuleOwnerId::Endpoint { tag, .. } if *tag == attachment.tag());
-    lifecycle::delete_selected_stale_rules(&mut Linux::open(None)?, &is_attachment).map(drop)
+pub(crate) fn delete_unused(network: &str) -> Result<(), Error> {
+    let is_of_network = |owner: &RuleOwnerId| owner.network() == Some(network);
+    lifecycle::delete_selected_stale_rules(&mut Linux::open(None)?, &is_of_network).map(drop)
 }
 
 /// Brings a container's link down before DEL if the network uses `ptp`, where the lists go before the link.

@@ -243,8 +243,8 @@ pub fn attach(
 
     let restricts_early =
         network.has_allow_lists() && runtime.find_foreign_plugin(&network.main_plugin().name).is_none();
-    let restricted = if restricts_early { allow_lists::install_early(network, &saved.id) } else { Ok(()) };
-    let added = restricted.and_then(|()| chain.add(ifname_state)).and_then(|result| {
+    let restricted = if restricts_early { allow_lists::install_early(network, &saved.id) } else { Ok(None) };
+    let added = restricted.and_then(|_lock| chain.add(ifname_state)).and_then(|result| {
         match runtime.cache.write(&SavedResult { result: Some(result.clone()), ..saved.clone() }) {
             Ok(()) => Ok(result),
             Err(error) => Err(with_del_errors(error, &chain.del(&network.plugins, Some(&result)))),
@@ -253,7 +253,7 @@ pub fn attach(
 
     // Ignore the errors of the clean-up: the original error is more useful.
     if added.is_err() && restricts_early {
-        let _ = allow_lists::delete_unused(&saved.id);
+        let _ = allow_lists::delete_unused(&network.name);
     }
     if added.is_err() && ifname_state == IfnameState::Free {
         let _ = runtime.cache.remove(saved);

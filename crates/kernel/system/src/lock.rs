@@ -16,7 +16,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use model::{AttachmentId, KernelError, KernelNames, LockMode, network_group};
+use model::{AttachmentId, KernelError, KernelNames, LockMode, OwnerTag, network_group};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use nix::sys::signal::{SaFlags, SigAction, SigEvent, SigHandler, SigSet, SigevNotify, Signal, sigaction};
@@ -29,7 +29,7 @@ use crate::user_namespace::run_path;
 /// The lock file for two independent kinds of lock:
 ///
 /// - An flock(2) on the whole file is the host lock.
-/// - A byte-range lock protects a single endpoint.
+/// - A byte-range lock protects a single endpoint, or the allow-lists of a starting container.
 ///
 /// As with `/run/xtables.lock`, only root can open the file. Otherwise any user could take a lock and block all
 /// plugins.
@@ -122,6 +122,12 @@ fn lock_byte(file: &File, offset: libc::off_t, mode: LockMode, if_held: IfHeld) 
     Ok(fcntl(file, command).map(drop)?)
 }
 
+fn is_byte_locked(file: &File, offset: libc::off_t) -> io::Result<bool> {
+    let mut range = byte_range(offset, LockMode::Exclusive);
+    fcntl(file, FcntlArg::F_OFD_GETLK(&mut range))?;
+    Ok(range.l_type != libc::F_UNLCK as libc::c_short)
+}
+
 /// Replaces the default timeout of 30 seconds for all locks in this process. Only the first call counts.
 ///
 /// `cnm repair --watch` uses this, because it has other work to do and can try the lock again later.
@@ -193,9 +199,7 @@ pub fn is_watcher_running() -> Result<bool, KernelError> {
     let test = || {
         let what = || format!("test a lock of {NETWORK_LOCKS}");
         let file = File::open(NETWORK_LOCKS).map_err(|error| KernelError::io(what(), &error))?;
-        let mut range = byte_range(watcher_offset()?, LockMode::Exclusive);
-        fcntl(&file, FcntlArg::F_OFD_GETLK(&mut range)).map_err(|errno| KernelError::io(what(), &errno.into()))?;
-        Ok::<bool, KernelError>(range.l_type != libc::F_UNLCK as libc::c_short)
+        is_byte_locked(&file, watcher_offset()?).map_err(|error| KernelError::io(what(), &error))
     };
     match test() {
         Err(error) if !error.is_temporary() => Ok(false),
@@ -221,6 +225,27 @@ pub fn lock_endpoint(attachment: &AttachmentId) -> Result<File, KernelError> {
         HOST_LOCK,
         Lock::Byte(byte_offset(network_group(&attachment.host_link()).into()), LockMode::Exclusive),
     )
+}
+
+/// Shows that a container which has no link yet needs the allow-lists of `owner`. Several processes can hold the lock.
+///
+/// # Errors
+/// If the lock file cannot be opened.
+pub fn lock_allow_lists(owner: &OwnerTag) -> Result<File, KernelError> {
+    open_and_lock(HOST_LOCK, Lock::Byte(allow_lists_offset(owner), LockMode::Shared))
+}
+
+/// Whether a process holds the lock of [`lock_allow_lists`].
+///
+/// # Errors
+/// If the lock file cannot be read.
+pub fn are_allow_lists_locked(owner: &OwnerTag) -> Result<bool, KernelError> {
+    let locked = is_byte_locked(&open(HOST_LOCK)?, allow_lists_offset(owner));
+    locked.map_err(|error| KernelError::io(format!("test a lock of {HOST_LOCK}"), &error))
+}
+
+fn allow_lists_offset(owner: &OwnerTag) -> libc::off_t {
+    byte_offset(network_group(&format!("allow-lists {owner}")).into())
 }
 
 /// Takes an exclusive flock(2) on a file.

@@ -73,7 +73,7 @@ pub(crate) fn delete(
 
     // Search again under the host lock, so that the new rules of a concurrent ADD are not mistaken for stale ones. ADD
     // first creates the container's link, and then holds the lock while it creates the rules. So if this search sees
-    // the rules, it also sees the link.
+    // the rules, it also sees the link. Allow-lists can precede the link, and have a lock of their own.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let mut stale = find(lock.kernel(), delete_unproven)?;
     stale.retain(is_selected);

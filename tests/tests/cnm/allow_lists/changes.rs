@@ -262,6 +262,15 @@ fn nothing_is_left_after_gc_or_after_a_flush_and_del() {
 }
 
 #[test]
+fn a_dead_container_does_not_keep_a_bridges_lists() {
+    let site = Site::new();
+    let _app = site.app();
+    site.delete(site.connect("box", "dead", ""));
+    site.cnm("disconnect box app");
+    site.assert_no_lists();
+}
+
+#[test]
 fn the_shared_chains_stay_until_the_last_network_with_lists_is_empty() {
     let site = Site::new();
     site.cnm("create --subnet 10.96.0.0/24 -o allowTo=host second");

@@ -162,31 +162,38 @@ fn a_running_container_is_restricted_from_its_first_packet_to_its_last() {
 }
 
 #[test]
-fn another_containers_del_leaves_no_gap_for_a_container_that_is_being_connected() {
-    const ROUNDS: usize = 60;
-    let site = Site::new();
-    let app = site.sandbox("app");
-    let _peer = site.sandbox("peer");
-    let server = bind(&site, "0.0.0.0:7000");
-    let client = bind(&app, "0.0.0.0:0");
-    client.set_nonblocking(true).unwrap();
+fn other_calls_leave_no_gap_for_a_container_that_is_being_connected() {
+    const ROUNDS: usize = 40;
+    for driver in DRIVERS {
+        let site = Site::with_driver(driver);
+        let app = site.sandbox("app");
+        let _peer = site.sandbox("peer");
+        let server = bind(&site, "0.0.0.0:7000");
+        let client = bind(&app, "0.0.0.0:0");
+        client.set_nonblocking(true).unwrap();
 
-    let host = &site.host;
-    let come_and_go = |name: &str| {
-        for _ in 0..ROUNDS {
-            host.cnm(&format!("connect box {name}"));
-            host.cnm(&format!("disconnect box {name}"));
-        }
-    };
-    thread::scope(|scope| {
-        let containers = [scope.spawn(|| come_and_go("app")), scope.spawn(|| come_and_go("peer"))];
-        let mut has_sent = false;
-        while !containers.iter().all(|container| container.is_finished()) {
-            has_sent |= client.send_to(b"x", "10.1.2.10:7000").is_ok();
-            thread::sleep(Duration::from_millis(1));
-        }
-        assert!(has_sent);
-    });
-    assert!(!receives(&server));
-    site.assert_no_lists();
+        let host = &site.host;
+        let repeat = |lines: &[&str]| {
+            for line in lines.repeat(ROUNDS) {
+                // A repair may find a container that is only half connected.
+                assert!(host.run_cnm(line).status.success() || line == "repair", "{line}");
+            }
+        };
+        thread::scope(|scope| {
+            let callers = [
+                scope.spawn(|| repeat(&["connect box app", "disconnect box app"])),
+                // The last DEL of a network deletes its rules, and a repair deletes stale rules.
+                scope.spawn(|| repeat(&["connect box peer", "disconnect box peer", "repair"])),
+            ];
+            let mut has_sent = false;
+            while !callers.iter().all(|caller| caller.is_finished()) {
+                has_sent |= client.send_to(b"x", "10.1.2.10:7000").is_ok();
+                #[expect(clippy::disallowed_methods, reason = "the pause between two packets")]
+                thread::sleep(Duration::from_millis(1));
+            }
+            assert!(has_sent);
+        });
+        assert!(!receives(&server), "{driver}");
+        site.assert_no_lists();
+    }
 }

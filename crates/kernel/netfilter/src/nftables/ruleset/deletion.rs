@@ -130,13 +130,16 @@ fn delete_existing(nft: &mut Nft, elements: &[Element], select: OwnerFilter<'_>)
 }
 
 /// Removes the selected networks or endpoints from the map `CHAIN_OWNERS`, and deletes each chain that loses its last
-/// owner.
+/// owner. Keeps the allow-lists that a starting container needs.
 pub(crate) fn delete_owners(
     nft: &mut Nft,
     select: OwnerFilter<'_>,
     delete_accepts: DeleteAccepts<'_>,
 ) -> Result<(), KernelError> {
-    delete_owner_elements(nft, &|chain_owner| has_selected_owner(chain_owner, select), delete_accepts)
+    let is_leaving = |chain_owner: &Element| {
+        has_selected_owner(chain_owner, select) && !allow_lists::deletion::is_locked(chain_owner)
+    };
+    delete_owner_elements(nft, &is_leaving, delete_accepts)
 }
 
 /// Deletes the elements of the map [`CHAIN_OWNERS`] for which `select` returns true, and deletes each chain that loses

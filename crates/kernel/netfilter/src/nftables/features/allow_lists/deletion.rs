@@ -2,14 +2,23 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use model::KernelError;
+use model::{KernelError, OwnerTag};
+use system::lock::are_allow_lists_locked;
 
 use super::{
     BASE, CHAINS_BY_INPUT, CHAINS_BY_OUTPUT, FOREIGN_BASE, HOST_ENTRY_BASE, INTERFACES, ListsId, MARKER, parse_name,
 };
 use crate::nftables::definition::{INET, SharedChain};
 use crate::nftables::private_table::plan_deletions;
-use crate::wire::{Nft, Reply, Request, Step};
+use crate::wire::{Element, Nft, Reply, Request, Step};
+
+/// Whether an element of `chain_users` owns a marker for a container that is about to get its link. Also true if that is
+/// unknown.
+pub(crate) fn is_locked(chain_owner: &Element) -> bool {
+    let is_marker = chain_owner.target().is_some_and(|name| SharedChain::parse(name, &[&MARKER]).is_some());
+    is_marker
+        && OwnerTag::read(&chain_owner.comment).is_some_and(|owner| are_allow_lists_locked(&owner).unwrap_or(true))
+}
 
 /// Returns the further steps for a transaction that deletes `chains`. For each marker among them, the steps release its
 /// interface. With a network's last marker, they delete its lists, and with the host's last marker the base chains.
