@@ -13,7 +13,7 @@ use model::{
 };
 use system::lock::lock_allow_lists;
 
-use crate::configuration::{NetworkConfig, Plugin, find_firewalls, has_list_key};
+use crate::configuration::{NetworkConfig, Plugin};
 use crate::plugin_kind::PluginKind;
 
 /// The start of the error for a mistake in the lists of a network with running containers.
@@ -26,8 +26,8 @@ impl NetworkConfig {
     /// If a list is invalid, or the plugin is listed several times with different lists.
     pub fn allow_lists(&self) -> Result<AllowLists, Error> {
         let mut all = Vec::new();
-        for firewall in find_firewalls(&self.plugins) {
-            all.push(AllowLists::read(&Node::root(&self.plugins[firewall].conf))?);
+        for firewall in self.plugins.iter().filter(|plugin| plugin.may_enforce_allow_lists()) {
+            all.push(AllowLists::read(&Node::root(&firewall.conf))?);
         }
         all.dedup();
         if all.len() > 1 {
@@ -41,21 +41,40 @@ impl NetworkConfig {
         self.allow_lists() != Ok(AllowLists::default())
     }
 
-    fn set_allow_lists(&mut self, lists: &AllowLists) -> Result<(), Error> {
+    /// Returns the name of the plugin that enforces the network's lists, or would do so.
+    pub(crate) fn firewall_name(&self) -> &str {
+        let firewall = self.plugins.iter().find(|plugin| plugin.may_enforce_allow_lists());
+        firewall.map_or("firewall", |plugin| &plugin.name)
+    }
+
+    /// Writes `lists` into the plugins that enforce them, and into the plugin `firewall_name`.
+    fn set_allow_lists(&mut self, lists: &AllowLists, firewall_name: &str) -> Result<(), Error> {
+        let is_firewall = |plugin: &Plugin| plugin.may_enforce_allow_lists() || plugin.name == firewall_name;
         // The file may have gained the plugin since the container's ADD. Removing its lists again needs it, too.
-        // A plugin with an unknown name may be a link to `firewall`, whose lists a second entry would delete.
-        if find_firewalls(&self.plugins).is_empty()
-            && !self.plugins.iter().any(has_list_key)
+        if !self.plugins.iter().any(is_firewall)
             && (lists.restricts() || netfilter::has_allow_lists(&self.name, self.bridge_name().as_deref())?)
         {
-            let conf = Json::Object(vec![("type".into(), "firewall".into())]);
-            let firewall = Plugin { name: "firewall".into(), conf, capabilities: Vec::new() };
+            let conf = Json::Object(vec![("type".into(), firewall_name.into())]);
+            let firewall = Plugin { name: firewall_name.into(), conf, capabilities: Vec::new() };
             self.plugins.insert(self.main_plugin_index() + 1, firewall);
         }
-        for firewall in find_firewalls(&self.plugins) {
-            lists.write(&mut self.plugins[firewall].conf);
+        for firewall in self.plugins.iter_mut().filter(|plugin| is_firewall(plugin)) {
+            lists.write(&mut firewall.conf);
         }
         Ok(())
+    }
+}
+
+/// The lists in a network's file.
+pub(crate) struct CurrentLists {
+    lists: AllowLists,
+    firewall_name: String,
+}
+
+impl CurrentLists {
+    pub(crate) fn read(network: &NetworkConfig) -> Result<Self, Error> {
+        let lists = network.allow_lists().map_err(|error| error.context(network.file.display().to_string()))?;
+        Ok(Self { lists, firewall_name: network.firewall_name().to_owned() })
     }
 }
 
@@ -65,27 +84,27 @@ impl NetworkConfig {
 /// Without a valid file, the lists that were last applied stay. Returns the file's mistake, if it has one.
 pub(crate) fn update(
     network: &mut NetworkConfig,
-    current: Option<Result<AllowLists, Error>>,
+    current: Option<Result<CurrentLists, Error>>,
 ) -> Result<Option<Error>, Error> {
     let mistake = match current {
-        Some(Ok(lists)) => {
-            network.set_allow_lists(&lists)?;
+        Some(Ok(CurrentLists { lists, firewall_name })) => {
+            network.set_allow_lists(&lists, &firewall_name)?;
             return Ok(None);
         }
         Some(Err(error)) => Some(error.context(LISTS_STAY)),
         None => None,
     };
     if let Some(lists) = netfilter::applied_allow_lists(&network.name, network.bridge_name().as_deref())? {
-        network.set_allow_lists(&lists)?;
+        network.set_allow_lists(&lists, "firewall")?;
     }
     // A network without lists may have an invalid file for other reasons, which do not concern a running container.
     Ok(mistake.filter(|error| network.has_allow_lists() || ALLOW_LIST_KEYS.iter().any(|key| error.msg.contains(key))))
 }
 
-/// Whether a repair's `error` is a mistake in the lists of the network's file, with which no container can start.
+/// Whether a repair's `error` says that the lists in the network's file cannot be read. No container can then start.
 #[must_use]
 pub fn is_list_mistake(error: &Error) -> bool {
-    error.msg.starts_with(LISTS_STAY)
+    error.msg.contains(LISTS_STAY)
 }
 
 /// Installs a network's lists before cnm's main plugin creates the container's interface. A running container could

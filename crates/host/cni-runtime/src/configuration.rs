@@ -99,7 +99,7 @@ impl NetworkConfig {
             )));
         }
 
-        let firewall = find_firewalls(&plugins).first().map(|index| &plugins[*index]);
+        let firewall = plugins.iter().find(|plugin| plugin.may_enforce_allow_lists());
         Ok(Self {
             version: choose_version(&conf)?,
             disable_check: read_flag(&conf, "disableCheck")?,
@@ -230,6 +230,12 @@ impl Plugin {
     /// Returns which of the known plugins this is.
     pub fn kind(&self) -> PluginKind {
         PluginKind::from_name(&self.name)
+    }
+
+    /// Whether this is the plugin `firewall`, or has an allow-list under an unknown name, as a renamed `firewall` does.
+    pub(crate) fn may_enforce_allow_lists(&self) -> bool {
+        let has_list = model::ALLOW_LIST_KEYS.iter().any(|key| !self.conf.values_of(key).is_empty());
+        self.kind() == PluginKind::Firewall || (self.kind() == PluginKind::Other && has_list)
     }
 
     /// Returns the JSON for the plugin's stdin: the plugin's configuration plus the network's name and CNI version.
@@ -398,22 +404,6 @@ fn parse_file(bytes: &[u8]) -> Result<Json, Error> {
         return Err(Error::new(Code::Decoding, "the file is empty, expected a CNI configuration as a JSON object"));
     }
     Json::parse(bytes)
-}
-
-/// Returns the indexes of the plugins that enforce a network's lists. A renamed plugin, like `cnm-firewall`, counts if
-/// it has a list, or if the network has no plugin `firewall`.
-pub(crate) fn find_firewalls(plugins: &[Plugin]) -> Vec<usize> {
-    let has_firewall = plugins.iter().any(|plugin| plugin.kind() == PluginKind::Firewall);
-    let is_firewall = |plugin: &Plugin| {
-        let is_similar = PluginKind::from_similar_name(&plugin.name) == PluginKind::Firewall;
-        plugin.kind() == PluginKind::Firewall || (is_similar && (!has_firewall || has_list_key(plugin)))
-    };
-    (0..plugins.len()).filter(|index| is_firewall(&plugins[*index])).collect()
-}
-
-/// Whether a plugin's configuration has `allowTo` or `allowFrom`.
-pub(crate) fn has_list_key(plugin: &Plugin) -> bool {
-    model::ALLOW_LIST_KEYS.iter().any(|key| !plugin.conf.values_of(key).is_empty())
 }
 
 /// Reads a boolean. Like libcni, also accepts the case-insensitive strings "true" and "false".

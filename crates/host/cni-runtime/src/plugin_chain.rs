@@ -241,8 +241,9 @@ pub fn attach(
         runtime.cache.write(saved)?;
     }
 
+    let is_own = |plugin_name: &str| runtime.find_foreign_plugin(plugin_name).is_none();
     let restricts_early =
-        network.has_allow_lists() && runtime.find_foreign_plugin(&network.main_plugin().name).is_none();
+        network.has_allow_lists() && is_own(&network.main_plugin().name) && is_own(network.firewall_name());
     let restricted = if restricts_early { allow_lists::install_early(network, &saved.id) } else { Ok(None) };
     let added = restricted.and_then(|_lock| chain.add(ifname_state)).and_then(|result| {
         match runtime.cache.write(&SavedResult { result: Some(result.clone()), ..saved.clone() }) {

@@ -18,7 +18,7 @@ use system::lock::{self, lock_file};
 use system::process::is_root;
 pub use system::user_namespace::is_rootless_podman;
 
-use crate::allow_lists;
+use crate::allow_lists::{self, CurrentLists};
 use crate::batch::Batch;
 use crate::cache::{Cache, SavedResult};
 use crate::configuration::{NetworkConfig, Plugin};
@@ -240,13 +240,10 @@ impl Runtime {
     /// If the lists are unknown, because reading a file has failed.
     pub fn refresh_allow_lists(&self, network: &mut NetworkConfig) -> Result<Option<Error>, Error> {
         let Some(mut batch) = self.batch() else { return self.batched().refresh_allow_lists(network) };
-        let read_lists = |current: &NetworkConfig| {
-            current.allow_lists().map_err(|error| error.context(current.file.display().to_string()))
-        };
-        let in_directory = batch.networks.find_file(network, &self.config_dir)?.map(read_lists);
+        let in_directory = batch.networks.find_file(network, &self.config_dir)?.map(CurrentLists::read);
         let current = in_directory.or_else(|| {
             let of_engine = (self.read_engine_network)(self, network).transpose()?;
-            Some(of_engine.and_then(|network| read_lists(&network)))
+            Some(of_engine.and_then(|network| CurrentLists::read(&network)))
         });
         allow_lists::update(network, current)
     }

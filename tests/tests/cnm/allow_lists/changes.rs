@@ -168,13 +168,34 @@ fn a_renamed_firewall_gets_changed_lists_and_keeps_them_in_a_repair() {
         site.cnm("repair");
         assert_eq!(site.run("nft --handle list table inet cnm"), rules, "{name}");
 
-        // Nothing shows that a plugin with an unrelated name is `firewall`.
-        if name != "guard" {
-            site.edit(name, |firewall| firewall["allowTo"] = json!(["none"]));
-            site.cnm("repair");
-            assert_refused(&app, &["198.51.100.2:80"]);
-        }
+        site.edit(name, |firewall| firewall["allowTo"] = json!(["none"]));
+        site.cnm("repair");
+        assert_refused(&app, &["198.51.100.2:80"]);
     }
+}
+
+#[test]
+fn the_lists_stay_when_the_file_renames_the_plugin() {
+    let site = Site::new();
+    let app = site.app();
+    site.run(&format!("ln -s {} /run/plugins/guard", site.plugins().program("firewall").display()));
+    site.edit("firewall", |firewall| firewall["type"] = json!("guard"));
+    site.cnm("repair");
+    site.around.assert_allow_to(&app);
+}
+
+#[test]
+fn a_new_list_does_not_go_to_another_projects_plugin_with_a_similar_name() {
+    let site = Site::new();
+    site.run("cp /usr/lib/cni/tuning /run/plugins/site-firewall");
+    let bridge = json!({"type": "bridge", "isGateway": true, "ipam": {"type": "host-local", "subnet": "10.97.0.0/24"}});
+    let foreign = json!({"type": "site-firewall"});
+    site.add_network("net", "1.0.0", json!([bridge, foreign]));
+    let app = site.connect("net", "app", "");
+
+    site.add_network("net", "1.0.0", json!([bridge, foreign, {"type": "firewall", "allowTo": ["none"]}]));
+    site.cnm("repair");
+    assert_refused(&app, &["10.97.0.1:80"]);
 }
 
 #[test]
