@@ -250,6 +250,14 @@ fn a_saved_ruleset_loads_and_does_not_bring_back_an_earlier_list() {
     let peer = site.connect("box", "peer", "");
     assert_refused(&peer, &["198.51.100.2:80"]);
 
+    site.cnm("disconnect box app");
+    site.cnm("disconnect box peer");
+    site.set_list("allowTo", "");
+    site.set_list("allowFrom", "");
+    site.run("nft -f /run/saved.nft");
+    site.cnm("connect box peer");
+    assert_open(&peer, &["10.1.2.20:80"]);
+
     site.cnm("rm --force box");
     site.run("nft -f /run/saved.nft");
     site.cnm("repair");

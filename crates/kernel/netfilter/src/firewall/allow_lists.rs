@@ -198,6 +198,16 @@ impl HostFirewall {
         Ok(differences)
     }
 
+    /// Whether `nft -f` has loaded lists for the bridge of a network that has none.
+    ///
+    /// The main plugin may have rewritten all other elements that would show this.
+    pub(super) fn has_loaded_lists(&mut self, network: &str, intents: &[Intent]) -> Result<bool, KernelError> {
+        let (Some(bridge), Some(nft)) = (unrestricted_device(intents), self.nft()?) else { return Ok(false) };
+        let chain_owner = ListsId::new(network, Some(bridge)).marker(bridge).network_owner_element(network);
+        let existing = nft.ask(&[Request::Element(&chain_owner)])?.replies.remove(0).element();
+        Ok(existing.as_ref().is_some_and(owners::is_loaded))
+    }
+
     /// Deletes the files of a network's lists that the kernel does not have.
     ///
     /// After a flush, running containers have no lists in the kernel, and a repair may need the files. So they stay

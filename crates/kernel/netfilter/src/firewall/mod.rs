@@ -112,12 +112,14 @@ impl Firewall for HostFirewall {
         // - The existing rules seem to come from a saved ruleset that `nft -f` has loaded.
         // - This call is part of a repair, and the preceding `compare` has found missing or changed rules.
         // - The key `acceptPublishedPorts` has changed since the existing rules were created.
+        // - A saved ruleset has brought back allow-lists.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let may_contradict = is_conflict
             || self.has_new_owners
             || self.has_found_restored_rules
             || self.has_differences
-            || self.has_changed_accept_setting;
+            || self.has_changed_accept_setting
+            || self.has_loaded_lists(&attachment.network, intents)?;
         if may_contradict {
             let has_deleted_chains = self.delete_contradicting(attachment, intents)?;
             if has_deleted_chains && is_conflict {
