@@ -157,12 +157,17 @@ fn add_host_altname(saved: &SavedResult, result: &AddResult, name: &str) -> Resu
 /// # Errors
 /// If a plugin fails. The call can then be repeated.
 pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<(), Error> {
-    let requested = build_saved_result(driver, netns, request)?;
+    let requested = build_without_configuration(netns, request)?;
     let lock = lock(netns)?;
-    // Prefer the saved result from `setup`, because it has the configuration and the result of ADD.
-    detach(runtime, runtime.cache.read_again(&requested).as_ref().unwrap_or(&requested))?;
+    // Prefer the saved result from `setup`, because it has the configuration and the result of ADD. The network's
+    // options may have become invalid since.
+    let saved = match runtime.cache.read_again(&requested) {
+        Some(saved) => saved,
+        None => build_saved_result(driver, netns, request)?,
+    };
+    detach(runtime, &saved)?;
     drop(lock);
-    delete_unused_links(runtime, &requested)
+    delete_unused_links(runtime, &saved)
 }
 
 /// Deletes a network's bridge and its other links on the host, unless a container still uses the network. The deletion
@@ -185,13 +190,19 @@ fn delete_unused_links(runtime: &Runtime, saved: &SavedResult) -> Result<(), Err
 
 /// Converts netavark's `setup` or `teardown` request to a `SavedResult`.
 fn build_saved_result(driver: Driver, netns: &str, request: &Request) -> Result<SavedResult, Error> {
+    let saved = build_without_configuration(netns, request)?;
+    Ok(SavedResult { config: configuration(driver, &request.network)?.to_bytes(), ..saved })
+}
+
+/// Like [`build_saved_result`], but leaves the network's configuration empty.
+fn build_without_configuration(netns: &str, request: &Request) -> Result<SavedResult, Error> {
     let Request { container_id, container_name, network, network_options: options, .. } = request;
     cni_protocol::validate_container_id(container_id)?;
     cni_protocol::validate_ifname(&options.interface_name)?;
     Ok(SavedResult {
         id: AttachmentId::new(&network.name, container_id, &options.interface_name),
         netns: netns.to_owned(),
-        config: configuration(driver, network)?.to_bytes(),
+        config: Default::default(),
         // Pass the container's name in `CNI_ARGS` as `K8S_POD_NAME`, as podman 4 does when it calls CNI plugins.
         args: vec![("IgnoreUnknown".into(), "1".into()), (POD_NAME.into(), container_name.clone())],
         capabilities: capabilities(request),

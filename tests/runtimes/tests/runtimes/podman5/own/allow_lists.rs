@@ -26,6 +26,11 @@ fn an_option_and_a_label_hold_and_a_changed_file_reaches_running_containers() {
         assert_refused(container, &["10.1.2.20:5432"]);
     }
     around.assert_vpn_is_no_lan(&podman, &app);
+
+    podman.write_file(file.trim(), content.replace(":5432", ":http"));
+    podman.command("rm --force --time 0 app peer later");
+    let rules = podman.run("nft list ruleset");
+    assert!(!rules.contains("allow-"), "{rules}");
 }
 
 #[test]
