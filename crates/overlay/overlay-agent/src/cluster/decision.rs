@@ -306,7 +306,9 @@ pub(super) fn difference_problem(
     let what = format!("the {setting} is {here} on this host and {there} on {other_host}");
     let remedy = "remove the network, and create it again with the same command or file as on the other hosts";
     let advice = if ALLOW_LIST_KEYS.iter().any(|key| setting.contains(key)) {
-        format!("on {wrong_host}, write the other list into the network's file, and run `cnm repair`")
+        format!(
+            "on {wrong_host}, add, change or remove the list in the network's file like on the other host, and run `cnm repair`"
+        )
     } else {
         format!("on {wrong_host}, stop the network's containers, {remedy}")
     };
