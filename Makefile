@@ -196,7 +196,7 @@ fuzz: ## fuzz the parser and the forwarder of cnm-resolver for ten minutes (need
 
 ##@ Measure
 
-bench: all ## measure all that docs/performance.md shows (root; about 12 minutes after the build); writes target/bench.txt
+bench: all ## measure all that docs/performance.md shows (root; about 15 minutes after the build); writes target/bench.txt
 	@scripts/install-packages bench
 	@scripts/install-packages test
 	scripts/debian-root 13
