@@ -12,8 +12,8 @@ use crate::nftables::definition::{INET, SharedChain};
 use crate::nftables::private_table::plan_deletions;
 use crate::wire::{Element, Nft, Reply, Request, Step};
 
-/// Whether an element of `chain_users` owns a marker for a container that is about to get its link. Also true if that is
-/// unknown.
+/// Whether an element of `chain_users` owns a marker for a container that is about to get its link. Also true if that
+/// is unknown.
 pub(crate) fn is_locked(chain_owner: &Element) -> bool {
     let is_marker = chain_owner.target().is_some_and(|name| SharedChain::parse(name, &[&MARKER]).is_some());
     is_marker
