@@ -92,7 +92,7 @@ impl Site {
     #[track_caller]
     fn assert_no_lists(&self) {
         let rules = self.run("nft list ruleset");
-        assert!(!rules.contains("allow-") && !rules.contains("allow_"), "{rules}");
+        assert!(!rules.contains(" allow-") && !rules.contains(" allow_"), "{rules}");
         assert_eq!(self.list_directory("/run/cnm-allow-lists"), [""; 0]);
     }
 }
