@@ -89,7 +89,8 @@ fn the_underlay_can_be_a_vlan() {
     assert!(!ping(1450 - 27).status.success());
     // On the cable the VXLAN packets have the VLAN's tag.
     let router = cluster.router();
-    let filter = ["-n", "-c", "3", "-i", "h1-0", "vlan 7 and udp port 4789"];
+    // Without `-T`, tcpdump takes the packets for another protocol if the random source port is 49152.
+    let filter = ["-n", "-T", "vxlan", "-c", "3", "-i", "h1-0", "vlan 7 and udp port 4789"];
     let capture = router.start("tcpdump", &filter);
     // Keep sending, because tcpdump needs an unknown time to start.
     let _pings = one.start_pings(target, 250, 200);
