@@ -238,6 +238,13 @@ impl Plugin {
         self.kind() == PluginKind::Firewall || (self.kind() == PluginKind::Other && has_list)
     }
 
+    /// Whether this plugin has an allow-list, and a name like `site-firewall`.
+    pub(crate) fn is_renamed_firewall_with_lists(&self) -> bool {
+        self.kind() == PluginKind::Other
+            && self.may_enforce_allow_lists()
+            && PluginKind::from_similar_name(&self.name) == PluginKind::Firewall
+    }
+
     /// Returns the JSON for the plugin's stdin: the plugin's configuration plus the network's name and CNI version.
     pub fn request(&self, network: &NetworkConfig) -> Value {
         let mut request = json!(self.conf);

@@ -20,6 +20,7 @@ pub mod plugin_choice;
 pub mod port_mapping;
 pub mod published_ports;
 pub mod repair;
+mod restriction;
 pub mod runtime;
 pub mod sandbox;
 pub mod version_response;

@@ -12,11 +12,11 @@ use model::keys::host_local::STABLE_ADDRESSES;
 use plugin_process::delegate;
 use serde_json::{Value, json};
 
-use crate::allow_lists;
 use crate::cache::{Object, STARTING_UNTIL, SavedResult};
 use crate::configuration::{NetworkConfig, Plugin, read_directory};
 use crate::metadata::Origin;
 use crate::plugin_kind::PluginKind;
+use crate::restriction;
 use crate::runtime::{ContainerVariables, Runtime};
 use crate::sandbox::short_name;
 
@@ -241,10 +241,9 @@ pub fn attach(
         runtime.cache.write(saved)?;
     }
 
-    let is_own = |plugin_name: &str| runtime.find_foreign_plugin(plugin_name).is_none();
     let restricts_early =
-        network.has_allow_lists() && is_own(&network.main_plugin().name) && is_own(network.firewall_name());
-    let restricted = if restricts_early { allow_lists::install_early(network, &saved.id) } else { Ok(None) };
+        network.has_allow_lists() && runtime.find_foreign_plugin(&network.main_plugin().name).is_none();
+    let restricted = if restricts_early { restriction::install_early(runtime, network, &saved.id) } else { Ok(None) };
     let added = restricted.and_then(|_lock| chain.add(ifname_state)).and_then(|result| {
         match runtime.cache.write(&SavedResult { result: Some(result.clone()), ..saved.clone() }) {
             Ok(()) => Ok(result),
@@ -254,7 +253,7 @@ pub fn attach(
 
     // Ignore the errors of the clean-up: the original error is more useful.
     if added.is_err() && restricts_early {
-        let _ = allow_lists::delete_unused(&network.name);
+        let _ = restriction::delete_unused(&network.name);
     }
     if added.is_err() && ifname_state == IfnameState::Free {
         let _ = runtime.cache.remove(saved);
@@ -270,7 +269,7 @@ pub fn detach(runtime: &Runtime, saved: &SavedResult) -> Result<(), Error> {
     let network = network_of(runtime, saved)?;
     let runtime = &runtime.for_detaching(&network, saved);
     let chain = PluginChain::new(runtime, &network, saved)?;
-    allow_lists::disable_link(&network, &saved.id)?;
+    restriction::disable_link(&network, &saved.id)?;
     let errors = chain.del(&network.plugins, chain.add_result().as_ref());
     let SavedResult { id: AttachmentId { network, ifname, .. }, netns, .. } = saved;
     let context = format!("{ifname} of {} is not completely disconnected from {network}", short_name(netns));

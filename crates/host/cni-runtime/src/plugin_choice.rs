@@ -10,6 +10,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
+use cni_protocol::json::Node;
 use plugin_process::delegate;
 use system::file::is_failed_read;
 
@@ -117,6 +118,14 @@ impl Runtime {
         for keys in own_keys::used_by_network(network).chunk_by(|key, next| key.plugin == next.plugin) {
             if let Some(binary) = self.find_foreign_plugin(keys[0].plugin) {
                 ignored.push(IgnoredKeys { binary, keys: keys.to_vec() });
+            }
+        }
+        for plugin in network.plugins.iter().filter(|plugin| plugin.is_renamed_firewall_with_lists()) {
+            let keys = own_keys::used_by_plugin("firewall", &Node::root(&plugin.conf));
+            if !keys.is_empty()
+                && let Some(binary) = self.find_foreign_plugin(&plugin.name)
+            {
+                ignored.push(IgnoredKeys { binary, keys });
             }
         }
         ignored

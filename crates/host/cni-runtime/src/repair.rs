@@ -9,6 +9,7 @@ use model::{ACCEPT_PUBLISHED_PORTS, Netns};
 use serde_json::Value;
 use system::lock::lock_endpoint;
 
+use crate::allow_lists;
 use crate::cache::SavedResult;
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::endpoint::{EndpointState, LinkState, Locator, NetnsState, is_path_of_process};
@@ -114,6 +115,10 @@ pub fn repair(
     let repair = ChainRepair { runtime, chain, saved, endpoint: &endpoint, mode, is_host_only, is_renamed, certainty };
     let mut report = repair.run(&network, is_unchanged)?;
     report.errors.extend(list_mistake.unwrap_or_default());
+    // `cnm status`, which uses a dry run, has its own check for ignored keys.
+    if mode != RepairMode::DryRun {
+        report.errors.extend(allow_lists::find_ignored(runtime, &network));
+    }
     Ok(report)
 }
 
@@ -186,7 +191,7 @@ impl ChainRepair<'_> {
             let is_cnm_plugin = match self.identify(plugin) {
                 Ok(origin) => origin == PluginOrigin::Own,
                 Err(error) => {
-                    has_firewall_failed |= plugin.kind() == PluginKind::Firewall;
+                    has_firewall_failed |= plugin.may_enforce_allow_lists();
                     report.errors.push(error);
                     continue;
                 }
@@ -233,7 +238,7 @@ impl ChainRepair<'_> {
                 match repair_plugin(chain, plugin, &request, difference) {
                     Ok(difference) => report.differences.extend(difference),
                     Err(error) => {
-                        has_firewall_failed |= plugin.kind() == PluginKind::Firewall;
+                        has_firewall_failed |= plugin.may_enforce_allow_lists();
                         report.errors.push(error);
                     }
                 }
@@ -298,9 +303,8 @@ fn may_drop_by_default() -> bool {
 /// The host's firewall may still have an outdated rule that accepts a published port which should be closed. `firewall`
 /// must remove that rule before `portmap` forwards the port again. Otherwise the port would briefly be reachable.
 fn put_firewall_before_portmap(network: &mut NetworkConfig) {
-    let position = |kind| network.plugins.iter().position(|plugin| plugin.kind() == kind);
-    if let Some(portmap) = position(PluginKind::Portmap)
-        && let Some(firewall) = position(PluginKind::Firewall)
+    if let Some(portmap) = network.plugins.iter().position(|plugin| plugin.kind() == PluginKind::Portmap)
+        && let Some(firewall) = network.plugins.iter().position(Plugin::may_enforce_allow_lists)
         && portmap < firewall
     {
         network.plugins.swap(portmap, firewall);

@@ -18,7 +18,6 @@ use system::lock::{self, lock_file};
 use system::process::is_root;
 pub use system::user_namespace::is_rootless_podman;
 
-use crate::allow_lists::{self, CurrentLists};
 use crate::batch::Batch;
 use crate::cache::{Cache, SavedResult};
 use crate::configuration::{NetworkConfig, Plugin};
@@ -49,7 +48,7 @@ pub struct Runtime {
     /// The plugin processes that are reused between calls. `None` unless [`Runtime::batched`] has created this runtime.
     batch: Option<Arc<Mutex<Batch>>>,
     warning_handler: Option<fn(&str)>,
-    read_engine_network: ReadEngineNetwork,
+    pub(crate) read_engine_network: ReadEngineNetwork,
 }
 
 /// The `CNI_*` variables that name a container and its interface. All are empty for GC and STATUS.
@@ -136,7 +135,7 @@ impl Runtime {
         Self { batch: Some(Arc::default()), ..self.clone() }
     }
 
-    fn batch(&self) -> Option<MutexGuard<'_, Batch>> {
+    pub(crate) fn batch(&self) -> Option<MutexGuard<'_, Batch>> {
         Some(self.batch.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -231,21 +230,6 @@ impl Runtime {
             Some(mut batch) => batch.networks.update(network, &self.config_dir, &self.cache),
             None => self.batched().refresh_accept_published_ports(network),
         }
-    }
-
-    /// Updates `allowTo` and `allowFrom` in `network`, a configuration that was saved at a container's ADD. Returns the
-    /// mistake in the network's file if the earlier lists stay because of it.
-    ///
-    /// # Errors
-    /// If the lists are unknown, because reading a file has failed.
-    pub fn refresh_allow_lists(&self, network: &mut NetworkConfig) -> Result<Option<Error>, Error> {
-        let Some(mut batch) = self.batch() else { return self.batched().refresh_allow_lists(network) };
-        let in_directory = batch.networks.find_file(network, &self.config_dir)?.map(CurrentLists::read);
-        let current = in_directory.or_else(|| {
-            let of_engine = (self.read_engine_network)(self, network).transpose()?;
-            Some(of_engine.and_then(|network| CurrentLists::read(&network)))
-        });
-        allow_lists::update(network, current)
     }
 
     /// Locks the configuration directory, so that no other `cnm` command creates or removes a network until the

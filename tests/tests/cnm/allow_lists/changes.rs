@@ -199,6 +199,64 @@ fn a_new_list_does_not_go_to_another_projects_plugin_with_a_similar_name() {
 }
 
 #[test]
+fn a_firewall_that_had_no_lists_at_the_start_never_deletes_them() {
+    let bridge = json!({"type": "bridge", "isGateway": true, "ipam": {"type": "host-local", "subnet": "10.97.0.0/24"}});
+    for (name_at_start, later_name) in [("cnm-firewall", "cnm-firewall"), ("guard", "firewall"), ("firewall", "guard")]
+    {
+        let site = Site::new();
+        for name in ["cnm-firewall", "guard"] {
+            site.run(&format!("ln -s {} /run/plugins/{name}", site.plugins().program("firewall").display()));
+        }
+        let write = |firewall| site.add_network("net", "1.0.0", json!([bridge, firewall]));
+        write(json!({"type": name_at_start}));
+        let app = site.connect("net", "app", "");
+
+        write(json!({"type": later_name, "allowTo": ["none"]}));
+        site.cnm("repair");
+        assert_refused(&app, &["10.97.0.1:80"]);
+
+        write(json!({"type": later_name, "allowTo": ["example.com"]}));
+        site.assert_reports("repair", "host names");
+        assert_refused(&app, &["10.97.0.1:80"]);
+
+        write(json!({"type": later_name}));
+        site.cnm("repair");
+        assert_open(&app, &["10.97.0.1:80"]);
+        site.assert_no_lists();
+    }
+}
+
+#[test]
+fn a_list_in_another_projects_firewall_fails_a_repair_and_a_start() {
+    let site = Site::new();
+    site.run("cp /usr/lib/cni/tuning /run/plugins/site-firewall");
+    let bridge = json!({"type": "bridge", "isGateway": true, "ipam": {"type": "host-local", "subnet": "10.97.0.0/24"}});
+    site.add_network("net", "1.0.0", json!([bridge, {"type": "site-firewall"}]));
+    let _app = site.connect("net", "app", "");
+    let _new = site.sandbox("new");
+
+    site.add_network("net", "1.0.0", json!([bridge, {"type": "site-firewall", "allowTo": ["none"]}]));
+    for line in ["repair", "connect net new", "status"] {
+        site.assert_reports(line, "site-firewall is not cnm's plugin, and ignores allowTo");
+    }
+}
+
+#[test]
+fn another_projects_plugin_may_have_its_own_key_with_a_lists_name() {
+    let bridge = json!({"type": "bridge", "isGateway": true, "ipam": {"type": "host-local", "subnet": "10.97.0.0/24"}});
+    for entry in ["team-a", "none"] {
+        let site = Site::new();
+        site.run("cp /usr/lib/cni/tuning /run/plugins/acl");
+        site.add_network("net", "1.0.0", json!([bridge, {"type": "firewall"}, {"type": "acl", "allowTo": [entry]}]));
+        let app = site.connect("net", "app", "");
+        site.cnm("repair");
+        site.cnm("check net app");
+        assert_open(&app, &["10.97.0.1:80"]);
+        assert!(!site.run_cnm("status").text().contains("allow-lists"));
+    }
+}
+
+#[test]
 fn the_last_applied_lists_stay_while_the_file_is_invalid() {
     let site = Site::new();
     site.set_list("allowTo", "0.0.0.0/0");

@@ -19,7 +19,7 @@ pub(super) fn examine(
     network: &NetworkConfig,
     saved_results: &[SavedResult],
 ) {
-    let Some(lists) = network.allow_lists().ok().filter(AllowLists::restricts) else { return };
+    let Some(lists) = runtime.allow_lists(network).ok().filter(AllowLists::restricts) else { return };
     for saved in attached_to(saved_results, &network.name) {
         let name = container::name_or_sandbox(saved);
         match lacks_rules(saved) {
@@ -70,7 +70,7 @@ fn find_bypass(
             Some(other) => {
                 let mut network = network_of(runtime, other)?;
                 runtime.refresh_allow_lists(&mut network)?;
-                let mut other_lists = network.allow_lists()?;
+                let mut other_lists = runtime.allow_lists(&network)?;
                 // An internal network has no clients, but its containers reach the host.
                 if network.driver_conf().is_internal() {
                     other_lists.from = Some(AllowList::default());
