@@ -349,6 +349,40 @@ fn nothing_is_left_after_gc_or_after_a_flush_and_del() {
 }
 
 #[test]
+fn a_starting_containers_lists_outlive_the_last_del_and_are_not_stale() {
+    for mut plugin in [json!({"type": "bridge", "isGateway": true}), json!({"type": "ptp"})] {
+        let site = Site::new();
+        plugin["ipam"] = json!({"type": "host-local", "subnet": "10.97.0.0/24"});
+        let firewall = json!({"type": "firewall", "allowTo": ["none"]});
+        site.add_network("net", "1.0.0", json!([plugin, firewall]));
+        let _peer = site.connect("net", "peer", "");
+
+        // A plugin before the main plugin runs while the container has its lists, but no link.
+        let script = format!(
+            r#"#!/bin/sh
+if [ "$CNI_COMMAND" = ADD ]; then
+    unset CNI_COMMAND CNI_CONTAINERID CNI_NETNS CNI_IFNAME CNI_ARGS
+    {{ {cnm} disconnect net peer && ls /run/cnm-allow-lists && {cnm} status; }} >/run/seen 2>&1
+    echo '{{"cniVersion": "1.0.0"}}'
+fi
+"#,
+            cnm = site.plugins().program("cnm").display()
+        );
+        site.write_file("/run/plugins/loopback.new", &script);
+        site.run("chmod +x /run/plugins/loopback.new");
+        site.run("mv /run/plugins/loopback.new /run/plugins/loopback");
+        site.add_network("net", "1.0.0", json!([{"type": "loopback"}, plugin, firewall]));
+
+        let app = site.connect("net", "app", "");
+        let seen = site.run("cat /run/seen");
+        assert!(seen.contains(".none") && !seen.contains("stale"), "{seen}");
+        assert_refused(&app, &["10.97.0.1:80"]);
+        site.cnm("disconnect net app");
+        site.assert_no_lists();
+    }
+}
+
+#[test]
 fn a_dead_container_does_not_keep_a_bridges_lists() {
     let site = Site::new();
     let _app = site.app();

@@ -214,12 +214,25 @@ impl HostFirewall {
     /// while cnm has a link for one of the network's containers. The last DEL of cnm's main plugin deletes them.
     pub(super) fn delete_unused_list_files(&mut self, network: &str) -> Result<(), KernelError> {
         for id in applied::list_ids(network)? {
-            let has_chain = self.required_nft()?.ask(&[Request::Chain(INET, &id.name("sources"))])?.replies[0].exists();
-            if !has_chain && (self.list_links)(network_group(network))?.is_empty() {
+            if !self.has_lists(&id)? && (self.list_links)(network_group(network))?.is_empty() {
                 applied::delete(&id.0)?;
             }
         }
         Ok(())
+    }
+
+    /// Deletes the files of an empty network, unless the kernel has its lists for a container that is starting.
+    pub(super) fn delete_list_files(&mut self, network: &str) -> Result<(), KernelError> {
+        for id in applied::list_ids(network)? {
+            if self.has_lists(&id)? {
+                return Ok(());
+            }
+        }
+        applied::delete(&OwnerTag::network_hash(network))
+    }
+
+    fn has_lists(&mut self, id: &ListsId) -> Result<bool, KernelError> {
+        Ok(self.required_nft()?.ask(&[Request::Chain(INET, &id.name("sources"))])?.replies[0].exists())
     }
 
     /// Deletes the lists of an endpoint whose configuration has none. Unlike a repair, an ADD deletes only lists from

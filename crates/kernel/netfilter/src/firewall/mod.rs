@@ -33,7 +33,6 @@ use crate::foreign::settings::FirewallSettings;
 use crate::foreign::{backends, zones};
 use crate::iptables::interfaces::{Interfaces, ListLinks};
 use crate::iptables::masquerade::{self, Masqueraded};
-use crate::nftables::features::allow_lists::applied;
 use crate::nftables::upgrade::{find_lost_versions, has_outdated_rules, overlays, upgrade_all};
 use crate::nftables::vxlan::Overlay;
 use crate::nftables::{RequiredObjects, reference, ruleset, vxlan_senders};
@@ -236,8 +235,8 @@ impl Firewall for HostFirewall {
         let Some(nft) = self.nft()? else { return Ok(()) };
         let is_network_tag = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
         ruleset::delete_owners(nft, &is_network_tag, &backends::delete_accepts(network))?;
-        applied::delete(&OwnerTag::network_hash(network))?;
-        vxlan_senders::delete(nft, network)
+        vxlan_senders::delete(nft, network)?;
+        self.delete_list_files(network)
     }
 
     fn remove_from_zones(&mut self, network: &str) -> Result<(), KernelError> {

@@ -42,7 +42,11 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     let parse_port_owner =
         |source: &Element| RuleOwner::of_comment(&source.comment, &netlink::read_text(&source.key), None);
 
-    let mut owners = Vec::from_iter(nft.elements(&[&CHAIN_OWNERS, &OVERLAYS])?.iter().filter_map(parse_chain_owner));
+    // The lists of a container that is about to get its link are not stale.
+    let mut chain_owners = nft.elements(&[&CHAIN_OWNERS, &OVERLAYS])?;
+    chain_owners.retain(|chain_owner| !allow_lists::deletion::is_locked(chain_owner));
+
+    let mut owners = Vec::from_iter(chain_owners.iter().filter_map(parse_chain_owner));
     owners.extend(nft.elements(&ENDPOINT_SETS)?.iter().filter_map(parse_port_owner));
     Ok(owners)
 }
