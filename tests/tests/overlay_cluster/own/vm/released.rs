@@ -32,7 +32,7 @@ fn an_encrypted_overlay_survives_the_upgrade_from_0_3_0_and_earlier() {
 
 #[test]
 fn an_encrypted_overlay_survives_the_upgrade_from_later_releases() {
-    assert_connections_stay_and_are_encrypted(["0.3.0", "0.4.0", "0.5.0"]);
+    assert_connections_stay_and_are_encrypted(["0.4.0", "0.5.0", "0.6.0"]);
 }
 
 /// Upgrades one host with each version. With more hosts on the emulated processor, the agents miss their timeouts.

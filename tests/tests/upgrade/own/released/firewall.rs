@@ -71,7 +71,16 @@ fn check_of_earlier_releases_accepts_the_current_rules_and_the_other_way_round()
 
 #[test]
 fn a_repair_of_0_5_0_takes_over_the_standby_rules_and_its_del_leaves_none() {
-    let released = Plugins::released("0.5.0");
+    assert_release_takes_over_the_standby_rules("0.5.0");
+}
+
+#[test]
+fn a_repair_of_0_6_0_takes_over_the_standby_rules_and_its_del_leaves_none() {
+    assert_release_takes_over_the_standby_rules("0.6.0");
+}
+
+fn assert_release_takes_over_the_standby_rules(version: &str) {
+    let released = Plugins::released(version);
     let host = Host::new();
     let _outside = host.outside();
     let (sandbox, confs) = connect(&host, &Plugins::under_test(), 1);

@@ -33,6 +33,11 @@ fn containers_of_0_5_0_stay_connected() {
     assert_containers_survive_the_upgrade(Engine::Docker, "0.5.0");
 }
 
+#[test]
+fn containers_of_0_6_0_stay_connected() {
+    assert_containers_survive_the_upgrade(Engine::Docker, "0.6.0");
+}
+
 /// Copies binaries to `/root/NAME` on the host.
 fn unpack(host: &Host, plugins: &Plugins, name: &str) {
     plugins.copy_to(host, &format!("/root/{name}"));
@@ -47,7 +52,7 @@ fn only_the_upgrade_from_0_4_0_makes_dockers_containers_prefer_this_host() {
     let docker = Docker::start(Box::new(Host::with_root(&Root::with_docker())));
     let _outside = docker.outside();
     unpack(&docker, docker.plugins(), "current");
-    for version in ["0.4.0", "0.5.0"] {
+    for version in ["0.4.0", "0.5.0", "0.6.0"] {
         unpack(&docker, &Plugins::released(version), version);
     }
     let install = |name: &str| docker.shell(&format!("mkdir -p /root/bin; ln -f /root/{name}/* /root/bin"));
@@ -59,6 +64,7 @@ fn only_the_upgrade_from_0_4_0_makes_dockers_containers_prefer_this_host() {
         ("0.4.0", false, "upgrade --from 0.4.0-1", true),
         ("0.5.0", true, "upgrade", false),
         ("0.5.0", false, "upgrade --from 0.5.0", false),
+        ("0.6.0", true, "upgrade", false),
     ] {
         install(old);
         docker.cnm("network create -d overlay --subnet 10.94.0.0/16 shop");

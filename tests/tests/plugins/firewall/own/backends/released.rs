@@ -33,7 +33,16 @@ fn containers_of_0_4_0_pass_check_and_are_deleted_cleanly() {
 
 #[test]
 fn containers_of_0_5_0_pass_check_and_either_version_deletes_the_others() {
-    let [earlier, current] = [Plugins::released("0.5.0"), Plugins::under_test()];
+    assert_either_version_deletes_the_others_containers("0.5.0");
+}
+
+#[test]
+fn containers_of_0_6_0_pass_check_and_either_version_deletes_the_others() {
+    assert_either_version_deletes_the_others_containers("0.6.0");
+}
+
+fn assert_either_version_deletes_the_others_containers(version: &str) {
+    let [earlier, current] = [Plugins::released(version), Plugins::under_test()];
     for backends in [NFTABLES, IPTABLES] {
         for situation in [situations::two_interfaces, situations::conditions, situations::trusted_interfaces] {
             let mut site = Site::new(Setup::uniform(backends));
