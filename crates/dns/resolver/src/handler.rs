@@ -399,6 +399,7 @@ mod tests {
     const QUERY: &[u8] = b"id\x01\0\0\x01\0\0\0\0\0\0\x02db\0\0\x01\0\x01";
 
     #[test]
+    #[ignore = "needs namespaces: make test"]
     fn as_root_a_query_is_not_forwarded_while_one_of_the_containers_networks_is_unknown() {
         const INTERNAL_FILE: &str = "/run/cnm-dns/networks/vault%int";
         let host = Host::new();

@@ -95,6 +95,7 @@ mod tests {
 
     /// Runs in a new network namespace, so that the loopback device of the machine is not touched.
     #[test]
+    #[ignore = "needs namespaces: make test"]
     fn as_root_existing_kinds_are_found_and_nothing_is_created() {
         let test = std::thread::spawn(|| {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root is needed: run with sudo");

@@ -235,6 +235,7 @@ fn run_step(data: &Path, model: &mut Model, step: &Step) -> Result<(), TestCaseE
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
     #[test]
+    #[ignore = "thousands of cases: make test-more"]
     fn the_reservations_match_the_model(steps in prop::collection::vec(step(), 1..160)) {
         let data = tempfile::tempdir().expect("a directory");
         let mut model = Model::default();

@@ -39,6 +39,7 @@ fn assert_db_has(networks: &Networks, numbers: &[u8]) {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_names_of_other_hosts_are_right_after_each_of_many_changes() {
     with_network(|directory, networks| {
         for number in 10..40 {
@@ -49,6 +50,7 @@ fn as_root_names_of_other_hosts_are_right_after_each_of_many_changes() {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_deleted_files_and_directories_take_their_names_with_them() {
     with_network(|directory, networks| {
         directory.set_remote("web", &[db(2, 7), db(3, 7)], |_| false).unwrap();
@@ -67,6 +69,7 @@ fn as_root_deleted_files_and_directories_take_their_names_with_them() {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_a_change_does_not_read_the_files_of_other_hosts() {
     with_network(|directory, networks| {
         directory.set_remote("web", &[db(2, 7)], |_| false).unwrap();
@@ -84,6 +87,7 @@ fn as_root_a_change_does_not_read_the_files_of_other_hosts() {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_names_stay_while_a_file_or_directory_cannot_be_read() {
     for path in ["networks", "networks/web", "domains/web", "hosts", "hosts/web", "hosts/web/10.1.2.0"] {
         with_network(|directory, networks| {
@@ -112,6 +116,7 @@ fn as_root_names_stay_while_a_file_or_directory_cannot_be_read() {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_a_network_whose_file_was_never_read_is_unknown_and_not_missing() {
     with_network(|directory, networks| {
         while_unreadable(&directory.networks().join("web"), || {
@@ -123,6 +128,7 @@ fn as_root_a_network_whose_file_was_never_read_is_unknown_and_not_missing() {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_a_network_becomes_internal_although_its_new_file_cannot_be_read() {
     with_network(|directory, networks| {
         assert!(!networks.get("web").unwrap().unwrap().internal);
@@ -135,6 +141,7 @@ fn as_root_a_network_becomes_internal_although_its_new_file_cannot_be_read() {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_a_reported_file_is_reloaded_at_once_and_unreported_files_follow() {
     with_network(|directory, networks| {
         let has = |number: u8| networks.get("web").unwrap().unwrap().has_container_at([10, 1, 2, number].into());
@@ -161,6 +168,7 @@ fn as_root_a_reported_file_is_reloaded_at_once_and_unreported_files_follow() {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_a_reported_file_does_not_postpone_the_check_that_a_plugin_has_asked_for() {
     with_network(|directory, networks| {
         assert_db_has(networks, &[]);

@@ -41,6 +41,7 @@ fn serves_container(sandboxes: &Sandboxes) -> bool {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_sockets_stay_open_while_something_cannot_be_read() {
     with_container(|sandboxes| {
         assert_eq!(sandboxes.update_all(), [""; 0]);
@@ -61,6 +62,7 @@ fn as_root_sockets_stay_open_while_something_cannot_be_read() {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_a_resolver_that_cannot_read_at_its_start_keeps_running_and_tries_again() {
     for path in PATHS {
         with_container(|sandboxes| {
@@ -76,6 +78,7 @@ fn as_root_a_resolver_that_cannot_read_at_its_start_keeps_running_and_tries_agai
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_a_deleted_namespace_is_reported_and_not_tried_again() {
     with_container(|sandboxes| {
         fs::write(SANDBOX_FILE, "1 web /run/netns/deleted\n").unwrap();

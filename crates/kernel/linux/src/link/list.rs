@@ -114,6 +114,7 @@ mod tests {
 
     /// Runs in a new network namespace. The list has several datagrams, and a link is created after the first one.
     #[test]
+    #[ignore = "needs namespaces: make test"]
     fn as_root_links_are_listed_although_others_are_created_all_the_time() {
         let test = std::thread::spawn(|| {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root is needed: run with sudo");

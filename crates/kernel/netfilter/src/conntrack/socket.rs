@@ -290,6 +290,7 @@ mod tests {
     use crate::testing::run_in_new_netns;
 
     #[test]
+    #[ignore = "needs namespaces: make test"]
     fn as_root_connections_are_found_by_port_and_deleted() {
         run_in_new_netns(|| {
             let run = |program: &str, arguments: &[&str]| {

@@ -37,6 +37,7 @@ fn all_intents() -> Vec<Intent> {
 
 /// A transaction without effect would still cost milliseconds, and make the plans of concurrent calls outdated.
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_a_second_add_changes_nothing_in_nf_tables() {
     run_in_new_netns(|| {
         let mut firewall = HostFirewall::new(|_| Ok(false));
@@ -57,6 +58,7 @@ fn as_root_a_second_add_changes_nothing_in_nf_tables() {
 
 /// `overlay-agent` sets the hosts again and again.
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_the_same_hosts_of_an_overlay_change_nothing_in_nf_tables() {
     run_in_new_netns(|| {
         let mut firewall = HostFirewall::new(|_| Ok(false));
@@ -77,6 +79,7 @@ fn as_root_the_same_hosts_of_an_overlay_change_nothing_in_nf_tables() {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_only_an_unsupported_operation_is_explained_by_missing_labels() {
     run_in_new_netns(|| {
         let mut firewall = HostFirewall::new(|_| Ok(false));
@@ -95,6 +98,7 @@ fn as_root_only_an_unsupported_operation_is_explained_by_missing_labels() {
 
 /// A transaction must fit into the socket's buffer, whose size the host decides.
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_many_ports_are_published_and_deleted_by_several_transactions() {
     run_in_new_netns(|| {
         let mut firewall = HostFirewall::new(|_| Ok(false));

@@ -379,6 +379,7 @@ mod tests {
 
     /// If the negation were ignored, a rule for all ports except 80 would count as a rule for port 80.
     #[test]
+    #[ignore = "needs namespaces: make test"]
     fn as_root_negated_matches_of_iptables_are_read_as_unknown() {
         const RULES: [(&str, bool); 8] = [
             ("-p tcp -m tcp --dport 80", true),
@@ -409,6 +410,7 @@ mod tests {
 
     /// Old versions load the protocol from the header, and new ones compare the port without an extension.
     #[test]
+    #[ignore = "needs namespaces: make test"]
     fn as_root_rules_of_other_versions_of_iptables_are_read() {
         run_in_new_netns(|| {
             let table = nft_table(Family::V4, "filter");

@@ -39,6 +39,7 @@ mod tests {
     use crate::wire::{Element, Key, Nft, Step};
 
     #[test]
+    #[ignore = "needs namespaces: make test"]
     fn as_root_only_changes_of_the_published_ports_are_of_concern() {
         run_in_new_netns(|| {
             let (mut nft, _) = Nft::open(&[]).unwrap();

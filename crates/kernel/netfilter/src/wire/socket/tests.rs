@@ -24,6 +24,7 @@ fn delete(chain: &str) -> Step {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_an_error_names_the_first_step_that_was_refused() {
     with_table(|nft| {
         let error = nft.commit(&[create("a"), delete("b"), delete("c"), delete("d")]).unwrap_err();
@@ -33,6 +34,7 @@ fn as_root_an_error_names_the_first_step_that_was_refused() {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_a_change_is_planned_again_only_after_errors_that_races_cause() {
     with_table(|nft| {
         let mut plans_until_error = |step: Step| {
@@ -50,6 +52,7 @@ fn as_root_a_change_is_planned_again_only_after_errors_that_races_cause() {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_a_change_succeeds_although_other_programs_keep_changing_something() {
     with_table(|nft| {
         let before = nft.generation().unwrap();
@@ -68,6 +71,7 @@ fn as_root_a_change_succeeds_although_other_programs_keep_changing_something() {
 }
 
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_an_error_names_the_request_that_was_refused() {
     static SET: Set = Set {
         table: TABLE,
@@ -90,6 +94,7 @@ fn as_root_an_error_names_the_request_that_was_refused() {
 
 /// The kernel enlarges the set's hash table in the background, while the first listing runs.
 #[test]
+#[ignore = "needs namespaces: make test"]
 fn as_root_a_set_that_has_just_grown_is_listed_completely() {
     static SET: Set =
         Set { table: TABLE, name: "s", key: &[DataType::Ipv4], value: Value::None, intervals: false, anonymous_id: 0 };

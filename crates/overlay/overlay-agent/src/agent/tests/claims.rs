@@ -79,6 +79,7 @@ fn hosts_whose_addresses_end_alike_get_different_subnets() {
 
 mod scale {
     #[test]
+    #[ignore = "slow: make test-slow"]
     fn many_hosts_whose_addresses_end_alike_get_different_subnets() {
         super::claim_with_addresses_that_end_alike(25);
     }

@@ -16,7 +16,8 @@ use crate::agent::simulation::{Simulation, container_address, simulate};
 use crate::networks::Vni;
 use crate::transport::lan::Conditions;
 
-/// Selects other seeds, one or a range: `OVERLAY_AGENT_SEEDS=0..1000 cargo test -p overlay-agent --lib random::small`.
+/// Selects other seeds, one or a range:
+/// `OVERLAY_AGENT_SEEDS=0..1000 cargo test -p overlay-agent --lib -- --ignored random::small`.
 const VARIABLE: &str = "OVERLAY_AGENT_SEEDS";
 
 /// Something that happens to a host, or to the network.
@@ -40,17 +41,20 @@ enum Step {
 }
 
 #[test]
+#[ignore = "thousands of cases: make test-more"]
 fn small_clusters_end_with_exact_tables() {
     run_seeds(0..4, &(2..=5));
 }
 
 mod scale {
     #[test]
+    #[ignore = "slow: make test-slow"]
     fn many_small_clusters_end_with_exact_tables() {
         super::run_seeds(4..50, &(2..=5));
     }
 
     #[test]
+    #[ignore = "slow: make test-slow"]
     fn large_clusters_end_with_exact_tables() {
         super::run_seeds(0..4, &(6..=25));
     }

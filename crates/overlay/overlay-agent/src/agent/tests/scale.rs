@@ -17,6 +17,7 @@ async fn connect_many(simulation: &Simulation, hosts: Range<usize>, count: u16) 
 }
 
 #[test]
+#[ignore = "slow: make test-slow"]
 fn hosts_that_join_at_the_same_time_find_each_other() {
     simulate(0, 25, async |simulation| {
         let start = Instant::now();
@@ -30,6 +31,7 @@ fn hosts_that_join_at_the_same_time_find_each_other() {
 }
 
 #[test]
+#[ignore = "slow: make test-slow"]
 fn a_host_joins_a_network_with_thousands_of_endpoints() {
     simulate(0, 3, async |simulation| {
         connect_many(simulation, 0..1, 2000).await;
@@ -41,6 +43,7 @@ fn a_host_joins_a_network_with_thousands_of_endpoints() {
 }
 
 #[test]
+#[ignore = "slow: make test-slow"]
 fn a_host_that_joins_does_not_receive_all_endpoints_from_each_host() {
     simulate(0, 25, async |simulation| {
         connect_many(simulation, 0..24, 50).await;
@@ -53,6 +56,7 @@ fn a_host_that_joins_does_not_receive_all_endpoints_from_each_host() {
 }
 
 #[test]
+#[ignore = "slow: make test-slow"]
 fn no_host_seems_dead_after_a_burst_of_changes() {
     with_containers(10, async |simulation| {
         for number in 1..=200 {
@@ -71,6 +75,7 @@ fn no_host_seems_dead_after_a_burst_of_changes() {
 }
 
 #[test]
+#[ignore = "slow: make test-slow"]
 fn nothing_changes_for_the_others_while_an_agent_restarts() {
     simulate(0, 4, async |simulation| {
         connect_many(simulation, 0..4, 900).await;
@@ -90,6 +95,7 @@ fn nothing_changes_for_the_others_while_an_agent_restarts() {
 }
 
 #[test]
+#[ignore = "slow: make test-slow"]
 fn forgotten_hosts_return_completely_when_a_partition_heals() {
     for pause in [5, 15, 40] {
         simulate(0, 8, async |simulation| {

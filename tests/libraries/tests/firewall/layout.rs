@@ -295,7 +295,7 @@ mod deb {
     fn every_version_of_nft_loads_its_own_listing() {
         for release in ["bullseye", "bookworm", "trixie", "sid"] {
             let target = std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
-            let target = target.unwrap_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../target"));
+            let target = target.unwrap_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../target"));
             let root = target.join("nft").join(release);
             assert!(root.exists(), "nft of Debian {release} is missing; run: scripts/debian-nft");
             in_namespace(move || {

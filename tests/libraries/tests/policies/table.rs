@@ -221,7 +221,7 @@ mod deb {
 
     #[test]
     fn every_version_of_nft_loads_its_own_listing_of_the_policies() {
-        let default_target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target");
+        let default_target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target");
         let target = std::env::var_os("CARGO_TARGET_DIR").map_or(default_target, PathBuf::from);
         for release in ["bullseye", "bookworm", "trixie", "sid"] {
             let root = target.join("nft").join(release);

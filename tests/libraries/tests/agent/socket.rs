@@ -213,7 +213,7 @@ fn metrics_are_served_by_http() {
         assert!(response.lines().any(|one| one == line), "{line} in {response}");
     }
 
-    let page = include_str!("../../../../../docs/reference/overlay-agent.md");
+    let page = include_str!("../../../../docs/reference/overlay-agent.md");
     for metric in response.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
         assert!(page.contains(&format!("`{metric}")), "{metric} is not documented");
     }
