@@ -1,6 +1,6 @@
 //! Runs the same command lines with podman's own drivers and with cnm's, and compares what the containers get.
 //!
-//! `cases.txt` has the command lines, and the table in `docs/podman.md` has the permitted differences.
+//! `cases.txt` has the command lines, and the table in `docs/reference/podman.md` has the permitted differences.
 
 mod lab;
 mod observations;
@@ -56,7 +56,7 @@ fn compare(group: &str, user: User) {
     });
 
     let version = format!("podman {version}");
-    let mut table = Table::read(&read("docs/podman.md"), &[&[driver, &version], user.words()].concat());
+    let mut table = Table::read(&read("docs/reference/podman.md"), &[&[driver, &version], user.words()].concat());
     if driver == "macvlan" && user != User::Root {
         // pasta responds to every ARP request, and sends to the MAC address that it has seen last. So with both
         // drivers, connections work only by chance.

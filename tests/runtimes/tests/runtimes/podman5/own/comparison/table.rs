@@ -1,4 +1,4 @@
-//! Reads the table of differences in `docs/podman.md`.
+//! Reads the table of differences in `docs/reference/podman.md`.
 //!
 //! A row's first cell has its conditions, separated by commas. A condition is a part of a case's line in backticks, or
 //! words that describe the test or the case, such as `rootless`. `or` joins alternatives, and `without` negates. The
