@@ -1,9 +1,9 @@
 //! The tests that every driver and every chained plugin must pass. They run on the fake kernel and need no root.
 //!
-//! A plugin has two kinds of tests in `tests/driver_tests`:
+//! Each plugin has a module in this crate's `tests/drivers`, with two kinds of tests:
 //!
-//! - `golden.rs` compares what the plugin describes with files, see [`golden`].
-//! - `main.rs` runs ADD, DEL, CHECK and GC on a [`TestHost`]. Calls of the kernel and of the IPAM plugin fail, the
+//! - One kind compares what the plugin describes with files, see [`golden`].
+//! - The other runs ADD, DEL, CHECK and GC on a [`TestHost`]. Calls of the kernel and of the IPAM plugin fail, the
 //!   process is killed after a call, commands are repeated, and two processes run at the same time. After DEL or GC,
 //!   the state must be as before ADD.
 //!

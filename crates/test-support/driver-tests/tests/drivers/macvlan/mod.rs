@@ -1,0 +1,79 @@
+//! Tests of `macvlan` on the fake kernel.
+
+mod check;
+mod host_links;
+
+use std::cell::RefCell;
+
+use driver_tests::{Case, DUAL, L2, TestSetup, TestedDriver, V4, V6, golden};
+use fake_kernel::FakeKernel;
+use macvlan::Macvlan;
+use model::{Address, Change, Kernel, LinkName, Mac, Netns, OwnerTag, Parent, Route};
+
+use crate::golden_directory;
+
+#[derive(Debug, Clone)]
+struct MacvlanSetup;
+
+type TestHost = driver_tests::TestHost<MacvlanSetup>;
+
+const CASES: &[Case] = &[
+    Case { name: "v4", keys: r#""mode": "bridge""#, ..V4 },
+    Case { name: "v6", keys: r#""master": "up0", "mode": "private""#, ..V6 },
+    Case { name: "l2", keys: r#""master": "up0", "mode": "vepa", "mtu": 1400"#, ..L2 },
+    Case { name: "vlan", keys: r#""master": "up0.10", "mtu": 1300"#, ..DUAL },
+    Case { name: "internal", keys: r#""internal": true"#, ..V4 },
+    Case { name: "access", keys: r#""hostAccess": true, "hostAddress": ["10.1.0.253", "fd00:1::253"]"#, ..DUAL },
+    Case { name: "internal access", keys: r#""internal": true, "hostAccess": true"#, ..DUAL },
+    Case {
+        name: "everything",
+        keys: r#""parent": "up0.4000", "hostAccess": true, "hostAddress": "10.1.0.253", "bcqueuelen": 2000, "mtu": 1400"#,
+        ..DUAL
+    },
+];
+
+impl TestSetup for MacvlanSetup {
+    type Plugin = TestedDriver<Macvlan>;
+    const CASES: &'static [Case] = CASES;
+
+    /// Adds the interface up0 with the default route.
+    fn prepare_host(kernel: &mut FakeKernel) {
+        let link = kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
+        let (up0, net) = (LinkName::Index(link), "10.1.0.254/24".parse().unwrap());
+        let (dst, gateway) = ("0.0.0.0/0".parse().unwrap(), Some("10.1.0.1".parse().unwrap()));
+        let route = Route { link, ..Route::new(dst, gateway) };
+        let address = Change::AddAddress(up0.clone(), Address::without_dad(net));
+        let changes = [address, Change::Up(up0, true), Change::AddRoute(route)];
+        kernel.apply(Netns::Host, &changes).into_iter().collect::<Result<(), _>>().unwrap();
+    }
+}
+
+driver_tests::test_driver!(MacvlanSetup, concurrent: &["v4", "vlan", "internal access", "everything"]);
+
+/// The name of a link that ADD has created on the host: `dm-` or `mv-` and a hash of the network's name.
+fn name_on_host(prefix: &str) -> LinkName {
+    LinkName::Name(format!("{prefix}-{}", &OwnerTag::short_hash("web")[..12]))
+}
+
+fn parent_on_host(name: &str) -> Parent {
+    Parent { name: name.into(), netns: Netns::Host }
+}
+
+#[test]
+fn descriptions_match_the_golden_files() {
+    let mut host = golden_host();
+    golden::compare_driver::<Macvlan>(&golden_directory("macvlan"), 40, &RefCell::new(&mut host));
+}
+
+/// A host with the interface up0 and a default route by it.
+fn golden_host() -> FakeKernel {
+    let mut kernel = FakeKernel::without_sandbox();
+    let link = kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
+    let (up0, net) = (LinkName::Index(link), "10.1.2.10/24".parse().unwrap());
+    let (dst, gateway) = ("0.0.0.0/0".parse().unwrap(), Some("10.1.2.1".parse().unwrap()));
+    let route = Route { link, ..Route::new(dst, gateway) };
+    let address = Change::AddAddress(up0.clone(), Address::without_dad(net));
+    let changes = [address, Change::Up(up0, true), Change::AddRoute(route)];
+    kernel.apply(Netns::Host, &changes).into_iter().collect::<Result<(), _>>().unwrap();
+    kernel
+}
