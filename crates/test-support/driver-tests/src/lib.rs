@@ -21,8 +21,8 @@
 //! driver_tests::test_driver!(DummySetup, concurrent: &["dual"]);
 //! ```
 //!
-//! [`check_reports_every_tamper`] tests CHECK with changes that other programs make, and
-//! [`repair_restores_every_tamper`] tests that REPAIR undoes them.
+//! [`test_tampers!`] tests that CHECK reports the changes of other programs, and that REPAIR undoes them. The changes
+//! and helpers that several plugins share are in `tests/drivers/common`.
 //!
 //! A failed test prints the configuration, the operation and the call that failed, then the lines of the state that are
 //! missing (`-`) or left (`+`):
@@ -132,5 +132,22 @@ macro_rules! test_chained_plugin {
     ($setup:ty, concurrent: $concurrent:expr) => {
         $crate::common_tests!($setup, $concurrent;);
         $crate::tests!($setup: add_can_be_repeated, add_can_be_repeated_with_another_configuration);
+    };
+}
+
+/// Creates the tests of CHECK and REPAIR for a table of [`Tamper`]s. `permanent` names the changes that REPAIR cannot
+/// undo.
+#[macro_export]
+macro_rules! test_tampers {
+    ($tampers:expr, permanent: $permanent:expr) => {
+        #[test]
+        fn check_reports_changes_by_other_programs() {
+            $crate::check_reports_every_tamper($tampers);
+        }
+
+        #[test]
+        fn repair_undoes_changes_by_other_programs() {
+            $crate::repair_restores_every_tamper($tampers, $permanent);
+        }
     };
 }

@@ -3,8 +3,8 @@
 use bandwidth::Limiter;
 use cni_protocol::{AddResult, Command};
 use driver_tests::{
-    CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, TestedPlugin, attachment,
-    check_reports_every_tamper, golden, link_named, repair_restores_every_tamper, test_hosts,
+    CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, TestedPlugin, attachment, link_named,
+    test_hosts,
 };
 use fake_kernel::{FakeKernel, Fault};
 use lifecycle::{Problems, check_needs};
@@ -13,7 +13,7 @@ use model::{
     TokenBucket,
 };
 
-use crate::golden_directory;
+use crate::common::golden;
 
 #[derive(Debug, Clone)]
 struct BandwidthSetup;
@@ -134,15 +134,7 @@ const TAMPERS: &[Tamper<BandwidthSetup>] = &[
     },
 ];
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(TAMPERS, &[]);
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &[]);
 
 #[test]
 fn each_interface_of_a_container_has_its_own_ifb_device() {
@@ -259,5 +251,5 @@ fn add_fails_exactly_if_status_fails_and_leaves_nothing() {
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    golden::compare_chained_plugin::<Limiter>(&golden_directory("bandwidth"), 20);
+    golden::compare_chained_plugin::<Limiter>("bandwidth", 20);
 }

@@ -1,16 +1,13 @@
 //! Tests of `dnsname` on the fake kernel.
 
-use std::cell::RefCell;
-
 use dnsname::DnsName;
 use driver_tests::{
-    CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, V4, V6, attachment,
-    check_reports_every_tamper, golden, link_named, repair_restores_every_tamper,
+    CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, V4, V6, attachment, link_named,
 };
 use fake_kernel::{FakeKernel, Fault};
 use model::{Address, Change, Kernel, LinkKind, LinkSpec, Netns};
 
-use crate::golden_directory;
+use crate::common::{golden, prepare};
 
 #[derive(Debug, Clone)]
 struct DnsSetup;
@@ -31,8 +28,7 @@ impl TestSetup for DnsSetup {
         let bridge = LinkSpec { up: true, ..LinkSpec::new("cni0", LinkKind::Bridge { vlan_filtering: false }) };
         kernel.create(&bridge).unwrap();
         let address = |net: &str| Change::AddAddress(link_named("cni0"), Address::without_dad(net.parse().unwrap()));
-        let answers = kernel.apply(Netns::Host, &[address("10.1.0.1/24"), address("fd00:1::1/64")]);
-        answers.into_iter().for_each(Result::unwrap);
+        prepare::apply_changes(kernel, Netns::Host, &[address("10.1.0.1/24"), address("fd00:1::1/64")]);
     }
 
     fn runtime_config(number: u8) -> String {
@@ -58,15 +54,7 @@ const TAMPERS: &[Tamper<DnsSetup>] = &[
     },
 ];
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(TAMPERS, &[]);
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &[]);
 
 #[test]
 fn add_and_status_fail_if_the_server_is_not_installed() {
@@ -84,16 +72,11 @@ fn add_and_status_fail_if_the_server_is_not_installed() {
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    golden::compare_chained_plugin::<DnsName>(&golden_directory("dnsname"), 9);
+    golden::compare_chained_plugin::<DnsName>("dnsname", 9);
 }
 
 #[test]
 fn del_works_with_an_invalid_configuration() {
     let cases = ["error-aliases", "error-domain"];
-    let mut host = FakeKernel::without_sandbox();
-    golden::del_accepts_invalid_configurations::<DnsName>(
-        &golden_directory("dnsname"),
-        &cases,
-        &RefCell::new(&mut host),
-    );
+    golden::del_accepts_invalid_configurations::<DnsName>("dnsname", &cases);
 }

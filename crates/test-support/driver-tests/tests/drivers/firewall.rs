@@ -4,14 +4,12 @@ use std::cell::RefCell;
 
 use cni_protocol::Command;
 use driver_tests::{
-    CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, attachment,
-    check_reports_every_tamper, golden, link_named, repair_restores_every_tamper, test_hosts,
+    CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, attachment, test_hosts,
 };
-use fake_kernel::{FakeKernel, Fault};
 use firewall::Firewall;
-use model::{Chained, Change, Intent, KernelNames, Netns, PortFlags, Resource};
+use model::{Chained, Change, Intent, Netns, PortFlags, Resource};
 
-use crate::golden_directory;
+use crate::common::{assert_add_returns_prev_result, golden, host_end};
 
 #[derive(Debug, Clone)]
 struct FirewallSetup;
@@ -62,28 +60,18 @@ const TAMPERS: &[Tamper<FirewallSetup>] = &[
     Tamper {
         name: "the bridge port is no longer isolated",
         apply: |host, _| {
-            let port = Change::Port(link_named(&attachment(CONTAINER).host_link()), PortFlags::default());
+            let port = Change::Port(host_end(), PortFlags::default());
             host.conf_contains("isolated") && host.change(Netns::Host, port)
         },
         error: "on the host is not isolated",
     },
 ];
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(TAMPERS, &[]);
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &[]);
 
 #[test]
 fn the_result_is_prev_result() {
-    for (name, mut host) in test_hosts::<FirewallSetup>() {
-        assert_eq!(host.add(CONTAINER, Fault::Never).result.unwrap(), host.prev_result(CONTAINER), "{name}");
-    }
+    assert_add_returns_prev_result::<FirewallSetup>();
 }
 
 /// CHECK before ADD succeeds only if another container of the network already has the shared rules. The bridge port's
@@ -102,16 +90,11 @@ fn check_before_add_fails_and_changes_nothing() {
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    golden::compare_chained_plugin::<Firewall>(&golden_directory("firewall"), 15);
+    golden::compare_chained_plugin::<Firewall>("firewall", 15);
 }
 
 #[test]
 fn del_works_with_an_invalid_configuration() {
     let cases = ["error-backend", "error-policy", "error-admin-chain"];
-    let mut host = FakeKernel::without_sandbox();
-    golden::del_accepts_invalid_configurations::<Firewall>(
-        &golden_directory("firewall"),
-        &cases,
-        &RefCell::new(&mut host),
-    );
+    golden::del_accepts_invalid_configurations::<Firewall>("firewall", &cases);
 }

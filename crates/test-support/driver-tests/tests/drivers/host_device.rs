@@ -1,16 +1,11 @@
 //! Tests of `host-device` on the fake kernel.
 
-use std::cell::RefCell;
-
-use driver_tests::{
-    CONTAINER, Case, DUAL, DelInput, L2, Tamper, TestSetup, TestedDriver, V4, attachment, check_reports_every_tamper,
-    golden, link_named, repair_restores_every_tamper,
-};
+use driver_tests::{CONTAINER, Case, DUAL, DelInput, L2, Tamper, TestSetup, TestedDriver, V4, link_named};
 use fake_kernel::{FakeKernel, Fault};
 use host_device::HostDevice;
-use model::{Change, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Mac, Netns};
+use model::{Change, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns};
 
-use crate::golden_directory;
+use crate::common::{eth0, golden, prepare, tampers};
 
 #[derive(Debug, Clone)]
 struct HostDeviceSetup;
@@ -34,7 +29,7 @@ impl TestSetup for HostDeviceSetup {
             if number % 2 == 0 {
                 let alias = Change::Alias(card(), "to the switch, port 7".into());
                 let changes = [alias, Change::Group(card(), 7), Change::Up(card(), true)];
-                kernel.apply(Netns::Host, &changes).into_iter().collect::<Result<(), _>>().unwrap();
+                prepare::apply_changes(kernel, Netns::Host, &changes);
             }
         }
     }
@@ -55,20 +50,9 @@ impl TestSetup for HostDeviceSetup {
 
 driver_tests::test_driver!(HostDeviceSetup, concurrent: &["dual"]);
 
-fn eth0() -> LinkName {
-    link_named("eth0")
-}
-
-fn attached() -> TestHost {
-    let mut host = TestHost::for_case("v4");
-    host.add_sandbox(CONTAINER);
-    host.add(CONTAINER, Fault::Never).result.unwrap();
-    host
-}
-
 #[test]
 fn del_fails_until_the_old_name_is_free() {
-    let mut host = attached();
+    let mut host = prepare::attached_host::<HostDeviceSetup>("v4");
     host.kernel.create(&LinkSpec::new("card2", LinkKind::Dummy)).unwrap();
     let error = host.del(CONTAINER, DelInput::WITHOUT_PREV_RESULT, Fault::Never).result.unwrap_err();
     assert!(error.msg.starts_with("give card2 back to the host: File exists"), "{error}");
@@ -82,7 +66,7 @@ fn del_fails_until_the_old_name_is_free() {
 
 #[test]
 fn the_next_add_takes_a_device_that_a_deleted_container_has_left() {
-    let mut host = attached();
+    let mut host = prepare::attached_host::<HostDeviceSetup>("v4");
     host.destroy_sandbox(CONTAINER);
     assert!(host.kernel.link(Netns::Host, &eth0()).unwrap().is_some(), "the kernel has moved it to the host");
     host.add_sandbox("one");
@@ -115,38 +99,20 @@ const TAMPERS: &[Tamper<HostDeviceSetup>] = &[
         },
         error: "interface eth0 in the sandbox is missing",
     },
-    Tamper {
-        name: "the device is brought down",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Up(eth0(), false)),
-        error: "eth0 in the sandbox",
-    },
-    Tamper {
-        name: "the device gets another MAC",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Mac(eth0(), Mac([2, 9, 9, 9, 9, 9]))),
-        error: "has MAC 02:09:09:09:09:09, not 02:00:00:00:01:0",
-    },
-    Tamper {
-        name: "the device gets the alias of another attachment",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), attachment("other").alias(&[]))),
-        error: "belongs to another container or network",
-    },
+    tampers::set_link_down(),
+    tampers::change_link_mac("has MAC 02:09:09:09:09:09, not 02:00:00:00:01:0"),
+    tampers::change_link_alias(),
 ];
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    let permanent =
-        ["the device is renamed", "the device gets the alias of another attachment", "the device gets another MAC"];
-    repair_restores_every_tamper(TAMPERS, &permanent);
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &[
+    "the device is renamed",
+    "the link gets the alias of another attachment",
+    "the link gets another MAC",
+]);
 
 #[test]
 fn descriptions_match_the_golden_files() {
     let mut host = FakeKernel::without_sandbox();
-    host.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
-    golden::compare_driver::<HostDevice>(&golden_directory("host-device"), 14, &RefCell::new(&mut host));
+    prepare::add_uplink(&mut host);
+    golden::compare_driver_on_host::<HostDevice>("host-device", 14, host);
 }

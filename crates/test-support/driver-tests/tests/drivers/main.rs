@@ -4,6 +4,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 
+mod common;
+
 mod bandwidth;
 mod bridge;
 mod dnsname;
@@ -20,11 +22,3 @@ mod tuning;
 mod vlan;
 mod vrf;
 mod vxlan_overlay;
-
-use std::path::{Path, PathBuf};
-
-/// Returns the directory with a plugin's golden files.
-fn golden_directory(plugin: &str) -> PathBuf {
-    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).unwrap();
-    repository.join("plugins").join(plugin).join("tests/golden")
-}

@@ -3,15 +3,12 @@
 use std::cell::RefCell;
 
 use cni_protocol::{AddResult, Command};
-use driver_tests::{
-    CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin, attachment, check_reports_every_tamper, golden,
-    link_named, repair_restores_every_tamper, test_hosts,
-};
+use driver_tests::{CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin, attachment, test_hosts};
 use fake_kernel::{FakeKernel, Fault};
-use model::{Address, Chained, Change, Family, IngressTarget, Kernel, Netns, Resource};
+use model::{Chained, Family, IngressTarget, Kernel, Netns, Resource};
 use portmap::Portmap;
 
-use crate::golden_directory;
+use crate::common::{assert_add_returns_prev_result, golden, prepare};
 
 #[derive(Debug, Clone)]
 struct PortmapSetup;
@@ -38,11 +35,7 @@ impl TestSetup for PortmapSetup {
 
     /// The previous plugin has given the link its addresses.
     fn prepare_sandbox(kernel: &mut FakeKernel, prev_result: &AddResult) {
-        let eth0 = link_named("eth0");
-        let add = |ip: &cni_protocol::Ip| Change::AddAddress(eth0.clone(), Address::without_dad(ip.address));
-        let changes: Vec<Change> =
-            prev_result.ips.iter().map(add).chain([Change::Up(link_named("eth0"), true)]).collect();
-        kernel.apply(Netns::Sandbox, &changes).into_iter().collect::<Result<(), _>>().unwrap();
+        prepare::configure_eth0(kernel, prev_result, &[]);
     }
 
     /// The sysctl of the bridge is set for all containers, so DEL keeps it. Routes stay in the sandbox until the link
@@ -109,21 +102,11 @@ const TAMPERS: &[Tamper<PortmapSetup>] = &[
     },
 ];
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(TAMPERS, &[]);
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &[]);
 
 #[test]
 fn the_result_is_prev_result() {
-    for (name, mut host) in test_hosts::<PortmapSetup>() {
-        assert_eq!(host.add(CONTAINER, Fault::Never).result.unwrap(), host.prev_result(CONTAINER), "{name}");
-    }
+    assert_add_returns_prev_result::<PortmapSetup>();
 }
 
 #[test]
@@ -149,16 +132,11 @@ fn add_succeeds_if_another_container_has_the_port() {
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    golden::compare_chained_plugin::<Portmap>(&golden_directory("portmap"), 48);
+    golden::compare_chained_plugin::<Portmap>("portmap", 48);
 }
 
 #[test]
 fn del_works_with_an_invalid_configuration() {
     let cases = ["error-backend", "error-host-port-70000", "error-conditions-mixed"];
-    let mut host = FakeKernel::without_sandbox();
-    golden::del_accepts_invalid_configurations::<Portmap>(
-        &golden_directory("portmap"),
-        &cases,
-        &RefCell::new(&mut host),
-    );
+    golden::del_accepts_invalid_configurations::<Portmap>("portmap", &cases);
 }

@@ -1,16 +1,11 @@
 //! Tests of `ptp` on the fake kernel.
 
-use std::cell::RefCell;
-
-use driver_tests::{
-    CONTAINER, Case, DUAL, DelInput, Tamper, TestSetup, TestedDriver, V4, V6, attachment, check_reports_every_tamper,
-    golden, link_named, repair_restores_every_tamper,
-};
-use fake_kernel::{FakeKernel, Fault};
-use model::{Change, Kernel, KernelNames, LinkName, Netns};
+use driver_tests::{CONTAINER, Case, DUAL, DelInput, Tamper, TestSetup, TestedDriver, V4, V6};
+use fake_kernel::Fault;
+use model::{Change, Kernel, Netns};
 use ptp::Ptp;
 
-use crate::golden_directory;
+use crate::common::{golden, host_end, is_forwarding_sysctl, tampers};
 
 #[derive(Debug, Clone)]
 struct PtpSetup;
@@ -28,17 +23,11 @@ impl TestSetup for PtpSetup {
 
     /// DEL keeps IP forwarding enabled, because other programs may need it.
     fn may_remain(_case: &Case, line: &str) -> bool {
-        (line.starts_with("host sysctl") && line.ends_with("/forwarding = 1"))
-            || line == "host sysctl net/ipv6/conf/lo/accept_ra = 2"
+        is_forwarding_sysctl(line)
     }
 }
 
 driver_tests::test_driver!(PtpSetup, concurrent: &["v4", "masquerade"]);
-
-/// The host's end of the veth pair.
-fn host_end() -> LinkName {
-    link_named(&attachment(CONTAINER).host_link())
-}
 
 /// Deletes the host's route to the container.
 fn delete_route(host: &mut TestHost) -> bool {
@@ -49,33 +38,13 @@ fn delete_route(host: &mut TestHost) -> bool {
 }
 
 const TAMPERS: &[Tamper<PtpSetup>] = &[
-    Tamper {
-        name: "the link is deleted",
-        apply: |host, _| host.change(Netns::Host, Change::DeleteLink(host_end())),
-        error: "on the host is missing",
-    },
-    Tamper {
-        name: "the host's end is down",
-        apply: |host, _| host.change(Netns::Host, Change::Up(host_end(), false)),
-        error: "is down",
-    },
+    tampers::delete_host_end(),
+    tampers::set_host_end_down(),
     Tamper { name: "the host's route is deleted", apply: |host, _| delete_route(host), error: "route 10.1.0." },
-    Tamper {
-        name: "the IPAM plugin has released the address",
-        apply: |host, _| host.release_address(CONTAINER),
-        error: "no reservation for one",
-    },
+    tampers::release_addresses(),
 ];
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(TAMPERS, &["the link is deleted"]);
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &["the host's end is deleted"]);
 
 /// Two endpoints share the masquerading of their subnet. The DEL of the first must leave it to the second.
 #[test]
@@ -94,6 +63,5 @@ fn masquerading_stays_until_the_last_endpoint_is_deleted() {
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let mut host = FakeKernel::without_sandbox();
-    golden::compare_driver::<Ptp>(&golden_directory("ptp"), 14, &RefCell::new(&mut host));
+    golden::compare_driver::<Ptp>("ptp", 14);
 }

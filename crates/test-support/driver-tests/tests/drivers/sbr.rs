@@ -1,15 +1,12 @@
 //! Tests of `sbr` on the fake kernel.
 
 use cni_protocol::AddResult;
-use driver_tests::{
-    CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin, check_reports_every_tamper, golden, link_named,
-    repair_restores_every_tamper,
-};
-use fake_kernel::{FakeKernel, Fault};
-use model::{Address, Change, Kernel, Netns, Route};
+use driver_tests::{CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin};
+use fake_kernel::FakeKernel;
+use model::{Change, Kernel, Netns, Route};
 use sbr::SourceRouter;
 
-use crate::golden_directory;
+use crate::common::{eth0, golden, prepare};
 
 #[derive(Debug, Clone)]
 struct SbrSetup;
@@ -26,17 +23,7 @@ impl TestSetup for SbrSetup {
 
     /// The previous plugin has given the link its addresses and routes.
     fn prepare_sandbox(kernel: &mut FakeKernel, prev_result: &AddResult) {
-        let eth0 = link_named("eth0");
-        let link = kernel.link(Netns::Sandbox, &eth0).unwrap().unwrap().index;
-        let add = |ip: &cni_protocol::Ip| Change::AddAddress(eth0.clone(), Address::without_dad(ip.address));
-        let mut changes: Vec<Change> = prev_result.ips.iter().map(add).collect();
-        changes.push(Change::Up(eth0.clone(), true));
-        let gateway = prev_result.ips[0].gateway;
-        changes.extend(
-            ["0.0.0.0/0", "10.2.0.0/16"]
-                .map(|dst| Change::AddRoute(Route { link, ..Route::new(dst.parse().unwrap(), gateway) })),
-        );
-        kernel.apply(Netns::Sandbox, &changes).into_iter().collect::<Result<(), _>>().unwrap();
+        prepare::configure_eth0(kernel, prev_result, &["0.0.0.0/0", "10.2.0.0/16"]);
     }
 
     /// The routes stay in the table until the link is deleted.
@@ -59,7 +46,7 @@ driver_tests::test_chained_plugin!(SbrSetup, concurrent: &["dual"]);
 /// The sandbox's routes of a table.
 fn routes(host: &mut TestHost, table: u32) -> Vec<String> {
     host.select_sandbox(CONTAINER);
-    let link = host.kernel.link(Netns::Sandbox, &link_named("eth0")).unwrap().unwrap().index;
+    let link = host.kernel.link(Netns::Sandbox, &eth0()).unwrap().unwrap().index;
     let routes = host.kernel.routes(Netns::Sandbox, link).unwrap();
     let text =
         |route: &Route| format!("{}{}", route.dst, route.gateway.map(|by| format!(" via {by}")).unwrap_or_default());
@@ -68,16 +55,9 @@ fn routes(host: &mut TestHost, table: u32) -> Vec<String> {
     found
 }
 
-fn attached(case: &str) -> TestHost {
-    let mut host = TestHost::for_case(case);
-    host.add_sandbox(CONTAINER);
-    host.add(CONTAINER, Fault::Never).result.unwrap();
-    host
-}
-
 #[test]
 fn each_address_gets_a_table_with_the_routes_of_its_family() {
-    let mut host = attached("dual");
+    let mut host = prepare::attached_host::<SbrSetup>("dual");
     let rules: Vec<String> = host.kernel.source_rules().unwrap().iter().map(ToString::to_string).collect();
     assert_eq!(rules, ["from 10.1.0.2 lookup 100", "from fd00:1::2 lookup 101"]);
     assert_eq!(routes(&mut host, 100), ["0.0.0.0/0 via 10.1.0.1", "10.1.0.0/24", "10.2.0.0/16 via 10.1.0.1"]);
@@ -86,7 +66,7 @@ fn each_address_gets_a_table_with_the_routes_of_its_family() {
 
 #[test]
 fn a_configured_table_gets_rules_only() {
-    let mut host = attached("table");
+    let mut host = prepare::attached_host::<SbrSetup>("table");
     let rules: Vec<String> = host.kernel.source_rules().unwrap().iter().map(ToString::to_string).collect();
     assert_eq!(rules, ["from 10.1.0.2 lookup 200", "from fd00:1::2 lookup 200"]);
     assert!(routes(&mut host, 200).is_empty() && routes(&mut host, 254).len() > 3);
@@ -112,7 +92,7 @@ const TAMPERS: &[Tamper<SbrSetup>] = &[
         apply: |host, _| {
             !host.conf_contains("table")
                 && delete(host, |kernel| {
-                    let link = kernel.link(Netns::Sandbox, &link_named("eth0")).unwrap().unwrap().index;
+                    let link = kernel.link(Netns::Sandbox, &eth0()).unwrap().unwrap().index;
                     let routes = kernel.routes(Netns::Sandbox, link).unwrap().into_iter();
                     routes.filter(|route| route.dst.prefix_len() == 0).map(Change::DeleteRoute).collect()
                 })
@@ -121,17 +101,9 @@ const TAMPERS: &[Tamper<SbrSetup>] = &[
     },
 ];
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(TAMPERS, &[]);
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &[]);
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    golden::compare_chained_plugin::<SourceRouter>(&golden_directory("sbr"), 8);
+    golden::compare_chained_plugin::<SourceRouter>("sbr", 8);
 }

@@ -1,16 +1,10 @@
 //! Tests of `tap` on the fake kernel.
 
-use std::cell::RefCell;
-
-use driver_tests::{
-    Case, DUAL, L2, Tamper, TestSetup, TestedDriver, V4, attachment, check_reports_every_tamper, golden, link_named,
-    repair_restores_every_tamper,
-};
-use fake_kernel::FakeKernel;
-use model::{Change, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Netns, Tap};
+use driver_tests::{Case, DUAL, L2, Tamper, TestSetup, TestedDriver, V4};
+use model::{Change, Kernel, LinkKind, LinkSpec, Netns, Tap};
 use tap::TapNetwork;
 
-use crate::golden_directory;
+use crate::common::{eth0, golden, tampers};
 
 #[derive(Debug, Clone)]
 struct TapSetup;
@@ -26,16 +20,8 @@ impl TestSetup for TapSetup {
 
 driver_tests::test_driver!(TapSetup, concurrent: &["dual"]);
 
-fn eth0() -> LinkName {
-    link_named("eth0")
-}
-
 const TAMPERS: &[Tamper<TapSetup>] = &[
-    Tamper {
-        name: "the link is deleted",
-        apply: |host, _| host.change(Netns::Sandbox, Change::DeleteLink(eth0())),
-        error: "tun eth0 in the sandbox is missing",
-    },
+    tampers::delete_link("tun eth0 in the sandbox is missing"),
     Tamper {
         name: "the link is replaced by that of another user",
         apply: |host, _| {
@@ -45,37 +31,17 @@ const TAMPERS: &[Tamper<TapSetup>] = &[
         },
         error: "has owner 1, not ",
     },
-    Tamper {
-        name: "the link is brought down",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Up(eth0(), false)),
-        error: "eth0 in the sandbox",
-    },
-    Tamper {
-        name: "the link gets the alias of another attachment",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), attachment("other").alias(&[]))),
-        error: "belongs to another container or network",
-    },
+    tampers::set_link_down(),
+    tampers::change_link_alias(),
 ];
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(
-        TAMPERS,
-        &[
-            "the link is deleted",
-            "the link is replaced by that of another user",
-            "the link gets the alias of another attachment",
-        ],
-    );
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &[
+    "the link is deleted",
+    "the link is replaced by that of another user",
+    "the link gets the alias of another attachment",
+]);
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let mut host = FakeKernel::without_sandbox();
-    golden::compare_driver::<TapNetwork>(&golden_directory("tap"), 8, &RefCell::new(&mut host));
+    golden::compare_driver::<TapNetwork>("tap", 8);
 }

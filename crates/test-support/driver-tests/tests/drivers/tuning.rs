@@ -1,15 +1,12 @@
 //! Tests of `tuning` on the fake kernel.
 
 use cni_protocol::{AddResult, AttachmentId, Command};
-use driver_tests::{
-    CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin, check_reports_every_tamper, golden, link_named,
-    repair_restores_every_tamper,
-};
+use driver_tests::{CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin};
 use fake_kernel::{FakeKernel, Fault};
-use model::{Change, Kernel, LinkName, Mac, Netns};
+use model::{Change, Kernel, Mac, Netns};
 use tuning::Tuner;
 
-use crate::golden_directory;
+use crate::common::{eth0, golden};
 
 #[derive(Debug, Clone)]
 struct TuningSetup;
@@ -51,10 +48,6 @@ impl TestSetup for TuningSetup {
 }
 
 driver_tests::test_chained_plugin!(TuningSetup, concurrent: &["everything"]);
-
-fn eth0() -> LinkName {
-    link_named("eth0")
-}
 
 const TAMPERS: &[Tamper<TuningSetup>] = &[
     Tamper {
@@ -102,15 +95,7 @@ const TAMPERS: &[Tamper<TuningSetup>] = &[
     },
 ];
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(TAMPERS, &["the link is deleted"]);
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &["the link is deleted"]);
 
 #[test]
 fn gc_removes_saved_attributes_of_deleted_containers_of_its_network() {
@@ -135,5 +120,5 @@ fn gc_removes_saved_attributes_of_deleted_containers_of_its_network() {
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    golden::compare_chained_plugin::<Tuner>(&golden_directory("tuning"), 20);
+    golden::compare_chained_plugin::<Tuner>("tuning", 20);
 }

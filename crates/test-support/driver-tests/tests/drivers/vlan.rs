@@ -1,16 +1,11 @@
 //! Tests of `vlan` on the fake kernel.
 
-use std::cell::RefCell;
-
-use driver_tests::{
-    CONTAINER, Case, DUAL, L2, Tamper, TestSetup, TestedDriver, V4, V6, attachment, check_reports_every_tamper, golden,
-    link_named, repair_restores_every_tamper,
-};
+use driver_tests::{CONTAINER, Case, DUAL, L2, Tamper, TestSetup, TestedDriver, V4, V6};
 use fake_kernel::{FakeKernel, Fault};
-use model::{Change, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Mac, Netns, Parent};
+use model::{Change, Kernel, LinkKind, LinkName, LinkSpec, Netns};
 use vlan::Vlan;
 
-use crate::golden_directory;
+use crate::common::{eth0, golden, parent_on_host, prepare, tampers};
 
 #[derive(Debug, Clone)]
 struct VlanSetup;
@@ -27,8 +22,8 @@ impl TestSetup for VlanSetup {
     ];
 
     fn prepare_host(kernel: &mut FakeKernel) {
-        let up0 = kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
-        kernel.apply(Netns::Host, &[Change::Up(LinkName::Index(up0), true)]).remove(0).unwrap();
+        let up0 = prepare::add_uplink(kernel);
+        prepare::apply_changes(kernel, Netns::Host, &[Change::Up(LinkName::Index(up0), true)]);
     }
 
     /// Each container gets a VLAN of its own: the kernel allows one interface for each.
@@ -39,21 +34,13 @@ impl TestSetup for VlanSetup {
 
 driver_tests::test_driver!(VlanSetup, concurrent: &["dual"]);
 
-fn eth0() -> LinkName {
-    link_named("eth0")
-}
-
 const TAMPERS: &[Tamper<VlanSetup>] = &[
-    Tamper {
-        name: "the link is deleted",
-        apply: |host, _| host.change(Netns::Sandbox, Change::DeleteLink(eth0())),
-        error: "vlan eth0 in the sandbox is missing",
-    },
+    tampers::delete_link("vlan eth0 in the sandbox is missing"),
     Tamper {
         name: "the link is replaced by that of another VLAN",
         apply: |host, _| {
             let kind = LinkKind::Vlan { id: 4000 };
-            let parent = Some(Parent { name: "up0".into(), netns: Netns::Host });
+            let parent = Some(parent_on_host("up0"));
             let deleted = host.change(Netns::Sandbox, Change::DeleteLink(eth0()));
             deleted
                 && host
@@ -63,44 +50,22 @@ const TAMPERS: &[Tamper<VlanSetup>] = &[
         },
         error: "has VLAN id 4000, not ",
     },
-    Tamper {
-        name: "the link is brought down",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Up(eth0(), false)),
-        error: "eth0 in the sandbox",
-    },
-    Tamper {
-        name: "the link gets the alias of another attachment",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), attachment("other").alias(&[]))),
-        error: "belongs to another container or network",
-    },
+    tampers::set_link_down(),
+    tampers::change_link_alias(),
 ];
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(
-        TAMPERS,
-        &[
-            "the link is deleted",
-            "the link is replaced by that of another VLAN",
-            "the link gets the alias of another attachment",
-        ],
-    );
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &[
+    "the link is deleted",
+    "the link is replaced by that of another VLAN",
+    "the link gets the alias of another attachment",
+]);
 
 #[test]
 fn add_says_who_has_the_vlan() {
     let mut host = TestHost::for_case("v4");
     host.add_sandbox(CONTAINER);
     host.kernel
-        .create(&LinkSpec {
-            parent: Some(Parent { name: "up0".into(), netns: Netns::Host }),
-            ..LinkSpec::new("up0.2", LinkKind::Vlan { id: 2 })
-        })
+        .create(&LinkSpec { parent: Some(parent_on_host("up0")), ..LinkSpec::new("up0.2", LinkKind::Vlan { id: 2 }) })
         .unwrap();
     let error = host.add(CONTAINER, Fault::Never).result.unwrap_err();
     assert!(
@@ -119,6 +84,5 @@ fn the_interface_has_the_mac_address_of_the_master() {
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let mut host = FakeKernel::without_sandbox();
-    golden::compare_driver::<Vlan>(&golden_directory("vlan"), 11, &RefCell::new(&mut host));
+    golden::compare_driver::<Vlan>("vlan", 11);
 }

@@ -1,15 +1,12 @@
 //! Tests of `vrf` on the fake kernel.
 
 use cni_protocol::AddResult;
-use driver_tests::{
-    CONTAINER, Case, DUAL, DelInput, Tamper, TestSetup, TestedChainedPlugin, check_reports_every_tamper, golden,
-    link_named, repair_restores_every_tamper,
-};
+use driver_tests::{CONTAINER, Case, DUAL, DelInput, Tamper, TestSetup, TestedChainedPlugin, link_named};
 use fake_kernel::{FakeKernel, Fault};
-use model::{Address, Change, Kernel, LinkKind, LinkSpec, Netns, Route};
+use model::{Change, Kernel, LinkKind, LinkSpec, Netns};
 use vrf::Vrf;
 
-use crate::golden_directory;
+use crate::common::{eth0, golden, prepare};
 
 #[derive(Debug, Clone)]
 struct VrfSetup;
@@ -25,14 +22,7 @@ impl TestSetup for VrfSetup {
 
     /// The previous plugin has given the link its addresses and routes.
     fn prepare_sandbox(kernel: &mut FakeKernel, prev_result: &AddResult) {
-        let eth0 = link_named("eth0");
-        let link = kernel.link(Netns::Sandbox, &eth0).unwrap().unwrap().index;
-        let add = |ip: &cni_protocol::Ip| Change::AddAddress(eth0.clone(), Address::without_dad(ip.address));
-        let mut changes: Vec<Change> = prev_result.ips.iter().map(add).collect();
-        changes.push(Change::Up(eth0.clone(), true));
-        let route = Route::new("10.2.0.0/16".parse().unwrap(), prev_result.ips[0].gateway);
-        changes.push(Change::AddRoute(Route { link, ..route }));
-        kernel.apply(Netns::Sandbox, &changes).into_iter().collect::<Result<(), _>>().unwrap();
+        prepare::configure_eth0(kernel, prev_result, &["10.2.0.0/16"]);
     }
 
     /// The routes are deleted with the link.
@@ -55,7 +45,7 @@ driver_tests::test_chained_plugin!(VrfSetup, concurrent: &["table"]);
 const TAMPERS: &[Tamper<VrfSetup>] = &[
     Tamper {
         name: "the link is released",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Master(link_named("eth0"), 0)),
+        apply: |host, _| host.change(Netns::Sandbox, Change::Master(eth0(), 0)),
         error: "failed to find eth0 associated to vrf blue",
     },
     Tamper {
@@ -65,15 +55,7 @@ const TAMPERS: &[Tamper<VrfSetup>] = &[
     },
 ];
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(TAMPERS, &[]);
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &[]);
 
 #[test]
 fn the_vrf_stays_while_it_has_another_interface() {
@@ -89,7 +71,7 @@ fn the_vrf_stays_while_it_has_another_interface() {
     host.del(CONTAINER, DelInput::WITHOUT_PREV_RESULT, Fault::Never).result.unwrap();
     host.select_sandbox(CONTAINER);
     assert_eq!(host.kernel.links(Netns::Sandbox, blue.index).unwrap().len(), 1);
-    assert_eq!(host.kernel.link(Netns::Sandbox, &link_named("eth0")).unwrap().unwrap().master, 0);
+    assert_eq!(host.kernel.link(Netns::Sandbox, &eth0()).unwrap().unwrap().master, 0);
 }
 
 #[test]
@@ -107,5 +89,5 @@ fn errors_name_the_conflict() {
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    golden::compare_chained_plugin::<Vrf>(&golden_directory("vrf"), 7);
+    golden::compare_chained_plugin::<Vrf>("vrf", 7);
 }

@@ -1,37 +1,17 @@
 //! CHECK after another program has changed something: its error must name the object.
 
 use cni_protocol::{AddResult, Command};
-use driver_tests::{
-    CONTAINER, Case, Tamper, attachment, check_reports_every_tamper, link_named, repair_restores_every_tamper,
-};
-use model::{
-    Address, Change, Driver, Intent, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Mac, Netns, PortFlags,
-    Resource, VlanRange,
-};
+use driver_tests::{CONTAINER, Case, Tamper, attachment, link_named};
+use model::{Change, Driver, Intent, Kernel, KernelNames, LinkKind, LinkSpec, Netns, PortFlags, Resource, VlanRange};
 
 use super::{BridgeSetup, TestHost};
+use crate::common::{eth0, host_end, remove_addresses, tampers};
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(TAMPERS, &["the host's end is deleted"]);
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &["the host's end is deleted"]);
 
 const TAMPERS: &[Tamper<BridgeSetup>] = &[
-    Tamper {
-        name: "the host's end is deleted",
-        apply: |host, _| host.change(Netns::Host, Change::DeleteLink(host_end())),
-        error: "on the host is missing",
-    },
-    Tamper {
-        name: "the host's end is brought down",
-        apply: |host, _| host.change(Netns::Host, Change::Up(host_end(), false)),
-        error: "on the host is down",
-    },
+    tampers::delete_host_end(),
+    tampers::set_host_end_down(),
     Tamper {
         name: "the host's end gets the alias of another attachment",
         apply: |host, _| host.change(Netns::Host, Change::Alias(host_end(), attachment("other").alias(&[]))),
@@ -40,8 +20,7 @@ const TAMPERS: &[Tamper<BridgeSetup>] = &[
     Tamper {
         name: "the sandbox's end is brought down",
         apply: |host, _| {
-            !host.conf_contains("disableContainerInterface")
-                && host.change(Netns::Sandbox, Change::Up(link_named("eth0"), false))
+            !host.conf_contains("disableContainerInterface") && host.change(Netns::Sandbox, Change::Up(eth0(), false))
         },
         error: "in the sandbox",
     },
@@ -49,26 +28,14 @@ const TAMPERS: &[Tamper<BridgeSetup>] = &[
         name: "the sandbox's end loses its routes",
         apply: |host, result| {
             !result.routes.is_empty()
-                && host.change(Netns::Sandbox, Change::Up(link_named("eth0"), false))
-                && host.change(Netns::Sandbox, Change::Up(link_named("eth0"), true))
+                && host.change(Netns::Sandbox, Change::Up(eth0(), false))
+                && host.change(Netns::Sandbox, Change::Up(eth0(), true))
         },
         error: "route ",
     },
-    Tamper {
-        name: "the sandbox's end gets another MAC",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Mac(link_named("eth0"), Mac([2, 9, 9, 9, 9, 9]))),
-        error: "has MAC 02:09:09:09:09:09",
-    },
-    Tamper {
-        name: "an IPv4 address is removed",
-        apply: |host, _| remove_addresses(host, Netns::Sandbox, "eth0", "10.1.0."),
-        error: "address 10.1.0.",
-    },
-    Tamper {
-        name: "an IPv6 address is removed",
-        apply: |host, _| remove_addresses(host, Netns::Sandbox, "eth0", "fd00:1::"),
-        error: "address fd00:1::",
-    },
+    tampers::change_link_mac("has MAC 02:09:09:09:09:09"),
+    tampers::remove_ipv4_address(),
+    tampers::remove_ipv6_address(),
     Tamper {
         name: "the IPv4 address of the gateway is removed",
         apply: |host, _| remove_addresses(host, Netns::Host, "cni0", "10.1.0.1"),
@@ -173,29 +140,8 @@ const TAMPERS: &[Tamper<BridgeSetup>] = &[
         },
         error: "routing rule ",
     },
-    Tamper {
-        name: "the IPAM plugin has released the addresses",
-        apply: |host, _| host.release_address(CONTAINER),
-        error: "no reservation for one",
-    },
+    tampers::release_addresses(),
 ];
-
-/// The host's end of the first container's veth pair.
-fn host_end() -> LinkName {
-    link_named(&attachment(CONTAINER).host_link())
-}
-
-/// Removes the addresses of a link that begin with `prefix`. Returns whether there was one.
-fn remove_addresses(host: &mut TestHost, netns: Netns, link: &str, prefix: &str) -> bool {
-    host.select_sandbox(CONTAINER);
-    let Some(found) = host.kernel.link(netns, &link_named(link)).unwrap() else { return false };
-    let addresses = host.kernel.addresses(netns, found.index).unwrap();
-    let mut removed = false;
-    for net in addresses.into_iter().filter(|net| net.to_string().starts_with(prefix)) {
-        removed |= host.change(netns, Change::DeleteAddress(link_named(link), Address::with_dad(net)));
-    }
-    removed
-}
 
 /// The firewall intents of the first container.
 fn intents(host: &mut TestHost, result: &AddResult) -> Vec<Intent> {

@@ -4,14 +4,12 @@ mod cases;
 mod check;
 mod gc;
 
-use std::cell::RefCell;
-
 use bridge::Bridge;
-use driver_tests::{Case, TestSetup, TestedDriver, golden};
+use driver_tests::{Case, TestSetup, TestedDriver};
 use fake_kernel::FakeKernel;
-use model::{AttachmentId, Change, Kernel, KernelNames, LinkName, Mac, Netns};
+use model::{AttachmentId, Change, KernelNames, LinkName, Mac, Netns};
 
-use crate::golden_directory;
+use crate::common::{golden, is_forwarding_sysctl, prepare};
 
 #[derive(Debug, Clone)]
 struct BridgeSetup;
@@ -26,7 +24,7 @@ impl TestSetup for BridgeSetup {
     /// must keep the route then.
     fn prepare_host(kernel: &mut FakeKernel) {
         let uplink = kernel.add_hardware(Netns::Host, "uplink", Mac([2, 0, 0, 0, 0, 9]));
-        kernel.apply(Netns::Host, &[Change::Up(LinkName::Index(uplink), true)]).remove(0).unwrap();
+        prepare::apply_changes(kernel, Netns::Host, &[Change::Up(LinkName::Index(uplink), true)]);
         kernel.receive_router_advertisement(uplink, "fe80::1".parse().unwrap());
     }
 
@@ -37,9 +35,8 @@ impl TestSetup for BridgeSetup {
             || line.starts_with(&format!("host link {gateway}"))
             || (line.starts_with("host ") && (line.ends_with(" on cni0") || line.contains(" on cni0.")))
             || line.starts_with("host sysctl net/ipv6/conf/cni0")
-            || (line.starts_with("host sysctl") && line.ends_with("/forwarding = 1"))
+            || is_forwarding_sysctl(line)
             || line == "host sysctl net/ipv6/conf/uplink/accept_ra = 2"
-            || line == "host sysctl net/ipv6/conf/lo/accept_ra = 2"
     }
 }
 
@@ -53,6 +50,5 @@ driver_tests::test_driver!(BridgeSetup, concurrent: &["dual", "dual iptables", "
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let mut host = FakeKernel::without_sandbox();
-    golden::compare_driver::<Bridge>(&golden_directory("bridge"), 20, &RefCell::new(&mut host));
+    golden::compare_driver::<Bridge>("bridge", 20);
 }

@@ -1,52 +1,24 @@
 //! CHECK after another program has changed something: its error must name the object.
 
-use driver_tests::{
-    CONTAINER, Tamper, attachment, check_reports_every_tamper, link_named, repair_restores_every_tamper,
-};
-use model::{Address, Change, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Mac, MacvlanMode, Netns};
+use driver_tests::{CONTAINER, Tamper, attachment, link_named};
+use model::{Address, Change, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, MacvlanMode, Netns};
 
-use super::{MacvlanSetup, TestHost, name_on_host, parent_on_host};
+use super::{MacvlanSetup, TestHost, name_on_host};
+use crate::common::{eth0, parent_on_host, tampers};
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(
-        TAMPERS,
-        &[
-            "the link is deleted",
-            "the link gets the alias of another attachment",
-            "the link is replaced by one with another mode",
-            "the link is replaced by one with another parent",
-            "the VLAN interface is deleted",
-        ],
-    );
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &[
+    "the link is deleted",
+    "the link gets the alias of another attachment",
+    "the link is replaced by one with another mode",
+    "the link is replaced by one with another parent",
+    "the VLAN interface is deleted",
+]);
 
 const TAMPERS: &[Tamper<MacvlanSetup>] = &[
-    Tamper {
-        name: "the link is deleted",
-        apply: |host, _| host.change(Netns::Sandbox, Change::DeleteLink(link_named("eth0"))),
-        error: "macvlan eth0 in the sandbox is missing",
-    },
-    Tamper {
-        name: "the link gets the alias of another attachment",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(link_named("eth0"), attachment("other").alias(&[]))),
-        error: "belongs to another container or network",
-    },
-    Tamper {
-        name: "the link gets another MAC",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Mac(link_named("eth0"), Mac([2, 9, 9, 9, 9, 9]))),
-        error: "has MAC 02:09:09:09:09:09, not ",
-    },
-    Tamper {
-        name: "the link is brought down",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Up(link_named("eth0"), false)),
-        error: "eth0 in the sandbox",
-    },
+    tampers::delete_link("macvlan eth0 in the sandbox is missing"),
+    tampers::change_link_alias(),
+    tampers::change_link_mac("has MAC 02:09:09:09:09:09, not "),
+    tampers::set_link_down(),
     Tamper {
         name: "the link is replaced by one with another mode",
         apply: |host, _| host.conf_contains("vepa") && replace_link(host, "up0", MacvlanMode::Bridge),
@@ -60,16 +32,8 @@ const TAMPERS: &[Tamper<MacvlanSetup>] = &[
         },
         error: "does not have the parent ",
     },
-    Tamper {
-        name: "an IPv4 address is removed",
-        apply: |host, _| host.case().v4 && remove_endpoint_address(host, "10.1.0."),
-        error: "address 10.1.0.",
-    },
-    Tamper {
-        name: "an IPv6 address is removed",
-        apply: |host, _| host.case().v6 && remove_endpoint_address(host, "fd00:1::"),
-        error: "address fd00:1::",
-    },
+    tampers::remove_ipv4_address(),
+    tampers::remove_ipv6_address(),
     Tamper {
         name: "the VLAN interface is deleted",
         apply: |host, _| {
@@ -109,31 +73,18 @@ const TAMPERS: &[Tamper<MacvlanSetup>] = &[
         },
         error: "route ",
     },
-    Tamper {
-        name: "the IPAM plugin has released the addresses",
-        apply: |host, _| host.release_address(CONTAINER),
-        error: "no reservation for one",
-    },
+    tampers::release_addresses(),
 ];
 
 fn remove_address(host: &mut TestHost, netns: Netns, link: LinkName, net: &str) -> bool {
     host.change(netns, Change::DeleteAddress(link, Address::with_dad(net.parse().unwrap())))
 }
 
-/// Removes the first address of the endpoint that begins with `prefix`.
-fn remove_endpoint_address(host: &mut TestHost, prefix: &str) -> bool {
-    host.select_sandbox(CONTAINER);
-    let link = host.kernel.link(Netns::Sandbox, &link_named("eth0")).unwrap().unwrap();
-    let all = host.kernel.addresses(Netns::Sandbox, link.index).unwrap();
-    let found = all.into_iter().find(|net| net.to_string().starts_with(prefix));
-    found.is_some_and(|net| remove_address(host, Netns::Sandbox, link_named("eth0"), &net.to_string()))
-}
-
 /// Replaces the endpoint's link by another macvlan with the same name and MAC address. Passing the mode passthru keeps
 /// the link's previous mode.
 fn replace_link(host: &mut TestHost, parent: &str, mode: MacvlanMode) -> bool {
     host.select_sandbox(CONTAINER);
-    let was = host.kernel.link(Netns::Sandbox, &link_named("eth0")).unwrap().unwrap();
+    let was = host.kernel.link(Netns::Sandbox, &eth0()).unwrap().unwrap();
     let kind = if mode == MacvlanMode::Passthru {
         was.kind
     } else {
@@ -141,5 +92,5 @@ fn replace_link(host: &mut TestHost, parent: &str, mode: MacvlanMode) -> bool {
     };
     let parent = Some(parent_on_host(parent));
     let spec = LinkSpec { netns: Netns::Sandbox, parent, mac: was.mac, ..LinkSpec::new("eth0", kind) };
-    host.change(Netns::Sandbox, Change::DeleteLink(link_named("eth0"))) && host.kernel.create(&spec).is_ok()
+    host.change(Netns::Sandbox, Change::DeleteLink(eth0())) && host.kernel.create(&spec).is_ok()
 }

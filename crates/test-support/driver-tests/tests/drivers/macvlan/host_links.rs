@@ -6,7 +6,8 @@ use driver_tests::{CONTAINER, DelInput, link_named};
 use fake_kernel::Fault;
 use model::{Change, Kernel, LinkKind, LinkSpec, MacvlanMode, Netns, RouteLookup};
 
-use super::{TestHost, name_on_host, parent_on_host};
+use super::{TestHost, name_on_host};
+use crate::common::parent_on_host;
 
 /// Attaches one container.
 fn attach(host: &mut TestHost) -> AddResult {

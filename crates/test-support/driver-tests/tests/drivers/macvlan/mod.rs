@@ -3,14 +3,12 @@
 mod check;
 mod host_links;
 
-use std::cell::RefCell;
-
-use driver_tests::{Case, DUAL, L2, TestSetup, TestedDriver, V4, V6, golden};
+use driver_tests::{Case, DUAL, L2, TestSetup, TestedDriver, V4, V6};
 use fake_kernel::FakeKernel;
 use macvlan::Macvlan;
-use model::{Address, Change, Kernel, LinkName, Mac, Netns, OwnerTag, Parent, Route};
+use model::{LinkName, OwnerTag};
 
-use crate::golden_directory;
+use crate::common::{golden, prepare};
 
 #[derive(Debug, Clone)]
 struct MacvlanSetup;
@@ -38,13 +36,7 @@ impl TestSetup for MacvlanSetup {
 
     /// Adds the interface up0 with the default route.
     fn prepare_host(kernel: &mut FakeKernel) {
-        let link = kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
-        let (up0, net) = (LinkName::Index(link), "10.1.0.254/24".parse().unwrap());
-        let (dst, gateway) = ("0.0.0.0/0".parse().unwrap(), Some("10.1.0.1".parse().unwrap()));
-        let route = Route { link, ..Route::new(dst, gateway) };
-        let address = Change::AddAddress(up0.clone(), Address::without_dad(net));
-        let changes = [address, Change::Up(up0, true), Change::AddRoute(route)];
-        kernel.apply(Netns::Host, &changes).into_iter().collect::<Result<(), _>>().unwrap();
+        prepare::add_uplink_with_default_route(kernel, "10.1.0.254/24", "10.1.0.1");
     }
 }
 
@@ -55,25 +47,9 @@ fn name_on_host(prefix: &str) -> LinkName {
     LinkName::Name(format!("{prefix}-{}", &OwnerTag::short_hash("web")[..12]))
 }
 
-fn parent_on_host(name: &str) -> Parent {
-    Parent { name: name.into(), netns: Netns::Host }
-}
-
 #[test]
 fn descriptions_match_the_golden_files() {
-    let mut host = golden_host();
-    golden::compare_driver::<Macvlan>(&golden_directory("macvlan"), 40, &RefCell::new(&mut host));
-}
-
-/// A host with the interface up0 and a default route by it.
-fn golden_host() -> FakeKernel {
-    let mut kernel = FakeKernel::without_sandbox();
-    let link = kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
-    let (up0, net) = (LinkName::Index(link), "10.1.2.10/24".parse().unwrap());
-    let (dst, gateway) = ("0.0.0.0/0".parse().unwrap(), Some("10.1.2.1".parse().unwrap()));
-    let route = Route { link, ..Route::new(dst, gateway) };
-    let address = Change::AddAddress(up0.clone(), Address::without_dad(net));
-    let changes = [address, Change::Up(up0, true), Change::AddRoute(route)];
-    kernel.apply(Netns::Host, &changes).into_iter().collect::<Result<(), _>>().unwrap();
-    kernel
+    let mut host = FakeKernel::without_sandbox();
+    prepare::add_uplink_with_default_route(&mut host, "10.1.2.10/24", "10.1.2.1");
+    golden::compare_driver_on_host::<Macvlan>("macvlan", 40, host);
 }

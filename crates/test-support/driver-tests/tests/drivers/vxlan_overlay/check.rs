@@ -1,10 +1,7 @@
 //! Tests that CHECK reports every change that another program makes to the VXLAN device, its bridge port and its
 //! entries.
 
-use driver_tests::{
-    CONTAINER, DelInput, Failures, Tamper, check_reports_every_tamper, link_named, repair_restores_every_tamper,
-    test_hosts,
-};
+use driver_tests::{CONTAINER, DelInput, Failures, Tamper, link_named, test_hosts};
 use fake_kernel::Fault;
 use model::{
     Address, Change, FdbEntry, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Mac, Neighbour, Netns, PortFlags,
@@ -178,25 +175,14 @@ const TAMPERS: &[Tamper<OverlaySetup>] = &[
     },
 ];
 
-#[test]
-fn check_reports_changes_by_other_programs() {
-    check_reports_every_tamper(TAMPERS);
-}
-
-#[test]
-fn repair_undoes_changes_by_other_programs() {
-    repair_restores_every_tamper(
-        TAMPERS,
-        &[
-            "the VXLAN device has another VNI",
-            "the VXLAN device has another port",
-            "the VXLAN device has another local address",
-            "learning of the VXLAN device is switched",
-            "the VXLAN device is not bound to the underlay",
-            "the VXLAN device has no multicast group",
-        ],
-    );
-}
+driver_tests::test_tampers!(TAMPERS, permanent: &[
+    "the VXLAN device has another VNI",
+    "the VXLAN device has another port",
+    "the VXLAN device has another local address",
+    "learning of the VXLAN device is switched",
+    "the VXLAN device is not bound to the underlay",
+    "the VXLAN device has no multicast group",
+]);
 
 #[test]
 fn the_next_add_repairs_the_vxlan_device() {

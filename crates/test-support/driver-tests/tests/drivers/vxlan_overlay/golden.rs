@@ -12,12 +12,11 @@ use model::{
 };
 use vxlan_overlay::Overlay;
 
-use crate::golden_directory;
+use crate::common::{golden, prepare};
 
 #[test]
 fn descriptions_match_the_golden_files() {
-    let mut host = host();
-    driver_tests::golden::compare_driver::<Overlay>(&golden_directory("vxlan-overlay"), 18, &RefCell::new(&mut host));
+    golden::compare_driver_on_host::<Overlay>("vxlan-overlay", 18, host());
 }
 
 #[test]
@@ -135,7 +134,7 @@ fn assert_request_is_written_as_read(released: &str) {
 /// MTU 1300 to 198.51.100.0/24, the device of `overlay-agent` for encrypted networks, and a VPN with a single address.
 fn host() -> FakeKernel {
     let mut kernel = FakeKernel::without_sandbox();
-    let link = kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
+    let link = prepare::add_uplink(&mut kernel);
     let name = |name: &str| LinkName::Name(name.into());
     let address = |to: &str, net: &str| Change::AddAddress(name(to), Address::without_dad(net.parse().unwrap()));
     let route = Route { link, mtu: 1300, ..Route::new("198.51.100.0/24".parse().unwrap(), "192.0.2.254".parse().ok()) };
@@ -147,7 +146,7 @@ fn host() -> FakeKernel {
         address("lo", "203.0.113.1/32"),
         Change::AddRoute(route),
     ];
-    kernel.apply(Netns::Host, &changes).into_iter().collect::<Result<(), _>>().unwrap();
+    prepare::apply_changes(&mut kernel, Netns::Host, &changes);
     for (device, net) in [("cnmwg", "fd63:6e6d::1234:5678:9abc:def0/64"), ("wg0", "10.8.0.1/32")] {
         let kind = LinkKind::Other("wireguard".into());
         let vpn = kernel.create(&LinkSpec { mtu: Some(1420), up: true, ..LinkSpec::new(device, kind) }).unwrap();
@@ -156,7 +155,7 @@ fn host() -> FakeKernel {
         let routes = [route("10.8.0.2/32"), route("10.9.0.0/16"), route("0.0.0.0/1")];
         let routes = routes.into_iter().filter(|_| device == "wg0");
         let changes: Vec<Change> = [address].into_iter().chain(routes).collect();
-        kernel.apply(Netns::Host, &changes).into_iter().collect::<Result<(), _>>().unwrap();
+        prepare::apply_changes(&mut kernel, Netns::Host, &changes);
     }
     kernel
 }

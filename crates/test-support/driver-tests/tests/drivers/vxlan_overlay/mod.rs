@@ -6,8 +6,10 @@ mod missing_agent;
 
 use driver_tests::{Case, DUAL, L2, TestSetup, TestedDriver, V4, V6, link_named};
 use fake_kernel::FakeKernel;
-use model::{Address, Change, Kernel, LinkKind, LinkSpec, Mac, Netns};
+use model::{Address, Change, Kernel, LinkKind, LinkSpec, Netns};
 use vxlan_overlay::Overlay;
+
+use crate::common::{is_forwarding_sysctl, prepare};
 
 #[derive(Debug, Clone)]
 struct OverlaySetup;
@@ -62,7 +64,7 @@ impl TestSetup for OverlaySetup {
 
     /// Creates the interface up0 with an IPv4 and an IPv6 address, and the device for encrypted networks.
     fn prepare_host(kernel: &mut FakeKernel) {
-        kernel.add_hardware(Netns::Host, "up0", Mac([2, 0, 0, 0, 1, 1]));
+        prepare::add_uplink(kernel);
         let up0 = link_named("up0");
         let address = |net: &str| Change::AddAddress(up0.clone(), Address::without_dad(net.parse().unwrap()));
         let tunnels = LinkSpec { up: true, ..LinkSpec::new("cnmwg", LinkKind::Other("wireguard".into())) };
@@ -76,16 +78,15 @@ impl TestSetup for OverlaySetup {
             Change::Up(up0.clone(), true),
             Change::AddAddress(link_named("cnmwg"), tunnel),
         ];
-        kernel.apply(Netns::Host, &changes).into_iter().collect::<Result<(), _>>().unwrap();
+        prepare::apply_changes(kernel, Netns::Host, &changes);
     }
 
     fn may_remain(case: &Case, line: &str) -> bool {
         // An ingress network stays after the last DEL, because the host still publishes the ports of other hosts.
         let is_of_network = ["ov42", "vx42", "firewall of"].iter().any(|part| line.contains(part));
         (case.name == "ingress" && is_of_network)
-            || (line.starts_with("host sysctl") && line.ends_with("/forwarding = 1"))
+            || is_forwarding_sysctl(line)
             || line == "host sysctl net/ipv6/conf/up0/accept_ra = 2"
-            || line == "host sysctl net/ipv6/conf/lo/accept_ra = 2"
     }
 }
 
