@@ -8,21 +8,16 @@
 //!   the state must be as before ADD.
 //!
 //! The second kind needs a [`TestSetup`] with the plugin's type and configurations, and a macro that creates the tests:
-//!
-//! ```ignore
-//! #[derive(Debug, Clone)]
-//! struct DummySetup;
-//!
-//! impl TestSetup for DummySetup {
-//!     type Plugin = TestedDriver<Dummy>;
-//!     const CASES: &'static [Case] = &[Case { name: "v4", ..V4 }, Case { name: "dual", ..DUAL }];
-//! }
-//!
-//! driver_tests::test_driver!(DummySetup, concurrent: &["dual"]);
-//! ```
+//! [`test_driver!`] or [`test_chained_plugin!`]. `tests/drivers/dummy.rs` is a short example.
 //!
 //! [`test_tampers!`] tests that CHECK reports the changes of other programs, and that REPAIR undoes them. The changes
 //! and helpers that several plugins share are in `tests/drivers/common`.
+//!
+//! The long tests are marked `#[ignore]`. This command runs all tests of one plugin:
+//!
+//! ```text
+//! cargo test -p driver-tests -- --include-ignored dummy::
+//! ```
 //!
 //! A failed test prints the configuration, the operation and the call that failed, then the lines of the state that are
 //! missing (`-`) or left (`+`):
@@ -80,6 +75,22 @@ macro_rules! tests {
     };
 }
 
+/// Creates an ignored `#[test]` for each listed function of this crate, with the function's name. These functions
+/// run thousands of cases.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! long_tests {
+    ($setup:ty: $($name:ident),+) => {
+        $(
+            #[test]
+            #[ignore = "thousands of cases: make test-more"]
+            fn $name() {
+                $crate::$name::<$setup>();
+            }
+        )+
+    };
+}
+
 /// Creates a test for each pair of concurrent operations.
 #[doc(hidden)]
 #[macro_export]
@@ -91,6 +102,7 @@ macro_rules! concurrent_tests {
 
             $(
                 #[test]
+                #[ignore = "slow: make test-slow"]
                 fn $name() {
                     $crate::run_concurrently::<$setup>($cases, [$crate::Operation::$first, $crate::Operation::$second]);
                 }
@@ -105,10 +117,10 @@ macro_rules! concurrent_tests {
 #[macro_export]
 macro_rules! common_tests {
     ($setup:ty, $concurrent:expr; $($pairs:tt)*) => {
-        $crate::tests!($setup: add_leaves_nothing_if_a_call_fails, del_can_be_repeated_if_a_call_fails,
+        $crate::tests!($setup: gc_removes_only_invalid_attachments, del_can_be_repeated);
+        $crate::long_tests!($setup: add_leaves_nothing_if_a_call_fails, del_can_be_repeated_if_a_call_fails,
             nothing_is_left_after_a_lost_answer_to_add, nothing_is_left_after_a_killed_add,
-            nothing_is_left_after_a_killed_del, gc_removes_only_invalid_attachments,
-            gc_can_be_repeated_after_an_error_or_a_kill, del_can_be_repeated);
+            nothing_is_left_after_a_killed_del, gc_can_be_repeated_after_an_error_or_a_kill);
         $crate::concurrent_tests!($setup, $concurrent; two_concurrent_adds_succeed: Add, Add;
             add_succeeds_during_the_last_del: Add, Del; two_concurrent_dels_leave_nothing: Del, Del;
             repair_succeeds_during_the_del_of_another_container: Repair, Del; $($pairs)*);
@@ -146,6 +158,7 @@ macro_rules! test_tampers {
         }
 
         #[test]
+        #[ignore = "thousands of cases: make test-more"]
         fn repair_undoes_changes_by_other_programs() {
             $crate::repair_restores_every_tamper($tampers, $permanent);
         }

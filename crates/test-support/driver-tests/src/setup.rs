@@ -1,4 +1,4 @@
-//! What the test file of a plugin must provide.
+//! What a plugin's test module must provide.
 
 use std::fmt::Debug;
 
