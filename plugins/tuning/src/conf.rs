@@ -8,7 +8,7 @@ use model::Attributes;
 use model::configuration::{MacSource, is_deleting, mtu, wanted_mac};
 use model::keys::tuning as keys;
 
-use crate::allowlist::Allowlist;
+use crate::allowed_sysctls::AllowedSysctls;
 use crate::sysctl;
 
 /// Where a MAC address can be requested. Later sources override earlier ones.
@@ -44,7 +44,7 @@ pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     Ok(Tuner { sysctls, attributes: parse_attributes(request, &sources)?, unreachable, directory })
 }
 
-/// Returns the `entries` that the administrator's allowlist permits.
+/// Returns the `entries` that the administrator allows.
 ///
 /// # Errors
 /// For ADD and STATUS, if a sysctl is not allowed. REPAIR only omits that sysctl, so that it still restores the others.
@@ -54,11 +54,11 @@ fn select_allowed<'a>(request: &Request, entries: Vec<SysctlEntry<'a>>) -> Resul
     if entries.is_empty() || !sets_sysctls {
         return Ok(entries);
     }
-    let Some(allowlist) = Allowlist::read()? else { return Ok(entries) };
+    let Some(allowed_sysctls) = AllowedSysctls::read()? else { return Ok(entries) };
 
     let mut allowed = Vec::new();
     for entry in entries {
-        match allowlist.check(entry.key) {
+        match allowed_sysctls.check(entry.key) {
             Ok(()) => allowed.push(entry),
             Err(error) if request.is_repair => eprintln!("warning: a repair does not set this sysctl: {}", error.msg),
             Err(error) => return Err(error),

@@ -2,7 +2,7 @@
 
 #![forbid(unsafe_code)]
 
-mod allowlist;
+mod allowed_sysctls;
 mod conf;
 mod sysctl;
 

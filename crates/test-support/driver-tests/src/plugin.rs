@@ -137,7 +137,7 @@ impl<C: Chained + Debug + Clone + Sync> TestedPlugin for TestedChainedPlugin<C> 
 
     fn parse(mut request: Request, context: &Context<'_>) -> Result<Self, Error> {
         if request.command == Command::Add {
-            // Parse as for CHECK: for ADD, `tuning` would read its sysctl allow-list from the real host.
+            // Parse as for CHECK: for ADD, `tuning` would read the allowed sysctls from the real host.
             request.command = Command::Check;
         }
         C::parse(&request, context).map(Self)

@@ -17,7 +17,7 @@ fn start_with(site: &Site, version: &str) -> (EchoServer, Sandbox) {
 }
 
 #[test]
-fn a_host_with_ufw_and_no_allow_list_gets_the_setting_once() {
+fn a_host_with_ufw_and_no_source_restriction_gets_the_setting_once() {
     for version in ["0.2.0", "0.3.0"] {
         for site in Site::with_iptables() {
             site.enable_ufw();
@@ -40,7 +40,7 @@ fn a_host_with_ufw_and_no_allow_list_gets_the_setting_once() {
 }
 
 #[test]
-fn a_host_with_an_allow_list_is_told_which_ports_close() {
+fn a_host_with_a_source_restriction_is_told_which_ports_close() {
     for site in Site::with_iptables() {
         site.enable_ufw();
         site.allow_one_client(80);
@@ -58,7 +58,7 @@ fn a_host_with_an_allow_list_is_told_which_ports_close() {
 
 /// The overlay of Kubernetes gets `acceptPublishedPorts` with the upgrade.
 #[test]
-fn an_allow_list_holds_in_a_network_whose_key_is_true() {
+fn a_source_restriction_holds_in_a_network_whose_key_is_true() {
     for mode in [None, Some("nat")] {
         for site in Site::with_iptables() {
             site.set_key(0, "gatewayModeIPv4", mode);
@@ -75,7 +75,7 @@ fn an_allow_list_holds_in_a_network_whose_key_is_true() {
 }
 
 #[test]
-fn the_advice_spares_another_containers_allow_list_and_names_unprotected_networks() {
+fn the_advice_spares_another_containers_source_restriction_and_names_unprotected_networks() {
     let site = Site::new(Firewall::Iptables, json!({}));
     site.set_key(0, "gatewayModeIPv4", "nat-unprotected");
     site.enable_ufw();
@@ -87,7 +87,7 @@ fn the_advice_spares_another_containers_allow_list_and_names_unprotected_network
 
     site.set_for_host(Some(true));
     let text = site.host.cnm("upgrade --from 0.3.0");
-    assert!(text.contains("overrides ufw's allow-list"), "{text}");
+    assert!(text.contains("overrides ufw's source restriction"), "{text}");
 }
 
 #[test]

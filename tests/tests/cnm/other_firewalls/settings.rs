@@ -181,10 +181,10 @@ fn ufw_decides_unless_a_setting_says_otherwise() {
         container.assert_reaches(OUTSIDE[0]);
 
         site.allow_one_client(80);
-        site.assert_only_the_ban_holds("allow-list");
+        site.assert_only_the_ban_holds("source restriction");
         site.run("-F ufw-user-forward", "");
         site.host.cnm("repair");
-        site.assert_port_is("closed", "deleted allow-list");
+        site.assert_port_is("closed", "deleted source restriction");
 
         site.set_for_host(Some(true));
         site.host.cnm("repair");
@@ -257,7 +257,7 @@ fn settings_that_root_may_not_read_open_no_port() {
 }
 
 #[test]
-fn status_warns_while_true_overrides_an_allow_list() {
+fn status_warns_while_true_overrides_a_source_restriction() {
     for (host, network, origin) in [(Some(true), None, SETTINGS), (None, Some(true), "network web")] {
         let site = Site::new(Firewall::Iptables, json!({}));
         site.enable_ufw();
@@ -266,7 +266,7 @@ fn status_warns_while_true_overrides_an_allow_list() {
         let _container = site.start("one", 8080);
         let find_warning = |command: &str| {
             let text = site.host.run_cnm(command).text();
-            text.lines().find(|line| line.contains("overrides ufw's allow-list")).map(str::to_owned)
+            text.lines().find(|line| line.contains("overrides ufw's source restriction")).map(str::to_owned)
         };
         assert_eq!(find_warning("status"), None);
 

@@ -58,7 +58,7 @@ fn no_probe_enters_the_rate_limit_of_an_uplink() {
 }
 
 #[test]
-fn an_allow_list_of_servers_passes_check_and_needs_the_probes_address_for_status() {
+fn a_firewall_for_some_servers_passes_check_and_needs_the_probes_address_for_status() {
     let host = Host::new();
     let site = bridge_site(&host);
     site.shell.run(

@@ -30,7 +30,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], cover
             for Error { msg, details, .. } in &settings.mistakes {
                 findings.add(Problem::warning(msg, details));
             }
-            examine_allow_lists(findings, networks, &settings, coverage)
+            examine_source_restrictions(findings, networks, &settings, coverage)
         }
         Err(error) => {
             // For a single network, the plugins report the file if they need it.
@@ -41,7 +41,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], cover
         }
     };
     if let Err(error) = checked {
-        findings.not_examined.push(format!("ufw's allow-lists: {error}"));
+        findings.not_examined.push(format!("ufw's source restrictions: {error}"));
     }
 }
 
@@ -79,8 +79,9 @@ fn find_copied_options(network: &NetworkConfig) -> Vec<Error> {
     warnings
 }
 
-/// Warns of each `"acceptPublishedPorts": true` that opens ports to the clients that an allow-list of ufw leaves out.
-fn examine_allow_lists(
+/// Warns of each `"acceptPublishedPorts": true` that opens ports to the clients that a source restriction of ufw leaves
+/// out.
+fn examine_source_restrictions(
     findings: &mut Findings,
     networks: &[NetworkConfig],
     settings: &FirewallSettings,
@@ -95,14 +96,14 @@ fn examine_allow_lists(
     }
 
     let rules = OverridableRules::read()?;
-    let effect =
-        "opens published ports to all clients, and so overrides ufw's allow-list (your `ufw route allow from` rules)";
+    let effect = "opens published ports to all clients, and so overrides ufw's source restriction (your `ufw route allow from` rules)";
     let mut is_overridden_by_host = false;
-    for network in networks.iter().filter(|network| has_accept_rules(network) && rules.has_allow_list_for(network)) {
+    for network in
+        networks.iter().filter(|network| has_accept_rules(network) && rules.has_source_restriction_for(network))
+    {
         if is_open(network) {
             // Removing the key is no remedy for every network: a Kubernetes node writes it again.
-            let advice =
-                "after the allow-list, deny all other clients: ufw route deny to any port CONTAINER_PORT proto tcp";
+            let advice = "after the source restriction, deny all other clients: ufw route deny to any port CONTAINER_PORT proto tcp";
             let error = Error::config(format!("\"{ACCEPT_PUBLISHED_PORTS}\": true {effect}"));
             warn(findings, network, error.with_details(advice));
         }
@@ -110,7 +111,7 @@ fn examine_allow_lists(
     }
 
     let covers_host = matches!(coverage, Coverage::WholeHost);
-    if is_host_open && (is_overridden_by_host || (covers_host && rules.has_allow_list_beyond(networks)?)) {
+    if is_host_open && (is_overridden_by_host || (covers_host && rules.has_source_restriction_beyond(networks)?)) {
         findings.add(Problem::warning(
             format!("\"{ACCEPT_PUBLISHED_PORTS}\": true in {FILE} {effect}"),
             "remove that key, run `cnm repair`, and open the other published ports with `ufw route allow`",

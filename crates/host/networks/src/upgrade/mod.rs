@@ -6,11 +6,12 @@
 //! so an upgrade could close the ports.
 //!
 //! The first upgrade from a version before 0.4.0 therefore decides whether the host gets that setting. The decision
-//! depends on whether ufw has an allow-list.
+//! depends on whether ufw has a source restriction.
 //!
-//! - Without an allow-list, the upgrade writes the setting to `/etc/cni/cnm-firewall.json`, so the ports stay open.
-//! - With an allow-list, the upgrade does not write the setting, which would admit all clients. Instead, it prints ufw
-//!   commands with which the administrator can open the ports.
+//! - Without a source restriction, the upgrade writes the setting to `/etc/cni/cnm-firewall.json`, so the ports stay
+//!   open.
+//! - With a source restriction, the upgrade does not write the setting, which would admit all clients. Instead, it
+//!   prints ufw commands with which the administrator can open the ports.
 
 mod stop_signals;
 pub mod ufw_rules;
@@ -68,11 +69,11 @@ enum Decision {
     NotNeeded,
     /// ufw is installed, but does not drop forwarded packets now.
     UfwInactive,
-    /// ufw has an allow-list, but the host already has `"acceptPublishedPorts": true`, which admits all clients.
-    SettingOverridesAllowList,
+    /// ufw has a source restriction, but the host already has `"acceptPublishedPorts": true`, which admits all clients.
+    SettingOverridesSourceRestriction,
     /// The upgrade has written `"acceptPublishedPorts": true` to the host's settings, so published ports stay open.
     KeepOpen,
-    /// The upgrade has left `acceptPublishedPorts` unset, because ufw has an allow-list.
+    /// The upgrade has left `acceptPublishedPorts` unset, because ufw has a source restriction.
     ///
     /// The fields hold ufw's allow rules and the host's networks, which are needed to advise the user.
     LeaveToUfw { rules: Vec<AllowRule>, networks: Vec<NetworkConfig> },
@@ -120,10 +121,10 @@ impl FirewallUpgrade {
                 text += "ufw does not block published ports now. If you enable ufw with its default `deny (routed)`, \
                          open each published port with `ufw route allow`\n";
             }
-            Decision::SettingOverridesAllowList => {
+            Decision::SettingOverridesSourceRestriction => {
                 text += &format!(
                     "\"{ACCEPT_PUBLISHED_PORTS}\": true in {FILE} opens published ports to all clients, and so \
-                     overrides ufw's allow-list (your `ufw route allow from` rules); remove that key\n"
+                     overrides ufw's source restriction (your `ufw route allow from` rules); remove that key\n"
                 );
             }
             Decision::KeepOpen => {
@@ -134,10 +135,10 @@ impl FirewallUpgrade {
                 );
             }
             Decision::LeaveToUfw { rules, networks } => {
-                text += &describe_allow_list(rules, networks, ports_left_to_ufw(&chains));
+                text += &describe_source_restriction(rules, networks, ports_left_to_ufw(&chains));
                 // Hide ufw's chain from `default_drop::describe` below, which would advise `ufw route allow to any`.
                 // That command would also open the ports that the administrator has limited to certain clients.
-                // `describe_allow_list` has already given the advice for ufw.
+                // `describe_source_restriction` has already given the advice for ufw.
                 chains.retain(|chain| !chain.has_ufw);
             }
         }
@@ -169,8 +170,8 @@ fn common_ports(first: &[Redirection], second: &[Redirection]) -> Vec<Redirectio
 /// Writes `"acceptPublishedPorts": true` to the host's firewall settings, so that published ports stay open although
 /// ufw is active.
 ///
-/// The setting is not written if ufw has an allow-list, the key already has a value, or an earlier upgrade has already
-/// migrated the settings.
+/// The setting is not written if ufw has a source restriction, the key already has a value, or an earlier upgrade has
+/// already migrated the settings.
 fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
     let rules = ufw_rules::read()?;
     let networks = all_networks(runtime)?;
@@ -181,10 +182,11 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
         // incomplete.
         subnets.extend(rule.possible_container_subnet(&mut host)?);
     }
-    let has_allow_list = subnets.iter().any(|subnet| rules.iter().any(|rule| rule.is_allow_list_for(subnet)));
+    let has_source_restriction =
+        subnets.iter().any(|subnet| rules.iter().any(|rule| rule.is_source_restriction_for(subnet)));
     match FirewallSettings::read()?.accepts_published {
-        Some(true) if has_allow_list => return Ok(Decision::SettingOverridesAllowList),
-        None if has_allow_list => {
+        Some(true) if has_source_restriction => return Ok(Decision::SettingOverridesSourceRestriction),
+        None if has_source_restriction => {
             // Repair each network that has `"acceptPublishedPorts": true` in its own configuration. Otherwise the
             // upgrade would open the network's restricted ports to all clients.
             //
@@ -210,35 +212,35 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
     Ok(Decision::KeepOpen)
 }
 
-/// Returns the advice for a host on which ufw has an allow-list.
+/// Returns the advice for a host on which ufw has a source restriction.
 ///
 /// `ports` are the published ports that need a `ufw route allow` rule to be reachable. The advice has a ufw command for
 /// each of them, unless one of ufw's `rules` already opens the port.
 ///
 /// The advice also has a warning for each network with `"acceptPublishedPorts": true` in its own configuration, because
-/// that setting overrides the allow-list.
-fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut ports: Vec<Redirection>) -> String {
+/// that setting overrides the source restriction.
+fn describe_source_restriction(rules: &[AllowRule], networks: &[NetworkConfig], mut ports: Vec<Redirection>) -> String {
     let subnets = subnets_of(networks);
     ports.retain(|port| !subnets.iter().any(|subnet| rules.iter().any(|rule| rule.admits_clients_to(port, subnet))));
 
     let mut text = String::from(
-        "your ufw rules let only some clients reach containers (an allow-list). To respect these rules, cnm stops \
+        "your ufw rules let only some clients reach containers (a source restriction). To respect these rules, cnm stops \
          opening published ports in ufw. Open each published port yourself, including the ports of stopped \
          containers, with a rule like `ufw route allow to any port CONTAINER_PORT proto tcp`\n",
     );
     if !ports.is_empty() {
         text += &format!("these ports are closed now: {}. To open them:\n", format_ports(&ports));
     }
-    // Some ports need a ufw command that names the container's address. Suppose that an allow-list restricts port 80 of
-    // one container, and another container publishes its port 80, too. The usual command,
-    // `ufw route allow to any port 80`, would open port 80 of both containers to all clients.
+    // Some ports need a ufw command that names the container's address. Suppose that a source restriction restricts
+    // port 80 of one container, and another container publishes its port 80, too. The usual command, `ufw route allow
+    // to any port 80`, would open port 80 of both containers to all clients.
     let needs_address = |port: &mut Redirection| {
         // ufw has no command for an SCTP port, or for a port whose number in the container is unknown.
         port.protocol != model::Protocol::Sctp
             && port.target.port() != default_drop::UNKNOWN_PORT
-            && rules
-                .iter()
-                .any(|rule| rule.matches_port(port) && subnets.iter().any(|subnet| rule.is_allow_list_for(subnet)))
+            && rules.iter().any(|rule| {
+                rule.matches_port(port) && subnets.iter().any(|subnet| rule.is_source_restriction_for(subnet))
+            })
     };
     for Redirection { protocol, target, .. } in ports.extract_if(.., needs_address) {
         let address = target.ip();
@@ -265,7 +267,7 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     }
     for network in networks.iter().filter(|network| accepts_published_ports(network)) {
         text += &format!(
-            "network {} has \"{ACCEPT_PUBLISHED_PORTS}\": true, which overrides ufw's allow-list: after the next \
+            "network {} has \"{ACCEPT_PUBLISHED_PORTS}\": true, which overrides ufw's source restriction: after the next \
              container restart or firewall reload, all clients can reach the published ports; remove that key\n",
             network.name
         );

@@ -1,6 +1,6 @@
-//! Finds the allow-lists among ufw's forwarding rules, for `cnm status` and for the upgrade from cnm 0.3.0.
+//! Finds the source restrictions among ufw's forwarding rules, for `cnm status` and for the upgrade from cnm 0.3.0.
 //!
-//! An allow-list is a `ufw route allow` rule that admits only certain clients to containers, like
+//! A source restriction is a `ufw route allow` rule that admits only certain clients to containers, like
 //! `ufw route allow from 192.0.2.7 to any port 80`. If cnm 0.3.0 found such a rule for a published port, it kept the
 //! port closed to all other clients. The port must stay closed to them after the upgrade, so `cnm upgrade` looks for
 //! the same rules.
@@ -52,14 +52,14 @@ impl OverridableRules {
         Ok(Self(list_chains()?.iter().flat_map(|chain| parse_overridable(chain)).collect()))
     }
 
-    /// Whether one of the rules is an allow-list for the containers of `network`.
-    pub fn has_allow_list_for(&self, network: &NetworkConfig) -> bool {
+    /// Whether one of the rules is a source restriction for the containers of `network`.
+    pub fn has_source_restriction_for(&self, network: &NetworkConfig) -> bool {
         let subnets = subnets_of(std::slice::from_ref(network));
-        subnets.iter().any(|subnet| self.0.iter().any(|rule| rule.is_allow_list_for(subnet)))
+        subnets.iter().any(|subnet| self.0.iter().any(|rule| rule.is_source_restriction_for(subnet)))
     }
 
-    /// Whether one of the rules is an allow-list for containers outside of `networks`, such as in a new network.
-    pub fn has_allow_list_beyond(&self, networks: &[NetworkConfig]) -> Result<bool, Error> {
+    /// Whether one of the rules is a source restriction for containers outside of `networks`, such as in a new network.
+    pub fn has_source_restriction_beyond(&self, networks: &[NetworkConfig]) -> Result<bool, Error> {
         let known_subnets = subnets_of(networks);
         let mut host = Linux::open(None)?;
         for rule in &self.0 {
@@ -67,7 +67,7 @@ impl OverridableRules {
             let is_known = known_subnets.iter().any(|known| {
                 known.addresses.contains(&subnet.addresses) || rule.out_interface.as_ref() == Some(&known.device)
             });
-            if !is_known && rule.is_allow_list_for(&subnet) {
+            if !is_known && rule.is_source_restriction_for(&subnet) {
                 return Ok(true);
             }
         }
@@ -143,16 +143,16 @@ impl AllowRule {
             && (self.ports.is_empty() || (!allowed.ports.is_empty() && allowed.ports.iter().all(has_range)))
     }
 
-    /// Whether the rule is an allow-list for the containers in `subnet`.
-    pub(super) fn is_allow_list_for(&self, subnet: &ContainerSubnet) -> bool {
+    /// Whether the rule is a source restriction for the containers in `subnet`.
+    pub(super) fn is_source_restriction_for(&self, subnet: &ContainerSubnet) -> bool {
         let is_from_subnet = self.source.is_some_and(|source| subnet.addresses.contains(&source))
             || self.in_interface.as_ref() == Some(&subnet.device);
         let names_destination = self.destination.is_some() || self.out_interface.is_some() || !self.ports.is_empty();
         // A rule like `ufw route allow from SOURCE`, without a destination or port, may have nothing to do with
         // containers. So guess its purpose from SOURCE:
-        // - A single address is probably a client that may reach the containers. The rule is an allow-list.
+        // - A single address is probably a client that may reach the containers. The rule is a source restriction.
         // - A whole subnet is probably a VPN or similar network that uses this host as its router. The rule is not an
-        //   allow-list.
+        //   source restriction.
         let is_one_client = self.source.is_some_and(|source| source.prefix_len() == source.max_prefix_len());
         self.restricts_clients()
             && !is_from_subnet
@@ -164,7 +164,7 @@ impl AllowRule {
     /// existing interface that cnm did not create.
     ///
     /// cnm does not know every container subnet. For example, Nomad's subnet is unknown while no Nomad container runs.
-    /// The upgrade must still find the allow-lists for such a subnet, so it guesses the subnet from the rule.
+    /// The upgrade must still find the source restrictions for such a subnet, so it guesses the subnet from the rule.
     pub(super) fn possible_container_subnet(&self, host: &mut dyn Kernel) -> Result<Option<ContainerSubnet>, Error> {
         let link = match (&self.out_interface, self.destination) {
             (Some(name), _) => host.link(Netns::Host, &LinkName::Name(name.clone()))?,
@@ -191,7 +191,7 @@ impl AllowRule {
         let address = port.target.ip();
         subnet.addresses.contains(&address)
             && self.matches_destination(subnet)
-            && (!self.restricts_clients() || self.is_allow_list_for(subnet))
+            && (!self.restricts_clients() || self.is_source_restriction_for(subnet))
             && self.destination.is_none_or(|destination| destination.contains(&address))
             && self.matches_port(port)
     }
@@ -228,10 +228,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_rules_for_some_clients_of_the_subnet_are_allow_lists() {
+    fn only_rules_for_some_clients_of_the_subnet_are_source_restrictions() {
         let subnet = ContainerSubnet { device: "cni0".into(), addresses: "10.88.0.0/16".parse().unwrap() };
         let web = Redirection { protocol: Protocol::Tcp, port: 8080, host: None, target: ([10, 88, 0, 2], 80).into() };
-        for (line, is_allow_list, admits_clients_to_web) in [
+        for (line, is_source_restriction, admits_clients_to_web) in [
             ("-s 192.0.2.0/24 -p tcp -m tcp --dport 80 -j ACCEPT", true, true),
             ("-s 10.0.0.0/8 -p tcp -m multiport --dports 22,70:90 -j ACCEPT", true, true),
             ("-s 192.0.2.7/32 -p udp -m udp --dport 80 -m comment --comment app -j ACCEPT", true, false),
@@ -248,7 +248,11 @@ mod tests {
             ("-s 192.0.2.7/32 -p esp -j ACCEPT", false, false),
         ] {
             let rule = AllowRule::parse(line);
-            assert_eq!(rule.as_ref().is_some_and(|rule| rule.is_allow_list_for(&subnet)), is_allow_list, "{line}");
+            assert_eq!(
+                rule.as_ref().is_some_and(|rule| rule.is_source_restriction_for(&subnet)),
+                is_source_restriction,
+                "{line}"
+            );
             assert_eq!(rule.is_some_and(|rule| rule.admits_clients_to(&web, &subnet)), admits_clients_to_web, "{line}");
         }
     }

@@ -32,7 +32,7 @@ use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::rule::{Condition, Match, Rule, Target, comment};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
 use crate::nftables::upgrade::is_settings_upgrade_pending;
-use crate::upgrade::allow_lists::has_old_allow_list;
+use crate::upgrade::source_restrictions::has_old_source_restriction;
 
 /// The chain that jumps to the `CNM-IN-…` chain of each subnet.
 pub(crate) const INBOUND: &str = "CNM-INBOUND";
@@ -188,7 +188,7 @@ impl IptablesForward {
             // allows a port only to certain clients, that old chain respects the restriction, whereas the current chain
             // would open the port to everyone. So keep the current chain empty while the old chain has such a
             // restriction.
-            Some(true) if has_ufw && has_old_allow_list(tables, accept)? => false,
+            Some(true) if has_ufw && has_old_source_restriction(tables, accept)? => false,
             Some(setting) => setting,
             // COMPAT(0.3.0): that release opened published ports even if ufw was active. Keep those ports open until
             // `cnm upgrade` has run. That command decides whether to set `acceptPublishedPorts` on this host.

@@ -2,7 +2,7 @@
 //! in [`crate::nftables::upgrade`].
 
 pub(crate) mod accepts;
-pub(crate) mod allow_lists;
 pub(crate) mod deferral;
 pub(crate) mod outdated_rules;
+pub(crate) mod source_restrictions;
 pub(crate) mod standby;

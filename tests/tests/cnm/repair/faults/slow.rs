@@ -300,11 +300,11 @@ fn no_failed_call_lets_the_upgrade_open_the_ports_of_a_host_with_ufw() {
         });
     };
 
-    // ufw has an allow-list.
-    assert!(host.cnm(UPGRADE).contains("allow-list"));
+    // ufw has a source restriction.
+    assert!(host.cnm(UPGRADE).contains("source restriction"));
     assert_setting_is_never_written(&format!("rm -f {STAMP}"));
 
-    // ufw has no allow-list, but the administrator has removed the setting that an earlier upgrade wrote.
+    // ufw has no source restriction, but the administrator has removed the setting that an earlier upgrade wrote.
     host.run("ip6tables -F ufw6-user-forward");
     host.run(&format!("rm -f {STAMP}"));
     assert!(host.cnm(UPGRADE).contains("published ports stay open"));

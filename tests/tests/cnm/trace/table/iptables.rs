@@ -32,7 +32,7 @@ rows! {
     mangle_drops_in_postrouting: OUTBOUND6 =>
         Outage::after("ip6tables-nft -t mangle -A POSTROUTING -o eth0 -p tcp -j DROP")
         .cause("firewall", &["-A POSTROUTING -o eth0 -p tcp -j DROP", "ip6 mangle"]).closes(&[Out6]);
-    an_allow_list_lacks_the_client: INBOUND =>
+    a_source_restriction_lacks_the_client: INBOUND =>
         Outage::after("iptables-nft -I FORWARD ! -s 192.0.2.7 -p tcp --dport 80 -j REJECT")
         .cause("firewall", &["! -s 192.0.2.7/32", "-j REJECT"]).closes(&[Tcp4]);
     forward_drops_bridged_frames: PEER, prepare = "sysctl net.bridge.bridge-nf-call-iptables=1" =>

@@ -47,7 +47,7 @@ fn ufw_with_a_ban() {
 }
 
 #[test]
-fn ufw_with_an_allow_list() {
+fn ufw_with_a_source_restriction() {
     assert_row(&Row {
         start: |host| start_ufw(host, &format!("allow from {FRIEND} to any port 80 proto tcp")),
         cnm: "friend out",

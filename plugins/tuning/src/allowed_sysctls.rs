@@ -13,28 +13,28 @@ use std::io;
 use cni_protocol::Error;
 use regex_lite::Regex;
 
-/// The path of the sysctl allowlist. As with the reference plugin, it cannot be configured.
-const ALLOWLIST: &str = "/etc/cni/tuning/allowlist.conf";
+/// The path of the allowed sysctls' file. As with the reference plugin, it cannot be configured.
+const FILE: &str = "/etc/cni/tuning/allowlist.conf";
 
-pub(crate) struct Allowlist(Vec<Regex>);
+pub(crate) struct AllowedSysctls(Vec<Regex>);
 
-impl Allowlist {
-    /// Reads the allowlist file. `None` means that it does not exist: then all sysctls below `net.` are allowed.
+impl AllowedSysctls {
+    /// Reads the file. `None` means that it does not exist: then all sysctls below `net.` are allowed.
     ///
     /// # Errors
     /// If the file cannot be read, or a line is not a valid regular expression.
     pub(crate) fn read() -> Result<Option<Self>, Error> {
-        match fs::read(ALLOWLIST) {
+        match fs::read(FILE) {
             Ok(bytes) => Self::parse(&String::from_utf8_lossy(&bytes)).map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Error::io("read", ALLOWLIST, error)),
+            Err(error) => Err(Error::io("read", FILE, error)),
         }
     }
 
     fn parse(text: &str) -> Result<Self, Error> {
         let compile = |line: &str| {
             Regex::new(line).map_err(|error| {
-                Error::config(format!("{ALLOWLIST}: {line:?} is not a regular expression: {error}")).with_details(
+                Error::config(format!("{FILE}: {line:?} is not a regular expression: {error}")).with_details(
                     "each line must be a regular expression in the syntax of RE2, without Unicode classes",
                 )
             })
@@ -50,7 +50,7 @@ impl Allowlist {
         let lines: Vec<&str> = self.0.iter().map(Regex::as_str).collect();
         let msg = format!("Sysctl {key} is not allowed. Only the following sysctls are allowed: [{}]", lines.join(" "));
         Err(Error::config(msg).with_details(format!(
-            "{ALLOWLIST} lists the allowed sysctls; add a line for this sysctl, or remove the sysctl from the network"
+            "{FILE} lists the allowed sysctls; add a line for this sysctl, or remove the sysctl from the network"
         )))
     }
 }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     fn check_one(list: &str, key: &str) -> Result<(), String> {
-        Allowlist::parse(list).and_then(|list| list.check(key)).map_err(|error| error.msg)
+        AllowedSysctls::parse(list).and_then(|list| list.check(key)).map_err(|error| error.msg)
     }
 
     #[test]
