@@ -4,6 +4,7 @@ mod changes;
 mod explanations;
 mod forgery;
 mod refusals;
+mod released;
 mod traffic;
 
 use std::ops::Deref;
