@@ -96,14 +96,16 @@ fn examine_source_restrictions(
     }
 
     let rules = OverridableRules::read()?;
-    let effect = "opens published ports to all clients, and so overrides ufw's source restriction (your `ufw route allow from` rules)";
+    let effect = "opens published ports to all clients, and so overrides ufw's source restriction \
+                  (your `ufw route allow from` rules)";
     let mut is_overridden_by_host = false;
     for network in
         networks.iter().filter(|network| has_accept_rules(network) && rules.has_source_restriction_for(network))
     {
         if is_open(network) {
             // Removing the key is no remedy for every network: a Kubernetes node writes it again.
-            let advice = "after the source restriction, deny all other clients: ufw route deny to any port CONTAINER_PORT proto tcp";
+            let advice = "after the source restriction, deny all other clients: \
+                          ufw route deny to any port CONTAINER_PORT proto tcp";
             let error = Error::config(format!("\"{ACCEPT_PUBLISHED_PORTS}\": true {effect}"));
             warn(findings, network, error.with_details(advice));
         }

@@ -224,8 +224,8 @@ fn describe_source_restriction(rules: &[AllowRule], networks: &[NetworkConfig], 
     ports.retain(|port| !subnets.iter().any(|subnet| rules.iter().any(|rule| rule.admits_clients_to(port, subnet))));
 
     let mut text = String::from(
-        "your ufw rules let only some clients reach containers (a source restriction). To respect these rules, cnm stops \
-         opening published ports in ufw. Open each published port yourself, including the ports of stopped \
+        "your ufw rules let only some clients reach containers (a source restriction). To respect these rules, \
+         cnm stops opening published ports in ufw. Open each published port yourself, including the ports of stopped \
          containers, with a rule like `ufw route allow to any port CONTAINER_PORT proto tcp`\n",
     );
     if !ports.is_empty() {
@@ -267,8 +267,8 @@ fn describe_source_restriction(rules: &[AllowRule], networks: &[NetworkConfig], 
     }
     for network in networks.iter().filter(|network| accepts_published_ports(network)) {
         text += &format!(
-            "network {} has \"{ACCEPT_PUBLISHED_PORTS}\": true, which overrides ufw's source restriction: after the next \
-             container restart or firewall reload, all clients can reach the published ports; remove that key\n",
+            "network {} has \"{ACCEPT_PUBLISHED_PORTS}\": true, which overrides ufw's source restriction: after the \
+             next container restart or firewall reload, all clients can reach the published ports; remove that key\n",
             network.name
         );
     }
