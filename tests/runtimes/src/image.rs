@@ -5,6 +5,7 @@ use std::fs;
 use std::ops::Deref;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use cnm_tests::Host;
 use serde_json::json;
@@ -18,7 +19,7 @@ const APPLETS: &[&str] = &["sh", "sleep", "ip", "cat", "nslookup", "httpd", "wge
 /// Writes a tar archive with the root file system of a container.
 ///
 /// # Panics
-/// If there is no static busybox.
+/// If there is no busybox.
 #[track_caller]
 pub(crate) fn root_archive<H: Deref<Target = Host>>(machine: &Machine<H>) -> PathBuf {
     machine.require_program("busybox");
@@ -30,11 +31,11 @@ pub(crate) fn root_archive<H: Deref<Target = Host>>(machine: &Machine<H>) -> Pat
     let busybox = ["/bin/busybox", "/usr/bin/busybox"].into_iter().find(|path| Path::new(path).is_file());
     let program = root.join("bin/busybox");
     must(fs::copy(busybox.expect("busybox is installed"), &program).map(|_| ()));
-    let dynamic = machine.try_run(&format!("ldd {}", program.display())).status.success();
-    assert!(
-        !dynamic,
-        "busybox needs libraries; install it with: apt-get install --no-install-recommends busybox-static"
-    );
+    for library in list_libraries(&program) {
+        let copy = root.join(library.trim_start_matches('/'));
+        must(fs::create_dir_all(copy.with_file_name("")));
+        must(fs::copy(library, copy).map(|_| ()));
+    }
     for name in APPLETS {
         must(symlink("busybox", root.join("bin").join(name)));
     }
@@ -44,6 +45,14 @@ pub(crate) fn root_archive<H: Deref<Target = Host>>(machine: &Machine<H>) -> Pat
     let archive = machine.path("root.tar");
     machine.run(&format!("tar -C {} --owner=0 --group=0 -cf {} .", root.display(), archive.display()));
     archive
+}
+
+/// Returns the paths of the shared libraries that a binary of this machine needs. A static binary needs none.
+fn list_libraries(binary: &Path) -> Vec<String> {
+    #[expect(clippy::disallowed_methods, reason = "a test's host can have another root file system")]
+    let output = Command::new("ldd").arg(binary).output().expect("ldd is installed");
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect()
 }
 
 /// Writes an image archive in the format of `docker save`. Its containers run `sleep`.

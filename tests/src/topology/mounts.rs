@@ -37,6 +37,13 @@ pub(crate) fn hide_machine_directories() -> Result<(), String> {
             mount_new("tmpfs", &parent.join(name))?;
         }
     }
+    // With systemd-resolved, the file is a link into the hidden `/run`, so tests could not write it.
+    let resolv_conf = Path::new("/etc/resolv.conf");
+    if resolv_conf.is_symlink() {
+        fs::remove_file(resolv_conf)
+            .and_then(|()| fs::write(resolv_conf, ""))
+            .map_err(|error| format!("replace {}: {error}", resolv_conf.display()))?;
+    }
     remount_sys_with_cgroups()?;
     let flags = statvfs("/proc/sys").map_err(|error| format!("look at /proc/sys: {error}"))?.flags();
     if flags.contains(FsFlags::ST_RDONLY) {

@@ -43,7 +43,7 @@ impl Namespace {
         let root = root.cloned();
         let made = thread::spawn(move || {
             unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET)
-                .map_err(|error| format!("new namespaces: {error}; these tests need root: run them with sudo"))?;
+                .map_err(|error| format!("new namespaces: {error}; run this test by `make test`, or as root"))?;
             if let Some(root) = root {
                 root.enter()?;
             }
