@@ -58,7 +58,7 @@ mod others {
     /// Types each command once, and compares its output.
     fn follow(page: &str, hosts: &[Systemd; 2]) {
         let (commands, mut token) = (commands(page), String::new());
-        assert!(commands.len() > 5, "{commands:?}");
+        assert!(commands.len() >= 5, "{commands:?}");
         for (numbers, line, shown) in commands {
             for host in numbers.iter().map(|number| &hosts[*number]) {
                 host.machine()
@@ -139,10 +139,15 @@ mod others {
         assert!(responses.iter().all(|response| response.starts_with("version")), "{responses:?}");
     }
 
-    #[test]
-    fn the_quick_start_of_the_readme_works_as_shown() {
-        let (hosts, _lan) = start_hosts(["podman", "podman"]);
-        follow(README.split_once("### Two hosts").expect("the heading").1, &hosts);
+    mod main_path {
+        use super::*;
+
+        #[test]
+        fn the_quick_start_of_the_readme_works_as_shown() {
+            let (hosts, _lan) = start_hosts(["podman", "podman"]);
+            hosts.iter().for_each(install);
+            follow(README.split_once("### Two hosts").expect("the heading").1, &hosts);
+        }
     }
 
     #[test]

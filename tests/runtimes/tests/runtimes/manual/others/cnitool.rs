@@ -13,31 +13,42 @@ use crate::dist::{VERSION, architecture, read_release_file};
 
 /// The container's address in the README.
 const ADDRESS: &str = "10.22.0.2";
-const NETWORK_FILE: &str = "/etc/cni/net.d/mynet.conflist";
+const NETWORK_FILE: &str = "/run/mynet.conflist";
+
+/// Returns the session's commands, each with what it prints.
+fn read_session() -> Vec<(String, String)> {
+    let session = README.split("```").find_map(|block| block.strip_prefix("console")).expect("a console block");
+    let commands = session.split("\n# ").skip(1).map(|text| {
+        // Output begins with `…`. Other lines continue the command.
+        let (command, shown) = text.split_at(text.find('…').unwrap_or(text.len()));
+        (command.trim_end().to_owned(), shown.to_owned())
+    });
+    commands.collect()
+}
 
 /// A host on which a reader types the session.
 struct Reader {
     host: Host,
+    /// The session's command that sets the environment.
+    export: String,
     /// The session's commands that were not typed yet, each with what it prints.
     remaining: Vec<(String, String)>,
 }
 
 impl Reader {
-    /// Creates a host that has only cnitool and the archive.
+    /// Creates a host that has only cnitool, and the plugins in `bin`.
     fn new() -> Self {
         let host = Host::with_root(&Root::debian_12());
         host.write_file("/usr/local/bin/cnitool", fs::read(find_tool("cnitool")).expect("read cnitool"));
         host.run("chmod +x /usr/local/bin/cnitool");
         let archive = read_release_file(&format!("cnm-plugins-{VERSION}-linux-{}.tar.gz", architecture()));
-        host.write_file(&format!("/root/cnm-plugins-{VERSION}-linux-amd64.tar.gz"), archive);
+        host.write_file("/root/bin/archive", archive);
+        host.run("tar -C /root/bin -xf /root/bin/archive");
 
-        let session = README.split("```").find_map(|block| block.strip_prefix("console")).expect("a console block");
-        let remaining = session.split("\n# ").skip(1).map(|text| {
-            // Output begins with `…`. Other lines continue the command.
-            let (command, shown) = text.split_at(text.find('…').unwrap_or(text.len()));
-            (command.trim_end().to_owned(), shown.to_owned())
-        });
-        Self { host, remaining: remaining.collect() }
+        // Omit the line with `unshare`, so that the tests can look at the network.
+        let mut remaining = read_session().split_off(1);
+        let (export, _) = remaining.remove(0);
+        Self { host, export, remaining }
     }
 
     /// Replaces a text in the remaining commands and their output.
@@ -59,7 +70,7 @@ impl Reader {
 
     /// Runs the next command, which may fail, without advancing in the session.
     fn try_next(&self) -> Finished {
-        self.host.start("sh", &["-c", &format!("cd /root && {}", self.remaining[0].0)]).finish()
+        self.host.start("sh", &["-c", &format!("cd /root && {} && {}", self.export, self.remaining[0].0)]).finish()
     }
 
     /// Types the next command, and compares its output.
@@ -120,19 +131,37 @@ fn assert_connects(client: &Namespace, server: &Namespace, address: &str, source
     assert_eq!(client.query_tcp((address, echo.port())), Some(source.parse::<IpAddr>().expect("an address")));
 }
 
-#[test]
-fn bridge_and_host_local_ipam_connect_a_container_to_the_outside() {
-    let mut reader = Reader::new();
-    let lan = Lan::new(&reader.host);
+mod main_path {
+    use super::*;
 
-    let container = reader.connect();
-    assert_eq!(container.address_texts("eth0"), [format!("{ADDRESS}/24")]);
-    assert_eq!(reader.host.reserved_addresses("mynet"), [ADDRESS]);
-    assert_connects(&container, &lan.station, "10.1.2.20", "10.1.2.10");
+    #[test]
+    fn the_session_leaves_the_host_unchanged() {
+        let host = Reader::new().host;
+        let (commands, shown): (Vec<String>, String) = read_session().into_iter().unzip();
+        host.write_file("/root/typed", commands.join("\n"));
+        let before = host.snapshot();
 
-    reader.check(&container, "ip address flush dev eth0");
-    reader.disconnect(&["br-mynet", "eth0", "lo"]);
-    assert_eq!(link_names(&container), ["lo"]);
+        let finished = host.start("sh", &["-c", "cd /root && bash <typed"]).finish();
+        assert!(is_shown(&finished.expect_success(), &shown), "{}", finished.text());
+        assert_eq!(finished.error_text(), "");
+        assert_eq!(before.compare(&host.snapshot()), Ok(()));
+        assert_eq!(host.read_file(NETWORK_FILE), None);
+    }
+
+    #[test]
+    fn bridge_and_host_local_ipam_connect_a_container_to_the_outside() {
+        let mut reader = Reader::new();
+        let lan = Lan::new(&reader.host);
+
+        let container = reader.connect();
+        assert_eq!(container.address_texts("eth0"), [format!("{ADDRESS}/24")]);
+        assert_eq!(reader.host.reserved_addresses("mynet"), [ADDRESS]);
+        assert_connects(&container, &lan.station, "10.1.2.20", "10.1.2.10");
+
+        reader.check(&container, "ip address flush dev eth0");
+        reader.disconnect(&["br-mynet", "eth0", "lo"]);
+        assert_eq!(link_names(&container), ["lo"]);
+    }
 }
 
 #[test]
