@@ -40,76 +40,80 @@ fn run_alone(test: &str) {
 
 #[test]
 fn a_dropped_cluster_leaves_no_namespace() {
-    run_alone("clean_up::drop_a_cluster");
+    run_alone("clean_up::child_process::drop_a_cluster");
 }
 
-#[test]
-#[ignore = "`a_dropped_cluster_leaves_no_namespace` runs this in another process"]
-fn drop_a_cluster() {
-    let cluster = Cluster::build(Plan::hosts(3).two_cables());
-    ManualVxlan::new(5, Family::V4).build(&cluster);
-    let nets: Vec<String> = cluster.hosts().map(|host| net_link(host)).collect();
-    let before = open_namespaces();
-    assert!(nets.iter().all(|net| before.contains(net)), "{nets:?} {before:?}");
-    let open = hold(&cluster);
-    drop(cluster);
-    assert!(nets.iter().all(|net| processes_in(net).is_empty()));
-    drop(open);
-    assert_eq!(open_namespaces(), Vec::<String>::new(), "descriptors of namespaces are left");
+mod child_process {
+    use super::*;
+
+    #[test]
+    #[ignore = "`a_dropped_cluster_leaves_no_namespace` runs this in another process"]
+    fn drop_a_cluster() {
+        let cluster = Cluster::build(Plan::hosts(3).two_cables());
+        ManualVxlan::new(5, Family::V4).build(&cluster);
+        let nets: Vec<String> = cluster.hosts().map(|host| net_link(host)).collect();
+        let before = open_namespaces();
+        assert!(nets.iter().all(|net| before.contains(net)), "{nets:?} {before:?}");
+        let open = hold(&cluster);
+        drop(cluster);
+        assert!(nets.iter().all(|net| processes_in(net).is_empty()));
+        drop(open);
+        assert_eq!(open_namespaces(), Vec::<String>::new(), "descriptors of namespaces are left");
+    }
+
+    #[test]
+    #[ignore = "`a_panic_leaves_no_namespace_and_no_process` runs this in another process"]
+    fn panic_with_a_cluster() {
+        let (mut nets, mut open) = (Vec::new(), Vec::new());
+        let outcome = catch_unwind(AssertUnwindSafe(|| {
+            let cluster = Cluster::with_hosts(3);
+            let host = cluster.host(2);
+            nets = cluster.hosts().map(|host| net_link(host)).collect();
+            open = hold(&cluster);
+            host.write_file("/run/work", "setsid sleep 600 </dev/null >/dev/null 2>&1 &");
+            host.run("sh /run/work");
+            eventually("a process runs on h2", || match processes_in(&nets[1]).as_slice() {
+                [_] => Ok(()),
+                other => Err(format!("{other:?}")),
+            });
+            panic!("a test that fails");
+        }));
+        let message = outcome.expect_err("it panics");
+        assert_eq!(message.downcast_ref(), Some(&"a test that fails"));
+        for net in &nets {
+            eventually("the processes of the cluster end", || match processes_in(net) {
+                left if left.is_empty() => Ok(()),
+                left => Err(format!("{left:?}")),
+            });
+        }
+        drop(open);
+        assert_eq!(open_namespaces(), Vec::<String>::new(), "descriptors of namespaces are left");
+    }
+
+    #[test]
+    #[ignore = "`a_killed_test_leaves_no_frr` runs this in another process"]
+    fn run_frr_until_killed() {
+        let cluster = Cluster::build(Plan::hosts(2).loopback());
+        let _evpn = Evpn::start(&cluster);
+        for host in cluster.hosts() {
+            eprintln!("{}", net_link(host));
+        }
+        loop {
+            std::thread::park();
+        }
+    }
 }
 
 #[test]
 fn a_panic_leaves_no_namespace_and_no_process() {
-    run_alone("clean_up::panic_with_a_cluster");
-}
-
-#[test]
-#[ignore = "`a_panic_leaves_no_namespace_and_no_process` runs this in another process"]
-fn panic_with_a_cluster() {
-    let (mut nets, mut open) = (Vec::new(), Vec::new());
-    let outcome = catch_unwind(AssertUnwindSafe(|| {
-        let cluster = Cluster::with_hosts(3);
-        let host = cluster.host(2);
-        nets = cluster.hosts().map(|host| net_link(host)).collect();
-        open = hold(&cluster);
-        host.write_file("/run/work", "setsid sleep 600 </dev/null >/dev/null 2>&1 &");
-        host.run("sh /run/work");
-        eventually("a process runs on h2", || match processes_in(&nets[1]).as_slice() {
-            [_] => Ok(()),
-            other => Err(format!("{other:?}")),
-        });
-        panic!("a test that fails");
-    }));
-    let message = outcome.expect_err("it panics");
-    assert_eq!(message.downcast_ref(), Some(&"a test that fails"));
-    for net in &nets {
-        eventually("the processes of the cluster end", || match processes_in(net) {
-            left if left.is_empty() => Ok(()),
-            left => Err(format!("{left:?}")),
-        });
-    }
-    drop(open);
-    assert_eq!(open_namespaces(), Vec::<String>::new(), "descriptors of namespaces are left");
-}
-
-#[test]
-#[ignore = "`a_killed_test_leaves_no_frr` runs this in another process"]
-fn run_frr_until_killed() {
-    let cluster = Cluster::build(Plan::hosts(2).loopback());
-    let _evpn = Evpn::start(&cluster);
-    for host in cluster.hosts() {
-        eprintln!("{}", net_link(host));
-    }
-    loop {
-        std::thread::park();
-    }
+    run_alone("clean_up::child_process::panic_with_a_cluster");
 }
 
 #[test]
 fn a_killed_test_leaves_no_frr() {
     #[expect(clippy::disallowed_methods, reason = "this test program, not a plugin")]
     let mut command = Command::new(std::env::current_exe().expect("the path of this program"));
-    command.args(["--ignored", "--exact", "clean_up::run_frr_until_killed", "--nocapture"]);
+    command.args(["--ignored", "--exact", "clean_up::child_process::run_frr_until_killed", "--nocapture"]);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("it starts");
     let lines = BufReader::new(child.stderr.take().expect("a pipe")).lines().map(|line| line.expect("text"));
     let nets: Vec<String> = lines.filter(|line| line.starts_with("net:[")).take(2).collect();

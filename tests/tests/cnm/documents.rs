@@ -31,16 +31,20 @@ fn help_sections(host: &TestHost, command: &str) -> String {
     text
 }
 
-#[test]
-fn the_page_of_the_command_has_the_help_of_all_commands() {
-    const PAGE: &str = "docs/reference/cli.md";
-    let page = read(PAGE);
-    let (introduction, _) = page.split_once("\n## cnm\n").expect("the first section");
-    let expected = introduction.to_owned() + &help_sections(&TestHost::new(), "cnm");
-    assert!(expected.contains("\n### cnm cluster join\n"), "{expected}");
+mod smoke {
+    use super::*;
 
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        fs::write(project().join(PAGE), &expected).expect("write the page");
+    #[test]
+    fn the_page_of_the_command_has_the_help_of_all_commands() {
+        const PAGE: &str = "docs/reference/cli.md";
+        let page = read(PAGE);
+        let (introduction, _) = page.split_once("\n## cnm\n").expect("the first section");
+        let expected = introduction.to_owned() + &help_sections(&TestHost::new(), "cnm");
+        assert!(expected.contains("\n### cnm cluster join\n"), "{expected}");
+
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            fs::write(project().join(PAGE), &expected).expect("write the page");
+        }
+        assert!(read(PAGE) == expected, "{PAGE} differs from the help; run this test with UPDATE_GOLDEN=1");
     }
-    assert!(read(PAGE) == expected, "{PAGE} differs from the help; run this test with UPDATE_GOLDEN=1");
 }

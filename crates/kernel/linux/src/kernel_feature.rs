@@ -93,22 +93,27 @@ mod tests {
 
     use super::*;
 
-    /// Runs in a new network namespace, so that the loopback device of the machine is not touched.
-    #[test]
-    #[ignore = "needs namespaces: make test"]
-    fn as_root_existing_kinds_are_found_and_nothing_is_created() {
-        let test = std::thread::spawn(|| {
-            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root is needed: run with sudo");
-            let sockets = &mut Sockets::open(None).unwrap();
-            assert!(link::is_known_kind(sockets, "veth").unwrap(), "this project's tests need veth");
-            assert!(!link::is_known_kind(sockets, "nosuchkind").unwrap());
-            assert!(has_qdisc(sockets, "tbf").unwrap(), "this project's tests need tbf");
-            assert!(has_action(sockets, "mirred").unwrap(), "this project's tests need mirred");
-            assert!(!has_qdisc(sockets, "nosuchkind").unwrap());
-            assert!(!has_action(sockets, "nosuchkind").unwrap());
-            assert!(!modprobe_would_load("nosuchmodule"));
-            assert_eq!(tc::qdiscs(sockets, 1).unwrap(), Qdiscs::default());
-        });
-        test.join().unwrap();
+    /// A user namespace may not ask for tc actions.
+    mod real_root {
+        use super::*;
+
+        /// Runs in a new network namespace, so that the loopback device of the machine is not touched.
+        #[test]
+        #[ignore = "needs namespaces: make test"]
+        fn as_root_existing_kinds_are_found_and_nothing_is_created() {
+            let test = std::thread::spawn(|| {
+                nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root is needed: run with sudo");
+                let sockets = &mut Sockets::open(None).unwrap();
+                assert!(link::is_known_kind(sockets, "veth").unwrap(), "this project's tests need veth");
+                assert!(!link::is_known_kind(sockets, "nosuchkind").unwrap());
+                assert!(has_qdisc(sockets, "tbf").unwrap(), "this project's tests need tbf");
+                assert!(has_action(sockets, "mirred").unwrap(), "this project's tests need mirred");
+                assert!(!has_qdisc(sockets, "nosuchkind").unwrap());
+                assert!(!has_action(sockets, "nosuchkind").unwrap());
+                assert!(!modprobe_would_load("nosuchmodule"));
+                assert_eq!(tc::qdiscs(sockets, 1).unwrap(), Qdiscs::default());
+            });
+            test.join().unwrap();
+        }
     }
 }

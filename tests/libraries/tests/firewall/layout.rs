@@ -93,25 +93,34 @@ fn file(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/firewall").join(name)
 }
 
-/// The golden file of each released version stays as it is. `UPDATE_GOLDEN=1` writes the file of a new version.
-#[test]
-fn a_change_of_a_rule_needs_a_new_version_of_the_layout() {
-    in_namespace(|| {
-        connect_all(&mut HostFirewall::new(linux::is_own_address));
-        let listed = listed_layout();
-        let version = listed.rsplit_once("chain layout-").unwrap().1.split(' ').next().unwrap();
-        let golden = file(&format!("layout-{version}.nft"));
-        if std::env::var_os("UPDATE_GOLDEN").is_some() && !golden.exists() {
-            std::fs::write(&golden, &listed).unwrap();
-        }
-        let expected = std::fs::read_to_string(&golden).unwrap();
-        assert!(
-            listed == expected,
-            "the rules are not those of {}: change VERSION in nftables/definition.rs, because hosts with running containers keep \
+mod smoke {
+    use super::*;
+
+    /// A user namespace may not add the rules for ingress.
+    mod real_root {
+        use super::*;
+
+        /// The golden file of each released version stays as it is. `UPDATE_GOLDEN=1` writes the file of a new version.
+        #[test]
+        fn a_change_of_a_rule_needs_a_new_version_of_the_layout() {
+            in_namespace(|| {
+                connect_all(&mut HostFirewall::new(linux::is_own_address));
+                let listed = listed_layout();
+                let version = listed.rsplit_once("chain layout-").unwrap().1.split(' ').next().unwrap();
+                let golden = file(&format!("layout-{version}.nft"));
+                if std::env::var_os("UPDATE_GOLDEN").is_some() && !golden.exists() {
+                    std::fs::write(&golden, &listed).unwrap();
+                }
+                let expected = std::fs::read_to_string(&golden).unwrap();
+                assert!(
+                    listed == expected,
+                    "the rules are not those of {}: change VERSION in nftables/definition.rs, because hosts with running containers keep \
              the old rules otherwise\n{listed}",
-            golden.display()
-        );
-    });
+                    golden.display()
+                );
+            });
+        }
+    }
 }
 
 /// Loads what the first released version creates for [`all_endpoints`], but the chain `vxlan`: newer versions of nft

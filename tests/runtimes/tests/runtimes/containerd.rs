@@ -82,24 +82,32 @@ fn containerd_is_not_ready_without_a_network() {
     });
 }
 
-#[test]
-fn pods_reach_each_other_and_the_outside() {
-    let (containerd, outside, before) = start_containerd(&network());
-    let (one, two) =
-        (containerd.run_pod(&containerd.pod_config("one")), containerd.run_pod(&containerd.pod_config("two")));
-    let (here, there) = (one.sandbox(), two.sandbox());
-    let (echo, outside_echo) = (there.echo(), outside.echo());
-    assert_eq!(one.addresses().len(), 2, "an IPv4 and an IPv6 address");
-    let uplinks = UPLINK.into_iter().zip(OUTSIDE);
-    for ((from, to), (uplink, far)) in one.addresses().into_iter().zip(two.addresses()).zip(uplinks) {
-        assert_eq!(here.source_address_at(to, &echo), from);
-        assert_eq!(here.source_address_at(far, &outside_echo).to_string(), uplink);
+mod smoke {
+    use super::*;
+
+    mod real_root {
+        use super::*;
+
+        #[test]
+        fn pods_reach_each_other_and_the_outside() {
+            let (containerd, outside, before) = start_containerd(&network());
+            let (one, two) =
+                (containerd.run_pod(&containerd.pod_config("one")), containerd.run_pod(&containerd.pod_config("two")));
+            let (here, there) = (one.sandbox(), two.sandbox());
+            let (echo, outside_echo) = (there.echo(), outside.echo());
+            assert_eq!(one.addresses().len(), 2, "an IPv4 and an IPv6 address");
+            let uplinks = UPLINK.into_iter().zip(OUTSIDE);
+            for ((from, to), (uplink, far)) in one.addresses().into_iter().zip(two.addresses()).zip(uplinks) {
+                assert_eq!(here.source_address_at(to, &echo), from);
+                assert_eq!(here.source_address_at(far, &outside_echo).to_string(), uplink);
+            }
+            drop((here, there, echo, outside_echo));
+            one.delete();
+            two.delete();
+            containerd.assert_unchanged(&before);
+            containerd.assert_no_processes(DAEMON);
+        }
     }
-    drop((here, there, echo, outside_echo));
-    one.delete();
-    two.delete();
-    containerd.assert_unchanged(&before);
-    containerd.assert_no_processes(DAEMON);
 }
 
 #[test]
@@ -247,28 +255,37 @@ mod own {
 
     use super::*;
 
-    #[test]
-    fn allow_lists_hold_for_pods() {
-        let containerd = Containerd::with_network(&network());
-        let around = Surroundings::new(&containerd);
-        let admin = containerd.run_pod(&with_published_port(containerd.pod_config("admin"), 9090, 80)).sandbox();
+    mod smoke {
+        use super::*;
 
-        let mut restricted = network();
-        restricted["name"] = json!("box");
-        restricted["plugins"][0]["bridge"] = json!("br-box");
-        restricted["plugins"][0]["ipam"]["ranges"] =
-            json!([[{"subnet": "10.94.0.0/24"}], [{"subnet": "fd00:94::/64"}]]);
-        let allow_to = Vec::from_iter(ALLOW_TO.split(','));
-        restricted["plugins"][2] = json!({"type": "firewall", "allowTo": allow_to, "allowFrom": [ALLOW_FROM]});
-        containerd.restart_after(|| containerd.write_network(&restricted));
-        let app = containerd.run_pod(&with_published_port(containerd.pod_config("app"), 8080, 80));
-        let peer = containerd.run_pod(&containerd.pod_config("peer"));
-        around.assert_both_lists(&containerd, [&app.sandbox(), &peer.sandbox(), &admin]);
-        around.assert_vpn_is_no_lan(&containerd, &app.sandbox());
+        mod real_root {
+            use super::*;
 
-        app.delete();
-        peer.delete();
-        assert_eq!(containerd.ruleset().mentions("br-box"), [""; 0]);
+            #[test]
+            fn allow_lists_hold_for_pods() {
+                let containerd = Containerd::with_network(&network());
+                let around = Surroundings::new(&containerd);
+                let admin =
+                    containerd.run_pod(&with_published_port(containerd.pod_config("admin"), 9090, 80)).sandbox();
+
+                let mut restricted = network();
+                restricted["name"] = json!("box");
+                restricted["plugins"][0]["bridge"] = json!("br-box");
+                restricted["plugins"][0]["ipam"]["ranges"] =
+                    json!([[{"subnet": "10.94.0.0/24"}], [{"subnet": "fd00:94::/64"}]]);
+                let allow_to = Vec::from_iter(ALLOW_TO.split(','));
+                restricted["plugins"][2] = json!({"type": "firewall", "allowTo": allow_to, "allowFrom": [ALLOW_FROM]});
+                containerd.restart_after(|| containerd.write_network(&restricted));
+                let app = containerd.run_pod(&with_published_port(containerd.pod_config("app"), 8080, 80));
+                let peer = containerd.run_pod(&containerd.pod_config("peer"));
+                around.assert_both_lists(&containerd, [&app.sandbox(), &peer.sandbox(), &admin]);
+                around.assert_vpn_is_no_lan(&containerd, &app.sandbox());
+
+                app.delete();
+                peer.delete();
+                assert_eq!(containerd.ruleset().mentions("br-box"), [""; 0]);
+            }
+        }
     }
 
     #[test]

@@ -59,59 +59,69 @@ impl State {
     }
 }
 
-#[test]
-fn the_archive_connects_two_hosts_by_name_and_uninstalls_cleanly() {
-    let archive = format!("cnm-{VERSION}-linux-{}.tar.gz", architecture());
-    let [first, second] = [(); 2].map(|()| host_with(&Root::debian_13(), &archive));
-    let lan = Lan::new(&first);
-    lan.connect(&second, 11);
-    second.run("ip route add default via 10.1.2.1");
-    let hosts = [(first, "h1"), (second, "h2")].map(|(host, name)| {
-        host.run("mkdir -p /opt/cni");
-        host.run("cp -R /usr/lib/cni /opt/cni/bin");
-        host.write_file("/etc/resolv.conf", "nameserver 127.0.0.1\n");
-        let systemd = Systemd::start(Machine::new(Box::new(host), &[]));
-        systemd.run(&format!("hostname {name}"));
-        systemd
-    });
-    let before = hosts.each_ref().map(|host| State::of(host.machine()));
+mod main_path {
+    use super::*;
 
-    for host in &hosts {
-        host.run(&format!("tar -C /root -xf /root/{archive}"));
-        host.run(&format!("/root/cnm-{VERSION}/cnm install"));
-        host.run(&format!("rm -r /root/cnm-{VERSION}"));
-        assert_eq!(host.run("systemctl is-active cnm-repair cnm-overlay.socket"), "active\nactive\n");
-        assert_eq!(host.run("man --where cnm-uninstall"), "/usr/local/man/man1/cnm-uninstall.1\n");
-    }
-    let [first, second] = &hosts;
-    let printed = first.run("cnm cluster init");
-    second.run(printed.lines().last().expect("the line for other hosts"));
-    first.run("cnm network create -d overlay shop");
-    for (host, sandbox) in [(first, "web"), (second, "client")] {
-        host.run(&format!("cnm sandbox create {sandbox}"));
-        eventually("the host knows the network", || match host.try_run(&format!("cnm connect shop {sandbox}")) {
-            connected if connected.status.success() => Ok(()),
-            connected => Err(connected.error_text()),
+    #[test]
+    fn the_archive_connects_two_hosts_by_name_and_uninstalls_cleanly() {
+        let archive = format!("cnm-{VERSION}-linux-{}.tar.gz", architecture());
+        let [first, second] = [(); 2].map(|()| host_with(&Root::debian_13(), &archive));
+        let lan = Lan::new(&first);
+        lan.connect(&second, 11);
+        second.run("ip route add default via 10.1.2.1");
+        let hosts = [(first, "h1"), (second, "h2")].map(|(host, name)| {
+            host.run("mkdir -p /opt/cni");
+            host.run("cp -R /usr/lib/cni /opt/cni/bin");
+            host.write_file("/etc/resolv.conf", "nameserver 127.0.0.1\n");
+            let systemd = Systemd::start(Machine::new(Box::new(host), &[]));
+            systemd.run(&format!("hostname {name}"));
+            systemd
         });
+        let before = hosts.each_ref().map(|host| State::of(host.machine()));
+
+        for host in &hosts {
+            host.run(&format!("tar -C /root -xf /root/{archive}"));
+            host.run(&format!("/root/cnm-{VERSION}/cnm install"));
+            host.run(&format!("rm -r /root/cnm-{VERSION}"));
+            assert_eq!(host.run("systemctl is-active cnm-repair cnm-overlay.socket"), "active\nactive\n");
+            assert_eq!(host.run("man --where cnm-uninstall"), "/usr/local/man/man1/cnm-uninstall.1\n");
+        }
+        let [first, second] = &hosts;
+        let printed = first.run("cnm cluster init");
+        second.run(printed.lines().last().expect("the line for other hosts"));
+        first.run("cnm network create -d overlay shop");
+        for (host, sandbox) in [(first, "web"), (second, "client")] {
+            host.run(&format!("cnm sandbox create {sandbox}"));
+            eventually("the host knows the network", || match host.try_run(&format!("cnm connect shop {sandbox}")) {
+                connected if connected.status.success() => Ok(()),
+                connected => Err(connected.error_text()),
+            });
+        }
+        eventually("a container reaches the other one by name", || {
+            let pinged = second.try_run("ip netns exec client ping -c 1 -W 2 web");
+            if pinged.status.success() { Ok(()) } else { Err(pinged.text() + &pinged.error_text()) }
+        });
+
+        for ((host, sandbox), before) in [(first, "web"), (second, "client")].into_iter().zip(before) {
+            host.run(&format!("cnm disconnect shop {sandbox}"));
+            host.run(&format!("cnm sandbox rm {sandbox}"));
+            let uninstalled = host.try_run("cnm uninstall");
+            assert!(uninstalled.expect_success().contains("has left the cluster"), "{}", uninstalled.text());
+            assert_eq!(
+                uninstalled.error_text(),
+                "These networks will be deleted: shop\nThis host will leave its cluster.\n"
+            );
+
+            before.assert_restored(host.machine(), &["/etc/cni/net.d:"]);
+            host.run("diff -r /usr/lib/cni /opt/cni/bin");
+            assert_eq!(host.run("systemctl list-units --all --plain --no-legend cnm* overlay-agent*"), "");
+        }
     }
-    eventually("a container reaches the other one by name", || {
-        let pinged = second.try_run("ip netns exec client ping -c 1 -W 2 web");
-        if pinged.status.success() { Ok(()) } else { Err(pinged.text() + &pinged.error_text()) }
-    });
 
-    for ((host, sandbox), before) in [(first, "web"), (second, "client")].into_iter().zip(before) {
-        host.run(&format!("cnm disconnect shop {sandbox}"));
-        host.run(&format!("cnm sandbox rm {sandbox}"));
-        let uninstalled = host.try_run("cnm uninstall");
-        assert!(uninstalled.expect_success().contains("has left the cluster"), "{}", uninstalled.text());
-        assert_eq!(
-            uninstalled.error_text(),
-            "These networks will be deleted: shop\nThis host will leave its cluster.\n"
-        );
-
-        before.assert_restored(host.machine(), &["/etc/cni/net.d:"]);
-        host.run("diff -r /usr/lib/cni /opt/cni/bin");
-        assert_eq!(host.run("systemctl list-units --all --plain --no-legend cnm* overlay-agent*"), "");
+    #[test]
+    fn the_debian_package_leaves_nothing() {
+        let name = format!("cnm_{VERSION}-1_{}.deb", architecture());
+        assert_package_leaves_nothing(&name, "dpkg --install", "dpkg --purge cnm");
     }
 }
 
@@ -137,12 +147,6 @@ fn assert_package_leaves_nothing(name: &str, install: &str, remove: &str) {
     host.run(remove);
     // Other plugins and the runtimes use these empty directories, too.
     before.assert_restored(&host, &["/etc/cni/net.d:", "/var/lib/cni/networks:", "/var/lib/cni/results:"]);
-}
-
-#[test]
-fn the_debian_package_leaves_nothing() {
-    let name = format!("cnm_{VERSION}-1_{}.deb", architecture());
-    assert_package_leaves_nothing(&name, "dpkg --install", "dpkg --purge cnm");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! `golden/VERSION.json` has what the binaries of a release print for `commands.txt`. A later version may add keys to
 //! JSON objects and lines to lists, and may change nothing else. At a release, this creates its file:
-//! `UPDATE_GOLDEN=1 CNM_TEST_BIN=$PWD/bin cargo test -p cnm-tests --test cnm scripts::`
+//! `UPDATE_GOLDEN=1 CNM_TEST_BIN=$PWD/bin make test T='test(/^scripts::/)'`
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -20,48 +20,57 @@ const RANDOM: [(&str, &str); 3] = [
     (r"\b([0-9a-f]{2}:){5}[0-9a-f]{2}\b", "MAC"),
 ];
 
-#[test]
-fn what_scripts_read_from_a_release_is_unchanged() {
-    let host = Host::new();
-    let outputs = run_commands(&host);
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cnm/scripts/golden");
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        let version = run(&host, "cnm version --json")["stdout"]["version"].as_str().unwrap().to_owned();
-        let mut file =
-            File::create_new(directory.join(format!("{version}.json"))).expect("a version that is not released");
-        let lines: Vec<String> = outputs.iter().map(Value::to_string).collect();
-        writeln!(file, "[\n{}\n]", lines.join(",\n")).unwrap();
-    }
+mod smoke {
+    use super::*;
 
-    let mut differences = Vec::new();
-    let releases: Vec<_> = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
-    assert!(!releases.is_empty());
-    for release in releases {
-        let golden: Vec<Value> = serde_json::from_slice(&fs::read(&release).unwrap()).unwrap();
-        assert!(golden.len() <= outputs.len(), "a command was removed from commands.txt");
-        for (old, new) in golden.iter().zip(&outputs) {
-            compare(
-                &format!("{}: {}", release.file_stem().unwrap().display(), old["command"]),
-                old,
-                new,
-                &mut differences,
-            );
+    /// A user namespace may not add the rules for ingress.
+    mod real_root {
+        use super::*;
+
+        #[test]
+        fn what_scripts_read_from_a_release_is_unchanged() {
+            let host = Host::new();
+            let outputs = run_commands(&host);
+            let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cnm/scripts/golden");
+            if std::env::var_os("UPDATE_GOLDEN").is_some() {
+                let version = run(&host, "cnm version --json")["stdout"]["version"].as_str().unwrap().to_owned();
+                let mut file = File::create_new(directory.join(format!("{version}.json")))
+                    .expect("a version that is not released");
+                let lines: Vec<String> = outputs.iter().map(Value::to_string).collect();
+                writeln!(file, "[\n{}\n]", lines.join(",\n")).unwrap();
+            }
+
+            let mut differences = Vec::new();
+            let releases: Vec<_> = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+            assert!(!releases.is_empty());
+            for release in releases {
+                let golden: Vec<Value> = serde_json::from_slice(&fs::read(&release).unwrap()).unwrap();
+                assert!(golden.len() <= outputs.len(), "a command was removed from commands.txt");
+                for (old, new) in golden.iter().zip(&outputs) {
+                    compare(
+                        &format!("{}: {}", release.file_stem().unwrap().display(), old["command"]),
+                        old,
+                        new,
+                        &mut differences,
+                    );
+                }
+            }
+            assert!(differences.is_empty(), "{}", differences.join("\n"));
         }
     }
-    assert!(differences.is_empty(), "{}", differences.join("\n"));
-}
 
-#[test]
-fn the_golden_comparison_accepts_only_additions() {
-    let count_differences = |old: Value, new: Value| {
-        let mut differences = Vec::new();
-        compare("", &old, &new, &mut differences);
-        differences.len()
-    };
-    assert_eq!(count_differences(json!({"a": [{"b": 1}]}), json!({"a": [{"b": 1, "c": 2}], "d": 3})), 0);
-    assert_eq!(count_differences(json!({"a": null}), json!({})), 1);
-    assert_eq!(count_differences(json!({"a": "1"}), json!({"a": 1})), 1);
-    assert_eq!(count_differences(json!([1]), json!([1, 2])), 1);
+    #[test]
+    fn the_golden_comparison_accepts_only_additions() {
+        let count_differences = |old: Value, new: Value| {
+            let mut differences = Vec::new();
+            compare("", &old, &new, &mut differences);
+            differences.len()
+        };
+        assert_eq!(count_differences(json!({"a": [{"b": 1}]}), json!({"a": [{"b": 1, "c": 2}], "d": 3})), 0);
+        assert_eq!(count_differences(json!({"a": null}), json!({})), 1);
+        assert_eq!(count_differences(json!({"a": "1"}), json!({"a": 1})), 1);
+        assert_eq!(count_differences(json!([1]), json!([1, 2])), 1);
+    }
 }
 
 /// Runs all commands on a host with `overlay-agent`.

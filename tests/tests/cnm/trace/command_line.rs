@@ -13,29 +13,53 @@ fn assert_contains_in_order(text: &str, parts: &[&str]) {
     }
 }
 
-#[test]
-fn the_steps_and_the_verdict_are_printed() {
-    let host = Host::new();
-    let site = bridge_site(&host);
-    for arguments in [OUTBOUND, PEER, PEER6] {
-        site.assert_works(arguments);
-    }
-    for (arguments, steps) in [
-        (OUTBOUND, ["sent by client", "routed on the host", "masqueraded as 198.51.100.1"]),
-        ("client server:80", ["resolves server", "crosses the network web", "delivered to server"]),
-        ("-6 /run/netns/client server", ["fd00:80::2 → fd00:80::3/icmp", "server replies", "delivered to client"]),
-        ("198.51.100.2 host:8080", ["arrives at eth0", "published port: redirected to server", "would leave by"]),
-    ] {
-        let text = site.shell.run(&format!("cnm trace {arguments}"));
-        assert_contains_in_order(&text, &[&steps[..], &["REACHED"]].concat());
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn working_connections_are_reached() {
+        let host = Host::new();
+        let site = bridge_site(&host);
+        for arguments in [OUTBOUND, PEER, PEER6] {
+            site.assert_works(arguments);
+        }
     }
 
-    site.shell.run(&nft("ip", "forward", "meta mark set 5; tcp dport 80 drop"));
-    let text = site.shell.try_run(&format!("cnm trace {INBOUND}")).text();
-    assert!(text.contains("DROPPED by") && !text.contains("mark set"), "{text}");
-    let text = site.shell.try_run(&format!("cnm trace --verbose {INBOUND}")).text();
-    assert_contains_in_order(&text, &["mark set", "DROPPED by", "tcp dport 80 drop"]);
-    assert_contains_in_order(&site.shell.run("cnm status"), &["198.51.100.1:8080/tcp", "closed", "tcp dport 80 drop"]);
+    /// In a user namespace, `cnm connect` writes no `resolv.conf` for a sandbox.
+    mod real_root {
+        use super::*;
+
+        #[test]
+        fn the_steps_and_the_verdict_are_printed() {
+            let host = Host::new();
+            let site = bridge_site(&host);
+            for (arguments, steps) in [
+                (OUTBOUND, ["sent by client", "routed on the host", "masqueraded as 198.51.100.1"]),
+                ("client server:80", ["resolves server", "crosses the network web", "delivered to server"]),
+                (
+                    "-6 /run/netns/client server",
+                    ["fd00:80::2 → fd00:80::3/icmp", "server replies", "delivered to client"],
+                ),
+                (
+                    "198.51.100.2 host:8080",
+                    ["arrives at eth0", "published port: redirected to server", "would leave by"],
+                ),
+            ] {
+                let text = site.shell.run(&format!("cnm trace {arguments}"));
+                assert_contains_in_order(&text, &[&steps[..], &["REACHED"]].concat());
+            }
+
+            site.shell.run(&nft("ip", "forward", "meta mark set 5; tcp dport 80 drop"));
+            let text = site.shell.try_run(&format!("cnm trace {INBOUND}")).text();
+            assert!(text.contains("DROPPED by") && !text.contains("mark set"), "{text}");
+            let text = site.shell.try_run(&format!("cnm trace --verbose {INBOUND}")).text();
+            assert_contains_in_order(&text, &["mark set", "DROPPED by", "tcp dport 80 drop"]);
+            assert_contains_in_order(
+                &site.shell.run("cnm status"),
+                &["198.51.100.1:8080/tcp", "closed", "tcp dport 80 drop"],
+            );
+        }
+    }
 }
 
 #[test]

@@ -82,7 +82,7 @@ fn the_overlay_has_the_offloads_of_a_manual_vxlan() {
 /// Measures both networks in turn, because the speed of the machine changes.
 #[test]
 #[ignore = "a measurement"]
-fn throughput_beside_a_manual_vxlan() {
+fn cost_of_an_overlay_beside_a_manual_vxlan() {
     for underlay in Family::ALL {
         let Comparison { pairs, .. } = &Comparison::new(underlay);
         let mut rates = [Vec::new(), Vec::new()];

@@ -7,7 +7,7 @@ mod check;
 mod detach;
 mod limits;
 mod own;
-mod traffic;
+mod smoke;
 
 use cnm_tests::{Conf, Host};
 use serde_json::Value;

@@ -11,7 +11,7 @@ mod mac;
 mod own;
 mod parallel;
 mod second_network;
-mod traffic;
+mod smoke;
 mod vm;
 
 use cnm_tests::Conf;

@@ -5,9 +5,9 @@
 //! reference plugin.
 
 mod own;
-mod passing;
 mod policy;
 mod requests;
+mod smoke;
 
 use cnm_tests::{Conf, Host, Sandbox};
 use serde_json::Value;

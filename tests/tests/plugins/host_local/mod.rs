@@ -3,9 +3,9 @@
 //! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
 //! reference plugin.
 
-mod allocation;
 mod own;
 mod requests;
+mod smoke;
 mod store;
 
 use cnm_tests::{AddResult, Conf, Host, Outcome};

@@ -7,7 +7,7 @@ mod check;
 mod detach;
 mod keys;
 mod own;
-mod traffic;
+mod smoke;
 
 use cnm_tests::Conf;
 use serde_json::json;

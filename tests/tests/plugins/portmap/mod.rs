@@ -5,12 +5,12 @@
 
 mod detach;
 mod own;
-mod traffic;
+mod smoke;
 mod vm;
 
 use std::net::IpAddr;
 
-use cnm_tests::{AddResult, Conf, OUTSIDE, Sandbox};
+use cnm_tests::{AddResult, Conf, Host, OUTSIDE, Sandbox};
 use serde_json::{Value, json};
 
 /// Returns a network with the subnets `10.1.<number>.0/24` and `fd00:1:<number>::/64`.
@@ -49,4 +49,10 @@ fn wait_for_outside(sandbox: &Sandbox) {
 
 fn address(attached: &AddResult, family: usize) -> IpAddr {
     attached.addresses()[family].addr()
+}
+
+/// This is no smoke test, because only some machines have loaded the module `br_netfilter`.
+#[test]
+fn published_ports_are_reachable_with_bridge_nf_call_iptables() {
+    smoke::assert_reachable_from_everywhere(&Host::new(), true, &|conf| conf);
 }

@@ -3,5 +3,4 @@
 //! The tests in `own` are about `none` and `host`, which the reference plugins do not have. All other tests also pass
 //! with the reference plugins.
 
-mod loopback;
-mod own;
+mod smoke;

@@ -3,10 +3,9 @@
 //! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
 //! reference plugin.
 
-mod attributes;
 mod check;
 mod own;
-mod sysctls;
+mod smoke;
 
 use cnm_tests::Conf;
 

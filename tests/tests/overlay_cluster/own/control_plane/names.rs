@@ -68,27 +68,31 @@ impl Hosts {
     }
 }
 
-#[test]
-fn a_container_is_found_by_name_and_alias_until_it_is_deleted() {
-    let hosts = Hosts::new();
-    let (one, two) = (hosts.attach(1, "one", "web"), hosts.attach(2, "two", "db"));
-    for name in ["two", "two.dns.podman", "db"] {
-        hosts.assert_resolves(1, &one.sandbox, name, &[two.ip]);
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_container_is_found_by_name_and_alias_until_it_is_deleted() {
+        let hosts = Hosts::new();
+        let (one, two) = (hosts.attach(1, "one", "web"), hosts.attach(2, "two", "db"));
+        for name in ["two", "two.dns.podman", "db"] {
+            hosts.assert_resolves(1, &one.sandbox, name, &[two.ip]);
+        }
+        hosts.assert_resolves(2, &two.sandbox, "web", &[one.ip]);
+        // The first container on a host finds the others at once.
+        let three = hosts.attach(3, "three", "db");
+        hosts.assert_resolves(3, &three.sandbox, "one", &[one.ip]);
+        hosts.assert_resolves(1, &one.sandbox, "db", &[two.ip, three.ip]);
+        hosts.detach(2, two);
+        hosts.assert_resolves(1, &one.sandbox, "two.dns.podman", &[]);
+        hosts.assert_resolves(1, &one.sandbox, "db", &[three.ip]);
+        hosts.detach(1, one);
+        hosts.detach(3, three);
+        eventually("the names on other hosts are removed with the network", || {
+            let left = hosts.fabric.host(1).list_directory("/run/cnm-dns/hosts");
+            if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
+        });
     }
-    hosts.assert_resolves(2, &two.sandbox, "web", &[one.ip]);
-    // The first container on a host finds the others at once.
-    let three = hosts.attach(3, "three", "db");
-    hosts.assert_resolves(3, &three.sandbox, "one", &[one.ip]);
-    hosts.assert_resolves(1, &one.sandbox, "db", &[two.ip, three.ip]);
-    hosts.detach(2, two);
-    hosts.assert_resolves(1, &one.sandbox, "two.dns.podman", &[]);
-    hosts.assert_resolves(1, &one.sandbox, "db", &[three.ip]);
-    hosts.detach(1, one);
-    hosts.detach(3, three);
-    eventually("the names on other hosts are removed with the network", || {
-        let left = hosts.fabric.host(1).list_directory("/run/cnm-dns/hosts");
-        if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
-    });
 }
 
 #[test]

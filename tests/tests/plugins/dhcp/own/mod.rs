@@ -39,32 +39,36 @@ fn wait_for_leases(site: &Site, count: usize) {
     });
 }
 
-#[test]
-fn a_container_is_a_machine_of_the_lan() {
-    let site = Site::new(&["--dhcp-option=option:dns-server,10.1.2.1"]);
-    let ipam =
-        json!({ "type": "dhcp", "priority": 7, "provide": [{ "option": "host-name", "fromArg": "K8S_POD_NAME" }] });
-    let network = network().version("1.1.0").with("ipam", ipam);
-    site.host.status(&network).succeeds_silently();
-    let one = site.host.sandbox("one");
-    let result = site.host.call("ADD", &network, &one).args("IgnoreUnknown=1;K8S_POD_NAME=web").run().result();
-    let address = result.ip().to_string();
-    assert!((100..=110).any(|number| address == format!("10.1.2.{number}")), "{address}");
-    assert_eq!(result["routes"], json!([{ "dst": "0.0.0.0/0", "gw": "10.1.2.1", "priority": 7 }]));
-    site.lan.station.assert_reaches(&address);
-    one.assert_reaches("198.51.100.2");
-    wait_for_leases(&site, 1);
-    let leases = site.leases();
-    // 00:6f:6e:65:2f… is "\0one/lan/eth0".
-    let client = "00:6f:6e:65:2f:6c:61:6e:2f:65:74:68:30";
-    assert!(
-        leases.len() == 1 && leases[0].contains(&format!("{} {address} web {client}", one.link("eth0").mac)),
-        "{leases:?}"
-    );
-    site.host.check(&network.clone().prev_result(&result), &one).succeeds_silently();
-    site.host.del(&network, &one).succeeds_silently();
-    wait_for_leases(&site, 0);
-    site.host.del(&network, &one).succeeds_silently();
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_container_is_a_machine_of_the_lan() {
+        let site = Site::new(&["--dhcp-option=option:dns-server,10.1.2.1"]);
+        let ipam =
+            json!({ "type": "dhcp", "priority": 7, "provide": [{ "option": "host-name", "fromArg": "K8S_POD_NAME" }] });
+        let network = network().version("1.1.0").with("ipam", ipam);
+        site.host.status(&network).succeeds_silently();
+        let one = site.host.sandbox("one");
+        let result = site.host.call("ADD", &network, &one).args("IgnoreUnknown=1;K8S_POD_NAME=web").run().result();
+        let address = result.ip().to_string();
+        assert!((100..=110).any(|number| address == format!("10.1.2.{number}")), "{address}");
+        assert_eq!(result["routes"], json!([{ "dst": "0.0.0.0/0", "gw": "10.1.2.1", "priority": 7 }]));
+        site.lan.station.assert_reaches(&address);
+        one.assert_reaches("198.51.100.2");
+        wait_for_leases(&site, 1);
+        let leases = site.leases();
+        // 00:6f:6e:65:2f… is "\0one/lan/eth0".
+        let client = "00:6f:6e:65:2f:6c:61:6e:2f:65:74:68:30";
+        assert!(
+            leases.len() == 1 && leases[0].contains(&format!("{} {address} web {client}", one.link("eth0").mac)),
+            "{leases:?}"
+        );
+        site.host.check(&network.clone().prev_result(&result), &one).succeeds_silently();
+        site.host.del(&network, &one).succeeds_silently();
+        wait_for_leases(&site, 0);
+        site.host.del(&network, &one).succeeds_silently();
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ use cnm_tests::{Conf, Host};
 use serde_json::json;
 use simple_dns::TYPE;
 
-use super::names::use_resolver;
+use super::smoke::use_resolver;
 use super::{Network, RESOLVER, ip};
 
 /// The address of the host's upstream server, which is also its response.

@@ -10,8 +10,8 @@ use cnm_tests::{Host, Namespace, Running, UPLINK, dns_messages, eventually};
 use serde_json::json;
 use simple_dns::TYPE;
 
-use super::names::use_resolver;
 use super::server::kill_servers;
+use super::smoke::use_resolver;
 use super::{Container, Network, RESOLVER, ip};
 
 const TABLE: &str = "inet cnm-gateway-dns";

@@ -7,10 +7,10 @@ mod detach;
 mod forwarding;
 mod gateway;
 mod isolation;
-mod names;
 mod redirection;
 mod scale;
 mod server;
+mod smoke;
 mod upgrade;
 mod virtual_addresses;
 

@@ -53,7 +53,7 @@ fn parent_is_an_alias_of_master() {
 #[test]
 fn add_announces_ipv4_and_ipv6_addresses() {
     let host = Host::new();
-    crate::macvlan::traffic::assert_announced(
+    crate::macvlan::smoke::assert_announced(
         &host,
         &Lan::new(&host),
         &dual_stack_network(),

@@ -12,8 +12,8 @@ mod keys;
 mod lifetime;
 mod mtu;
 mod parallel;
+mod smoke;
 mod status;
-mod traffic;
 
 use cnm_tests::{Conf, Host, Sandbox};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use cnm_tests::{Conf, Host, Plugins, UPLINK};
 use serde_json::json;
 
-use crate::portmap::{mapping, network, portmap, traffic, wait_for_outside};
+use crate::portmap::{mapping, network, portmap, smoke, wait_for_outside};
 
 fn with_iptables(conf: Conf) -> Conf {
     conf.with("backend", "iptables")
@@ -13,14 +13,14 @@ fn with_iptables(conf: Conf) -> Conf {
 fn with_legacy_iptables_published_ports_are_reachable_from_everywhere() {
     let host = Host::new();
     host.use_legacy_iptables();
-    traffic::assert_reachable_from_everywhere(&host, false, &with_iptables);
+    smoke::assert_reachable_from_everywhere(&host, false, &with_iptables);
     assert!(host.run("iptables-legacy-save -t nat").contains("CNI-HOSTPORT-DNAT"));
     assert!(!host.ruleset().objects.keys().any(|key| key.contains("CNI-")), "{:?}", host.ruleset());
 }
 
 #[test]
 fn snat_can_be_disabled_with_iptables() {
-    traffic::assert_without_snat(&with_iptables);
+    smoke::assert_without_snat(&with_iptables);
 }
 
 /// A machine can send packets to 127.0.0.1 over the network. Without a rule against it, they would be redirected before

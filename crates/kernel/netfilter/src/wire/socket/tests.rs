@@ -92,22 +92,33 @@ fn as_root_an_error_names_the_request_that_was_refused() {
     });
 }
 
-/// The kernel enlarges the set's hash table in the background, while the first listing runs.
-#[test]
-#[ignore = "needs namespaces: make test"]
-fn as_root_a_set_that_has_just_grown_is_listed_completely() {
-    static SET: Set =
-        Set { table: TABLE, name: "s", key: &[DataType::Ipv4], value: Value::None, intervals: false, anonymous_id: 0 };
-    with_table(|nft| {
-        nft.commit(&[Step::AddSet(&SET)]).unwrap();
-        let add = |number: u32| Step::AddElement(Element::new(&SET, Key::default().bytes(&number.to_be_bytes())));
-        // A hash table is enlarged when it is more than three quarters full.
-        let mut count = 0;
-        for buckets in [2048, 4096, 8192, 16384, 32768] {
-            let too_many = buckets / 4 * 3 + 1;
-            nft.commit(&Vec::from_iter((count..too_many).map(add))).unwrap();
-            count = too_many;
-            assert_eq!(nft.elements(&[&SET]).unwrap().len(), count as usize);
-        }
-    });
+/// The transaction needs a larger socket buffer than a user namespace may have.
+mod real_root {
+    use super::*;
+
+    /// The kernel enlarges the set's hash table in the background, while the first listing runs.
+    #[test]
+    #[ignore = "needs namespaces: make test"]
+    fn as_root_a_set_that_has_just_grown_is_listed_completely() {
+        static SET: Set = Set {
+            table: TABLE,
+            name: "s",
+            key: &[DataType::Ipv4],
+            value: Value::None,
+            intervals: false,
+            anonymous_id: 0,
+        };
+        with_table(|nft| {
+            nft.commit(&[Step::AddSet(&SET)]).unwrap();
+            let add = |number: u32| Step::AddElement(Element::new(&SET, Key::default().bytes(&number.to_be_bytes())));
+            // A hash table is enlarged when it is more than three quarters full.
+            let mut count = 0;
+            for buckets in [2048, 4096, 8192, 16384, 32768] {
+                let too_many = buckets / 4 * 3 + 1;
+                nft.commit(&Vec::from_iter((count..too_many).map(add))).unwrap();
+                count = too_many;
+                assert_eq!(nft.elements(&[&SET]).unwrap().len(), count as usize);
+            }
+        });
+    }
 }

@@ -55,7 +55,7 @@ fn compare(what: &str, targets: [SocketAddr; 2], measure: impl Fn(SocketAddr) ->
 
 #[test]
 #[ignore = "a measurement"]
-fn connections_and_throughput() {
+fn cost_of_the_path_through_another_host() {
     let mut service = Service::with_hosts(2);
     service.start(1, "web");
     // The other host publishes the port without a container.

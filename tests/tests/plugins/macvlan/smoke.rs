@@ -79,10 +79,15 @@ fn the_host_and_the_container_cannot_reach_each_other() {
     one.assert_cannot_reach("10.1.2.10");
 }
 
-#[test]
-fn add_announces_the_address_in_the_lan() {
-    let host = Host::new();
-    assert_announced(&host, &Lan::new(&host), &ipv4_network(), &["10.1.2.100"]);
+/// A capture needs a larger socket buffer than a user namespace may have.
+mod real_root {
+    use super::*;
+
+    #[test]
+    fn add_announces_the_address_in_the_lan() {
+        let host = Host::new();
+        assert_announced(&host, &Lan::new(&host), &ipv4_network(), &["10.1.2.100"]);
+    }
 }
 
 /// Checks that ADD corrects stale neighbour entries for these addresses by an announcement.

@@ -8,19 +8,18 @@ use crate::portmap::{address, mapping, network, portmap, wait_for_outside};
 
 /// Whether bridged frames pass the iptables rules, as on hosts with Docker or Kubernetes (`br_netfilter`).
 fn set_bridge_nf_call_iptables(host: &Host, on: bool) {
+    // Without the module, bridged frames never pass these rules.
+    if !on && host.read_file("/proc/sys/net/bridge/bridge-nf-call-iptables").is_none() {
+        return;
+    }
     for family in ["iptables", "ip6tables"] {
-        host.run(&format!("sysctl -qw net.bridge.bridge-nf-call-{family}={}", u8::from(on)));
+        host.set_sysctl(&format!("net/bridge/bridge-nf-call-{family}"), if on { "1" } else { "0" });
     }
 }
 
 #[test]
 fn published_ports_are_reachable_from_everywhere() {
     assert_reachable_from_everywhere(&Host::new(), false, &|conf| conf);
-}
-
-#[test]
-fn published_ports_are_reachable_with_bridge_nf_call_iptables() {
-    assert_reachable_from_everywhere(&Host::new(), true, &|conf| conf);
 }
 
 /// `change` sets the backend in the configuration.

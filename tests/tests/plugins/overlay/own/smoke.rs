@@ -69,24 +69,30 @@ fn add_announces_a_reused_address_to_other_hosts() {
     site.far.assert_reaches(first.ip());
 }
 
-/// All hosts have the same gateway address and MAC. Only the container's own host may answer, or switches would see the
-/// MAC behind several ports.
-#[test]
-fn only_the_containers_own_host_answers_for_the_gateway() {
-    let site = Site::new();
-    site.join_overlay(42, &["10.1.2.99/24"]);
-    site.far.run("ip link set vx42 address 02:76:78:00:00:2a");
-    site.far.run("ip addr add 10.1.2.1/24 dev vx42");
-    let (one, first) = site.attach(&nat_overlay(), "one");
-    let mut capture = one.capture();
-    one.assert_reaches("10.1.2.1");
-    site.far.assert_cannot_reach(first.ip());
-    let gateway = "02:76:78:00:00:2a";
-    let is_arp_reply = |bytes: &[u8]| bytes.get(12..14) == Some(&[0x08, 0x06]) && bytes.get(20..22) == Some(&[0, 2]);
-    let frames = capture.frames();
-    let count = frames.iter().filter(|frame| frame.source_mac() == gateway && is_arp_reply(&frame.bytes)).count();
-    assert_eq!(count, 1, "one ARP reply");
-    assert_eq!(one.neighbour("10.1.2.1").as_deref(), Some(gateway));
+/// A capture needs a larger socket buffer than a user namespace may have.
+mod real_root {
+    use super::*;
+
+    /// All hosts have the same gateway address and MAC. Only the container's own host may answer, or switches would see the
+    /// MAC behind several ports.
+    #[test]
+    fn only_the_containers_own_host_answers_for_the_gateway() {
+        let site = Site::new();
+        site.join_overlay(42, &["10.1.2.99/24"]);
+        site.far.run("ip link set vx42 address 02:76:78:00:00:2a");
+        site.far.run("ip addr add 10.1.2.1/24 dev vx42");
+        let (one, first) = site.attach(&nat_overlay(), "one");
+        let mut capture = one.capture();
+        one.assert_reaches("10.1.2.1");
+        site.far.assert_cannot_reach(first.ip());
+        let gateway = "02:76:78:00:00:2a";
+        let is_arp_reply =
+            |bytes: &[u8]| bytes.get(12..14) == Some(&[0x08, 0x06]) && bytes.get(20..22) == Some(&[0, 2]);
+        let frames = capture.frames();
+        let count = frames.iter().filter(|frame| frame.source_mac() == gateway && is_arp_reply(&frame.bytes)).count();
+        assert_eq!(count, 1, "one ARP reply");
+        assert_eq!(one.neighbour("10.1.2.1").as_deref(), Some(gateway));
+    }
 }
 
 #[test]

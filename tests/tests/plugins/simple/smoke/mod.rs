@@ -1,0 +1,4 @@
+//! All tests of these plugins are short.
+
+mod loopback;
+mod own;

@@ -1,0 +1,4 @@
+//! What `tuning` changes in a container.
+
+mod attributes;
+mod sysctls;
