@@ -1,4 +1,4 @@
-# `make help` lists the targets, grouped by the lines that start with ##@.
+# `make help` lists the targets that have a comment after ##. CONTRIBUTING.md has the others.
 
 CARGO   ?= cargo
 LOCKED  ?= --locked
@@ -16,11 +16,23 @@ OPTIONS ?=
 ENDPOINTS ?= 200
 # Selects tests by a filter expression of nextest: T='test(/^bridge::/)'. test-kubernetes and test-vm ignore it.
 export T
-# With SAMPLE=yes, the long suites run only their samples, as in .ci/run: see tests/selection.
-export SAMPLE
+# The cluster of `make test-kubernetes`, and optionally its groups: see tests/kubernetes/run. By default, all run.
+SETUP   ?=
 
 # The architectures of `make dist`.
 ARCHS   ?= amd64 arm64
+
+# sudo takes rustup's directory out of PATH. Use the user's toolchain, but another target directory: files of root
+# would make the user's own builds fail.
+ifneq ($(and $(SUDO_USER),$(filter 0,$(shell id -u))),)
+ifeq ($(shell $(CARGO) --version 2>/dev/null),)
+USER_HOME := $(shell getent passwd '$(SUDO_USER)' | cut -d : -f 6)
+export PATH := $(PATH):$(USER_HOME)/.cargo/bin
+export RUSTUP_HOME ?= $(USER_HOME)/.rustup
+export CARGO_TARGET_DIR ?= $(CURDIR)/target/sudo
+$(shell test -d target || { mkdir target && chown --reference=. target; })
+endif
+endif
 
 NATIVE  := $(shell scripts/architecture debian $$(uname -m))
 OUT     := $(or $(CARGO_TARGET_DIR),target)
@@ -35,18 +47,31 @@ NO_PIE  := RUSTFLAGS="$(RUSTFLAGS) -C relocation-model=static"
 # Builds the binaries other than the plugins. Both packages are always selected, so that their common dependencies have
 # the same features and are compiled once.
 BUILD_SMALL := scripts/cargo-static build --profile small $(LOCKED) -p cnm -p cnm-kubernetes --no-default-features --features cnm/agent
-# Run a suite of tests/selection: with the development build, or with the release build and earlier releases.
-TEST_DEV     = scripts/dev-bin $(LOCKED) --examples --tests && CNM_TEST_BIN="$${CNM_TEST_BIN:-$(DEV_BIN)}" scripts/test
-TEST_RELEASE = CNM_RELEASED=$${CNM_RELEASED:-$$(scripts/released)} && export CNM_RELEASED && CNM_TEST_BIN="$${CNM_TEST_BIN:-$$PWD/bin}" scripts/test
+# The environment of tests: with the development build, or with the release build and earlier releases.
+WITH_DEV     = CNM_TEST_BIN="$${CNM_TEST_BIN:-$(DEV_BIN)}"
+WITH_RELEASE = CNM_RELEASED=$${CNM_RELEASED:-$$(scripts/released)} && export CNM_RELEASED && CNM_TEST_BIN="$${CNM_TEST_BIN:-$$PWD/bin}"
+# Selects all packages and test programs. With fewer packages, the dependencies would be built again.
+ALL_TESTS := $(LOCKED) --workspace --features privileged
 
 .DEFAULT_GOAL := all
 .PHONY: all demo demo-overlay demo-evpn demo-docker cluster quick test test-more test-without-root test-files test-slow test-released test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
 	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb dist test-arm64 install uninstall clean help
-.PHONY: cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes bench-rules
+.PHONY: cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes bench-rules test-main-paths needs-cargo needs-namespaces needs-root
 
-##@ Build
+# These prerequisites come first, so that a target fails before it installs or builds anything.
 
-all: ## build all programs in bin/
+needs-cargo:
+	@$(CARGO) --version >/dev/null || { echo "Rust is missing: install it from https://rustup.rs" >&2; exit 1; }
+
+needs-namespaces: needs-cargo
+	@scripts/privileges '$(MAKECMDGOALS)' >/dev/null
+
+needs-root: needs-cargo
+	@scripts/privileges --real-root '$(MAKECMDGOALS)' >/dev/null
+
+# ---- Build
+
+all: needs-cargo ## build all binaries in bin/
 	@scripts/install-packages build
 	@# Run both builds in parallel, because the last step of each uses only one CPU.
 	$(NO_PIE) scripts/cargo-static build --release $(LOCKED) -p cnm --no-default-features --features plugins --bin cnm-plugins & plugins=$$!; \
@@ -65,217 +90,250 @@ cnm-kubernetes:
 	$(BUILD_SMALL) --bin cnm-kubernetes
 	@scripts/link-plugins "$(OUT)/$$(scripts/static-target)/small/cnm-kubernetes" $(BIN_OUT) cnm-kubernetes
 
-image: all cnm-kubernetes ## build the container image for Kubernetes: target/cnm-image.tar
+image: all cnm-kubernetes ## build the container image for Kubernetes
 	@scripts/install-packages image
 	scripts/image "$(OUT)/cnm-image.tar" $(NATIVE)=bin
 
-##@ Try it
+# ---- Try it
 
-demo: ## demonstrate a bridge network with two containers, and an allow-list (root)
+demo: needs-namespaces ## show containers on a bridge, and an allow-list
 	@scripts/install-packages demo
 	scripts/dev-bin --without-daemons $(LOCKED)
-	BIN="$(DEV_BIN)" demo/bridge
+	BIN="$(DEV_BIN)" scripts/as-root $@ demo/bridge
 
-demo-overlay: ## demonstrate an overlay network across three hosts (root)
+demo-overlay: needs-namespaces ## show an overlay across three hosts
 	@scripts/install-packages demo
 	scripts/dev-bin $(LOCKED)
-	BIN="$(DEV_BIN)" demo/overlay
+	BIN="$(DEV_BIN)" scripts/as-root $@ demo/overlay
 
-demo-evpn: all ## demonstrate an overlay network whose hosts find each other by BGP EVPN with FRR (root)
+demo-evpn: needs-root all ## show an overlay with BGP EVPN (root)
 	@scripts/install-packages demo-evpn
 	demo/evpn
 
-demo-docker: all ## demonstrate one network for three Docker Engines, without Swarm (root)
+demo-docker: needs-root all ## show one network for three Docker Engines (root)
 	@scripts/install-packages demo-docker
+	@scripts/install-packages docker-command
 	demo/docker
 
-demo-kubernetes: image ## demonstrate the pod network of a real Kubernetes cluster with three nodes (root)
+demo-kubernetes: needs-root image ## show the pod network of three nodes (root)
 	@scripts/install-packages kubernetes
 	demo/kubernetes
 
-cluster: all ## create N=5 hosts in namespaces and open a shell; leaving the shell removes them (root)
+cluster: needs-root all ## open a shell on N=5 simulated hosts (root)
 	@scripts/install-packages cluster
 	$(CARGO) build --quiet $(LOCKED) --workspace --example cluster
 	@CNM_TEST_BIN=bin "$(OUT)/debug/examples/cluster" $(OPTIONS) $(N)
 
-##@ Test
+# ---- Test
 
-quick: ## run the short tests that need no root and no package
-	scripts/test quick $(LOCKED)
+quick:
+	$(CARGO) test $(LOCKED) --workspace
 
-test: ## run the unit tests, the plugins with real traffic, and the main paths (root); installs missing Debian packages
+test: needs-namespaces ## cargo test, real traffic, and the main paths
 	@scripts/install-packages test
-	$(TEST_DEV) $(if $(T),development,test) $(LOCKED)
+	@test "$$(scripts/privileges $@)" != real-root || scripts/install-packages real-root
+ifeq ($(T),)
+	$(WITH_DEV) scripts/test $(LOCKED)
+else
+	@scripts/tool --install cargo-nextest
+	$(CARGO) fetch $(LOCKED)
+	scripts/dev-bin $(LOCKED)
+	$(WITH_DEV) scripts/as-root $@ scripts/nextest run default $(LOCKED)
+endif
 
-test-more: ## run the other tests that need only the development build (root)
+test-more: needs-root ## all tests of the development build (root)
+	@scripts/install-packages test-more
+	@scripts/tool --install cargo-nextest
+	scripts/dev-bin $(LOCKED)
+	$(WITH_DEV) scripts/nextest run default $(LOCKED)
+
+# Runs `make test` without root's capabilities, so in a user namespace. It keeps the access to files, because the
+# checkout may belong to another user, and CAP_SETFCAP, without which root cannot map its own id.
+test-without-root: needs-root
 	@scripts/install-packages test
-	{ scripts/list-tests $(LOCKED) && tests/kubernetes/run --list; } | scripts/select-tests --check
-	@# The examples in doc comments. Print only failures, because most crates have no example.
-	log=$$($(CARGO) test $(LOCKED) --workspace --doc 2>&1) || { echo "$$log"; exit 1; }
-	$(TEST_DEV) more $(LOCKED)
-
-test-without-root: ## run `make quick` without root's capabilities (root)
-	@# Keep the access to files, because the checkout may belong to another user.
-	setpriv --bounding-set=-all,+dac_override --inh-caps=-all $(MAKE) quick
+	setpriv --bounding-set=-all,+dac_override,+setfcap --inh-caps=-all $(MAKE) test
 
 # What the slow tests need: the files of a release, root file systems, Nomad and cnitool.
-test-files:
-	@scripts/install-packages test
+test-files: needs-root
+	@scripts/install-packages test-more build dist debian-root
 	@# Create the root file systems while `dist` builds, because each job often uses only one CPU.
 	(for release in 12 13 sid; do scripts/debian-root $$release || exit; done; scripts/debian-nft && scripts/tool --install nomad && scripts/tool --install cnitool) & roots=$$!; \
 	$(MAKE) dist ARCHS=$(NATIVE); dist=$$?; wait $$roots && exit $$dist
 
-test-slow: test-files ## run the slow tests, with the release build (root)
-	$(TEST_RELEASE) slow $(LOCKED)
+# Run the slow tests, with the release build.
+test-slow: test-files
+	$(WITH_RELEASE) scripts/nextest run slow $(LOCKED)
 
-test-released: all ## run the last release's own tests against today's binaries (root)
-	@scripts/install-packages test
+# Run the slow tests that CI runs.
+test-main-paths: test-files
+	$(WITH_RELEASE) scripts/nextest run main-paths $(LOCKED)
+
+# Run the last release's own tests against today's binaries.
+test-released: needs-root all
+	@scripts/install-packages test-more
 	scripts/debian-root 13
 	scripts/debian-root sid
 	CNM_TEST_BIN="$${CNM_TEST_BIN:-bin}" scripts/test-released
 
-test-all: test test-more test-without-root test-slow test-released test-docker28 test-kubernetes test-vm ## run all tests except test-podman6, test-reference and test-arm64 (root)
+test-all: needs-root test test-more test-without-root test-slow test-released test-docker28 test-kubernetes test-vm ## all tests, for about two hours (root)
 
-test-podman5: all ## run the tests with podman 5 on Debian 13 (root)
-	@scripts/install-packages test
+# Run the tests with podman 5 on Debian 13.
+test-podman5: needs-root all
+	@scripts/install-packages engines
 	scripts/debian-root 13
-	$(TEST_RELEASE) podman5 $(LOCKED)
+	$(WITH_RELEASE) scripts/nextest run podman5 $(LOCKED)
 
 test-podman6: export CNM_PODMAN_DEBIAN := experimental
-test-podman6: all ## run the same tests with podman 6, which is in Debian experimental (root)
-	@scripts/install-packages test
+# Run the same tests with podman 6, which is in Debian experimental.
+test-podman6: needs-root all
+	@scripts/install-packages engines
 	scripts/debian-root experimental
-	$(TEST_RELEASE) podman6 $(LOCKED)
+	$(WITH_RELEASE) scripts/nextest run podman6 $(LOCKED)
 
 # The other suites use Debian 13's Docker 26, which creates a container's network namespace later than Docker 28.
 test-docker28: export CNM_DOCKER_DEBIAN := sid
-test-docker28: all ## run the tests of Docker with version 28 or newer, which is in Debian sid (root)
-	@scripts/install-packages test
+# Run the tests of Docker with version 28 or newer, which is in Debian sid.
+test-docker28: needs-root all
+	@scripts/install-packages engines
 	scripts/debian-root sid
-	$(TEST_RELEASE) docker28 $(LOCKED)
+	$(WITH_RELEASE) scripts/nextest run docker28 $(LOCKED)
 
-test-kubernetes: image ## test the pod network under a real kubelet (root)
+# Test the pod network under a real kubelet.
+test-kubernetes: needs-root image
 	@scripts/install-packages kubernetes
-	tests/kubernetes/run
+	tests/kubernetes/run $(SETUP)
 
-test-deb: ## install the packages and archives on Debian 12 and 13, and run the tests with them (root)
+# Install the packages and archives on Debian 12 and 13, and run the tests with them.
+test-deb: needs-root
 	$(MAKE) dist ARCHS=$(NATIVE)
-	@scripts/install-packages test
+	@scripts/install-packages engines
 	scripts/debian-root 12
 	scripts/debian-root 13
-	$(TEST_RELEASE) deb $(LOCKED)
+	$(WITH_RELEASE) scripts/nextest run deb $(LOCKED)
 
-test-arm64: dist ## install the arm64 archive in an emulated machine, and run the demonstrations with it (root)
+# Install the arm64 archive in an emulated machine, and run the demonstrations with it.
+test-arm64: needs-root dist
 	@scripts/install-packages test-arm64
 	scripts/test-arm64
 
 # CNM_REFERENCE=DIRECTORY compares with the plugins in this directory instead.
 test-reference: export CNM_REFERENCE := $(or $(CNM_REFERENCE),$(abspath $(OUT))/debian-sid/usr/lib/cni)
-test-reference: all ## compare the plugins with the newest reference plugins, which are in Debian sid (root)
-	@scripts/install-packages test
+# Compare the plugins with the newest reference plugins, which are in Debian sid.
+test-reference: needs-root all
+	@scripts/install-packages test-reference
 	test -e "$$CNM_REFERENCE/bridge" || scripts/debian-root sid
-	CNM_TEST_BIN="$$PWD/bin" scripts/test newest-reference $(LOCKED)
+	CNM_TEST_BIN="$$PWD/bin" scripts/nextest run reference $(LOCKED)
 
-test-vm: all ## run the tests that need another kernel, in a virtual machine (root)
+# Run the tests that need another kernel, in a virtual machine.
+test-vm: needs-root all
 	@scripts/install-packages test-vm
 	scripts/test-vm $(LOCKED)
 
-mutants: ## list small changes of crates/plugin-core/lifecycle that its tests do not notice (an hour); installs cargo-mutants
+# List small changes of crates/plugin-core/lifecycle that its tests do not notice (hours; needs nextest); installs cargo-mutants.
+mutants:
 	@$(CARGO) mutants --version >/dev/null 2>&1 || $(CARGO) install --locked cargo-mutants
 	$(CARGO) mutants --package lifecycle --jobs 2 --output "$(OUT)"
 
 # OPTIONS='--shard 0/20' tests a twentieth of the changes.
-mutants-netfilter: ## list small changes of crates/kernel/netfilter that its tests do not notice (root; a day)
-	@scripts/install-packages test
+# List small changes of crates/kernel/netfilter that its tests do not notice (a day).
+mutants-netfilter: needs-root
+	@scripts/install-packages test-more
 	@$(CARGO) mutants --version >/dev/null 2>&1 || $(CARGO) install --locked cargo-mutants
-	$(CARGO) mutants --package netfilter --test-package netfilter --jobs 2 --output "$(OUT)" $(OPTIONS)
+	$(CARGO) mutants --package netfilter --no-config --test-package netfilter,cnm-library-tests --all-features \
+		--cargo-arg=--lib --cargo-arg=--test=firewall --baseline skip --timeout 900 --jobs 2 --output "$(OUT)" $(OPTIONS) \
+		-- -- --include-ignored --skip deb::
 
-fuzz: ## fuzz the parser and the forwarder of cnm-resolver for ten minutes (needs cargo-fuzz)
+# Fuzz the parser and the forwarder of cnm-resolver for ten minutes (needs cargo-fuzz).
+fuzz:
 	@# The resolver has no unsafe code. Without a sanitizer, the stable toolchain is enough.
 	$(CARGO) fuzz run --fuzz-dir crates/dns/resolver/fuzz --sanitizer none --debug-assertions messages -- -max_total_time=600
 
-##@ Measure
+# ---- Measure
 
-bench: all ## measure all that docs/performance.md shows (root; about 15 minutes after the build); writes target/bench.txt
+bench: needs-root all ## measure what docs/performance.md shows (root)
 	@scripts/install-packages bench
-	@scripts/install-packages test
 	scripts/debian-root 13
 	scripts/debian-root sid
 	$(NO_PIE) scripts/cargo-static build --release $(LOCKED) -p cnm-benches --examples
-	$(CARGO) build $(LOCKED) --workspace --example bench-podman --example bench-overlay --test overlay_cluster
+	$(CARGO) build $(ALL_TESTS) --example bench-podman --example bench-overlay --test overlay_cluster
 	@scripts/bench --endpoints $(ENDPOINTS)
 
-bench-rules: ## measure what each firewall rule costs a new connection to a published port (root; 4 minutes)
+# Measure what each firewall rule costs a new connection to a published port (4 minutes).
+bench-rules: needs-root
 	@scripts/install-packages bench
-	@scripts/install-packages test
 	scripts/debian-root sid
 	scripts/dev-bin $(LOCKED) --examples
 	@"$(OUT)/debug/examples/bench" --ours "$(DEV_BIN)" --reference "$(OUT)/debian-sid/usr/lib/cni" --only 'cost of each rule'
 
 bench-overlay: export CNM_TEST_BIN := $(CURDIR)/bin
-bench-overlay: all ## measure overlay-agent on 100 simulated hosts, and an overlay beside a plain VXLAN (root; 15 minutes)
-	@scripts/install-packages test
+# Measure overlay-agent on 100 simulated hosts, and an overlay beside a plain VXLAN (15 minutes).
+bench-overlay: needs-root all
+	@scripts/install-packages traffic-tools
 	@scripts/cargo-static test --quiet $(LOCKED) --profile small -p resolver-client --lib -- --ignored --nocapture cost_of
-	@$(CARGO) test --quiet $(LOCKED) --release -p overlay-agent -- --ignored --nocapture cost_of
-	@$(CARGO) test --quiet $(LOCKED) --workspace --test overlay_cluster -- --ignored --nocapture throughput::
+	@$(CARGO) test --quiet $(LOCKED) --release -p overlay-agent -p cnm-library-tests --features privileged --lib --test agent -- --ignored --nocapture cost_of
+	@$(CARGO) test --quiet $(ALL_TESTS) --test overlay_cluster -- --ignored --nocapture throughput::
 
 bench-encryption: export CNM_TEST_BIN := $(CURDIR)/bin
-bench-encryption: all ## compare overlays with and without encryption, in a virtual machine (root)
+# Compare overlays with and without encryption, in a virtual machine.
+bench-encryption: needs-root all
 	@scripts/install-packages test-vm
 	$(CARGO) build --quiet $(LOCKED) --workspace --example bench-encryption
 	@mkdir -p "$(OUT)/vm/bench"
 	@echo "CNM_TEST_BIN='$$CNM_TEST_BIN' '$(abspath $(OUT))/debug/examples/bench-encryption'" >"$(OUT)/vm/bench/command"
 	@CNM_VM_PROCESSORS=2 scripts/vm/run "$(OUT)/vm/bench"; cat "$(OUT)/vm/bench/log"
 
-bench-docker: all ## compare cnm's overlay with Docker Swarm's overlay (root)
-	@scripts/install-packages test
+# Compare cnm's overlay with Docker Swarm's overlay.
+bench-docker: needs-root all
+	@scripts/install-packages engines traffic-tools
 	scripts/debian-root 13
 	@CNM_TEST_BIN="$$PWD/bin" $(CARGO) run --quiet $(LOCKED) --example bench-docker
 
-bench-kubernetes: image ## compare RunPodSandbox with the reference plugins, and measure a node among 5,000 and the cost of NetworkPolicies (root)
+# Compare RunPodSandbox with the reference plugins, and measure a node among 5,000 and the cost of NetworkPolicies.
+bench-kubernetes: needs-root image
 	@scripts/install-packages bench
 	@scripts/install-packages kubernetes
 	@benches/kubernetes
 	@benches/kubernetes-nodes
 	@benches/kubernetes-policies
 
-##@ Check
+# ---- Check
 
-check: ## run rustfmt, shellcheck, actionlint, cargo-deny, clippy and rustdoc, compare the manifest with its chart, and look for import cycles; warnings are errors
+check: ## formatting, lints and licences
 	$(CARGO) fmt --all --check
 	scripts/check-shell
 	scripts/tool actionlint .github/workflows/ci.yml
 	scripts/manifest | diff -u deploy/kubernetes/cnm.yaml -
 	scripts/check-dependencies
 	$(CARGO) run --quiet $(LOCKED) --example source-check
-	$(CARGO) clippy $(LOCKED) --workspace --all-targets -- -D warnings
+	$(CARGO) clippy $(ALL_TESTS) --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(LOCKED) --workspace --no-deps
 
-##@ Package and install
+# ---- Package and install
 
-deb: all ## create the Debian package in target/debian/
+deb: all ## build the Debian package in target/debian/
 	@scripts/install-packages deb
 	scripts/dist deb "$(OUT)/debian" $(NATIVE)=bin
 
-dist: all cnm-kubernetes ## create the archives, packages, image and checksums for ARCHS="amd64 arm64" in target/dist/
+dist: all cnm-kubernetes ## build the files of a release in target/dist/
 	@scripts/install-packages dist
 	for arch in $(filter-out $(NATIVE),$(ARCHS)); do $(MAKE) all cnm-kubernetes CNM_ARCH=$$arch || exit; done
 	scripts/dist all "$(OUT)/dist" $(foreach arch,$(ARCHS),"$(arch)=$(call bin_of,$(arch))")
 
-install: ## install or upgrade the plugins and cnm-resolver in PREFIX=/opt/cni/bin, cnm and overlay-agent in BINDIR=/usr/local/bin, and the drivers of podman and Docker
+install: ## install bin/, and back up replaced plugins (root)
 	@test -x bin/cnm || { echo "bin/ is not built: run \`make\` first" >&2; exit 1; }
 	bin/cnm install "$(PREFIX)" --bin-dir "$(BINDIR)" --driver-dir "$(NETAVARKDIR)" --unit-dir "$(UNITDIR)" \
 		$(if $(DESTDIR)$(filter-out 0,$(shell id -u)),--root "$(DESTDIR)/")
 
-uninstall: ## remove cnm from this host, and restore the plugins that it has replaced
+uninstall: ## remove cnm, and restore those plugins (root)
 	@test -x bin/cnm || { echo "bin/ is not built: run \`make\` first" >&2; exit 1; }
 	bin/cnm uninstall --bin-dir "$(BINDIR)" $(if $(DESTDIR)$(filter-out 0,$(shell id -u)),--root "$(DESTDIR)/")
 
-##@ Other
+# ---- Other
 
 clean: ## delete all build results
 	$(CARGO) clean
 	rm -rf bin
 
-help: ## list all targets
-	@sed -n -e 's/^##@ \(.*\)/\n\1:/p' -e 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 26
+help:
+	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/make \1\t\2/p' Makefile | expand -t 22
+	@printf '\nCONTRIBUTING.md lists the parts of test-all, and the other targets.\n'

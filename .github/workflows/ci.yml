@@ -50,11 +50,11 @@ jobs:
         targets: >-
           ${{ fromJSON(github.event_name == 'schedule'
           && '["demo test test-without-root", "test-more", "test-slow", "test-released", "test-docker28", "test-kubernetes", "test-vm", "test-podman6", "test-reference", "test-arm64"]'
-          || '["demo test test-without-root", "test-more", "test-slow", "test-released", "test-docker28", "test-kubernetes", "test-vm"]') }}
+          || github.ref_type == 'tag'
+          && '["demo test test-without-root", "test-more", "test-slow", "test-released", "test-docker28", "test-kubernetes", "test-vm"]'
+          || '["demo test test-without-root", "test-more", "test-main-paths", "test-kubernetes"]') }}
     env:
       PROPTEST_RNG_SEED: ${{ github.event_name == 'schedule' && github.run_id || 1 }}
-      # A change gets the samples of the long suites. Each night and a tag get all tests.
-      SAMPLE: ${{ (github.event_name == 'pull_request' || github.event_name == 'push' && github.ref_type == 'branch') && 'yes' || 'no' }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -74,7 +74,7 @@ jobs:
           path: target/registry
           key: registry-${{ hashFiles('Cargo.lock') }}
       - name: Cache the binaries of earlier releases
-        if: contains(fromJSON('["test-slow", "test-docker28", "test-kubernetes", "test-vm", "test-podman6"]'), matrix.targets)
+        if: contains(fromJSON('["test-main-paths", "test-slow", "test-docker28", "test-kubernetes", "test-vm", "test-podman6"]'), matrix.targets)
         uses: actions/cache@v4
         with:
           path: target/released
@@ -87,7 +87,7 @@ jobs:
             --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro" \
             --volume "$(command -v cargo-nextest):/usr/local/bin/cargo-nextest:ro" \
             --volume "$PWD/target/registry:/usr/local/cargo/registry" \
-            --env PROPTEST_RNG_SEED --env SAMPLE rust:1-bookworm sh -ec '
+            --env PROPTEST_RNG_SEED rust:1-bookworm sh -ec '
               git config --global --add safe.directory /cnm
               make ${{ matrix.targets }}'
       - name: Keep the time of each test
@@ -95,7 +95,7 @@ jobs:
         uses: actions/upload-artifact@v4
         with:
           name: junit ${{ matrix.targets }}
-          path: target/tests/*/junit.xml
+          path: target/nextest/*/junit.xml
           if-no-files-found: ignore
 
   release:

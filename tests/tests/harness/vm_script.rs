@@ -1,7 +1,8 @@
-//! Tests of `scripts/test-vm`: if anything goes wrong, it must fail with a message. Stubs replace cargo, a test
-//! executable, apt and QEMU.
+//! Tests of `scripts/test-vm`: if anything goes wrong, it must fail with a message. Stubs replace nextest, apt
+//! and QEMU.
 
 use cnm_tests::{Finished, Host};
+use serde_json::json;
 
 /// A directory that is private to the test's host. It is not in `/run`, which the scripts refuse.
 const DIRECTORY: &str = "/var/lib/cni";
@@ -17,14 +18,14 @@ const PASSED: &str = "report ok; echo 0 >$job/exit-status";
 
 /// How the stubs behave.
 struct Stubs {
-    cargo_status: u8,
-    list_status: u8,
+    nextest_status: u8,
+    lists_json: bool,
     kernel_exists: bool,
     /// The script in place of QEMU. With `None`, QEMU is not installed.
     qemu: Option<&'static str>,
 }
 
-const GOOD: Stubs = Stubs { cargo_status: 0, list_status: 0, kernel_exists: true, qemu: Some(PASSED) };
+const GOOD: Stubs = Stubs { nextest_status: 0, lists_json: true, kernel_exists: true, qemu: Some(PASSED) };
 
 fn test_vm(stubs: &Stubs) -> Finished {
     let host = Host::new();
@@ -33,14 +34,11 @@ fn test_vm(stubs: &Stubs) -> Finished {
         host.write_file(&path, format!("#!/bin/sh\n{text}\n"));
         host.run(&format!("chmod 755 {path}"));
     };
-    let artifact = format!(
-        r#"{{"reason":"compiler-artifact","profile":{{"test":true}},"executable":"{DIRECTORY}/exe-0a","manifest_path":"{DIRECTORY}/Cargo.toml"}}"#
-    );
-    stub("stub/cargo", &format!("echo '{artifact}'\nexit {}", stubs.cargo_status));
-    stub(
-        "exe-0a",
-        &format!("test \"$4\" = --ignored || printf '%s: test\\n' vm::a own::vm::b\nexit {}", stubs.list_status),
-    );
+    let [selected, omitted] = ["matches", "mismatch"].map(|status| json!({"filter-match": {"status": status}}));
+    let tests = json!({"vm::a": selected, "own::vm::b": selected, "own::c": omitted});
+    let program = json!({"binary-path": format!("{DIRECTORY}/exe-0a"), "cwd": DIRECTORY, "testcases": tests});
+    let list = if stubs.lists_json { json!({"rust-suites": {"exe": program}}).to_string() } else { "{".to_owned() };
+    stub("stub/cargo-nextest", &format!("echo '{list}'\nexit {}", stubs.nextest_status));
     for program in ["modprobe", "cpio", "busybox", "apt-cache"] {
         stub(&format!("stub/{program}"), "");
     }
@@ -52,7 +50,7 @@ fn test_vm(stubs: &Stubs) -> Finished {
     host.write_file(&format!("{DIRECTORY}/vm/job/0/exit-status"), "0");
     // PATH is a directory with only the necessary programs, so that others can be missing.
     for program in
-        "sh env sed awk basename realpath mkdir mktemp rm cat cp ls find gzip dirname timeout tail wc head sleep"
+        "sh env sed awk jq basename realpath mkdir mktemp rm cat cp ls find gzip dirname timeout tail wc head sleep"
             .split(' ')
     {
         let found = host.run(&format!("which {program}"));
@@ -63,7 +61,7 @@ fn test_vm(stubs: &Stubs) -> Finished {
     }
     let script = format!("{}/../scripts/test-vm", env!("CARGO_MANIFEST_DIR"));
     host.try_run(&format!(
-        "env -i PATH={DIRECTORY}/stub CARGO=cargo CARGO_TARGET_DIR={DIRECTORY} CNM_TEST_BIN={DIRECTORY} \
+        "env -i PATH={DIRECTORY}/stub CARGO_TARGET_DIR={DIRECTORY} CNM_TEST_BIN={DIRECTORY} \
          CNM_RELEASED={DIRECTORY} {script}"
     ))
 }
@@ -78,8 +76,8 @@ fn the_script_succeeds_if_all_tests_have_passed() {
 #[test]
 fn every_problem_is_a_failure_with_a_message() {
     for (stubs, words) in [
-        (Stubs { cargo_status: 101, ..GOOD }, &[][..]),
-        (Stubs { list_status: 1, ..GOOD }, &[]),
+        (Stubs { nextest_status: 101, ..GOOD }, &[][..]),
+        (Stubs { lists_json: false, ..GOOD }, &[]),
         (Stubs { kernel_exists: false, ..GOOD }, &["no kernel for the virtual machine", "apt-get update failed"]),
         (Stubs { qemu: None, ..GOOD }, &["qemu-system-x86_64 is missing", "scripts/install-packages test-vm"]),
         (Stubs { qemu: Some("exit 1"), ..GOOD }, &["ended without an exit status (qemu: 1)"]),
