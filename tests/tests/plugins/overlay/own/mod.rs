@@ -12,6 +12,7 @@ mod keys;
 mod lifetime;
 mod mtu;
 mod parallel;
+mod ports;
 mod smoke;
 mod status;
 

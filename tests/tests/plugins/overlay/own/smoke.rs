@@ -1,8 +1,5 @@
 //! Traffic with another host of the overlay and with other machines.
 
-use cnm_tests::Conf;
-use serde_json::json;
-
 use super::{HERE, HERE6, Site, THERE, blue, nat_overlay};
 
 #[test]
@@ -31,22 +28,6 @@ fn connections_to_the_outside_are_masqueraded() {
         for (server, seen) in [(THERE, HERE), ("2001:db8::2", HERE6)] {
             assert_eq!(one.source_address_at(server, &echo), seen.parse::<std::net::IpAddr>().unwrap());
         }
-    }
-}
-
-/// With `bridge-nf-call-iptables`, the bridge itself sends the packets back, so the port needs the hairpin mode.
-#[test]
-fn a_container_reaches_its_own_published_port() {
-    for bridged_frames_pass_the_firewall in ["0", "1"] {
-        let site = Site::new();
-        site.set_sysctl("net/bridge/bridge-nf-call-iptables", bridged_frames_pass_the_firewall);
-        let (one, result) = site.attach(&nat_overlay(), "one");
-        let echo = one.echo();
-        let ports = json!({ "portMappings": [{ "hostPort": 8080, "containerPort": echo.port(), "protocol": "tcp" }] });
-        let portmap = Conf::new("portmap", "blue").with("runtimeConfig", ports);
-        site.add_chained(&portmap, &one, &result).succeeds();
-        assert_eq!(one.query_tcp((HERE, 8080)), Some(result.gateway(0)));
-        site.check(&nat_overlay().prev_result(&result), &one).succeeds_silently();
     }
 }
 
