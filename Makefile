@@ -30,7 +30,7 @@ USER_HOME := $(shell getent passwd '$(SUDO_USER)' | cut -d : -f 6)
 export PATH := $(PATH):$(USER_HOME)/.cargo/bin
 export RUSTUP_HOME ?= $(USER_HOME)/.rustup
 export CARGO_TARGET_DIR ?= $(CURDIR)/target/sudo
-$(shell test -d target || { mkdir target && chown --reference=. target; })
+$(shell for name in bin target; do test -d $$name || { mkdir $$name && chown --reference=. $$name; }; done)
 endif
 endif
 
@@ -101,10 +101,10 @@ demo: needs-namespaces ## show containers on a bridge, and an allow-list
 	scripts/dev-bin --without-daemons $(LOCKED)
 	BIN="$(DEV_BIN)" scripts/as-root $@ demo/bridge
 
-demo-overlay: needs-namespaces ## show an overlay across three hosts
+demo-overlay: needs-root ## show an overlay across three hosts (root)
 	@scripts/install-packages demo
 	scripts/dev-bin $(LOCKED)
-	BIN="$(DEV_BIN)" scripts/as-root $@ demo/overlay
+	BIN="$(DEV_BIN)" demo/overlay
 
 demo-evpn: needs-root all ## show an overlay with BGP EVPN (root)
 	@scripts/install-packages demo-evpn

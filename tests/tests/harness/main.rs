@@ -1,5 +1,6 @@
-//! Tests of the harness and of the scripts for the virtual machine.
+//! Tests of the harness and of the scripts that prepare the tests.
 
+mod first_steps;
 mod vm;
 mod vm_check_results;
 mod vm_run;
