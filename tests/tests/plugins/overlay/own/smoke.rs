@@ -54,8 +54,8 @@ fn add_announces_a_reused_address_to_other_hosts() {
 mod real_root {
     use super::*;
 
-    /// All hosts have the same gateway address and MAC. Only the container's own host may answer, or switches would see the
-    /// MAC behind several ports.
+    /// All hosts have the same gateway address and MAC. Only the container's own host may answer, or switches would see
+    /// the MAC behind several ports.
     #[test]
     fn only_the_containers_own_host_answers_for_the_gateway() {
         let site = Site::new();
