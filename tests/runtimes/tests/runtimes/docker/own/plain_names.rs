@@ -110,6 +110,11 @@ fn a_late_dockerd_does_not_turn_its_name_into_the_overlays() {
     assert_eq!(ask("db"), db);
 
     docker.shell("kill -STOP $(cat /run/docker.pid)");
+    // The other threads still answer until the one that got the signal is scheduled.
+    eventually("all threads of dockerd have stopped", || {
+        let states = docker.shell("grep -h ^State: /proc/$(cat /run/docker.pid)/task/*/status");
+        if states.lines().all(|state| state.contains("stopped")) { Ok(()) } else { Err(states) }
+    });
     let while_late = ["store", "db", "tasks.db"].map(ask);
     docker.shell("kill -CONT $(cat /run/docker.pid)");
     assert_eq!(while_late, ["ServerFailure", &db, &db]);
