@@ -214,19 +214,17 @@ pub(crate) fn plan_deletion(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<
 ///   selects either all connections, or only connections to published ports (`ct status dnat`).
 fn accept_rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {
     let family = accept.family();
-    let (mut from_subnet, mut to_subnet) = match &accept.device {
-        Some(device) => (Rule::default().iifname(device), Rule::default().oifname(device)),
-        None => (Rule::default(), Rule::default()),
-    };
     // Match `meta nfproto` only in an `inet` table. nft(8) 1.0.6 aborts when it lists this match in an `ip` or `ip6`
     // table.
-    if table == TableFamily::Inet {
-        from_subnet = from_subnet.family(family);
-        to_subnet = to_subnet.family(family);
+    let of_family = if table == TableFamily::Inet { Rule::default().family(family) } else { Rule::default() };
+    // The packets of other networks pass these rules. So compare the address first, which costs less than a name.
+    let mut from_subnet = of_family.clone().address(Selector::saddr(family), accept.subnet, Operator::Equal);
+    let mut to_subnet = of_family.address(Selector::daddr(family), accept.subnet, Operator::Equal);
+    if let Some(device) = &accept.device {
+        from_subnet = from_subnet.iifname(device);
+        to_subnet = to_subnet.oifname(device);
     }
 
-    let to_subnet = to_subnet.address(Selector::daddr(family), accept.subnet, Operator::Equal);
-    let from_subnet = from_subnet.address(Selector::saddr(family), accept.subnet, Operator::Equal);
     let rules = match (accept.accepts_published, accept.inbound) {
         (Some(false), _) => vec![from_subnet, to_subnet.established()],
         (_, InboundConnections::Redirected) => {

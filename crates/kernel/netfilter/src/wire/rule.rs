@@ -167,7 +167,8 @@ impl Rule {
         match selector {
             _ if length == 0 => self,
             // If the prefix length is a multiple of 8, nft(8) loads only the bytes of the prefix and needs no mask.
-            Selector::Payload { base, offset, .. } if length.is_multiple_of(8) => {
+            // A /24 is faster with the mask, because the kernel loads only 1, 2 or 4 bytes inline.
+            Selector::Payload { base, offset, .. } if length.is_multiple_of(8) && length != 24 => {
                 let prefix = Selector::Payload { base, offset, length: (length / 8) as u32 };
                 self.compare(prefix, operator, address[..length / 8].to_vec())
             }
