@@ -15,6 +15,8 @@ use std::time::{Duration, SystemTime};
 use cni_protocol::{Code, Error};
 use system::file::{self, Access, Durability, is_failed_read};
 
+use crate::mention::may_mention;
+
 pub use saved_result::{Object, SavedInterface, SavedResult, attached_to};
 pub use tracker::{Changes, Tracker};
 
@@ -106,13 +108,13 @@ impl Cache {
 
     /// Reads all saved results. There are none if the directories do not exist.
     pub fn read(&self) -> Result<CacheContent, Error> {
-        self.read_files(|_| true).map(CacheContent::separate_delegated)
+        self.read_files(|_| true, |_| true).map(CacheContent::separate_delegated)
     }
 
     /// Reads the saved results of one network.
     pub fn read_network(&self, network: &str) -> Result<CacheContent, Error> {
         let prefix = format!("{network}-");
-        let mut content = self.read_files(|name| name.starts_with(&prefix))?;
+        let mut content = self.read_files(|name| name.starts_with(&prefix), |_| true)?;
         // The file name alone is ambiguous: the prefix `web-` also matches the files of a network `web-2`.
         content.saved_results.retain(|saved| saved.id.network == network);
         Ok(content.separate_delegated())
@@ -120,8 +122,14 @@ impl Cache {
 
     /// Reads the saved results of one container.
     pub fn read_container(&self, id: &str) -> Result<CacheContent, Error> {
-        let mut content = self.read_files(|name| name.contains(id))?;
+        let mut content = self.read_files(|name| name.contains(id), |_| true)?;
         content.saved_results.retain(|saved| saved.id.container == id);
+        Ok(content.separate_delegated())
+    }
+
+    /// Reads at least the saved results that have one of the `texts` outside of their configuration.
+    pub fn read_mentioning(&self, texts: &[&str]) -> Result<CacheContent, Error> {
+        let content = self.read_files(|_| true, |bytes| texts.iter().any(|text| may_mention(bytes, text)))?;
         Ok(content.separate_delegated())
     }
 
@@ -140,13 +148,17 @@ impl Cache {
         })
     }
 
-    fn read_files(&self, is_selected: impl Fn(&str) -> bool) -> Result<CacheContent, Error> {
+    fn read_files(
+        &self,
+        selects_name: impl Fn(&str) -> bool,
+        selects_content: impl Fn(&[u8]) -> bool,
+    ) -> Result<CacheContent, Error> {
         let mut files = Vec::new();
         for directory in self.result_directories() {
             let list = || fs::read_dir(&directory)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>();
             match list() {
                 Ok(mut names) => {
-                    names.retain(|name| is_selected(&name.to_string_lossy()));
+                    names.retain(|name| selects_name(&name.to_string_lossy()));
                     files.extend(names.iter().map(|name| directory.join(name)));
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -166,6 +178,7 @@ impl Cache {
                     }
                     content.invalid_files.push((file, error.to_string()));
                 }
+                Ok(bytes) if !selects_content(&bytes) => {}
                 Ok(bytes) => match SavedResult::from_bytes(&bytes) {
                     Ok(saved) => content.saved_results.push(saved),
                     Err(reason) => {

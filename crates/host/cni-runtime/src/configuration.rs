@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use system::file::is_failed_read;
 
 use crate::id::{is_prefix_of, short_id};
+use crate::mention::may_mention;
 use crate::metadata::Metadata;
 use crate::plugin_kind::PluginKind;
 
@@ -327,6 +328,27 @@ pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
 /// # Errors
 /// [`Code::Io`] after a [failed read](is_failed_read), so that no caller takes a file's network for removed.
 pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
+    let mut content = read_files(directory, &|_| true)?;
+    for text in BUILT_IN {
+        let network = NetworkConfig::from_saved(text.as_bytes(), directory)?;
+        if content.networks.iter().all(|other| other.name != network.name) {
+            // Ignore `disableGC` in the built-in `bridge.conflist`. The key is there for users who copy that file to
+            // `/etc/cni/net.d`, where CRI-O would find it. CRI-O's GC would then disconnect the containers of other
+            // runtimes. A built-in network is invisible to CRI-O, so it needs no such protection.
+            content.networks.push(NetworkConfig { disable_gc: false, ..network });
+        }
+    }
+    Ok(content)
+}
+
+/// Like [`read_directory`], but skips the built-in networks, and the files that cannot define a network with this name.
+pub fn read_candidates(directory: &Path, name: &str) -> Result<Directory, Error> {
+    let quoted = format!("\"{name}\"");
+    read_files(directory, &|bytes| may_mention(bytes, &quoted))
+}
+
+/// Reads the networks in the files whose content is selected.
+fn read_files(directory: &Path, is_selected: &dyn Fn(&[u8]) -> bool) -> Result<Directory, Error> {
     let failed = |error| Error::io("read network configurations in", directory, error);
     let lists = list_files(directory, &["conflist"]).map_err(failed)?;
     let single_plugins = list_files(directory, &["conf", "json"]).map_err(failed)?;
@@ -340,20 +362,14 @@ pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
     for file in lists.into_iter().chain(single_plugins) {
         let is_list = file.extension().is_some_and(|extension| extension == "conflist");
         let parse = if is_list { NetworkConfig::from_list } else { NetworkConfig::from_single_plugin };
-        match fs::read(&file).map_err(|error| read_error(&error)).and_then(|bytes| parse(&bytes, &file)) {
+        let bytes = fs::read(&file).map_err(|error| read_error(&error));
+        if bytes.as_ref().is_ok_and(|bytes| !is_selected(bytes)) {
+            continue;
+        }
+        match bytes.and_then(|bytes| parse(&bytes, &file)) {
             Ok(network) => content.add_network(network),
             Err(error) if error.code == Code::Io => return Err(Error::io("read", &file, error)),
             Err(error) => content.invalid_files.push((file, error.to_string())),
-        }
-    }
-
-    for text in BUILT_IN {
-        let network = NetworkConfig::from_saved(text.as_bytes(), directory)?;
-        if content.networks.iter().all(|other| other.name != network.name) {
-            // Ignore `disableGC` in the built-in `bridge.conflist`. The key is there for users who copy that file to
-            // `/etc/cni/net.d`, where CRI-O would find it. CRI-O's GC would then disconnect the containers of other
-            // runtimes. A built-in network is invisible to CRI-O, so it needs no such protection.
-            content.networks.push(NetworkConfig { disable_gc: false, ..network });
         }
     }
     Ok(content)

@@ -137,6 +137,10 @@ pub(crate) fn ports_left_to_ufw(chains: &[ChainPorts]) -> Vec<Redirection> {
 /// Returns a message with the `ufw route allow` commands that open these containers' published ports. The message is
 /// empty if no port needs such a command.
 pub fn ufw_advice_for(saved_results: &[SavedResult]) -> Result<String, Error> {
+    // Listing the chains reads the rules and ports of all networks.
+    if !HostFirewall::new(linux::is_own_address).has_ufw()? {
+        return Ok(String::new());
+    }
     let addresses: BTreeSet<_> = saved_results.iter().flat_map(SavedResult::ips).collect();
     let mut ports = ports_left_to_ufw(&default_drop_chains()?);
     ports.retain(|port| addresses.contains(&port.target.ip()));

@@ -10,6 +10,7 @@ use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::plugin_chain::network_of;
+use cni_runtime::port_mapping::PortMapping;
 use cni_runtime::runtime::Runtime;
 use netfilter::{HostFirewall, Redirection};
 
@@ -68,6 +69,13 @@ pub fn list_by_netns_state<'a>(
         .into_iter()
         .filter_map(|port| Some(HeldPort { publisher: publishers.get(&port.target.ip())?, port }))
         .collect())
+}
+
+/// Returns the saved results that ask for one of the host ports of `mappings`.
+pub(crate) fn with_same_ports(saved_results: &[SavedResult], mappings: &[PortMapping]) -> Vec<SavedResult> {
+    let ports: HashSet<u16> = mappings.iter().map(|mapping| mapping.host_port).collect();
+    let has_port = |saved: &&SavedResult| saved.port_mappings().iter().any(|other| ports.contains(&other.host_port));
+    saved_results.iter().filter(has_port).cloned().collect()
 }
 
 /// Finds the attachments that may be waiting for a host port to become free, because an older attachment publishes the

@@ -27,8 +27,19 @@ impl<'a> Connector<'a> {
     /// # Errors
     /// If another process holds a lock for too long, or the saved results cannot be read.
     pub fn lock(runtime: &'a Runtime, network: &str, mode: LockMode, netns: &str) -> Result<Self, Error> {
+        Self::lock_and_read(runtime, network, mode, netns, || runtime.saved_results())
+    }
+
+    /// Like [`Connector::lock`], but lets `read` choose the saved results.
+    pub(crate) fn lock_and_read(
+        runtime: &'a Runtime,
+        network: &str,
+        mode: LockMode,
+        netns: &str,
+        read: impl FnOnce() -> Result<Vec<SavedResult>, Error>,
+    ) -> Result<Self, Error> {
         let locks = (lock_network(network, mode)?, sandbox::lock(netns)?);
-        Ok(Self { runtime, saved_results: runtime.saved_results()?, _locks: locks })
+        Ok(Self { runtime, saved_results: read()?, _locks: locks })
     }
 
     /// A faster variant of [`Connector::lock`] for podman's driver. Takes a shared lock on the network of `saved`,

@@ -29,9 +29,6 @@ pub(crate) fn check_host_ports(
     default_host_ip: Option<IpAddr>,
     held: &[HeldPort<'_>],
 ) -> Result<(), Error> {
-    // COMPAT(0.1.0-beta): containers that were connected by 0.1.0-beta send DNS queries to their gateway address, so
-    // `cnm-resolver` listens on port 53 there. Those sockets must not prevent publishing port 53.
-    let resolver_addresses = resolver_client::gateways()?;
     for mapping in mappings {
         let port = mapping.host_port;
         let protocol = mapping.protocol.as_str();
@@ -51,7 +48,7 @@ pub(crate) fn check_host_ports(
                 .with_details("choose another port or address of the host, or stop that container"));
         }
 
-        if let Some(ip) = find_listener(protocol, host_ip, port, &resolver_addresses)? {
+        if let Some(ip) = find_listener(protocol, host_ip, port)? {
             let msg = format!("port {port}/{protocol} of the host is in use: a program listens at {ip}");
             return Err(Error::new(Code::InvalidEnvironment, msg).with_details(format!(
                 "choose another port of the host, or stop the program; `ss -lnp 'sport = :{port}'` shows it"
@@ -65,12 +62,7 @@ pub(crate) fn check_host_ports(
 /// port is in use.
 ///
 /// If `host_ip` is `None` or a wildcard, the port is tested at all [`published_addresses`].
-fn find_listener(
-    protocol: &str,
-    host_ip: Option<IpAddr>,
-    port: u16,
-    resolver_addresses: &[IpAddr],
-) -> Result<Option<IpAddr>, Error> {
+fn find_listener(protocol: &str, host_ip: Option<IpAddr>, port: u16) -> Result<Option<IpAddr>, Error> {
     if let Some(ip) = host_ip
         && !ip.is_unspecified()
     {
@@ -83,13 +75,13 @@ fn find_listener(
     {
         return Ok(None);
     }
+    // COMPAT(0.1.0-beta): `cnm-resolver` listens on port 53 of the gateway addresses, for containers that were
+    // connected by 0.1.0-beta. Those sockets are not a conflict.
+    let resolver_addresses = if port == DNS_PORT { resolver_client::gateways()? } else { Vec::new() };
     // A listener is a conflict only at an address where the port will be published. For example, a listener at
     // 127.0.0.53 is harmless.
     for ip in published_addresses()? {
-        // COMPAT(0.1.0-beta): `cnm-resolver` listens on port 53 of the gateway addresses, for containers that were
-        // connected by 0.1.0-beta. Those sockets are not a conflict.
-        let is_resolver = port == DNS_PORT && resolver_addresses.contains(&ip);
-        if !is_resolver && is_port_in_use(protocol, ip, port)? {
+        if !resolver_addresses.contains(&ip) && is_port_in_use(protocol, ip, port)? {
             return Ok(Some(ip));
         }
     }

@@ -72,12 +72,16 @@ pub fn connect(
     let driver_options = DriverOptions::parse(&options.driver_options)?;
     selector.ifname = selector.ifname.or_else(|| driver_options.ifname.clone());
     options.mac = options.mac.or(driver_options.mac);
-    remote_overlays::create_if_remote(runtime, &selector.network)?;
-    let target = ResolvedSelector::new(runtime, &selector)?;
+    let target = ResolvedSelector::in_network(runtime, &selector, find_or_create(runtime, &selector.network)?)?;
 
+    let read = || read_relevant_results(runtime, &target, &options);
+    let mut connector =
+        Connector::lock_and_read(runtime, &target.network, LockMode::Shared, &target.sandbox.path, read)?;
     // Read the network under its lock: another command may be removing it.
-    let mut connector = Connector::lock(runtime, &target.network, LockMode::Shared, &target.sandbox.path)?;
-    let network = store::network_or_suggest_create(runtime, &target.network)?;
+    let network = match store::network_in_file(runtime, &target.network) {
+        Some(network) => network,
+        None => store::network_or_suggest_create(runtime, &target.network)?,
+    };
     let network = driver_options.apply(runtime, network, options.gw_priority)?;
     // Fail early if the network has an unknown `cniVersion`.
     network.known_version()?;
@@ -102,7 +106,8 @@ pub fn connect(
     check_addresses(&network, &options.ips, &connector.saved_results)?;
     let mappings = saved.port_mappings();
     if !mappings.is_empty() {
-        let mut held = held_ports::list(runtime, &connector.saved_results)?;
+        let rivals = held_ports::with_same_ports(&connector.saved_results, &mappings);
+        let mut held = held_ports::list(runtime, &rivals)?;
         // A container does not conflict with itself, so ignore its own ports. Ignore all ports if the network lets
         // several containers publish the same host port.
         held.retain(|port| port.publisher.id.container != saved.id.container && !held_ports::shares_ports(&network));
@@ -116,6 +121,31 @@ pub fn connect(
         name_files::update(runtime, &saved.netns, connector.saved_results.iter().chain([&saved]));
     }
     Ok((network, saved))
+}
+
+/// Resolves a network's name or id to its name. Creates the network if it is an overlay of other hosts.
+fn find_or_create(runtime: &Runtime, argument: &str) -> Result<String, Error> {
+    if let Some(network) = store::network_in_file(runtime, argument) {
+        return Ok(network.name);
+    }
+    remote_overlays::create_if_remote(runtime, argument)?;
+    Ok(store::network_name(runtime, argument))
+}
+
+/// Reads the saved results of the sandbox, and of the containers that may have a requested address or port.
+fn read_relevant_results(
+    runtime: &Runtime,
+    target: &ResolvedSelector<'_>,
+    options: &ConnectOptions,
+) -> Result<Vec<SavedResult>, Error> {
+    let mut texts = Vec::new();
+    if !options.ips.is_empty() {
+        texts.push(target.network.as_str());
+    }
+    if !options.publish.is_empty() || target.selector.capabilities.is_some() {
+        texts.push(PORT_MAPPINGS);
+    }
+    target.read_saved_results(runtime, &texts)
 }
 
 /// The prefix of interface names, unless the network configures another prefix.
@@ -319,7 +349,7 @@ pub struct Disconnected {
 pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOptions) -> Result<Disconnected, Error> {
     let target = ResolvedSelector::new(runtime, selector)?;
     let _lock = lock(&target.sandbox.path)?;
-    let saved_results = runtime.saved_results()?;
+    let saved_results = target.read_saved_results(runtime, &[])?;
     let (saved, is_saved) = match target.find_saved_result(&saved_results, "disconnect")? {
         Some(saved) => (saved, true),
         None => (unsaved_attachment(runtime, &target, &saved_results, options)?, false),
@@ -392,7 +422,7 @@ pub struct Checked {
 /// [`Code::UnknownContainer`].
 pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     let target = ResolvedSelector::new(runtime, selector)?;
-    let saved_results = runtime.saved_results()?;
+    let saved_results = target.read_saved_results(runtime, &[])?;
     let Some(saved) = target.find_saved_result(&saved_results, "check")? else {
         let ifname = selector.ifname.as_deref().unwrap_or(DEFAULT_IFNAME);
         let command = format!("cnm connect {} {} --ifname {ifname}", target.network, selector.sandbox);

@@ -47,7 +47,11 @@ impl<'a> ResolvedSelector<'a> {
     /// Finds the network, the sandbox and the container, and validates all names, because they become parts of file
     /// names.
     pub(crate) fn new(runtime: &Runtime, selector: &'a Selector) -> Result<Self, Error> {
-        let network = store::network_name(runtime, &selector.network);
+        Self::in_network(runtime, selector, store::network_name(runtime, &selector.network))
+    }
+
+    /// Like [`Self::new`], for a caller that knows the network's name.
+    pub(crate) fn in_network(runtime: &Runtime, selector: &'a Selector, network: String) -> Result<Self, Error> {
         let argument = &selector.sandbox;
         let mut sandbox = Sandbox::from_argument(argument)?;
         let mut container_id = sandbox.container_id();
@@ -69,6 +73,15 @@ impl<'a> ResolvedSelector<'a> {
         cni_protocol::validate_container_id(&container_id)?;
         selector.ifname.as_deref().map_or(Ok(()), cni_protocol::validate_ifname)?;
         Ok(Self { selector, network, sandbox, container_id, container_name, container_ifname })
+    }
+
+    /// Reads at least the saved results of this sandbox, and those that have one of the `further` texts.
+    pub(crate) fn read_saved_results(&self, runtime: &Runtime, further: &[&str]) -> Result<Vec<SavedResult>, Error> {
+        // `/var/run` is the same directory as `/run`.
+        let own = [self.container_id.as_str(), self.sandbox.path.trim_start_matches("/var")];
+        let content = runtime.cache.read_mentioning(&[&own, further].concat())?;
+        runtime.warn_of_invalid_files(&content.invalid_files);
+        Ok(content.saved_results)
     }
 
     /// Whether the user has named a network namespace directly.

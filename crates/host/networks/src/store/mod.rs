@@ -19,7 +19,9 @@ use std::path::Path;
 
 use cni_protocol::Error;
 use cni_runtime::cache::{SavedResult, attached_to};
-use cni_runtime::configuration::{Directory, NetworkConfig, RESERVED_NETWORK_NAME, find_network, read_directory};
+use cni_runtime::configuration::{
+    Directory, NetworkConfig, RESERVED_NETWORK_NAME, find_network, read_candidates, read_directory,
+};
 use cni_runtime::id::{SHORT_ID_LENGTH, is_prefix_of, network_id};
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::Runtime;
@@ -60,6 +62,13 @@ pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<Netw
         if is_hidden { hidden.push(network) } else { stored.networks.push(network) }
     }
     Ok((stored, hidden))
+}
+
+/// Finds a network in `NETCONFPATH` by its name, without parsing the other networks' files. `None` means that only a
+/// search of all networks can tell the result, or what to warn of.
+pub(crate) fn network_in_file(runtime: &Runtime, name: &str) -> Option<NetworkConfig> {
+    let Directory { networks, invalid_files } = read_candidates(&runtime.config_dir, name).ok()?;
+    networks.into_iter().find(|network| network.name == name && invalid_files.is_empty())
 }
 
 /// Returns the network with this name or id, like [`network_or_suggest_create`]. In addition, it finds networks that
@@ -157,6 +166,9 @@ pub(crate) fn guess_network_names(file: &Path) -> Vec<String> {
 /// Resolves a network's name or id to its name. If no network matches, returns `argument` unchanged, because it may be
 /// the name of a network whose file was deleted.
 pub(crate) fn network_name(runtime: &Runtime, argument: &str) -> String {
+    if network_in_file(runtime, argument).is_some() {
+        return argument.to_owned();
+    }
     let networks = read_networks(runtime).unwrap_or_default().networks;
     find(runtime, &networks, argument).map_or_else(|| argument.to_owned(), |network| network.name.clone())
 }

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use model::{Family, KernelError};
 
 use crate::firewall::host::HostFirewall;
-use crate::foreign::forward_accept::{FORWARD, UFW6_CHAIN};
+use crate::foreign::forward_accept::{FORWARD, UFW_CHAIN, UFW6_CHAIN};
 use crate::foreign::iptables_inbound::{IptablesForward, is_ufw_active};
 use crate::foreign::marker_chains::parse_comment;
 use crate::foreign::other_tables::{ForwardChain, RULES_WITHOUT_INBOUND};
@@ -51,6 +51,11 @@ impl HostFirewall {
             })?;
         }
         Ok(chains)
+    }
+
+    /// Whether ufw is active.
+    pub fn has_ufw(&mut self) -> Result<bool, KernelError> {
+        Ok(has_chain(self.nft()?, FILTER, UFW_CHAIN)? || self.has_ufw_for_ipv6()?)
     }
 
     /// Whether ufw has a chain for the forwarded packets of IPv6. It has none if ufw or the kernel lacks IPv6.
