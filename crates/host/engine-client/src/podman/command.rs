@@ -43,7 +43,9 @@ pub struct PodInfo {
 /// What podman reports about the container with an id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PodmanEvent {
-    /// The container has started, ended, or was paused or unpaused.
+    /// The container has started.
+    Started(String),
+    /// The container has ended, or was paused or unpaused.
     Changed(String),
     /// A health check has run. podman before 4.7 reports the check when it begins, with the result of the one before.
     Checked(String, Readiness),
@@ -137,9 +139,8 @@ fn parse_event(line: &str) -> Option<PodmanEvent> {
         "health_status" if !health_status.is_empty() => {
             Some(PodmanEvent::Checked(id, health_of_status(&health_status)))
         }
-        "health_status" | "start" | "restart" | "restore" | "died" | "pause" | "unpause" => {
-            Some(PodmanEvent::Changed(id))
-        }
+        "start" => Some(PodmanEvent::Started(id)),
+        "health_status" | "restart" | "restore" | "died" | "pause" | "unpause" => Some(PodmanEvent::Changed(id)),
         _ => None,
     }
 }

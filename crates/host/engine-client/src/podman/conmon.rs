@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::os::unix::fs::DirEntryExt;
 use std::path::Path;
+use std::time::Duration;
 use std::{fs, io};
 
 use model::errno::is_temporary;
@@ -138,6 +139,12 @@ impl Conmon {
         };
         let Ok(pid) = content.trim().parse() else { return Ok(None) };
         Ok(fs::exists(format!("/proc/{pid}"))?.then_some(pid))
+    }
+
+    /// Returns how long ago the container's process was created. `None` if that is unknown.
+    #[must_use]
+    pub fn process_age(&self) -> Option<Duration> {
+        fs::metadata(self.pid_file()?).ok()?.modified().ok()?.elapsed().ok()
     }
 
     /// Returns the container's id. `None` for the conmon of `podman exec`.

@@ -35,6 +35,8 @@ pub(super) struct Follower<E, H> {
     containers: Containers,
     /// The signals that wait for an inspection, each with the time of its arrival.
     signals: Vec<(Signal, Instant)>,
+    /// When all containers are inspected next, if the engine can inspect several at once.
+    inspect_all_at: Instant,
     survey_at: Instant,
     survey_failure: Option<String>,
     compare_at: Instant,
@@ -48,6 +50,7 @@ impl<E: Engine, H: Host> Follower<E, H> {
             host,
             containers: Containers::new(),
             signals: Vec::new(),
+            inspect_all_at: now,
             survey_at: now,
             survey_failure: None,
             compare_at: now,
@@ -155,6 +158,7 @@ impl<E: Engine, H: Host> Follower<E, H> {
         let ids = Vec::from_iter(ids.into_iter().filter(|id| !reconnected.contains(id)));
 
         let now = self.host.now();
+        let next_periodic = self.next_periodic_inspection(now);
         for id in &ids {
             let Some(container) = self.containers.get_mut(id) else { continue };
             container.failure = outcome.as_ref().err().map(|error| error.msg.clone());
@@ -164,7 +168,7 @@ impl<E: Engine, H: Host> Follower<E, H> {
             };
             let inspection = inspections.iter().find(|inspection| inspection.id == *id);
             container.inspect_at = match inspection {
-                Some(inspection) if inspection.state.has_process() => now + E::INSPECTION_INTERVAL,
+                Some(inspection) if inspection.state.has_process() => next_periodic,
                 _ => now + ((now - container.connected_at) / START_POLL_DIVISOR).clamp(TICK, E::SURVEY_INTERVAL),
             };
             if let Some(inspection) = inspection {
@@ -173,6 +177,15 @@ impl<E: Engine, H: Host> Follower<E, H> {
         }
         self.save_stop_signals();
         self.compare(ids);
+    }
+
+    /// Returns when a running container is inspected again. Containers share that time if they can share the inspection,
+    /// because each run of podman costs more than its containers.
+    fn next_periodic_inspection(&mut self, now: Instant) -> Instant {
+        if self.inspect_all_at <= now || E::MAX_INSPECTED == 1 {
+            self.inspect_all_at = now + E::INSPECTION_INTERVAL;
+        }
+        self.inspect_all_at
     }
 
     /// Returns the ids for the next inspection. A container whose inspection has failed comes last and alone, because

@@ -13,7 +13,7 @@ use engine_client::podman::{Conmon, Conmons, Podman, PodmanEvent, is_frozen, las
 use model::Readiness;
 use system::coprocess::LineStream;
 
-use super::engine::{Containers, Engine, Event, Summary};
+use super::engine::{Container, Containers, Engine, Event, Summary};
 
 /// How long podman may take for an inspection before it counts as hanging.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,6 +21,10 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const SUBSCRIPTION_INTERVAL: Duration = Duration::from_secs(30);
 /// How often podman is asked about a container that seems to have no process. Its conmon or PID file may be gone.
 const DOUBT_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a new process counts as starting without an inspection. Many `podman run --rm` have ended by then.
+const MIN_INSPECTED_AGE: Duration = Duration::from_millis(250);
+/// How long a container without a health check is connected before it is worth a run of `podman events`.
+const MIN_SUBSCRIBED_AGE: Duration = Duration::from_secs(10);
 
 /// A run of `podman events`.
 struct Subscription {
@@ -33,6 +37,17 @@ impl Subscription {
     fn is_open(&self) -> bool {
         self.stream.as_ref().is_some_and(LineStream::is_open)
     }
+}
+
+/// Whether a container may change before it ends. A short job is left to the surveys.
+fn needs_events(container: &Container) -> bool {
+    container.run().is_some_and(|run| run.state.has_health_check())
+        || container.connected_at.elapsed() > MIN_SUBSCRIBED_AGE
+}
+
+/// Whether the process of an inspected run still exists.
+fn is_alive(run: &ContainerInfo) -> bool {
+    Path::new(&format!("/proc/{}", run.state.pid)).exists()
 }
 
 pub(super) struct PodmanEngine {
@@ -59,7 +74,7 @@ impl PodmanEngine {
         }
     }
 
-    /// Runs `podman events` for each podman that has containers, and for no other.
+    /// Starts `podman events` for each podman whose containers need it, and ends it after their last one.
     fn update_subscriptions(&mut self, containers: &Containers) {
         self.owners.retain(|id, _| containers.contains_key(id));
         self.doubts.retain(|id, _| containers.contains_key(id));
@@ -68,7 +83,7 @@ impl PodmanEngine {
             podmans.contains(podman)
                 && (subscription.is_open() || subscription.started_at.elapsed() < SUBSCRIPTION_INTERVAL)
         });
-        for podman in podmans {
+        for (_, podman) in self.owners.iter().filter(|(id, _)| needs_events(&containers[*id])) {
             self.subscriptions.entry(podman.clone()).or_insert_with(|| {
                 let sender = self.sender.clone();
                 Subscription {
@@ -105,7 +120,7 @@ impl PodmanEngine {
         let podman = self.owners.get(id).cloned().or_else(|| self.conmons.get(id)?.podman()).unwrap_or_default();
         let inspect = || podman.inspect(&[id], INSPECTION_TIMEOUT).map(|mut answers| answers.pop());
         let due = self.doubts.entry(id.to_owned()).or_insert_with(|| Instant::now() + DOUBT_INTERVAL);
-        let answer = if last_run.is_some_and(|run| Path::new(&format!("/proc/{}", run.state.pid)).exists()) {
+        let answer = if last_run.is_some_and(is_alive) {
             inspect()?
         } else if Instant::now() > *due {
             *due = Instant::now() + DOUBT_INTERVAL;
@@ -138,7 +153,11 @@ impl Engine for PodmanEngine {
         let convert = |event| match event {
             // podman reports every check, and most checks change nothing.
             PodmanEvent::Checked(id, health) if containers.get(&id)?.run()?.state.health() == health => None,
-            PodmanEvent::Checked(id, _) | PodmanEvent::Changed(id) => Some(Event::Changed(id)),
+            // The event is about a start that an inspection has shown already.
+            PodmanEvent::Started(id) if containers.get(&id)?.run().is_some_and(is_alive) => None,
+            PodmanEvent::Checked(id, _) | PodmanEvent::Started(id) | PodmanEvent::Changed(id) => {
+                Some(Event::Changed(id))
+            }
         };
         first_event.into_iter().chain(self.events.try_iter()).filter_map(convert).collect()
     }
@@ -160,23 +179,26 @@ impl Engine for PodmanEngine {
             let is_owned = match &podman {
                 Some(podman) => podman.is_some(),
                 None if self.owners.contains_key(*id) => true,
-                None => containers[*id].attachments.iter().any(|one| is_podmans(&one.saved, self.subscriptions.keys())),
+                None => containers[*id]
+                    .attachments
+                    .iter()
+                    .any(|one| is_podmans(&one.saved, BTreeSet::from_iter(self.owners.values()).into_iter())),
             };
             match podman.flatten() {
                 Some(podman) if self.has_process(id)? => {
                     self.doubts.remove(*id);
                     self.owners.insert((*id).to_owned(), podman.clone());
-                    running.entry(podman).or_default().push(id);
+                    if self.conmons.get(id).and_then(Conmon::process_age).is_some_and(|age| age < MIN_INSPECTED_AGE) {
+                        inspections.push(ContainerInfo::without_process(id));
+                    } else {
+                        running.entry(podman).or_default().push(id);
+                    }
                 }
                 _ if is_owned => inspections.push(self.inspect_without_pid(id, containers[*id].run())?),
                 _ => {}
             }
         }
 
-        // Subscribe first, so that no change is missed between the inspection and the first event.
-        if running.keys().any(|podman| !self.subscriptions.contains_key(podman)) {
-            self.update_subscriptions(containers);
-        }
         for (podman, ids) in running {
             match podman.inspect(&ids, INSPECTION_TIMEOUT) {
                 Ok(answers) => inspections.extend(answers),

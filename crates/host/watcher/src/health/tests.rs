@@ -77,6 +77,7 @@ struct World {
     /// Each attachment's saved result and health.
     files: BTreeMap<(String, String), (SavedResult, Readiness)>,
     stop_signals: BTreeMap<String, SystemTime>,
+    inspection_count: u32,
 }
 
 impl World {
@@ -209,6 +210,7 @@ impl<E: Engine> Engine for FakeEngine<E> {
         let world = &mut *self.0.borrow_mut();
         let inspect = |id: &&str| world.runs.get(id).map_or(ContainerInfo::without_process(id), |run| run.inspect(id));
         let inspections = ids.iter().map(inspect).collect();
+        world.inspection_count += 1;
         // The answer may be outdated when it arrives.
         world.pass(Duration::from_millis(50));
         world.fail_at_random().map(|()| inspections)
@@ -281,8 +283,8 @@ fn key(attachment: &AttachmentId) -> (String, String) {
     (attachment.network.clone(), attachment.container.clone())
 }
 
-fn assert_files_follow_the_engine<E: Engine>(seed: u64) {
-    let world = Rc::new(RefCell::new(World {
+fn new_world<E: Engine>(seed: u64) -> Rc<RefCell<World>> {
+    Rc::new(RefCell::new(World {
         rng: StdRng::seed_from_u64(seed),
         is_docker: E::NAME == DockerEngine::NAME,
         start: Instant::now(),
@@ -292,24 +294,30 @@ fn assert_files_follow_the_engine<E: Engine>(seed: u64) {
         events: Vec::new(),
         files: BTreeMap::new(),
         stop_signals: BTreeMap::new(),
-    }));
-    let start_watcher = || {
-        let host = FakeHost { world: Rc::clone(&world), known_results: Vec::new() };
-        Follower::new(FakeEngine::<E>(Rc::clone(&world), std::marker::PhantomData), host)
-    };
-    let run = |follower: &mut Follower<_, _>, duration: Duration| {
-        let end = world.borrow().elapsed + duration;
-        while world.borrow().elapsed < end {
-            follower.step();
-        }
-    };
+        inspection_count: 0,
+    }))
+}
 
-    let mut follower = start_watcher();
+fn start_watcher<E: Engine>(world: &Rc<RefCell<World>>) -> Follower<FakeEngine<E>, FakeHost> {
+    let host = FakeHost { world: Rc::clone(world), known_results: Vec::new() };
+    Follower::new(FakeEngine(Rc::clone(world), std::marker::PhantomData), host)
+}
+
+fn run<E: Engine>(follower: &mut Follower<E, FakeHost>, world: &RefCell<World>, duration: Duration) {
+    let end = world.borrow().elapsed + duration;
+    while world.borrow().elapsed < end {
+        follower.step();
+    }
+}
+
+fn assert_files_follow_the_engine<E: Engine>(seed: u64) {
+    let world = new_world::<E>(seed);
+    let mut follower = start_watcher::<E>(&world);
     for round in 0..6 {
         world.borrow_mut().is_disturbed = true;
-        run(&mut follower, Duration::from_secs(15));
+        run(&mut follower, &world, Duration::from_secs(15));
         world.borrow_mut().is_disturbed = false;
-        run(&mut follower, CALM);
+        run(&mut follower, &world, CALM);
         world.borrow().assert_files_are_right(&format!("seed {seed}, round {round}"));
 
         // `cnm drain --undo` for one container, and sometimes a restart of the watcher.
@@ -317,7 +325,7 @@ fn assert_files_follow_the_engine<E: Engine>(seed: u64) {
         world.borrow_mut().stop_signals.remove(id);
         world.borrow_mut().runs.entry(id).and_modify(|run| run.is_stopping = false);
         if round % 2 == 1 {
-            follower = start_watcher();
+            follower = start_watcher(&world);
         }
     }
 }
@@ -330,4 +338,18 @@ fn the_files_follow_docker_whatever_happens_to_its_events() {
 #[test]
 fn the_files_follow_podman_whatever_happens_to_its_events() {
     (0..25).for_each(assert_files_follow_the_engine::<PodmanEngine>);
+}
+
+#[test]
+fn idle_containers_share_one_run_of_podman_whenever_they_have_started() {
+    let world = new_world::<PodmanEngine>(0);
+    let mut follower = start_watcher::<PodmanEngine>(&world);
+    for id in IDS {
+        world.borrow_mut().start(id);
+        run(&mut follower, &world, Duration::from_secs(7));
+    }
+
+    world.borrow_mut().inspection_count = 0;
+    run(&mut follower, &world, 5 * PodmanEngine::INSPECTION_INTERVAL);
+    assert_eq!(world.borrow().inspection_count, 5);
 }
