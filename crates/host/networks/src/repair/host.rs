@@ -17,7 +17,7 @@ use crate::daemon_socket::Listener;
 pub fn repair() -> Result<Vec<String>, Error> {
     let mut changes = accept_advertisements()?;
     changes.extend(upgrade_firewall()?);
-    HostFirewall::new(linux::is_own_address).complete_standby_rules()?;
+    HostFirewall::new(linux::is_own_address).upgrade_accept_rules()?;
     changes.extend(delete_stale_rules(&|_| true)?);
     Ok(changes)
 }

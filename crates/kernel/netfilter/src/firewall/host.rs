@@ -25,6 +25,7 @@ use crate::nftables::{RequiredObjects, modules, ruleset, upgrade};
 use crate::upgrade::accepts::upgrade_accepts;
 use crate::upgrade::deferral;
 use crate::upgrade::standby::{add_deferred_rules, complete_standby_rules, convert_to_standby};
+use crate::upgrade::subnet_lookup::convert_to_lookups;
 use crate::wire::{Nft, Reply, cache};
 
 /// Installs, checks and deletes cnm's firewall rules on the host.
@@ -152,9 +153,11 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// COMPAT(0.5.0): lets the standby rules of that release accept marked responses, too.
-    pub fn complete_standby_rules(&mut self) -> Result<(), KernelError> {
-        self.nft()?.map_or(Ok(()), complete_standby_rules)
+    /// COMPAT(0.6.0): converts the accept rules of 0.5.0 and 0.6.0, which [`Self::upgrade`] does not notice.
+    pub fn upgrade_accept_rules(&mut self) -> Result<(), KernelError> {
+        let Some(nft) = self.nft()? else { return Ok(()) };
+        complete_standby_rules(nft)?;
+        convert_to_lookups(nft)
     }
 
     /// COMPAT(0.5.0): whether [`Self::add_deferred_rules`] would add rules.
@@ -202,6 +205,7 @@ impl HostFirewall {
             if table == INET {
                 // The standby rules need a chain of the new layout. Ignore an error: the old rules keep working.
                 let _ = convert_to_standby(nft);
+                let _ = convert_to_lookups(nft);
             }
         }
         Ok(())
@@ -264,9 +268,12 @@ impl HostFirewall {
         // own rules. For the accept rules, it sends `requests` to the kernel, and calls the closure with the replies.
         let depth = if self.has_differences { Depth::Rules } else { Depth::UseCounts };
         let mut last_replies = Vec::new();
+        let mut has_old_jumps = false;
         let mut plan_iptables_accepts = |nft: &mut Nft, replies: &[Reply]| {
             last_replies = replies.to_vec();
-            iptables_accept::create(nft, &accepts, replies, admin_chain, depth)
+            let creation = iptables_accept::create(nft, &accepts, replies, admin_chain, depth)?;
+            has_old_jumps = creation.has_old_jumps;
+            Ok(creation.steps)
         };
         let nft = self.required_nft()?;
         let mut result = ruleset::install_with(nft, &required, &requests, &mut plan_iptables_accepts);
@@ -278,6 +285,10 @@ impl HostFirewall {
         }
 
         let findings = result.map_err(|error| explain_missing_feature(error, nft))?;
+        if has_old_jumps {
+            // COMPAT(0.6.0): ignore an error, because the old rules keep working. The next ADD tries again.
+            let _ = convert_to_lookups(nft);
+        }
         self.remember_findings(findings);
         self.has_changed_accept_setting |= is_firewall_plugin && has_other_accept_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;

@@ -13,14 +13,14 @@ use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::backends::{delete_accepts, forwardings};
 use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
-use crate::foreign::iptables_accept;
 use crate::foreign::marker_chains::{existing_accepts, parse_comment};
 use crate::foreign::other_tables::{self, ForwardChain};
+use crate::foreign::{iptables_accept, response_marks};
 use crate::iptables::interfaces::Interfaces;
 use crate::iptables::tables::{FILTER, Iptables, NAT, find_iptables_variants};
 use crate::iptables::{cni_forward, host_ports, masquerade};
-use crate::nftables::definition::{CHAIN_OWNERS, INET};
-use crate::nftables::features::forward_filter::{FIREWALL_OWNERS, MARK_CHAIN};
+use crate::nftables::definition::CHAIN_OWNERS;
+use crate::nftables::features::forward_filter::FIREWALL_OWNERS;
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::{ENDPOINT_SETS, ingress, owners, ports, ruleset};
 use crate::wire::Nft;
@@ -164,8 +164,8 @@ fn list_unmarked_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec
     for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::can_hold_native_rules) {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));
     }
-    // COMPAT(0.4.0): on a host that has gone back to that release, DEL leaves a subnet's rule in this chain.
-    comments.extend(nft.rules(INET, MARK_CHAIN)?.into_iter().map(|rule| rule.comment));
+    // COMPAT(0.6.0): on a host that has gone back to that release or an earlier one, DEL leaves the marking rules.
+    comments.extend(response_marks::list_comments(nft)?);
     let marked = existing_accepts(nft)?;
     let marked_comments: HashSet<&str> = marked.iter().map(|accept| accept.comment.as_str()).collect();
 

@@ -161,7 +161,8 @@ impl HostFirewall {
             marker_chains.retain(|chain| chain.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
             in_iptables = accepts(&marker_chains);
             let replies = nft.ask(&iptables_accept::requests(&in_iptables))?.replies;
-            steps.extend(iptables_accept::create(nft, &in_iptables, &replies, &forwarding.admin_chain, Depth::Rules)?);
+            let creation = iptables_accept::create(nft, &in_iptables, &replies, &forwarding.admin_chain, Depth::Rules)?;
+            steps.extend(creation.steps);
             Ok((Some(generation), steps))
         })?;
         iptables_legacy::create(nft, &in_iptables, &forwarding.admin_chain, SubnetState::Known)

@@ -7,6 +7,8 @@
 use ipnet::IpNet;
 use model::{Family, Intent, OwnerTag};
 
+use crate::iptables::rule::{Condition, Match, Rule, Target};
+
 /// The chain of iptables that every forwarded packet passes.
 pub(crate) const FORWARD: &str = "FORWARD";
 /// The iptables chain in which the CNI project's `firewall` plugin accepts the containers' packets. cnm uses the same
@@ -112,6 +114,17 @@ impl ForwardAccept {
     /// Returns the name of the iptables chain that accepts new connections to the subnet.
     pub(crate) fn inbound_chain(&self) -> String {
         self.chain.replacen("CNM-", "CNM-IN-", 1)
+    }
+
+    /// Returns an unconditional jump to one of the subnet's iptables chains.
+    pub(crate) fn jump_to(&self, chain: &str) -> Rule {
+        let matches = vec![Match::Comment(self.comment.clone())];
+        Rule { matches, target: Some(Target::Jump(chain.to_owned())), ..Rule::default() }
+    }
+
+    /// Returns the subnet as the value of `-s` or `-d`. `None` for a `/0`, which iptables does not store.
+    pub(crate) fn address_condition(&self) -> Option<Condition<IpNet>> {
+        (self.subnet.prefix_len() > 0).then_some(Condition { is_negated: false, value: self.subnet })
     }
 
     pub(crate) fn family(&self) -> Family {

@@ -20,8 +20,9 @@ use model::{Family, KernelError};
 
 use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
 use crate::foreign::iptables_inbound::{self, INBOUND, IptablesForward, is_forbidden};
-use crate::foreign::iptables_standby::{self, MarkingRules, choose_responses, standby_responses};
+use crate::foreign::iptables_standby::{self, choose_responses, standby_responses};
 use crate::foreign::marker_chains::{setting_requests, with_settings_from_replies};
+use crate::foreign::response_marks;
 use crate::foreign::subnet_chain::{self, Responses, SubnetChain};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward::entry_rules;
@@ -29,7 +30,6 @@ use crate::iptables::nf_tables_variant::{self, Encoding, nft_table};
 use crate::iptables::programs::{self, Program, Variant};
 use crate::iptables::tables::{FILTER, Iptables, RequiredRule, Tables};
 use crate::nftables::definition::INET;
-use crate::nftables::features::forward_filter::MARK_CHAIN;
 use crate::upgrade::deferral::deferral_chain;
 use crate::wire::{Nft, Reply, Request, Step};
 
@@ -76,6 +76,7 @@ struct FamilyState {
     /// The subnets whose chains were read and are complete, each with the form of its chain.
     complete: Vec<(ForwardAccept, Responses)>,
     differences: Vec<String>,
+    has_old_jumps: bool,
 }
 
 /// Compares the accept rules in `iptables-nft` with the rules that the host needs. `replies` are the kernel's replies
@@ -117,12 +118,12 @@ fn examine(
         let responses = choose_responses(&forward, admin_chain);
 
         let trusts_counts = depth == Depth::UseCounts && !has_new_subnet;
-        let Findings { mut differences, complete } =
+        let Findings { mut differences, complete, has_old_jumps } =
             find_differences(tables, &forward, &family_accepts, use_counts, trusts_counts.then_some(responses))?;
         differences.extend(compare_marking(nft, &complete)?);
 
         let accepts = family_accepts.into_iter().cloned().collect();
-        states.push(FamilyState { family, accepts, responses, complete, differences });
+        states.push(FamilyState { family, accepts, responses, complete, differences, has_old_jumps });
     }
     Ok(states)
 }
@@ -130,14 +131,11 @@ fn examine(
 /// Returns a message for each subnet whose standby rules wait for a sign that no rule sets.
 fn compare_marking(nft: &mut Nft, complete: &[(ForwardAccept, Responses)]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
-    if complete.iter().all(|(_, responses)| *responses == Responses::Tracked) {
-        return Ok(differences);
-    }
-    let marking_rules = MarkingRules::read(nft)?;
     for (accept, responses) in complete {
-        if *responses != Responses::Tracked && !marking_rules.are_complete(accept, *responses) {
+        if *responses != Responses::Tracked && !response_marks::are_complete(nft, accept, *responses)? {
             let ForwardAccept { chain, subnet, .. } = accept;
-            differences.push(format!("chain {chain} needs the rules for {subnet} in chain {MARK_CHAIN} of {INET}"));
+            let marking_chain = response_marks::chain_of(accept);
+            differences.push(format!("chain {chain} needs the rules for {subnet} in chain {marking_chain} of {INET}"));
         }
     }
     Ok(differences)
@@ -181,6 +179,7 @@ pub(super) struct Findings {
     pub(super) differences: Vec<String>,
     /// See [`FamilyState::complete`].
     complete: Vec<(ForwardAccept, Responses)>,
+    has_old_jumps: bool,
 }
 
 /// Examines the accept rules in one iptables variant (nft or legacy) and address family.
@@ -195,7 +194,7 @@ pub(super) fn find_differences(
     trusted_form: Option<Responses>,
 ) -> Result<Findings, KernelError> {
     let mut findings = Findings::default();
-    let Findings { differences, complete } = &mut findings;
+    let Findings { differences, complete, has_old_jumps } = &mut findings;
     if is_forbidden(accepts[0].family())? {
         // The host's setting `forbiddenTables` keeps cnm out of the table `filter`, so report any remaining accept
         // rules.
@@ -216,6 +215,10 @@ pub(super) fn find_differences(
         }
         match SubnetChain::read(tables, accept, use_count)? {
             SubnetChain::Complete(responses) => complete.push(((*accept).clone(), responses)),
+            SubnetChain::WithOldJump(responses) => {
+                complete.push(((*accept).clone(), responses));
+                *has_old_jumps = true;
+            }
             SubnetChain::Faulty(problem) => {
                 differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
             }
@@ -223,6 +226,14 @@ pub(super) fn find_differences(
     }
     differences.extend(forward.plan_correction(tables, accepts)?.differences);
     Ok(findings)
+}
+
+/// The result of [`create`].
+#[derive(Default)]
+pub(crate) struct Creation {
+    pub(crate) steps: Vec<Step>,
+    /// COMPAT(0.6.0): whether a subnet has the jump of that release, which `steps` leave as it is.
+    pub(crate) has_old_jumps: bool,
 }
 
 /// Returns the nf_tables changes that create the missing accept rules in `iptables-nft`. `replies` are the kernel's
@@ -233,9 +244,10 @@ pub(crate) fn create(
     replies: &[Reply],
     admin_chain: &str,
     depth: Depth,
-) -> Result<Vec<Step>, KernelError> {
-    let mut steps = Vec::new();
+) -> Result<Creation, KernelError> {
+    let mut creation = Creation::default();
     for state in examine(nft, accepts, replies, admin_chain, depth)? {
+        creation.has_old_jumps |= state.has_old_jumps;
         let needs_conversion = state.complete.iter().any(|(_, responses)| *responses < state.responses);
         if state.differences.is_empty() && !needs_conversion {
             continue;
@@ -250,9 +262,9 @@ pub(crate) fn create(
         } else if responses != Responses::Tracked {
             accepts.retain(|accept| !has_conntrack(accept));
         }
-        steps.extend(plan_family(nft, state.family, &accepts, responses, admin_chain)?);
+        creation.steps.extend(plan_family(nft, state.family, &accepts, responses, admin_chain)?);
     }
-    Ok(steps)
+    Ok(creation)
 }
 
 /// Returns the nf_tables changes that give the subnets of one address family their rules.
@@ -263,14 +275,17 @@ pub(crate) fn plan_family(
     responses: Responses,
     admin_chain: &str,
 ) -> Result<Vec<Step>, KernelError> {
-    let marking_rules = MarkingRules::read(nft)?;
     let (mut steps, encoding) = if responses == Responses::Tracked || is_forbidden(family)? {
-        (marking_rules.plan_deletion(accepts), Encoding::of_filter_table(nft, family)?)
+        (response_marks::plan_deletion(nft, family, accepts)?, Encoding::of_filter_table(nft, family)?)
     } else {
-        let mut with_chain = accepts.to_vec();
-        with_chain.retain(|accept| accept.precedes_host_rules);
+        let mut unmarked = Vec::new();
+        for accept in accepts.iter().filter(|accept| accept.precedes_host_rules) {
+            if !response_marks::are_complete(nft, accept, responses)? {
+                unmarked.push(*accept);
+            }
+        }
         let mut steps = vec![iptables_standby::create_table(family)];
-        steps.extend(marking_rules.plan_creation(&with_chain, responses));
+        steps.extend(response_marks::plan_replacement(nft, family, &unmarked, responses)?);
         (steps, Encoding::Native)
     };
     let changes = plan_creation(&mut Tables::Netlink { nft, family }, accepts, responses, admin_chain)?;
@@ -339,8 +354,9 @@ pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Ste
         iptables.change(&[FILTER], &mut |tables| plan_deletion(tables, &family_accepts))?;
     }
 
-    let mut steps = MarkingRules::read(nft)?.plan_deletion(&Vec::from_iter(accepts));
+    let mut steps = Vec::new();
     for (family, family_accepts) in by_family(accepts) {
+        steps.extend(response_marks::plan_deletion(nft, family, &family_accepts)?);
         let changes = plan_deletion(&mut Tables::Netlink { nft, family }, &family_accepts)?;
         steps.extend(nf_tables_variant::steps(nft, family, &changes, Encoding::Xtables)?);
     }
@@ -375,7 +391,7 @@ mod tests {
         let mut tables = Tables::parse("");
         let changes = plan_creation(&mut tables, &accepts, Responses::Tracked, "MINE").unwrap();
         tables.apply(changes);
-        assert!(tables.has_chain(FILTER, "MINE").unwrap() && tables.texts(FILTER, CNI_FORWARD).len() == 3);
+        assert!(tables.has_chain(FILTER, "MINE").unwrap() && tables.texts(FILTER, CNI_FORWARD).len() == 5);
         assert_eq!(plan_creation(&mut tables, &accepts, Responses::Tracked, "MINE").unwrap(), []);
         let changes = plan_deletion(&mut tables, &accepts[..1]).unwrap();
         tables.apply(changes);

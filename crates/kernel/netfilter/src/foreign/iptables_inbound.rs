@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! -A FORWARD -m comment --comment "cnm connections to containers" -j CNM-INBOUND
-//! -A CNM-INBOUND -m comment --comment "cnm accept-cni0-10.1.2.0/24" -j CNM-IN-5b1f0c2a7d9e4c36
+//! -A CNM-INBOUND -d 10.1.2.0/24 -m comment --comment "cnm accept-cni0-10.1.2.0/24" -j CNM-IN-5b1f0c2a7d9e4c36
 //! -A CNM-IN-5b1f0c2a7d9e4c36 -d 10.1.2.0/24 -o cni0 -m conntrack --ctstate DNAT -j ACCEPT
 //! ```
 //!
@@ -140,11 +140,7 @@ impl IptablesForward {
                 new_rules.extend(rules.into_iter().map(append));
             }
             if !has_jump {
-                new_rules.push(RequiredRule::last(
-                    FILTER,
-                    INBOUND,
-                    &format!("{} -j {chain}", comment(&accept.comment)),
-                ));
+                new_rules.push(RequiredRule::append(FILTER, INBOUND, jump(accept)));
             }
         }
 
@@ -252,6 +248,13 @@ pub(crate) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule 
         target: Some(Target::Accept),
         ..Rule::default()
     }
+}
+
+/// Returns the jump from [`INBOUND`] to a subnet's chain. It has no condition if that chain also accepts outgoing
+/// packets.
+pub(crate) fn jump(accept: &ForwardAccept) -> Rule {
+    let destination = accept.address_condition().filter(|_| accept.precedes_host_rules);
+    Rule { destination, ..accept.jump_to(&accept.inbound_chain()) }
 }
 
 /// Returns the rules of a subnet's `CNM-IN-…` chain, which accepts new connections to the subnet.

@@ -58,6 +58,7 @@ pub(crate) mod iptables_legacy;
 pub(crate) mod iptables_standby;
 pub(crate) mod marker_chains;
 pub(crate) mod other_tables;
+pub(crate) mod response_marks;
 pub mod settings;
 pub(crate) mod subnet_chain;
 mod zone_cleanup;

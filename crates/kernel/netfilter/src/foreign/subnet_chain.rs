@@ -1,7 +1,8 @@
 //! A *subnet's chain* in iptables, `CNM-<hash>`. It accepts the subnet's outgoing packets and the responses to them.
 //!
 //! ```text
-//! -A CNI-FORWARD -m comment --comment "cnm accept-cni0-10.1.2.0/24" -j CNM-5b1f0c2a7d9e4c36
+//! -A CNI-FORWARD -s 10.1.2.0/24 -m comment --comment "cnm accept-cni0-10.1.2.0/24" -j CNM-5b1f0c2a7d9e4c36
+//! -A CNI-FORWARD -d 10.1.2.0/24 -m comment --comment "cnm accept-cni0-10.1.2.0/24" -j CNM-5b1f0c2a7d9e4c36
 //! -A CNM-5b1f0c2a7d9e4c36 -s 10.1.2.0/24 -i cni0 -j ACCEPT
 //! -A CNM-5b1f0c2a7d9e4c36 -d 10.1.2.0/24 -o cni0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
 //! ```
@@ -19,7 +20,7 @@ use model::KernelError;
 use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
 use crate::foreign::iptables_inbound::accept_rule;
 use crate::iptables::change::Change;
-use crate::iptables::rule::{Condition, Match, Rule, Target, comment};
+use crate::iptables::rule::{Condition, Match, Rule, Target};
 use crate::iptables::tables::{FILTER, Place, RequiredRule, Tables};
 use crate::upgrade::outdated_rules::is_outdated_subnet_rule;
 
@@ -41,9 +42,36 @@ impl Responses {
     const ALL: [Self; 3] = [Self::Tracked, Self::MarkedOrMaxTtl, Self::Marked];
 }
 
-/// Returns the use count of a complete chain: its rules, and the jump to it.
+/// The number of jumps to a subnet's chain.
+const JUMP_COUNT: usize = 2;
+
+/// Returns the use count of a complete chain: its rules, and the jumps to it.
 pub(crate) fn use_count(accept: &ForwardAccept, responses: Responses) -> usize {
-    rules(accept, responses).len() + 1
+    rules(accept, responses).len() + JUMP_COUNT
+}
+
+/// Returns the jumps from `CNI-FORWARD` to a subnet's chain.
+///
+/// The packets of other networks pass these rules. So they compare only an address, which costs much less than an
+/// interface's name.
+pub(crate) fn jumps(accept: &ForwardAccept) -> Vec<Rule> {
+    let jump = accept.jump_to(&accept.chain);
+    vec![
+        Rule { source: accept.address_condition(), ..jump.clone() },
+        Rule { destination: accept.address_condition(), ..jump },
+    ]
+}
+
+/// Returns the jumps that a subnet's chain lacks.
+fn missing_jumps(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<Vec<Rule>, KernelError> {
+    let mut missing = jumps(accept);
+    if tables.has_chain(FILTER, &accept.chain)? {
+        let existing = tables.jumps(FILTER, CNI_FORWARD, &accept.chain)?;
+        let has = |jump: &Rule| existing.iter().any(|listed| listed.rule.without_comments() == jump.without_comments());
+        // COMPAT(0.6.0): that release has one unconditional jump, which does the work of both.
+        missing.retain(|jump| !has(jump) && !has(&accept.jump_to(&accept.chain)));
+    }
+    Ok(missing)
 }
 
 /// Returns the rules of a subnet's chain.
@@ -77,6 +105,8 @@ fn rules(accept: &ForwardAccept, responses: Responses) -> Vec<Rule> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SubnetChain {
     Complete(Responses),
+    /// COMPAT(0.6.0): the chain is complete, but all packets may enter it.
+    WithOldJump(Responses),
     /// The string completes the sentence "the chain …".
     Faulty(&'static str),
 }
@@ -88,9 +118,10 @@ impl SubnetChain {
             return Ok(Self::Faulty("is missing"));
         }
         let existing = list(tables, accept)?;
-        let has_jump = use_count > existing.len();
+        let has_jumps = use_count == existing.len() + JUMP_COUNT;
         Ok(match Responses::ALL.into_iter().find(|responses| has_form(accept, &existing, *responses)) {
-            Some(responses) if has_jump => Self::Complete(responses),
+            Some(responses) if has_jumps => Self::Complete(responses),
+            Some(responses) if missing_jumps(tables, accept)?.is_empty() => Self::WithOldJump(responses),
             // COMPAT(0.2.0): releases before 0.3.0 put a third rule into the chain, which accepts new connections.
             None if existing.iter().any(|rule| is_outdated_subnet_rule(accept, rule)) => Self::Faulty(
                 "has an outdated rule that opens published ports before the host's own rules can block them",
@@ -128,7 +159,7 @@ pub(crate) struct Correction {
     pub(crate) missing: Vec<RequiredRule>,
 }
 
-/// Plans to create a subnet's chain and the jump to it, or to replace the chain's rules if they differ.
+/// Plans to create a subnet's chain and the jumps to it, or to replace the chain's rules if they differ.
 pub(crate) fn plan_correction(
     tables: &mut Tables<'_>,
     accept: &ForwardAccept,
@@ -145,7 +176,7 @@ pub(crate) fn plan_correction(
         correction.missing.extend(rules(accept, responses).into_iter().map(append));
     }
 
-    let jump = RequiredRule::last(FILTER, CNI_FORWARD, &format!("{} -j {chain}", comment(&accept.comment)));
-    correction.missing.extend(tables.missing(vec![jump])?);
+    let jumps = missing_jumps(tables, accept)?.into_iter();
+    correction.missing.extend(jumps.map(|jump| RequiredRule::append(FILTER, CNI_FORWARD, jump)));
     Ok(correction)
 }

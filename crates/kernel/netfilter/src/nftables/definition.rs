@@ -272,7 +272,7 @@ const ARGUMENT_SEPARATOR: &str = "//";
 
 /// Escapes `text`, such as an interface name, so that it can be part of a chain's name. Letters, digits, `-`, `_` and
 /// `.` stay. Any other byte becomes `/` and two hexadecimal digits: `br+0` becomes `br/2b0`.
-fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     let escape_byte = |byte: u8| match byte {
         b'-' | b'_' | b'.' => char::from(byte).to_string(),
         byte if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),

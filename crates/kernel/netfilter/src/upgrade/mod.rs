@@ -6,3 +6,4 @@ pub(crate) mod deferral;
 pub(crate) mod outdated_rules;
 pub(crate) mod source_restrictions;
 pub(crate) mod standby;
+pub(crate) mod subnet_lookup;

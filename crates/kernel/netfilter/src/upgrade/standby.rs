@@ -28,7 +28,7 @@ fn create_rules(nft: &mut Nft, family: Family, subnets: &[ForwardAccept]) -> Res
             let mut accepts = accepts_with_subnet_chain(nft, family)?;
             accepts.retain(|accept| chunk.iter().any(|subnet| subnet.chain == accept.chain));
             let replies = nft.ask(&iptables_accept::requests(&accepts))?.replies;
-            let steps = iptables_accept::create(nft, &accepts, &replies, DEFAULT_ADMIN_CHAIN, Depth::Rules)?;
+            let steps = iptables_accept::create(nft, &accepts, &replies, DEFAULT_ADMIN_CHAIN, Depth::Rules)?.steps;
             Ok((Some(generation), steps))
         })?;
     }

@@ -1,0 +1,180 @@
+//! The rules in `inet cnm` that give responses the sign which the [standby rules](super::iptables_standby) accept.
+//!
+//! The chain `mark-responses` looks the output interface up in a map, so a packet passes the rules of one network only:
+//!
+//! ```text
+//! chain mark-responses { meta nfproto ipv4 oifname vmap @mark_responses4 }
+//! map mark_responses4 { "cni0" : jump mark-responses4-cni0 }
+//! chain mark-responses4-cni0 { the rules of each subnet on cni0 }
+//! ```
+//!
+//! The rules of a subnet without an interface are in `mark-responses` itself. Each address family has its own objects,
+//! because a host often filters only IPv4. They are deleted with the family's last subnet.
+
+use std::collections::BTreeSet;
+
+use model::{Family, KernelError};
+
+use crate::foreign::forward_accept::ForwardAccept;
+use crate::foreign::subnet_chain::{RESPONSE_MARK, Responses};
+use crate::nftables::definition::{INET, escape, map};
+use crate::nftables::features::forward_filter::MARK_CHAIN;
+use crate::wire::{DataType, Element, Expression, Key, ListedRule, Nft, Request, Rule, Selector, Set, Step, Verdict};
+
+static CHAINS_BY_OUTPUT4: Set = map("mark_responses4", &[DataType::Ifname]);
+static CHAINS_BY_OUTPUT6: Set = map("mark_responses6", &[DataType::Ifname]);
+
+fn chains_by_output(family: Family) -> &'static Set {
+    if family.is_v6() { &CHAINS_BY_OUTPUT6 } else { &CHAINS_BY_OUTPUT4 }
+}
+
+const fn version(family: Family) -> u8 {
+    if family.is_v6() { 6 } else { 4 }
+}
+
+fn lookup_rule(family: Family) -> Rule {
+    let rule = Rule::default().family(family).lookup(&[Selector::OIFNAME], chains_by_output(family));
+    rule.comment(&format!("find the chain that marks the IPv{} responses to this interface", version(family)))
+}
+
+/// Returns the name of the chain for a subnet's rules.
+pub(crate) fn chain_of(accept: &ForwardAccept) -> String {
+    match &accept.device {
+        Some(device) => format!("{MARK_CHAIN}{}-{}", version(accept.family()), escape(device)),
+        None => MARK_CHAIN.to_owned(),
+    }
+}
+
+/// Returns the map element that leads to a subnet's rules. `None` if the subnet has no interface.
+fn element_of(accept: &ForwardAccept) -> Option<Element> {
+    let key = Key::default().ifname(accept.device.as_ref()?);
+    let verdict = Some(Verdict::Jump(chain_of(accept)));
+    Some(Element { verdict, ..Element::new(chains_by_output(accept.family()), key) })
+}
+
+/// Returns the rules that give the responses to a subnet their sign.
+fn marking_rules(accept: &ForwardAccept, responses: Responses) -> Vec<Rule> {
+    let match_responses = |rule: Rule| rule.daddr(accept.subnet).established().comment(&accept.comment);
+
+    let mut rules = Vec::new();
+    if responses == Responses::MarkedOrMaxTtl
+        && let Some(device) = &accept.device
+    {
+        let marked = match_responses(Rule::default().differs(Selector::MARK, [0; 4]));
+        rules.push(marked.not_iifname(device).maximize_ttl(accept.family()));
+    }
+    let set_mark = [Expression::Immediate(RESPONSE_MARK.to_ne_bytes().into()), Expression::SetMark];
+    rules.push(match_responses(Rule::default()).is(Selector::MARK, [0; 4]).then(set_mark));
+    rules
+}
+
+fn exists(nft: &mut Nft, request: Request<'_>) -> Result<bool, KernelError> {
+    Ok(nft.ask(&[request])?.replies[0].exists())
+}
+
+/// Lists the rules of `mark-responses` itself that have this comment.
+fn find_in_shared_chain(nft: &mut Nft, comment: &str) -> Result<Vec<ListedRule>, KernelError> {
+    Ok(nft.shared_rules(INET, MARK_CHAIN)?.iter().filter(|rule| rule.comment == comment).cloned().collect())
+}
+
+fn has_lookup_rule(nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
+    Ok(!find_in_shared_chain(nft, &lookup_rule(family).comment)?.is_empty())
+}
+
+/// Whether a subnet has the rules that its chain in iptables relies on, and packets reach them.
+pub(crate) fn are_complete(nft: &mut Nft, accept: &ForwardAccept, responses: Responses) -> Result<bool, KernelError> {
+    let count = marking_rules(accept, responses).len();
+    // COMPAT(0.6.0): that release has the rules of all subnets in `mark-responses`.
+    if find_in_shared_chain(nft, &accept.comment)?.len() >= count {
+        return Ok(true);
+    }
+
+    let Some(element) = element_of(accept) else { return Ok(false) };
+    let rules = nft.rules(INET, &chain_of(accept))?;
+    Ok(rules.iter().filter(|rule| rule.comment == accept.comment).count() >= count
+        && exists(nft, Request::Element(&element))?
+        && has_lookup_rule(nft, accept.family())?)
+}
+
+/// Returns the steps that replace the rules of these subnets, and create the objects that lead to the rules.
+pub(crate) fn plan_replacement(
+    nft: &mut Nft,
+    family: Family,
+    accepts: &[&ForwardAccept],
+    responses: Responses,
+) -> Result<Vec<Step>, KernelError> {
+    let mut steps = plan_rule_deletion(nft, accepts)?;
+    if accepts.iter().any(|accept| accept.device.is_some()) && !has_lookup_rule(nft, family)? {
+        steps.push(Step::AddSet(chains_by_output(family)));
+        steps.push(Step::AddRule(INET, MARK_CHAIN.into(), lookup_rule(family)));
+    }
+
+    for accept in accepts {
+        let chain = chain_of(accept);
+        if let Some(element) = element_of(accept)
+            && !steps.contains(&Step::AddElement(element.clone()))
+            && !exists(nft, Request::Element(&element))?
+        {
+            steps.push(Step::EnsureChain(INET, chain.clone()));
+            steps.push(Step::AddElement(element));
+        }
+        let rules = marking_rules(accept, responses);
+        steps.extend(rules.into_iter().map(|rule| Step::AddRule(INET, chain.clone(), rule)));
+    }
+    Ok(steps)
+}
+
+fn belongs_to(rule: &ListedRule, accepts: &[&ForwardAccept]) -> bool {
+    accepts.iter().any(|accept| accept.comment == rule.comment)
+}
+
+fn delete_rule(rule: ListedRule) -> Step {
+    Step::DeleteRule(INET, rule.chain, rule.handle)
+}
+
+fn plan_rule_deletion(nft: &mut Nft, accepts: &[&ForwardAccept]) -> Result<Vec<Step>, KernelError> {
+    let chains = BTreeSet::from_iter(accepts.iter().flat_map(|accept| [MARK_CHAIN.to_owned(), chain_of(accept)]));
+    let mut steps = Vec::new();
+    for chain in chains {
+        let rules = nft.rules(INET, &chain)?.into_iter().filter(|rule| belongs_to(rule, accepts));
+        steps.extend(rules.map(delete_rule));
+    }
+    Ok(steps)
+}
+
+/// Returns the steps that delete the rules of these subnets, and the objects that no other subnet needs.
+pub(crate) fn plan_deletion(
+    nft: &mut Nft,
+    family: Family,
+    accepts: &[&ForwardAccept],
+) -> Result<Vec<Step>, KernelError> {
+    let mut steps = plan_rule_deletion(nft, accepts)?;
+    let map = chains_by_output(family);
+    let mut elements = nft.elements(&[map])?;
+
+    for chain in BTreeSet::from_iter(accepts.iter().map(|accept| chain_of(accept))) {
+        if chain != MARK_CHAIN
+            && exists(nft, Request::Chain(INET, &chain))?
+            && nft.rules(INET, &chain)?.iter().all(|rule| belongs_to(rule, accepts))
+        {
+            let to_chain = elements.extract_if(.., |element| element.target() == Some(&chain));
+            steps.extend(to_chain.map(Step::DeleteElement));
+            steps.push(Step::DeleteChain(INET, chain));
+        }
+    }
+
+    if elements.is_empty() && exists(nft, Request::Set(map))? {
+        steps.extend(find_in_shared_chain(nft, &lookup_rule(family).comment)?.into_iter().map(delete_rule));
+        steps.push(Step::DeleteSet(INET, map.name.into()));
+    }
+    Ok(steps)
+}
+
+/// Returns the comments of all marking rules.
+pub(crate) fn list_comments(nft: &mut Nft) -> Result<Vec<String>, KernelError> {
+    let mut comments = Vec::new();
+    for chain in nft.chains(Some(INET))?.iter().filter(|chain| chain.name.starts_with(MARK_CHAIN)) {
+        comments.extend(nft.rules(INET, &chain.name)?.into_iter().map(|rule| rule.comment));
+    }
+    Ok(comments)
+}

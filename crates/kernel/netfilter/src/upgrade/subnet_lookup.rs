@@ -1,0 +1,106 @@
+//! Converts the accept rules of cnm 0.6.0 and earlier, with which each forwarded packet enters the chains of all
+//! subnets, and passes all their marking rules.
+//!
+//! One transaction adds a new rule and deletes the old one. A jump keeps its position in the chain.
+
+use std::collections::{HashMap, HashSet};
+
+use model::{Family, KernelError};
+
+use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept, SUBNETS_PER_TRANSACTION};
+use crate::foreign::iptables_inbound::{self, INBOUND};
+use crate::foreign::iptables_standby::standby_responses;
+use crate::foreign::marker_chains::{accepts_with_subnet_chain, existing_accepts};
+use crate::foreign::{response_marks, subnet_chain};
+use crate::iptables::change::Change;
+use crate::iptables::cni_forward;
+use crate::iptables::nf_tables_variant::{self, Encoding, nft_table};
+use crate::iptables::programs::{Program, Variant};
+use crate::iptables::rule::Rule;
+use crate::iptables::tables::{FILTER, Iptables, Tables, find_iptables_variants};
+use crate::nftables::definition::INET;
+use crate::nftables::features::forward_filter::MARK_CHAIN;
+use crate::wire::Nft;
+
+/// Converts the rules of all subnets. The jumps come last, because ADD recognises old rules by them.
+pub(crate) fn convert_to_lookups(nft: &mut Nft) -> Result<(), KernelError> {
+    for family in Family::BOTH {
+        while move_marking_rules(nft, family)? {}
+    }
+    for program in find_iptables_variants(Some(nft), FILTER, Some(CNI_FORWARD))? {
+        for chain in [INBOUND, CNI_FORWARD] {
+            while replace_jumps(nft, program, chain)? {}
+        }
+    }
+    Ok(())
+}
+
+/// Moves the rules of some subnets out of `mark-responses`. Returns whether there were any.
+fn move_marking_rules(nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
+    let mut has_changes = false;
+    nft.transact(|nft| {
+        let generation = nft.generation()?;
+        let comments: HashSet<String> = nft.rules(INET, MARK_CHAIN)?.into_iter().map(|rule| rule.comment).collect();
+        let accepts = accepts_with_subnet_chain(nft, family)?;
+        let old = accepts.iter().filter(|accept| accept.device.is_some() && comments.contains(&accept.comment));
+        let old = Vec::from_iter(old.take(SUBNETS_PER_TRANSACTION));
+        has_changes = !old.is_empty();
+        Ok((Some(generation), response_marks::plan_replacement(nft, family, &old, standby_responses())?))
+    })?;
+    Ok(has_changes)
+}
+
+/// Replaces some of the unconditional jumps in `chain`. Returns whether there were any.
+fn replace_jumps(nft: &mut Nft, program: Program, chain: &str) -> Result<bool, KernelError> {
+    let subnets = existing_accepts(nft)?;
+    let mut has_changes = false;
+    let mut plan = |tables: &mut Tables<'_>| {
+        plan_jumps(tables, chain, &subnets).inspect(|changes| has_changes = !changes.is_empty())
+    };
+
+    if program.variant == Variant::Nft {
+        let family = program.family;
+        nft.transact(|nft| {
+            let generation = nft.generation()?;
+            let changes = plan(&mut Tables::Netlink { nft, family })?;
+            // A table that nft(8) can save must not get comments in the form of an iptables extension.
+            let rules = nft.rules(nft_table(family, FILTER), chain)?;
+            let has_native_comments = rules.iter().any(|rule| !rule.comment.is_empty());
+            let encoding = if has_native_comments { Encoding::Native } else { Encoding::Xtables };
+            Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes, encoding)?))
+        })?;
+    } else {
+        Iptables::new(program, None).change(&[FILTER], &mut plan)?;
+    }
+    Ok(has_changes)
+}
+
+fn plan_jumps(tables: &mut Tables<'_>, chain: &str, subnets: &[ForwardAccept]) -> Result<Vec<Change>, KernelError> {
+    let addresses = cni_forward::list_owners(tables)?.into_iter().map(|(_, address)| address);
+    let mut replacements = HashMap::new();
+    for accept in subnets.iter().cloned().chain(addresses.map(ForwardAccept::of_address)) {
+        replacements.insert(accept.jump_to(&accept.chain).without_comments(), subnet_chain::jumps(&accept));
+        let old_inbound = accept.jump_to(&accept.inbound_chain()).without_comments();
+        replacements.insert(old_inbound, vec![iptables_inbound::jump(&accept)]);
+    }
+    // Some jumps are still unconditional.
+    replacements.retain(|old, new| new[0].without_comments() != *old);
+
+    let rules = tables.rules(FILTER, chain, &|_| true)?;
+    let mut existing: HashSet<Rule> = rules.iter().map(|listed| listed.rule.without_comments()).collect();
+    let mut insertions = Vec::new();
+    let mut deletions = Vec::new();
+    // Go backwards, because an insertion renumbers the rules after it.
+    for (index, old) in rules.iter().enumerate().rev() {
+        let Some(new) = replacements.get(&old.rule.without_comments()) else { continue };
+        // After the way back to 0.6.0, a subnet can have both kinds of jumps.
+        for rule in new.iter().rev().filter(|rule| existing.insert(rule.without_comments())).cloned() {
+            insertions.push(Change::InsertAfter { table: FILTER, previous: old.clone(), number: index + 1, rule });
+        }
+        deletions.push(Change::Delete(FILTER, old.clone()));
+        if deletions.len() == SUBNETS_PER_TRANSACTION {
+            break;
+        }
+    }
+    Ok([insertions, deletions].concat())
+}
