@@ -18,10 +18,9 @@ use std::net::IpAddr;
 
 use DataType::{Ipv4, Ipv6};
 use model::{Family, KernelError, Protocol};
-
-use crate::nftables::definition::{Chain, set};
-use crate::nftables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks};
-use crate::wire::{
+use nf_tables::definition::{Chain, set};
+use nf_tables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks};
+use nf_tables::wire::{
     DataType, Element, Expression, Hook, HookPoint, Key, Nft, Operator, Rule, Selector, Set, Step, Table, TableFamily,
     Verdict, View,
 };

@@ -9,10 +9,9 @@
 //! container's host can tell which host has forwarded the connection, and routes the response back to that host.
 
 use model::{Family, IngressTarget, KernelError, ingress_addresses};
-
-use crate::nftables::definition::Chain;
-use crate::nftables::private_table::{self, PrivateTable, Rewrite};
-use crate::wire::{Expression, Hook, HookPoint, Nft, Rule, Table, TableFamily, octets};
+use nf_tables::definition::Chain;
+use nf_tables::private_table::{self, PrivateTable, Rewrite};
+use nf_tables::wire::{Expression, Hook, HookPoint, Nft, Rule, Table, TableFamily, octets};
 
 /// Returns the nftables table that holds the DNAT rules for the container's interface `link`.
 ///

@@ -3,7 +3,6 @@
 //! Callers pass intents (`model::Intent`). This crate turns them into rules, and never reads a network's configuration.
 //! `docs/reference/firewall-rules.md` describes the rules.
 
-mod balancing;
 mod conntrack;
 mod dns_redirection;
 mod errors;
@@ -18,12 +17,10 @@ pub mod pod_table;
 pub mod policy_table;
 mod redirection;
 pub mod service_table;
-mod socket;
 #[cfg(test)]
 mod testing;
 pub mod tracer;
 mod upgrade;
-mod wire;
 
 pub use conntrack::{Connection, Conntrack, IsOwnAddress, TrackedConnection};
 pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets, PASSED_QUERY_SOURCE, tcp_socket_address};
@@ -35,6 +32,7 @@ pub use iptables::interfaces::ListLinks;
 pub use monitor::host::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use monitor::notifications::{NFTABLES_GROUP, concerns_published_ports};
 pub use monitor::sandbox::{SandboxChange, SandboxMonitor};
+pub use nf_tables::wire::cache::cache_lists;
 pub use nftables::features::allow_lists::applied::{
     ALLOW_LISTS_DIRECTORY, applied_allow_lists, has_allow_lists, is_interface_restricted, may_have_no_way_out,
 };
@@ -45,4 +43,3 @@ pub use nftables::ingress::targets::{IngressPorts, PortTargets};
 pub use nftables::ports::HeldPort;
 pub use nftables::upgrade::is_settings_upgrade_pending;
 pub use redirection::Redirection;
-pub use wire::cache::cache_lists;

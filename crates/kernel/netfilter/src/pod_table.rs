@@ -17,11 +17,10 @@ use std::sync::LazyLock;
 use ipnet::IpNet;
 use model::interface::first_address;
 use model::{Family, KernelError, Protocol};
-
-use crate::nftables::definition::{Chain, set};
-use crate::nftables::modules::explain_on_node;
-use crate::nftables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks, plan_elements};
-use crate::wire::{
+use nf_tables::definition::{Chain, set};
+use nf_tables::modules::explain_on_node;
+use nf_tables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks, plan_elements};
+use nf_tables::wire::{
     DataType, Element, Expression, FIRST_REGISTER, Hook, HookPoint, Key, Nft, Operator, Rule, Selector, Set, Table,
     TableFamily, Verdict, octets,
 };

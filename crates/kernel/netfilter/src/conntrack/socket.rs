@@ -12,12 +12,12 @@ use std::net::{IpAddr, SocketAddr};
 use model::errno::{EINVAL, ENOENT};
 use model::{Family, KernelError, Protocol};
 use netlink::{Attributes, Batch, Message, Refusal, flags, read_ip, refused};
+use nf_tables::socket::NetfilterSocket;
+use nf_tables::wire::{HEADER, be32, label, nfproto};
 use system::trace::Trace;
 
 pub use self::pods::TrackedConnection;
 pub use self::single::Connection;
-use crate::socket::NetfilterSocket;
-use crate::wire::{HEADER, be32, label, nfproto};
 
 /// The number of netfilter's conntrack subsystem (`NFNL_SUBSYS_CTNETLINK`). It is the upper byte of a message type.
 const SUBSYSTEM: u16 = 1;

@@ -3,11 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use model::{Family, Protocol};
+use nf_tables::definition::Chain;
+use nf_tables::wire::{Hook, HookPoint, Rule, Selector, TRANSPORT_HEADER, Verdict};
 
 use super::stateless::{is_port_unreachable, quotes_query};
 use super::{TABLE, tcp_socket_address};
-use crate::nftables::definition::Chain;
-use crate::wire::{Hook, HookPoint, Rule, Selector, TRANSPORT_HEADER, Verdict};
 
 /// The source address of the queries that the resolver passes on to the runtime's server. They are not redirected.
 pub const PASSED_QUERY_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 12);

@@ -12,14 +12,14 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use DataType::{Ipv4, Ipv6, Port};
 use model::{Family, KernelError, Protocol};
-
-pub use self::interception::PASSED_QUERY_SOURCE;
-use crate::nftables::definition::Chain;
-use crate::nftables::private_table::{self, PrivateTable, Rewrite};
-use crate::wire::{
+use nf_tables::definition::Chain;
+use nf_tables::private_table::{self, PrivateTable, Rewrite};
+use nf_tables::wire::{
     DataType, Element, Expression, Hook, HookPoint, Key, Nft, Reply, Request, Rule, Selector, Set, Table, TableFamily,
     Value,
 };
+
+pub use self::interception::PASSED_QUERY_SOURCE;
 
 /// The nftables table with the DNS redirection rules, in the container's network namespace.
 ///

@@ -20,10 +20,10 @@
 use std::net::{IpAddr, SocketAddr};
 
 use model::{Family, Protocol};
+use nf_tables::definition::Chain;
+use nf_tables::wire::{Hook, HookPoint, Rule, Selector, TRANSPORT_HEADER, Verdict, octets};
 
 use super::{CHAIN, DNS_PORT, DnsTargets, PROTOCOLS, TABLE, socket_for};
-use crate::nftables::definition::Chain;
-use crate::wire::{Hook, HookPoint, Rule, Selector, TRANSPORT_HEADER, Verdict, octets};
 
 const QUERIES: &str = "queries";
 const RESPONSES: &str = "responses";

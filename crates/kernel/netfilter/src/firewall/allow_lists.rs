@@ -2,17 +2,19 @@
 
 use model::errno::{EEXIST, ENOENT, EOPNOTSUPP};
 use model::{AllowLists, AttachmentId, Intent, KernelError, KernelNames, OwnerTag, Restriction, network_group};
+use nf_tables::definition::INET;
+use nf_tables::modules;
+use nf_tables::private_table::{PrivateTable, Rewrite, plan_deletions};
+use nf_tables::wire::{Element, Nft, Request, Step};
 
 use crate::conntrack::Conntrack;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::backends::{delete_accepts, forwardings};
-use crate::nftables::definition::{CHAIN_OWNERS, INET, SharedChain};
+use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
 use crate::nftables::features::allow_lists::chains::ExistingSources;
 use crate::nftables::features::allow_lists::outer_host::OuterHost;
 use crate::nftables::features::allow_lists::{ALLOWED_LABEL, BASE, ListsId, MARKER, applied, chains};
-use crate::nftables::private_table::{PrivateTable, Rewrite, plan_deletions};
-use crate::nftables::{RequiredObjects, modules, owners, ruleset};
-use crate::wire::{Element, Nft, Request, Step};
+use crate::nftables::{RequiredObjects, owners, ruleset};
 
 /// What a name has between the [`ListsId`] and the hash of the lists.
 const VERSION: &str = "version-";

@@ -7,6 +7,9 @@
 
 use model::errno::{EAFNOSUPPORT, EINVAL, ENOENT, EOPNOTSUPP};
 use model::{AttachmentId, Backend, Family, Intent, KernelError, RuleConflict};
+use nf_tables::definition::INET;
+use nf_tables::modules;
+use nf_tables::wire::{Nft, Reply, cache};
 use nix::libc::EPROTONOSUPPORT;
 
 use crate::conntrack::IsOwnAddress;
@@ -19,14 +22,12 @@ use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
 use crate::foreign::settings::FirewallSettings;
 use crate::iptables::interfaces::ListLinks;
 use crate::iptables::programs;
-use crate::nftables::definition::INET;
 use crate::nftables::ruleset::InstallFindings;
-use crate::nftables::{RequiredObjects, modules, ruleset, upgrade};
+use crate::nftables::{RequiredObjects, ruleset, upgrade};
 use crate::upgrade::accepts::upgrade_accepts;
 use crate::upgrade::deferral;
 use crate::upgrade::standby::{add_deferred_rules, complete_standby_rules, convert_to_standby};
 use crate::upgrade::subnet_lookup::convert_to_lookups;
-use crate::wire::{Nft, Reply, cache};
 
 /// Installs, checks and deletes cnm's firewall rules on the host.
 ///

@@ -1,18 +1,18 @@
 //! The functions by which `overlay-agent` manages ingress ports.
 
 use model::{Family, KernelError, Protocol, Publication};
+use nf_tables::definition::INET;
+use nf_tables::wire::{Nft, Request};
 
 use crate::conntrack;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::iptables_legacy;
 use crate::foreign::marker_chains::{accepts, marker_chains_of};
-use crate::nftables::definition::INET;
 use crate::nftables::ingress::addresses_chain;
 use crate::nftables::ingress::hosts::{self, IngressHost};
 use crate::nftables::ingress::ports;
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::ports::{HeldPort, list};
-use crate::wire::{Nft, Request};
 
 impl HostFirewall {
     /// Returns the published ports of all containers on this host.

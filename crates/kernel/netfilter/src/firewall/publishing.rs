@@ -5,6 +5,7 @@ use std::collections::HashSet;
 
 use model::errno::EADDRINUSE;
 use model::{AttachmentId, Backend, Intent, KernelError, KernelNames, OwnerTag, Publication};
+use nf_tables::wire::{Nft, Reply};
 
 use crate::conntrack;
 use crate::errors::Errors;
@@ -16,7 +17,6 @@ use crate::iptables::interfaces::Interfaces;
 use crate::nftables::ports::direct::{self, DirectPorts};
 use crate::nftables::{self, reference};
 use crate::redirection::Redirection;
-use crate::wire::{Nft, Reply};
 
 /// Returns the requests to publish ports (`Intent::Publish`).
 fn all_publications(intents: &[Intent]) -> Vec<&Publication> {

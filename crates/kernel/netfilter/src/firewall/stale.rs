@@ -7,6 +7,7 @@
 use std::collections::HashSet;
 
 use model::{AttachmentId, Firewall, Intent, KernelError, OwnerTag, RuleOwner, RuleOwnerId};
+use nf_tables::wire::Nft;
 
 use crate::conntrack;
 use crate::errors::Errors;
@@ -23,7 +24,6 @@ use crate::nftables::definition::CHAIN_OWNERS;
 use crate::nftables::features::forward_filter::FIREWALL_OWNERS;
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::{ENDPOINT_SETS, ingress, owners, ports, ruleset};
-use crate::wire::Nft;
 
 impl HostFirewall {
     /// Lists the networks, endpoints, containers and subnets that have rules. Implements [`Firewall::rule_owners`].

@@ -1,13 +1,13 @@
 //! Cleans up the host's firewall when cnm is uninstalled: deletes the tables and chains that outlive all containers.
 
 use model::KernelError;
+use nf_tables::definition::{BRIDGE, INET};
+use nf_tables::wire::{Request, Step};
 
 use super::host::HostFirewall;
 use crate::foreign::forward_accept::DEFAULT_ADMIN_CHAIN;
 use crate::iptables::unused;
-use crate::nftables::definition::{BRIDGE, INET};
 use crate::nftables::features::forward_filter::ADMIN;
-use crate::wire::{Request, Step};
 
 impl HostFirewall {
     /// Deletes cnm's nftables tables, and the `firewall` plugin's unused iptables chains. Call it only when no

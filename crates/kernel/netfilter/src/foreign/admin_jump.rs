@@ -4,15 +4,14 @@
 //! The jump is created with a subnet's accept rules. Without it, these rules would accept what the administrator drops.
 
 use model::{Family, Forwarding, KernelError};
+use nf_tables::wire::{Effect, Nft};
 
-use crate::foreign::chain_default::Effect;
 use crate::foreign::forward_accept::CNI_FORWARD;
 use crate::iptables::cni_forward::entry_rules;
 use crate::iptables::nf_tables_variant::{self, Encoding, nft_table};
 use crate::iptables::programs::{Program, Variant};
 use crate::iptables::rule::Rule;
 use crate::iptables::tables::{FILTER, Iptables, RequiredRule, Tables, find_iptables_variants};
-use crate::wire::Nft;
 
 /// Returns the variants of iptables that may have accept rules for the container's addresses.
 fn find_programs(nft: &mut Nft, forwarding: &Forwarding) -> Result<Vec<Program>, KernelError> {

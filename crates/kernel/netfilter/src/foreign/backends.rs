@@ -18,6 +18,7 @@ use model::{
     AttachmentId, Backend, Firewall, Forwarding, ForwardingBackend, Intent, KernelError, KernelNames, LockMode,
     OwnerTag,
 };
+use nf_tables::wire::{Nft, Reply, Request, Step};
 use system::lock::lock_host;
 
 use crate::errors::Errors;
@@ -39,7 +40,6 @@ use crate::nftables::RequiredObjects;
 use crate::nftables::features::forward_filter::FIREWALL_OWNERS;
 use crate::nftables::features::ingress_policy;
 use crate::nftables::ruleset::{self, OwnerFilter};
-use crate::wire::{Nft, Reply, Request, Step};
 
 pub(crate) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })

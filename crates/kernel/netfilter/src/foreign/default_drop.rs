@@ -5,6 +5,7 @@
 
 use ipnet::IpNet;
 use model::{Family, KernelError};
+use nf_tables::wire::Nft;
 
 use crate::firewall::host::HostFirewall;
 use crate::foreign::forward_accept::{FORWARD, UFW_CHAIN, UFW6_CHAIN};
@@ -13,7 +14,6 @@ use crate::foreign::marker_chains::parse_comment;
 use crate::foreign::other_tables::{ForwardChain, RULES_WITHOUT_INBOUND};
 use crate::iptables::programs::{Program, Variant};
 use crate::iptables::tables::{FILTER, Iptables, find_iptables_variants, has_chain};
-use crate::wire::Nft;
 
 /// Another program's forward chain whose policy or catch-all rule drops packets. cnm may add accept rules to it.
 #[derive(Debug)]

@@ -17,6 +17,8 @@
 //! nf_tables transaction. Changes to `iptables-legacy` are applied at once.
 
 use model::{Family, KernelError};
+use nf_tables::definition::INET;
+use nf_tables::wire::{Nft, Reply, Request, Step};
 
 use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
 use crate::foreign::iptables_inbound::{self, INBOUND, IptablesForward, is_forbidden};
@@ -29,9 +31,7 @@ use crate::iptables::cni_forward::entry_rules;
 use crate::iptables::nf_tables_variant::{self, Encoding, nft_table};
 use crate::iptables::programs::{self, Program, Variant};
 use crate::iptables::tables::{FILTER, Iptables, RequiredRule, Tables};
-use crate::nftables::definition::INET;
 use crate::upgrade::deferral::deferral_chain;
-use crate::wire::{Nft, Reply, Request, Step};
 
 /// Groups accept rules by address family, and omits a family without rules.
 pub(super) fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&ForwardAccept>)> {

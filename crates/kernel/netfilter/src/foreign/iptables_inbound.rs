@@ -23,8 +23,9 @@
 
 use ipnet::IpNet;
 use model::{Family, KernelError};
+use nf_tables::wire::Effect;
 
-use crate::foreign::chain_default::{ChainDefault, Effect};
+use crate::foreign::chain_default::ChainDefault;
 use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, InboundConnections, UFW_CHAIN, UFW6_CHAIN};
 use crate::foreign::settings::FirewallSettings;
 use crate::iptables::change::{Change, ListedRule};

@@ -3,6 +3,7 @@
 //! That variant sends no notifications, and nft(8) does not save its rules. So it always gets the usual rules.
 
 use model::KernelError;
+use nf_tables::wire::Nft;
 
 use crate::foreign::forward_accept::{FORWARD, ForwardAccept};
 use crate::foreign::iptables_accept::{by_family, find_differences, plan_creation};
@@ -11,7 +12,6 @@ use crate::foreign::marker_chains::with_settings;
 use crate::foreign::subnet_chain::Responses;
 use crate::iptables::programs::{Program, Variant, has_legacy_table};
 use crate::iptables::tables::{FILTER, Iptables};
-use crate::wire::Nft;
 
 /// Returns a message for each accept rule or chain that is missing or wrong in `iptables-legacy`, if its chain
 /// `FORWARD` may drop packets.

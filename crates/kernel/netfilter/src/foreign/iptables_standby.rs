@@ -14,6 +14,7 @@
 //!   has already decremented it.
 
 use model::Family;
+use nf_tables::wire::Step;
 use system::user_namespace::is_in_user_namespace;
 
 use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN};
@@ -21,7 +22,6 @@ use crate::foreign::iptables_inbound::{INBOUND, IptablesForward};
 use crate::foreign::subnet_chain::Responses;
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::tables::FILTER;
-use crate::wire::Step;
 
 /// The comment of an iptables table `filter` that cnm has created for standby rules.
 const TABLE_COMMENT: &str = "made by cnm, for a firewall that starts later";

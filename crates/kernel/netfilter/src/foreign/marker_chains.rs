@@ -15,14 +15,15 @@ use std::slice::Iter;
 
 use ipnet::IpNet;
 use model::{AttachmentId, Family, Forwarding, Ingress, KernelError, KernelNames, OwnerTag, ingress_addresses};
+use nf_tables::definition::INET;
+use nf_tables::wire::{Element, Key, Nft, Reply, Request};
 
 use crate::foreign::firewalld::Member;
 use crate::foreign::forward_accept::{COMMENT_PREFIX, ForwardAccept, InboundConnections, SettingChain};
 use crate::foreign::settings::FirewallSettings;
-use crate::nftables::definition::{ChainKind, INET, Scope, SharedChain, hash_to_key};
+use crate::nftables::definition::{ChainKind, Scope, SharedChain, hash_to_key};
 use crate::nftables::features::forward_filter::{FIREWALL_OWNERS, FIREWALLD_SUBNETS, MINIMAL_BASE};
 use crate::nftables::features::ingress_policy::{ISOLATED, SAME_BRIDGE};
-use crate::wire::{Element, Key, Nft, Reply, Request};
 
 /// The marker chains named like `accept-cni0-10.1.2.0/24`.
 pub(crate) static ACCEPT: ChainKind = ChainKind {

@@ -8,15 +8,15 @@
 //! `cnm-firewall.json` override this guess.
 
 use model::{Family, KernelError};
+use nf_tables::definition::INET;
+use nf_tables::wire::{
+    Effect, Hook, ListedChain, ListedRule, Nft, Operator, Request, Rule, Selector, Step, Table, TableFamily, Verdict,
+};
 
-use crate::foreign::chain_default::{ChainDefault, Effect};
+use crate::foreign::chain_default::ChainDefault;
 use crate::foreign::forward_accept::{FORWARD, ForwardAccept, InboundConnections};
 use crate::foreign::marker_chains::with_settings;
 use crate::foreign::settings::FirewallSettings;
-use crate::nftables::definition::INET;
-use crate::wire::{
-    Hook, ListedChain, ListedRule, Nft, Operator, Request, Rule, Selector, Step, Table, TableFamily, Verdict,
-};
 
 pub(crate) const FIREWALLD: Table = Table { family: TableFamily::Inet, name: "firewalld" };
 

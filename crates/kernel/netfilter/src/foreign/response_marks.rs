@@ -14,12 +14,15 @@
 use std::collections::BTreeSet;
 
 use model::{Family, KernelError};
+use nf_tables::definition::{INET, map};
+use nf_tables::wire::{
+    DataType, Element, Expression, Key, ListedRule, Nft, Request, Rule, Selector, Set, Step, Verdict,
+};
 
 use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::subnet_chain::{RESPONSE_MARK, Responses};
-use crate::nftables::definition::{INET, escape, map};
+use crate::nftables::definition::escape;
 use crate::nftables::features::forward_filter::MARK_CHAIN;
-use crate::wire::{DataType, Element, Expression, Key, ListedRule, Nft, Request, Rule, Selector, Set, Step, Verdict};
 
 static CHAINS_BY_OUTPUT4: Set = map("mark_responses4", &[DataType::Ifname]);
 static CHAINS_BY_OUTPUT6: Set = map("mark_responses6", &[DataType::Ifname]);

@@ -25,6 +25,8 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
 use model::{ForwardingBackend, Intent, KernelError, OwnerTag, ingress_addresses};
+use nf_tables::wire::cache::Cache;
+use nf_tables::wire::{Element, Nft, Reply, Request, Step};
 use system::lock::lock_zone_member;
 
 use crate::errors::Errors;
@@ -34,8 +36,6 @@ use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::marker_chains::{existing_accepts, zone_member_element};
 use crate::foreign::other_tables::FIREWALLD_REQUEST;
 use crate::nftables::features::forward_filter::FIREWALLD_SUBNETS;
-use crate::wire::cache::Cache;
-use crate::wire::{Element, Nft, Reply, Request, Step};
 
 const DEFAULT_ZONE: &str = "trusted";
 /// The prefix of the comment `zone <name>` on an element of the nftables set `firewalld_subnets`. The comment names the

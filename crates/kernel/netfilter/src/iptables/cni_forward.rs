@@ -14,6 +14,7 @@ use std::collections::HashSet;
 
 use ipnet::IpNet;
 use model::{AttachmentId, Family, Forwarding, Ingress, KernelError, KernelNames, OwnerTag};
+use nf_tables::wire::{Nft, Reply, Request, Verdict};
 
 use crate::foreign::forward_accept::{ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD, ForwardAccept};
 use crate::foreign::iptables_inbound::{self, Correction, IptablesForward};
@@ -24,7 +25,6 @@ use crate::iptables::programs::{Program, candidate_variants};
 use crate::iptables::rule::{Rule, Target, comment, quote};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables, change_all};
 use crate::upgrade::outdated_rules::{outdated_address_rule, outdated_address_rules};
-use crate::wire::{Nft, Reply, Request, Verdict};
 
 /// The chain that lists which attachment has which address.
 const CNM_FORWARD: &str = "CNM-FORWARD";

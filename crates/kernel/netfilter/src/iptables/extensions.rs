@@ -5,9 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use model::{Family, Protocol};
 use netlink::read_ip;
+use nf_tables::wire::octets;
 
 use crate::iptables::rule::{Match, Target};
-use crate::wire::octets;
 
 /// The offsets of fields, in bytes from the start of their C structure.
 mod offset {

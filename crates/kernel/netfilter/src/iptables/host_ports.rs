@@ -31,6 +31,7 @@ mod planner;
 use std::collections::HashSet;
 
 use model::{AttachmentId, Family, KernelError, Publication, RuleOwner, attachment_of_iptables_comment};
+use nf_tables::wire::{Nft, Reply, Request};
 
 use self::chains::{HOSTPORT_DNAT, OLD_SNAT, RAW, dnat_chain, old_snat_chain, parse_redirection};
 use self::container_chain::{ContainerChain, PortRules};
@@ -43,7 +44,6 @@ use crate::iptables::tables::{
     Iptables, NAT, RequiredRule, Tables, change_all, find_iptables_variants, variant_requests, variants_of_replies,
 };
 use crate::redirection::Redirection;
-use crate::wire::{Nft, Reply, Request};
 
 /// Returns the changes that delete the ports which a container publishes at the `selected` addresses in one network.
 fn plan_deletion(

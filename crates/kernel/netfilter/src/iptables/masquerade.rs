@@ -14,12 +14,12 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use model::{AttachmentId, Family, KernelError, KernelNames, RuleOwner, attachment_of_iptables_comment};
+use nf_tables::wire::Nft;
 
 use crate::iptables::change::Change;
 use crate::iptables::interfaces::{Interfaces, Selection};
 use crate::iptables::rule::{Rule, Target, comment};
 use crate::iptables::tables::{Iptables, NAT, RequiredRule, Tables, change_all, find_iptables_variants};
-use crate::wire::Nft;
 
 const POSTROUTING: &str = "POSTROUTING";
 

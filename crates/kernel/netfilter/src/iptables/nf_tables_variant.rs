@@ -6,15 +6,15 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use model::{Family, KernelError, Protocol};
 use netlink::{Attributes, read_text};
+use nf_tables::wire::attributes::*;
+use nf_tables::wire::{
+    self, ESTABLISHED_RELATED, Expression, FIRST_REGISTER, Hook, HookPoint, IPS_DST_NAT, NETWORK_HEADER, Nft, Operator,
+    Request, Selector, Step, Table, TableFamily, Verdict, be32, data_value, expressions, rule_comment, rule_handle,
+};
 
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::extensions::Extension;
 use crate::iptables::rule::{Condition, Match, Rule, Target};
-use crate::wire::attributes::*;
-use crate::wire::{
-    self, ESTABLISHED_RELATED, Expression, FIRST_REGISTER, Hook, HookPoint, IPS_DST_NAT, NETWORK_HEADER, Nft, Operator,
-    Request, Selector, Step, Table, TableFamily, Verdict, be32, data_value, expressions, rule_comment, rule_handle,
-};
 
 /// Returns the hook of a built-in iptables chain that cnm uses, or `None` for other chains. With `iptables-nft`, a
 /// built-in chain exists only after its first use.

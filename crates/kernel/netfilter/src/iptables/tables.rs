@@ -17,13 +17,13 @@ use std::collections::{BTreeSet, HashSet};
 use std::fmt::{self, Display, Formatter};
 
 use model::{Family, KernelError};
+use nf_tables::wire::{ChainState, Nft, Reply, Request};
 
 use crate::errors::Errors;
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::{self, Encoding, hook, nft_table};
 use crate::iptables::programs::{Program, Variant, candidate_variants};
 use crate::iptables::rule::Rule;
-use crate::wire::{ChainState, Nft, Reply, Request};
 
 pub(crate) const FILTER: &str = "filter";
 pub(crate) const NAT: &str = "nat";

@@ -4,13 +4,13 @@
 //! for a container, or rules of the administrator.
 
 use model::{Family, KernelError};
+use nf_tables::wire::{Nft, Step};
 
 use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD};
 use crate::iptables::change::Change;
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::Variant;
 use crate::iptables::tables::{FILTER, Tables, change_all, find_iptables_variants};
-use crate::wire::{Nft, Step};
 
 /// Deletes `CNI-FORWARD` and the administrator's chain `admin` from `iptables-nft` and `iptables-legacy`, if the only
 /// rule in these chains is the jump between them.

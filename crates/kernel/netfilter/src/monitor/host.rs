@@ -12,13 +12,13 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink::{Message, Netlink};
+use nf_tables::definition::INET;
+use nf_tables::wire::{Event, Hook, Nft, Notification};
 use nix::libc::ENOBUFS;
 
 use super::notifications::NFTABLES_GROUP;
 use crate::foreign::forward_accept::UFW_CHAIN;
 use crate::foreign::other_tables::FIREWALLD;
-use crate::nftables::definition::INET;
-use crate::wire::{Event, Hook, Nft, Notification};
 use crate::{gateway_dns, tracer};
 
 /// Strings by which the monitor recognises cnm's rules in other programs' tables. A rule counts as cnm's if one of

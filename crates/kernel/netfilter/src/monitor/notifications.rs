@@ -4,10 +4,10 @@
 
 use model::Family;
 use netlink::messages;
+use nf_tables::definition::INET;
+use nf_tables::wire::{Event, Notification};
 
-use crate::nftables::definition::INET;
 use crate::nftables::port_maps::maps;
-use crate::wire::{Event, Notification};
 
 /// The multicast group of `NETLINK_NETFILTER` in which the kernel reports changes of nf_tables (`NFNLGRP_NFTABLES`).
 pub const NFTABLES_GROUP: u32 = 7;
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
     use crate::nftables::port_maps::BASE;
     use crate::testing::run_in_new_netns;
-    use crate::wire::{Element, Key, Nft, Step};
+    use nf_tables::wire::{Element, Key, Nft, Step};
 
     #[test]
     #[ignore = "needs namespaces: make test"]

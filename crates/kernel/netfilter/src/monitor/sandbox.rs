@@ -11,10 +11,10 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink::Netlink;
+use nf_tables::wire::{Event, Notification};
 use nix::libc::ENOBUFS;
 
 use super::notifications::NFTABLES_GROUP;
-use crate::wire::{Event, Notification};
 use crate::{dns_redirection, ingress_target, service_table};
 
 /// The maximum number of datagrams per `read`, because a container can cause an endless stream of notifications.

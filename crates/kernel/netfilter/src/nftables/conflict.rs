@@ -9,10 +9,10 @@
 
 use model::KernelError;
 use model::errno::EEXIST;
+use nf_tables::wire::{Element, Nft, Step};
 
 use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
 use crate::nftables::required::KINDS;
-use crate::wire::{Element, Nft, Step};
 
 /// Finds an element whose range overlaps the range of `wanted`, in the kernel or among the additions in `steps`.
 ///

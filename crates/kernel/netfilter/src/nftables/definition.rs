@@ -8,21 +8,14 @@
 //!   the kernel refuses to delete the chain while such an element exists.
 //! - If a set element belongs to a single endpoint, its comment begins with the endpoint's [`OwnerTag`].
 //!
-//! Methods like [`Chain::create`] do not change the kernel. They return [`Step`]s, which the caller commits.
-//!
 //! Deleting is slow: closing the netlink socket afterwards takes 10 to 20 ms, because the kernel waits for an RCU grace
 //! period. So rules belong to networks rather than endpoints wherever possible, and most DELs delete nothing.
 
 use ipnet::IpNet;
 use model::{AttachmentId, KernelNames, OwnerTag};
+use nf_tables::definition::{Chain, INET, map};
+use nf_tables::wire::{DataType, Element, Key, Rule, Set, Step, Table, Value, Verdict};
 
-use crate::nftables::former_comments::former_comment;
-use crate::wire::{DataType, Element, Hook, Key, Rule, Set, Step, Table, TableFamily, Value, Verdict};
-
-/// cnm's table for IP packets.
-pub(crate) const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
-/// cnm's table for bridged frames.
-pub(crate) const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm" };
 /// The version of the layout: the chains, sets and rules in cnm's tables. Each table stores it as the name of an empty
 /// chain, because a table's comment cannot be changed.
 ///
@@ -46,57 +39,12 @@ pub(super) fn create_versioned_table(table: Table) -> impl Iterator<Item = Step>
     std::iter::once(Step::AddTable(table, TABLE_COMMENT)).chain(chains)
 }
 
-/// Defines a set in table `inet cnm`.
-pub(crate) const fn set(name: &'static str, key: &'static [DataType]) -> Set {
-    Set { table: INET, name, key, value: Value::None, intervals: false, anonymous_id: 0 }
-}
-
-/// Defines a map in table `inet cnm` from a key to a chain.
-pub(crate) const fn map(name: &'static str, key: &'static [DataType]) -> Set {
-    Set { value: Value::Verdict, ..set(name, key) }
-}
-
 /// The map that lists the owners of each shared chain: the networks and endpoints that need the chain. No rule uses
 /// this map.
 ///
 /// A key consists of two 8-byte hashes: one of the owner, and one of the chain's name. Each hash fills two of the key's
 /// four 32-bit fields.
 pub(crate) static CHAIN_OWNERS: Set = map("chain_users", &[DataType::Mark; 4]);
-
-/// The desired state of a chain.
-#[derive(Debug, Clone)]
-pub(crate) struct Chain {
-    pub(crate) table: Table,
-    pub(crate) name: String,
-    /// The netfilter hook to which the chain is attached. `None` for a regular chain, which has no hook.
-    pub(crate) hook: Option<Hook>,
-    pub(crate) rules: Vec<Rule>,
-}
-
-impl Chain {
-    /// Returns a chain in table `inet cnm` that is attached to a netfilter hook.
-    pub(crate) fn with_hook(name: &str, hook: Hook, rules: Vec<Rule>) -> Self {
-        Self { table: INET, name: name.to_owned(), hook: Some(hook), rules }
-    }
-
-    pub(crate) fn create(&self) -> impl Iterator<Item = Step> {
-        let add = Step::AddChain(self.table, self.name.clone(), self.hook);
-        std::iter::once(add).chain(self.add_rules())
-    }
-
-    /// Returns the steps that add the rules to the empty chain.
-    pub(crate) fn add_rules(&self) -> impl Iterator<Item = Step> {
-        self.rules.iter().cloned().map(|mut rule| {
-            rule.former_comment = former_comment(&rule.comment);
-            Step::AddRule(self.table, self.name.clone(), rule)
-        })
-    }
-
-    /// Returns the steps that replace all rules of the existing chain.
-    pub(crate) fn replace_rules(&self) -> impl Iterator<Item = Step> {
-        std::iter::once(Step::FlushChain(self.table, self.name.clone())).chain(self.add_rules())
-    }
-}
 
 /// The sets and chains that a firewall feature, such as masquerading, needs only once per host. The chains look packets
 /// up in the sets, and all networks that use the feature share them.

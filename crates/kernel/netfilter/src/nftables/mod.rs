@@ -13,19 +13,14 @@
 //!
 //! - `ports` updates the published ports.
 //! - `vxlan_senders` updates the hosts and interfaces from which an overlay accepts VXLAN packets.
-//!
-//! `private_table` maintains cnm's other tables, each of which has a single owner.
 
 mod conflict;
 pub(crate) mod definition;
 pub(crate) mod features;
-mod former_comments;
 pub(crate) mod ingress;
-pub(crate) mod modules;
 pub(crate) mod owners;
 pub(crate) mod port_maps;
 pub(crate) mod ports;
-pub(crate) mod private_table;
 pub(crate) mod reference;
 mod required;
 pub(crate) mod ruleset;

@@ -15,6 +15,7 @@ use std::ptr;
 
 use ipnet::IpNet;
 use model::{AttachmentId, ForwardingBackend, Intent, KernelError, KernelNames, OwnerTag, RuleOwner};
+use nf_tables::wire::{Element, Nft};
 
 use crate::foreign::forward_accept::InboundConnections;
 use crate::foreign::marker_chains;
@@ -22,7 +23,6 @@ use crate::nftables::definition::{CHAIN_OWNERS, Scope, SharedChain};
 use crate::nftables::features::{allow_lists, ingress_policy, masquerade};
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects};
 use crate::nftables::vxlan::OVERLAYS;
-use crate::wire::{Element, Nft};
 
 /// Lists the networks and endpoints that have objects in cnm's nftables tables. Three kinds of objects count:
 ///

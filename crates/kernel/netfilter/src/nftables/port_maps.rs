@@ -14,13 +14,14 @@
 //! Fields of the type `Mark` hold plain 32-bit numbers here, not packet marks.
 
 use model::Family;
+use nf_tables::definition::{Chain, INET, map, set};
+use nf_tables::wire::{DataType, Expression, Hook, HookPoint, Operator, Rule, Selector, Set, Value, Verdict};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use DataType::{Ifname, Ipv4, Ipv6, Mark, Port, Protocol};
 
-use crate::nftables::definition::{Base, Chain, INET, map, set};
+use crate::nftables::definition::Base;
 use crate::nftables::features::forward_filter::{FORGED_LOOPBACK, LOOPBACK};
-use crate::wire::{DataType, Expression, Hook, HookPoint, Operator, Rule, Selector, Set, Value, Verdict};
 
 /// The conntrack label for connections that were sent to an address of the host. It is set before DNAT, because later
 /// rules do not see the original destination.

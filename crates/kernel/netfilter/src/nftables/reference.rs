@@ -7,8 +7,7 @@
 use std::collections::HashSet;
 
 use model::{AttachmentId, KernelError, KernelNames, OwnerTag};
-
-use crate::wire::{ListedRule, Nft, Reply, Request, Step, Table, TableFamily};
+use nf_tables::wire::{ListedRule, Nft, Reply, Request, Step, Table, TableFamily};
 
 /// The table in which the reference plugin `bridge` masquerades containers, if `ipMasqBackend` is `nftables`. Each
 /// container address has one rule, whose comment identifies the attachment.

@@ -10,6 +10,8 @@ use ipnet::IpNet;
 use model::{
     AttachmentId, Backend, Family, Forwarding, ForwardingBackend, Inbound, Intent, Restriction, ingress_addresses,
 };
+use nf_tables::modules;
+use nf_tables::wire::{Element, Set};
 
 use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::marker_chains;
@@ -18,8 +20,7 @@ use crate::nftables::features::{
     allow_lists, forward_filter, gateway_mode, ingress_policy, isolation, masquerade, overlay, router_advertisements,
     spoof_check,
 };
-use crate::nftables::{ingress, modules, port_maps, vxlan};
-use crate::wire::{Element, Set};
+use crate::nftables::{ingress, port_maps, vxlan};
 
 /// The base chains and sets of the firewall features.
 pub(super) static BASES: [&Base; 18] = [

@@ -11,6 +11,8 @@ mod snapshot;
 
 use model::errno::EEXIST;
 use model::{AttachmentId, Intent, KernelError, OwnerTag, RuleConflict, RuleOwner};
+use nf_tables::definition::{BRIDGE, INET};
+use nf_tables::wire::{Element, Nft, Reply, Request, Step};
 
 pub(crate) use self::deletion::{
     OwnerFilter, delete_elements, delete_endpoint, delete_owner_elements, delete_owners, has_selected_owner,
@@ -20,11 +22,10 @@ pub(super) use self::snapshot::{Snapshot, compare_rules, look_up};
 use self::snapshot::{find_missing_objects, has_same_range_and_verdict};
 use crate::foreign::{marker_chains, other_tables};
 use crate::nftables::conflict::{chain_conflict, find_overlap, owner_conflict};
-use crate::nftables::definition::{BRIDGE, CHAIN_OWNERS, INET, SharedChain};
+use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
 use crate::nftables::features::forward_filter;
 use crate::nftables::owners;
 use crate::nftables::required::{BASES, RequiredObjects};
-use crate::wire::{Element, Nft, Reply, Request, Step};
 
 /// A callback that adds changes to the transaction of [`install_with`]. It gets the kernel's replies to that function's
 /// `requests`.

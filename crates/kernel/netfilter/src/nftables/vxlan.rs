@@ -17,9 +17,10 @@ use std::sync::{Mutex, PoisonError};
 
 use model::errno::EEXIST;
 use model::{ControlPlane, Family, KernelError, Protocol};
+use nf_tables::definition::{Chain, INET, set};
+use nf_tables::wire::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Step, Verdict};
 
-use crate::nftables::definition::{Base, Chain, INET, set};
-use crate::wire::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Step, Verdict};
+use crate::nftables::definition::Base;
 
 /// The list of this host's overlays, keyed by UDP port and VNI. Each element's comment names the overlay's network.
 ///

@@ -15,13 +15,13 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 
 use model::{ControlPlane, Intent, KernelError, OwnerTag, VxlanSenders};
+use nf_tables::definition::{Chain, INET};
+use nf_tables::wire::{Element, Key, MAX_STEPS, Nft, Reply, Request, Step, View};
 
-use crate::nftables::definition::{Chain, INET};
 use crate::nftables::required::RequiredObjects;
 use crate::nftables::ruleset::{self, has_selected_owner, look_up};
 use crate::nftables::upgrade;
 use crate::nftables::vxlan::{BASE, DISPATCH_CHAIN, OVERLAYS, Overlay, Senders, control_plane_label};
-use crate::wire::{Element, Key, MAX_STEPS, Nft, Reply, Request, Step, View};
 
 /// The nftables set elements that one overlay needs in order to filter its VXLAN packets by sender.
 struct RequiredOverlay {

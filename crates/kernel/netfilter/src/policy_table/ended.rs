@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use model::pod_policy::PodConnection;
 use model::{Family, KernelError, Protocol};
+use nf_tables::definition::{Chain, set};
+use nf_tables::private_table::{PrivateTable, Rewrite};
+use nf_tables::wire::DataType::{self, Ipv4, Ipv6, Port};
+use nf_tables::wire::{Element, Hook, HookPoint, Key, MAX_STEPS, Rule, Selector, Set, Step, Value, Verdict};
 
 use super::PolicyTable;
 use super::layout::{TABLE, part};
-use crate::nftables::definition::{Chain, set};
-use crate::nftables::private_table::{PrivateTable, Rewrite};
-use crate::wire::DataType::{self, Ipv4, Ipv6, Port};
-use crate::wire::{Element, Hook, HookPoint, Key, MAX_STEPS, Rule, Selector, Set, Step, Value, Verdict};
 
 const CHAIN: &str = "ended";
 /// How long a TCP or SCTP connection stays blocked. conntrack remembers an idle connection for the same time.

@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 
 use model::pod_policy::{Condition, Direction, Filter};
 use model::{Family, KernelError};
+use nf_tables::definition::Chain;
+use nf_tables::wire::{Nft, Operator, Rule, Selector, Verdict};
 
 use super::index;
 use super::layout::{PROBE_TTLS, REFUSE, TABLE};
 use super::sets::ConditionSets;
-use crate::nftables::definition::Chain;
 use crate::tracer::MatchedRule;
-use crate::wire::{Nft, Operator, Rule, Selector, Verdict};
 
 /// The longest comment that nft(8) can load from a saved ruleset.
 const MAX_COMMENT: usize = 127;

@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::pod_policy::{Allowed, Condition, Direction, Index};
 use model::{Family, Protocol};
+use nf_tables::definition::{Chain, map};
+use nf_tables::wire::{DataType, Element, Rule, Selector, Set, Verdict, intern};
 
 use super::layout::{REFUSE, TABLE, numbered_name};
 use super::sets::{ConditionSets, port_range};
-use crate::nftables::definition::{Chain, map};
-use crate::wire::{DataType, Element, Rule, Selector, Set, Verdict, intern};
 
 const CHAIN_PREFIX: &str = "index";
 const PEER_CHAIN_PREFIX: &str = "port_peers";

@@ -13,10 +13,9 @@ use std::ops::RangeInclusive;
 
 use model::Family;
 use model::pod_policy::Direction;
-
-use crate::nftables::definition::{Chain, map, set};
-use crate::nftables::private_table::PrivateTable;
-use crate::wire::{
+use nf_tables::definition::{Chain, map, set};
+use nf_tables::private_table::PrivateTable;
+use nf_tables::wire::{
     DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Table, TableFamily, Verdict,
 };
 

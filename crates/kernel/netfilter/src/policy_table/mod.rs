@@ -27,6 +27,10 @@ use std::sync::Arc;
 
 use model::KernelError;
 use model::pod_policy::{Changes, Condition, Filter, Ruleset};
+use nf_tables::modules::explain_on_node;
+use nf_tables::private_table::{self, PrivateTable, Rewrite, plan_elements};
+use nf_tables::wire::attributes::NFTA_COUNTER_PACKETS;
+use nf_tables::wire::{Element, Nft, Reply, Request, Step, expressions};
 
 pub use self::ended::blocking_time;
 pub use self::filter::Decision;
@@ -34,10 +38,6 @@ use self::index::{IndexObjects, PeerChainKey};
 pub use self::layout::PROBE_TTL;
 use self::layout::{LINK_SETS, POSTROUTING, REFUSE, TABLE, part};
 use self::sets::ConditionSets;
-use crate::nftables::modules::explain_on_node;
-use crate::nftables::private_table::{self, PrivateTable, Rewrite, plan_elements};
-use crate::wire::attributes::NFTA_COUNTER_PACKETS;
-use crate::wire::{Element, Nft, Reply, Request, Step, expressions};
 
 /// The name of the nftables table that enforces NetworkPolicies: `cnm-policy`.
 pub const NAME: &str = TABLE.name;

@@ -17,11 +17,11 @@ use std::net::IpAddr;
 
 use model::Family;
 use model::pod_policy::{Condition, Direction, Member, Ruleset};
+use nf_tables::definition::set;
+use nf_tables::wire::DataType::{self, Ipv4, Ipv6, Port};
+use nf_tables::wire::{Element, Key, Rule, Selector, Set, intern, octets};
 
 use super::layout::{TABLE, numbered_name};
-use crate::nftables::definition::set;
-use crate::wire::DataType::{self, Ipv4, Ipv6, Port};
-use crate::wire::{Element, Key, Rule, Selector, Set, intern, octets};
 
 /// The nftables sets for one condition of a NetworkPolicy rule.
 #[derive(Debug, Clone, Copy)]

@@ -13,15 +13,15 @@ use std::mem::take;
 use std::net::IpAddr;
 
 use model::{Family, KernelError, VirtualAddress};
+use nf_tables::balancing::choose;
+use nf_tables::definition::Chain;
+use nf_tables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks, plan_elements};
+use nf_tables::wire::{Element, Expression, Key, MAX_STEPS, Nft, Reply, Request, Rule, Set, Step, Value, Verdict};
 
 pub(crate) use self::sets::TABLE;
 use self::sets::{DUAL_STACK_RETRY_ADDRESSES6, address_sets, named_sets, sets};
 pub use self::sets::{FLOW_TIMEOUT, SERVICES_PER_TRANSACTION};
 use self::shared_chains::shared_chains;
-use crate::balancing::choose;
-use crate::nftables::definition::Chain;
-use crate::nftables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks, plan_elements};
-use crate::wire::{Element, Expression, Key, MAX_STEPS, Nft, Reply, Request, Rule, Set, Step, Value, Verdict};
 
 /// The longest comment that nft(8) accepts when it restores a saved ruleset.
 const MAX_COMMENT: usize = 127;

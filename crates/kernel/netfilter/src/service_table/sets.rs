@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use DataType::{Integer, Ipv4, Ipv6, Port};
 use model::Family;
-
-use crate::wire::{ANONYMOUS, DataType, Set, Table, TableFamily, Value};
+use nf_tables::wire::{ANONYMOUS, DataType, Set, Table, TableFamily, Value};
 
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-services" };
 /// The kernel validates the whole table in each transaction, which takes milliseconds with a thousand services.

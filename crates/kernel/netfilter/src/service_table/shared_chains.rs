@@ -4,10 +4,10 @@
 //! the other chains and sets, which would fail if its own chains used them.
 
 use model::{Family, Protocol};
+use nf_tables::definition::Chain;
+use nf_tables::wire::{Expression, Hook, HookPoint, Rule, Selector, SetOperation, Verdict};
 
 use super::sets::{ACCEPTING6, DUAL_STACK_RETRY_ADDRESSES6, TABLE, sets};
-use crate::nftables::definition::Chain;
-use crate::wire::{Expression, Hook, HookPoint, Rule, Selector, SetOperation, Verdict};
 
 const REFUSE_CHAIN: &str = "refuse";
 const RESPONSE_CHAIN: &str = "syn-response";

@@ -9,10 +9,10 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
 use netlink::{Attributes, Message, read_text};
+use nf_tables::wire::attributes::*;
+use nf_tables::wire::{HEADER, HookPoint, Table, TableFamily, be32};
 
 use super::{HOOKS, TABLE_PREFIX, chain_name};
-use crate::wire::attributes::*;
-use crate::wire::{HEADER, HookPoint, Table, TableFamily, be32};
 
 /// Something that has happened to a traced packet.
 #[derive(Debug, Clone)]

@@ -20,13 +20,13 @@ use std::os::fd::{AsFd, BorrowedFd};
 use model::KernelError;
 use model::errno::{EINVAL, EOPNOTSUPP};
 use netlink::Netlink;
+use nf_tables::wire::attributes::{NF_NETDEV_EGRESS, NF_NETDEV_INGRESS};
+use nf_tables::wire::{Expression, Hook, Nft, Rule, Selector, Step, TRANSPORT_HEADER, Table, TableFamily, Verdict};
 use nix::sys::socket::{setsockopt, sockopt};
 
 pub use self::event::{Action, Checkpoint, Event, Headers, Layer, MatchedRule, Position};
 pub use self::rule_text::RulePrinter;
-pub use crate::wire::HookPoint;
-use crate::wire::attributes::{NF_NETDEV_EGRESS, NF_NETDEV_INGRESS};
-use crate::wire::{Expression, Hook, Nft, Rule, Selector, Step, TRANSPORT_HEADER, Table, TableFamily, Verdict};
+pub use nf_tables::wire::HookPoint;
 
 /// The beginning of the names of all tracers' tables. A random number follows.
 pub(crate) const TABLE_PREFIX: &str = "cnm-trace-";

@@ -8,12 +8,11 @@
 use std::collections::HashMap;
 
 use model::{Family, KernelError};
+use nf_tables::wire::{Effect, Nft, TableFamily};
 use system::programs;
 
 use super::{Action, MatchedRule};
-use crate::foreign::chain_default::Effect;
 use crate::foreign::other_tables::ForwardChain;
-use crate::wire::{Nft, TableFamily};
 
 const IPTABLES_TABLES: [&str; 5] = ["filter", "mangle", "nat", "raw", "security"];
 

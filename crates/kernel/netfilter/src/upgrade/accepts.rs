@@ -11,6 +11,7 @@ use std::collections::HashSet;
 
 use ipnet::IpNet;
 use model::{Family, KernelError};
+use nf_tables::wire::Nft;
 
 use crate::errors::Errors;
 use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept, SUBNETS_PER_TRANSACTION};
@@ -22,7 +23,6 @@ use crate::iptables::change::Change;
 use crate::iptables::cni_forward;
 use crate::iptables::tables::{FILTER, Tables, change_all, find_iptables_variants};
 use crate::upgrade::outdated_rules::{outdated_address_rules, outdated_subnet_rules};
-use crate::wire::Nft;
 
 /// Upgrades the accept rules that cnm versions before 0.3.0 have added to iptables and to other programs' nftables
 /// tables.

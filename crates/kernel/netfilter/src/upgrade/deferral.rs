@@ -2,9 +2,8 @@
 //! left an unused iptables without rules.
 
 use model::Family;
-
-use crate::nftables::definition::INET;
-use crate::wire::Request;
+use nf_tables::definition::INET;
+use nf_tables::wire::Request;
 
 /// The requests for the chains, in the order of [`Family::BOTH`].
 pub(crate) const REQUESTS: [Request<'static>; 2] =

@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 
 use model::{Family, KernelError};
+use nf_tables::definition::INET;
+use nf_tables::wire::{Effect, Nft, Reply, Request, Step};
 
 use super::deferral::deferral_chain;
-use crate::foreign::chain_default::Effect;
 use crate::foreign::forward_accept::{
     CNI_FORWARD, DEFAULT_ADMIN_CHAIN, FORWARD, ForwardAccept, SUBNETS_PER_TRANSACTION,
 };
@@ -16,8 +17,6 @@ use crate::foreign::subnet_chain;
 use crate::iptables::change::ListedRule;
 use crate::iptables::nf_tables_variant::{Encoding, nft_table, to_nft};
 use crate::iptables::tables::{FILTER, Tables};
-use crate::nftables::definition::INET;
-use crate::wire::{Nft, Reply, Request, Step};
 
 /// Creates or converts the accept rules of these subnets.
 fn create_rules(nft: &mut Nft, family: Family, subnets: &[ForwardAccept]) -> Result<(), KernelError> {

@@ -6,6 +6,8 @@
 use std::collections::{HashMap, HashSet};
 
 use model::{Family, KernelError};
+use nf_tables::definition::INET;
+use nf_tables::wire::Nft;
 
 use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept, SUBNETS_PER_TRANSACTION};
 use crate::foreign::iptables_inbound::{self, INBOUND};
@@ -18,9 +20,7 @@ use crate::iptables::nf_tables_variant::{self, Encoding, nft_table};
 use crate::iptables::programs::{Program, Variant};
 use crate::iptables::rule::Rule;
 use crate::iptables::tables::{FILTER, Iptables, Tables, find_iptables_variants};
-use crate::nftables::definition::INET;
 use crate::nftables::features::forward_filter::MARK_CHAIN;
-use crate::wire::Nft;
 
 /// Converts the rules of all subnets. The jumps come last, because ADD recognises old rules by them.
 pub(crate) fn convert_to_lookups(nft: &mut Nft) -> Result<(), KernelError> {

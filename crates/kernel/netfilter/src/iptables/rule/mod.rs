@@ -8,8 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::IpNet;
 use model::{Family, Protocol};
-
-use crate::foreign::chain_default::Effect;
+use nf_tables::wire::Effect;
 
 pub(crate) use text::{comment, comment_with_ellipsis, quote};
 

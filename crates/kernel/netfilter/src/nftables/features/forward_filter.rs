@@ -14,9 +14,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use model::Family;
+use nf_tables::definition::{Chain, INET, map, set};
+use nf_tables::wire::{DataType, Expression, Hook, HookPoint, Operator, Rule, Selector, Set, Verdict};
 
-use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, INET, map, set};
-use crate::wire::{DataType, Expression, Hook, HookPoint, Operator, Rule, Selector, Set, Verdict};
+use crate::nftables::definition::{Base, CHAIN_OWNERS};
 
 pub(crate) const CHAIN: &str = "firewall-forward";
 /// The hook of [`CHAIN`]. Responses must get their mark before iptables' `FORWARD`, which has the priority 0.

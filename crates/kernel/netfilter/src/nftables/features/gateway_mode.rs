@@ -11,11 +11,11 @@
 //! [forward filter](super::forward_filter) selects that chain by the packet's output interface.
 
 use model::{Family, Inbound};
+use nf_tables::wire::{Element, Key, Rule, Verdict};
 
 use crate::nftables::definition::{ChainKind, Scope, SharedChain};
 use crate::nftables::features::forward_filter::{GATEWAY_MODE_BASE, GATEWAY_MODES4, GATEWAY_MODES6};
 use crate::nftables::port_maps::{apply_direct_ports, match_published_ports};
-use crate::wire::{Element, Key, Rule, Verdict};
 
 /// The IPv4 chain of a bridge in the gateway mode `nat` ([`Inbound::HostPorts`]).
 pub(crate) static NAT4: ChainKind = ChainKind {

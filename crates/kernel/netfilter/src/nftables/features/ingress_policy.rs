@@ -9,8 +9,10 @@
 //! Each bridge with a policy has its own chain. A base chain in the forward hook looks up a packet's input interface in
 //! a verdict map, and so jumps to that bridge's chain.
 
-use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, map, set};
-use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
+use nf_tables::definition::{Chain, INET, map, set};
+use nf_tables::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
+
+use crate::nftables::definition::{Base, CHAIN_OWNERS, ChainKind, Scope};
 
 /// The verdict map from a packet's input bridge to the chain that enforces that bridge's `ingressPolicy`.
 pub(crate) static CHAINS_BY_INPUT: Set = map("ingress_from", &[DataType::Ifname]);

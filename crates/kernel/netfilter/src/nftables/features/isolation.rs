@@ -7,8 +7,10 @@
 //! these chains: the base chain `isolate-forward` looks up a packet's input interface in one map, and its output
 //! interface in the other.
 
-use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map};
-use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
+use nf_tables::definition::{Chain, INET, map};
+use nf_tables::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
+
+use crate::nftables::definition::{Base, CHAIN_OWNERS, ChainKind, Scope, SharedChain};
 
 /// A verdict map from a packet's input bridge to the chain with that bridge's isolation rules.
 static CHAINS_BY_INPUT: Set = map("isolate_from", &[DataType::Ifname]);

@@ -12,10 +12,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use model::Family;
+use nf_tables::definition::{Chain, INET, map};
+use nf_tables::wire::{DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Verdict, octets};
 
-use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map};
+use crate::nftables::definition::{Base, CHAIN_OWNERS, ChainKind, Scope, SharedChain};
 use crate::nftables::features::forward_filter;
-use crate::wire::{DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Verdict, octets};
 
 const MULTICAST4: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4);
 const MULTICAST6: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8);

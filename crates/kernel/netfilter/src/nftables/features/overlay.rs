@@ -3,8 +3,10 @@
 //! The base chain `overlays-forward` sends the packets from an overlay's bridge to the chain `overlay-<bridge>`, which
 //! drops them if they would leave through another overlay's bridge.
 
-use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, map, set};
-use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
+use nf_tables::definition::{Chain, INET, map, set};
+use nf_tables::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
+
+use crate::nftables::definition::{Base, CHAIN_OWNERS, ChainKind, Scope};
 
 /// A verdict map that sends the packets from each overlay's bridge to the chain `overlay-<bridge>`.
 static CHAINS_BY_INPUT: Set = map("overlay_from", &[DataType::Ifname]);

@@ -7,9 +7,10 @@
 //! miss the devices on top of the bridge, such as a macvlan.
 
 use model::Family;
+use nf_tables::definition::{BRIDGE, Chain, INET};
+use nf_tables::wire::{Hook, Operator, Rule, Selector, Verdict};
 
-use crate::nftables::definition::{BRIDGE, Base, Chain, INET};
-use crate::wire::{Hook, Operator, Rule, Selector, Verdict};
+use crate::nftables::definition::Base;
 
 /// The chain that drops router advertisements. Its single rule covers the endpoints of all networks.
 pub(crate) static BASE: Base = Base {

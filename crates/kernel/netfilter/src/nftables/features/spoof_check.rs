@@ -8,9 +8,10 @@
 //! identifies the attachment, so that DEL and GC find the element.
 
 use model::{AttachmentId, KernelNames, Mac};
+use nf_tables::definition::{BRIDGE, Chain, set};
+use nf_tables::wire::{DataType, Element, Hook, Key, Rule, Selector, Set, Verdict};
 
-use crate::nftables::definition::{BRIDGE, Base, Chain, set};
-use crate::wire::{DataType, Element, Hook, Key, Rule, Selector, Set, Verdict};
+use crate::nftables::definition::Base;
 
 /// Pairs of a bridge port and the only source MAC address that frames from this port may have.
 static ALLOWED_SOURCES: Set = Set { table: BRIDGE, ..set("macspoofchk_sources", &[DataType::Ifname, DataType::Ether]) };

@@ -12,12 +12,12 @@ use std::ops::RangeInclusive;
 use std::sync::{Mutex, PoisonError};
 
 use model::{Family, Protocol};
+use nf_tables::balancing::choose;
+use nf_tables::definition::{INET, set};
+use nf_tables::wire::{ANONYMOUS, DataType, Element, Expression, Key, Rule, Selector, Set, Step, Value, register};
 
-use crate::balancing::choose;
-use crate::nftables::definition::{INET, set};
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::port_maps::loopback_exemption;
-use crate::wire::{ANONYMOUS, DataType, Element, Expression, Key, Rule, Selector, Set, Step, Value, register};
 
 /// Maps a protocol and host port to the container port. Only port ranges need this map: their ports share one DNAT
 /// rule, which selects only the container's address.

@@ -15,12 +15,13 @@ use std::collections::HashMap;
 
 use ipnet::IpNet;
 use model::{Family, KernelError, Mac};
-
-use crate::nftables::definition::{BRIDGE, Base, Chain};
-use crate::wire::{
+use nf_tables::definition::{BRIDGE, Chain};
+use nf_tables::wire::{
     DataType, Element, Expression, FIRST_REGISTER, Hook, Key, MAX_STEPS, Nft, Request, Rule, Selector, Set, Step,
     Value, register,
 };
+
+use crate::nftables::definition::Base;
 
 /// The map that finds the forwarding host, to which a container's response must return.
 ///

@@ -26,10 +26,11 @@ pub(crate) mod ports;
 pub(crate) mod targets;
 
 use model::{Family, KernelError, ingress_addresses};
+use nf_tables::definition::{Chain, INET, map, set};
+use nf_tables::wire::{DataType, Hook, HookPoint, Nft, Rule, Selector, Set, Value, Verdict};
 
-use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map, set};
+use crate::nftables::definition::{Base, CHAIN_OWNERS, ChainKind, Scope, SharedChain};
 use crate::nftables::port_maps::{CONDITIONAL_CHAIN, TO_HOST_LABEL};
-use crate::wire::{DataType, Hook, HookPoint, Nft, Rule, Selector, Set, Value, Verdict};
 
 /// Maps the name of an overlay's bridge to the overlay's [`ADDRESSES`] chain.
 static CHAINS_BY_OUTPUT4: Set = map("ingress_addresses4", &[DataType::Ifname]);

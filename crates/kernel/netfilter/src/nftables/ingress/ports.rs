@@ -23,8 +23,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use model::errno::{EBUSY, EEXIST, ENOENT};
 use model::{Family, KernelError, Protocol, is_ingress_address};
 use netlink::read_ip;
+use nf_tables::definition::{INET, map};
+use nf_tables::wire::{DataType, Element, Key, Nft, Request, Rule, Selector, Set, Step, Verdict};
 
-use crate::nftables::definition::{INET, map};
 use crate::nftables::ingress::chains::{PortChain, TARGET_PORTS, TRANSACTION_STEPS, port_chains, port_key};
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::ingress::{LOCAL_PORTS, LOCAL_PORTS_BASE, RETRY_BASE, RETRY_PORTS};
@@ -32,7 +33,6 @@ use crate::nftables::port_maps::{self, CONDITIONAL_CHAIN, maps};
 use crate::nftables::ports::conditions::INGRESS_LOOKUP_COMMENT;
 use crate::nftables::required::RequiredObjects;
 use crate::nftables::ruleset::look_up;
-use crate::wire::{DataType, Element, Key, Nft, Request, Rule, Selector, Set, Step, Verdict};
 
 /// Maps the protocol and number of an ingress port to the chain that load-balances the port's connections.
 static PORTS: Set = map("ingress_ports", &[DataType::Protocol, DataType::Port]);

@@ -9,12 +9,12 @@
 //! netlink: it finds the chain by its name, and the jump rules by their comment.
 
 use model::{AttachmentId, Family, KernelError, KernelNames, OwnerTag, Publication};
+use nf_tables::definition::INET;
+use nf_tables::wire::{ListedRule, Nft, Request, Step};
 use system::programs;
 
-use crate::nftables::definition::INET;
 use crate::nftables::port_maps::CONDITIONAL_CHAIN;
 use crate::redirection::Redirection;
-use crate::wire::{ListedRule, Nft, Request, Step};
 
 /// The comment of the rule in [`CONDITIONAL_CHAIN`] that looks up the ingress ports. The rule is recognised by it.
 pub(crate) const INGRESS_LOOKUP_COMMENT: &str = "ports that all hosts of an overlay publish";

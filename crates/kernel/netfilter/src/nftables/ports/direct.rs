@@ -18,15 +18,15 @@ use std::collections::{BTreeMap, HashSet};
 
 use model::{AttachmentId, Backend, Family, Hairpin, KernelError, KernelNames, OwnerTag, Publication, RuleOwner};
 use netlink::{read_ip, read_text};
+use nf_tables::definition::INET;
+use nf_tables::wire::{DataType, Element, Key, MAX_STEPS, Nft, Reply, Request, Rule, Step, Verdict};
 
-use crate::nftables::definition::INET;
 use crate::nftables::features::gateway_mode;
 use crate::nftables::port_maps::maps;
 use crate::nftables::ports::conditions;
 use crate::nftables::ports::entry::add_port;
 use crate::nftables::ports::registry::{find_existing, look_up_elements, plan_steps};
 use crate::redirection::Redirection;
-use crate::wire::{DataType, Element, Key, MAX_STEPS, Nft, Reply, Request, Rule, Step, Verdict};
 
 fn chain_name(tag: &OwnerTag) -> String {
     format!("direct-{tag}")

@@ -18,11 +18,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use model::{AttachmentId, Family, Hairpin, KernelNames, OwnerTag, Protocol, Publication, PublishedPort};
 use netlink::read_ip;
+use nf_tables::wire::{DataType, Element, Key};
 
 use crate::nftables::definition::hash_to_key;
 use crate::nftables::port_maps::{PUBLISHERS, maps};
 use crate::redirection::{HostPort, Redirection};
-use crate::wire::{DataType, Element, Key};
 
 /// Encodes a list index as the last field of a map key.
 fn encode_index(index: usize) -> [u8; 4] {

@@ -22,13 +22,13 @@ use std::net::SocketAddr;
 
 use model::errno::EADDRINUSE;
 use model::{AttachmentId, Family, KernelError, KernelNames, OwnerTag, Protocol, Publication, RuleOwner};
+use nf_tables::wire::{Element, Nft, Reply, Request};
 
 use crate::nftables::port_maps::{BASE, PUBLISHERS, maps};
 use crate::nftables::ports::entry::{Entry, PortRange, publisher};
 use crate::nftables::ports::registry::{Entries, Registry, derive_elements, look_up_elements, plan_replacement};
 use crate::nftables::required::RequiredObjects;
 use crate::redirection::{HostPort, Redirection};
-use crate::wire::{Element, Nft, Reply, Request};
 
 /// The maximum number of ports that one nftables transaction publishes or deletes. Each port needs about four netlink
 /// messages, and the whole transaction must fit into the socket's buffer (208 KiB).

@@ -8,14 +8,14 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use model::{KernelError, OwnerTag};
+use nf_tables::definition::INET;
+use nf_tables::wire::{Element, Nft, Reply, Request, Step};
 
-use crate::nftables::definition::INET;
 use crate::nftables::ports::conditions;
 use crate::nftables::ports::entry::{Entry, PortRange, elements, slot};
 use crate::nftables::required::RequiredObjects;
 use crate::nftables::ruleset::{self, Snapshot};
 use crate::redirection::HostPort;
-use crate::wire::{Element, Nft, Reply, Request, Step};
 
 /// How many of an attachment's port ranges the first netlink batch asks for. The rare attachment with more ranges needs
 /// further requests.

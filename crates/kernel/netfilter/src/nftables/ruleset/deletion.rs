@@ -8,15 +8,16 @@
 use std::collections::{BTreeSet, HashSet};
 
 use model::{AttachmentId, Intent, KernelError, KernelNames, OwnerTag};
+use nf_tables::definition::INET;
+use nf_tables::wire::{Element, MAX_STEPS, Nft, Reply, Request, Set, Step};
 
 use super::snapshot::{has_same_range_and_verdict, look_up};
 use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::{marker_chains, other_tables};
-use crate::nftables::definition::{CHAIN_OWNERS, INET, SharedChain};
+use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
 use crate::nftables::features::allow_lists;
 use crate::nftables::features::spoof_check::port_element;
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects, endpoint_elements};
-use crate::wire::{Element, MAX_STEPS, Nft, Reply, Request, Set, Step};
 
 /// A predicate that selects set elements by the `OwnerTag` in their comment.
 pub(crate) type OwnerFilter<'a> = &'a dyn Fn(&OwnerTag) -> bool;

@@ -4,11 +4,12 @@
 //! ADD plans the creation of the missing chains, and CHECK reports what is missing.
 
 use model::KernelError;
+use nf_tables::definition::Chain;
+use nf_tables::former_comments::has_comment;
+use nf_tables::wire::{Element, Nft, Reply, Request, Rule, Step, Table, View};
 
-use crate::nftables::definition::{Base, COMPATIBLE_VERSIONS, Chain, SharedChain};
-use crate::nftables::former_comments::has_comment;
+use crate::nftables::definition::{Base, COMPATIBLE_VERSIONS, SharedChain};
 use crate::nftables::required::RequiredObjects;
-use crate::wire::{Element, Nft, Reply, Request, Rule, Step, Table, View};
 
 /// The chains and set elements that a plugin needs, each with its state in the kernel at one moment.
 pub(crate) struct Snapshot {

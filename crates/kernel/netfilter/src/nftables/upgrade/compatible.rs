@@ -10,13 +10,13 @@
 use std::collections::HashMap;
 
 use model::KernelError;
+use nf_tables::wire::{Nft, Step, Table};
 
 use crate::nftables::definition::{Base, SharedChain, VERSION, create_versioned_table};
 use crate::nftables::features::{forward_filter, masquerade};
 use crate::nftables::required::{BASES, KINDS, RequiredObjects};
 use crate::nftables::vxlan::Overlay;
 use crate::nftables::{ingress, port_maps};
-use crate::wire::{Nft, Step, Table};
 
 /// The number of chains whose rules one transaction replaces. A transaction must fit into the socket's buffer.
 const CHAINS_PER_TRANSACTION: usize = 16;

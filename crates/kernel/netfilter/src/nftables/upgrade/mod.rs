@@ -23,22 +23,24 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use model::{Family, KernelError, OwnerTag};
+use nf_tables::definition::{BRIDGE, Chain, INET, set};
+use nf_tables::former_comments::former_comment;
+use nf_tables::wire::{
+    DataType, Element, Key, ListedChain, Nft, Reply, Request, Set, Step, Table, Value, rule_comment,
+};
 
 use crate::foreign::firewalld::Member;
 use crate::foreign::settings::UPGRADE_STAMP;
 use crate::foreign::{marker_chains, other_tables};
 use crate::nftables::definition::{
-    BRIDGE, Base, CHAIN_OWNERS, COMPATIBLE_VERSIONS, Chain, ChainKind, INET, SharedChain, VERSION,
-    create_versioned_table, hash_to_key, set,
+    Base, CHAIN_OWNERS, COMPATIBLE_VERSIONS, ChainKind, SharedChain, VERSION, create_versioned_table, hash_to_key,
 };
 use crate::nftables::features::{
     forward_filter, gateway_mode, isolation, masquerade, overlay, router_advertisements, spoof_check,
 };
-use crate::nftables::former_comments::former_comment;
 use crate::nftables::port_maps;
 use crate::nftables::required::{BASES, KINDS, RequiredObjects};
 use crate::nftables::vxlan::Overlay;
-use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set, Step, Table, Value, rule_comment};
 
 /// The name prefix of the empty chain that states a table's layout, as in `layout-5`. Releases before 0.1.0 create no
 /// such chain.

@@ -7,12 +7,12 @@
 //! because the old agent writes to the shared sets as long as it runs.
 
 use model::{ControlPlane, KernelError, OwnerTag};
+use nf_tables::definition::{INET, set};
+use nf_tables::wire::{DataType, Element, Key, Nft, Reply, Request, Set, Step};
 
-use crate::nftables::definition::{INET, set};
 use crate::nftables::required::RequiredObjects;
 use crate::nftables::ruleset::{delete_elements, has_selected_owner, look_up};
 use crate::nftables::vxlan::{self, Overlay, Senders};
-use crate::wire::{DataType, Element, Key, Nft, Reply, Request, Set, Step};
 
 /// The chain in which cnm 0.1.0-beta filters the VXLAN packets of all overlays.
 const OLD_CHAIN: &str = "vxlan";

@@ -9,12 +9,12 @@ use std::io::ErrorKind;
 
 use cni_protocol::json::{Json, Node};
 use model::{AllowLists, KernelError, OwnerTag};
+use nf_tables::definition::INET;
+use nf_tables::wire::{Element, Key, Nft, Request};
 use system::file::{self, Access, Durability};
 use system::user_namespace::run_path;
 
 use super::{INTERFACES, ListsId};
-use crate::nftables::definition::INET;
-use crate::wire::{Element, Key, Nft, Request};
 
 /// The directory with the allow-lists that were last applied to each network.
 pub const ALLOW_LISTS_DIRECTORY: &str = "/run/cnm-allow-lists";

@@ -11,16 +11,16 @@ use std::net::{IpAddr, Ipv6Addr};
 use ipnet::IpNet;
 use model::keys::firewall::{ALLOW_FROM, ALLOW_TO};
 use model::{AllowList, AllowLists, AllowedPeer, Family, KernelError, Mac, ingress_addresses};
+use nf_tables::definition::INET;
+use nf_tables::private_table::PrivateTable;
+use nf_tables::wire::{Nft, Operator, Request, Rule, Selector, SetOperation, Verdict};
 
 use super::outer_host::OuterHost;
 use super::sets::ListSets;
 use super::{ALLOWED_LABEL, FORGED_LABEL, INTERFACES, ListsId, REFUSE_CHAIN, accept_allowed};
-use crate::nftables::definition::INET;
 use crate::nftables::features::forward_filter::chain;
 use crate::nftables::features::overlay::OVERLAY_BRIDGES;
 use crate::nftables::port_maps::TO_HOST_LABEL;
-use crate::nftables::private_table::PrivateTable;
-use crate::wire::{Nft, Operator, Request, Rule, Selector, SetOperation, Verdict};
 
 /// The comment of the rules for one of the network's subnets, which follows it.
 const SUBNET_COMMENT: &str = "one end of the connection is in the network's subnet ";

@@ -3,14 +3,15 @@
 use std::collections::{BTreeSet, HashSet};
 
 use model::{KernelError, OwnerTag};
+use nf_tables::definition::INET;
+use nf_tables::private_table::plan_deletions;
+use nf_tables::wire::{Element, Nft, Reply, Request, Step};
 use system::lock::are_allow_lists_locked;
 
 use super::{
     BASE, CHAINS_BY_INPUT, CHAINS_BY_OUTPUT, FOREIGN_BASE, HOST_ENTRY_BASE, INTERFACES, ListsId, MARKER, parse_name,
 };
-use crate::nftables::definition::{INET, SharedChain};
-use crate::nftables::private_table::plan_deletions;
-use crate::wire::{Element, Nft, Reply, Request, Step};
+use crate::nftables::definition::SharedChain;
 
 /// Whether an element of `chain_users` owns a marker for a container that is about to get its link. Also true if that
 /// is unknown.

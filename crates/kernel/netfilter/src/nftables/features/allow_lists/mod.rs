@@ -13,12 +13,13 @@ pub(crate) mod outer_host;
 pub(crate) mod sets;
 
 use model::{ALLOW_LIST_KEYS, AllowedPeer, Family, OwnerTag, Protocol, Restriction};
+use nf_tables::definition::{Chain, INET, map, set};
+use nf_tables::wire::{DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Verdict, intern};
 
-use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map, set};
+use crate::nftables::definition::{Base, CHAIN_OWNERS, ChainKind, Scope, SharedChain};
 use crate::nftables::features::forward_filter::{chain, match_cnm_link};
 use crate::nftables::features::overlay::OVERLAY_BRIDGES;
 use crate::nftables::port_maps::TO_HOST_LABEL;
-use crate::wire::{DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Verdict, intern};
 
 /// The conntrack label of a connection that the lists have allowed. Its further packets skip the lists.
 pub(crate) const ALLOWED_LABEL: u8 = 125;

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 use model::{AllowList, AllowedPeer, Family, KernelError, Protocol};
-
-use crate::nftables::definition::set;
-use crate::wire::DataType::{self, Ipv4, Ipv6, Port};
-use crate::wire::{Element, Key, Rule, Selector, Set, Value, intern, octets};
+use nf_tables::definition::set;
+use nf_tables::wire::DataType::{self, Ipv4, Ipv6, Port};
+use nf_tables::wire::{Element, Key, Rule, Selector, Set, Value, intern, octets};
 
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 /// The most elements that a set of addresses with ports gets. Overlapping entries can multiply each other.

@@ -13,11 +13,11 @@ use crate::wire::set::{Element, ElementPart, Set};
 ///
 /// Nothing enforces this number. A transaction may be somewhat longer, if a chunk needs further steps that must be
 /// applied atomically with it.
-pub(crate) const MAX_STEPS: usize = 128;
+pub const MAX_STEPS: usize = 128;
 
 /// A single change to the nftables ruleset. It is sent as one netlink message of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     /// Creates a table with a comment. Succeeds if the table exists.
     AddTable(Table, &'static str),
     /// Creates a table that the kernel deletes when the socket is closed. Needs Linux 5.12.

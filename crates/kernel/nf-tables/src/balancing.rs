@@ -12,16 +12,16 @@ use crate::wire::{DataType, Element, Expression, FIRST_REGISTER, Key, Selector, 
 const MAX_TARGETS: usize = 800;
 
 /// A choice between targets.
-pub(crate) struct Choice {
+pub struct Choice {
     /// The steps that create the anonymous map. They must come before the step that adds the rule.
-    pub(crate) steps: Vec<Step>,
+    pub steps: Vec<Step>,
     /// `jhash ip saddr . th sport mod <slots> map <targets>`. It leaves the target in the first register, where DNAT
     /// reads it.
-    pub(crate) expressions: [Expression; 4],
+    pub expressions: [Expression; 4],
 }
 
 /// Returns the choice between `targets`, which are values of the anonymous `map`. `None` if there are no targets.
-pub(crate) fn choose(family: Family, map: &'static Set, targets: impl Iterator<Item = Key>) -> Option<Choice> {
+pub fn choose(family: Family, map: &'static Set, targets: impl Iterator<Item = Key>) -> Option<Choice> {
     let targets: Vec<Vec<u8>> = targets.take(MAX_TARGETS).map(Key::into_bytes).collect();
     if targets.is_empty() {
         return None;

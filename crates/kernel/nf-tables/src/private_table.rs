@@ -14,27 +14,30 @@ use std::collections::BTreeMap;
 
 use model::KernelError;
 
-use crate::nftables::definition::Chain;
-use crate::nftables::former_comments::has_comment;
+use crate::definition::Chain;
+use crate::former_comments::has_comment;
 use crate::wire::{ChainState, Element, MAX_STEPS, Nft, Reply, Request, Set, Step, Table};
 
 /// The desired content of a private table, or of a part of it.
 #[derive(Debug)]
-pub(crate) struct PrivateTable {
-    pub(crate) table: Table,
+pub struct PrivateTable {
+    /// The table's family and name.
+    pub table: Table,
     /// The comment with which the table is created.
-    pub(crate) comment: &'static str,
-    pub(crate) sets: Vec<&'static Set>,
+    pub comment: &'static str,
+    /// The named sets and maps.
+    pub sets: Vec<&'static Set>,
     /// All elements of `sets`. `None` leaves the elements as they are.
-    pub(crate) elements: Option<Vec<Element>>,
-    pub(crate) chains: Vec<Chain>,
+    pub elements: Option<Vec<Element>>,
+    /// The chains with their rules.
+    pub chains: Vec<Chain>,
     /// Whether the table must have no other chains and sets.
-    pub(crate) is_whole: bool,
+    pub is_whole: bool,
 }
 
 /// Which chains get new rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Rewrite {
+pub enum Rewrite {
     /// The chains that are not intact.
     Damaged,
     /// All chains. The comparison does not see what a rule matches, so this is needed after a change of the settings,
@@ -44,7 +47,7 @@ pub(crate) enum Rewrite {
 
 /// The steps that restore a table.
 #[derive(Debug, Default)]
-pub(crate) struct Plan {
+pub struct Plan {
     /// The table, if it is dormant. Waking it needs a transaction of its own.
     dormant: Option<Table>,
     /// Creates the table, its sets, and the empty chains to which elements and rules may jump.
@@ -57,17 +60,18 @@ pub(crate) struct Plan {
 }
 
 impl PrivateTable {
-    pub(crate) fn is_intact(&self, nft: &mut Nft) -> Result<bool, KernelError> {
+    /// Whether restoring the table would change nothing.
+    pub fn is_intact(&self, nft: &mut Nft) -> Result<bool, KernelError> {
         Ok(self.plan(nft, Rewrite::Damaged)?.change_count() == 0)
     }
 
     /// Creates or restores the table.
-    pub(crate) fn restore(&self, nft: &mut Nft, rewrite: Rewrite) -> Result<(), KernelError> {
+    pub fn restore(&self, nft: &mut Nft, rewrite: Rewrite) -> Result<(), KernelError> {
         self.plan(nft, rewrite)?.commit(nft)
     }
 
     /// Compares the kernel's table with the description.
-    pub(crate) fn plan(&self, nft: &mut Nft, rewrite: Rewrite) -> Result<Plan, KernelError> {
+    pub fn plan(&self, nft: &mut Nft, rewrite: Rewrite) -> Result<Plan, KernelError> {
         let mut requests = vec![Request::Table(self.table)];
         requests.extend(self.sets.iter().map(|set| Request::Set(set)));
         requests.extend(self.chains.iter().map(|chain| Request::Chain(self.table, &chain.name)));
@@ -103,7 +107,7 @@ impl PrivateTable {
     }
 
     /// Returns the steps that delete the chains and sets that are not described.
-    pub(crate) fn plan_deletions(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
+    pub fn plan_deletions(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
         let is_described = |name: &str| {
             self.chains.iter().any(|chain| chain.name == name) || self.sets.iter().any(|set| set.name == name)
         };
@@ -112,11 +116,7 @@ impl PrivateTable {
 }
 
 /// Returns the steps that delete the chains and sets whose names `select` accepts.
-pub(crate) fn plan_deletions(
-    nft: &mut Nft,
-    table: Table,
-    select: impl Fn(&str) -> bool,
-) -> Result<Vec<Step>, KernelError> {
+pub fn plan_deletions(nft: &mut Nft, table: Table, select: impl Fn(&str) -> bool) -> Result<Vec<Step>, KernelError> {
     let mut chains = Vec::from_iter(nft.chains(Some(table))?.iter().map(|chain| chain.name.clone()));
     chains.retain(|name| select(name));
     let mut sets = Vec::from_iter(nft.sets(table)?.into_iter().map(|(name, _)| name));
@@ -157,12 +157,12 @@ impl Plan {
     }
 
     /// Counts each changed element, and all other changes together as one.
-    pub(crate) fn change_count(&self) -> usize {
+    pub fn change_count(&self) -> usize {
         self.elements.len() + usize::from(self.dormant.is_some() || !self.objects.is_empty() || !self.rules.is_empty())
     }
 
     /// Wakes the table if it is dormant, and returns all other steps for the caller's transaction.
-    pub(crate) fn begin(self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
+    pub fn begin(self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
         if let Some(table) = self.dormant {
             nft.commit(&[Step::WakeTable(table)])?;
         }
@@ -171,7 +171,7 @@ impl Plan {
 
     /// Commits the steps, in one transaction unless there are many elements. The sets are complete before the new rules
     /// apply.
-    pub(crate) fn commit(self, nft: &mut Nft) -> Result<(), KernelError> {
+    pub fn commit(self, nft: &mut Nft) -> Result<(), KernelError> {
         let early_count = (self.objects.len() + self.elements.len()).saturating_sub(MAX_STEPS);
         let steps = self.begin(nft)?;
         let (early, last) = steps.split_at(early_count);
@@ -189,7 +189,7 @@ fn has_rules(nft: &mut Nft, chain: &Chain) -> Result<bool, KernelError> {
 
 /// Returns the steps that replace the `existing` elements with the `wanted` ones. Of a range, only the first key is
 /// compared.
-pub(crate) fn plan_elements(existing: Vec<Element>, wanted: &[Element]) -> Vec<Step> {
+pub fn plan_elements(existing: Vec<Element>, wanted: &[Element]) -> Vec<Step> {
     let key = |element: &Element| (element.set.name, element.key.clone());
     let mut unwanted = BTreeMap::from_iter(existing.into_iter().map(|element| (key(&element), element)));
     let mut steps = Vec::new();
@@ -205,12 +205,12 @@ pub(crate) fn plan_elements(existing: Vec<Element>, wanted: &[Element]) -> Vec<S
 }
 
 /// Commits the steps in as many transactions as the socket's buffer requires.
-pub(crate) fn commit_in_chunks(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
+pub fn commit_in_chunks(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
     steps.chunks(MAX_STEPS).try_for_each(|chunk| nft.commit(chunk))
 }
 
 /// Deletes a table. Returns `false` if it does not exist.
-pub(crate) fn delete(nft: &mut Nft, table: Table) -> Result<bool, KernelError> {
+pub fn delete(nft: &mut Nft, table: Table) -> Result<bool, KernelError> {
     // Ask first, because a refused deletion costs an RCU grace period.
     let exists = nft.ask(&[Request::Table(table)])?.replies[0].exists();
     if exists {

@@ -28,7 +28,7 @@ pub(super) static RULES: Cache<(Table, &str), ListedRule> = Cache::new();
 /// This `Cache` is used as a set of task names: the names are the keys, and the cached lists are always empty.
 pub(super) static TASKS: Cache<&str, ()> = Cache::new();
 
-/// Enables caching for this process: after a [`HostFirewall`](crate::HostFirewall) has read a list of nftables chains
+/// Enables caching for this process: after a `HostFirewall` has read a list of nftables chains
 /// or set elements, the list is reused until the ruleset changes.
 ///
 /// The process must use the firewall of only one network namespace.
@@ -36,12 +36,12 @@ pub fn cache_lists() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
 
-pub(crate) fn is_enabled() -> bool {
+pub fn is_enabled() -> bool {
     IS_ENABLED.load(Ordering::Relaxed)
 }
 
 /// Cached lists of objects `T`, such as chains, by a key `K`, such as their table.
-pub(crate) struct Cache<K, T>(Mutex<Vec<Entry<K, T>>>);
+pub struct Cache<K, T>(Mutex<Vec<Entry<K, T>>>);
 
 struct Entry<K, T> {
     key: K,
@@ -50,13 +50,14 @@ struct Entry<K, T> {
 }
 
 impl<K: PartialEq, T> Cache<K, T> {
-    pub(crate) const fn new() -> Self {
+    #[expect(clippy::new_without_default, reason = "caches are statics")]
+    pub const fn new() -> Self {
         Self(Mutex::new(Vec::new()))
     }
 
     /// Returns the cached list for `key`, or else calls `list` and caches the result. Lists that were cached at another
     /// `generation` are discarded.
-    pub(crate) fn get(
+    pub fn get(
         &self,
         key: K,
         generation: u32,

@@ -51,7 +51,7 @@ pub(super) fn header(family: u8, resource: u16) -> [u8; HEADER] {
 }
 
 /// The length in bytes of `struct nfgenmsg`, the header of every netfilter message.
-pub(crate) const HEADER: usize = 4;
+pub const HEADER: usize = 4;
 
 /// Begins a message about a table, or about an object in the table. Writes the headers and the table's name.
 ///

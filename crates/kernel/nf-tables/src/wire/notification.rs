@@ -11,14 +11,14 @@ use crate::wire::object::Hook;
 use crate::wire::read::{self, ListedChain, ListedRule};
 
 /// A notification of nf_tables.
-pub(crate) struct Notification {
+pub struct Notification {
     /// The name of the table. Empty for [`Event::Committed`].
-    pub(crate) table: String,
-    pub(crate) event: Event,
+    pub table: String,
+    pub event: Event,
 }
 
 /// What has happened in a table.
-pub(crate) enum Event {
+pub enum Event {
     TableDeleted,
     ChainDeleted,
     SetDeleted,
@@ -40,7 +40,7 @@ pub(crate) enum Event {
 
 impl Notification {
     /// Parses a notification. Returns `None` if [`Event`] has no variant for the reported change, such as a new table.
-    pub(crate) fn read(message: &Message<'_>) -> Option<Self> {
+    pub fn read(message: &Message<'_>) -> Option<Self> {
         use MessageType::*;
         let attributes = message.attributes(HEADER);
         let is = |kinds: &[MessageType]| kinds.iter().any(|kind| kind.number() == message.kind);

@@ -68,16 +68,16 @@ enum Outcome {
 
 /// A socket for nf_tables.
 #[derive(Debug)]
-pub(crate) struct Nft {
+pub struct Nft {
     socket: NetfilterSocket,
     /// Whether dumps, such as a set's elements, may be answered from the [`cache`] instead of by the kernel.
-    pub(crate) has_cache: bool,
+    pub has_cache: bool,
 }
 
 impl Nft {
     /// Opens a socket in the calling thread's network namespace, and looks up the objects in `requests`. Returns the
     /// socket and the kernel's replies. Fails if the kernel has no nf_tables.
-    pub(crate) fn open(requests: &[Request<'_>]) -> Result<(Self, View), KernelError> {
+    pub fn open(requests: &[Request<'_>]) -> Result<(Self, View), KernelError> {
         let socket = NetfilterSocket::open().map_err(|error| KernelError::io("use nftables", &error))?;
         let mut nft = Self { socket, has_cache: false };
         match nft.ask(requests) {
@@ -92,7 +92,7 @@ impl Nft {
 
     /// Like [`Nft::open`], but returns `None` if this process cannot use nf_tables at all, for example because the
     /// kernel lacks it.
-    pub(crate) fn open_if_available(requests: &[Request<'_>]) -> Result<Option<(Self, View)>, KernelError> {
+    pub fn open_if_available(requests: &[Request<'_>]) -> Result<Option<(Self, View)>, KernelError> {
         match Self::open(requests) {
             Err(error) if !error.is_temporary() => Ok(None),
             result => result.map(Some),
@@ -100,13 +100,13 @@ impl Nft {
     }
 
     /// Returns the generation of nf_tables.
-    pub(crate) fn generation(&mut self) -> Result<u32, KernelError> {
+    pub fn generation(&mut self) -> Result<u32, KernelError> {
         self.ask(&[]).map(|view| view.generation)
     }
 
     /// Looks up tables, chains and set elements. Returns one reply for each request, and the ruleset's generation. The
     /// requests are sent in netlink batches of at most `MAX_REQUESTS`.
-    pub(crate) fn ask(&mut self, requests: &[Request<'_>]) -> Result<View, KernelError> {
+    pub fn ask(&mut self, requests: &[Request<'_>]) -> Result<View, KernelError> {
         let (first, rest) = requests.split_at(requests.len().min(MAX_REQUESTS));
         let mut view = self.ask_once(first)?;
         for chunk in rest.chunks(MAX_REQUESTS) {
@@ -149,7 +149,7 @@ impl Nft {
     ///
     /// `plan` should check which objects exist instead of provoking errors like `EEXIST`. Such an error takes the
     /// kernel 7 to 11 ms (an RCU grace period), whereas an outdated generation is refused at once.
-    pub(crate) fn transact(
+    pub fn transact(
         &mut self,
         mut plan: impl FnMut(&mut Self) -> Result<(Option<u32>, Vec<Step>), KernelError>,
     ) -> Result<(), KernelError> {
@@ -180,12 +180,12 @@ impl Nft {
     }
 
     /// Applies `steps` to the ruleset in one transaction: the kernel makes all of these changes or none.
-    pub(crate) fn commit(&mut self, steps: &[Step]) -> Result<(), KernelError> {
+    pub fn commit(&mut self, steps: &[Step]) -> Result<(), KernelError> {
         self.commit_once(None, steps)
     }
 
     /// Lets the kernel check the steps without applying them. Returns the index and errno of the first refused step.
-    pub(crate) fn dry_run(&mut self, steps: &[Step]) -> Result<Option<(usize, i32)>, KernelError> {
+    pub fn dry_run(&mut self, steps: &[Step]) -> Result<Option<(usize, i32)>, KernelError> {
         match self.send(None, steps, SendMode::DryRun)? {
             Outcome::Refused { index, refusal } if index > 0 => Ok(Some((index - 1, refusal.errno))),
             _ => Ok(None),
@@ -259,7 +259,7 @@ impl Nft {
     }
 
     /// Returns all elements of the given sets, each once. A set that does not exist has none.
-    pub(crate) fn elements(&mut self, sets: &[&'static Set]) -> Result<Vec<Element>, KernelError> {
+    pub fn elements(&mut self, sets: &[&'static Set]) -> Result<Vec<Element>, KernelError> {
         let mut elements = Vec::new();
         for set in sets {
             elements.extend_from_slice(&self.shared_elements(set)?);
@@ -269,7 +269,7 @@ impl Nft {
 
     /// Returns the elements of one set. If this process caches dumps (`has_cache`), the returned list is shared with
     /// the cache instead of being copied.
-    pub(crate) fn shared_elements(&mut self, set: &'static Set) -> Result<Arc<[Element]>, KernelError> {
+    pub fn shared_elements(&mut self, set: &'static Set) -> Result<Arc<[Element]>, KernelError> {
         if !self.has_cache {
             return self.elements_of(set.name, set).map(Arc::from);
         }
@@ -280,7 +280,7 @@ impl Nft {
     ///
     /// Normally `name` is `set.name`. An upgrade passes the old name of a renamed set, to copy its elements to the new
     /// set. Both sets must have the same table and key length.
-    pub(crate) fn elements_of(&mut self, name: &str, set: &'static Set) -> Result<Vec<Element>, KernelError> {
+    pub fn elements_of(&mut self, name: &str, set: &'static Set) -> Result<Vec<Element>, KernelError> {
         let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, name);
         let each = |listed: &mut Vec<Element>, message: Message<'_>| listed.extend(read::elements(set, &message));
         let what = || format!("set {name} of {}", set.table);
@@ -298,18 +298,18 @@ impl Nft {
     }
 
     /// Returns the names and types of a table's sets. If the table does not exist, there are none.
-    pub(crate) fn sets(&mut self, table: Table) -> Result<Vec<(String, SetType)>, KernelError> {
+    pub fn sets(&mut self, table: Table) -> Result<Vec<(String, SetType)>, KernelError> {
         let each = |listed: &mut Vec<_>, message: Message<'_>| listed.extend(read::set(&message));
         self.list(MessageType::GetSet, Some(table), |_| {}, each, || format!("the sets of {table}"))
     }
 
     /// Returns the rules of a chain. If the chain does not exist, there are none.
-    pub(crate) fn rules(&mut self, table: Table, chain: &str) -> Result<Vec<ListedRule>, KernelError> {
+    pub fn rules(&mut self, table: Table, chain: &str) -> Result<Vec<ListedRule>, KernelError> {
         self.list_rules(table, Some(chain), read::rule)
     }
 
     /// Like [`Nft::rules`], for a chain that all networks share. Uses the cache if this process has one.
-    pub(crate) fn shared_rules(&mut self, table: Table, chain: &'static str) -> Result<Arc<[ListedRule]>, KernelError> {
+    pub fn shared_rules(&mut self, table: Table, chain: &'static str) -> Result<Arc<[ListedRule]>, KernelError> {
         if !self.has_cache {
             return self.rules(table, chain).map(Arc::from);
         }
@@ -317,7 +317,7 @@ impl Nft {
     }
 
     /// Returns the rules of a chain, or of all chains of a table. `read` parses the attributes of a rule.
-    pub(crate) fn list_rules<T>(
+    pub fn list_rules<T>(
         &mut self,
         table: Table,
         chain: Option<&str>,
@@ -347,7 +347,7 @@ impl Nft {
     }
 
     /// Returns all chains of a table, or of all tables.
-    pub(crate) fn chains(&mut self, table: Option<Table>) -> Result<Arc<[ListedChain]>, KernelError> {
+    pub fn chains(&mut self, table: Option<Table>) -> Result<Arc<[ListedChain]>, KernelError> {
         if !self.has_cache {
             return self.list_chains(table).map(Arc::from);
         }
@@ -358,7 +358,7 @@ impl Nft {
     /// Use this only for a task whose outcome depends on nothing but the nftables ruleset.
     ///
     /// Earlier runs are remembered in the cache. If the cache is disabled (see `has_cache`), the task always runs.
-    pub(crate) fn once_per_generation(
+    pub fn once_per_generation(
         &mut self,
         name: &'static str,
         task: impl FnOnce(&mut Self) -> Result<(), KernelError>,

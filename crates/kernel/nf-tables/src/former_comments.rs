@@ -8,12 +8,12 @@ use crate::wire::{ListedRule, Rule};
 
 /// Whether a rule in the kernel has the current or the former comment of `rule`. A daemon or plugin of an earlier
 /// release may have written it.
-pub(super) fn has_comment(listed: &ListedRule, rule: &Rule) -> bool {
+pub fn has_comment(listed: &ListedRule, rule: &Rule) -> bool {
     listed.comment == rule.comment || Some(listed.comment.as_str()) == former_comment(&rule.comment)
 }
 
 /// Returns the comment that layout 4 has in place of `comment`, or `None` if the comment is new or unchanged.
-pub(super) fn former_comment(comment: &str) -> Option<&'static str> {
+pub fn former_comment(comment: &str) -> Option<&'static str> {
     COMMENTS.iter().find(|(current, _)| *current == comment).map(|(_, former)| *former)
 }
 

@@ -13,7 +13,7 @@ use crate::wire::set::{Element, ElementPart, Set};
 
 /// A request for a single object of nf_tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Request<'a> {
+pub enum Request<'a> {
     Table(Table),
     /// A chain, by name.
     Chain(Table, &'a str),
@@ -25,7 +25,7 @@ pub(crate) enum Request<'a> {
 
 /// The kernel's reply to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Reply {
+pub enum Reply {
     /// The object does not exist.
     Absent,
     /// The table exists. Its handle changes if it is deleted and created again.
@@ -43,30 +43,30 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
-    pub(crate) const fn is_dormant(&self) -> bool {
+    pub const fn is_dormant(&self) -> bool {
         matches!(self, Self::Table { is_dormant: true, .. })
     }
 
-    pub(crate) fn exists(&self) -> bool {
+    pub fn exists(&self) -> bool {
         *self != Self::Absent
     }
 
-    pub(crate) fn element(self) -> Option<Element> {
+    pub fn element(self) -> Option<Element> {
         if let Self::Element(element) = self { Some(element) } else { None }
     }
 
-    pub(crate) const fn chain(&self) -> Option<ChainState> {
+    pub const fn chain(&self) -> Option<ChainState> {
         if let Self::Chain(state) = self { Some(*state) } else { None }
     }
 }
 
 /// The kernel's replies to a batch of requests.
 #[derive(Debug)]
-pub(crate) struct View {
+pub struct View {
     /// The generation of nf_tables just before the first reply.
-    pub(crate) generation: u32,
+    pub generation: u32,
     /// One reply for each request, in order.
-    pub(crate) replies: Vec<Reply>,
+    pub replies: Vec<Reply>,
 }
 
 impl Request<'_> {

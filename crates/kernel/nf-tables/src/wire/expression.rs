@@ -15,20 +15,20 @@ use crate::wire::selector::Selector;
 use crate::wire::set::{Set, Value};
 
 /// `NFT_REG_1`, the first 16-byte register. Rules load their values into it.
-pub(crate) const FIRST_REGISTER: u32 = 1;
+pub const FIRST_REGISTER: u32 = 1;
 
 /// Returns the number of the register at byte `offset` of the register space.
 ///
 /// The kernel has 64 bytes of data registers, and numbers them in two ways: as four 16-byte registers (1 to 4), and as
 /// sixteen 4-byte registers (8 to 23). For example, offset 16 gives register 2, and offset 4 gives register 9.
-pub(crate) const fn register(offset: usize) -> u32 {
+pub const fn register(offset: usize) -> u32 {
     (if offset.is_multiple_of(16) { FIRST_REGISTER as usize + offset / 16 } else { 8 + offset / 4 }) as u32
 }
 
 /// The operator of a comparison in a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
-pub(crate) enum Operator {
+pub enum Operator {
     Equal = NFT_CMP_EQ,
     NotEqual = NFT_CMP_NEQ,
     Less = NFT_CMP_LT,
@@ -37,7 +37,7 @@ pub(crate) enum Operator {
 
 /// What a rule does with an element of a dynamic set (`NFT_DYNSET_OP_*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SetOperation {
+pub enum SetOperation {
     /// Adds the element. Ends the rule if the set is full.
     Add = 0,
     /// Like `Add`, but also restarts the timeout of an existing element.
@@ -54,7 +54,7 @@ const DNAT: u32 = 1;
 
 /// One instruction of a rule. If a comparison or a look-up fails, the kernel skips the rest of the rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Expression {
+pub enum Expression {
     /// Loads the value that the [`Selector`] names into a register. The `u32` is the register's number.
     Load(Selector, u32),
     /// Loads the result of a route look-up. `result` is `NFT_FIB_RESULT_*`, and `flags` are `NFTA_FIB_F_*`.
@@ -145,7 +145,7 @@ pub(crate) enum Expression {
 
 impl Expression {
     /// Clamps a TCP packet's MSS to the route's MTU: `tcp option maxseg size set rt mtu`.
-    pub(crate) const CLAMP_MSS: [Self; 3] = [Self::RouteMss, Self::ToNetworkOrder(2), Self::LowerMss];
+    pub const CLAMP_MSS: [Self; 3] = [Self::RouteMss, Self::ToNetworkOrder(2), Self::LowerMss];
 
     /// Returns the kernel's name for this type of expression (`NFTA_EXPR_NAME`).
     pub(super) const fn name(&self) -> &'static str {
@@ -365,6 +365,6 @@ fn write_nat(data: &mut Batch, nat_type: u32, family: Family) {
 }
 
 /// `NFPROTO_IPV4` or `NFPROTO_IPV6`.
-pub(crate) const fn nfproto(family: Family) -> u8 {
+pub const fn nfproto(family: Family) -> u8 {
     if family.is_v6() { 10 } else { 2 }
 }

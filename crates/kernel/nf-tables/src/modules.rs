@@ -7,7 +7,7 @@
 use model::errno::ENOENT;
 use model::{Family, KernelError};
 
-use crate::nftables::definition::INET;
+use crate::definition::INET;
 use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step};
 
 /// The first kernel whose maps can hold values over 16 bytes, which cnm needs for an IPv6 address with a port.
@@ -15,11 +15,11 @@ const OLDEST_KERNEL: (u32, u32) = (5, 8);
 
 /// The netlink requests that look up two of cnm's NAT chains. If either chain exists, the kernel evidently has the
 /// modules for cnm's rules, so the caller can skip the slow [`check_available`].
-pub(crate) const REQUESTS: [Request<'static>; 2] =
+pub const REQUESTS: [Request<'static>; 2] =
     [Request::Chain(INET, "ipmasq-postrouting"), Request::Chain(INET, "publish-prerouting")];
 
 /// Fails with the name of the first missing kernel module. The test is a dry run that takes about 10 ms.
-pub(crate) fn check_available(nft: &mut Nft) -> Result<(), KernelError> {
+pub fn check_available(nft: &mut Nft) -> Result<(), KernelError> {
     let Some(module) = find_missing(nft, None)? else { return Ok(()) };
     let message = format!("this kernel lacks the module {module}: install it, or use the iptables backend");
     Err(KernelError::new("use nftables", ENOENT, message))
@@ -27,7 +27,7 @@ pub(crate) fn check_available(nft: &mut Nft) -> Result<(), KernelError> {
 
 /// Names the kernel module for lack of which a transaction has failed, if that is the cause of `error`. It is meant for
 /// the tables of a Kubernetes node, which have no iptables backend.
-pub(crate) fn explain_on_node(nft: &mut Nft, error: KernelError) -> KernelError {
+pub fn explain_on_node(nft: &mut Nft, error: KernelError) -> KernelError {
     if error.errno != ENOENT {
         return error;
     }
@@ -66,7 +66,7 @@ fn find_missing(nft: &mut Nft, further: Option<(&'static str, Rule)>) -> Result<
 }
 
 /// Whether the kernel is too old for the backend nftables.
-pub(crate) fn is_old_kernel() -> bool {
+pub fn is_old_kernel() -> bool {
     kernel_version().is_some_and(|version| version < OLDEST_KERNEL)
 }
 

@@ -5,8 +5,8 @@
 
 use netlink::{Attributes, Message, read_text};
 
-use crate::foreign::chain_default::Effect;
 use crate::wire::attributes::*;
+use crate::wire::effect::Effect;
 use crate::wire::message::HEADER;
 use crate::wire::object::{Hook, HookPoint, TableFamily, Verdict, WRITER_MARK, find_user_data, read_comment};
 use crate::wire::selector::Selector;
@@ -14,62 +14,62 @@ use crate::wire::set::{Element, Set, SetType};
 
 /// A chain as the kernel lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ListedChain {
-    pub(crate) table: String,
-    pub(crate) name: String,
-    pub(crate) family: u8,
+pub struct ListedChain {
+    pub table: String,
+    pub name: String,
+    pub family: u8,
     /// The type (`filter`, `nat`, …) and the hook number (`NF_INET_*`) of a base chain.
-    pub(crate) hook: Option<(String, u32)>,
+    pub hook: Option<(String, u32)>,
     /// The devices of an ingress or egress hook. A wildcard like `veth*` appears as `veth`.
-    pub(crate) devices: Vec<String>,
-    pub(crate) state: ChainState,
+    pub devices: Vec<String>,
+    pub state: ChainState,
 }
 
 impl ListedChain {
     /// Whether the chain is a base chain with the type and hook point of `hook`, at any priority.
-    pub(crate) fn has_hook(&self, hook: Hook) -> bool {
+    pub fn has_hook(&self, hook: Hook) -> bool {
         self.hook.as_ref().is_some_and(|(kind, number)| kind == hook.kind && *number == hook.point as u32)
     }
 }
 
 /// The use count, hook and policy of a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct ChainState {
+pub struct ChainState {
     /// The kernel's reference count of the chain. Each rule in the chain counts, and so does each rule or map element
     /// that jumps to the chain.
-    pub(crate) use_count: u32,
+    pub use_count: u32,
     /// `None` for a regular chain, and for a hook that cnm does not use.
-    pub(crate) hook: Option<Hook>,
+    pub hook: Option<Hook>,
     /// Whether the chain is a base chain with the policy drop.
-    pub(crate) has_policy_drop: bool,
+    pub has_policy_drop: bool,
 }
 
 /// A rule as the kernel lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ListedRule {
-    pub(crate) chain: String,
-    pub(crate) handle: u64,
+pub struct ListedRule {
+    pub chain: String,
+    pub handle: u64,
     /// The comment that nft(8) shows, or an empty string.
-    pub(crate) comment: String,
+    pub comment: String,
     /// The verdict at the end of the rule.
-    pub(crate) verdict: Option<Verdict>,
-    pub(crate) effect: Effect,
+    pub verdict: Option<Verdict>,
+    pub effect: Effect,
 }
 
 impl ListedRule {
     /// Whether the rule drops or rejects every packet.
-    pub(crate) fn refuses_all(&self) -> bool {
+    pub fn refuses_all(&self) -> bool {
         self.effect == Effect::RefuseAll
     }
 
     /// Returns the chain to which the rule jumps.
-    pub(crate) fn target(&self) -> Option<&str> {
+    pub fn target(&self) -> Option<&str> {
         self.verdict.as_ref().and_then(Verdict::chain)
     }
 }
 
 /// Reads a big-endian 32-bit number. Returns 0 if `value` is too short.
-pub(crate) fn be32(value: &[u8]) -> u32 {
+pub fn be32(value: &[u8]) -> u32 {
     value.get(..4).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_be_bytes)
 }
 
@@ -144,17 +144,17 @@ pub(super) fn chain_state(message: &Message<'_>) -> ChainState {
 }
 
 /// Reads `NFTA_RULE_HANDLE`.
-pub(crate) fn rule_handle(rule: Attributes<'_>) -> Option<u64> {
+pub fn rule_handle(rule: Attributes<'_>) -> Option<u64> {
     Some(u64::from_be_bytes(rule.find(NFTA_RULE_HANDLE)?.try_into().ok()?))
 }
 
 /// Returns the comment in `NFTA_RULE_USERDATA`, or an empty string.
-pub(crate) fn rule_comment(rule: Attributes<'_>) -> String {
+pub fn rule_comment(rule: Attributes<'_>) -> String {
     rule.find(NFTA_RULE_USERDATA).map(read_comment).unwrap_or_default()
 }
 
 /// Parses the attributes of `NFT_MSG_NEWRULE`.
-pub(crate) fn rule(attributes: Attributes<'_>) -> Option<ListedRule> {
+pub(super) fn rule(attributes: Attributes<'_>) -> Option<ListedRule> {
     let last = expressions(attributes).last().filter(|(name, _)| name == b"immediate\0");
     let verdict = last.and_then(|(_, data)| verdict(data));
     Some(ListedRule {
@@ -230,12 +230,12 @@ fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
 }
 
 /// Returns the `NFTA_DATA_VALUE` that is nested in the attribute `kind`.
-pub(crate) fn data_value(attributes: Attributes<'_>, kind: u16) -> Option<&[u8]> {
+pub fn data_value(attributes: Attributes<'_>, kind: u16) -> Option<&[u8]> {
     Attributes::inside(attributes.find(kind)?).find(NFTA_DATA_VALUE)
 }
 
 /// Returns the names and data of a rule's expressions.
-pub(crate) fn expressions(rule: Attributes<'_>) -> impl Iterator<Item = (&[u8], Attributes<'_>)> {
+pub fn expressions(rule: Attributes<'_>) -> impl Iterator<Item = (&[u8], Attributes<'_>)> {
     Attributes::inside(rule.find(NFTA_RULE_EXPRESSIONS).unwrap_or_default()).map(|(_, expression)| {
         let inside = Attributes::inside(expression);
         (
@@ -246,7 +246,7 @@ pub(crate) fn expressions(rule: Attributes<'_>) -> impl Iterator<Item = (&[u8], 
 }
 
 /// Parses the verdict of an `immediate` expression or of a map element.
-pub(crate) fn verdict(data: Attributes<'_>) -> Option<Verdict> {
+pub fn verdict(data: Attributes<'_>) -> Option<Verdict> {
     // `NFTA_IMMEDIATE_DATA` has the same number as `NFTA_SET_ELEM_DATA`, so it also finds the data of a map element.
     let verdict = Attributes::inside(Attributes::inside(data.find(NFTA_IMMEDIATE_DATA)?).find(NFTA_DATA_VERDICT)?);
     Verdict::read(verdict.find(NFTA_VERDICT_CODE).map(be32)?, verdict.find(NFTA_VERDICT_CHAIN).map(read_text))

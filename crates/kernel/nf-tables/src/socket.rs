@@ -11,7 +11,7 @@ use system::grace_period::ParkedSocket;
 ///
 /// A plain close(2) would block for an RCU grace period if any process has just deleted something in nf_tables.
 #[derive(Debug)]
-pub(crate) struct NetfilterSocket {
+pub struct NetfilterSocket {
     socket: Netlink,
     /// Makes closing the socket fast. `None` until `drop` stores a second reference to the socket here.
     ///
@@ -25,7 +25,7 @@ pub(crate) struct NetfilterSocket {
 
 impl NetfilterSocket {
     /// Opens a socket in the network namespace of the calling thread.
-    pub(crate) fn open() -> io::Result<Self> {
+    pub fn open() -> io::Result<Self> {
         Ok(Self { socket: Netlink::open(netlink::NETFILTER)?, parked: None })
     }
 }

@@ -10,21 +10,21 @@ use crate::wire::object::{Verdict, WRITER_MARK, comment_data, user_data};
 
 /// An element of a set or map.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Element {
-    pub(crate) set: &'static Set,
-    pub(crate) key: Vec<u8>,
+pub struct Element {
+    pub set: &'static Set,
+    pub key: Vec<u8>,
     /// If the element is a range, its last key. `key` is then the first key. If the key has only one part, an element
     /// that was read from the kernel lacks this value.
-    pub(crate) end: Option<Vec<u8>>,
+    pub end: Option<Vec<u8>>,
     /// The value of the element in a verdict map. `None` in other sets and maps.
-    pub(crate) verdict: Option<Verdict>,
+    pub verdict: Option<Verdict>,
     /// The value of the element in a map of the kind [`Value::Data`]. Empty in other sets and maps.
-    pub(crate) data: Vec<u8>,
+    pub data: Vec<u8>,
     /// The comment, in at most 128 bytes. Empty for no comment.
-    pub(crate) comment: String,
+    pub comment: String,
     /// Whether the element has the private user data by which cnm recognises elements that it has written itself.
     /// `nft list` omits that data, so this is false for an element that `nft -f` has restored from a saved ruleset.
-    pub(crate) has_writer_mark: bool,
+    pub has_writer_mark: bool,
 }
 
 /// How much of an element a netlink message contains.
@@ -38,7 +38,7 @@ pub(in crate::wire) enum ElementPart {
 
 impl Element {
     /// Returns an element of `set` that has this key, but no value and no comment.
-    pub(crate) fn new(set: &'static Set, key: Key) -> Self {
+    pub fn new(set: &'static Set, key: Key) -> Self {
         Self {
             set,
             key: key.into_bytes(),
@@ -51,22 +51,22 @@ impl Element {
     }
 
     /// Returns an element of `set` for the keys from `first` to `last`, inclusive. The keys are not padded.
-    pub(crate) fn range(set: &'static Set, first: Vec<u8>, last: Vec<u8>) -> Self {
+    pub fn range(set: &'static Set, first: Vec<u8>, last: Vec<u8>) -> Self {
         Self { key: first, end: Some(last), ..Self::new(set, Key::default()) }
     }
 
     /// Returns the chain to which the element jumps.
-    pub(crate) fn target(&self) -> Option<&str> {
+    pub fn target(&self) -> Option<&str> {
         self.verdict.as_ref().and_then(Verdict::chain)
     }
 
     /// Whether two elements have the same key in the same set.
-    pub(crate) fn has_same_key(&self, other: &Self) -> bool {
+    pub fn has_same_key(&self, other: &Self) -> bool {
         self.set.name == other.set.name && self.key == other.key
     }
 
     /// Whether the key ranges of two elements overlap. In a concatenated key, the ranges of all parts must overlap.
-    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+    pub fn overlaps(&self, other: &Self) -> bool {
         let end = self.end.as_ref().unwrap_or(&self.key);
         let other_end = other.end.as_ref().unwrap_or(&other.key);
         let mut at = 0;

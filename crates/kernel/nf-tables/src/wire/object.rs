@@ -10,7 +10,7 @@ use crate::wire::attributes::*;
 
 /// The address family of an nftables table. The values are the kernel's `NFPROTO_*` numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum TableFamily {
+pub enum TableFamily {
     /// IPv4 and IPv6.
     Inet = 1,
     Ipv4 = 2,
@@ -20,12 +20,12 @@ pub(crate) enum TableFamily {
 }
 
 impl TableFamily {
-    pub(crate) const fn number(self) -> u8 {
+    pub const fn number(self) -> u8 {
         self as u8
     }
 
     /// Converts an `NFPROTO_*` number to the family `inet`, `ip` or `ip6`. Returns `None` for all other families.
-    pub(crate) fn of_ip(number: u8) -> Option<Self> {
+    pub fn of_ip(number: u8) -> Option<Self> {
         [Self::Inet, Self::Ipv4, Self::Ipv6].into_iter().find(|family| family.number() == number)
     }
 }
@@ -44,14 +44,14 @@ impl fmt::Display for TableFamily {
 
 /// A table, by family and name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Table {
-    pub(crate) family: TableFamily,
-    pub(crate) name: &'static str,
+pub struct Table {
+    pub family: TableFamily,
+    pub name: &'static str,
 }
 
 impl Table {
     /// Returns a table whose name is known only at run time. Each distinct name is leaked once.
-    pub(crate) fn with_name(family: TableFamily, name: String) -> Self {
+    pub fn with_name(family: TableFamily, name: String) -> Self {
         static NAMES: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
         let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(name) = names.iter().find(|known| **known == name) {
@@ -86,34 +86,34 @@ pub enum HookPoint {
 
 /// The hook of a base chain: where the kernel calls it for a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Hook {
+pub struct Hook {
     /// The chain's type: `filter`, `nat` or `route`.
-    pub(crate) kind: &'static str,
-    pub(crate) point: HookPoint,
+    pub kind: &'static str,
+    pub point: HookPoint,
     /// Chains with a lower priority are called first.
-    pub(crate) priority: i32,
+    pub priority: i32,
 }
 
 impl Hook {
     /// The hook for a chain that filters forwarded packets.
-    pub(crate) const FORWARD: Self = Self::filter(HookPoint::Forward, 0);
+    pub const FORWARD: Self = Self::filter(HookPoint::Forward, 0);
     /// The hook for a chain that filters the packets that the host sends.
-    pub(crate) const OUTPUT: Self = Self::filter(HookPoint::Output, 0);
+    pub const OUTPUT: Self = Self::filter(HookPoint::Output, 0);
     /// The hook for a chain that filters incoming packets before connection tracking.
-    pub(crate) const RAW: Self = Self::filter(HookPoint::Prerouting, -300);
+    pub const RAW: Self = Self::filter(HookPoint::Prerouting, -300);
 
     /// `type filter hook <point> priority <priority>`.
-    pub(crate) const fn filter(point: HookPoint, priority: i32) -> Self {
+    pub const fn filter(point: HookPoint, priority: i32) -> Self {
         Self { kind: "filter", point, priority }
     }
 
     /// `type nat hook <point> priority <priority>`.
-    pub(crate) const fn nat(point: HookPoint, priority: i32) -> Self {
+    pub const fn nat(point: HookPoint, priority: i32) -> Self {
         Self { kind: "nat", point, priority }
     }
 
     /// `type route hook <point> priority <priority>`.
-    pub(crate) const fn route(point: HookPoint, priority: i32) -> Self {
+    pub const fn route(point: HookPoint, priority: i32) -> Self {
         Self { kind: "route", point, priority }
     }
 
@@ -130,7 +130,7 @@ impl Hook {
 
 /// What a rule, or an element of a verdict map, does with a packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     Drop,
     Accept,
     Return,
@@ -154,7 +154,7 @@ impl Verdict {
     }
 
     /// Returns the target chain of a `jump` or `goto`.
-    pub(crate) fn chain(&self) -> Option<&str> {
+    pub fn chain(&self) -> Option<&str> {
         match self {
             Self::Drop | Self::Accept | Self::Return => None,
             Self::Jump(chain) | Self::Goto(chain) => Some(chain),

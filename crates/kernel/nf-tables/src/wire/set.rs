@@ -13,14 +13,14 @@ use std::sync::{Mutex, PoisonError};
 use model::{Mac, Protocol};
 use netlink::{Batch, read_text};
 
-pub(crate) use self::element::Element;
+pub use self::element::Element;
 pub(super) use self::element::ElementPart;
 use crate::wire::attributes::*;
 use crate::wire::object::{Table, user_data};
 
 /// The data type of one part of a key or value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DataType {
+pub enum DataType {
     Ifname,
     Ipv4,
     Ipv6,
@@ -53,7 +53,7 @@ impl DataType {
     }
 
     /// Returns the size of the type in a key, in bytes. Each part of a key is padded to 32 bits.
-    pub(crate) const fn length(self) -> usize {
+    pub const fn length(self) -> usize {
         match self {
             Self::Ipv4 | Self::Mark | Self::Protocol | Self::Port | Self::Group | Self::Integer => 4,
             Self::Ether => 8,
@@ -86,7 +86,7 @@ impl DataType {
 
 /// The kind of value that the elements of a set have in addition to their key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Value {
+pub enum Value {
     /// No value: a plain set.
     None,
     /// A verdict map. Adding an element gets slower as the map grows: if a rule uses the map, the kernel validates all
@@ -109,7 +109,7 @@ impl Value {
     }
 
     /// Returns a dynamic set's timeout in seconds, and its maximum number of elements. `None` for other sets.
-    pub(crate) const fn dynamic_limits(self) -> Option<(u64, u32)> {
+    pub const fn dynamic_limits(self) -> Option<(u64, u32)> {
         match self {
             Self::Timeout(seconds) => Some((seconds, MAX_DYNAMIC_ELEMENTS)),
             Self::Limited { seconds, size } => Some((seconds, size)),
@@ -123,7 +123,7 @@ const MAX_DYNAMIC_ELEMENTS: u32 = 65535;
 
 /// A set's flags and data types as the kernel stores them. Sets with equal `SetType`s can hold the same elements.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SetType {
+pub struct SetType {
     /// The set's flags: a combination of the kernel's `NFT_SET_*` bits.
     pub(super) flags: u32,
     /// nft(8)'s numeric id for the key's data type.
@@ -137,31 +137,31 @@ pub(crate) struct SetType {
 
 /// The definition of a set or map.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Set {
-    pub(crate) table: Table,
-    pub(crate) name: &'static str,
-    pub(crate) key: &'static [DataType],
-    pub(crate) value: Value,
+pub struct Set {
+    pub table: Table,
+    pub name: &'static str,
+    pub key: &'static [DataType],
+    pub value: Value,
     /// Whether an element can be a range of keys. If the key has several parts, this needs Linux 5.6, and the time of a
     /// look-up grows with the number of elements. With one part, a look-up is a binary search.
-    pub(crate) intervals: bool,
+    pub intervals: bool,
     /// The id of an anonymous set within its transaction, or 0 for a named set. An anonymous set belongs to a single
     /// rule.
-    pub(crate) anonymous_id: u32,
+    pub anonymous_id: u32,
 }
 
 /// Returns the definition of the set `name` as a `'static` reference. The first call for a name creates the definition
 /// with `define` and leaks it; later calls return the same definition.
 ///
 /// A daemon must keep the leaked memory from growing: its new sets reuse the names of deleted sets, like `peers4-7`.
-pub(crate) fn intern(name: String, define: impl FnOnce(&'static str) -> Set) -> &'static Set {
+pub fn intern(name: String, define: impl FnOnce(&'static str) -> Set) -> &'static Set {
     static SETS: Mutex<BTreeMap<String, &'static Set>> = Mutex::new(BTreeMap::new());
     let mut sets = SETS.lock().unwrap_or_else(PoisonError::into_inner);
     sets.entry(name).or_insert_with_key(|name| Box::leak(Box::new(define(name.clone().leak()))))
 }
 
 /// The name with which every anonymous set is created. The kernel replaces `%d` with an unused number.
-pub(crate) const ANONYMOUS: &str = "__map%d";
+pub const ANONYMOUS: &str = "__map%d";
 
 /// Returns the id by which nft(8) knows a concatenated type like `ifname . ipv4_addr`. It packs the parts' type ids,
 /// with six bits for each.
@@ -193,12 +193,12 @@ fn show(parts: &[DataType], mut bytes: &[u8]) -> String {
 
 impl Set {
     /// Returns a key as nft(8) shows it: `cni0 . 10.1.2.3`.
-    pub(crate) fn show_key(&self, key: &[u8]) -> String {
+    pub fn show_key(&self, key: &[u8]) -> String {
         show(self.key, key)
     }
 
     /// Returns the data of an element as nft(8) shows it.
-    pub(crate) fn show_data(&self, data: &[u8]) -> String {
+    pub fn show_data(&self, data: &[u8]) -> String {
         if let Value::Data(parts) = self.value { show(parts, data) } else { String::new() }
     }
 
@@ -208,7 +208,7 @@ impl Set {
     }
 
     /// Returns the set's flags and data types as the kernel stores them.
-    pub(crate) fn stored_type(&self) -> SetType {
+    pub fn stored_type(&self) -> SetType {
         // These constants are the kernel's `NFT_SET_*` flags, except `VERDICT`, which is the type `NFT_DATA_VERDICT`.
         const ANONYMOUS_CONSTANT: u32 = 1 | 2;
         const INTERVAL: u32 = 4;
@@ -283,7 +283,7 @@ impl fmt::Display for Set {
 
 /// Builds a key, or the data of an element, part by part.
 #[derive(Debug)]
-pub(crate) struct Key(Vec<u8>);
+pub struct Key(Vec<u8>);
 
 impl Default for Key {
     fn default() -> Self {
@@ -294,7 +294,7 @@ impl Default for Key {
 
 impl Key {
     /// Appends the name of an interface. The kernel's names have at most 15 bytes.
-    pub(crate) fn ifname(mut self, name: &str) -> Self {
+    pub fn ifname(mut self, name: &str) -> Self {
         let end = self.0.len() + DataType::Ifname.length();
         self.0.extend(name.bytes().take(15));
         self.0.resize(end, 0);
@@ -303,12 +303,12 @@ impl Key {
 
     /// Appends the lower bound of the interface names that a wildcard like `veth*` matches. Without `*`, the bound is
     /// the name itself.
-    pub(crate) fn first_ifname(self, pattern: &str) -> Self {
+    pub fn first_ifname(self, pattern: &str) -> Self {
         self.ifname(pattern.trim_end_matches('*'))
     }
 
     /// Appends the upper bound of the interface names that a wildcard like `veth*` matches.
-    pub(crate) fn last_ifname(self, pattern: &str) -> Self {
+    pub fn last_ifname(self, pattern: &str) -> Self {
         let Some(prefix) = pattern.strip_suffix('*') else { return self.ifname(pattern) };
         let start = self.0.len();
         let mut key = self.ifname(prefix);
@@ -316,25 +316,25 @@ impl Key {
         key
     }
 
-    pub(crate) fn address(self, address: IpAddr) -> Self {
+    pub fn address(self, address: IpAddr) -> Self {
         self.bytes(&octets(address))
     }
 
     /// Appends raw bytes, and pads them with zeros to a multiple of 32 bits. The bytes must already be in the byte
     /// order that the kernel expects.
-    pub(crate) fn bytes(mut self, bytes: &[u8]) -> Self {
+    pub fn bytes(mut self, bytes: &[u8]) -> Self {
         self.0.extend_from_slice(bytes);
         self.0.resize(self.0.len().next_multiple_of(4), 0);
         self
     }
 
-    pub(crate) fn into_bytes(self) -> Vec<u8> {
+    pub fn into_bytes(self) -> Vec<u8> {
         self.0
     }
 }
 
 /// Returns the bytes of an address as in a packet.
-pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
+pub fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),

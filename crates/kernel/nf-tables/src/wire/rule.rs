@@ -21,46 +21,46 @@ const RST: u8 = 4;
 
 /// An nftables rule to send to the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Rule {
+pub struct Rule {
     expressions: Vec<Expression>,
     /// The rule's comment, which `nft list` shows. It says why the rule exists, in at most 128 bytes. Empty if the rule
     /// has no comment.
-    pub(crate) comment: String,
-    /// COMPAT(0.4.0): a second comment, which only earlier releases read (see `nftables::former_comments`).
-    pub(crate) former_comment: Option<&'static str>,
+    pub comment: String,
+    /// COMPAT(0.4.0): a second comment, which only earlier releases read (see `former_comments`).
+    pub former_comment: Option<&'static str>,
     /// The transport protocol (`-p` in iptables).
     protocol: Option<u8>,
 }
 
 impl Rule {
-    pub(crate) fn then(mut self, expressions: impl IntoIterator<Item = Expression>) -> Self {
+    pub fn then(mut self, expressions: impl IntoIterator<Item = Expression>) -> Self {
         self.expressions.extend(expressions);
         self
     }
 
     /// Declares the rule's transport protocol (`NFTA_RULE_COMPAT`), like `-p` in iptables. The kernel needs this
     /// declaration if the rule uses an iptables match or target.
-    pub(crate) fn declare_protocol(self, number: u8) -> Self {
+    pub fn declare_protocol(self, number: u8) -> Self {
         Self { protocol: Some(number), ..self }
     }
 
-    pub(crate) fn comment(self, comment: &str) -> Self {
+    pub fn comment(self, comment: &str) -> Self {
         Self { comment: comment.to_owned(), ..self }
     }
 
     /// Compares the packet property `selector` with `bytes`. Depending on `operator`, the rule matches if they are
     /// equal or if they differ.
-    pub(crate) fn compare(self, selector: Selector, operator: Operator, bytes: Vec<u8>) -> Self {
+    pub fn compare(self, selector: Selector, operator: Operator, bytes: Vec<u8>) -> Self {
         self.then([Expression::Load(selector, FIRST_REGISTER), Expression::Compare { operator, bytes }])
     }
 
     /// Matches if the packet property `selector` equals `bytes`, as in `meta l4proto 6`.
-    pub(crate) fn is(self, selector: Selector, bytes: impl Into<Vec<u8>>) -> Self {
+    pub fn is(self, selector: Selector, bytes: impl Into<Vec<u8>>) -> Self {
         self.compare(selector, Operator::Equal, bytes.into())
     }
 
     /// Like [`Rule::compare`], but compares only the bits that are set in `mask`, as in `tcp flags & rst == rst`.
-    pub(crate) fn compare_masked(self, selector: Selector, mask: Vec<u8>, operator: Operator, bytes: Vec<u8>) -> Self {
+    pub fn compare_masked(self, selector: Selector, mask: Vec<u8>, operator: Operator, bytes: Vec<u8>) -> Self {
         let load = Expression::Load(selector, FIRST_REGISTER);
         self.then([load, Expression::Mask(mask), Expression::Compare { operator, bytes }])
     }
@@ -72,44 +72,44 @@ impl Rule {
     }
 
     /// `<selector> & <mask> == <mask>`.
-    pub(crate) fn has_all_bits(self, selector: Selector, mask: Vec<u8>) -> Self {
+    pub fn has_all_bits(self, selector: Selector, mask: Vec<u8>) -> Self {
         self.compare_masked(selector, mask.clone(), Operator::Equal, mask)
     }
 
     /// `meta nfproto ipv4` or `ipv6`.
-    pub(crate) fn family(self, family: Family) -> Self {
+    pub fn family(self, family: Family) -> Self {
         self.is(Selector::NFPROTO, [nfproto(family)])
     }
 
     /// `meta l4proto <number>`.
-    pub(crate) fn l4proto(self, number: u8) -> Self {
+    pub fn l4proto(self, number: u8) -> Self {
         self.is(Selector::L4PROTO, [number])
     }
 
     /// `meta l4proto icmp` or `ipv6-icmp`.
-    pub(crate) fn icmp(self, family: Family) -> Self {
+    pub fn icmp(self, family: Family) -> Self {
         const IPPROTO_ICMP: u8 = 1;
         const IPPROTO_ICMPV6: u8 = 58;
         self.l4proto(if family.is_v6() { IPPROTO_ICMPV6 } else { IPPROTO_ICMP })
     }
 
     /// Matches if the packet property `selector` differs from `bytes`, as in `meta l4proto != 6`.
-    pub(crate) fn differs(self, selector: Selector, bytes: impl Into<Vec<u8>>) -> Self {
+    pub fn differs(self, selector: Selector, bytes: impl Into<Vec<u8>>) -> Self {
         self.compare(selector, Operator::NotEqual, bytes.into())
     }
 
     /// Matches a source or destination port, for example `udp dport <port>`.
-    pub(crate) fn port(self, protocol: Protocol, selector: Selector, port: u16) -> Self {
+    pub fn port(self, protocol: Protocol, selector: Selector, port: u16) -> Self {
         self.l4proto(protocol.number()).is(selector, port.to_be_bytes())
     }
 
     /// Changes a field of a header. `checksum` is the offset of that header's checksum.
-    pub(crate) fn set(self, field: Selector, bytes: impl Into<Vec<u8>>, checksum: Option<u32>) -> Self {
+    pub fn set(self, field: Selector, bytes: impl Into<Vec<u8>>, checksum: Option<u32>) -> Self {
         self.then([Expression::Immediate(bytes.into()), Expression::SetPayload { field, checksum }])
     }
 
     /// Rewrites a source or destination port, for example `udp dport set <port>`.
-    pub(crate) fn set_port(self, protocol: Protocol, field: Selector, port: u16) -> Self {
+    pub fn set_port(self, protocol: Protocol, field: Selector, port: u16) -> Self {
         const UDP_CHECKSUM_OFFSET: u32 = 6;
         const TCP_CHECKSUM_OFFSET: u32 = 16;
         let checksum = if protocol == Protocol::Udp { UDP_CHECKSUM_OFFSET } else { TCP_CHECKSUM_OFFSET };
@@ -117,12 +117,12 @@ impl Rule {
     }
 
     /// Rewrites a source or destination address, for example `ip daddr set <address>`.
-    pub(crate) fn set_address(self, field: Selector, address: IpAddr) -> Self {
+    pub fn set_address(self, field: Selector, address: IpAddr) -> Self {
         self.set(field, octets(address), address.is_ipv4().then_some(IPV4_CHECKSUM_OFFSET))
     }
 
     /// `ip ttl set 255` or `ip6 hoplimit set 255`.
-    pub(crate) fn maximize_ttl(self, family: Family) -> Self {
+    pub fn maximize_ttl(self, family: Family) -> Self {
         if family.is_v6() {
             return self.set(Selector::ttl(family), [u8::MAX], None);
         }
@@ -133,35 +133,35 @@ impl Rule {
     }
 
     /// `iifname != "<device>"`.
-    pub(crate) fn not_iifname(self, device: &str) -> Self {
+    pub fn not_iifname(self, device: &str) -> Self {
         self.differs(Selector::IIFNAME, Key::default().ifname(device).into_bytes())
     }
 
     /// `iifname "<device>"`.
-    pub(crate) fn iifname(self, device: &str) -> Self {
+    pub fn iifname(self, device: &str) -> Self {
         self.is(Selector::IIFNAME, Key::default().ifname(device).into_bytes())
     }
 
     /// `oifname "<device>"`.
-    pub(crate) fn oifname(self, device: &str) -> Self {
+    pub fn oifname(self, device: &str) -> Self {
         self.is(Selector::OIFNAME, Key::default().ifname(device).into_bytes())
     }
 
     /// `ip saddr <net>` or `ip6 saddr <net>` in a table of the family inet.
-    pub(crate) fn saddr(self, net: IpNet) -> Self {
+    pub fn saddr(self, net: IpNet) -> Self {
         let family = Family::of(net.addr());
         self.family(family).address(Selector::saddr(family), net, Operator::Equal)
     }
 
     /// `ip daddr <net>` or `ip6 daddr <net>` in a table of the family inet.
-    pub(crate) fn daddr(self, net: IpNet) -> Self {
+    pub fn daddr(self, net: IpNet) -> Self {
         let family = Family::of(net.addr());
         self.family(family).address(Selector::daddr(family), net, Operator::Equal)
     }
 
     /// Matches if the packet's address (`selector`) is inside `net`. With [`Operator::NotEqual`], matches if the
     /// address is outside `net`. If `net` has the prefix length 0, no condition is added, whatever the operator.
-    pub(crate) fn address(self, selector: Selector, net: IpNet, operator: Operator) -> Self {
+    pub fn address(self, selector: Selector, net: IpNet, operator: Operator) -> Self {
         let address = octets(net.network());
         let length = usize::from(net.prefix_len());
         match selector {
@@ -179,24 +179,24 @@ impl Rule {
     /// Matches if the concatenation of the packet properties `selectors` is in `set`, as in
     /// `ip daddr . tcp dport @<set>`. If `set` is a verdict map, applies the verdict of the matching element
     /// (`vmap @<map>`).
-    pub(crate) fn lookup(self, selectors: &[Selector], set: &'static Set) -> Self {
+    pub fn lookup(self, selectors: &[Selector], set: &'static Set) -> Self {
         self.load_key(selectors, set).then([Expression::Lookup(set)])
     }
 
     /// `<key> != @<set> add @<set> { <key> }`: matches the first packet with a given key. Further packets with that key
     /// do not match until the key expires from the set.
-    pub(crate) fn once_per_key(self, selectors: &[Selector], set: &'static Set) -> Self {
+    pub fn once_per_key(self, selectors: &[Selector], set: &'static Set) -> Self {
         self.not_in(selectors, set).change_set(SetOperation::Add, selectors, set)
     }
 
     /// Changes a dynamic set, as in `update @<set> { ip daddr . tcp dport }`.
-    pub(crate) fn change_set(self, operation: SetOperation, selectors: &[Selector], set: &'static Set) -> Self {
+    pub fn change_set(self, operation: SetOperation, selectors: &[Selector], set: &'static Set) -> Self {
         self.load_key(selectors, set).then([Expression::ChangeSet(operation, set)])
     }
 
     /// Matches if the concatenation of the packet properties `selectors` is not in `set`, as in
     /// `ip daddr . tcp dport != @<set>`.
-    pub(crate) fn not_in(self, selectors: &[Selector], set: &'static Set) -> Self {
+    pub fn not_in(self, selectors: &[Selector], set: &'static Set) -> Self {
         self.load_key(selectors, set).then([Expression::NotIn(set)])
     }
 
@@ -212,41 +212,41 @@ impl Rule {
     }
 
     /// `ct state established,related`.
-    pub(crate) fn established(self) -> Self {
+    pub fn established(self) -> Self {
         self.has_any_bit(Selector::CT_STATE, ESTABLISHED_RELATED.to_ne_bytes().to_vec())
     }
 
     /// `ct state invalid,new,untracked`.
-    pub(crate) fn not_established(self) -> Self {
+    pub fn not_established(self) -> Self {
         const INVALID_NEW_UNTRACKED: u32 = 1 | 8 | 64;
         self.has_any_bit(Selector::CT_STATE, INVALID_NEW_UNTRACKED.to_ne_bytes().to_vec())
     }
 
     /// `ct state new`.
-    pub(crate) fn new_connection(self) -> Self {
+    pub fn new_connection(self) -> Self {
         const NEW: u32 = 8;
         self.has_any_bit(Selector::CT_STATE, NEW.to_ne_bytes().to_vec())
     }
 
     /// `ct state related`.
-    pub(crate) fn related(self) -> Self {
+    pub fn related(self) -> Self {
         const RELATED: u32 = 4;
         self.has_any_bit(Selector::CT_STATE, RELATED.to_ne_bytes().to_vec())
     }
 
     /// `ct direction reply`.
-    pub(crate) fn reply(self) -> Self {
+    pub fn reply(self) -> Self {
         self.is(Selector::CT_DIRECTION, [REPLY])
     }
 
     /// `ct direction original`.
-    pub(crate) fn original(self) -> Self {
+    pub fn original(self) -> Self {
         self.differs(Selector::CT_DIRECTION, [REPLY])
     }
 
     /// Matches the first segments of a TCP connection that conntrack has picked up after its handshake:
     /// `tcp flags & (syn | rst) == 0 ct status & assured == 0`.
-    pub(crate) fn without_handshake(self) -> Self {
+    pub fn without_handshake(self) -> Self {
         const IPS_ASSURED: u32 = 1 << 2;
         self.l4proto(Protocol::Tcp.number())
             .compare_masked(Selector::TCP_FLAGS, vec![SYN | RST], Operator::Equal, vec![0])
@@ -254,35 +254,35 @@ impl Rule {
     }
 
     /// `ct state invalid`.
-    pub(crate) fn invalid(self) -> Self {
+    pub fn invalid(self) -> Self {
         const INVALID: u32 = 1;
         self.has_any_bit(Selector::CT_STATE, INVALID.to_ne_bytes().to_vec())
     }
 
     /// `ct status snat,dnat`.
-    pub(crate) fn translated(self) -> Self {
+    pub fn translated(self) -> Self {
         const IPS_SRC_NAT: u32 = 1 << 4;
         self.has_any_bit(Selector::CT_STATUS, (IPS_SRC_NAT | IPS_DST_NAT).to_ne_bytes().to_vec())
     }
 
     /// `ct status dnat`: the connection was redirected.
-    pub(crate) fn redirected(self) -> Self {
+    pub fn redirected(self) -> Self {
         self.has_any_bit(Selector::CT_STATUS, IPS_DST_NAT.to_ne_bytes().to_vec())
     }
 
     /// `ct status ! dnat`.
-    pub(crate) fn not_redirected(self) -> Self {
+    pub fn not_redirected(self) -> Self {
         self.compare_masked(Selector::CT_STATUS, IPS_DST_NAT.to_ne_bytes().to_vec(), Operator::Equal, vec![0; 4])
     }
 
     /// Matches a server's response to a SYN, and its later resets: `tcp flags & (syn | rst) != 0 ct direction reply`.
-    pub(crate) fn syn_or_reset_of_server(self) -> Self {
+    pub fn syn_or_reset_of_server(self) -> Self {
         let segment = self.l4proto(Protocol::Tcp.number()).has_any_bit(Selector::TCP_FLAGS, vec![SYN | RST]);
         segment.reply()
     }
 
     /// `tcp flags & syn == syn`.
-    pub(crate) fn syn(self) -> Self {
+    pub fn syn(self) -> Self {
         self.l4proto(Protocol::Tcp.number()).has_all_bits(Selector::TCP_FLAGS, vec![SYN])
     }
 
@@ -292,34 +292,34 @@ impl Rule {
     /// The status `dying` distinguishes a refusal from other resets. If the server's first reply is a reset, conntrack
     /// deletes the connection at once, which sets that status. After a reset in an established connection, conntrack
     /// keeps the connection for a while, so the rule does not match.
-    pub(crate) fn refusal(self) -> Self {
+    pub fn refusal(self) -> Self {
         const IPS_DYING: u32 = 1 << 9;
         let reset = self.l4proto(Protocol::Tcp.number()).has_all_bits(Selector::TCP_FLAGS, vec![RST]);
         reset.reply().has_any_bit(Selector::CT_STATUS, IPS_DYING.to_ne_bytes().to_vec())
     }
 
     /// `ct label <bit>`.
-    pub(crate) fn has_label(self, bit: u8) -> Self {
+    pub fn has_label(self, bit: u8) -> Self {
         self.has_any_bit(Selector::CT_LABEL, label(bit))
     }
 
     /// `ct label set <bit>`.
-    pub(crate) fn set_label(self, bit: u8) -> Self {
+    pub fn set_label(self, bit: u8) -> Self {
         self.then([Expression::Immediate(label(bit)), Expression::SetLabels])
     }
 
     /// `fib daddr type local`: the destination is an address of the host.
-    pub(crate) fn daddr_local(self) -> Self {
+    pub fn daddr_local(self) -> Self {
         self.address_type(DADDR, Operator::Equal)
     }
 
     /// `fib saddr type local`.
-    pub(crate) fn saddr_local(self) -> Self {
+    pub fn saddr_local(self) -> Self {
         self.address_type(SADDR, Operator::Equal)
     }
 
     /// `fib saddr type != local`.
-    pub(crate) fn saddr_not_local(self) -> Self {
+    pub fn saddr_not_local(self) -> Self {
         self.address_type(SADDR, Operator::NotEqual)
     }
 
@@ -332,12 +332,12 @@ impl Rule {
     }
 
     /// `fib saddr . iif oif exists`: the route to the source leads through the interface by which the packet came.
-    pub(crate) fn by_reverse_path(self) -> Self {
+    pub fn by_reverse_path(self) -> Self {
         self.reverse_path(Route::Exists)
     }
 
     /// `fib saddr . iif oif missing`: no route to the source leads through the interface by which the packet came.
-    pub(crate) fn not_by_reverse_path(self) -> Self {
+    pub fn not_by_reverse_path(self) -> Self {
         self.reverse_path(Route::Missing)
     }
 
@@ -355,22 +355,22 @@ impl Rule {
         self.then([Expression::Fib { result, flags }, Expression::Compare { operator, bytes }])
     }
 
-    pub(crate) fn verdict(self, verdict: Verdict) -> Self {
+    pub fn verdict(self, verdict: Verdict) -> Self {
         self.then([Expression::Verdict(verdict)])
     }
 
     /// Whether the rule ends with a look-up in a verdict map.
-    pub(crate) fn has_verdict_map(&self) -> bool {
+    pub fn has_verdict_map(&self) -> bool {
         matches!(self.expressions.last(), Some(Expression::Lookup(set)) if set.value == Value::Verdict)
     }
 
     /// Returns the chain to which the rule jumps.
-    pub(crate) fn target(&self) -> Option<&str> {
+    pub fn target(&self) -> Option<&str> {
         self.last_verdict()?.chain()
     }
 
     /// Returns the verdict at the end of the rule.
-    pub(crate) fn last_verdict(&self) -> Option<&Verdict> {
+    pub fn last_verdict(&self) -> Option<&Verdict> {
         if let Some(Expression::Verdict(verdict)) = self.expressions.last() { Some(verdict) } else { None }
     }
 
@@ -404,9 +404,9 @@ enum Route {
 }
 
 /// The bit of `ct status` that is set if DNAT has changed the connection's destination.
-pub(crate) const IPS_DST_NAT: u32 = 1 << 5;
+pub const IPS_DST_NAT: u32 = 1 << 5;
 /// The bits of `ct state established,related`.
-pub(crate) const ESTABLISHED_RELATED: u32 = 2 | 4;
+pub const ESTABLISHED_RELATED: u32 = 2 | 4;
 
 /// The offset of the checksum in the IPv4 header.
 const IPV4_CHECKSUM_OFFSET: u32 = 10;
@@ -417,7 +417,7 @@ const SADDR: u32 = 1;
 const DADDR: u32 = 2;
 
 /// Returns the 128-bit mask of conntrack labels with only `bit` set, as two words in host byte order.
-pub(crate) fn label(bit: u8) -> Vec<u8> {
+pub fn label(bit: u8) -> Vec<u8> {
     let mut words = [0u64; 2];
     words[usize::from(bit) / 64] = 1 << (bit % 64);
     words.iter().flat_map(|word| word.to_ne_bytes()).collect()

@@ -1,0 +1,60 @@
+//! Describes the sets and chains that a table should have.
+//!
+//! Methods like [`Chain::create`] do not change the kernel. They return [`Step`]s, which the caller commits.
+
+use crate::former_comments::former_comment;
+use crate::wire::{DataType, Hook, Rule, Set, Step, Table, TableFamily, Value};
+
+/// cnm's table for IP packets.
+pub const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
+/// cnm's table for bridged frames.
+pub const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm" };
+
+/// Defines a set in table `inet cnm`.
+pub const fn set(name: &'static str, key: &'static [DataType]) -> Set {
+    Set { table: INET, name, key, value: Value::None, intervals: false, anonymous_id: 0 }
+}
+
+/// Defines a map in table `inet cnm` from a key to a chain.
+pub const fn map(name: &'static str, key: &'static [DataType]) -> Set {
+    Set { value: Value::Verdict, ..set(name, key) }
+}
+
+/// The desired state of a chain.
+#[derive(Debug, Clone)]
+pub struct Chain {
+    /// The table that has the chain.
+    pub table: Table,
+    /// The name, which is unique in the table.
+    pub name: String,
+    /// The netfilter hook to which the chain is attached. `None` for a regular chain, which has no hook.
+    pub hook: Option<Hook>,
+    /// The rules in their order.
+    pub rules: Vec<Rule>,
+}
+
+impl Chain {
+    /// Returns a chain in table `inet cnm` that is attached to a netfilter hook.
+    pub fn with_hook(name: &str, hook: Hook, rules: Vec<Rule>) -> Self {
+        Self { table: INET, name: name.to_owned(), hook: Some(hook), rules }
+    }
+
+    /// Returns the steps that create the chain with its rules.
+    pub fn create(&self) -> impl Iterator<Item = Step> {
+        let add = Step::AddChain(self.table, self.name.clone(), self.hook);
+        std::iter::once(add).chain(self.add_rules())
+    }
+
+    /// Returns the steps that add the rules to the empty chain.
+    pub fn add_rules(&self) -> impl Iterator<Item = Step> {
+        self.rules.iter().cloned().map(|mut rule| {
+            rule.former_comment = former_comment(&rule.comment);
+            Step::AddRule(self.table, self.name.clone(), rule)
+        })
+    }
+
+    /// Returns the steps that replace all rules of the existing chain.
+    pub fn replace_rules(&self) -> impl Iterator<Item = Step> {
+        std::iter::once(Step::FlushChain(self.table, self.name.clone())).chain(self.add_rules())
+    }
+}
