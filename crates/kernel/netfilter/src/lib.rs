@@ -13,8 +13,6 @@ pub mod ingress_target;
 mod iptables;
 mod monitor;
 mod nftables;
-pub mod pod_table;
-pub mod policy_table;
 mod redirection;
 pub mod service_table;
 #[cfg(test)]

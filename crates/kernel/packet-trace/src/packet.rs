@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use netfilter::policy_table::PROBE_TTL;
+use pod_tables::policy_table::PROBE_TTL;
 use smoltcp::phy::ChecksumCapabilities;
 use smoltcp::wire::{Icmpv4Packet, Icmpv6Packet, IpRepr, TcpPacket, UdpPacket};
 

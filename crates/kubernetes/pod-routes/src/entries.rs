@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use linux::Linux;
 use model::interface::first_address;
 use model::{Change, FdbEntry, Kernel, LinkName, Mac, Neighbour, Netns, Route};
-use netfilter::pod_table::PodElements;
+use pod_tables::pod_table::PodElements;
 use wireguard::{PeerChange, PublicKey, WireGuard};
 
 use crate::device::{self, WIREGUARD_DEVICE};

@@ -11,7 +11,7 @@ use std::path::Path;
 use anyhow::Context;
 use model::network_group;
 use model::pod_admission::{NAMESPACES, NETWORK};
-use netfilter::policy_table::PolicyTable;
+use pod_tables::policy_table::PolicyTable;
 use system::file::{self, Access, Durability};
 
 /// The name of the marker file that exists while the list is up to date. No Kubernetes namespace can have this name.

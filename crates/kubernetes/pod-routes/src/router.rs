@@ -11,7 +11,7 @@ use linux::Linux;
 use linux::routing_table::RoutingTable;
 use model::pod_admission::SOCKET;
 use model::{Family, Kernel, Link, Netns, Problem, Route, Severity};
-use netfilter::pod_table::{PodRules, PodTable, Vtep};
+use pod_tables::pod_table::{PodRules, PodTable, Vtep};
 use system::log;
 
 use crate::device::{self, Uplink, VNI, VXLAN_DEVICE, WIREGUARD_DEVICE};

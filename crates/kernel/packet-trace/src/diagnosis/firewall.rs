@@ -44,7 +44,7 @@ const PROGRAM_PREFIXES: [(&str, &str); 8] = [
 /// The names that identify rules for Kubernetes NetworkPolicies: the chain prefixes of kube-router, and the tables of
 /// kube-network-policies and cnm.
 const POLICY_ENGINES: [&str; 5] =
-    ["KUBE-ROUTER-", "KUBE-POD-FW-", "KUBE-NWPLCY-", "kube-network-policies", netfilter::policy_table::NAME];
+    ["KUBE-ROUTER-", "KUBE-POD-FW-", "KUBE-NWPLCY-", "kube-network-policies", pod_tables::policy_table::NAME];
 /// The chains that cnm and Docker create for the administrator's own rules.
 const ADMINISTRATOR_CHAINS: [&str; 2] = ["admin", "DOCKER-USER"];
 

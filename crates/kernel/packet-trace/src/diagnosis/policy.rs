@@ -5,7 +5,7 @@
 
 use cni_protocol::Error;
 use model::pod_policy::Direction;
-use netfilter::policy_table::{self, Decision};
+use pod_tables::policy_table::{self, Decision};
 
 use crate::path::Hop;
 use crate::report::{Cause, CauseKind};
@@ -15,7 +15,7 @@ use crate::report::{Cause, CauseKind};
 fn decisions(hop: &Hop<'_>) -> Result<Vec<Decision>, Error> {
     let mut decisions = Vec::new();
     for rule in hop.rules.iter().filter(|rule| rule.table_name() == policy_table::NAME) {
-        decisions.extend(hop.namespace.run(|| Decision::of(rule))??);
+        decisions.extend(hop.namespace.run(|| Decision::of(&rule.chain, rule.handle))??);
     }
     Ok(decisions)
 }

@@ -20,9 +20,9 @@ use kube::core::DynamicObject;
 use model::network_group;
 use model::pod_admission::{ADMIT, DONE, NAMESPACES, NETWORK};
 use netfilter::Conntrack;
-use netfilter::policy_table::{Integrity, PolicyTable};
 use network_policy::{Announcer, Claim, Cluster, Evaluator, Kind, NodeClaims, ObjectName, Translator};
 use pod_routes::policies;
+use pod_tables::policy_table::{Integrity, PolicyTable};
 
 pub use self::report::Report;
 use super::gap::Gaps;

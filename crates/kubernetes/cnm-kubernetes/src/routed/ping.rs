@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use model::Family;
-use netfilter::policy_table::PROBE_TTL;
 use nix::sys::socket::{setsockopt, sockopt};
+use pod_tables::policy_table::PROBE_TTL;
 use socket2::{Domain, Protocol, Socket, Type};
 use system::monitoring::echo;
 

@@ -9,9 +9,9 @@ use std::mem::take;
 use std::time::{Instant, SystemTime};
 
 use model::pod_policy::PodConnection;
-use netfilter::policy_table::{PolicyTable, blocking_time};
 use netfilter::{Conntrack, TrackedConnection};
 use network_policy::{Cluster, Evaluator};
+use pod_tables::policy_table::{PolicyTable, blocking_time};
 
 use super::sockets;
 

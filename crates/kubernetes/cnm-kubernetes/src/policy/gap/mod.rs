@@ -13,9 +13,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
 use model::Problem;
-use netfilter::policy_table::{Integrity, PolicyTable};
 use network_policy::{Cluster, Evaluator};
 use pod_routes::policies::LAST_SEEN_FILE;
+use pod_tables::policy_table::{Integrity, PolicyTable};
 
 use self::connections::EndedConnections;
 

@@ -19,7 +19,6 @@ use nf_tables::wire::{Nft, Operator, Rule, Selector, Verdict};
 use super::index;
 use super::layout::{PROBE_TTLS, REFUSE, TABLE};
 use super::sets::ConditionSets;
-use crate::tracer::MatchedRule;
 
 /// The longest comment that nft(8) can load from a saved ruleset.
 const MAX_COMMENT: usize = 127;
@@ -88,17 +87,14 @@ pub struct Decision {
 }
 
 impl Decision {
-    /// Derives the NetworkPolicy decision from the nftables rule that a traced packet has matched. `None` if the rule
-    /// is not in a pod's chain. Call it in the rule's network namespace.
-    pub fn of(matched: &MatchedRule) -> Result<Option<Self>, KernelError> {
-        let is_prefix = |direction: &Direction| matched.chain.starts_with(&direction.to_string());
-        if matched.table_name() != TABLE.name {
-            return Ok(None);
-        }
+    /// Derives the NetworkPolicy decision from the rule of this table that a traced packet has matched. `None` if the
+    /// rule is not in a pod's chain. Call it in the rule's network namespace.
+    pub fn of(chain: &str, handle: Option<u64>) -> Result<Option<Self>, KernelError> {
+        let is_prefix = |direction: &Direction| chain.starts_with(&direction.to_string());
         let Some(direction) = Direction::BOTH.into_iter().find(is_prefix) else { return Ok(None) };
 
-        let rules = Nft::open(&[])?.0.rules(TABLE, &matched.chain)?;
-        let Some(rule) = rules.iter().find(|rule| Some(rule.handle) == matched.handle) else { return Ok(None) };
+        let rules = Nft::open(&[])?.0.rules(TABLE, chain)?;
+        let Some(rule) = rules.iter().find(|rule| Some(rule.handle) == handle) else { return Ok(None) };
         let policies = rules.iter().filter_map(|rule| rule.comment.strip_prefix(ISOLATED_BY));
         Ok(Some(Self {
             direction,
