@@ -24,8 +24,8 @@ mod upgrade;
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use dns_tables::GatewayRedirection;
 use model::{AttachmentId, DnsEntry, DnsServer, KernelError, KernelNames, OwnerTag, ReadinessCauses, RuntimeResolver};
-use netfilter::GatewayRedirection;
 use system::log;
 
 pub use container_line::{Container, RemoteEntry};

@@ -15,9 +15,9 @@ use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
 use std::rc::Rc;
 
+use dns_tables::{GatewayClients, GatewayRedirection};
 use model::KernelError;
 use model::errno::is_temporary;
-use netfilter::{GatewayClients, GatewayRedirection};
 use system::log;
 
 use crate::handler::{Handler, SocketLocation};

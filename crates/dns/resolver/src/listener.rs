@@ -78,7 +78,7 @@ impl Sockets {
         // A container may run a transparent proxy that intercepts TCP connections to all IPv4 addresses except
         // 127.0.0.1. So if `address` is a loopback address like 127.0.0.11:253, the TCP socket listens on 127.0.0.1:253
         // instead. cnm's firewall rules redirect the TCP queries there.
-        let tcp_address = netfilter::tcp_socket_address(address);
+        let tcp_address = dns_tables::tcp_socket_address(address);
         let udp = match inherited.take_udp(address) {
             Some(socket) => socket,
             None => std::net::UdpSocket::bind(address)?,

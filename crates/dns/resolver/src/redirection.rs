@@ -20,10 +20,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use dns_tables::{DnsMethod, DnsRedirection, DnsTargets};
 use linux::{Linux, Sandbox};
 use model::errno::is_temporary;
 use model::{Change, Kernel, KernelError, LinkName, Netns, Route};
-use netfilter::{DnsMethod, DnsRedirection, DnsTargets};
 use nix::libc::{EEXIST, RT_SCOPE_HOST};
 
 use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS};

@@ -11,7 +11,7 @@ use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 use std::time::Duration;
 
-use netfilter::{DnsMethod, GatewayRedirection};
+use dns_tables::{DnsMethod, GatewayRedirection};
 use resolver_client::{Directory, UNKNOWN_REQUEST};
 use system::daemon::NewBinary;
 use system::file::file_names;

@@ -213,7 +213,7 @@ impl Origin {
             }
             Self::Host | Self::HostFallback(_) => connect(None, server, transport),
             Self::Sandbox(listening_socket) | Self::BehindRedirection(listening_socket) => {
-                let source = matches!(self, Self::BehindRedirection(_)).then_some(netfilter::PASSED_QUERY_SOURCE);
+                let source = matches!(self, Self::BehindRedirection(_)).then_some(dns_tables::PASSED_QUERY_SOURCE);
                 let listening_socket = listening_socket.upgrade().ok_or(io::ErrorKind::NotFound)?;
                 linux::run_in_netns_of(listening_socket.as_fd(), || connect(source, server, transport))?
             }

@@ -11,9 +11,11 @@ use std::time::Duration;
 use cni_runtime::cache::SavedResult;
 use linux::{HostChange, HostMonitor, Linux};
 use model::{Kernel, Link, LinkKind, LinkName, Netns, OwnerTag, attachment_of_alias, leaving_group, network_of_alias};
-use netfilter::{FirewallChange, FirewallDamage, FirewallMonitor, SandboxChange, SandboxMonitor};
+use netfilter::{FirewallChange, FirewallDamage, FirewallMonitor};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+use super::sandbox_monitor::{SandboxChange, SandboxMonitor};
 
 /// The process names of cnm's binaries that delete firewall rules. The list omits the names that begin with `cnm`,
 /// because `is_cnm_program` recognises those by their prefix.

@@ -18,6 +18,7 @@ mod foreign_rules;
 mod health;
 mod polled;
 mod round;
+mod sandbox_monitor;
 mod schedule;
 
 use std::convert::Infallible;

@@ -23,7 +23,7 @@ fn table(link: &str) -> Table {
 
 /// The name prefix of the nftables tables with the routing mesh's DNAT rules. The name of the container's interface is
 /// appended, as in `cnm-ingress-eth0`.
-pub(crate) const TABLE_PREFIX: &str = "cnm-ingress-";
+pub const TABLE_PREFIX: &str = "cnm-ingress-";
 const CHAIN: &str = "redirect-ingress";
 
 /// Creates or replaces the DNAT rules that let a container receive connections from the routing mesh. Call it in the

@@ -4,32 +4,26 @@
 //! `docs/reference/firewall-rules.md` describes the rules.
 
 mod conntrack;
-mod dns_redirection;
 mod errors;
 mod firewall;
 mod foreign;
-mod gateway_dns;
 pub mod ingress_target;
 mod iptables;
 mod monitor;
 mod nftables;
 mod redirection;
-pub mod service_table;
 #[cfg(test)]
 mod testing;
 pub mod tracer;
 mod upgrade;
 
 pub use conntrack::{Connection, Conntrack, IsOwnAddress, TrackedConnection};
-pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets, PASSED_QUERY_SOURCE, tcp_socket_address};
 pub use firewall::HostFirewall;
 pub use foreign::default_drop::DefaultDropChain;
 pub use foreign::{commands, settings};
-pub use gateway_dns::{GatewayClients, GatewayRedirection};
 pub use iptables::interfaces::ListLinks;
 pub use monitor::host::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use monitor::notifications::{NFTABLES_GROUP, concerns_published_ports};
-pub use monitor::sandbox::{SandboxChange, SandboxMonitor};
 pub use nf_tables::wire::cache::cache_lists;
 pub use nftables::features::allow_lists::applied::{
     ALLOW_LISTS_DIRECTORY, applied_allow_lists, has_allow_lists, is_interface_restricted, may_have_no_way_out,

@@ -9,6 +9,8 @@ use crate::wire::{DataType, Hook, Rule, Set, Step, Table, TableFamily, Value};
 pub const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
 /// cnm's table for bridged frames.
 pub const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm" };
+/// The name of the host's table that redirects DNS queries to gateways.
+pub const GATEWAY_DNS_TABLE: &str = "cnm-gateway-dns";
 
 /// Defines a set in table `inet cnm`.
 pub const fn set(name: &'static str, key: &'static [DataType]) -> Set {

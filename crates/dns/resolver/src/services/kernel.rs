@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use dns_tables::service_table::{ServiceTable, VirtualService};
 use linux::Linux;
 use model::errno::{EEXIST, ESRCH};
 use model::{Change, Family, Kernel, KernelError, Netns, Route, VirtualAddress};
 use netfilter::Conntrack;
-use netfilter::service_table::{ServiceTable, VirtualService};
 use nix::libc::{RT_TABLE_LOCAL, RT_TABLE_MAIN};
 use system::message::short_list;
 

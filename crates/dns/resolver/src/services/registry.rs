@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Instant;
 
+use dns_tables::service_table::{SERVICES_PER_TRANSACTION, ServiceTargets, VirtualService};
 use model::{Family, KernelError, Readiness, VIRTUAL_PREFIX, VirtualAddress, virtual_name};
-use netfilter::service_table::{SERVICES_PER_TRANSACTION, ServiceTargets, VirtualService};
 use resolver_client::{Directory, MAX_SERVICES, SavedService, ServiceRole};
 
 use super::kernel::{Applied, Changes, Expected, RoutedNetwork};

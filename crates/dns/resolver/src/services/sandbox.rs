@@ -8,8 +8,8 @@ use std::os::fd::AsFd;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
+use dns_tables::service_table::{FLOW_TIMEOUT, VirtualService};
 use model::KernelError;
-use netfilter::service_table::{FLOW_TIMEOUT, VirtualService};
 use resolver_client::ServiceRole;
 use system::log;
 use tokio::net::UdpSocket;

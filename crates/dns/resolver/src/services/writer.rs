@@ -8,8 +8,8 @@ use std::fs::File;
 use std::mem::take;
 use std::rc::{Rc, Weak};
 
+use dns_tables::service_table::ServiceTable;
 use model::KernelError;
-use netfilter::service_table::ServiceTable;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::spawn_local;
 

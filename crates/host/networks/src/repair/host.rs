@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 
 use cni_protocol::Error;
+use dns_tables::GatewayRedirection;
 use linux::Linux;
 use model::{Kernel, Netns, RuleOwnerId};
-use netfilter::{GatewayRedirection, HostFirewall};
+use netfilter::HostFirewall;
 
 use crate::daemon_socket::Listener;
 

@@ -12,14 +12,14 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink::{Message, Netlink};
-use nf_tables::definition::INET;
+use nf_tables::definition::{GATEWAY_DNS_TABLE, INET};
 use nf_tables::wire::{Event, Hook, Nft, Notification};
 use nix::libc::ENOBUFS;
 
 use super::notifications::NFTABLES_GROUP;
 use crate::foreign::forward_accept::UFW_CHAIN;
 use crate::foreign::other_tables::FIREWALLD;
-use crate::{gateway_dns, tracer};
+use crate::tracer;
 
 /// Strings by which the monitor recognises cnm's rules in other programs' tables. A rule counts as cnm's if one of
 /// these strings occurs in it, for example in its comment, its chain's name or its jump target.
@@ -142,7 +142,7 @@ fn damage_of(
     forward_chains: Option<&ForwardChains>,
 ) -> Option<FirewallDamage> {
     let Notification { table, event } = notification;
-    let is_cnm_table = [INET.name, gateway_dns::TABLE.name].contains(&table.as_str());
+    let is_cnm_table = [INET.name, GATEWAY_DNS_TABLE].contains(&table.as_str());
     let has_marker = |marker: &[u8]| message.payload.windows(marker.len()).any(|bytes| bytes == marker);
     match event {
         // Ignore the temporary tables of `cnm trace`.

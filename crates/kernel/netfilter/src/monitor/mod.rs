@@ -1,5 +1,4 @@
-//! Follows the notifications of nf_tables, on the host and in a container's sandbox.
+//! Follows the notifications of the host's nf_tables.
 
 pub(crate) mod host;
 pub(crate) mod notifications;
-pub(crate) mod sandbox;

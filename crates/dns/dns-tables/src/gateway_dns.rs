@@ -18,7 +18,7 @@ use std::net::IpAddr;
 
 use DataType::{Ipv4, Ipv6};
 use model::{Family, KernelError, Protocol};
-use nf_tables::definition::{Chain, set};
+use nf_tables::definition::{Chain, GATEWAY_DNS_TABLE, set};
 use nf_tables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks};
 use nf_tables::wire::{
     DataType, Element, Expression, Hook, HookPoint, Key, Nft, Operator, Rule, Selector, Set, Step, Table, TableFamily,
@@ -27,7 +27,7 @@ use nf_tables::wire::{
 
 /// Inside a container, `table inet cnm-resolver` redirects DNS queries. That table and this one need different names:
 /// if cnm itself runs in a container, that network namespace has both.
-pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-gateway-dns" };
+const TABLE: Table = Table { family: TableFamily::Inet, name: GATEWAY_DNS_TABLE };
 const DNS_PORT: u16 = 53;
 const PROTOCOLS: [Protocol; 2] = [Protocol::Udp, Protocol::Tcp];
 

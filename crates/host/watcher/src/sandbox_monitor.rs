@@ -10,28 +10,27 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd};
 
+use dns_tables::SANDBOX_TABLES;
+use netfilter::{NFTABLES_GROUP, ingress_target};
 use netlink::Netlink;
 use nf_tables::wire::{Event, Notification};
 use nix::libc::ENOBUFS;
-
-use super::notifications::NFTABLES_GROUP;
-use crate::{dns_redirection, ingress_target, service_table};
 
 /// The maximum number of datagrams per `read`, because a container can cause an endless stream of notifications.
 const MAX_DATAGRAMS: usize = 10_000;
 
 /// A transaction that has deleted cnm's rules in a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SandboxChange {
+pub(super) struct SandboxChange {
     /// The id (nsid) of the sandbox's network namespace on the host.
-    pub netns_id: i32,
+    pub(super) netns_id: i32,
     /// The name of the process that has sent the transaction.
-    pub sender: String,
+    pub(super) sender: String,
 }
 
 /// A socket for the notifications of nf_tables in all network namespaces that have an id on the host.
 #[derive(Debug)]
-pub struct SandboxMonitor {
+pub(super) struct SandboxMonitor {
     socket: Netlink,
     /// The netns IDs of the sandboxes that have lost cnm's rules, but are not reported yet. The report waits for the
     /// transaction's last notification, which names the sending process.
@@ -43,7 +42,7 @@ impl SandboxMonitor {
     ///
     /// # Errors
     /// Without `CAP_NET_BROADCAST`, or if the kernel has no netfilter.
-    pub fn open() -> io::Result<Self> {
+    pub(super) fn open() -> io::Result<Self> {
         let mut socket = Netlink::open(netlink::NETFILTER)?;
         socket.join(NFTABLES_GROUP)?;
         socket.socket().set_listen_all_namespaces(true)?;
@@ -52,7 +51,7 @@ impl SandboxMonitor {
 
     /// Reads the pending notifications without blocking. A `None` in the result means that the kernel has dropped
     /// notifications.
-    pub fn read(&mut self) -> io::Result<Vec<Option<SandboxChange>>> {
+    pub(super) fn read(&mut self) -> io::Result<Vec<Option<SandboxChange>>> {
         let mut changes = Vec::new();
         for _ in 0..MAX_DATAGRAMS {
             match self.read_datagram(&mut changes) {
@@ -84,9 +83,7 @@ impl SandboxMonitor {
                 | Event::SetDeleted
                 | Event::RuleDeleted(_)
                 | Event::ElementsDeleted { .. }
-                    if table == dns_redirection::TABLE.name
-                        || table == service_table::TABLE.name
-                        || table.starts_with(ingress_target::TABLE_PREFIX) =>
+                    if SANDBOX_TABLES.contains(&table.as_str()) || table.starts_with(ingress_target::TABLE_PREFIX) =>
                 {
                     damaged.insert(netns_id);
                 }
