@@ -14,12 +14,12 @@ mod nftables;
 mod redirection;
 #[cfg(test)]
 mod testing;
-pub mod tracer;
 mod upgrade;
 
 pub use conntrack::{Connection, Conntrack, IsOwnAddress, TrackedConnection};
 pub use firewall::HostFirewall;
 pub use foreign::default_drop::DefaultDropChain;
+pub use foreign::other_tables::is_table_excluded;
 pub use foreign::{commands, settings};
 pub use iptables::interfaces::ListLinks;
 pub use monitor::host::{FirewallChange, FirewallDamage, FirewallMonitor};

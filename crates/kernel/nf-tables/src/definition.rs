@@ -11,6 +11,8 @@ pub const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
 pub const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm" };
 /// The name of the host's table that redirects DNS queries to gateways.
 pub const GATEWAY_DNS_TABLE: &str = "cnm-gateway-dns";
+/// The beginning of the names of all tracers' tables. A random number follows.
+pub const TRACE_TABLE_PREFIX: &str = "cnm-trace-";
 
 /// Defines a set in table `inet cnm`.
 pub const fn set(name: &'static str, key: &'static [DataType]) -> Set {

@@ -19,7 +19,6 @@ use std::time::Duration;
 use cni_protocol::Error;
 use linux::routing_table::Packet;
 use netfilter::Conntrack;
-use netfilter::tracer::{Action, HookPoint, Stop};
 
 use crate::diagnosis::{Diagnosis, mtu, routing};
 use crate::namespace::{Container, Namespace};
@@ -29,6 +28,7 @@ use crate::report::{Delivery, Departure, Report, Step, StepKind};
 use crate::sender::{Arrival, Source, send_raw};
 use crate::session::Session;
 use crate::steps::{StepList, format_address};
+use crate::tracer::{Action, HookPoint, Stop};
 
 /// How long to wait for a packet that stays inside the host. The timeout must be shorter than one second: after one
 /// second, a server retransmits its SYN-ACK, and the trace would see the reply twice.

@@ -15,7 +15,6 @@ use linux::Injector;
 use linux::neighbour::ListedEntry;
 use model::Link;
 use netfilter::Conntrack;
-use netfilter::tracer::{Checkpoint, HookPoint, Layer, Position, Stop};
 
 use crate::diagnosis::Diagnosis;
 use crate::entrance::Entrance;
@@ -26,6 +25,7 @@ use crate::report::{Cause, CauseKind};
 use crate::sender::find_uplink;
 use crate::session::Session;
 use crate::steps::describe_redirection;
+use crate::tracer::{Checkpoint, HookPoint, Layer, Position, Stop};
 
 /// How long to wait for a probe's next trace event before the packet counts as lost. The wait is short, because
 /// the kernel normally processes the packet within the system call that injects it.

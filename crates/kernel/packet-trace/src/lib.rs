@@ -18,6 +18,7 @@ mod report;
 mod sender;
 mod session;
 mod steps;
+pub mod tracer;
 
 pub use connection::{Request, Translator, trace};
 pub use entrance::Entrance;

@@ -12,9 +12,10 @@ use linux::neighbour::{self, Entry, ListedEntry};
 use linux::routing_table::{ChosenRoute, Packet, RoutingTable};
 use linux::{Linux, Sandbox};
 use model::{ALL_LINKS, Kernel, Link, LinkKind, Mac, Netns};
-use netfilter::tracer::{MatchedRule, RulePrinter};
 use netlink::Netlink;
 use system::message::quote;
+
+use crate::tracer::{MatchedRule, RulePrinter};
 
 /// A container, pod or sandbox on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -42,7 +42,7 @@ pub(crate) fn ip_packet(source: IpAddr, destination: IpAddr, protocol: u8, mut p
 
 #[cfg(test)]
 mod tests {
-    use netfilter::tracer::Headers;
+    use crate::tracer::Headers;
     use proptest::prelude::*;
 
     use super::*;

@@ -3,9 +3,8 @@
 //! The tracer adds a chain at the beginning and at the end of each netfilter hook. These chains are the *checkpoints*,
 //! and the kernel reports when the packet reaches one.
 
-use netfilter::tracer::{Action, Checkpoint, Event, HookPoint, Layer, MatchedRule, Position};
-
 use crate::namespace::Namespace;
+use crate::tracer::{Action, Checkpoint, Event, HookPoint, Layer, MatchedRule, Position};
 
 /// One step of a packet's path. It starts at a checkpoint, and includes the firewall rules that the packet has matched
 /// on its way to the next checkpoint.

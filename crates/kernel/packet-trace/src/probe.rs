@@ -11,9 +11,9 @@ use std::net::SocketAddr;
 
 use model::Family;
 use netfilter::Connection;
-use netfilter::tracer::{Headers, Pattern, Stop};
 
 use crate::packet::{ICMP, ICMPV6, TCP, UDP, UDP_HEADER_LENGTH, ip_packet, udp_packet};
+use crate::tracer::{Headers, Pattern, Stop};
 
 // TCP flags.
 pub(crate) const SYN: u8 = 0x02;

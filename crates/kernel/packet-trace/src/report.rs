@@ -2,8 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use netfilter::tracer::{Headers, HookPoint, MatchedRule};
 use serde::Serialize;
+
+use crate::tracer::{Headers, HookPoint, MatchedRule};
 
 /// What has happened to a probe and its reply.
 #[derive(Debug, Clone, Default, Serialize)]

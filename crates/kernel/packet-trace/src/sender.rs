@@ -9,7 +9,6 @@ use cni_protocol::Error;
 use linux::Injector;
 use linux::neighbour::Entry;
 use model::{Link, LinkKind, Mac, Vxlan, is_endpoint_group, is_shared_group};
-use netfilter::tracer::Stop;
 use nix::libc::IPPROTO_RAW;
 use socket2::{Domain, Socket, Type};
 
@@ -17,6 +16,7 @@ use crate::entrance::Entrance;
 use crate::namespace::{Container, Namespace, find_neighbour};
 use crate::packet::udp_packet;
 use crate::probe::{Role, Signature, random_port};
+use crate::tracer::Stop;
 
 /// The sender of the probe of `cnm trace`.
 #[derive(Debug, Clone)]

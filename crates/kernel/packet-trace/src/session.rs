@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use cni_protocol::Error;
 use model::Link;
-use netfilter::tracer::{Event, HookPoint, Layer, Pattern, Position, Stop, Tracer};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::namespace::Namespace;
 use crate::path::{Hop, record};
 use crate::probe::{Role, Signature};
+use crate::tracer::{Event, HookPoint, Layer, Pattern, Position, Stop, Tracer};
 
 /// A running trace: one tracer for each watched network namespace, all of which look for the same packets.
 pub(crate) struct Session<'a> {

@@ -5,12 +5,12 @@
 use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::Error;
-use netfilter::tracer::{Action, HookPoint, Layer, Position};
 
 use crate::diagnosis::{policy, routing};
 use crate::namespace::Container;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Step, StepKind};
+use crate::tracer::{Action, HookPoint, Layer, Position};
 
 /// Collects the steps of the probe and its reply.
 pub(crate) struct StepList<'a> {

@@ -107,6 +107,15 @@ impl ForwardChain {
     }
 }
 
+/// Whether another program's table filters forwarded packets, but must not get cnm's accept rules.
+pub fn is_table_excluded(table: Table, family: Family) -> Result<bool, KernelError> {
+    let (mut nft, _) = Nft::open(&[])?;
+    match ForwardChain::list(&mut nft)?.iter().find(|chain| chain.table == table) {
+        Some(chain) => chain.is_table_excluded(&mut nft, family),
+        None => Ok(false),
+    }
+}
+
 /// Lists a chain's rules, and finds out what the chain does with packets of `family` that no explicit rule matches.
 fn read_chain(
     nft: &mut Nft,

@@ -12,14 +12,13 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink::{Message, Netlink};
-use nf_tables::definition::{GATEWAY_DNS_TABLE, INET};
+use nf_tables::definition::{GATEWAY_DNS_TABLE, INET, TRACE_TABLE_PREFIX};
 use nf_tables::wire::{Event, Hook, Nft, Notification};
 use nix::libc::ENOBUFS;
 
 use super::notifications::NFTABLES_GROUP;
 use crate::foreign::forward_accept::UFW_CHAIN;
 use crate::foreign::other_tables::FIREWALLD;
-use crate::tracer;
 
 /// Strings by which the monitor recognises cnm's rules in other programs' tables. A rule counts as cnm's if one of
 /// these strings occurs in it, for example in its comment, its chain's name or its jump target.
@@ -95,7 +94,7 @@ impl FirewallMonitor {
                     Some(notification) => {
                         if let Event::FilterChanged(chain) = &notification.event
                             && chain.has_hook(Hook::FORWARD)
-                            && !chain.table.starts_with(tracer::TABLE_PREFIX)
+                            && !chain.table.starts_with(TRACE_TABLE_PREFIX)
                             && let Some(forward_chains) = forward_chains.as_mut()
                         {
                             forward_chains.insert((chain.table.clone(), chain.name.clone()));
@@ -146,7 +145,7 @@ fn damage_of(
     let has_marker = |marker: &[u8]| message.payload.windows(marker.len()).any(|bytes| bytes == marker);
     match event {
         // Ignore the temporary tables of `cnm trace`.
-        _ if table.starts_with(tracer::TABLE_PREFIX) => None,
+        _ if table.starts_with(TRACE_TABLE_PREFIX) => None,
         Event::TableDeleted if table == INET.name => Some(FirewallDamage::TableDeleted),
         Event::TableDeleted if is_cnm_table => Some(FirewallDamage::RulesDeleted),
         Event::ChainDeleted | Event::SetDeleted | Event::RuleDeleted(_) | Event::ElementsDeleted { .. }

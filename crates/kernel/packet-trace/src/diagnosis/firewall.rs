@@ -5,12 +5,12 @@
 
 use cni_protocol::Error;
 use model::keys::{bridge, firewall};
-use netfilter::tracer::{Action, HookPoint, Layer, MatchedRule, Position};
 
 use super::Diagnosis;
 use super::firewall_advice::{advise_for_firewalld, advise_for_ufw, is_ufw_user_chain};
 use crate::path::Hop;
 use crate::report::{Cause, CauseKind, DroppingRule, find_allow_list};
+use crate::tracer::{Action, HookPoint, Layer, MatchedRule, Position};
 
 pub(super) const ICC_ADVICE: &str = "start both containers in a network without that option";
 pub(super) const INTERNAL_ADVICE: &str = "also connect the container to a network that is not internal";

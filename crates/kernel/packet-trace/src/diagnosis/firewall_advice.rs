@@ -3,10 +3,10 @@
 
 use model::{Protocol, is_endpoint_group, is_shared_group};
 use netfilter::commands::Admitted;
-use netfilter::tracer::{Action, HookPoint, MatchedRule};
 
 use super::Diagnosis;
 use crate::path::Hop;
+use crate::tracer::{Action, HookPoint, MatchedRule};
 
 pub(super) fn is_ufw_user_chain(chain: &str) -> bool {
     chain.starts_with("ufw-user-") || chain.starts_with("ufw6-user-")

@@ -9,13 +9,13 @@ use std::net::IpAddr;
 use cni_protocol::Error;
 use linux::Linux;
 use model::{Kernel, Link, LinkKind, RootQdisc};
-use netfilter::tracer::{HookPoint, Layer, Position};
 
 use super::firewall::ICC_ADVICE;
 use super::{find_link_fault, routing};
 use crate::namespace::{Namespace, find_neighbour};
 use crate::path::Hop;
 use crate::report::{Cause, CauseKind, Fault};
+use crate::tracer::{HookPoint, Layer, Position};
 
 /// A link and its network namespace.
 type Interface<'a> = (&'a Namespace, &'a Link);

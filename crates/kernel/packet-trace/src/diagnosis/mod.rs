@@ -15,7 +15,6 @@ use std::io;
 
 use cni_protocol::Error;
 use model::Link;
-use netfilter::tracer::{HookPoint, Layer, Position};
 use nix::libc::EMSGSIZE;
 
 use self::server::Reaction;
@@ -24,6 +23,7 @@ use crate::path::Hop;
 use crate::probe::{Probe, Protocol, RST, TCP_FLAGS};
 use crate::report::{Cause, CauseKind, Fault};
 use crate::steps::format_address;
+use crate::tracer::{HookPoint, Layer, Position};
 
 /// Everything that was observed about a probe.
 pub(crate) struct Diagnosis<'a> {

@@ -1,10 +1,10 @@
 //! Compares the MTUs along a traced packet's path. The probe is small, so it passes links that large packets do not.
 
 use model::LinkKind;
-use netfilter::tracer::HookPoint;
 
 use crate::path::Hop;
 use crate::report::PacketSizes;
+use crate::tracer::HookPoint;
 
 /// Returns how large the packets of a connection can be. `None` unless the probe has crossed a link of the host.
 pub(crate) fn find_packet_sizes(path: &[Hop<'_>]) -> Option<PacketSizes> {

@@ -7,13 +7,13 @@ use std::net::IpAddr;
 
 use cni_protocol::Error;
 use linux::routing_table::{Packet, RoutingDrop, Source};
-use netfilter::tracer::{HookPoint, Layer, Position};
 
 use super::firewall::INTERNAL_ADVICE;
 use super::{find_link_down, find_link_fault};
 use crate::namespace::Namespace;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Cause, CauseKind, Fault};
+use crate::tracer::{HookPoint, Layer, Position};
 
 /// Returns the inputs of a route lookup for the packet seen at `hop`: its addresses, input link and firewall mark.
 fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use cni_protocol::Error;
 use cni_runtime::runtime::is_rootless_podman;
-use netfilter::tracer::HookPoint;
+use packet_trace::tracer::HookPoint;
 use packet_trace::{Cause, CauseKind, Protocol};
 use system::message::short_list;
 

@@ -12,7 +12,7 @@ use netlink::{Attributes, Message, read_text};
 use nf_tables::wire::attributes::*;
 use nf_tables::wire::{HEADER, HookPoint, Table, TableFamily, be32};
 
-use super::{HOOKS, TABLE_PREFIX, chain_name};
+use super::{HOOKS, TRACE_TABLE_PREFIX, chain_name};
 
 /// Something that has happened to a traced packet.
 #[derive(Debug, Clone)]
@@ -141,8 +141,8 @@ pub(super) fn parse(
     let handle = attributes.find(NFTA_TRACE_RULE_HANDLE).and_then(|bytes| bytes.try_into().ok());
     let is_end_of_chain = !is_policy && handle.is_none();
     // Ignore the event that only reports the end of a chain. Also ignore the tables of other `cnm trace` processes that
-    // run at the same time; their names begin with `TABLE_PREFIX`.
-    if is_end_of_chain || table.starts_with(TABLE_PREFIX) {
+    // run at the same time; their names begin with `TRACE_TABLE_PREFIX`.
+    if is_end_of_chain || table.starts_with(TRACE_TABLE_PREFIX) {
         return None;
     }
     let pattern = *pattern_by_id.get(&id)?;

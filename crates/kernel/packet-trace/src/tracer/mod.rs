@@ -20,6 +20,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use model::KernelError;
 use model::errno::{EINVAL, EOPNOTSUPP};
 use netlink::Netlink;
+use nf_tables::definition::TRACE_TABLE_PREFIX;
 use nf_tables::wire::attributes::{NF_NETDEV_EGRESS, NF_NETDEV_INGRESS};
 use nf_tables::wire::{Expression, Hook, Nft, Rule, Selector, Step, TRANSPORT_HEADER, Table, TableFamily, Verdict};
 use nix::sys::socket::{setsockopt, sockopt};
@@ -28,8 +29,6 @@ pub use self::event::{Action, Checkpoint, Event, Headers, Layer, MatchedRule, Po
 pub use self::rule_text::RulePrinter;
 pub use nf_tables::wire::HookPoint;
 
-/// The beginning of the names of all tracers' tables. A random number follows.
-pub(crate) const TABLE_PREFIX: &str = "cnm-trace-";
 /// The netlink multicast group for trace events.
 const NFNLGRP_NFTRACE: u32 = 9;
 /// The size of the receive buffer for trace events. It is large because the kernel multicasts the events: if several
@@ -134,7 +133,7 @@ impl Tracer {
         let _ = setsockopt(events.socket(), sockopt::RcvBufForce, &EVENT_QUEUE_BYTES);
         let (nft, _) = Nft::open(&[])?;
         // `RandomState` has a random seed, so the hash serves as a random number.
-        let table_name = format!("{TABLE_PREFIX}{:08x}", RandomState::new().hash_one(()) as u32);
+        let table_name = format!("{TRACE_TABLE_PREFIX}{:08x}", RandomState::new().hash_one(()) as u32);
 
         let mut tracer =
             Self { nft, events, table_name, patterns, pattern_by_id: HashMap::new(), egress_devices: Vec::new() };
@@ -155,7 +154,7 @@ impl Tracer {
     /// there. A device that has no such chain is skipped.
     pub fn watch_ingress(&mut self, devices: &[String]) -> Result<(), KernelError> {
         let chains = self.nft.chains(None)?;
-        let foreign_chains = chains.iter().filter(|chain| !chain.table.starts_with(TABLE_PREFIX));
+        let foreign_chains = chains.iter().filter(|chain| !chain.table.starts_with(TRACE_TABLE_PREFIX));
         // A chain can be attached to a wildcard like `veth*`. In `chain.devices`, that wildcard appears as `veth`, so
         // treat every name there as a prefix.
         let prefixes = Vec::from_iter(foreign_chains.flat_map(|chain| &chain.devices));

@@ -12,7 +12,6 @@ use nf_tables::wire::{Effect, Nft, TableFamily};
 use system::programs;
 
 use super::{Action, MatchedRule};
-use crate::foreign::other_tables::ForwardChain;
 
 const IPTABLES_TABLES: [&str; 5] = ["filter", "mangle", "nat", "raw", "security"];
 
@@ -45,11 +44,7 @@ impl MatchedRule {
     /// cnm leaves a table alone if the host's firewall settings list the table in `forbiddenTables`. It also leaves
     /// alone a table that looks like a VPN's kill switch, unless the settings list that table in `allowedTables`.
     pub fn is_in_excluded_table(&self, family: Family) -> Result<bool, KernelError> {
-        let (mut nft, _) = Nft::open(&[])?;
-        match ForwardChain::list(&mut nft)?.iter().find(|chain| chain.table == self.table) {
-            Some(chain) => chain.is_table_excluded(&mut nft, family),
-            None => Ok(false),
-        }
+        netfilter::is_table_excluded(self.table, family)
     }
 }
 
