@@ -84,9 +84,21 @@ fn connect_all(firewall: &mut HostFirewall) {
     firewall.install(&AttachmentId::new("everywhere", "c0ffee", "eth0"), &ingress::overlay("ov45")).unwrap();
 }
 
-/// Lists cnm's tables without the rules that mark responses, which depend on the state of iptables.
+/// Removes the rules that an upgrade recognises by their form, and not by the layout: those that mark responses, which
+/// also depend on the state of iptables, and the jumps to the chains of overlays.
+fn only_layout(tables: &str) -> String {
+    let is_marking = |object: &&str| {
+        ["\tchain mark-responses4", "\tchain mark-responses6", "\tmap mark_responses"]
+            .iter()
+            .any(|start| object.starts_with(start))
+    };
+    let objects = Vec::from_iter(tables.split("\n\n").filter(|object| !is_marking(object))).join("\n\n");
+    let lines = objects.lines().filter(|line| !line.contains("@mark_responses") && !line.contains("comment \"vni "));
+    lines.flat_map(|line| [line, "\n"]).collect()
+}
+
 fn listed_layout() -> String {
-    our_tables().lines().filter(|line| !line.contains("comment \"cnm accept")).flat_map(|line| [line, "\n"]).collect()
+    only_layout(&our_tables())
 }
 
 fn file(name: &str) -> PathBuf {
@@ -111,7 +123,7 @@ mod smoke {
                 if std::env::var_os("UPDATE_GOLDEN").is_some() && !golden.exists() {
                     std::fs::write(&golden, &listed).unwrap();
                 }
-                let expected = std::fs::read_to_string(&golden).unwrap();
+                let expected = only_layout(&std::fs::read_to_string(&golden).unwrap());
                 assert!(
                     listed == expected,
                     "the rules are not those of {}: change VERSION in nftables/definition.rs, because hosts with running containers keep \
@@ -160,7 +172,7 @@ fn add_upgrades_an_older_layout_for_all_networks() {
                 "nft delete rule inet cnm admin handle $(nft -a list chain inet cnm admin | sed -n 's/.*mine # handle //p')",
             );
             run("nft delete chain inet cnm mine");
-            let golden = std::fs::read_to_string(file("layout-5.nft")).unwrap();
+            let golden = only_layout(&std::fs::read_to_string(file("layout-5.nft")).unwrap());
             assert!(listed_layout() == golden, "{}", our_tables());
         });
     }
@@ -177,7 +189,7 @@ fn add_upgrades_the_rules_of_layouts_2_to_4_and_keeps_all_elements() {
             let new = [masquerade_on("cni8", "10.8.8.3/24")];
             firewall.install(&AttachmentId::new("new", "c0ffee", "eth0"), &new).unwrap();
             firewall.remove_shared("new").unwrap();
-            let golden = std::fs::read_to_string(file("layout-5.nft")).unwrap();
+            let golden = only_layout(&std::fs::read_to_string(file("layout-5.nft")).unwrap());
             assert!(listed_layout() == golden, "layout {layout}: {}", our_tables());
         });
     }
@@ -281,7 +293,7 @@ fn the_overlays_of_a_running_agent_stay_until_it_is_restarted() {
         assert!(run("nft list set inet cnm vxlan_4789_45_hosts4").contains("{ 192.0.2.5 }"));
         connect_all(&mut agent);
         agent.remove_shared("agents").unwrap();
-        let golden = std::fs::read_to_string(file("layout-5.nft")).unwrap();
+        let golden = only_layout(&std::fs::read_to_string(file("layout-5.nft")).unwrap());
         assert!(listed_layout() == golden, "{}", our_tables());
     });
     in_namespace(move || {

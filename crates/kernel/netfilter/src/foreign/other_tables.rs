@@ -221,14 +221,20 @@ pub(crate) fn plan_deletion(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<
 /// - The subnet's outgoing packets, and the responses to them.
 /// - New connections to the subnet, unless the firewall option `acceptPublishedPorts` is false. `accept.inbound`
 ///   selects either all connections, or only connections to published ports (`ct status dnat`).
-fn accept_rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {
+pub(crate) fn accept_rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {
     let family = accept.family();
-    // Match `meta nfproto` only in an `inet` table. nft(8) 1.0.6 aborts when it lists this match in an `ip` or `ip6`
-    // table.
-    let of_family = if table == TableFamily::Inet { Rule::default().family(family) } else { Rule::default() };
     // The packets of other networks pass these rules. So compare the address first, which costs less than a name.
-    let mut from_subnet = of_family.clone().address(Selector::saddr(family), accept.subnet, Operator::Equal);
-    let mut to_subnet = of_family.address(Selector::daddr(family), accept.subnet, Operator::Equal);
+    let match_subnet = |address| {
+        let mut rule = Rule::default();
+        // Match `meta nfproto` only in an `inet` table. nft(8) 1.0.6 aborts when it lists this match in an `ip` or
+        // `ip6` table.
+        if table == TableFamily::Inet {
+            rule = rule.address_word(address, accept.subnet).family(family);
+        }
+        rule.address(address, accept.subnet, Operator::Equal)
+    };
+    let mut from_subnet = match_subnet(Selector::saddr(family));
+    let mut to_subnet = match_subnet(Selector::daddr(family));
     if let Some(device) = &accept.device {
         from_subnet = from_subnet.iifname(device);
         to_subnet = to_subnet.oifname(device);

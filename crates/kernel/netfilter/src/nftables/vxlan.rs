@@ -29,7 +29,7 @@ use crate::nftables::definition::Base;
 pub(super) static OVERLAYS: Set = set("vxlan_overlays", &[DataType::Port, DataType::Mark]);
 
 /// The chain that dispatches VXLAN packets by UDP port and VNI to per-overlay chains, such as `vxlan-4789-42`.
-pub(super) const DISPATCH_CHAIN: &str = "vxlan-overlays";
+pub(crate) const DISPATCH_CHAIN: &str = "vxlan-overlays";
 
 /// The objects that all overlays share: the set of overlays, the dispatch chain, and the base chain that sends UDP
 /// packets to the dispatch chain.
@@ -98,7 +98,7 @@ impl Senders {
 }
 
 impl Overlay {
-    pub(super) fn parse(chain: &str) -> Option<Self> {
+    pub(crate) fn parse(chain: &str) -> Option<Self> {
         let (port, vni) = chain.strip_prefix("vxlan-")?.split_once('-')?;
         Some(Self { port: port.parse().ok()?, vni: vni.parse().ok()? })
     }
@@ -151,12 +151,14 @@ impl Overlay {
     }
 
     /// Returns the rule that matches this overlay's UDP port and VNI, and jumps to the overlay's chain.
-    pub(super) fn jump(self) -> Rule {
-        let port = Rule::default().port(Protocol::Udp, Selector::DPORT, self.port);
+    ///
+    /// The packets of other overlays pass this rule, so it begins with the VNI, which the kernel compares inline.
+    pub(crate) fn jump(self) -> Rule {
         // The match covers four bytes: the 24-bit VNI, and the reserved byte after it, which must be 0. A packet with a
         // non-zero reserved byte evades this rule, but that is harmless: the kernel's VXLAN driver drops it.
-        let rule = port.is(Selector::VNI, (self.vni << 8).to_be_bytes());
-        rule.verdict(Verdict::Jump(self.chain().name)).comment(&format!("vni {}", self.vni))
+        let vni = Rule::default().is(Selector::VNI, (self.vni << 8).to_be_bytes());
+        let rule = vni.port(Protocol::Udp, Selector::DPORT, self.port);
+        rule.verdict(Verdict::Goto(self.chain().name)).comment(&format!("vni {}", self.vni))
     }
 
     /// Returns the steps that create this overlay's sets, its chain, and the jump to that chain. If the chain exists,

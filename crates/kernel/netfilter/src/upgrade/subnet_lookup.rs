@@ -1,18 +1,19 @@
-//! Converts the accept rules of cnm 0.6.0 and earlier, with which each forwarded packet enters the chains of all
-//! subnets, and passes all their marking rules.
+//! Converts the rules of cnm 0.6.0 and earlier that cost time for the packets of other networks: the marking rules, the
+//! accept rules, and the jumps to the chains of overlays.
 //!
-//! One transaction adds a new rule and deletes the old one. A jump keeps its position in the chain.
+//! One transaction adds a new rule and deletes the old one. Only the marking rules change their position.
 
 use std::collections::{HashMap, HashSet};
 
 use model::{Family, KernelError};
 use nf_tables::definition::INET;
-use nf_tables::wire::Nft;
+use nf_tables::wire::{self, Nft, Step, Table, Verdict, expressions, rule_comment, rule_handle};
 
 use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept, SUBNETS_PER_TRANSACTION};
 use crate::foreign::iptables_inbound::{self, INBOUND};
 use crate::foreign::iptables_standby::standby_responses;
-use crate::foreign::marker_chains::{accepts_with_subnet_chain, existing_accepts};
+use crate::foreign::marker_chains::{accepts_with_subnet_chain, existing_accepts, with_settings};
+use crate::foreign::other_tables::{ForwardChain, accept_rules};
 use crate::foreign::{response_marks, subnet_chain};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward;
@@ -21,11 +22,18 @@ use crate::iptables::programs::{Program, Variant};
 use crate::iptables::rule::Rule;
 use crate::iptables::tables::{FILTER, Iptables, Tables, find_iptables_variants};
 use crate::nftables::features::forward_filter::MARK_CHAIN;
+use crate::nftables::vxlan::{DISPATCH_CHAIN, Overlay};
 
-/// Converts the rules of all subnets. The jumps come last, because ADD recognises old rules by them.
+/// Converts the rules of all subnets. The jumps in iptables come last, because ADD recognises old rules by them.
 pub(crate) fn convert_to_lookups(nft: &mut Nft) -> Result<(), KernelError> {
     for family in Family::BOTH {
         while move_marking_rules(nft, family)? {}
+    }
+    replace_overlay_jumps(nft)?;
+    for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.can_hold_native_rules()) {
+        for accepts in existing_accepts(nft)?.chunks(SUBNETS_PER_TRANSACTION) {
+            nft.transact(|nft| Ok((Some(nft.generation()?), plan_other_chain(nft, chain, accepts)?)))?;
+        }
     }
     for program in find_iptables_variants(Some(nft), FILTER, Some(CNI_FORWARD))? {
         for chain in [INBOUND, CNI_FORWARD] {
@@ -48,6 +56,51 @@ fn move_marking_rules(nft: &mut Nft, family: Family) -> Result<bool, KernelError
         Ok((Some(generation), response_marks::plan_replacement(nft, family, &old, standby_responses())?))
     })?;
     Ok(has_changes)
+}
+
+fn replace_rule(table: Table, chain: &str, handle: u64, rule: wire::Rule) -> [Step; 2] {
+    [Step::AddRuleAfter(table, chain.into(), handle, rule), Step::DeleteRule(table, chain.into(), handle)]
+}
+
+fn replace_overlay_jumps(nft: &mut Nft) -> Result<(), KernelError> {
+    let mut has_more = true;
+    while has_more {
+        nft.transact(|nft| {
+            let generation = nft.generation()?;
+            let rules = nft.rules(INET, DISPATCH_CHAIN)?;
+            let replacements = rules.iter().filter_map(|rule| {
+                let Some(Verdict::Jump(chain)) = &rule.verdict else { return None };
+                Some(replace_rule(INET, DISPATCH_CHAIN, rule.handle, Overlay::parse(chain)?.jump()))
+            });
+            let steps = Vec::from_iter(replacements.take(SUBNETS_PER_TRANSACTION).flatten());
+            has_more = !steps.is_empty();
+            Ok((Some(generation), steps))
+        })?;
+    }
+    Ok(())
+}
+
+/// Plans to replace the accept rules in another program's chain that do not begin with an address.
+fn plan_other_chain(nft: &mut Nft, chain: &ForwardChain, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
+    let old = nft.list_rules(chain.table, Some(&chain.name), |rule| {
+        let (first, _) = expressions(rule).next()?;
+        (first == b"meta\0").then_some((rule_comment(rule), rule_handle(rule)?))
+    })?;
+    let mut accepts = accepts.to_vec();
+    accepts.retain(|accept| old.iter().any(|(comment, _)| *comment == accept.comment));
+
+    let mut steps = Vec::new();
+    for accept in with_settings(nft, &accepts)? {
+        let of_subnet = Vec::from_iter(old.iter().filter(|(comment, _)| *comment == accept.comment));
+        let new = accept_rules(&accept, chain.table.family);
+        // Leave missing or surplus rules to the repair.
+        if of_subnet.len() == new.len() {
+            for ((_, handle), rule) in of_subnet.into_iter().zip(new) {
+                steps.extend(replace_rule(chain.table, &chain.name, *handle, rule));
+            }
+        }
+    }
+    Ok(steps)
 }
 
 /// Replaces some of the unconditional jumps in `chain`. Returns whether there were any.

@@ -176,6 +176,23 @@ impl Rule {
         }
     }
 
+    /// Compares the last 32 bits of the prefix `net` that are not all zero, as in `@nh,96,32 & 0xffffff00 == 0xa010200`.
+    ///
+    /// The kernel does that inline, several times as fast as the `meta nfproto` that must precede [`Self::address`] in a
+    /// table of the family inet. So a rule that begins like this is cheap for the packets of other subnets.
+    pub fn address_word(self, address: Selector, net: IpNet) -> Self {
+        let Selector::Payload { base, offset, .. } = address else { return self };
+        let bytes = octets(net.network());
+        let Some(index) = bytes.chunks(4).rposition(|word| word != [0; 4]) else { return self };
+
+        let range = 4 * index..4 * index + 4;
+        let word = Selector::Payload { base, offset: offset + range.start as u32, length: 4 };
+        match &octets(net.netmask())[range.clone()] {
+            [.., u8::MAX] => self.is(word, &bytes[range]),
+            mask => self.compare_masked(word, mask.to_vec(), Operator::Equal, bytes[range].to_vec()),
+        }
+    }
+
     /// Matches if the concatenation of the packet properties `selectors` is in `set`, as in
     /// `ip daddr . tcp dport @<set>`. If `set` is a verdict map, applies the verdict of the matching element
     /// (`vmap @<map>`).
@@ -433,14 +450,25 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_is_compared_without_a_mask_if_it_ends_with_a_byte() {
+    fn a_prefix_is_compared_without_a_mask_if_that_is_faster() {
         let rule = |text: &str| Rule::default().daddr(text.parse().unwrap()).expressions;
         let equals = |bytes: &[u8]| Expression::Compare { operator: Operator::Equal, bytes: bytes.to_vec() };
-        assert_eq!(rule("10.1.2.3/24")[3], equals(&[10, 1, 2]));
-        assert_eq!(rule("10.1.2.3/24").len(), 4);
+        assert_eq!(rule("10.1.2.3/16")[3], equals(&[10, 1]));
+        assert_eq!(rule("10.1.2.3/16").len(), 4);
+        assert_eq!(rule("10.1.2.3/24")[4], equals(&[10, 1, 2, 0]));
         assert_eq!(rule("10.1.2.3/20")[3], Expression::Mask(vec![255, 255, 240, 0]));
         assert_eq!(rule("10.1.18.3/20")[4], equals(&[10, 1, 16, 0]));
         assert_eq!(rule("fd00::3/64")[3], equals(&[0xfd, 0, 0, 0, 0, 0, 0, 0]));
         assert_eq!(rule("0.0.0.0/0").len(), 2);
+    }
+
+    #[test]
+    fn the_word_of_an_address_is_the_one_that_tells_subnets_apart() {
+        let rule = |text: &str| Rule::default().address_word(Selector::saddr(Family::V6), text.parse().unwrap());
+        let word = |offset| Selector::Payload { base: NETWORK_HEADER, offset, length: 4 };
+        assert_eq!(rule("fd00:7::/64"), Rule::default().is(word(8), [0xfd, 0, 0, 7]));
+        let masked = Rule::default().compare_masked(word(12), vec![255, 255, 0, 0], Operator::Equal, vec![0, 9, 0, 0]);
+        assert_eq!(rule("fd00:7:9::/48"), masked);
+        assert_eq!(rule("::/0"), Rule::default());
     }
 }
