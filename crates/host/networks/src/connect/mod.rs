@@ -138,14 +138,14 @@ fn read_relevant_results(
     target: &ResolvedSelector<'_>,
     options: &ConnectOptions,
 ) -> Result<Vec<SavedResult>, Error> {
-    let mut texts = Vec::new();
+    let mut texts = match publish::few_fixed_ports(&options.publish) {
+        Some(ports) if target.selector.capabilities.is_none() => ports.iter().map(u16::to_string).collect(),
+        _ => vec![PORT_MAPPINGS.to_owned()],
+    };
     if !options.ips.is_empty() {
-        texts.push(target.network.as_str());
+        texts.push(target.network.clone());
     }
-    if !options.publish.is_empty() || target.selector.capabilities.is_some() {
-        texts.push(PORT_MAPPINGS);
-    }
-    target.read_saved_results(runtime, &texts)
+    target.read_saved_results(runtime, &Vec::from_iter(texts.iter().map(String::as_str)))
 }
 
 /// The prefix of interface names, unless the network configures another prefix.

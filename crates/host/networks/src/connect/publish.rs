@@ -164,6 +164,14 @@ pub(super) fn add_ports(
     Ok(())
 }
 
+/// Returns the requested host ports. `None` if cnm must choose one, or if they are too many to search files for each.
+pub(super) fn few_fixed_ports(requests: &[Publish]) -> Option<Vec<u16>> {
+    const MAX_PORTS: usize = 16;
+    let ports =
+        requests.iter().flat_map(|request| request.container_ports.clone().map(|port| request.fixed_host_port(port)));
+    ports.collect::<Option<Vec<_>>>().filter(|ports| ports.len() <= MAX_PORTS)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
