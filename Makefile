@@ -239,7 +239,7 @@ mutants:
 mutants-netfilter: needs-root
 	@scripts/install-packages test-more
 	@$(CARGO) mutants --version >/dev/null 2>&1 || $(CARGO) install --locked cargo-mutants
-	$(CARGO) mutants --package netfilter --no-config --test-package netfilter,cnm-library-tests --all-features \
+	$(CARGO) mutants --package netfilter,nf-tables --no-config --test-package netfilter,nf-tables,cnm-library-tests --all-features \
 		--cargo-arg=--lib --cargo-arg=--test=firewall --baseline skip --timeout 900 --jobs 2 --output "$(OUT)" $(OPTIONS) \
 		-- -- --include-ignored --skip deb::
 
@@ -255,7 +255,7 @@ bench: needs-root all ## measure what docs/performance.md shows (root)
 	scripts/debian-root 13
 	scripts/debian-root sid
 	$(NO_PIE) scripts/cargo-static build --release $(LOCKED) -p cnm-benches --examples
-	$(CARGO) build $(ALL_TESTS) --example bench-podman --example bench-overlay --test overlay_cluster
+	$(CARGO) build $(ALL_TESTS) --example bench-podman --example bench-watcher --example bench-overlay --test overlay_cluster
 	@scripts/bench --endpoints $(ENDPOINTS)
 
 # Measure what each firewall rule costs a new connection to a published port (4 minutes).

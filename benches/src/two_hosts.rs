@@ -20,6 +20,8 @@ use crate::traffic::{self, Path, heading, row};
 pub const CASE: &str = "packets between two hosts";
 /// The containers whose first connection is measured.
 const NEW_CONTAINERS: usize = 24;
+/// The number of overlays on the hosts that have many.
+const MANY_OVERLAYS: usize = 30;
 /// The first container of the second host.
 const SERVER: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 94, 2, 2), 80);
 /// A connection that takes this long has lost a packet: TCP and ARP retransmit after a second.
@@ -40,16 +42,23 @@ struct Overlay {
 /// If a set-up fails.
 pub fn run(paths: &Paths) -> Result<String> {
     let (Some(ours), Some(reference)) = (&paths.ours, &paths.reference) else { return Ok(String::new()) };
-    let (overlay, flannel) = (Overlay::start(ours)?, wire_like_flannel(reference)?);
+    let (overlay, flannel) = (Overlay::start(ours, 1)?, wire_like_flannel(reference)?);
+    let crowded = Overlay::start(ours, MANY_OVERLAYS)?;
 
     let mut table = heading(CASE);
     for filter in [0, 1] {
-        for host in overlay.hosts.iter().chain(&flannel) {
+        for host in overlay.hosts.iter().chain(&flannel).chain(&crowded.hosts) {
             host.script(&format!("echo {filter} >/proc/sys/net/bridge/bridge-nf-call-iptables"), "")?;
         }
-        let rates = traffic::measure(vec![path(&overlay.hosts)?, path(&flannel)?])?;
+        let rates = traffic::measure(vec![path(&overlay.hosts)?, path(&flannel)?, path(&crowded.hosts)?])?;
         table += &row(&format!("against flannel's VXLAN, bridge-nf-call-iptables={filter}"), rates[0], rates[1]);
+        table += &row(
+            &format!("{MANY_OVERLAYS} overlays against one, bridge-nf-call-iptables={filter}"),
+            rates[2],
+            rates[0],
+        );
     }
+    drop(crowded);
 
     let (tunnel, direct) = (route_pods(ours, Mode::Vxlan)?, route_pods(ours, Mode::Direct)?);
     let kindnet = wire_like_kindnet(reference)?;
@@ -68,7 +77,7 @@ pub fn run(paths: &Paths) -> Result<String> {
 }
 
 fn connect_hosts(sandboxes: usize) -> Result<[Host; 2]> {
-    let hosts = [Host::new(sandboxes)?, Host::new(1)?];
+    let hosts = [Host::new(sandboxes)?, Host::new(sandboxes)?];
     hosts[0].connect(&hosts[1])?;
     Ok(hosts)
 }
@@ -78,8 +87,9 @@ fn path([first, second]: &[Host; 2]) -> Result<Path> {
 }
 
 impl Overlay {
-    fn start(directory: &path::Path) -> Result<Self> {
-        let (hosts, agent) = (connect_hosts(1 + NEW_CONTAINERS)?, directory.join("overlay-agent"));
+    /// Starts hosts with that many overlays. The measured one is created last.
+    fn start(directory: &path::Path, overlays: usize) -> Result<Self> {
+        let (hosts, agent) = (connect_hosts(overlays.max(1 + NEW_CONTAINERS))?, directory.join("overlay-agent"));
         let key = hosts[0].script(&format!("{} --new-key", agent.display()), "")?.output;
         let mut overlay = Self { hosts, agents: Vec::new(), cnm: directory.join("cnm"), first_connect: Duration::ZERO };
 
@@ -96,10 +106,17 @@ impl Overlay {
         // Like the network of a Kubernetes node, this network has no resolver.
         let cnm = overlay.cnm.display();
         for host in overlay.hosts.iter().rev() {
-            host.script(
-                &format!("sleep 2; {cnm} create -d overlay --disable-dns --subnet 10.94.0.0/16 net; sleep 2"),
-                "",
-            )?;
+            host.script("sleep 2", "")?;
+            for number in 1..overlays {
+                host.script(
+                    &format!("{cnm} create -d overlay --disable-dns --subnet 10.{number}.0.0/16 n{number}"),
+                    "",
+                )?;
+            }
+            for number in 1..overlays {
+                host.script(&format!("{cnm} connect n{number} sandbox{number}"), "")?;
+            }
+            host.script(&format!("{cnm} create -d overlay --disable-dns --subnet 10.94.0.0/16 net; sleep 2"), "")?;
             let ports = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80}]});
             overlay.first_connect = host.script(&format!("{cnm} connect net sandbox0 --cap '{ports}'"), "")?.elapsed;
         }

@@ -1,6 +1,7 @@
 //! The CPU cost of traffic on one host, compared with the reference plugins and netavark, and with BIG TCP.
 
 pub mod allow_lists;
+pub mod many_networks;
 pub mod rule_costs;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -17,6 +18,7 @@ use crate::candidate::{Candidate, NumberedSandbox, Verb};
 use crate::cases::Paths;
 use crate::host::Host;
 use crate::network::{Chain, Implementation, Network};
+use crate::process::Outcome;
 use crate::traffic::{self, Path, Rates, heading, row};
 
 /// The name of this benchmark case in the report.
@@ -173,23 +175,32 @@ impl Site {
 
     /// Connects the containers with netavark. aardvark-dns is left out, because it adds no rules to containers.
     fn with_netavark(self, netavark: &str) -> Result<Self> {
-        for (number, sandbox) in (0..).zip(self.host.sandboxes()) {
-            let port = json!({"host_ip": "", "container_port": 80, "host_port": FIRST_PORT + number, "range": 1, "protocol": "tcp"});
-            let network = json!({
-                "name": "net", "id": "ab".repeat(32), "driver": "bridge", "network_interface": "podman1",
-                "subnets": [{"subnet": "10.88.0.0/16", "gateway": "10.88.0.1"}],
-                "ipv6_enabled": false, "internal": false, "dns_enabled": false,
-            });
-            let request = json!({
-                "container_id": format!("{number:064x}"), "container_name": format!("c{number}"), "port_mappings": [port],
-                "networks": {"net": {"interface_name": "eth0", "static_ips": [format!("10.88.0.{}", number + 2)]}},
-                "network_info": {"net": network},
-            });
-            let script =
-                format!("mkdir -p /run/netavark; {netavark} --config /run/netavark setup {}", sandbox.display());
-            self.host.script(&script, &request.to_string())?;
+        for number in 0..self.host.sandboxes().len() {
+            self.call_netavark(netavark, Verb::Add, 0, number)?;
         }
         Ok(self)
+    }
+
+    /// Connects the container `number` to the subnet `10.88.<network>.0/24`, or disconnects it.
+    fn call_netavark(&self, netavark: &str, verb: Verb, network: usize, number: usize) -> Result<Outcome> {
+        let name = format!("net{network}");
+        let host_port = usize::from(FIRST_PORT) + number;
+        let port = json!({"host_ip": "", "container_port": 80, "host_port": host_port, "range": 1, "protocol": "tcp"});
+        let description = json!({
+            "name": name, "id": format!("{network:04x}").repeat(16), "driver": "bridge",
+            "network_interface": format!("podman{network}"),
+            "subnets": [{"subnet": format!("10.88.{network}.0/24"), "gateway": format!("10.88.{network}.1")}],
+            "ipv6_enabled": false, "internal": false, "dns_enabled": false,
+        });
+        let request = json!({
+            "container_id": format!("{number:064x}"), "container_name": format!("c{number}"), "port_mappings": [port],
+            "networks": {&name: {"interface_name": "eth0", "static_ips": [format!("10.88.{network}.{}", number + 2)]}},
+            "network_info": {&name: description},
+        });
+        let command = if verb == Verb::Add { "setup" } else { "teardown" };
+        let sandbox = self.host.sandboxes()[number].display();
+        self.host.command("mkdir -p /run/netavark")?;
+        self.host.script(&format!("{netavark} --config /run/netavark {command} {sandbox}"), &request.to_string())
     }
 
     fn with_big_tcp(self) -> Result<Self> {
