@@ -40,9 +40,8 @@ impl Ruleset {
     #[must_use]
     pub fn regular_chains(&self) -> Vec<String> {
         let always_exists = |key: &str| {
-            let names =
-                [" layout-", " masqueraded-", " vxlan-overlays", " admin", " firewall-forward-", " mark-responses"];
-            names.iter().any(|name| key.contains(name))
+            let names = [" layout-", " masqueraded-", " vxlan-overlays", " admin", " firewall-forward-"];
+            names.iter().any(|name| key.contains(name)) || key.ends_with(" mark-responses")
         };
         let is_regular =
             |key: &str, value: &Value| key.contains(" chain ") && !always_exists(key) && value["hook"].is_null();

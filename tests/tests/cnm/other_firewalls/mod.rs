@@ -1,6 +1,7 @@
 //! cnm beside the firewalls of other programs.
 
 mod kill_switch;
+mod many_networks;
 mod precedence;
 mod released;
 mod settings;

@@ -1,0 +1,239 @@
+//! What further networks add to the path of a packet.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::net::UdpSocket;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use cnm_tests::{OUTSIDE, Sandbox, UPLINK};
+use serde_json::Value;
+
+use crate::repair::NEW_FIREWALL;
+use crate::test_host::TestHost;
+
+/// The chains that cannot look a network up, each with the number of its rules for a subnet. These rules must begin
+/// with the comparison of a header field, which the kernel evaluates inline.
+const LISTS: [(&str, u64); 4] = [("CNI-FORWARD", 2), ("CNM-INBOUND", 1), ("forward", 3), ("vxlan-overlays", 1)];
+/// The options of the networks.
+const KINDS: [&str; 2] =
+    ["-o isolate=true -o icc=false -o allowTo=0.0.0.0/0,::/0 -o allowFrom=0.0.0.0/0,::/0", "-d overlay -o ingress"];
+/// The counted packets are recognised by their length.
+const PAYLOAD: [u8; 777] = [0; 777];
+/// A request and its response, outgoing and incoming, with IPv4 and IPv6.
+const PACKETS: u64 = 8;
+
+/// Creates networks with one container each, and returns the containers. `cnm` runs a command line.
+fn create_networks(host: &TestHost, numbers: RangeInclusive<u16>, options: &str, cnm: &dyn Fn(&str)) -> Vec<Sandbox> {
+    let create = |number| {
+        let subnets = format!("--ipv6 --subnet 10.{number}.0.0/16 --subnet fd00:{number}::/64");
+        cnm(&format!("network create {subnets} {options} n{number}"));
+        let container = host.sandbox(&format!("c{number}"));
+        cnm(&format!("connect n{number} c{number} -p {}:80/udp", 8000 + number));
+        container
+    };
+    numbers.map(create).collect()
+}
+
+fn list_rules(host: &TestHost) -> Vec<Value> {
+    let ruleset: Value = serde_json::from_str(&host.run("nft --json list ruleset")).unwrap();
+    ruleset["nftables"].as_array().unwrap().iter().filter_map(|object| object.get("rule")).cloned().collect()
+}
+
+fn exchange(client: &Sandbox, server: &Sandbox, address: (&str, u16)) {
+    let client = client.enter(|| UdpSocket::bind("[::]:0")).unwrap();
+    let server = server.enter(|| UdpSocket::bind("[::]:80")).unwrap();
+    for socket in [&client, &server] {
+        socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    }
+    client.send_to(&PAYLOAD, address).unwrap();
+    let (_, sender) = server.recv_from(&mut [0]).unwrap();
+    server.send_to(&PAYLOAD, sender).unwrap();
+    client.recv(&mut [0]).unwrap();
+}
+
+/// Numbers of rules, by the name of their chain.
+type Counts = BTreeMap<String, u64>;
+
+/// Counts the rules that the packets of the newest network pass, and those that exist.
+fn count_rules(networks: u16, options: &str, firewall: &[&str]) -> (Counts, Counts) {
+    let host = TestHost::new();
+    let outside = host.outside();
+    for command in firewall {
+        host.run(command);
+    }
+    let cnm = |line: &str| drop(host.run_cnm(line).expect_success());
+    let _others = create_networks(&host, 2..=networks, options, &cnm);
+    let container = create_networks(&host, 1..=1, KINDS[0], &cnm).remove(0);
+
+    // A counter before each rule also counts the packets that the rule does not match.
+    let mut existing = Counts::new();
+    let mut script = String::new();
+    for rule in list_rules(&host) {
+        let [family, table, chain] = ["family", "table", "chain"].map(|key| rule[key].as_str().unwrap());
+        if LISTS.iter().any(|(list, _)| *list == chain) && !rule.to_string().contains("CNI-ADMIN") {
+            assert!(rule["expr"][0]["match"]["left"].to_string().contains("payload"), "{rule}");
+        }
+        let counter = format!("udp length {} counter comment passed", 8 + PAYLOAD.len());
+        writeln!(script, "insert rule {family} {table} {chain} position {} {counter}", rule["handle"]).unwrap();
+        *existing.entry(chain.to_owned()).or_default() += 1;
+    }
+    host.write_file("/run/counters", script);
+    host.run("nft -f /run/counters");
+
+    for (other_machine, own_host) in OUTSIDE.into_iter().zip(UPLINK) {
+        exchange(&container, &outside, (&other_machine.to_string(), 80));
+        exchange(&outside, &container, (&own_host.to_string(), 8001));
+    }
+    let mut passed = Counts::new();
+    for rule in list_rules(&host).iter().filter(|rule| rule["comment"] == "passed") {
+        let packets = rule["expr"][1]["counter"]["packets"].as_u64().unwrap();
+        *passed.entry(rule["chain"].as_str().unwrap().to_owned()).or_default() += packets;
+    }
+    passed.retain(|_, count| *count > 0);
+    (passed, existing)
+}
+
+fn assert_networks_are_looked_up(options: &str, firewall: &[&str]) {
+    let (mut passed_of_2, mut existing_of_2) = count_rules(2, options, firewall);
+    let (mut passed_of_20, existing_of_20) = count_rules(20, options, firewall);
+    assert!(passed_of_2["firewall-forward"] >= PACKETS, "{passed_of_2:?}");
+
+    // An overlay with ingress has a second subnet in each family.
+    let further_subnets = if options.contains("ingress") { 36 } else { 18 };
+    for (chain, rules_of_subnet) in LISTS {
+        let growth = passed_of_20.remove(chain).unwrap_or(0) - passed_of_2.remove(chain).unwrap_or(0);
+        // A table of the family `inet` has the subnets of both families.
+        let families = if chain == "forward" { 2 } else { 1 };
+        assert!(growth <= PACKETS * further_subnets * families * rules_of_subnet, "{chain}: {growth}");
+        existing_of_2.remove(chain);
+    }
+    assert_eq!(passed_of_2, passed_of_20);
+
+    // Other packets, such as DNS queries and VXLAN, pass other chains. None of them may grow.
+    for (chain, count) in existing_of_2 {
+        assert_eq!(existing_of_20[&chain], count, "{chain}");
+    }
+}
+
+#[test]
+fn a_packet_passes_no_chain_of_another_network() {
+    assert_networks_are_looked_up(KINDS[0], &[]);
+}
+
+#[test]
+fn a_packet_passes_no_chain_of_an_overlay() {
+    assert_networks_are_looked_up(KINDS[1], &[]);
+}
+
+#[test]
+fn a_packet_passes_no_chain_of_another_network_in_other_firewalls() {
+    assert_networks_are_looked_up("", &["iptables -P FORWARD DROP", "ip6tables -P FORWARD DROP", NEW_FIREWALL]);
+}
+
+mod released {
+    use cnm_tests::Plugins;
+
+    use super::super::Site;
+    use super::*;
+
+    fn with_old_plugins(host: &TestHost, line: &str) {
+        let plugins = Plugins::released("0.6.0");
+        let finished = host.run_cnm_with(&Vec::from_iter(line.split_whitespace()), |command| {
+            command.env("CNI_PATH", plugins.directory());
+        });
+        let _ = finished.expect_success();
+    }
+
+    /// Returns the rules in iptables, and the marking rules.
+    fn accept_rules(host: &TestHost) -> String {
+        let mut marking = list_rules(host);
+        marking.retain(|rule| rule["chain"].as_str().unwrap().starts_with("mark-responses"));
+        let mut marking = Vec::from_iter(marking.iter().map(|rule| format!("{} {}\n", rule["chain"], rule["expr"])));
+        marking.sort();
+        host.run("iptables -S") + &host.run("ip6tables -S") + &marking.concat()
+    }
+
+    #[test]
+    fn the_rules_of_0_6_0_are_converted_without_losing_a_packet() {
+        // That many networks need several transactions.
+        const NETWORKS: RangeInclusive<u16> = 1..=34;
+        let fresh = TestHost::new();
+        let _containers = create_networks(&fresh, NETWORKS, "--disable-dns", &|line| drop(fresh.cnm(line)));
+
+        let host = TestHost::new();
+        let _outside = host.outside();
+        let containers = create_networks(&host, NETWORKS, "--disable-dns", &|line| with_old_plugins(&host, line));
+        host.cnm("check n1 c1");
+        // This chain drops each packet that has no sign, but does not make ADD replace the standby rules.
+        host.run("iptables -A CNI-ADMIN -i eth0 -m mark ! --mark 0x106c -j DROP");
+        let pings = containers[0].start_pings(OUTSIDE[0], 1000, 2);
+        let _late = host.sandbox("late");
+        host.cnm("connect n2 late");
+        pings.assert_none_lost();
+
+        host.run("iptables -F CNI-ADMIN");
+        assert_eq!(accept_rules(&host), accept_rules(&fresh));
+        assert!(!host.run("nft list ruleset").contains("xt match"));
+    }
+
+    #[test]
+    fn the_jumps_of_0_6_0_keep_their_position_in_each_variant_and_backend() {
+        for (old, fresh) in Site::with_iptables().zip(Site::with_iptables()) {
+            let _containers = [&old, &fresh].map(|site| site.host.sandbox("one"));
+            old.drop_by_policy();
+            fresh.drop_by_policy();
+            with_old_plugins(&old.host, "connect web one -p 8080:80");
+            fresh.host.cnm("connect web one -p 8080:80");
+            for site in [&old, &fresh] {
+                site.run("-A CNI-FORWARD -p udp -j DROP", "");
+            }
+            assert_ne!(old.host.run("iptables -S"), fresh.host.run("iptables -S"));
+
+            old.host.cnm("upgrade");
+            assert_eq!(old.host.run("iptables -S"), fresh.host.run("iptables -S"), "{:?}", old.firewall);
+        }
+    }
+
+    #[test]
+    fn the_rules_of_0_6_0_for_overlays_and_in_other_tables_are_converted() {
+        let hosts = [TestHost::new(), TestHost::new()];
+        let _outside = hosts.each_ref().map(|host| host.outside());
+        for host in &hosts {
+            host.run(NEW_FIREWALL);
+        }
+        let [old, fresh] = &hosts;
+        let options = "-d overlay --disable-dns";
+        let _old = create_networks(old, 1..=2, options, &|line| with_old_plugins(old, line));
+        let _fresh = create_networks(fresh, 1..=2, options, &|line| drop(fresh.run_cnm(line).expect_success()));
+
+        let chains = ["inet filter forward", "inet cnm vxlan-overlays"];
+        let list = |host: &TestHost| chains.map(|chain| host.run(&format!("nft list chain {chain}")));
+        assert_ne!(list(old), list(fresh));
+        // Ignore what the command says about the missing agent.
+        let _ = old.run_cnm("upgrade");
+        assert_eq!(list(old), list(fresh));
+    }
+
+    #[test]
+    fn the_plugins_of_0_6_0_take_over_the_rules_and_give_them_back() {
+        let host = TestHost::new();
+        let _outside = host.outside();
+        let cnm = |line: &str| drop(host.cnm(line));
+        let container = create_networks(&host, 1..=1, "--disable-dns", &cnm).remove(0);
+        let expected = accept_rules(&host);
+        let _other = create_networks(&host, 2..=2, "--disable-dns", &cnm);
+
+        let _late = host.sandbox("late");
+        for line in ["connect n1 late", "check n1 c1", "disconnect n2 c2"] {
+            with_old_plugins(&host, line);
+        }
+        assert!(!host.run("iptables -S").contains("10.2.0.0"));
+        host.run("iptables -P FORWARD DROP");
+        container.assert_reaches(OUTSIDE[0]);
+        host.run("iptables -P FORWARD ACCEPT");
+
+        host.cnm("upgrade");
+        assert_eq!(accept_rules(&host), expected);
+    }
+}
