@@ -104,6 +104,17 @@ fn check_reports_standby_rules_that_cannot_work_and_a_repair_corrects_them() {
 }
 
 #[test]
+fn a_repeated_jump_does_not_hide_a_missing_one() {
+    let host = Host::new();
+    let site = Site::new(&host);
+    host.write_file("/run/damage", "iptables-save | sed 's/CNI-FORWARD -d/CNI-FORWARD -s/' | iptables-restore");
+    host.assert_check_fails_after("sh /run/damage", &site.firewall, &site.container, &["CNM-"]);
+    host.call("REPAIR", &site.firewall, &site.container).run().succeeds_silently();
+    site.start_firewall();
+    site.assert_only_outgoing_passes();
+}
+
+#[test]
 fn responses_with_the_mark_of_another_program_pass_and_keep_that_mark() {
     for mark in ["1", "0xca6c", "0x80000", "0xffffffff"] {
         let host = Host::new();

@@ -42,12 +42,9 @@ impl Responses {
     const ALL: [Self; 3] = [Self::Tracked, Self::MarkedOrMaxTtl, Self::Marked];
 }
 
-/// The number of jumps to a subnet's chain.
-const JUMP_COUNT: usize = 2;
-
 /// Returns the use count of a complete chain: its rules, and the jumps to it.
 pub(crate) fn use_count(accept: &ForwardAccept, responses: Responses) -> usize {
-    rules(accept, responses).len() + JUMP_COUNT
+    rules(accept, responses).len() + jumps(accept).len()
 }
 
 /// Returns the jumps from `CNI-FORWARD` to a subnet's chain.
@@ -62,16 +59,25 @@ pub(crate) fn jumps(accept: &ForwardAccept) -> Vec<Rule> {
     ]
 }
 
-/// Returns the jumps that a subnet's chain lacks.
-fn missing_jumps(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<Vec<Rule>, KernelError> {
-    let mut missing = jumps(accept);
-    if tables.has_chain(FILTER, &accept.chain)? {
+/// How the kernel's jumps to a subnet's chain differ from [`jumps`].
+struct JumpState {
+    missing: Vec<Rule>,
+    /// COMPAT(0.6.0): whether that release's unconditional jump exists, which does the work of both.
+    has_old: bool,
+}
+
+impl JumpState {
+    fn read(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<Self, KernelError> {
+        let mut missing = jumps(accept);
+        if !tables.has_chain(FILTER, &accept.chain)? {
+            return Ok(Self { missing, has_old: false });
+        }
         let existing = tables.jumps(FILTER, CNI_FORWARD, &accept.chain)?;
         let has = |jump: &Rule| existing.iter().any(|listed| listed.rule.without_comments() == jump.without_comments());
-        // COMPAT(0.6.0): that release has one unconditional jump, which does the work of both.
-        missing.retain(|jump| !has(jump) && !has(&accept.jump_to(&accept.chain)));
+        let has_old = has(&accept.jump_to(&accept.chain));
+        missing.retain(|jump| !has_old && !has(jump));
+        Ok(Self { missing, has_old })
     }
-    Ok(missing)
 }
 
 /// Returns the rules of a subnet's chain.
@@ -118,10 +124,10 @@ impl SubnetChain {
             return Ok(Self::Faulty("is missing"));
         }
         let existing = list(tables, accept)?;
-        let has_jumps = use_count == existing.len() + JUMP_COUNT;
+        let jumps = JumpState::read(tables, accept)?;
         Ok(match Responses::ALL.into_iter().find(|responses| has_form(accept, &existing, *responses)) {
-            Some(responses) if has_jumps => Self::Complete(responses),
-            Some(responses) if missing_jumps(tables, accept)?.is_empty() => Self::WithOldJump(responses),
+            Some(responses) if jumps.has_old => Self::WithOldJump(responses),
+            Some(responses) if jumps.missing.is_empty() => Self::Complete(responses),
             // COMPAT(0.2.0): releases before 0.3.0 put a third rule into the chain, which accepts new connections.
             None if existing.iter().any(|rule| is_outdated_subnet_rule(accept, rule)) => Self::Faulty(
                 "has an outdated rule that opens published ports before the host's own rules can block them",
@@ -176,7 +182,7 @@ pub(crate) fn plan_correction(
         correction.missing.extend(rules(accept, responses).into_iter().map(append));
     }
 
-    let jumps = missing_jumps(tables, accept)?.into_iter();
+    let jumps = JumpState::read(tables, accept)?.missing.into_iter();
     correction.missing.extend(jumps.map(|jump| RequiredRule::append(FILTER, CNI_FORWARD, jump)));
     Ok(correction)
 }
