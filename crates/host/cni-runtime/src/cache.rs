@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 use cni_protocol::{Code, Error};
 use system::file::{self, Access, Durability, is_failed_read};
 
-use crate::mention::may_mention;
+use crate::configuration::mention::may_mention;
 
 pub use saved_result::{Object, SavedInterface, SavedResult, attached_to};
 pub use tracker::{Changes, Tracker};

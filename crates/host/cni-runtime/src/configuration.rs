@@ -4,6 +4,8 @@
 //! plugins for that list, one in each `*.conf` file. A `.conf` or `.json` file directly in `/etc/cni/net.d` defines a
 //! network with a single plugin.
 
+pub(crate) mod mention;
+
 use std::fs;
 use std::io;
 use std::io::ErrorKind::{NotFound, PermissionDenied};
@@ -15,8 +17,8 @@ use cni_protocol::{Code, Error, Version};
 use serde_json::{Value, json};
 use system::file::is_failed_read;
 
+use self::mention::may_mention;
 use crate::id::{is_prefix_of, short_id};
-use crate::mention::may_mention;
 use crate::metadata::Metadata;
 use crate::plugin_kind::PluginKind;
 

@@ -12,7 +12,6 @@ pub mod configuration;
 pub mod container;
 pub mod endpoint;
 pub mod id;
-mod mention;
 pub mod metadata;
 pub mod own_keys;
 pub mod parallel;

@@ -82,8 +82,8 @@ fn count_rules(networks: u16, options: &str, firewall: &[&str]) -> (Counts, Coun
     host.run("nft -f /run/counters");
 
     for (other_machine, own_host) in OUTSIDE.into_iter().zip(UPLINK) {
-        exchange(&container, &outside, (&other_machine.to_string(), 80));
-        exchange(&outside, &container, (&own_host.to_string(), 8001));
+        exchange(&container, &outside, (other_machine, 80));
+        exchange(&outside, &container, (own_host, 8001));
     }
     let mut passed = Counts::new();
     for rule in list_rules(&host).iter().filter(|rule| rule["comment"] == "passed") {

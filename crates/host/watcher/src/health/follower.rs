@@ -179,8 +179,8 @@ impl<E: Engine, H: Host> Follower<E, H> {
         self.compare(ids);
     }
 
-    /// Returns when a running container is inspected again. Containers share that time if they can share the inspection,
-    /// because each run of podman costs more than its containers.
+    /// Returns when a running container is inspected again. Containers share that time if they can share the
+    /// inspection, because each run of podman costs more than its containers.
     fn next_periodic_inspection(&mut self, now: Instant) -> Instant {
         if self.inspect_all_at <= now || E::MAX_INSPECTED == 1 {
             self.inspect_all_at = now + E::INSPECTION_INTERVAL;

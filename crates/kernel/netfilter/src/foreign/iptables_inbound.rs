@@ -254,7 +254,7 @@ pub(crate) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule 
 /// Returns the jump from [`INBOUND`] to a subnet's chain. It has no condition if that chain also accepts outgoing
 /// packets.
 pub(crate) fn jump(accept: &ForwardAccept) -> Rule {
-    let destination = accept.address_condition().filter(|_| accept.precedes_host_rules);
+    let destination = if accept.precedes_host_rules { accept.address_condition() } else { None };
     Rule { destination, ..accept.jump_to(&accept.inbound_chain()) }
 }
 

@@ -176,10 +176,11 @@ impl Rule {
         }
     }
 
-    /// Compares the last 32 bits of the prefix `net` that are not all zero, as in `@nh,96,32 & 0xffffff00 == 0xa010200`.
+    /// Compares the last 32 bits of the prefix `net` that are not all zero, as in `@nh,96,32 & 0xffffff00 ==
+    /// 0xa010200`.
     ///
-    /// The kernel does that inline, several times as fast as the `meta nfproto` that must precede [`Self::address`] in a
-    /// table of the family inet. So a rule that begins like this is cheap for the packets of other subnets.
+    /// The kernel does that inline, several times as fast as the `meta nfproto` that must precede [`Self::address`] in
+    /// a table of the family inet. So a rule that begins like this is cheap for the packets of other subnets.
     pub fn address_word(self, address: Selector, net: IpNet) -> Self {
         let Selector::Payload { base, offset, .. } = address else { return self };
         let bytes = octets(net.network());

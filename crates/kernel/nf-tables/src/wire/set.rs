@@ -96,10 +96,10 @@ pub enum Value {
     /// grows.
     Data(&'static [DataType]),
     /// A dynamic set, which rules fill as packets pass. Each element expires after this many seconds. The set holds at
-    /// most [`MAX_DYNAMIC_ELEMENTS`] elements.
+    /// most `MAX_DYNAMIC_ELEMENTS` elements.
     Timeout(u64),
     /// Like `Timeout`, with a lower limit for the number of elements. The kernel allocates a hash table for that many
-    /// elements, which takes milliseconds for [`MAX_DYNAMIC_ELEMENTS`].
+    /// elements, which takes milliseconds for `MAX_DYNAMIC_ELEMENTS`.
     Limited { seconds: u64, size: u32 },
 }
 

@@ -18,7 +18,7 @@ pub struct Element {
     pub end: Option<Vec<u8>>,
     /// The value of the element in a verdict map. `None` in other sets and maps.
     pub verdict: Option<Verdict>,
-    /// The value of the element in a map of the kind [`Value::Data`]. Empty in other sets and maps.
+    /// The value of the element in a map of the kind `Value::Data`. Empty in other sets and maps.
     pub data: Vec<u8>,
     /// The comment, in at most 128 bytes. Empty for no comment.
     pub comment: String,

@@ -1,8 +1,8 @@
 //! Tells without parsing whether a JSON file can concern a name. Parsing the files of all networks and containers
 //! would take longer than connecting a container.
 
-/// Whether a string in the JSON object `bytes` may contain `text`. Also true if escapes or the encoding leave that open,
-/// or if the file is cut off.
+/// Whether a string in the JSON object `bytes` may contain `text`. Also true if escapes or the encoding leave that
+/// open, or if the file is cut off.
 pub(crate) fn may_mention(bytes: &[u8], text: &str) -> bool {
     let Ok(json) = str::from_utf8(bytes) else { return true };
     json.contains(text) || json.contains('\\') || json.contains('\0') || !json.trim_end().ends_with('}')
