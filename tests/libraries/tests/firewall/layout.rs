@@ -87,13 +87,8 @@ fn connect_all(firewall: &mut HostFirewall) {
 /// Removes the rules that an upgrade recognises by their form, and not by the layout: those that mark responses, which
 /// also depend on the state of iptables, and the jumps to the chains of overlays.
 fn only_layout(tables: &str) -> String {
-    let is_marking = |object: &&str| {
-        ["\tchain mark-responses4", "\tchain mark-responses6", "\tmap mark_responses"]
-            .iter()
-            .any(|start| object.starts_with(start))
-    };
-    let objects = Vec::from_iter(tables.split("\n\n").filter(|object| !is_marking(object))).join("\n\n");
-    let lines = objects.lines().filter(|line| !line.contains("@mark_responses") && !line.contains("comment \"vni "));
+    let lines =
+        tables.lines().filter(|line| !line.contains("comment \"cnm accept") && !line.contains("comment \"vni "));
     lines.flat_map(|line| [line, "\n"]).collect()
 }
 

@@ -99,6 +99,14 @@ fn assert_networks_are_looked_up(options: &str, firewall: &[&str]) {
     let (mut passed_of_20, existing_of_20) = count_rules(20, options, firewall);
     assert!(passed_of_2["firewall-forward"] >= PACKETS, "{passed_of_2:?}");
 
+    // With two networks, the marking rules are still a list.
+    let [marking_of_2, marking_of_20] = [&mut passed_of_2, &mut passed_of_20].map(|passed| {
+        let all: u64 = passed.values().sum();
+        passed.retain(|chain, _| !chain.starts_with("mark-responses"));
+        all - passed.values().sum::<u64>()
+    });
+    assert!(marking_of_20 <= marking_of_2, "{marking_of_20} > {marking_of_2}");
+
     // An overlay with ingress has a second subnet in each family.
     let further_subnets = if options.contains("ingress") { 36 } else { 18 };
     for (chain, rules_of_subnet) in LISTS {
@@ -112,7 +120,7 @@ fn assert_networks_are_looked_up(options: &str, firewall: &[&str]) {
 
     // Other packets, such as DNS queries and VXLAN, pass other chains. None of them may grow.
     for (chain, count) in existing_of_2 {
-        assert_eq!(existing_of_20[&chain], count, "{chain}");
+        assert!(existing_of_20[&chain] <= count, "{chain}");
     }
 }
 
@@ -129,6 +137,30 @@ fn a_packet_passes_no_chain_of_an_overlay() {
 #[test]
 fn a_packet_passes_no_chain_of_another_network_in_other_firewalls() {
     assert_networks_are_looked_up("", &["iptables -P FORWARD DROP", "ip6tables -P FORWARD DROP", NEW_FIREWALL]);
+}
+
+#[test]
+fn the_map_of_the_marking_rules_is_repaired_and_goes_with_the_last_network() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    let containers = create_networks(&host, 1..=9, "--disable-dns", &|line| drop(host.cnm(line)));
+    let table = host.run("nft list table inet cnm");
+    let chain = table.split_whitespace().find(|word| word.starts_with("mark-responses4-")).unwrap();
+    let flush_own_chain = format!("flush chain inet cnm {}", chain.trim_end_matches(','));
+    for damage in ["flush chain inet cnm mark-responses", "flush map inet cnm mark_responses6", &flush_own_chain] {
+        host.run(&format!("nft {damage}"));
+        host.cnm("repair");
+        assert_eq!(host.run("nft list table inet cnm").len(), table.len(), "{damage}");
+    }
+
+    host.run("iptables -P FORWARD DROP");
+    host.run("ip6tables -P FORWARD DROP");
+    for (number, container) in (1..).zip(&containers) {
+        OUTSIDE.into_iter().for_each(|address| container.assert_reaches(address));
+        host.cnm(&format!("disconnect n{number} c{number}"));
+    }
+    let table = host.run("nft list table inet cnm");
+    assert!(!table.contains("responses4") && !table.contains("responses6"), "{table}");
 }
 
 mod released {
@@ -220,17 +252,17 @@ mod released {
         let host = TestHost::new();
         let _outside = host.outside();
         let cnm = |line: &str| drop(host.cnm(line));
-        let container = create_networks(&host, 1..=1, "--disable-dns", &cnm).remove(0);
+        let containers = create_networks(&host, 1..=9, "--disable-dns", &cnm);
         let expected = accept_rules(&host);
-        let _other = create_networks(&host, 2..=2, "--disable-dns", &cnm);
+        let _other = create_networks(&host, 20..=20, "--disable-dns", &cnm);
 
         let _late = host.sandbox("late");
-        for line in ["connect n1 late", "check n1 c1", "disconnect n2 c2"] {
+        for line in ["connect n1 late", "check n1 c1", "disconnect n20 c20"] {
             with_old_plugins(&host, line);
         }
-        assert!(!host.run("iptables -S").contains("10.2.0.0"));
+        assert!(!host.run("iptables -S").contains("10.20.0.0"));
         host.run("iptables -P FORWARD DROP");
-        container.assert_reaches(OUTSIDE[0]);
+        containers[0].assert_reaches(OUTSIDE[0]);
         host.run("iptables -P FORWARD ACCEPT");
 
         host.cnm("upgrade");

@@ -73,7 +73,7 @@ fn standby_rules_let_only_the_containers_connections_pass() {
     // The next ADD sees that `FORWARD` filters, and replaces the standby rules.
     host.add(&site.firewall, &site.container).succeeds();
     assert_eq!(site.iptables_rules().matches("RELATED,ESTABLISHED").count(), 2);
-    assert!(!host.run("nft list table inet cnm").contains("mark_responses"));
+    assert!(!host.run("nft list chain inet cnm mark-responses").contains("daddr"));
     site.assert_only_outgoing_passes();
 }
 
@@ -85,14 +85,8 @@ fn check_reports_standby_rules_that_cannot_work_and_a_repair_corrects_them() {
     // Old versions of iptables lose the mark when they save and restore the rules.
     let without_mark = "iptables-save | sed 's/-m mark ! --mark 0x106c//' | iptables-restore";
     let without_return = "iptables-save | grep -v RETURN | iptables-restore";
-    for damage in [
-        "nft flush chain inet cnm mark-responses",
-        "nft flush chain inet cnm mark-responses4-br-web",
-        "nft flush map inet cnm mark_responses6",
-        "iptables -D CNI-FORWARD 3",
-        without_mark,
-        without_return,
-    ] {
+    for damage in ["nft flush chain inet cnm mark-responses", "iptables -D CNI-FORWARD 3", without_mark, without_return]
+    {
         host.write_file("/run/damage", damage);
         host.assert_check_fails_after("sh /run/damage", &site.firewall, &site.container, &["CNM-"]);
         host.call("REPAIR", &site.firewall, &site.container).run().succeeds_silently();

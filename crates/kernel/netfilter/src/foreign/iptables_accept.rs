@@ -31,6 +31,7 @@ use crate::iptables::cni_forward::entry_rules;
 use crate::iptables::nf_tables_variant::{self, Encoding, nft_table};
 use crate::iptables::programs::{self, Program, Variant};
 use crate::iptables::tables::{FILTER, Iptables, RequiredRule, Tables};
+use crate::nftables::features::forward_filter::MARK_CHAIN;
 use crate::upgrade::deferral::deferral_chain;
 
 /// Groups accept rules by address family, and omits a family without rules.
@@ -134,8 +135,7 @@ fn compare_marking(nft: &mut Nft, complete: &[(ForwardAccept, Responses)]) -> Re
     for (accept, responses) in complete {
         if *responses != Responses::Tracked && !response_marks::are_complete(nft, accept, *responses)? {
             let ForwardAccept { chain, subnet, .. } = accept;
-            let marking_chain = response_marks::chain_of(accept);
-            differences.push(format!("chain {chain} needs the rules for {subnet} in chain {marking_chain} of {INET}"));
+            differences.push(format!("chain {chain} needs the rules for {subnet} in chain {MARK_CHAIN} of {INET}"));
         }
     }
     Ok(differences)

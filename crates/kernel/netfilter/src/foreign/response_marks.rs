@@ -1,6 +1,7 @@
 //! The rules in `inet cnm` that give responses the sign which the [standby rules](super::iptables_standby) accept.
 //!
-//! The chain `mark-responses` looks the output interface up in a map, so a packet passes the rules of one network only:
+//! The rules of a few subnets are in the chain `mark-responses`. With more than [`MAX_LISTED`], that chain looks the
+//! output interface up in a map, so that a packet passes the rules of one network only:
 //!
 //! ```text
 //! chain mark-responses { meta nfproto ipv4 oifname vmap @mark_responses4 }
@@ -8,7 +9,7 @@
 //! chain mark-responses4-cni0 { the rules of each subnet on cni0 }
 //! ```
 //!
-//! The rules of a subnet without an interface are in `mark-responses` itself. Each address family has its own objects,
+//! The rules of a subnet without an interface stay in `mark-responses`. Each address family has its own objects,
 //! because a host often filters only IPv4. They are deleted with the family's last subnet.
 
 use std::collections::BTreeSet;
@@ -20,9 +21,14 @@ use nf_tables::wire::{
 };
 
 use crate::foreign::forward_accept::ForwardAccept;
+use crate::foreign::marker_chains::parse_comment;
 use crate::foreign::subnet_chain::{RESPONSE_MARK, Responses};
 use crate::nftables::definition::escape;
 use crate::nftables::features::forward_filter::MARK_CHAIN;
+
+/// The most subnets of one family that do without the map. A short list costs about as much as the look-up, and 0.5.0
+/// and 0.6.0 can delete it after the way back.
+const MAX_LISTED: usize = 8;
 
 static CHAINS_BY_OUTPUT4: Set = map("mark_responses4", &[DataType::Ifname]);
 static CHAINS_BY_OUTPUT6: Set = map("mark_responses6", &[DataType::Ifname]);
@@ -40,8 +46,8 @@ fn lookup_rule(family: Family) -> Rule {
     rule.comment(&format!("find the chain that marks the IPv{} responses to this interface", version(family)))
 }
 
-/// Returns the name of the chain for a subnet's rules.
-pub(crate) fn chain_of(accept: &ForwardAccept) -> String {
+/// Returns the name of the chain that has a subnet's rules if the map is used.
+fn chain_of(accept: &ForwardAccept) -> String {
     match &accept.device {
         Some(device) => format!("{MARK_CHAIN}{}-{}", version(accept.family()), escape(device)),
         None => MARK_CHAIN.to_owned(),
@@ -57,17 +63,24 @@ fn element_of(accept: &ForwardAccept) -> Option<Element> {
 
 /// Returns the rules that give the responses to a subnet their sign.
 fn marking_rules(accept: &ForwardAccept, responses: Responses) -> Vec<Rule> {
-    let match_responses = |rule: Rule| rule.daddr(accept.subnet).established().comment(&accept.comment);
+    let may_be_to_subnet = Rule::default().address_word(Selector::daddr(accept.family()), accept.subnet);
+    let match_responses = |rule: Rule| {
+        let mut rule = rule.daddr(accept.subnet);
+        if let Some(device) = &accept.device {
+            rule = rule.oifname(device);
+        }
+        rule.established().comment(&accept.comment)
+    };
 
     let mut rules = Vec::new();
     if responses == Responses::MarkedOrMaxTtl
         && let Some(device) = &accept.device
     {
-        let marked = match_responses(Rule::default().differs(Selector::MARK, [0; 4]));
+        let marked = match_responses(may_be_to_subnet.clone().differs(Selector::MARK, [0; 4]));
         rules.push(marked.not_iifname(device).maximize_ttl(accept.family()));
     }
     let set_mark = [Expression::Immediate(RESPONSE_MARK.to_ne_bytes().into()), Expression::SetMark];
-    rules.push(match_responses(Rule::default()).is(Selector::MARK, [0; 4]).then(set_mark));
+    rules.push(match_responses(may_be_to_subnet).is(Selector::MARK, [0; 4]).then(set_mark));
     rules
 }
 
@@ -87,7 +100,6 @@ fn has_lookup_rule(nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
 /// Whether a subnet has the rules that its chain in iptables relies on, and packets reach them.
 pub(crate) fn are_complete(nft: &mut Nft, accept: &ForwardAccept, responses: Responses) -> Result<bool, KernelError> {
     let count = marking_rules(accept, responses).len();
-    // COMPAT(0.6.0): that release has the rules of all subnets in `mark-responses`.
     if find_in_shared_chain(nft, &accept.comment)?.len() >= count {
         return Ok(true);
     }
@@ -106,8 +118,37 @@ pub(crate) fn plan_replacement(
     accepts: &[&ForwardAccept],
     responses: Responses,
 ) -> Result<Vec<Step>, KernelError> {
+    if accepts.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut others = listed_subnets(nft, family)?;
+    others.retain(|other| other.device.is_some() && accepts.iter().all(|accept| accept.comment != other.comment));
+    if others.len() + accepts.len() > MAX_LISTED || exists(nft, Request::Set(chains_by_output(family)))? {
+        let all = accepts.iter().copied().chain(others.iter().take(MAX_LISTED));
+        return plan_with_map(nft, family, &Vec::from_iter(all), responses);
+    }
+
     let mut steps = plan_rule_deletion(nft, accepts)?;
-    if accepts.iter().any(|accept| accept.device.is_some()) && !has_lookup_rule(nft, family)? {
+    let rules = accepts.iter().flat_map(|accept| marking_rules(accept, responses));
+    steps.extend(rules.map(|rule| Step::AddRule(INET, MARK_CHAIN.into(), rule)));
+    Ok(steps)
+}
+
+/// Returns the subnets whose rules are in `mark-responses` itself.
+fn listed_subnets(nft: &mut Nft, family: Family) -> Result<Vec<ForwardAccept>, KernelError> {
+    let comments = BTreeSet::from_iter(nft.rules(INET, MARK_CHAIN)?.into_iter().map(|rule| rule.comment));
+    let accepts = comments.iter().filter_map(|comment| parse_comment(comment));
+    Ok(accepts.filter(|accept| accept.family() == family).collect())
+}
+
+fn plan_with_map(
+    nft: &mut Nft,
+    family: Family,
+    accepts: &[&ForwardAccept],
+    responses: Responses,
+) -> Result<Vec<Step>, KernelError> {
+    let mut steps = plan_rule_deletion(nft, accepts)?;
+    if !has_lookup_rule(nft, family)? {
         steps.push(Step::AddSet(chains_by_output(family)));
         steps.push(Step::AddRule(INET, MARK_CHAIN.into(), lookup_rule(family)));
     }

@@ -27,7 +27,7 @@ use crate::nftables::vxlan::{DISPATCH_CHAIN, Overlay};
 /// Converts the rules of all subnets. The jumps in iptables come last, because ADD recognises old rules by them.
 pub(crate) fn convert_to_lookups(nft: &mut Nft) -> Result<(), KernelError> {
     for family in Family::BOTH {
-        while move_marking_rules(nft, family)? {}
+        replace_marking_rules(nft, family)?;
     }
     replace_overlay_jumps(nft)?;
     for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.can_hold_native_rules()) {
@@ -43,19 +43,25 @@ pub(crate) fn convert_to_lookups(nft: &mut Nft) -> Result<(), KernelError> {
     Ok(())
 }
 
-/// Moves the rules of some subnets out of `mark-responses`. Returns whether there were any.
-fn move_marking_rules(nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
-    let mut has_changes = false;
-    nft.transact(|nft| {
-        let generation = nft.generation()?;
-        let comments: HashSet<String> = nft.rules(INET, MARK_CHAIN)?.into_iter().map(|rule| rule.comment).collect();
-        let accepts = accepts_with_subnet_chain(nft, family)?;
-        let old = accepts.iter().filter(|accept| accept.device.is_some() && comments.contains(&accept.comment));
-        let old = Vec::from_iter(old.take(SUBNETS_PER_TRANSACTION));
-        has_changes = !old.is_empty();
-        Ok((Some(generation), response_marks::plan_replacement(nft, family, &old, standby_responses())?))
-    })?;
-    Ok(has_changes)
+/// Returns the comment and the handle of each rule that begins with the packet's metadata, and not with its address.
+fn list_old_rules(nft: &mut Nft, table: Table, chain: &str) -> Result<Vec<(String, u64)>, KernelError> {
+    nft.list_rules(table, Some(chain), |rule| {
+        let (first, _) = expressions(rule).next()?;
+        (first == b"meta\0").then_some((rule_comment(rule), rule_handle(rule)?))
+    })
+}
+
+fn replace_marking_rules(nft: &mut Nft, family: Family) -> Result<(), KernelError> {
+    for accepts in accepts_with_subnet_chain(nft, family)?.chunks(SUBNETS_PER_TRANSACTION) {
+        nft.transact(|nft| {
+            let generation = nft.generation()?;
+            let rules = list_old_rules(nft, INET, MARK_CHAIN)?;
+            let old = accepts.iter().filter(|accept| rules.iter().any(|(comment, _)| *comment == accept.comment));
+            let steps = response_marks::plan_replacement(nft, family, &Vec::from_iter(old), standby_responses())?;
+            Ok((Some(generation), steps))
+        })?;
+    }
+    Ok(())
 }
 
 fn replace_rule(table: Table, chain: &str, handle: u64, rule: wire::Rule) -> [Step; 2] {
@@ -82,10 +88,7 @@ fn replace_overlay_jumps(nft: &mut Nft) -> Result<(), KernelError> {
 
 /// Plans to replace the accept rules in another program's chain that do not begin with an address.
 fn plan_other_chain(nft: &mut Nft, chain: &ForwardChain, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
-    let old = nft.list_rules(chain.table, Some(&chain.name), |rule| {
-        let (first, _) = expressions(rule).next()?;
-        (first == b"meta\0").then_some((rule_comment(rule), rule_handle(rule)?))
-    })?;
+    let old = list_old_rules(nft, chain.table, &chain.name)?;
     let mut accepts = accepts.to_vec();
     accepts.retain(|accept| old.iter().any(|(comment, _)| *comment == accept.comment));
 
