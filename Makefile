@@ -175,7 +175,7 @@ test-released: needs-root all
 	scripts/debian-root sid
 	CNM_TEST_BIN="$${CNM_TEST_BIN:-bin}" scripts/test-released
 
-test-all: needs-root test test-more test-without-root test-slow test-released test-docker28 test-kubernetes test-vm ## all tests, for about two hours (root)
+test-all: needs-root test test-more test-without-root test-slow test-released test-docker28 test-kubernetes test-vm ## all tests, for about 150 minutes (root)
 
 # Run the tests with podman 5 on Debian 13.
 test-podman5: needs-root all
