@@ -111,7 +111,7 @@ pub(crate) fn are_complete(nft: &mut Nft, accept: &ForwardAccept, responses: Res
         && has_lookup_rule(nft, accept.family())?)
 }
 
-/// Returns the steps that replace the rules of these subnets, and create the objects that lead to the rules.
+/// Returns the steps that replace the rules of these subnets. If the list gets too long, its subnets move to the map.
 pub(crate) fn plan_replacement(
     nft: &mut Nft,
     family: Family,
