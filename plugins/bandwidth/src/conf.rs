@@ -16,6 +16,8 @@ use model::{LimitedTraffic, RateLimit};
 pub struct Limiter {
     /// Limit for traffic to the container.
     pub(crate) ingress: Option<RateLimit>,
+    /// See [`model::Shaping::lifts_ingress`].
+    pub(crate) lifts_ingress: bool,
     /// Limit for traffic from the container.
     pub(crate) egress: Option<RateLimit>,
     /// Which traffic is limited: all of it, or the part that `shapedSubnets` or `unshapedSubnets` selects.
@@ -34,6 +36,7 @@ pub(crate) fn parse(request: &Request) -> Result<Limiter, Error> {
     let rates = select_source(&conf, runtime.as_ref(), &[INGRESS_RATE, INGRESS_BURST, EGRESS_RATE, EGRESS_BURST])?;
     Ok(Limiter {
         ingress: parse_limit(rates, &INGRESS_RATE, &INGRESS_BURST)?,
+        lifts_ingress: INGRESS_RATE.get(rates)? == Some(0),
         egress: parse_limit(rates, &EGRESS_RATE, &EGRESS_BURST)?,
         limited: parse_limited_traffic(select_source(&conf, runtime.as_ref(), &[UNSHAPED_SUBNETS, SHAPED_SUBNETS])?)?,
     })

@@ -26,7 +26,7 @@ and subnets in the configuration take precedence.";
     }
 
     fn adjust(&self, attachment: &AttachmentId, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
-        let Self { ingress, egress, limited } = self;
+        let Self { ingress, egress, limited, .. } = self;
         let mut result = previous;
         // The limits are set on the host's end of the container's veth pair. `prevResult` may list several host
         // interfaces without saying which one is the veth. So put all their names into `ports`; the crate `lifecycle`
@@ -38,6 +38,7 @@ and subnets in the configuration take precedence.";
             attachment: attachment.clone(),
             ports,
             ingress: *ingress,
+            lifts_ingress: self.lifts_ingress,
             egress: *egress,
             limited: limited.clone(),
         };
@@ -53,7 +54,7 @@ and subnets in the configuration take precedence.";
     }
 
     fn needs(&self) -> Vec<Need> {
-        let Self { ingress, egress, limited } = self;
+        let Self { ingress, egress, limited, .. } = self;
         // If the configuration has no limits, the runtime passes them with each ADD. STATUS cannot know these limits,
         // so require the kernel features for both directions.
         let runtime_passes_limits = ingress.is_none() && egress.is_none();

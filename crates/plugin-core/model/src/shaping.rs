@@ -195,6 +195,8 @@ pub struct Shaping {
     pub ports: Vec<String>,
     /// The limit for packets to the sandbox.
     pub ingress: Option<RateLimit>,
+    /// Whether the request has `ingressRate: 0`, which lifts an earlier ADD's limit.
+    pub lifts_ingress: bool,
     /// The limit for packets from the sandbox.
     pub egress: Option<RateLimit>,
     /// The traffic that is limited.

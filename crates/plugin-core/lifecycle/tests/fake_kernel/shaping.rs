@@ -18,7 +18,7 @@ const LIMIT: RateLimit = RateLimit { rate: 1_000_000, burst: 100_000 };
 fn limited(limited: LimitedTraffic) -> Described {
     let mut driver = Described::bridge();
     let (attachment, ports, limit) = (eth0(), vec![eth0().host_link()], Some(LIMIT));
-    let shaping = Shaping { attachment, ports, ingress: limit, egress: limit, limited };
+    let shaping = Shaping { attachment, ports, ingress: limit, lifts_ingress: false, egress: limit, limited };
     driver.join.endpoint.push(Resource::Shaping(shaping));
     driver
 }

@@ -105,11 +105,11 @@ fn other_programs_keep_their_queueing_disciplines_in_a_direction_without_limit()
         let (host, one, attached) = Host::with_container(&network());
         let port = attached.host_link();
         host.run(&format!("tc qdisc add dev {port} {qdisc}"));
-        for conf in [&conf, &conf, &limits(0, 0)] {
+        for conf in [&conf, &conf, &limits(0, 0).with("ingressRate", 0).with("egressRate", 0)] {
             host.add_chained(conf, &one, &attached).succeeds();
         }
         let qdiscs = host.qdiscs(&port);
-        assert!(qdiscs.iter().any(|qdisc| qdisc["kind"] == kind), "{qdisc}: {qdiscs:?}");
+        assert!(qdiscs.len() == 1 && qdiscs[0]["kind"] == kind, "{qdisc}: {qdiscs:?}");
     }
 }
 

@@ -6,7 +6,7 @@ use model::{Change, IngressQdisc, Kernel, KernelError, Link, LinkName, QdiscChan
 use super::{delete_all, ifb};
 
 /// Deletes an earlier ADD's limits in the directions that `shaping` does not limit, if this ADD is known to repeat that
-/// one.
+/// one, or lifts the limit explicitly.
 ///
 /// Otherwise the limits may belong to another entry of the same chain, and must stay. Only an egress limit tells the
 /// two cases apart: if an earlier entry has set it, prevResult lists its ifb device.
@@ -14,8 +14,15 @@ pub(super) fn delete_omitted_limits(kernel: &mut dyn Kernel, shaping: &Shaping, 
     if shaping.ingress.is_some() && shaping.egress.is_some() {
         return Ok(());
     }
-    let Some(ifb) = ifb::find(kernel, &shaping.attachment)? else { return Ok(()) };
-    if shaping.ports.contains(&ifb.name) || !kernel.qdiscs(ifb.index)?.root.is_from_bandwidth_plugin() {
+    let ifb = ifb::find(kernel, &shaping.attachment)?;
+    if ifb.as_ref().is_some_and(|ifb| shaping.ports.contains(&ifb.name)) {
+        return Ok(());
+    }
+    if shaping.lifts_ingress && kernel.qdiscs(host_veth)?.root.is_from_bandwidth_plugin() {
+        delete_all(kernel, &root_deletions(host_veth))?;
+    }
+    let Some(ifb) = ifb else { return Ok(()) };
+    if !kernel.qdiscs(ifb.index)?.root.is_from_bandwidth_plugin() {
         return Ok(());
     }
     let Qdiscs { root, ingress } = kernel.qdiscs(host_veth)?;
