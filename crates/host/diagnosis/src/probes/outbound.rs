@@ -54,7 +54,9 @@ impl Prober<'_> {
         }
 
         if leaves_elsewhere && self.results.outbound.len() == probed_before {
-            self.results.not_probed.push(format!("network {name}: its containers leave by other interfaces"));
+            self.results
+                .not_probed
+                .push(format!("network {name}: its containers leave by other interfaces or routers"));
             return Ok(());
         }
         // As a substitute for the probe, read the firewall's rules, and warn if they drop forwarded packets by default.

@@ -24,7 +24,7 @@ pub struct RoutedAddress<'a> {
     pub(crate) veth: &'a Link,
     /// The host interface on which the address `gateway` is configured, such as the bridge.
     pub gateway_link: &'a Link,
-    /// Whether ADD's result lists a default route for the IP family of `address`.
+    /// Whether ADD's result lists a default route via `gateway`.
     pub has_default_route: bool,
 }
 
@@ -41,7 +41,8 @@ pub fn routed_addresses<'a>(host: &'a Namespace, saved: &SavedResult) -> Vec<Rou
             .filter_map(|(index, _)| host.links.get(index))
             .find(|link| host.is_on_same_segment(link, veth))?;
         let family = Family::of(ip.address.addr());
-        let has_default_route = result.routes.iter().any(|route| is_default_route(route, family));
+        let mut via_host = result.routes.iter().filter(|route| route.gw.is_none() || route.gw == ip.gateway);
+        let has_default_route = via_host.any(|route| is_default_route(route, family));
         Some(RoutedAddress { address: ip.address, gateway: ip.gateway?, veth, gateway_link, has_default_route })
     });
     routed.collect()

@@ -49,7 +49,9 @@ pub(super) fn find<'a>(
     let Ok(Some(route)) = namespace.route_to(outside) else { return Some(own) };
     let mut links = route.links.iter().filter_map(|index| namespace.links.get(index));
     if links.clone().any(|link| link.index == routed.veth.parent) {
-        return Some(own);
+        // Another container may be the router, as a VPN client is.
+        let has_other_router = route.gateway.is_some_and(|gateway| host.link_with(gateway).is_none());
+        return if has_other_router { None } else { Some(own) };
     }
 
     let link = links.next()?;
