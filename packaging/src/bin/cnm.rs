@@ -18,6 +18,7 @@ const UNITS: &[(&str, &str)] = &[
     ("cnm-ingress.service", include_str!("../../systemd/cnm-ingress.service")),
     ("cnm-repair.service", include_str!("../../systemd/cnm-repair.service")),
     ("cnm-shutdown.service", include_str!("../../systemd/cnm-shutdown.service")),
+    ("cnm-resolver-.service.d/cnm.conf", include_str!("../../systemd/cnm-resolver-.service.d/cnm.conf")),
     ("libpod-.scope.d/cnm.conf", include_str!("../../systemd/libpod-.scope.d/cnm.conf")),
 ];
 

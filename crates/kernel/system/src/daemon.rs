@@ -88,7 +88,7 @@ impl Daemon<'_> {
     ///
     /// - If the caller is in systemd's namespaces, the unit is a service, which systemd restarts after a crash.
     /// - Otherwise the unit is a scope, which keeps the daemon in the caller's namespaces. A service would run in
-    ///   systemd's namespaces.
+    ///   systemd's namespaces. Without its default dependencies, the scope outlives the containers at a shutdown.
     fn systemd_run(&self) -> Option<Vec<OsString>> {
         if !has_systemd() {
             return None;
@@ -107,10 +107,10 @@ impl Daemon<'_> {
                 std::process::id()
             )
         } else if is_in_user_namespace() {
-            // The caller is rootless, so use the user's instance of systemd.
-            "--user --scope".to_owned()
+            // The caller is rootless, so use the user's instance of systemd. A shutdown stops all its other slices.
+            "--user --scope --slice=-.slice -pDefaultDependencies=no".to_owned()
         } else {
-            "--scope".to_owned()
+            "--scope -pDefaultDependencies=no".to_owned()
         };
         let options = ["--quiet", "--collect"].into_iter().chain(options.split(' ')).map(OsString::from);
         Some([systemd_run.into_os_string()].into_iter().chain(options).collect())
@@ -132,6 +132,18 @@ impl Daemon<'_> {
         unsafe { daemon.pre_exec(detach) };
         daemon.spawn()
     }
+}
+
+/// Starts a short-lived program that outlives this process, and does not keep its caller's pipes open. The program
+/// appends its log to the file `log`, and has this `name` in syslog.
+pub fn start_in_background(name: &str, program: &Path, arguments: &[&str], log: &Path) -> io::Result<()> {
+    let log = File::options().append(true).create(true).open(log)?;
+    #[expect(clippy::disallowed_methods, reason = "nobody waits for the program's output")]
+    let mut command = Command::new(program);
+    command.args(arguments).env(DAEMON_NAME, name).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+    // SAFETY: the function runs in the forked child before exec. It neither allocates nor takes a lock.
+    unsafe { command.pre_exec(detach) };
+    command.spawn().map(drop)
 }
 
 /// Gives a forked child its own session, and resets its descriptors, signal mask and OOM score. Runs before exec.
