@@ -241,9 +241,10 @@ pub struct RequestedAddresses {
 /// Converts the status of an engine's health check. A container without a check has an empty status.
 pub(crate) fn health_of_status(status: &str) -> Readiness {
     match status {
-        "starting" => Readiness::Starting,
+        "" | "none" | "healthy" => Readiness::Ready,
         "unhealthy" => Readiness::Unhealthy,
-        _ => Readiness::Ready,
+        // podman also has `reset` after `podman unpause`, and `stopped`.
+        _ => Readiness::Starting,
     }
 }
 
@@ -303,5 +304,11 @@ mod tests {
             assert_eq!(parse_time(text), expected, "{text}");
         }
         assert_eq!(["0001-01-01T00:00:00Z", ""].map(parse_time), [None, None]);
+    }
+
+    #[test]
+    fn only_a_health_that_is_known_to_be_good_is_ready() {
+        assert_eq!(["", "healthy"].map(health_of_status), [Readiness::Ready; 2]);
+        assert_eq!(["starting", "reset", "stopped"].map(health_of_status), [Readiness::Starting; 3]);
     }
 }

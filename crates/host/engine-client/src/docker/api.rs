@@ -49,7 +49,8 @@ impl ContainerSummary {
         match self.state.as_str() {
             "paused" => Readiness::Paused,
             "running" => {
-                health_of_status(self.status.trim_end_matches(')').rsplit(['(', ' ']).next().unwrap_or_default())
+                let check = self.status.split_once('(').map_or("", |(_, rest)| rest.trim_end_matches(')'));
+                health_of_status(check.trim_start_matches("health: "))
             }
             _ => Readiness::Starting,
         }

@@ -21,12 +21,16 @@ use crate::container::ContainerInfo;
 /// How long dockerd may take to respond before it counts as hanging.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The longest pause between two pings. Some builds of dockerd close an idle connection, as they do at a shutdown.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The connections to one process of dockerd.
 #[derive(Debug)]
 pub struct Session {
     /// The connection for pings. It is idle otherwise, so dockerd closes it as soon as it begins to shut down.
     pings: Connection,
     is_ping_unanswered: bool,
+    pinged_at: Instant,
     /// The connection for inspections. `None` after a request has failed, because its response may still arrive.
     requests: Option<Connection>,
     /// `None` until dockerd has answered for the first time.
@@ -44,6 +48,7 @@ impl Session {
         Ok(Self {
             pings,
             is_ping_unanswered: false,
+            pinged_at: Instant::now(),
             requests: None,
             events: None,
             has_live_restore: None,
@@ -85,6 +90,10 @@ impl Session {
 
     /// Waits until there are events, dockerd closes its API, or the timeout expires.
     pub fn wait_for_events(&mut self, timeout: Duration) -> Vec<DockerEvent> {
+        if self.closed_at.is_none() && self.pinged_at.elapsed() > PING_INTERVAL {
+            // Ignore the error: `poll` notices a closed connection.
+            let _ = self.send_ping();
+        }
         let mut events = self.read_events();
         if self.poll(if events.is_empty() { timeout } else { Duration::ZERO }) {
             // An idle connection becomes readable only when it is closed.
@@ -150,12 +159,18 @@ impl Session {
         http::connect(api::SOCKET, RESPONSE_TIMEOUT).map_err(unanswered)
     }
 
-    /// Pings dockerd. After a timeout, the next call goes on waiting for the same response.
-    fn ping(&mut self) -> io::Result<()> {
+    fn send_ping(&mut self) -> io::Result<()> {
         if !self.is_ping_unanswered {
             http::send(&mut self.pings, "HEAD", "/_ping")?;
+            self.is_ping_unanswered = true;
+            self.pinged_at = Instant::now();
         }
-        self.is_ping_unanswered = true;
+        Ok(())
+    }
+
+    /// Pings dockerd. After a timeout, the next call goes on waiting for the same response.
+    fn ping(&mut self) -> io::Result<()> {
+        self.send_ping()?;
         http::read_head(&mut self.pings)?;
         self.is_ping_unanswered = false;
         Ok(())

@@ -13,6 +13,7 @@ use model::errno::is_temporary;
 use system::file::is_same_file;
 use system::programs;
 use system::running::is_process_named;
+use system::user_namespace::is_rootless_podman;
 
 use super::command::Podman;
 
@@ -188,7 +189,10 @@ fn is_hosts_conmon(process: &str) -> bool {
     let status = fs::read_to_string(format!("{process}/status")).unwrap_or_default();
     let user_ids = status.lines().find_map(|line| line.strip_prefix("Uid:"));
     let program = fs::read_link(format!("{process}/exe")).unwrap_or_default();
-    is_process_named(process, "conmon")
+    // Rootless podman's networks are in another network namespace than its conmons.
+    let is_users =
+        is_rootless_podman() && is_same_file(Path::new(&format!("{process}/ns/user")), Path::new("/proc/self/ns/user"));
+    (is_users || is_process_named(process, "conmon"))
         && user_ids.is_some_and(|ids| ids.split_whitespace().all(|id| id == "0"))
         && program.file_name().is_some_and(|name| name.to_string_lossy().starts_with("conmon"))
         && is_same_file(Path::new(&format!("{process}/root")), Path::new("/"))
