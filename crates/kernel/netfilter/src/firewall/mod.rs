@@ -11,6 +11,7 @@ mod allow_lists;
 pub(crate) mod host;
 mod ingress;
 mod publishing;
+mod restricted_ports;
 mod revert_to_reference;
 mod stale;
 mod uninstall;
@@ -196,6 +197,7 @@ impl Firewall for HostFirewall {
         }
         differences.extend(self.compare_forwarding_additions(attachment, &intents)?);
         differences.extend(self.compare_port_additions(attachment, &intents)?);
+        differences.extend(self.compare_port_restrictions(attachment, &intents)?);
         self.has_differences |= !differences.is_empty();
         Ok(differences)
     }
@@ -339,6 +341,7 @@ impl HostFirewall {
             vxlan_senders::install(self.required_nft()?, &attachment.network, intents)?;
         }
         self.install_ports(attachment, intents)?;
+        self.restrict_ports(attachment, intents)?;
         self.install_forwarding(attachment, intents, settings)?;
         let masqueraded = collect_masqueraded(intents, |backend| backend == Backend::Iptables);
         if masqueraded.addresses.is_empty() {

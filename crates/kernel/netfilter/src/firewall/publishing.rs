@@ -14,6 +14,7 @@ use crate::firewall::ingress::check_ingress_enabled;
 use crate::iptables;
 use crate::iptables::host_ports::Occasion;
 use crate::iptables::interfaces::Interfaces;
+use crate::nftables::features::allow_lists::host_ports;
 use crate::nftables::ports::direct::{self, DirectPorts};
 use crate::nftables::{self, reference};
 use crate::redirection::Redirection;
@@ -222,6 +223,7 @@ impl HostFirewall {
         let mut deleted = Vec::new();
         if let Some(nft) = &mut nft {
             deleted = errors.ok_or_store(nftables::ports::delete(nft, &attachment.tag())).unwrap_or_default();
+            errors.add(host_ports::delete(nft, |tag| *tag == attachment.tag()));
             errors.add(direct::remove(nft, &attachment.tag()));
             errors.add(reference::delete_ports(nft, attachment));
         }
@@ -244,6 +246,8 @@ impl HostFirewall {
         let mut deleted = Vec::new();
         if let Some(nft) = &mut nft {
             deleted = errors.ok_or_store(nftables::ports::remove_invalid(nft, network, tags)).unwrap_or_default();
+            let hash = OwnerTag::network_hash(network);
+            errors.add(host_ports::delete(nft, |tag| tag.network == hash && !tags.contains(tag)));
             errors.add(direct::remove_invalid(nft, network, tags));
         }
         errors.add(iptables::host_ports::remove_invalid(nft, network, valid, &mut interfaces, &mut deleted));

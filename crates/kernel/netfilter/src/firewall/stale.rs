@@ -21,6 +21,7 @@ use crate::iptables::interfaces::Interfaces;
 use crate::iptables::tables::{FILTER, Iptables, NAT, find_iptables_variants};
 use crate::iptables::{cni_forward, host_ports, masquerade};
 use crate::nftables::definition::CHAIN_OWNERS;
+use crate::nftables::features::allow_lists;
 use crate::nftables::features::forward_filter::FIREWALL_OWNERS;
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::{ENDPOINT_SETS, ingress, owners, ports, ruleset};
@@ -149,6 +150,7 @@ impl HostFirewall {
         let Some(nft) = self.nft()? else { return Ok(()) };
         conntrack::delete_redirected(&ports::delete(nft, tag)?)?;
         ports::direct::delete(nft, tag)?;
+        allow_lists::host_ports::delete(nft, |owner| owner == tag)?;
         ruleset::delete_elements(nft, &[&ENDPOINT_SETS[..], &[&FIREWALL_OWNERS]].concat(), &is_endpoint_tag)?;
         ruleset::delete_owners(nft, &is_endpoint_tag, &delete_accepts(network))
     }

@@ -216,6 +216,14 @@ pub(crate) fn exist(nft: &mut Nft, tag: &OwnerTag) -> Result<bool, KernelError> 
     Ok(!ranges.is_empty() || has_conditions)
 }
 
+/// Returns the ports that an attachment has published without conditions.
+pub(crate) fn unconditional_redirections(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, KernelError> {
+    let no_objects = RequiredObjects::default();
+    let ports = Vec::from_iter(Registry::read(nft, &no_objects, tag, 0, &[])?.listed_ports());
+    let entries = Registry::read(nft, &no_objects, tag, 0, &ports)?.entries.into_values().flatten();
+    Ok(entries.filter(|entry| entry.is_of(tag) && !entry.conditional).map(|entry| entry.redirection()).collect())
+}
+
 /// Deletes an attachment's published ports. Returns the deleted redirections.
 ///
 /// For an attachment without ports, this takes only one netlink round trip.
@@ -333,9 +341,10 @@ pub(crate) fn list_rule_owners(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelEr
     Ok(owners)
 }
 
+/// Lists the entries that lead to a container. An entry with a loopback target only refuses connections.
 fn list_entries(nft: &mut Nft) -> Result<Vec<Entry>, KernelError> {
     let elements = nft.elements(&Family::BOTH.map(|family| &maps(family).published))?;
-    Ok(elements.iter().filter_map(Entry::read_with_key).collect())
+    Ok(elements.iter().filter_map(Entry::read_with_key).filter(|entry| !entry.target.is_loopback()).collect())
 }
 
 /// Compares an attachment's published ports in nftables with `publications`, for CHECK. Returns a message for each

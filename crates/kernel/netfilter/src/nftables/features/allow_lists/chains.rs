@@ -60,21 +60,21 @@ impl ExistingSources {
 }
 
 /// Whether none of a network's chains is missing or flushed. A chain's use count is the number of its rules and of
-/// the jumps to it, so this needs neither a description nor a dump.
+/// the jumps to it, so this needs no description. Only `allowFrom` is listed, because published ports jump to it, too.
 pub(crate) fn have_rules(
     nft: &mut Nft,
     id: &ListsId,
     lists: &AllowLists,
     existing: &ExistingSources,
 ) -> Result<bool, KernelError> {
-    /// Each list's chain is called once for requests, and once for responses.
+    /// `allowTo` is called once for requests, and once for responses.
     const JUMPS_TO_LIST: usize = 2;
     const JUMPS_TO_RESPONSES: usize = 1;
     let names =
         ["sources", "entering", "leaving", "responses", ALLOW_TO.name, ALLOW_FROM.name].map(|name| id.name(name));
     let replies = nft.ask(&names.each_ref().map(|name| Request::Chain(INET, name)))?.replies;
     let use_counts = Vec::from_iter(replies.iter().filter_map(|reply| Some(reply.chain()?.use_count as usize)));
-    let [sources, entering, leaving, responses, to, from] = use_counts[..] else { return Ok(false) };
+    let [sources, entering, leaving, responses, to, _] = use_counts[..] else { return Ok(false) };
 
     // Each interface jumps to the first two chains, and only the rules of `sources` lead to `leaving`.
     let interfaces = sources.saturating_sub(existing.rule_count);
@@ -82,7 +82,7 @@ pub(crate) fn have_rules(
         && leaving > existing.rule_count
         && responses > JUMPS_TO_RESPONSES
         && (lists.to.is_none() || to > JUMPS_TO_LIST)
-        && (lists.from.is_none() || from > JUMPS_TO_LIST))
+        && (lists.from.is_none() || !nft.rules(INET, &id.name(ALLOW_FROM.name))?.is_empty()))
 }
 
 /// Describes a network's chains and sets. The names of the sets begin with `version`.

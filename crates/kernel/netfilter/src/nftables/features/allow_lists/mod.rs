@@ -9,6 +9,7 @@
 pub(crate) mod applied;
 pub(crate) mod chains;
 pub(crate) mod deletion;
+pub(crate) mod host_ports;
 pub(crate) mod outer_host;
 pub(crate) mod sets;
 
