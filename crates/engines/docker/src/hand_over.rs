@@ -124,7 +124,7 @@ pub(crate) fn finish(runtime: &Runtime, saved: &mut SavedResult) -> Result<(), E
 
     let report = repair(runtime, &Locator::default(), saved, RepairMode::Differences)?;
     join_errors(&report.errors)?;
-    order_gateways(saved, &runtime.saved_results()?)?;
+    order_gateways(runtime, saved, &runtime.saved_results()?)?;
 
     saved.capabilities.insert(HANDED_OVER.into(), json!(true));
     runtime.cache.write(saved)

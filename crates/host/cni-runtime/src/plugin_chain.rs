@@ -277,6 +277,24 @@ pub fn detach(runtime: &Runtime, saved: &SavedResult) -> Result<(), Error> {
     runtime.cache.remove(saved)
 }
 
+/// Publishes an attachment's ports anew, which puts it last among their publishers.
+pub fn publish_again(runtime: &Runtime, listed: &SavedResult) -> Result<(), Error> {
+    let Some(saved) = runtime.cache.try_read_again(listed)? else { return Ok(()) };
+    let network = network_of(runtime, &saved)?;
+    let runtime = &runtime.for_network(&network);
+    let chain = PluginChain::new(runtime, &network, &saved)?;
+    for portmap in network.plugins.iter().filter(|plugin| plugin.kind() == PluginKind::Portmap) {
+        // Only changed ports lose their place. Unlike DEL, a changed ADD keeps their connections and restrictions.
+        let request = chain.request(portmap, chain.add_result().as_ref());
+        let mut without_routes = request.clone();
+        without_routes["prevResult"]["routes"] = json!([]);
+        chain.send(Command::Add.as_str(), portmap, &without_routes)?;
+        chain.send(Command::Add.as_str(), portmap, &request)?;
+    }
+    // A repair publishes ports in the order of these files' times.
+    runtime.cache.update(&saved)
+}
+
 /// Returns the network configuration that was saved with an attachment, or else the network's current configuration.
 pub fn network_of(runtime: &Runtime, saved: &SavedResult) -> Result<NetworkConfig, Error> {
     let SavedResult { id: AttachmentId { network: name, .. }, config, .. } = saved;

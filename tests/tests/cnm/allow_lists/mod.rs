@@ -6,6 +6,7 @@ mod forgery;
 mod refusals;
 mod released;
 mod traffic;
+mod two_networks;
 
 use std::ops::Deref;
 

@@ -11,6 +11,7 @@ use cni_runtime::sandbox::{self, Sandbox};
 use model::{Kernel, Link, LockMode, Netns};
 
 use crate::connect::gateway_order::GatewayOrder;
+use crate::connect::port_order;
 
 /// Connects a container to a network, while it holds the locks of the network and of the sandbox. As long as a
 /// `Connector` exists, no other cnm process removes the network, or connects or disconnects the container.
@@ -74,7 +75,7 @@ impl<'a> Connector<'a> {
         Ok(())
     }
 
-    /// Calls ADD, saves the result, and orders the sandbox's default routes by `--gw-priority`. Then passes the result
+    /// Calls ADD, saves the result, and orders the sandbox's default routes. Then passes the result
     /// to `finish`, and returns what `finish` returns.
     ///
     /// # Errors
@@ -89,7 +90,7 @@ impl<'a> Connector<'a> {
         let ifname_state = if has_interface { IfnameState::Taken } else { IfnameState::Free };
         let result = attach(self.runtime, network, saved, ifname_state)?;
 
-        let ordered = order_gateways(saved, &self.saved_results);
+        let ordered = order_gateways(self.runtime, saved, &self.saved_results);
         let finished = ordered.and_then(|()| finish(result.clone()));
         if finished.is_err() {
             detach(self.runtime, &SavedResult { result: Some(result), ..saved.clone() })?;
@@ -98,8 +99,11 @@ impl<'a> Connector<'a> {
     }
 }
 
-/// Orders the default routes in the sandbox of `saved` by `--gw-priority`. `host_results` must include the sandbox's
-/// other saved results.
-pub fn order_gateways(saved: &SavedResult, host_results: &[SavedResult]) -> Result<(), Error> {
-    GatewayOrder::for_sandbox_of(saved, host_results).map_or(Ok(()), |order| order.apply())
+/// Orders the default routes in the sandbox of `saved`, and lets its published ports follow. `host_results` must
+/// include the sandbox's other saved results.
+pub fn order_gateways(runtime: &Runtime, saved: &SavedResult, host_results: &[SavedResult]) -> Result<(), Error> {
+    if let Some(order) = GatewayOrder::for_sandbox_of(runtime, saved, host_results) {
+        order.apply()?;
+    }
+    port_order::follow_default_route(runtime, saved, host_results)
 }

@@ -1,57 +1,123 @@
-//! Orders the default routes of a container with several networks, so that the highest `--gw-priority` wins.
+//! Orders the default routes of a container with several networks, by the networks' [`Preference`].
 //!
 //! Each network adds a default route, and the kernel uses the route with the lowest metric. ADD gives a new default
 //! route a higher metric than the existing routes have, so by default the first network wins.
 //!
 //! This module changes that order by raising the metrics of the routes that must lose. It never lowers a metric,
 //! because the plugins' CHECK could report that as a difference. CHECK does accept a higher metric than ADD has set.
-//!
-//! The code has two kinds of priority. A route's field `priority` is its metric: the lowest wins. The gateway priority
-//! is the value of `--gw-priority`: the highest wins.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::iter::once;
 
 use cni_protocol::{Code, Error};
-use linux::Linux;
-use model::{Change, Family, Kernel, LinkName, Netns, Route};
-
 use cni_runtime::cache::SavedResult;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
+use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::Sandbox;
+use linux::Linux;
+use model::{AllowLists, AllowedPeer, Change, Family, Kernel, LinkName, Netns, Route};
+use serde_json::{Value, json};
 
 use crate::connect::endpoint_options::gateway_priority;
+use crate::store::podman::BRIDGE_METRIC;
 
-/// The interfaces of a sandbox that are connected to networks, with the priorities of their gateways.
+/// Where a network's `allowTo` lets containers connect.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    Nowhere,
+    SomeAddresses,
+    Internet,
+    #[default]
+    Everywhere,
+}
+
+impl Reach {
+    /// Returns the reach that counts for the order of the default routes.
+    fn of(network: &NetworkConfig) -> Self {
+        let Ok(AllowLists { to: Some(list), .. }) = network.allow_lists() else { return Self::Everywhere };
+        if has_explicit_metric(network) {
+            Self::Everywhere
+        } else if list.0.is_empty() {
+            Self::Nowhere
+        } else if network.metadata.origin != Origin::Podman {
+            // Only podman shuffles the networks. Elsewhere, the user may have put this one first for its list.
+            Self::Everywhere
+        } else if list.0.iter().any(|entry| entry.peer == AllowedPeer::Internet) {
+            Self::Internet
+        } else {
+            Self::SomeAddresses
+        }
+    }
+}
+
+/// Whether the user has chosen the metric of a network's default route.
+fn has_explicit_metric(network: &NetworkConfig) -> bool {
+    let main_plugin = json!(network.main_plugin().conf);
+    let is_podmans = network.metadata.origin == Origin::Podman;
+    let is_explicit = |route: &Value| {
+        let is_default_route = route["dst"].as_str().is_some_and(|destination| destination.ends_with("/0"));
+        is_default_route && route["priority"].is_number() && !(is_podmans && route["priority"] == BRIDGE_METRIC)
+    };
+    network.metadata.options.contains_key("metric")
+        || main_plugin["ipam"]["routes"].as_array().is_some_and(|routes| routes.iter().any(is_explicit))
+}
+
+/// How well a network serves as a container's default gateway. The greatest wins.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Preference {
+    /// The value of `--gw-priority`.
+    gw_priority: i64,
+    reach: Reach,
+}
+
+impl Preference {
+    fn of(runtime: &Runtime, saved: &SavedResult) -> Self {
+        let network = NetworkConfig::from_saved(&saved.config, &runtime.config_dir);
+        let reach = network.as_ref().map(Reach::of).unwrap_or_default();
+        Self { gw_priority: gateway_priority(&saved.config), reach }
+    }
+}
+
+/// The interfaces of a sandbox that are connected to networks.
 pub(crate) struct GatewayOrder<'a> {
     sandbox: Sandbox,
-    /// Each saved result with its gateway priority. The one that is being connected or checked comes first.
-    saved_results: Vec<(&'a SavedResult, i64)>,
+    /// The saved result that is being connected or checked comes first.
+    saved_results: Vec<(&'a SavedResult, Preference)>,
 }
 
 impl<'a> GatewayOrder<'a> {
-    /// Collects the gateway priorities of `saved` and of the same container's other attachments. `host_results` lists
-    /// the saved results of all containers on the host. Returns `None` if every priority is the default, 0.
-    pub(crate) fn for_sandbox_of(saved: &'a SavedResult, host_results: &'a [SavedResult]) -> Option<Self> {
+    /// Collects the preferences of `saved` and of the same container's other attachments. `host_results` lists the
+    /// saved results of all containers on the host. Returns `None` if every preference is the default.
+    pub(crate) fn for_sandbox_of(
+        runtime: &Runtime,
+        saved: &'a SavedResult,
+        host_results: &'a [SavedResult],
+    ) -> Option<Self> {
         let sandbox = Sandbox::at(&saved.netns);
         let others =
             host_results.iter().filter(|other| sandbox.is_at(&other.netns) && other.id.ifname != saved.id.ifname);
-        let saved_results: Vec<_> =
-            once(saved).chain(others).map(|saved| (saved, gateway_priority(&saved.config))).collect();
-        saved_results.iter().any(|(_, priority)| *priority != 0).then_some(Self { sandbox, saved_results })
+        let saved_results =
+            Vec::from_iter(once(saved).chain(others).map(|saved| (saved, Preference::of(runtime, saved))));
+        let has_preference = saved_results.iter().any(|(_, preference)| *preference != Preference::default());
+        has_preference.then_some(Self { sandbox, saved_results })
     }
 
-    fn saved_results_by_ifindex(&self, kernel: &mut Linux) -> Result<BTreeMap<u32, (&'a SavedResult, i64)>, Error> {
+    fn saved_results_by_ifindex(
+        &self,
+        kernel: &mut Linux,
+    ) -> Result<BTreeMap<u32, (&'a SavedResult, Preference)>, Error> {
         let mut links = BTreeMap::new();
-        for (saved, priority) in &self.saved_results {
+        for (saved, preference) in &self.saved_results {
             if let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(saved.id.ifname.clone()))? {
-                links.insert(link.index, (*saved, *priority));
+                links.insert(link.index, (*saved, *preference));
             }
         }
         Ok(links)
     }
 
-    /// Checks that the metrics of the default routes agree with `--gw-priority`. If two routes are in the wrong order,
+    /// Checks that the metrics of the default routes agree with the preferences. If two routes are in the wrong order,
     /// returns `Some` with the error to report.
     ///
     /// The check covers one attachment: the one that was passed to [`Self::for_sandbox_of`]. Its default routes are
@@ -63,16 +129,21 @@ impl<'a> GatewayOrder<'a> {
         let routes: Vec<_> = routes.iter().filter_map(|route| Some((route, *links.get(&route.link)?))).collect();
 
         let (checked, _) = self.saved_results[0];
-        for (route, (preferred, gw_priority)) in &routes {
-            for (other_route, (other, other_gw_priority)) in &routes {
+        for (route, (preferred, preference)) in &routes {
+            for (other_route, (other, other_preference)) in &routes {
                 let other_wins = other_route.family == route.family && other_route.priority <= route.priority;
                 let involves_checked = [*preferred, *other].contains(&checked);
-                if other_wins && other_gw_priority < gw_priority && involves_checked {
+                if other_wins && other_preference < preference && involves_checked {
                     let preferred = &preferred.id.network;
                     let other = &other.id.network;
+                    let reason = if preference.gw_priority == other_preference.gw_priority {
+                        "allows more destinations"
+                    } else {
+                        "has the higher --gw-priority"
+                    };
                     let msg = format!(
                         "the default route of {other} takes precedence over the default route of {preferred}, although \
-                         {preferred} has the higher --gw-priority"
+                         {preferred} {reason}"
                     );
                     return Ok(Some(Error::new(Code::DRIFT, msg)));
                 }
@@ -81,15 +152,14 @@ impl<'a> GatewayOrder<'a> {
         Ok(None)
     }
 
-    /// Orders the default routes by gateway priority. Routes with the same gateway priority keep their order.
+    /// Orders the default routes by preference. Routes with the same preference keep their order.
     pub(crate) fn apply(&self) -> Result<(), Error> {
         let mut kernel = self.sandbox.open()?;
         let links = self.saved_results_by_ifindex(&mut kernel)?;
-        // An interface that no CNI network has created gets the default gateway priority, 0.
-        let gw_priority_of = |link: u32| links.get(&link).map_or(0, |(_, priority)| *priority);
+        let preference_of = |link: u32| links.get(&link).map(|(_, preference)| *preference).unwrap_or_default();
         for family in Family::BOTH {
             let mut routes = default_routes(&mut kernel, family)?;
-            routes.sort_by_key(|route| (Reverse(gw_priority_of(route.link)), route.priority));
+            routes.sort_by_key(|route| (Reverse(preference_of(route.link)), route.priority));
 
             let mut changes = Vec::new();
             for (route, metric) in

@@ -8,6 +8,7 @@ pub(crate) mod gateway_order;
 pub mod host_ports;
 pub mod mistakes;
 pub mod name_files;
+pub(crate) mod port_order;
 pub mod publish;
 pub mod stable_mac;
 pub mod target;
@@ -437,7 +438,7 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     let located = saved.with_netns(&Locator::default().path(&saved));
     let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;
     if is_checked
-        && let Some(order) = GatewayOrder::for_sandbox_of(&saved, &saved_results)
+        && let Some(order) = GatewayOrder::for_sandbox_of(runtime, &saved, &saved_results)
         && let Some(difference) = order.find_difference()?
     {
         return Err(difference.with_details("`cnm repair` restores the order of the default routes"));

@@ -26,6 +26,7 @@ use serde_json::json;
 use crate::cluster::definitions;
 use crate::connect::endpoint_options::saved_options;
 use crate::connect::gateway_order::GatewayOrder;
+use crate::connect::port_order;
 use crate::engines::podman_copies;
 use crate::{daemon_socket, held_ports, ingress, store};
 use system::message::quote;
@@ -258,7 +259,7 @@ fn repair_attachment(
     Ok(report)
 }
 
-/// Puts a sandbox's default routes back into the order that `--gw-priority` has set.
+/// Puts a sandbox's default routes back into their [`GatewayOrder`].
 ///
 /// `differences` lists the damage that the plugins have found, for the report to the user. A wrong order is added only
 /// to an empty list. If there was other damage, its repair may have changed the order, which is then corrected
@@ -270,7 +271,7 @@ fn repair_gateway_order(
     mode: RepairMode,
     differences: &mut Vec<Error>,
 ) -> Result<(), Error> {
-    let Some(order) = GatewayOrder::for_sandbox_of(saved, host_results) else { return Ok(()) };
+    let Some(order) = GatewayOrder::for_sandbox_of(runtime, saved, host_results) else { return Ok(()) };
     // If the plugins have found nothing and the order is right, return without reading all saved results again.
     if differences.is_empty() && order.find_difference()?.is_none() {
         return Ok(());
@@ -278,13 +279,17 @@ fn repair_gateway_order(
 
     // The sandbox may have been connected to another network since `host_results` was read.
     let current_results = runtime.saved_results()?;
-    let Some(order) = GatewayOrder::for_sandbox_of(saved, &current_results) else { return Ok(()) };
+    let Some(order) = GatewayOrder::for_sandbox_of(runtime, saved, &current_results) else { return Ok(()) };
     if differences.is_empty() {
         differences.extend(order.find_difference()?);
     }
     // Any repair can disturb the order, because a plugin that restores a default route puts it last. So reorder the
     // routes whenever a difference was found.
-    if mode == RepairMode::DryRun || differences.is_empty() { Ok(()) } else { order.apply() }
+    if mode == RepairMode::DryRun || differences.is_empty() {
+        return Ok(());
+    }
+    order.apply()?;
+    port_order::follow_default_route(runtime, saved, &current_results)
 }
 
 /// Returns advice for the user about an attachment that cannot be repaired.

@@ -6,10 +6,10 @@ use std::sync::OnceLock;
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::is_rootless_podman;
-use nix::unistd::geteuid;
 use system::process::is_root;
 
-use super::settings::{CONTAINERS_CONF, STORAGE_CONF, flag, variable};
+use super::caller::flag;
+use super::settings::{CONTAINERS_CONF, STORAGE_CONF, rootless_user, variable};
 
 /// Where podman with root privileges saves its networks by default.
 const ROOTFUL_DIRECTORY: &str = "/etc/containers/networks";
@@ -30,14 +30,6 @@ pub(crate) fn networks_directories() -> Result<Vec<PathBuf>, Error> {
         directories.push(ROOTFUL_DIRECTORY.into());
     }
     Ok(directories)
-}
-
-/// Returns the id of rootless podman's user. `None` for root.
-pub(super) fn rootless_user() -> Option<String> {
-    if is_rootless_podman() {
-        return std::env::var("_CONTAINERS_ROOTLESS_UID").ok();
-    }
-    (!is_root()).then(|| geteuid().to_string())
 }
 
 /// Where the podman of this process's user saves its networks. `None` for a user without a home directory.

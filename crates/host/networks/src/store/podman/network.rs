@@ -17,7 +17,7 @@ use super::pasta;
 use crate::new_network::{Conflist, Driver, Families, IpamDriver, NewNetwork, NewSubnet, Route};
 
 /// The metric of routes in podman's own bridge networks.
-const BRIDGE_METRIC: u32 = 100;
+pub(crate) const BRIDGE_METRIC: u32 = 100;
 /// The metric of routes in podman's own macvlan networks.
 const MACVLAN_METRIC: u32 = 99;
 

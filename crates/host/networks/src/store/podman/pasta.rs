@@ -13,8 +13,7 @@ use model::keys::bridge::TRUSTED_INTERFACES;
 use model::{ALL_LINKS, Family, Kernel, LinkKind, Netns};
 use serde_json::json;
 
-use super::directories::rootless_user;
-use super::settings::CONTAINERS_CONF;
+use super::settings::{CONTAINERS_CONF, rootless_user};
 use crate::new_network::Conflist;
 
 /// A capability of the plugin `portmap`: another program forwards the host's ports to the container.

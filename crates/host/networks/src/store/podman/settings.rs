@@ -1,19 +1,18 @@
-//! Reads podman's settings from its command line and its files, such as the directory of its networks.
+//! Reads podman's settings from its files, such as the directory of its networks.
 //!
 //! podman does not pass them to a driver. A driver cannot ask for them either, because podman holds the lock of
 //! its networks while the driver runs.
 
-use std::os::unix::process::parent_id;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::{env, fs};
 
 use cni_protocol::Error;
+use cni_runtime::runtime::is_rootless_podman;
+use nix::unistd::geteuid;
 use system::file::{file_names, is_failed_read};
+use system::process::is_root;
 
 use crate::store::engine_files::read_error;
-
-/// How far up podman can be among a driver's ancestors. netavark and the driver's first process are between them.
-const MAX_ANCESTORS: usize = 3;
 
 /// The configuration files of one kind, like `containers.conf` with its drop-in directories.
 pub(super) struct Files {
@@ -26,31 +25,17 @@ pub(super) struct Files {
 pub(super) const CONTAINERS_CONF: Files = Files { stem: "containers", variable: "CONTAINERS_CONF" };
 pub(super) const STORAGE_CONF: Files = Files { stem: "storage", variable: "CONTAINERS_STORAGE_CONF" };
 
+/// Returns the id of rootless podman's user. `None` for root.
+pub(super) fn rootless_user() -> Option<String> {
+    if is_rootless_podman() {
+        return std::env::var("_CONTAINERS_ROOTLESS_UID").ok();
+    }
+    (!is_root()).then(|| geteuid().to_string())
+}
+
 /// Returns the path in an environment variable.
 pub(super) fn variable(name: &str) -> Option<PathBuf> {
     env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
-}
-
-/// Returns the value of a global flag of the podman command that has started this process, if there is one.
-pub(super) fn flag(name: &str) -> Option<PathBuf> {
-    let mut process = parent_id().to_string();
-    for _ in 0..MAX_ANCESTORS {
-        let line = fs::read_to_string(format!("/proc/{process}/cmdline")).ok()?;
-        let words = Vec::from_iter(line.split('\0'));
-        if Path::new(words[0]).ends_with("podman") {
-            return flag_value(&words, name).map(PathBuf::from);
-        }
-        let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
-        status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().clone_into(&mut process);
-    }
-    None
-}
-
-fn flag_value<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
-    words.windows(2).find_map(|pair| match pair[0].strip_prefix(name)? {
-        "" => Some(pair[1]),
-        rest => rest.strip_prefix('='),
-    })
 }
 
 impl Files {
@@ -58,16 +43,28 @@ impl Files {
     /// `user` is the id of rootless podman's user, and `None` for root.
     pub(super) fn values(&self, keys: &[&str], user: Option<&str>) -> Result<Vec<String>, Error> {
         let mut all = Vec::new();
-        for file in self.paths(user)?.iter().rev() {
-            let text = match fs::read(file) {
-                Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-                Err(error) if is_failed_read(&error) => return Err(read_error(file, &error)),
-                Err(_) => continue,
-            };
+        for text in self.read(user)? {
             let values = keys.iter().filter_map(|key| string_value(&text, key));
             all.extend(values.map(|value| expand_variables(&value, user.unwrap_or("0"))));
         }
         Ok(all)
+    }
+
+    /// Whether one of these files sets `key`.
+    pub(super) fn has_key(&self, key: &str, user: Option<&str>) -> Result<bool, Error> {
+        Ok(self.read(user)?.iter().flat_map(|text| text.lines()).any(|line| line.trim_start().starts_with(key)))
+    }
+
+    fn read(&self, user: Option<&str>) -> Result<Vec<String>, Error> {
+        let mut texts = Vec::new();
+        for file in self.paths(user)?.iter().rev() {
+            match fs::read(file) {
+                Ok(bytes) => texts.push(String::from_utf8_lossy(&bytes).into_owned()),
+                Err(error) if is_failed_read(&error) => return Err(read_error(file, &error)),
+                Err(_) => {}
+            }
+        }
+        Ok(texts)
     }
 
     /// Lists the files that podman 5 or 6 may read. A later file overrides the earlier ones.
@@ -129,14 +126,6 @@ fn expand_variables(path: &str, user: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_flag_has_its_value_in_the_same_or_the_next_word() {
-        let value = |line: &'static str| flag_value(&Vec::from_iter(line.split(' ')), "--root");
-        assert_eq!(value("podman --root /srv/a network create"), Some("/srv/a"));
-        assert_eq!(value("podman --root=/srv/a network create"), Some("/srv/a"));
-        assert_eq!(value("podman run --rootfs /srv/a sh"), None);
-    }
 
     #[test]
     fn a_value_is_found_beside_comments_and_mistakes() {
