@@ -7,6 +7,7 @@
 //! - `hosts/NAME/ADDRESS` lists the DNS names of an overlay's containers on the remote host with that address.
 //! - `sandboxes/TAG`, a sandbox file, says which network namespace an attachment is in.
 //! - `intercepted/TAG` is empty, and exists if the resolver answers in front of the runtime's DNS server.
+//! - `servers/TAG` lists a container's own upstream servers.
 //! - `services/TAG` lists the virtual addresses that an attachment's container has asked for.
 //!
 //! `NAME` is the network's name, or its hash if the name is very long.
@@ -167,6 +168,10 @@ impl Directory {
         Ok(())
     }
 
+    pub(crate) fn own_servers_path(&self, tag: &str) -> PathBuf {
+        self.root.join("servers").join(tag)
+    }
+
     fn interception_path(&self, tag: &str) -> PathBuf {
         self.root.join("intercepted").join(tag)
     }
@@ -175,6 +180,7 @@ impl Directory {
     /// finds the attachment by it.
     pub fn remove_sandbox(&self, tag: &str) -> Result<(), KernelError> {
         remove(&self.interception_path(tag))?;
+        remove(&self.own_servers_path(tag))?;
         self.write_services(tag, &[])?;
         remove(&self.sandboxes().join(tag))
     }
@@ -264,7 +270,7 @@ impl Directory {
 
     /// Returns the path at which files are written before they are renamed. It is outside of the directories that other
     /// processes list.
-    fn temporary(&self) -> PathBuf {
+    pub(crate) fn temporary(&self) -> PathBuf {
         self.root.join("new")
     }
 

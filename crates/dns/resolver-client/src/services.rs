@@ -2,10 +2,10 @@
 //! for, so that a restarted resolver and a repair can restore them. A service has a line `NAME IPV4_ADDRESS`, and may
 //! have a line like `default=IPV4_ADDRESS` for its [`ServiceRole`]. 0.5.0 ignores the second kind of line.
 //!
-//! Only the resolver writes these files, so it needs no lock for them.
+//! Only the resolver writes the file of a connected attachment, so it needs no lock for it.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use model::{KernelError, OwnerTag, VirtualAddress};
 
@@ -73,6 +73,16 @@ impl Directory {
 
     /// Replaces the services of the attachment `tag`. Deletes the file if there are none.
     pub fn write_services(&self, tag: &str, services: &[SavedService]) -> Result<(), KernelError> {
+        self.replace_services(tag, services, &self.path().join("new-services"))
+    }
+
+    /// Saves the services of an attachment that is about to be connected again. The resolver restores them at its ADD.
+    pub fn prepare_services(tag: &str, services: &[SavedService]) -> Result<(), KernelError> {
+        let directory = Self::lock()?;
+        directory.replace_services(tag, services, &directory.temporary())
+    }
+
+    fn replace_services(&self, tag: &str, services: &[SavedService], temporary: &Path) -> Result<(), KernelError> {
         if services.is_empty() {
             return remove(&self.services_path(tag));
         }
@@ -83,6 +93,6 @@ impl Directory {
                 text += &format!("{key}={address}\n");
             }
         }
-        replace(&self.services_path(tag), &self.path().join("new-services"), &text)
+        replace(&self.services_path(tag), temporary, &text)
     }
 }

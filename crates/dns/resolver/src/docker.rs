@@ -20,6 +20,7 @@ use resolver_client::RESOLVER_ADDRESS;
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
+use crate::docker_files::SavedNetworks;
 use crate::forward::{Attempt, Exchange, forward};
 use crate::message::{A, Query, first_address};
 use crate::network::NetworkIndex;
@@ -37,6 +38,14 @@ const LATE_TIMEOUT: Duration = Duration::from_secs(3);
 const SILENT_TIMEOUT: Duration = Duration::from_millis(300);
 /// The maximum number of names for which Docker's last response is remembered.
 const MAX_REMEMBERED: usize = 4096;
+
+/// How long the content of Docker's files is used before they are read again.
+const FILES_LIFETIME: Duration = Duration::from_secs(2);
+
+thread_local! {
+    /// The last read of Docker's files, which all containers share.
+    static SAVED_NETWORKS: RefCell<Option<(Option<SavedNetworks>, Instant)>> = const { RefCell::new(None) };
+}
 
 /// Docker's DNS server in one container.
 #[derive(Debug)]
@@ -94,13 +103,14 @@ impl DockerServer {
 
     /// Asks Docker whether a container in one of the other networks has the queried name. `None` if that is unknown.
     ///
-    /// While dockerd hangs or is stopped, a name that it did not have still counts as not Docker's.
+    /// While dockerd hangs or is stopped, a name is not Docker's if it has said so before, or its files say so.
     pub(crate) async fn has_name(&self, query: &Query, socket: &Weak<UdpSocket>) -> Option<bool> {
         let had_name = self.had_name.borrow().get(&query.name).copied();
-        let wait = if self.is_silent.get() && had_name == Some(false) { SILENT_TIMEOUT } else { LATE_TIMEOUT };
+        let wait =
+            if self.is_silent.get() && self.is_known_to_lack(&query.name) { SILENT_TIMEOUT } else { LATE_TIMEOUT };
         let has_name = timeout(wait, self.ask(query, socket, had_name)).await.ok().flatten();
         self.is_silent.set(has_name.is_none());
-        let Some(has_name) = has_name else { return if had_name == Some(false) { had_name } else { None } };
+        let Some(has_name) = has_name else { return self.is_known_to_lack(&query.name).then_some(false) };
 
         let mut remembered = self.had_name.borrow_mut();
         if remembered.len() >= MAX_REMEMBERED {
@@ -108,6 +118,17 @@ impl DockerServer {
         }
         remembered.insert(query.name.clone(), has_name);
         Some(has_name)
+    }
+
+    fn is_known_to_lack(&self, name: &str) -> bool {
+        let Some((addresses, _)) = &*self.addresses.borrow() else { return false };
+        let addresses = Vec::from_iter(addresses.in_others.iter().map(IpNet::addr));
+        let in_files = SAVED_NETWORKS.with_borrow_mut(|cache| {
+            cache.take_if(|(_, read_at)| read_at.elapsed() > FILES_LIFETIME);
+            let (networks, _) = cache.get_or_insert_with(|| (SavedNetworks::read(), Instant::now()));
+            networks.as_ref()?.has_name(&addresses, name)
+        });
+        in_files.or_else(|| self.had_name.borrow().get(name).copied()) == Some(false)
     }
 
     /// Waits until Docker has responded to the query, or has evidently passed it on. `None` if nothing listens.

@@ -1,13 +1,16 @@
 //! Decides what happens to each DNS query: a container's name is answered directly, and other queries are forwarded to
 //! upstream servers.
 
+mod attempts;
+
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 
 use model::VIRTUAL_PREFIX;
-use resolver_client::MAX_SERVICES;
+use resolver_client::{MAX_SERVICES, OwnServers};
 use tokio::net::UdpSocket;
+use tokio::time::sleep;
 
 use crate::docker::DockerServer;
 use crate::forward::{Attempt, forward};
@@ -16,8 +19,9 @@ use crate::lookup::{Lookup, Sender, is_in_virtual_domain, look_up};
 use crate::message::{Invalid, Query, Rcode, Transport};
 use crate::network::NetworkIndex;
 use crate::networks::Networks;
+use crate::own_servers::{OwnServersReader, POLL_INTERVAL};
 use crate::services::SandboxServices;
-use crate::upstream::{DNS_PORT, HealthByServer, Origin, Upstream};
+use crate::upstream::{HealthByServer, Origin, Upstream};
 
 /// The maximum number of concurrently forwarded queries per container, as in Docker. Further queries get SERVFAIL.
 const MAX_FORWARDED: usize = 1024;
@@ -65,6 +69,7 @@ pub(crate) struct Handler {
     /// How each upstream server has responded to earlier queries that were sent from the container's network namespace.
     /// For queries from the host's namespace, `upstream.health` has this information.
     health: HealthByServer,
+    own_servers: OwnServersReader,
     docker: Rc<DockerServer>,
     forwarded: Limit,
     /// Counts the queries that are passed to Docker. Each may come back, and then counts in `forwarded`.
@@ -81,6 +86,8 @@ pub(crate) enum Reply {
     Forward(Forwarding),
     /// The query must wait for the rules of a virtual address. [`Handler::complete`] does that.
     Wait(Rc<SandboxServices>, Permit),
+    /// The query must wait until the container's own upstream servers are known.
+    Hold(Permit),
     /// Send nothing: the message is not a query, or its sender may not use this resolver.
     Nothing,
 }
@@ -117,6 +124,7 @@ impl Handler {
             networks: Rc::clone(networks),
             upstream: Rc::clone(upstream),
             health: HealthByServer::default(),
+            own_servers: OwnServersReader::default(),
             docker: DockerServer::new(upstream),
             forwarded: Limit::new(MAX_FORWARDED),
             passed: Limit::new(MAX_FORWARDED),
@@ -195,8 +203,16 @@ impl Handler {
             Lookup::Unknown => false,
         };
 
+        let tags = if let Sender::Sandbox(services) = sender { services.tags() } else { Vec::new() };
+        let failure = || Reply::Response(query.response(Rcode::SERVFAIL, &[]));
+        let own_servers = match self.own_servers.read(&tags) {
+            Ok(OwnServers::Known(servers)) => servers,
+            Ok(OwnServers::Pending) => return self.waiting.acquire(None).map_or_else(failure, Reply::Hold),
+            Err(_) => return failure(),
+        };
+
         let query = Rc::new(query);
-        let attempts = self.attempts(&query, &networks, &arrival.socket);
+        let attempts = self.attempts(&query, &networks, &own_servers, &arrival.socket);
         // There may be no usable upstream server, for example if the container has only internal networks.
         if attempts.is_empty() {
             return Reply::Response(query.response(if name_exists { Rcode::NOERROR } else { Rcode::SERVFAIL }, &[]));
@@ -231,6 +247,7 @@ impl Handler {
                 Reply::Response(response) => return Some(response),
                 Reply::Forward(forwarding) => return Some(forwarding.response().await),
                 Reply::Wait(services, _permit) => services.wait_for_turn().await,
+                Reply::Hold(_permit) => sleep(POLL_INTERVAL).await,
             }
             reply = self.reply(message, transport, peer, arrival);
         }
@@ -250,7 +267,10 @@ impl Handler {
         let is_only_cnms = name.starts_with("tasks.")
             || name.starts_with(VIRTUAL_PREFIX)
             || is_in_virtual_domain(name)
-            || name.ends_with(".arpa");
+            || name.ends_with(".arpa")
+            || networks.iter().any(|network| {
+                network.without_network_name(name).is_some_and(|service| !network.replicas(service).is_empty())
+            });
         let own_response = match lookup {
             Lookup::Response(response) if is_only_cnms => return Reply::Response(response),
             Lookup::Response(response) => match self.docker.has_other_networks(socket, networks) {
@@ -301,64 +321,6 @@ impl Handler {
             own_response: None,
             _permit: None,
         })
-    }
-
-    /// Chooses the upstream servers for a query, and the network namespace from which each server is queried.
-    ///
-    /// The servers come from the first of `networks` that configures any. If no network does, they come from the host's
-    /// `resolv.conf`.
-    ///
-    /// The host's namespace is used for:
-    ///
-    /// - the servers from the host's `resolv.conf`;
-    /// - a server that runs on this host;
-    /// - every server, if the client's query has arrived at a gateway address.
-    ///
-    /// Any other server is queried from the container's namespace.
-    ///
-    /// If the container has only internal networks, the host must not query other machines for it. The result may then
-    /// be empty.
-    fn attempts(
-        &self,
-        query: &Rc<Query>,
-        networks: &[Rc<NetworkIndex>],
-        listening_socket: &Weak<UdpSocket>,
-    ) -> Vec<Attempt> {
-        let is_internal_only = networks.iter().all(|network| network.is_closed());
-        // Use an internal network's upstream servers only if all of the container's networks are internal.
-        let mut with_servers = networks.iter().filter(|network| !network.upstream_servers.is_empty());
-        let forwarding_network = with_servers.find(|network| is_internal_only || !network.is_closed());
-        let servers = match forwarding_network {
-            Some(network) => network.upstream_servers.iter().map(|ip| SocketAddr::new(*ip, DNS_PORT)).collect(),
-            None => self.upstream.host_servers(),
-        };
-
-        let mut attempts = Vec::new();
-        let mut fallbacks = Vec::new();
-        for (rank, server) in servers.into_iter().enumerate() {
-            let attempt =
-                |origin, health| Attempt { rank, exchange: self.upstream.exchange(query, server, origin), health };
-            // A server that runs on this host must be queried from the host's namespace. From the container's
-            // namespace, the query could fail: a macvlan container cannot reach its host, and queries to a gateway
-            // address are redirected back to this resolver.
-            let is_gateway = forwarding_network.is_some_and(|network| network.gateways.contains(&server.ip()));
-            let runs_on_host = || is_gateway || (!is_internal_only && linux::is_own_address(server.ip()) == Ok(true));
-            if forwarding_network.is_some() && self.location.is_sandbox() && !runs_on_host() {
-                let health = self.health.get(server);
-                attempts.push(attempt(Origin::Sandbox(listening_socket.clone()), Rc::clone(&health)));
-                // The container may be unable to reach the server, for example if its network does not masquerade. So
-                // until the server has answered in the container's namespace, also plan a fallback query from the host.
-                if !is_internal_only && !health.is_reachable.get() {
-                    fallbacks.push(attempt(Origin::HostFallback(health), self.upstream.health.get(server)));
-                }
-            } else if !is_internal_only || is_gateway {
-                // On behalf of a container that has only internal networks, the host queries only a server at the
-                // network's gateway address.
-                attempts.push(attempt(Origin::Host, self.upstream.health.get(server)));
-            }
-        }
-        attempts.extend(fallbacks);
-        attempts
     }
 }
 
@@ -415,7 +377,7 @@ mod tests {
             let peer = SocketAddr::from(([127, 0, 0, 1], 4000));
             let rcode = || match handler.reply(QUERY, Transport::Udp, peer, &Arrival::default()) {
                 Reply::Response(response) => Some(Rcode::of(&response)),
-                Reply::Forward(_) | Reply::Wait(..) | Reply::Nothing => None,
+                Reply::Forward(_) | Reply::Wait(..) | Reply::Hold(_) | Reply::Nothing => None,
             };
 
             while_unreadable(Path::new(INTERNAL_FILE), || assert_eq!(rcode(), Some(Rcode::SERVFAIL)));

@@ -28,6 +28,7 @@
 
 mod control;
 mod docker;
+mod docker_files;
 mod forward;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -40,6 +41,7 @@ mod lookup;
 mod message;
 mod network;
 mod networks;
+mod own_servers;
 mod privileges;
 mod redirection;
 mod sandboxes;

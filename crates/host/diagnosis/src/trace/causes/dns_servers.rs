@@ -8,8 +8,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use cni_protocol::Error;
+use cni_runtime::cache::SavedResult;
+use model::KernelNames;
 use packet_trace::{Answer, Cause, CauseKind, DNS_PORT, Namespace, Protocol, RootDirectory, Source, StubResolver, ask};
-use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS, ResolvConf};
+use resolver_client::{ALTERNATIVE_ADDRESS, OwnServers, RESOLVER_ADDRESS, ResolvConf};
 
 use super::{describe_networks, restate, setup};
 use crate::trace::connection::{Connection, TraceOptions};
@@ -212,9 +214,16 @@ fn explain_embedded_server(
 fn list_upstreams(lookup: &Lookup<'_>, client: &KnownContainer, server: IpAddr) -> Vec<Upstream> {
     let upstream = |address, is_queried_by_host, chosen_by| Upstream { address, is_queried_by_host, chosen_by };
     let is_docker = client.engine == Engine::Docker && server == RESOLVER_ADDRESS;
-    // Docker queries cnm's resolver if the container has the option for it. cnm's resolver does not know that option.
+    // Docker queries cnm's resolver if the container has the option for it.
     let uses_cnm = client.dns_servers.contains(&ALTERNATIVE_ADDRESS.into()) && !client.saved_results.is_empty()
         || !is_docker && !client.saved_results.is_empty();
+    let read_own_servers = |saved: &SavedResult| OwnServers::read(&saved.id.tag().to_string()).ok().flatten();
+    if let Some(OwnServers::Known(servers)) = client.saved_results.iter().find_map(read_own_servers)
+        && !servers.is_empty()
+    {
+        let own = |address| upstream(address, lookup.connection.is_host_address(address), Setting::Container);
+        return servers.into_iter().map(own).collect();
+    }
     if !uses_cnm && !client.dns_servers.is_empty() {
         return client.dns_servers.iter().map(|address| upstream(*address, !is_docker, Setting::Container)).collect();
     }

@@ -1,0 +1,82 @@
+//! Chooses where a container's query is forwarded.
+
+use std::net::{IpAddr, SocketAddr};
+use std::rc::{Rc, Weak};
+
+use tokio::net::UdpSocket;
+
+use super::Handler;
+use crate::forward::Attempt;
+use crate::message::Query;
+use crate::network::NetworkIndex;
+use crate::upstream::{DNS_PORT, Origin};
+
+impl Handler {
+    /// Chooses the upstream servers for a query, and the network namespace from which each server is queried.
+    ///
+    /// The servers are the container's `own_servers`, or else come from the first of `networks` that configures any, or
+    /// else from the host's `resolv.conf`.
+    ///
+    /// The host's namespace is used for:
+    ///
+    /// - the servers from the host's `resolv.conf`;
+    /// - a server that runs on this host;
+    /// - every server, if the client's query has arrived at a gateway address.
+    ///
+    /// Any other server is queried from the container's namespace.
+    ///
+    /// If the container has only internal networks, the host must not query other machines for it. The result may then
+    /// be empty.
+    pub(super) fn attempts(
+        &self,
+        query: &Rc<Query>,
+        networks: &[Rc<NetworkIndex>],
+        own_servers: &[IpAddr],
+        listening_socket: &Weak<UdpSocket>,
+    ) -> Vec<Attempt> {
+        let is_internal_only = networks.iter().all(|network| network.is_closed());
+        // Use an internal network's upstream servers only if all of the container's networks are internal.
+        let mut with_servers = networks.iter().filter(|network| !network.upstream_servers.is_empty());
+        let forwarding_network = with_servers.find(|network| is_internal_only || !network.is_closed());
+        // Without networks, their files are unreadable.
+        let mut configured = if networks.is_empty() { Vec::new() } else { own_servers.to_vec() };
+        let is_any_gateway = |server: &IpAddr| networks.iter().any(|network| network.gateways.contains(server));
+        let mut host_servers = Vec::new();
+        // A container that names only its gateway may mean this resolver, so the usual servers follow.
+        if own_servers.iter().all(is_any_gateway) {
+            match forwarding_network {
+                Some(network) => configured.extend(&network.upstream_servers),
+                None => host_servers = self.upstream.host_servers(),
+            }
+        }
+        let servers = configured.iter().map(|ip| SocketAddr::new(*ip, DNS_PORT)).chain(host_servers);
+
+        let mut attempts = Vec::new();
+        let mut fallbacks = Vec::new();
+        for (rank, server) in servers.enumerate() {
+            let attempt =
+                |origin, health| Attempt { rank, exchange: self.upstream.exchange(query, server, origin), health };
+            // A server that runs on this host must be queried from the host's namespace. From the container's
+            // namespace, the query could fail: a macvlan container cannot reach its host, and queries to a gateway
+            // address are redirected back to this resolver.
+            let is_configured = rank < configured.len();
+            let is_gateway = is_configured && is_any_gateway(&server.ip());
+            let runs_on_host = || is_gateway || (!is_internal_only && linux::is_own_address(server.ip()) == Ok(true));
+            if is_configured && self.location.is_sandbox() && !runs_on_host() {
+                let health = self.health.get(server);
+                attempts.push(attempt(Origin::Sandbox(listening_socket.clone()), Rc::clone(&health)));
+                // The container may be unable to reach the server, for example if its network does not masquerade. So
+                // until the server has answered in the container's namespace, also plan a fallback query from the host.
+                if !is_internal_only && !health.is_reachable.get() {
+                    fallbacks.push(attempt(Origin::HostFallback(health), self.upstream.health.get(server)));
+                }
+            } else if !is_internal_only || is_gateway {
+                // On behalf of a container that has only internal networks, the host queries only a server at the
+                // network's gateway address.
+                attempts.push(attempt(Origin::Host, self.upstream.health.get(server)));
+            }
+        }
+        attempts.extend(fallbacks);
+        attempts
+    }
+}
