@@ -5,15 +5,19 @@
 mod conf;
 mod mappings;
 
+use std::net::{IpAddr, Ipv6Addr};
+
 use cni_protocol::{AddResult, Error, Ip, Request};
 pub use conf::Portmap;
 use ipnet::IpNet;
 use model::interface::{addresses_of, is_default_route};
 use model::{
     Adjustment, AttachmentId, Backend, Chained, Cleanup, Context, Family, Hairpin, Host, IngressTarget, Intent,
-    KeptRoutes, Need, Netns, PluginRules, Publication, Resource, SharedResource, Source, SourceRouting, Sysctl,
-    host_device,
+    KeptRoutes, Need, Netns, PluginRules, Publication, PublishedPort, Resource, SharedResource, Source, SourceRouting,
+    Sysctl, host_device,
 };
+
+use crate::mappings::Mapping;
 
 impl Chained for Portmap {
     const TYPE: &'static str = "portmap";
@@ -73,6 +77,7 @@ runtimeConfig.portMappings: [{hostPort, containerPort, protocol (tcp, udp, sctp)
             }
         }
 
+        endpoint.extend(close_loopback(&self.mappings, &endpoint));
         if self.ingress {
             endpoint.extend(ingress_resources(attachment, &previous));
         }
@@ -90,6 +95,26 @@ runtimeConfig.portMappings: [{hostPort, containerPort, protocol (tcp, udp, sctp)
     fn needs(&self) -> Vec<Need> {
         self.backend.map(Need::Firewall).into_iter().collect()
     }
+}
+
+/// Describes how the host refuses connections to `::1`, so that a client of `localhost` goes on to 127.0.0.1. They are
+/// redirected to port 0, at which nothing can listen.
+fn close_loopback(mappings: &[Mapping], published: &[Resource]) -> Option<Resource> {
+    let Resource::Firewall(Intent::Publish(publication)) = published.first()? else { return None };
+    let loopback = IpAddr::from(Ipv6Addr::LOCALHOST);
+    let close = |mapping: &Mapping| PublishedPort { host: Some(loopback), target_port: 0, ..mapping.port };
+    let ports = Vec::from_iter(mappings.iter().filter(|mapping| mapping.closes_loopback).map(close));
+    if ports.is_empty() || publication.backend != Backend::Nftables {
+        return None;
+    }
+    Some(Resource::Firewall(Intent::Publish(Publication {
+        target: loopback.into(),
+        ports,
+        masquerade: Hairpin::Off,
+        conditions: Vec::new(),
+        ingress: false,
+        ..publication.clone()
+    })))
 }
 
 /// Describes the setup inside a container whose ports are published on all hosts (`ingress`).

@@ -15,6 +15,8 @@ pub(crate) struct Mapping {
     /// Index in the list, for error messages.
     index: usize,
     pub(crate) port: PublishedPort,
+    /// Whether the runtime reserves the port with a socket that also gets connections to `::1`, and never answers.
+    pub(crate) closes_loopback: bool,
 }
 
 /// How to handle a port mapping that cannot be published.
@@ -90,7 +92,7 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
         }
         if !same_host_port.contains(&port) {
             same_host_port.push(port.clone());
-            mappings.push(Mapping { index, port });
+            mappings.push(Mapping { index, port, closes_loopback: node.flag("closesLoopback")? });
         }
     }
 
@@ -175,7 +177,7 @@ pub(crate) fn select(
         mappings.iter().partition(|mapping| has_target(&mapping.port));
     let mut ports: Vec<PublishedPort> = of_container_family.into_iter().map(|mapping| mapping.port.clone()).collect();
 
-    for Mapping { index, port } in of_other_family {
+    for Mapping { index, port, .. } in of_other_family {
         // The container has no address of this mapping's family. If the `hostIP` is a wildcard and another mapping
         // publishes the same port, skip this one silently. For example, an IPv4-only container may have both
         // `192.0.2.1:80` and `[::]:80`.

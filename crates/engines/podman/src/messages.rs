@@ -1,9 +1,10 @@
 //! The JSON messages of netavark's plugin API, through which podman 5 calls cnm's network drivers.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use cni_protocol::{AddResult, Code, Error};
+use cni_runtime::runtime::is_rootless_podman;
 use networks::new_network::IpamDriver;
 use networks::store::podman::PodmanNetwork;
 use serde::Deserialize;
@@ -82,6 +83,11 @@ impl PortMapping {
             });
             if !self.host_ip.is_empty() {
                 entry["hostIP"] = json!(self.host_ip);
+            }
+            // podman 5 reserves the port with a listening socket, in which a connection to `::1` would hang.
+            if self.host_ip.parse() == Ok(Ipv6Addr::UNSPECIFIED) && entry["protocol"] == "tcp" && !is_rootless_podman()
+            {
+                entry["closesLoopback"] = json!(true);
             }
             entries.push(entry);
         }
