@@ -1,11 +1,12 @@
 //! The subcommands `setup` and `teardown` of cnm's network driver for podman. netavark runs them to connect a container
 //! to a network and to disconnect it.
 
-use cni_protocol::{AddResult, Code, Error};
+use cni_protocol::{AddResult, Code, Error, Version};
 use cni_runtime::cache::{Object, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::POD_NAME;
 use cni_runtime::plugin_chain::{detach, parse_result};
+use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{Runtime, is_rootless_podman, lock_network};
 use cni_runtime::sandbox::{Sandbox, lock};
 use engine_client::owner::STARTING;
@@ -22,6 +23,7 @@ use serde_json::{Value, json};
 
 use crate::messages::{PortMapping, Request, status_block};
 use crate::rootless::refuse_rootless_overlay;
+use crate::{dns_servers, stale};
 
 /// podman's option that sets a name for the host's end of a container's veth pair.
 const HOST_INTERFACE_NAME: &str = "host_interface_name";
@@ -43,6 +45,9 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         warn_if_refused(runtime, &network)?;
     }
 
+    if let Err(error) = stale::disconnect_ended(runtime, &network) {
+        runtime.warn(format!("network {name} has stale state: {error}; run `cnm prune {name}`"));
+    }
     let mut connector = Connector::lock_for(runtime, &saved)?;
     let sandbox = Sandbox::from_argument(netns)?;
     if sandbox.has_interface(ifname)? {
@@ -59,12 +64,13 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     }
 
     let connected = connector.connect(&network, &saved, |result| {
-        let mut result = parse_result(&result, network.known_version()?)?;
-        append_host_search_domains(driver, &mut result.dns.search);
         if let Some(name) = host_ifname {
-            add_host_altname(&saved, &result, name)?;
+            add_host_altname(&saved, &parse_result(&result, network.known_version()?)?, name)?;
         }
-        status_block(&result, ifname)
+        if network.has_plugin(PluginKind::Dnsname) {
+            dns_servers::request(&saved, &connector.saved_results)?;
+        }
+        response(driver, &result, ifname)
     });
     if connected.is_err() {
         // Release the connector's locks, because `delete_unused_links` locks the network again.
@@ -73,6 +79,13 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         let _ = delete_unused_links(runtime, &saved);
     }
     connected
+}
+
+/// Converts the result of ADD to the response to `setup`.
+pub(crate) fn response(driver: Driver, result: &Object, ifname: &str) -> Result<Value, Error> {
+    let mut result = parse_result(result, Version::V1_0_0)?;
+    append_host_search_domains(driver, &mut result.dns.search);
+    status_block(&result, ifname)
 }
 
 /// Warns of the ports that this network does not publish. Rootless podman forwards them itself.
@@ -189,7 +202,7 @@ fn delete_unused_links(runtime: &Runtime, saved: &SavedResult) -> Result<(), Err
 }
 
 /// Converts netavark's `setup` or `teardown` request to a `SavedResult`.
-fn build_saved_result(driver: Driver, netns: &str, request: &Request) -> Result<SavedResult, Error> {
+pub(crate) fn build_saved_result(driver: Driver, netns: &str, request: &Request) -> Result<SavedResult, Error> {
     let saved = build_without_configuration(netns, request)?;
     Ok(SavedResult { config: configuration(driver, &request.network)?.to_bytes(), ..saved })
 }

@@ -6,10 +6,13 @@
 
 mod container;
 mod create;
+mod dns_servers;
 mod document;
 mod messages;
+mod reload;
 mod rootless;
 mod second_process;
+mod stale;
 #[cfg(test)]
 mod tests;
 
@@ -43,9 +46,15 @@ pub fn run(driver: Driver) -> ExitCode {
 /// Runs the subcommand in `arguments`. Returns the JSON response, or `None` if the caller has nothing to print.
 fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
     let runtime = Runtime::from_environment().with_warning_handler(|warning| eprintln!("{warning}"));
+    let runtime = runtime.with_engine_networks(networks::store::podman::read_current);
     match arguments {
         ["info"] => Ok(Some(json!({"version": env!("CARGO_PKG_VERSION"), "api_version": API_VERSION}))),
         ["create"] => create::create(&runtime, driver, parse(&read_input()?)?).map(Some),
+        ["setup", netns] if reload::is_running() => {
+            block_signals()?;
+            reload::setup(&runtime, driver, netns, &parse(&read_input()?)?).map(Some)
+        }
+        [dns_servers::INSPECT, netns, container] => dns_servers::inspect(&runtime, netns, container).map(|()| None),
         // `setup` and its child process print their responses themselves, so they return `None`.
         ["setup", netns] => {
             block_signals()?;
@@ -59,7 +68,11 @@ fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
             // Do not wait for the kernel's RCU grace period (10 to 30 ms) after a link or a rule is deleted.
             system::grace_period::enable_background_waits();
             block_signals()?;
-            container::teardown(&runtime, driver, netns, &parse(&read_input()?)?).map(|()| None)
+            let request = parse(&read_input()?)?;
+            if !reload::keeps_connected(&runtime, &request)? {
+                container::teardown(&runtime, driver, netns, &request)?;
+            }
+            Ok(None)
         }
         _ => Err(Error::new(Code::InvalidEnvironment, "this program is a network driver, which podman executes")
             .with_details("do not run it by hand; run `podman network create -d DRIVER`, or the command `cnm`")),

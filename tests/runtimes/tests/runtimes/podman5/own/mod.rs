@@ -8,6 +8,7 @@ mod calls;
 mod comparison;
 mod compose;
 mod containers;
+mod dns_servers;
 mod killed;
 mod networks;
 mod options;
