@@ -64,8 +64,11 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
         json["preferLocal"] = json!(local_overlays);
     }
     for name in local_overlays {
-        text +=
-            &format!("Docker's overlay {name} now has the option preferLocal, so that its names resolve as before\n");
+        text += &format!(
+            "Docker's overlay {name} now has the option preferLocal, so that its names resolve as before\n\
+             if a Compose file creates {name}, add `driver_opts: {{preferLocal: \"true\"}}` to the network there, because \
+             `docker compose down` deletes the option\n"
+        );
     }
     // The repair below would otherwise skip the containers that the reference plugins have connected.
     match mark_endpoints(runtime) {
