@@ -94,6 +94,15 @@ impl Systemd {
         self.machine
     }
 
+    /// Kills all processes at once, and returns the machine with its files.
+    #[must_use]
+    #[track_caller]
+    pub fn lose_power(self) -> Machine {
+        self.machine.shell(&format!("kill -KILL $(cat {PID_FILE})"));
+        let _ = self.process.finish();
+        self.machine
+    }
+
     /// Writes the root file system of a container with busybox, and returns the path of its archive.
     #[must_use]
     #[track_caller]

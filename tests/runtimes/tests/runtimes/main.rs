@@ -6,6 +6,7 @@
 //! The tests in `own` are about features that the reference plugins do not have. All other tests also pass with the
 //! reference plugins.
 
+mod application;
 mod cluster;
 mod compose;
 mod containerd;
@@ -17,6 +18,7 @@ mod docker;
 mod kubernetes;
 mod manual;
 mod nerdctl;
+mod nginx;
 mod overlay;
 mod podman;
 mod podman5;

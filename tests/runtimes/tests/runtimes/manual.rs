@@ -5,13 +5,12 @@
 mod others {
     mod cnitool;
 
-    use std::fs;
-
     use cnm_runtime_tests::Systemd;
     use cnm_tests::{Host, Lan, Root};
 
     use crate::cluster::others::start_with_engines;
     use crate::dist::VERSION;
+    use crate::nginx;
 
     const README: &str = include_str!("../../../../README.md");
     const GETTING_STARTED: &str = include_str!("../../../../docs/getting-started.md");
@@ -23,13 +22,6 @@ mod others {
             docker import --change "CMD [\"sh\", \"-c\", \"trap 'sleep 1; exit' TERM; $server\"]" \
                 /root/image.tar shop-api:$version
         done
-        cd /root/nginx
-        mkdir -p etc/nginx/conf.d var/lib/nginx
-        echo root:x:0:0::/:/bin/sh >etc/passwd
-        echo root:x:0: >etc/group
-        echo 'daemon off; user root; pid /pid; events {} http { access_log off; include conf.d/*; }' \
-            >etc/nginx/nginx.conf
-        tar -c . | docker import --change 'CMD ["/usr/sbin/nginx", "-e", "stderr"]' - nginx
     "#;
 
     /// Returns the commands of a page's `console` blocks: the hosts that the prompt names, the line, and what it
@@ -100,23 +92,13 @@ mod others {
         host.run(&format!("/root/cnm-{VERSION}/cnm install"));
     }
 
-    /// Copies this machine's nginx and its libraries to `/root/nginx` on a host.
-    fn copy_nginx(host: &Systemd) {
-        let program = "/usr/sbin/nginx";
-        let libraries = Host::new().run(&format!("ldd {program}"));
-        for path in libraries.split_whitespace().filter(|word| word.starts_with('/')).chain([program]) {
-            let content = fs::read(path).unwrap_or_else(|error| panic!("{path}: {error}; install nginx"));
-            host.machine().write_file(&format!("/root/nginx{path}"), content);
-        }
-        host.run("chmod -R +x /root/nginx");
-    }
-
     #[test]
     fn a_compose_file_is_updated_on_two_hosts_without_a_lost_request() {
         let (hosts, _lan) = start_hosts(["docker", "docker"]);
         for host in &hosts {
             install(host);
-            copy_nginx(host);
+            host.machine().write_file("/root/import", format!("docker {}", nginx::prepare_image(host)));
+            host.run("sh /root/import");
             host.machine().write_file("/root/build", BUILD_IMAGES);
             host.run("sh -e /root/build");
             for (file, language) in [("compose.yaml", "yaml"), ("api.conf", "nginx")] {
