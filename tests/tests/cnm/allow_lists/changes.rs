@@ -85,7 +85,7 @@ fn lists_are_removed_from_and_added_to_running_containers() {
 #[test]
 fn check_finds_and_repair_undoes_any_damage_to_the_rules() {
     let site = Site::new();
-    let app = site.app();
+    let app = site.connect("box", "app", "-p 8080:80 -p 8080:80/udp -p 9000-9001:90-91");
     let mut damages = vec!["flush ruleset".to_owned(), "add table inet cnm { flags dormant ; }".to_owned()];
     for line in site.run("nft list table inet cnm").lines() {
         let [kind, name, "{"] = Vec::from_iter(line.split_whitespace())[..] else { continue };

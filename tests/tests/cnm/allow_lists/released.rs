@@ -18,6 +18,10 @@ fn the_lists_of_0_6_0_hold_after_the_upgrade_and_end_with_their_containers() {
         let admin = site.connect("other", "admin", "-p 9090:80");
         site.around.assert_both_lists(&site, [&app, &peer, &admin]);
 
+        site.cnm("repair");
+        let rules = site.run("nft list table inet cnm");
+        assert!(rules.contains("168.63.129.16") && rules.contains("allow-ports"), "{rules}");
+
         site.cnm("disconnect box peer");
         site.cnm("disconnect box app");
         site.assert_no_lists();

@@ -11,7 +11,7 @@ use crate::conntrack::Conntrack;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::backends::{delete_accepts, forwardings};
 use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
-use crate::nftables::features::allow_lists::chains::ExistingSources;
+use crate::nftables::features::allow_lists::chains::{ExistingSources, FORMER_NOT_PUBLIC, NOT_PUBLIC};
 use crate::nftables::features::allow_lists::outer_host::OuterHost;
 use crate::nftables::features::allow_lists::{ALLOWED_LABEL, BASE, ListsId, MARKER, applied, chains};
 use crate::nftables::{RequiredObjects, owners, ruleset};
@@ -64,14 +64,14 @@ impl WantedLists {
         Ok(Self { id, version, outer_host, sources, is_applied, device_steps, is_device_taken })
     }
 
-    fn describe(&self, restriction: &Restriction) -> Result<PrivateTable, KernelError> {
+    fn describe(&self, restriction: &Restriction, not_public: &[&str]) -> Result<PrivateTable, KernelError> {
         let subnets = self.sources.subnets.iter().chain(&restriction.subnets).copied().collect();
-        chains::describe(&self.id, &self.version, &restriction.lists, subnets, self.outer_host.as_ref())
+        chains::describe(&self.id, &self.version, &restriction.lists, subnets, self.outer_host.as_ref(), not_public)
     }
 
     /// Whether the kernel has exactly the wanted rules and elements.
     fn is_intact(&self, nft: &mut Nft, restriction: &Restriction) -> Result<bool, KernelError> {
-        Ok(self.is_applied && self.describe(restriction)?.is_intact(nft)?)
+        Ok(self.is_applied && self.describe(restriction, NOT_PUBLIC)?.is_intact(nft)?)
     }
 
     /// Whether the lists are applied to the endpoint's subnets, and not flushed. Comparing them is too slow for ADD.
@@ -151,7 +151,7 @@ impl HostFirewall {
 
         let is_current =
             if is_repair { wanted.is_intact(nft, restriction)? } else { wanted.is_installed(nft, restriction)? };
-        let new_objects = if is_current { None } else { Some(wanted.describe(restriction)?) };
+        let new_objects = if is_current { None } else { Some(wanted.describe(restriction, NOT_PUBLIC)?) };
 
         // The marker comes first, so that DEL finds the other objects even if this call is killed.
         let mut required = RequiredObjects::for_allow_lists(attachment, restriction, &wanted.id);
@@ -190,13 +190,18 @@ impl HostFirewall {
         let wanted = WantedLists::look_up(nft, &attachment.network, restriction)?;
         let required = RequiredObjects::for_allow_lists(attachment, restriction, &wanted.id);
         let mut differences = Vec::from_iter(restriction.bypass.clone());
+        let mut is_outdated = false;
         if !wanted.is_intact(nft, restriction)? {
-            differences.push("the rules for allowTo and allowFrom differ from the network's configuration".into());
+            is_outdated = wanted.is_applied && wanted.describe(restriction, FORMER_NOT_PUBLIC)?.is_intact(nft)?;
+            if !is_outdated {
+                differences.push("the rules for allowTo and allowFrom differ from the network's configuration".into());
+            }
         }
         if wanted.is_device_taken || !wanted.device_steps.is_empty() {
             differences.push(format!("the rules for allowTo and allowFrom do not apply to {}", restriction.device));
         }
         differences.extend(ruleset::compare(nft, &required)?);
+        self.has_outdated_lists = is_outdated;
         Ok(differences)
     }
 

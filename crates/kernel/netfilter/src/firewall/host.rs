@@ -61,6 +61,8 @@ pub struct HostFirewall {
     /// that ADD normally skips: it repairs cnm's rules in other programs' nftables tables, and it searches for chains
     /// from the network's earlier configuration.
     pub(crate) has_differences: bool,
+    /// COMPAT(0.6.0): whether `compare` has found that release's allow-lists, which a runtime's CHECK accepts.
+    pub(crate) has_outdated_lists: bool,
     /// Whether `install` has found rules that may have been restored from a saved ruleset, for example by `nft -f`.
     /// Such rules can belong to deleted containers.
     pub(crate) has_found_restored_rules: bool,
@@ -97,6 +99,7 @@ impl HostFirewall {
             is_missing_from_zone: false,
             planned_members: Vec::new(),
             has_differences: false,
+            has_outdated_lists: false,
             has_found_restored_rules: false,
             has_new_owners: false,
             has_changed_accept_setting: false,

@@ -149,7 +149,9 @@ impl Firewall for HostFirewall {
         }
         let intents = self.resolve_auto_backends(intents);
         let contradictions = self.find_contradictions(attachment, &intents)?;
+        self.has_outdated_lists = false;
         let mut differences = self.compare_allow_lists(attachment, &intents)?;
+        differences.extend(self.compare_port_restrictions(attachment, &intents)?);
 
         // Masquerading, forwarding and published ports each get a comparison of their own below. For these three, rules
         // in the format of the CNI reference plugins also count as correct, because the container may have started
@@ -197,7 +199,9 @@ impl Firewall for HostFirewall {
         }
         differences.extend(self.compare_forwarding_additions(attachment, &intents)?);
         differences.extend(self.compare_port_additions(attachment, &intents)?);
-        differences.extend(self.compare_port_restrictions(attachment, &intents)?);
+        if self.has_outdated_lists {
+            differences.push("the rules for allowTo or allowFrom are incomplete, as after an upgrade".into());
+        }
         self.has_differences |= !differences.is_empty();
         Ok(differences)
     }

@@ -39,6 +39,10 @@ impl HostFirewall {
     ) -> Result<Vec<String>, KernelError> {
         let Some(rules) = self.describe_port_rules(attachment, intents)? else { return Ok(Vec::new()) };
         let nft = self.required_nft()?;
+        if !rules.has_chain(nft)? {
+            self.has_outdated_lists = true;
+            return Ok(Vec::new());
+        }
         if !rules.exist(nft)? {
             return Ok(vec!["the rules that apply allowFrom to the published ports are missing".into()]);
         }

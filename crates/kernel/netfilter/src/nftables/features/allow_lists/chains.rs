@@ -28,7 +28,9 @@ const ARPHRD_ETHER: u16 = 1;
 const LINK_LOCAL: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10);
 
 /// The addresses that `internet` does not include.
-const NOT_PUBLIC: [&str; 13] = [
+pub(crate) const NOT_PUBLIC: &[&str] = &[
+    // Azure's platform address.
+    "168.63.129.16/32",
     "0.0.0.0/8",
     "10.0.0.0/8",
     "100.64.0.0/10",
@@ -43,6 +45,9 @@ const NOT_PUBLIC: [&str; 13] = [
     "4000::/2",
     "8000::/1",
 ];
+
+/// COMPAT(0.6.0): the addresses that `internet` excludes in that release.
+pub(crate) const FORMER_NOT_PUBLIC: &[&str] = NOT_PUBLIC.split_at(1).1;
 
 /// What the kernel has in a network's chain `sources`.
 pub(crate) struct ExistingSources {
@@ -92,12 +97,13 @@ pub(crate) fn describe(
     lists: &AllowLists,
     subnets: BTreeSet<IpNet>,
     outer_host: Option<&OuterHost>,
+    not_public: &[&str],
 ) -> Result<PrivateTable, KernelError> {
     let mut sets = ListSets::new(version);
     let mut to = Vec::new();
     if let Some(list) = &lists.to {
         let list = &outer_host.map_or_else(|| list.clone(), |host| host.expand_host_entries(list));
-        let internet = internet_rules(&mut sets, list, outer_host);
+        let internet = internet_rules(&mut sets, list, outer_host, not_public);
         to = [internet.through_router, entry_rules(&mut sets, list)?, internet.tunnels_and_responses].concat();
         to.extend(subnets.iter().copied().map(allow_gateway_pings));
         to.push(refuse(Rule::default(), "allowTo has no entry for the destination"));
@@ -229,7 +235,12 @@ struct InternetRules {
     tunnels_and_responses: Vec<Rule>,
 }
 
-fn internet_rules(sets: &mut ListSets, list: &AllowList, outer_host: Option<&OuterHost>) -> InternetRules {
+fn internet_rules(
+    sets: &mut ListSets,
+    list: &AllowList,
+    outer_host: Option<&OuterHost>,
+    not_public: &[&str],
+) -> InternetRules {
     const WITHOUT_OPTIONS: u8 = 0x45;
     let mut rules = InternetRules::default();
     let ports = sets.match_ports("internet", list, AllowedPeer::Internet);
@@ -237,7 +248,7 @@ fn internet_rules(sets: &mut ListSets, list: &AllowList, outer_host: Option<&Out
         return rules;
     }
 
-    let mut private = Vec::from_iter(NOT_PUBLIC.iter().filter_map(|subnet| subnet.parse().ok()));
+    let mut private = Vec::from_iter(not_public.iter().filter_map(|subnet| subnet.parse().ok()));
     private.extend(outer_host.into_iter().flat_map(OuterHost::subnets));
     for (family, private) in sets.add_addresses("private", &private) {
         let next_hop = Selector::NextHop(family);

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use model::{KernelError, OwnerTag};
 use nf_tables::definition::INET;
 use nf_tables::private_table::plan_deletions;
-use nf_tables::wire::{Element, ListedRule, Nft, Reply, Request, Step};
+use nf_tables::wire::{Element, Nft, Reply, Request, Step};
 use system::lock::are_allow_lists_locked;
 
 use super::host_ports::{self, PORTS_BASE, PORTS_CHAIN};
@@ -57,8 +57,7 @@ pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<
     } else {
         for id in released.difference(&used) {
             let prefix = id.name("");
-            let jumps_to_lists = |rule: &ListedRule| rule.target().is_some_and(|chain| chain.starts_with(&prefix));
-            steps.extend(host_ports::plan_deletion(nft, jumps_to_lists)?);
+            steps.extend(host_ports::plan_deletion(nft, |_, chain| chain.starts_with(&prefix))?);
             steps.extend(plan_deletions(nft, INET, |name| name.starts_with(&prefix))?);
         }
     }
@@ -68,6 +67,6 @@ pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<
 /// Returns the names of the chains and sets that all networks with allow-lists share, and that nothing else needs.
 fn shared_object_names() -> Vec<String> {
     let chains = [&BASE, &FOREIGN_BASE, &HOST_ENTRY_BASE, &PORTS_BASE].into_iter().flat_map(|base| (base.chains)());
-    let sets = [&INTERFACES, &CHAINS_BY_INPUT, &CHAINS_BY_OUTPUT].map(|set| set.name.to_owned());
-    chains.map(|chain| chain.name).chain([PORTS_CHAIN.to_owned()]).chain(sets).collect()
+    let sets = [&INTERFACES, &CHAINS_BY_INPUT, &CHAINS_BY_OUTPUT].into_iter().chain(PORTS_BASE.sets.iter().copied());
+    chains.map(|chain| chain.name).chain([PORTS_CHAIN.to_owned()]).chain(sets.map(|set| set.name.to_owned())).collect()
 }

@@ -1,17 +1,19 @@
 //! Applies a network's `allowFrom` to the host ports that its containers publish, wherever these ports lead.
 //!
 //! A runtime publishes a port in each of a container's networks, and only one of them gets the connections. That may be
-//! a network without a list, or of another driver. So the chain [`PORTS_CHAIN`] recognises a connection by its original
-//! destination. Its rules have their attachment's comment.
+//! a network without a list, or of another driver. So a connection is recognised by its original destination.
+//!
+//! A single port is an element of a map. The rest are rules in [`PORTS_CHAIN`]: ranges, ports at one address, and a
+//! port's second list. Both have their attachment's comment.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use model::keys::firewall::ALLOW_FROM;
 use model::{AttachmentId, Family, KernelError, KernelNames, OwnerTag, Protocol};
-use nf_tables::definition::{Chain, INET};
+use nf_tables::definition::{Chain, INET, map};
 use nf_tables::wire::{
-    Element, Hook, HookPoint, Key, ListedRule, Nft, Operator, Request, Rule, Selector, Step, Verdict,
+    DataType, Element, Hook, HookPoint, Key, Nft, Operator, Request, Rule, Selector, Set, Step, Verdict,
 };
 
 use super::{ALLOWED_LABEL, BASE, BEFORE_DNAT, CHAINS_BY_OUTPUT, INTERFACES, ListsId, PRIORITY, accept_allowed};
@@ -21,23 +23,34 @@ use crate::redirection::Redirection;
 
 pub(super) const PORTS_CHAIN: &str = "allow-ports";
 
+static TCP_PORTS: Set = map("allow_tcp_ports", &[DataType::Port]);
+static UDP_PORTS: Set = map("allow_udp_ports", &[DataType::Port]);
+static MAPS: [(Protocol, &Set); 2] = [(Protocol::Tcp, &TCP_PORTS), (Protocol::Udp, &UDP_PORTS)];
+
 /// So many rules fit into the socket's buffer.
 const RULES_PER_TRANSACTION: usize = 128;
 
 /// The chains that lead to [`PORTS_CHAIN`].
 pub(crate) static PORTS_BASE: Base = Base {
+    sets: &[&INTERFACES, &TCP_PORTS, &UDP_PORTS],
     empty_chains: &[PORTS_CHAIN],
     chains: || {
         let label = Rule::default().daddr_local().set_label(TO_HOST_LABEL);
         let prerouting_rules = vec![label.comment("label connections to the host's addresses")];
 
-        let check = Rule::default().has_label(TO_HOST_LABEL).verdict(Verdict::Jump(PORTS_CHAIN.into()));
+        let to_host = || Rule::default().has_label(TO_HOST_LABEL);
+        let [tcp, udp] = MAPS.map(|(protocol, map)| {
+            let rule = to_host().l4proto(protocol.number()).lookup(&[Selector::CT_ORIGINAL_DPORT], map);
+            rule.comment("check the clients of a port that a network with allowFrom publishes")
+        });
         let unrestricted =
             Rule::default().not_in(&[Selector::IIFNAME], &INTERFACES).not_in(&[Selector::OIFNAME], &INTERFACES);
         let forward_rules = vec![
             Rule::default().not_redirected().verdict(Verdict::Accept).comment("skip all but published ports"),
             accept_allowed(Rule::default()),
-            check.comment("check the clients of ports that a network with allowFrom publishes"),
+            tcp,
+            udp,
+            to_host().verdict(Verdict::Jump(PORTS_CHAIN.into())).comment("check the ports that the maps cannot hold"),
             unrestricted.set_label(ALLOWED_LABEL).comment("label the connection as allowed, unless lists follow"),
         ];
         vec![
@@ -58,7 +71,8 @@ struct PortRange {
 
 impl PortRange {
     fn cover(ports: &[Redirection]) -> Vec<Self> {
-        let sorted = BTreeSet::from_iter(ports.iter().map(|port| (port.protocol, port.host, port.port)));
+        let forwarded = ports.iter().filter(|port| !port.host.is_some_and(|host| host.is_loopback()));
+        let sorted = BTreeSet::from_iter(forwarded.map(|port| (port.protocol, port.host, port.port)));
         let mut ranges: Vec<Self> = Vec::new();
         for (protocol, host, port) in sorted {
             match ranges.last_mut() {
@@ -69,6 +83,12 @@ impl PortRange {
             }
         }
         ranges
+    }
+
+    fn to_key(&self) -> Option<Element> {
+        let (_, map) = MAPS.iter().find(|(protocol, _)| *protocol == self.protocol)?;
+        let is_single = self.first == self.last && self.host.is_none();
+        is_single.then(|| Element { key: self.first.to_be_bytes().into(), ..Element::new(map, Key::default()) })
     }
 
     fn to_match(&self) -> Rule {
@@ -92,7 +112,10 @@ impl PortRange {
 /// The rules for one attachment's host ports.
 pub(crate) struct PortRules {
     tag: OwnerTag,
-    rules: Vec<Rule>,
+    comment: String,
+    ranges: Vec<PortRange>,
+    /// The network's chain that all its ports lead to.
+    chain: Chain,
 }
 
 impl PortRules {
@@ -108,49 +131,82 @@ impl PortRules {
         let ids = [Some(device), None].map(|bridge| ListsId::new(&attachment.network, bridge));
         let Some(id) = ids.iter().find(|id| id.device_elements(device).contains(&jump)) else { return Ok(None) };
         let list = id.name(ALLOW_FROM.name);
-        if nft.rules(INET, &list)?.is_empty() {
+        let ranges = PortRange::cover(ports);
+        if ranges.is_empty() || nft.rules(INET, &list)?.is_empty() {
             return Ok(None);
         }
 
-        let mut rules = Vec::new();
-        for range in PortRange::cover(ports) {
-            // The network's own chains judge the packets on its interfaces.
-            let rule = range.to_match().not_in(&[Selector::IIFNAME], id.interfaces());
-            let rule = rule.not_in(&[Selector::OIFNAME], id.interfaces());
-            rules.push(rule.verdict(Verdict::Jump(list.clone())).comment(&attachment.comment()));
-        }
-        Ok(Some(Self { tag: attachment.tag(), rules }))
+        let elsewhere =
+            Rule::default().not_in(&[Selector::IIFNAME], id.interfaces()).not_in(&[Selector::OIFNAME], id.interfaces());
+        let check = elsewhere.verdict(Verdict::Jump(list)).comment("check a client that is led to another network");
+        let chain = Chain { table: INET, name: id.name("ports"), hook: None, rules: vec![check] };
+        Ok(Some(Self { tag: attachment.tag(), comment: attachment.comment(), ranges, chain }))
+    }
+
+    /// Whether any of the network's containers has got such rules.
+    pub(crate) fn has_chain(&self, nft: &mut Nft) -> Result<bool, KernelError> {
+        Ok(nft.ask(&[Request::Chain(INET, &self.chain.name)])?.replies[0].exists())
     }
 
     pub(crate) fn exist(&self, nft: &mut Nft) -> Result<bool, KernelError> {
-        Ok(plan_deletion(nft, |rule| is_owned(rule, |tag| *tag == self.tag))?.len() == self.rules.len())
+        Ok(nft.rules(INET, &self.chain.name)?.len() == self.chain.rules.len()
+            && self.plan_own_deletion(nft)?.len() == self.ranges.len())
     }
 
-    /// Adds the rules, and then deletes the attachment's earlier ones. [`PORTS_BASE`] must exist.
+    fn plan_own_deletion(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
+        plan_deletion(nft, |comment, _| OwnerTag::read(comment).as_ref() == Some(&self.tag))
+    }
+
+    /// Replaces the attachment's rules and elements. [`PORTS_BASE`] must exist.
     pub(crate) fn install(&self, nft: &mut Nft) -> Result<(), KernelError> {
-        let add = |rule: &Rule| Step::AddRule(INET, PORTS_CHAIN.into(), rule.clone());
-        let mut steps = Vec::from_iter(self.rules.iter().map(add));
-        steps.extend(plan_deletion(nft, |rule| is_owned(rule, |tag| *tag == self.tag))?);
-        steps.chunks(RULES_PER_TRANSACTION).try_for_each(|steps| nft.commit(steps))
+        for (index, ranges) in self.ranges.chunks(RULES_PER_TRANSACTION).enumerate() {
+            nft.transact(|nft| {
+                let generation = nft.generation()?;
+                let mut steps = if index == 0 { self.plan_own_deletion(nft)? } else { Vec::new() };
+                if nft.rules(INET, &self.chain.name)?.len() != self.chain.rules.len() {
+                    steps.push(Step::EnsureChain(INET, self.chain.name.clone()));
+                    steps.extend(self.chain.replace_rules());
+                }
+                for range in ranges {
+                    steps.push(self.plan_range(nft, range)?);
+                }
+                Ok((Some(generation), steps))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn plan_range(&self, nft: &mut Nft, range: &PortRange) -> Result<Step, KernelError> {
+        let jump = Verdict::Jump(self.chain.name.clone());
+        if let Some(key) = range.to_key() {
+            let existing = nft.ask(&[Request::Element(&key)])?.replies.remove(0).element();
+            if existing.is_none_or(|element| OwnerTag::read(&element.comment).as_ref() == Some(&self.tag)) {
+                return Ok(Step::AddElement(Element { verdict: Some(jump), comment: self.comment.clone(), ..key }));
+            }
+        }
+        Ok(Step::AddRule(INET, PORTS_CHAIN.into(), range.to_match().verdict(jump).comment(&self.comment)))
     }
 }
 
-/// Deletes the rules of the attachments that `select` accepts.
+/// Deletes the rules and elements of the attachments that `select` accepts.
 pub(crate) fn delete(nft: &mut Nft, select: impl Fn(&OwnerTag) -> bool) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let view = nft.ask(&[Request::Chain(INET, PORTS_CHAIN)])?;
         if !view.replies[0].exists() {
             return Ok((None, Vec::new()));
         }
-        Ok((Some(view.generation), plan_deletion(nft, |rule| is_owned(rule, &select))?))
+        let steps = plan_deletion(nft, |comment, _| OwnerTag::read(comment).is_some_and(|tag| select(&tag)))?;
+        Ok((Some(view.generation), steps))
     })
 }
 
-pub(super) fn plan_deletion(nft: &mut Nft, select: impl Fn(&ListedRule) -> bool) -> Result<Vec<Step>, KernelError> {
-    let rules = nft.rules(INET, PORTS_CHAIN)?.into_iter().filter(select);
-    Ok(rules.map(|rule| Step::DeleteRule(INET, PORTS_CHAIN.into(), rule.handle)).collect())
-}
+/// Returns the steps that delete rules and elements. `select` gets the comment of each, and the chain that it jumps to.
+pub(super) fn plan_deletion(nft: &mut Nft, select: impl Fn(&str, &str) -> bool) -> Result<Vec<Step>, KernelError> {
+    let mut elements = nft.elements(&MAPS.map(|(_, map)| map))?;
+    elements.retain(|element| select(&element.comment, element.target().unwrap_or_default()));
+    let mut rules = nft.rules(INET, PORTS_CHAIN)?;
+    rules.retain(|rule| select(&rule.comment, rule.target().unwrap_or_default()));
 
-fn is_owned(rule: &ListedRule, select: impl Fn(&OwnerTag) -> bool) -> bool {
-    OwnerTag::read(&rule.comment).is_some_and(|tag| select(&tag))
+    let rule_steps = rules.iter().map(|rule| Step::DeleteRule(INET, PORTS_CHAIN.into(), rule.handle));
+    Ok(elements.into_iter().map(Step::DeleteElement).chain(rule_steps).collect())
 }
