@@ -6,6 +6,8 @@
 //! Docker responds at once if it has a name, and otherwise asks upstream servers, which may never respond. So silence
 //! alone says nothing. A *control query*, which Docker answers itself, shows whether it is late.
 
+mod files;
+
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -20,7 +22,7 @@ use resolver_client::RESOLVER_ADDRESS;
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
-use crate::docker_files::SavedNetworks;
+use self::files::SavedNetworks;
 use crate::forward::{Attempt, Exchange, forward};
 use crate::message::{A, Query, first_address};
 use crate::network::NetworkIndex;

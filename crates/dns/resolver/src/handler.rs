@@ -2,6 +2,7 @@
 //! upstream servers.
 
 mod attempts;
+mod own_servers;
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -12,6 +13,7 @@ use resolver_client::{MAX_SERVICES, OwnServers};
 use tokio::net::UdpSocket;
 use tokio::time::sleep;
 
+use self::own_servers::{OwnServersReader, POLL_INTERVAL};
 use crate::docker::DockerServer;
 use crate::forward::{Attempt, forward};
 use crate::limit::{Client, Limit, Permit};
@@ -19,7 +21,6 @@ use crate::lookup::{Lookup, Sender, is_in_virtual_domain, look_up};
 use crate::message::{Invalid, Query, Rcode, Transport};
 use crate::network::NetworkIndex;
 use crate::networks::Networks;
-use crate::own_servers::{OwnServersReader, POLL_INTERVAL};
 use crate::services::SandboxServices;
 use crate::upstream::{HealthByServer, Origin, Upstream};
 

@@ -28,7 +28,6 @@
 
 mod control;
 mod docker;
-mod docker_files;
 mod forward;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -41,7 +40,6 @@ mod lookup;
 mod message;
 mod network;
 mod networks;
-mod own_servers;
 mod privileges;
 mod redirection;
 mod sandboxes;

@@ -62,7 +62,9 @@ impl Handler {
             let is_configured = rank < configured.len();
             let is_gateway = is_configured && is_any_gateway(&server.ip());
             let runs_on_host = || is_gateway || (!is_internal_only && linux::is_own_address(server.ip()) == Ok(true));
-            if is_configured && self.location.is_sandbox() && !runs_on_host() {
+            // With `--dns 127.0.0.1`, the container may run the server itself.
+            let may_be_inside = server.ip().is_loopback() && own_servers.contains(&server.ip());
+            if is_configured && self.location.is_sandbox() && (may_be_inside || !runs_on_host()) {
                 let health = self.health.get(server);
                 attempts.push(attempt(Origin::Sandbox(listening_socket.clone()), Rc::clone(&health)));
                 // The container may be unable to reach the server, for example if its network does not masquerade. So

@@ -200,14 +200,15 @@ fn systemd_starts_the_server_in_a_unit_of_its_own() {
     let one = web.attach(&host, "one", &[]);
     one.sandbox.assert_resolves(RESOLVER, "one", &one.addresses());
     web.detach(&host, &one);
-    host.write_file("/run/systemd-run", "#!/bin/sh\necho \"$@\" >/run/arguments\nshift 3\nexec \"$@\"\n");
+    host.write_file("/run/systemd-run", "#!/bin/sh\necho \"$@\" >/run/arguments\nshift 4\nexec \"$@\"\n");
     host.run("chmod +x /run/systemd-run");
     host.run("mount --bind /run/systemd-run /usr/bin/systemd-run");
     let two = web.attach(&host, "two", &[]);
     two.sandbox.assert_resolves(RESOLVER, "two", &two.addresses());
     let arguments = host.read_file("/run/arguments").expect("systemd-run was called");
     assert!(
-        arguments.starts_with("--quiet --collect --scope /") && arguments.trim().ends_with("/cnm-resolver"),
+        arguments.starts_with("--quiet --collect --scope -pDefaultDependencies=no /")
+            && arguments.trim().ends_with("/cnm-resolver"),
         "{arguments}"
     );
     web.detach(&host, &two);
