@@ -67,6 +67,16 @@ pub fn replace(
     written
 }
 
+/// Like a synced [`replace`], for another program's file, which keeps its owner and mode.
+pub fn rewrite(path: &Path, temporary: &Path, content: &[u8]) -> io::Result<()> {
+    let existing = fs::metadata(path)?;
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(temporary)?;
+    std::os::unix::fs::fchown(&file, Some(existing.uid()), Some(existing.gid()))
+        .and_then(|()| file.set_permissions(existing.permissions()))
+        .inspect_err(|_| drop(fs::remove_file(temporary)))?;
+    replace(path, temporary, content, Access::Private, Durability::Synced)
+}
+
 /// Overwrites a file in place with shorter content, which needs no free disk space. A reader may see a mixture of old
 /// and new lines, so use it only if [`replace`] finds the disk full.
 ///

@@ -256,6 +256,15 @@ pub fn lock_file(file: &File) -> io::Result<()> {
     acquire(file, Lock::File(LockMode::Exclusive), timeout())
 }
 
+/// Locks a file that another program locks with fcntl(2), until the returned file is closed. Creates it if it is
+/// missing.
+pub fn lock_foreign_file(path: &std::path::Path) -> io::Result<File> {
+    path.parent().map(std::fs::create_dir_all).transpose()?;
+    let file = OpenOptions::new().append(true).create(true).mode(0o644).custom_flags(libc::O_NOFOLLOW).open(path)?;
+    acquire(&file, Lock::Byte(0, LockMode::Exclusive), timeout())?;
+    Ok(file)
+}
+
 /// Opens a lock file. If it is missing, creates it with access only for its owner.
 ///
 /// If `/run` is read-only, for example in a container, uses a file in `FALLBACK_DIRECTORY` instead. That lock only
