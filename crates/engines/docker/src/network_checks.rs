@@ -11,6 +11,7 @@ use networks::create::checks::complete_subnets;
 use networks::new_network::error::Cause;
 use networks::new_network::{Driver, Families, INTERFACE_PREFIX, NewNetwork, cluster_options};
 use networks::store::docker::DockerNetwork;
+use networks::store::docker::refuse_allow_lists;
 
 use crate::advice::suggest_create_command;
 use crate::messages::{DRIVER, NetworkRequest};
@@ -135,14 +136,6 @@ pub(crate) fn check_options(options: &BTreeMap<String, String>) -> Result<(), Er
         }
     }
     Ok(())
-}
-
-fn refuse_allow_lists(options: &BTreeMap<String, String>) -> Result<(), Error> {
-    let Some(key) = model::ALLOW_LIST_KEYS.into_iter().find(|key| options.contains_key(*key)) else { return Ok(()) };
-    let msg = format!(
-        "option {key} cannot be enforced with Docker, whose containers have a second interface in docker_gwbridge"
-    );
-    Err(Error::config(msg).with_details("use a network with --internal instead, or run these containers with podman"))
 }
 
 /// Whether a subnet is in Docker's default address pools, and so was probably not chosen by the user.

@@ -5,6 +5,7 @@ use cni_protocol::{AddResult, Code, Error, Version};
 use cni_runtime::cache::{Object, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::POD_NAME;
+use cni_runtime::live_keys::LiveValues;
 use cni_runtime::plugin_chain::{detach, parse_result};
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{Runtime, is_rootless_podman, lock_network};
@@ -16,7 +17,7 @@ use networks::connect::attach::Connector;
 use networks::connect::stable_mac::request_stable_mac;
 use networks::engines::podman_copies::has_copy;
 use networks::ingress::has_ingress;
-use networks::new_network::Driver;
+use networks::new_network::{Conflist, Driver};
 use networks::readiness::is_health_followed;
 use networks::store::podman::{HAS_FORWARDER, configuration, warn_if_refused};
 use serde_json::{Value, json};
@@ -36,7 +37,8 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     refuse_rootless_overlay(driver)?;
     let host_ifname = host_interface_name(request)?;
     let mut saved = build_saved_result(driver, netns, request)?;
-    let network = NetworkConfig::from_saved(&saved.config, &runtime.config_dir)?;
+    let network = with_current_keys(runtime, &saved)?;
+    saved.config.clone_from(&network.bytes);
     request_stable_mac(&network, &mut saved);
     let AttachmentId { network: name, ifname, .. } = &saved.id;
 
@@ -79,6 +81,19 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         let _ = delete_unused_links(runtime, &saved);
     }
     connected
+}
+
+/// Returns an attachment's network with the live keys of its file. podman's API service may have older ones in memory.
+pub(crate) fn with_current_keys(runtime: &Runtime, saved: &SavedResult) -> Result<NetworkConfig, Error> {
+    let passed = NetworkConfig::from_saved(&saved.config, &runtime.config_dir)?;
+    let mut current = passed.clone();
+    match runtime.refresh(&mut current)? {
+        LiveValues { mistake: Some(mistake), .. } => Err(mistake),
+        LiveValues { has_file: true, .. } if current != passed => {
+            Conflist::from_network(&current)?.to_network(&runtime.config_dir)
+        }
+        _ => Ok(passed),
+    }
 }
 
 /// Converts the result of ADD to the response to `setup`.

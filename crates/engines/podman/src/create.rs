@@ -46,7 +46,10 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
     for (label, value) in network.labels.iter().flatten() {
         if let Some(option) = label.strip_prefix(OPTION_LABEL_PREFIX) {
             document.set_option(option, value);
-            network.options.get_or_insert_default().insert(option.to_owned(), value.clone());
+            let replaced = network.options.get_or_insert_default().insert(option.to_owned(), value.clone());
+            if replaced.is_some_and(|replaced| replaced != *value) {
+                runtime.warn(format!("the label {label} replaces the option {option}; give only one of them"));
+            }
         }
     }
 

@@ -1,7 +1,8 @@
 //! `podman network reload`, which calls `teardown` and then `setup` for each network of a running container.
 //!
-//! Disconnecting the container would end its connections, its virtual addresses and a drain. So `teardown` does nothing,
-//! and `setup` repairs the attachment. It connects the container anew only if that fails, or a setting has changed.
+//! Disconnecting the container would end its connections, its virtual addresses and a drain. So `teardown` does
+//! nothing, and `setup` repairs the attachment. It connects the container anew only if that fails, or a setting has
+//! changed.
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
@@ -42,7 +43,7 @@ pub(crate) fn keeps_connected(runtime: &Runtime, request: &Request) -> Result<bo
 pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<Value, Error> {
     let requested = container::build_saved_result(driver, netns, request)?;
     if let Some(saved) = runtime.cache.try_read_again(&requested)?
-        && has_same_settings(&saved, &requested)
+        && has_same_settings(runtime, &saved, &requested)?
         && repair(runtime, &saved)?
         && let Some(SavedResult { result: Some(result), .. }) = runtime.cache.try_read_again(&saved)?
     {
@@ -67,9 +68,11 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     Ok(response)
 }
 
-fn has_same_settings(saved: &SavedResult, requested: &SavedResult) -> bool {
-    (&saved.config, &saved.args, &saved.netns) == (&requested.config, &requested.args, &requested.netns)
-        && saved.capabilities.get(PORT_MAPPINGS) == requested.capabilities.get(PORT_MAPPINGS)
+fn has_same_settings(runtime: &Runtime, saved: &SavedResult, requested: &SavedResult) -> Result<bool, Error> {
+    let plugins = |saved| container::with_current_keys(runtime, saved).map(|network| network.plugins);
+    Ok(plugins(saved)? == plugins(requested)?
+        && (&saved.args, &saved.netns) == (&requested.args, &requested.netns)
+        && saved.capabilities.get(PORT_MAPPINGS) == requested.capabilities.get(PORT_MAPPINGS))
 }
 
 /// Repairs an attachment. Returns whether it is then known to be intact.

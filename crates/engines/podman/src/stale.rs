@@ -1,7 +1,7 @@
 //! Disconnects the containers that a power cut has ended.
 //!
-//! podman calls no `teardown` for them, and those with `--rm`, such as quadlets, never return. Their saved results would
-//! keep the network's bridge for good.
+//! podman calls no `teardown` for them, and those with `--rm`, such as quadlets, never return. Their saved results
+//! would keep the network's bridge for good.
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;

@@ -54,7 +54,7 @@ pub fn run(units: &[(&str, &str)]) -> ExitCode {
 fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error> {
     let runtime = Runtime::from_environment()
         .with_warning_handler(|warning| eprintln!("{warning}"))
-        .with_engine_networks(networks::store::podman::read_current);
+        .with_engine_networks(networks::store::read_engine_network);
     let style = Style::for_stream(&io::stdout());
     match command {
         Command::Network(command) | Command::NetworkGroup(command) => run_network_command(&runtime, command, style),
@@ -185,12 +185,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
             }
             repaired
         }
-        NetworkCommand::Update { .. } => {
-            Err(Error::config("cnm has no command to change a network").with_details(format!(
-                "edit its file in {}; containers that are already connected keep their settings",
-                runtime.config_dir.display()
-            )))
-        }
+        NetworkCommand::Update(arguments) => commands::update::update(runtime, &arguments),
         NetworkCommand::Reload { .. } => Err(Error::config("there is no command `reload`")
             .with_details("`cnm repair` restores the firewall rules, links and addresses of all containers")),
     }

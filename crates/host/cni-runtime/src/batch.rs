@@ -10,18 +10,30 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
+use cni_protocol::json::Json;
 use plugin_process::BATCH_ARGUMENT;
 use serde_json::{Map, Value};
 use system::coprocess::Coprocess;
 use system::process::Call;
 
-use crate::published_ports::CurrentNetworks;
+/// The current values of one network's live keys.
+#[derive(Debug, Clone)]
+pub struct LiveValues {
+    /// An object with the keys that are set.
+    pub(crate) values: Json,
+    /// The name under which the network's file has the plugin `firewall`.
+    pub(crate) firewall_name: String,
+    /// Whether the network has a file. nerdctl and Nomad keep theirs where cnm does not look.
+    pub has_file: bool,
+    /// The mistake in the file because of which a key keeps its last known value.
+    pub mistake: Option<Error>,
+}
 
 /// The state that is kept between plugin calls during one `cnm` command: running plugin processes, and cached lookups.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// A cache of the networks' current configurations, for looking up `acceptPublishedPorts` and the allow-lists.
-    pub(crate) networks: CurrentNetworks,
+    /// The live keys that were read, by the network's id and bridge.
+    pub(crate) live_values: HashMap<(String, Option<String>), LiveValues>,
     /// The configuration keys that each plugin binary supports. `None` if the binary does not list its keys.
     pub(crate) keys: HashMap<PathBuf, Option<Vec<String>>>,
     /// The running process of each plugin binary. `None` if the plugin needs a new process for each call.

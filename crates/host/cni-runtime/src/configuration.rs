@@ -100,7 +100,7 @@ impl NetworkConfig {
             version: choose_version(&conf)?,
             disable_check: read_flag(&conf, "disableCheck")?,
             disable_gc: read_flag(&conf, "disableGC")?,
-            metadata: Metadata::parse(&name, &bytes).with_allow_lists(firewall.map(|plugin| &plugin.conf)),
+            metadata: Metadata::parse(&name, &bytes).with_live_keys(firewall.map(|plugin| &plugin.conf)),
             name,
             plugins,
             bytes,
@@ -229,7 +229,7 @@ impl Plugin {
     }
 
     /// Whether this is the plugin `firewall`, or has an allow-list under an unknown name, as a renamed `firewall` does.
-    pub(crate) fn may_enforce_allow_lists(&self) -> bool {
+    pub fn may_enforce_allow_lists(&self) -> bool {
         let has_list = model::ALLOW_LIST_KEYS.iter().any(|key| !self.conf.values_of(key).is_empty());
         self.kind() == PluginKind::Firewall || (self.kind() == PluginKind::Other && has_list)
     }

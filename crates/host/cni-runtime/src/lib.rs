@@ -5,20 +5,19 @@
 
 #![warn(clippy::print_stderr)]
 
-pub mod allow_lists;
 mod batch;
 pub mod cache;
 pub mod configuration;
 pub mod container;
 pub mod endpoint;
 pub mod id;
+pub mod live_keys;
 pub mod metadata;
 pub mod own_keys;
 pub mod parallel;
 pub mod plugin_chain;
 pub mod plugin_choice;
 pub mod port_mapping;
-pub mod published_ports;
 pub mod repair;
 mod restriction;
 pub mod runtime;

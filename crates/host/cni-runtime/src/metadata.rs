@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use cni_protocol::json::{Json, Node};
 use model::AllowLists;
+use model::keys::firewall::ACCEPT_PUBLISHED_PORTS;
 use serde_json::Value;
 
 use crate::id::network_id;
@@ -27,7 +28,7 @@ pub struct Metadata {
     pub id: String,
     /// The network's labels, read from the keys in which podman and nerdctl save them.
     pub labels: BTreeMap<String, String>,
-    /// The options of the network driver (`--opt`), read from the key `args.podman_options`. The allow-lists are
+    /// The options of the network driver (`--opt`), read from the key `args.podman_options`. The live keys are
     /// read from the plugin `firewall`, where they can be changed.
     pub options: BTreeMap<String, String>,
     /// The options of the IPAM driver.
@@ -50,9 +51,16 @@ pub enum Origin {
 }
 
 impl Metadata {
-    /// Replaces the options `allowTo` and `allowFrom` with the keys in the configuration of the plugin `firewall`. An
-    /// invalid list changes nothing.
-    pub(crate) fn with_allow_lists(mut self, firewall: Option<&Json>) -> Self {
+    /// Replaces the options for the live keys of the plugin `firewall` with their values there. An invalid list changes
+    /// nothing.
+    pub(crate) fn with_live_keys(mut self, firewall: Option<&Json>) -> Self {
+        if let Some(Ok(Some(accepts))) = firewall.map(|conf| ACCEPT_PUBLISHED_PORTS.get(&Node::root(conf))) {
+            // An option that agrees with the key keeps its spelling.
+            let option = self.options.get(ACCEPT_PUBLISHED_PORTS.name);
+            if option.map(|option| !option.starts_with(['0', 'f', 'F'])) != Some(accepts) {
+                self.options.insert(ACCEPT_PUBLISHED_PORTS.name.into(), accepts.to_string());
+            }
+        }
         let lists = firewall.map_or(Ok(AllowLists::default()), |conf| AllowLists::read(&Node::root(conf)));
         for (key, list) in lists.iter().flat_map(AllowLists::by_key) {
             match list {

@@ -9,14 +9,14 @@ use model::{ACCEPT_PUBLISHED_PORTS, Netns};
 use serde_json::Value;
 use system::lock::lock_endpoint;
 
-use crate::allow_lists;
 use crate::cache::SavedResult;
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::endpoint::{EndpointState, LinkState, Locator, NetnsState, is_path_of_process};
+use crate::live_keys::{LiveValues, save_applied};
 use crate::plugin_chain::{PluginChain, network_of};
 use crate::plugin_choice::PluginOrigin;
 use crate::plugin_kind::PluginKind;
-use crate::published_ports::{Certainty, accept_published_ports_of, save_applied_value};
+use crate::restriction;
 use crate::runtime::Runtime;
 
 /// Selects what a repair checks, and when it calls a plugin's REPAIR command.
@@ -62,6 +62,17 @@ pub fn repair(
     saved: &SavedResult,
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
+    repair_plugins(runtime, locator, saved, mode, &|_| true)
+}
+
+/// Like [`repair`], for the plugins that `select` accepts.
+pub fn repair_plugins(
+    runtime: &Runtime,
+    locator: &Locator,
+    saved: &SavedResult,
+    mode: RepairMode,
+    select: &dyn Fn(&Plugin) -> bool,
+) -> Result<RepairReport, Error> {
     // Read the saved result before the checks. `is_unchanged` reads it again to detect a concurrent DEL or ADD.
     let saved_before = runtime.cache.try_read_again(saved)?;
     let endpoint = locator.try_locate(saved)?;
@@ -78,8 +89,9 @@ pub fn repair(
         _ => mode,
     };
 
-    let mut network = network_of(runtime, saved)?;
-    let list_mistake = runtime.refresh_allow_lists(&mut network);
+    let at_add = network_of(runtime, saved)?;
+    let mut network = at_add.clone();
+    let live = runtime.refresh(&mut network);
     let runtime = &runtime.for_network(&network);
     let mut not_checked = prepare_check(runtime, &mut network)?;
     // The automatic repair (`cnm repair --watch`, mode `HostOnly`) can race with a disconnect: the DEL of `portmap`,
@@ -103,7 +115,9 @@ pub fn repair(
         return Ok(RepairReport { not_checked, ..RepairReport::default() });
     }
 
-    let certainty = list_mistake.clone().and(use_current_accept_setting(runtime, &mut network, mode));
+    if live.as_ref().is_ok_and(|live| live.has_file) && mode != RepairMode::DryRun {
+        save_applied(&at_add, &network);
+    }
     put_firewall_before_portmap(&mut network);
 
     let located = saved.with_netns(&endpoint.netns);
@@ -112,31 +126,14 @@ pub fn repair(
         Ok(locator.try_locate(saved)?.link_state == endpoint.link_state
             && runtime.cache.try_read_again(saved)? == saved_before)
     };
-    let repair = ChainRepair { runtime, chain, saved, endpoint: &endpoint, mode, is_host_only, is_renamed, certainty };
-    let mut report = repair.run(&network, is_unchanged)?;
-    report.errors.extend(list_mistake.unwrap_or_default());
+    let repair = ChainRepair { runtime, chain, saved, endpoint: &endpoint, mode, is_host_only, is_renamed, live };
+    let mut report = repair.run(&network, select, is_unchanged)?;
+    report.errors.extend(repair.live.ok().and_then(|live| live.mistake));
     // `cnm status`, which uses a dry run, has its own check for ignored keys.
     if mode != RepairMode::DryRun {
-        report.errors.extend(allow_lists::find_ignored(runtime, &network));
+        report.errors.extend(restriction::find_ignored(runtime, &network));
     }
     Ok(report)
-}
-
-/// Updates `acceptPublishedPorts` in `network`, the configuration that was saved at ADD. Returns whether the new value
-/// is certain to be current.
-fn use_current_accept_setting(
-    runtime: &Runtime,
-    network: &mut NetworkConfig,
-    mode: RepairMode,
-) -> Result<Certainty, Error> {
-    let value_at_add = accept_published_ports_of(network);
-    let certainty = runtime.refresh_accept_published_ports(network)?;
-    if certainty == Certainty::Current && mode != RepairMode::DryRun {
-        // Save the current value under `/run`, so that later repairs can use it if the network's file becomes
-        // unreadable.
-        save_applied_value(network, value_at_add.as_ref());
-    }
-    Ok(certainty)
 }
 
 /// Calls CHECK, and if necessary REPAIR, of each plugin in one attachment's network.
@@ -149,9 +146,8 @@ struct ChainRepair<'a> {
     /// Whether the plugins must leave the container's network namespace alone.
     is_host_only: bool,
     is_renamed: bool,
-    /// Whether the plugin `firewall` is certain to get the current value of its key `acceptPublishedPorts`. That is
-    /// unknown if reading a file has failed.
-    certainty: Result<Certainty, Error>,
+    /// The live keys are unknown if reading a file has failed.
+    live: Result<LiveValues, Error>,
 }
 
 impl ChainRepair<'_> {
@@ -160,6 +156,7 @@ impl ChainRepair<'_> {
     fn run(
         &self,
         network: &NetworkConfig,
+        select: &dyn Fn(&Plugin) -> bool,
         is_unchanged: impl Fn() -> Result<bool, Error>,
     ) -> Result<RepairReport, Error> {
         let Self { chain, saved, endpoint, mode, .. } = self;
@@ -172,7 +169,7 @@ impl ChainRepair<'_> {
         let mut report = RepairReport::default();
         let mut lock = None;
         let mut has_firewall_failed = false;
-        for plugin in &network.plugins {
+        for plugin in network.plugins.iter().filter(|plugin| select(plugin)) {
             // Do not restore published ports after the repair of `firewall` has failed: its outdated or missing rules
             // could expose a port that should be closed.
             if has_firewall_failed
@@ -250,10 +247,11 @@ impl ChainRepair<'_> {
     /// Finds out whether `plugin` is cnm's.
     ///
     /// # Errors
-    /// If that is unknown, or if the plugin is `firewall` and would get an unknown value of `acceptPublishedPorts`.
+    /// If that is unknown, or if the plugin would get an unknown value of a live key.
     fn identify(&self, plugin: &Plugin) -> Result<PluginOrigin, Error> {
-        match &self.certainty {
-            Err(error) if plugin.kind() == PluginKind::Firewall => Err(error.clone()),
+        let has_live_key = model::keys::live().any(|(_, key)| !plugin.conf.values_of(key.name).is_empty());
+        match &self.live {
+            Err(error) if plugin.kind() == PluginKind::Firewall || has_live_key => Err(error.clone()),
             _ => self.runtime.plugin_origin(&plugin.name),
         }
     }
@@ -286,7 +284,7 @@ impl ChainRepair<'_> {
     /// - The same CHECK succeeds with `"acceptPublishedPorts": false`.
     fn may_be_intended(&self, plugin: &Plugin, request: &Value) -> bool {
         plugin.kind() == PluginKind::Firewall
-            && matches!(self.certainty, Ok(Certainty::MayBeOutdated))
+            && self.live.as_ref().is_ok_and(|live| !live.has_file)
             && is_intact_with_closed_ports(&self.chain, plugin, request)
     }
 }

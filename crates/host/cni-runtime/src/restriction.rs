@@ -6,8 +6,8 @@ use cni_protocol::Error;
 use ipnet::IpNet;
 use linux::Linux;
 use model::{
-    AttachmentId, Change, HostLock, Intent, Kernel, KernelNames, LinkName, LockMode, Netns, OwnerTag, Restriction,
-    RuleOwnerId, is_shared_group,
+    ALLOW_LIST_KEYS, AttachmentId, Change, HostLock, Intent, Kernel, KernelNames, LinkName, LockMode, Netns, OwnerTag,
+    Restriction, RuleOwnerId, is_shared_group,
 };
 use system::lock::lock_allow_lists;
 
@@ -78,4 +78,15 @@ pub(crate) fn disable_link(network: &NetworkConfig, attachment: &AttachmentId) -
         Linux::open(None)?.apply(Netns::Host, &[Change::Up(LinkName::Name(attachment.host_link()), false)]);
     }
     Ok(())
+}
+
+/// Returns an error for each plugin of another project that would ignore a running container's lists.
+pub(crate) fn find_ignored(runtime: &Runtime, network: &NetworkConfig) -> Vec<Error> {
+    if !network.has_allow_lists() {
+        return Vec::new();
+    }
+    let mut ignored = runtime.find_ignored_keys(network);
+    ignored.retain(|ignored| ignored.keys.iter().any(|key| ALLOW_LIST_KEYS.contains(&key.name)));
+    let advice = "let the network use cnm's plugin firewall";
+    ignored.iter().map(|ignored| Error::config(ignored.to_string()).with_details(advice)).collect()
 }

@@ -21,7 +21,6 @@ pub use system::user_namespace::is_rootless_podman;
 use crate::batch::Batch;
 use crate::cache::{Cache, SavedResult};
 use crate::configuration::{NetworkConfig, Plugin};
-use crate::published_ports::Certainty;
 
 /// The default of `NETCONFPATH`.
 const CONFIG_DIR: &str = "/etc/cni/net.d";
@@ -87,7 +86,7 @@ impl Runtime {
         Self { warning_handler: Some(handler), ..self }
     }
 
-    /// Lets [`Runtime::refresh_allow_lists`] find the networks of engines.
+    /// Lets [`Runtime::current_network`] find the networks of engines.
     #[must_use]
     pub fn with_engine_networks(self, read_engine_network: ReadEngineNetwork) -> Self {
         Self { read_engine_network, ..self }
@@ -218,18 +217,6 @@ impl Runtime {
         let keys = ask_for_keys(program)?;
         batch.keys.insert(program.to_owned(), keys.clone());
         Ok(keys)
-    }
-
-    /// Updates the key `acceptPublishedPorts` in `network`, a configuration that was saved at a container's ADD. See
-    /// [`crate::published_ports`].
-    ///
-    /// # Errors
-    /// If the value is unknown, because reading one of these files has failed.
-    pub fn refresh_accept_published_ports(&self, network: &mut NetworkConfig) -> Result<Certainty, Error> {
-        match self.batch() {
-            Some(mut batch) => batch.networks.update(network, &self.config_dir, &self.cache),
-            None => self.batched().refresh_accept_published_ports(network),
-        }
     }
 
     /// Locks the configuration directory, so that no other `cnm` command creates or removes a network until the

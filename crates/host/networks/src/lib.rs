@@ -9,6 +9,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`upgrade`] | `cnm upgrade`: migrates firewall settings, and reports the effect on published ports |
+//! | [`update`] | `cnm network update`: changes the keys that reach running containers |
 //! | [`repair`] | restores containers' links, addresses, routes and firewall rules that other programs have changed |
 //! | [`connect`] | `cnm connect`, `cnm disconnect` and `cnm check` |
 //! | [`create`] | creates networks, including overlays that so far exist only on other hosts |
@@ -25,7 +26,7 @@
 //! | [`new_network`] | translates the options of Docker and podman to a CNI configuration, and writes its JSON |
 //! | [`privileges`] | checks that the user is root |
 //! | [`daemon_socket`] | whether a daemon runs and answers |
-//! | [`text`] | suggestions for misspelt words, and JSON with its keys in the usual order |
+//! | [`readable`] | JSON with its keys in the usual order |
 
 #![warn(clippy::print_stderr)]
 
@@ -41,9 +42,10 @@ pub mod ingress;
 pub mod new_network;
 pub mod privileges;
 pub mod properties;
+pub mod readable;
 pub mod readiness;
 pub mod remove;
 pub mod repair;
 pub mod store;
-pub mod text;
+pub mod update;
 pub mod upgrade;

@@ -6,11 +6,9 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::SystemTime;
 use std::{fs, io, thread};
 
-use cni_protocol::Error;
 use cni_protocol::json::Json;
-use cni_runtime::published_ports::accept_published_ports_of;
 use cni_runtime::runtime::Runtime;
-use model::{AllowLists, KernelError};
+use model::KernelError;
 use netfilter::settings::{FILE, FirewallSettings};
 use system::daemon::UPGRADE_INTERVAL;
 
@@ -108,25 +106,16 @@ fn list_file_versions(config_dir: &Path) -> Vec<(SystemTime, u64)> {
     files.filter_map(|file| Some((file.modified().ok()?, file.len()))).collect()
 }
 
-/// The keys of a network whose change affects running containers.
-#[derive(PartialEq)]
-struct NetworkSettings {
-    name: String,
-    accepts_published: Option<Json>,
-    allow_lists: Result<AllowLists, Error>,
-}
+/// A network's name, one of its live keys, and the value.
+type NetworkSettings = (String, &'static str, Json);
 
-/// Returns the settings of the networks that have any. Returns `None` if reading has failed.
+/// Returns the live keys that any plugin has. Returns `None` if reading has failed.
 fn read_network_settings(runtime: &Runtime) -> Option<Vec<NetworkSettings>> {
     let mut settings = Vec::new();
     for network in read_networks(runtime).ok()?.networks {
-        let accepts_published = accept_published_ports_of(&network);
-        if accepts_published.is_some() || network.has_allow_lists() {
-            settings.push(NetworkSettings {
-                allow_lists: network.allow_lists(),
-                accepts_published,
-                name: network.name,
-            });
+        for (_, key) in model::keys::live() {
+            let values = network.plugins.iter().flat_map(|plugin| plugin.conf.values_of(key.name));
+            settings.extend(values.map(|value| (network.name.clone(), key.name, value.clone())));
         }
     }
     Some(settings)

@@ -24,7 +24,7 @@ use super::events::{CheckScope, EventSummary, is_link_of_network, needs_link};
 use super::failures::{Failures, RepairTarget, one_line};
 use super::foreign_rules::may_belong_to_other_plugin;
 use super::schedule::RoundOutcome;
-use networks::cluster::definitions::advertise_changed_allow_lists;
+use networks::cluster::definitions::advertise_live_keys;
 use networks::ingress;
 use networks::repair::{Outcome, follow_podman, host, repair_attachments};
 
@@ -57,7 +57,7 @@ impl Round<'_> {
         let mut listed =
             ingress::networks(&self.runtime).map(|networks| self.repair_overlays(&networks, &new_overlays));
         if self.summary.scope == CheckScope::All || self.failures.contains(&RepairTarget::Networks) {
-            listed = listed.and(advertise_changed_allow_lists(&self.runtime));
+            listed = listed.and(advertise_live_keys(&self.runtime));
         }
         if listed.is_err() {
             // The retry checks every overlay, so it replaces the retries of single overlays.

@@ -25,6 +25,7 @@ fn trace_names_the_list_and_an_entry_that_allows_the_connection() {
         ("app [2001:db8:7::20]:80", "allowTo", "[2001:db8:7::20]:80"),
         ("app 10.1.2.1", "allowTo", "10.1.2.1"),
         ("app 10.94.0.1:80", "allowTo", "10.94.0.1:80"),
+        ("app host:5432", "allowTo", "host:5432"),
         ("app 10.1.2.10:9090", "allowTo", "10.1.2.10:9090"),
         ("10.1.2.1 host:8080", "allowFrom", "10.1.2.1"),
         ("admin 10.1.2.10:8080", "allowFrom", "10.95.0.2"),
@@ -32,8 +33,9 @@ fn trace_names_the_list_and_an_entry_that_allows_the_connection() {
         let traced = site.run_cnm(&format!("trace {arguments}"));
         let text = Vec::from_iter(traced.text().split_whitespace()).join(" ");
         assert!(!traced.status.success() && text.contains(&format!("{key} of the network box")), "{text}");
-        assert!(text.contains(&format!("add {entry} to {key}")) && text.contains(FILE), "{text}");
-        site.apply_list(key, entry);
+        let remedy = format!("network update box --add {key}={entry}");
+        assert!(text.replace('\'', "").contains(&remedy), "{text}");
+        site.cnm(&remedy);
         site.cnm(&format!("trace {arguments}"));
     }
 }

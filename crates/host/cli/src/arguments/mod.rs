@@ -12,6 +12,7 @@ mod parsers;
 #[cfg(test)]
 mod tests;
 mod trace;
+mod update;
 
 use std::error::Error;
 use std::ffi::OsString;
@@ -31,6 +32,7 @@ pub(crate) use create::CreateArguments;
 pub(crate) use listing::{GraphArguments, InspectArguments, ListArguments};
 pub(crate) use maintenance::{InstallArguments, PruneArguments, RemoveArguments, RepairArguments, UninstallArguments};
 pub(crate) use trace::TraceArguments;
+pub(crate) use update::UpdateArguments;
 
 /// The width of the help texts on wide terminals.
 const HELP_WIDTH: usize = 100;
@@ -226,12 +228,9 @@ pub(crate) enum NetworkCommand {
     /// Restores what `cnm check` finds missing, for example firewall rules after `nft flush ruleset`, a deleted bridge,
     /// or a route in a container. Containers stay connected, and connections that work are not interrupted.
     Repair(RepairArguments),
-    /// Explain how to change a network
-    #[command(hide = true)]
-    Update {
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
+    /// Change the allow-lists or peers of a network, while its containers run
+    #[command(after_help = update::UPDATE_HELP)]
+    Update(UpdateArguments),
     /// Explain how to restore the firewall rules of a container
     #[command(hide = true)]
     Reload {
@@ -248,9 +247,13 @@ impl NetworkCommand {
     /// blocked only after that prompt.
     pub(crate) fn is_change(&self) -> bool {
         match self {
-            Self::Create(_) | Self::Rm(_) | Self::Connect(_) | Self::Disconnect(_) | Self::Del(_) | Self::Repair(_) => {
-                true
-            }
+            Self::Create(_)
+            | Self::Rm(_)
+            | Self::Connect(_)
+            | Self::Disconnect(_)
+            | Self::Del(_)
+            | Self::Repair(_)
+            | Self::Update(_) => true,
             Self::Ls(_)
             | Self::Inspect(_)
             | Self::Graph(_)
@@ -259,7 +262,6 @@ impl NetworkCommand {
             | Self::Status { .. }
             | Self::Trace(_)
             | Self::Prune(_)
-            | Self::Update { .. }
             | Self::Reload { .. } => false,
         }
     }
@@ -275,10 +277,11 @@ impl NetworkCommand {
             Self::Connect(arguments) => from_ref(&arguments.attachment.network),
             Self::Disconnect(arguments) | Self::Del(arguments) => from_ref(&arguments.attachment.network),
             Self::Check(arguments) => from_ref(&arguments.network),
+            Self::Update(arguments) => from_ref(&arguments.network),
             Self::Status { network } => network.as_slice(),
             Self::Prune(arguments) => arguments.network.as_slice(),
             Self::Repair(arguments) => arguments.network.as_slice(),
-            Self::Create(_) | Self::Exists { .. } | Self::Update { .. } | Self::Reload { .. } => return None,
+            Self::Create(_) | Self::Exists { .. } | Self::Reload { .. } => return None,
         })
     }
 }

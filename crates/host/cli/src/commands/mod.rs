@@ -14,4 +14,5 @@ pub(crate) mod sandbox;
 pub(crate) mod status;
 pub(crate) mod trace;
 pub(crate) mod uninstall;
+pub(crate) mod update;
 pub(crate) mod upgrade;

@@ -4,10 +4,10 @@
 //! In the output, an attachment is called a "connection".
 
 use cni_protocol::{AttachmentId, Code, Error};
-use cni_runtime::allow_lists::is_list_mistake;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
+use cni_runtime::plugin_chain::network_of;
 use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::Runtime;
 use docker_driver::Containers;
@@ -99,21 +99,21 @@ pub(super) fn repair_containers(
     let failed_count = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Failed(_))).count();
     if failed_count > 0 {
         // Errors are printed without colours.
-        let text = host_text + &describe_outcomes(&outcomes, mode, Style::PLAIN) + &describe_intact(&outcomes);
+        let text = host_text + &describe_outcomes(runtime, &outcomes, mode, Style::PLAIN) + &describe_intact(&outcomes);
         let msg = format!("{failed_count} of {} connections cannot be repaired\n{text}", outcomes.len());
         return Err(Error::new(Code::Internal, msg.trim_end()));
     }
     let locator = Locator::default();
     let json = outcomes.iter().map(|(saved, outcome)| to_json(&locator, saved, outcome, mode)).collect();
     Ok(Repaired {
-        changes: host_text + &describe_outcomes(&outcomes, mode, style),
+        changes: host_text + &describe_outcomes(runtime, &outcomes, mode, style),
         summary: describe_intact(&outcomes),
         json,
     })
 }
 
 /// Returns a line for each attachment that is not intact, followed by the reasons.
-fn describe_outcomes(outcomes: &[(SavedResult, Outcome)], mode: RepairMode, style: Style) -> String {
+fn describe_outcomes(runtime: &Runtime, outcomes: &[(SavedResult, Outcome)], mode: RepairMode, style: Style) -> String {
     let mut text = String::new();
     let locator = Locator::default();
     for (saved, outcome) in outcomes {
@@ -129,7 +129,12 @@ fn describe_outcomes(outcomes: &[(SavedResult, Outcome)], mode: RepairMode, styl
                 (state, differences.iter().map(ToString::to_string).collect())
             }
             Outcome::Failed(errors) => {
-                let remedy = if errors.iter().any(|error| error.code == Code::Io || is_list_mistake(error)) {
+                let has_mistake = || {
+                    network_of(runtime, saved)
+                        .and_then(|mut network| runtime.refresh(&mut network))
+                        .is_ok_and(|live| live.mistake.is_some())
+                };
+                let remedy = if errors.iter().any(|error| error.code == Code::Io) || has_mistake() {
                     "correct that error, and repeat the repair".to_owned()
                 } else {
                     advice(&locator, saved)

@@ -5,7 +5,7 @@
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
 use diagnosis::probes::{ProbedConnection, Probes};
-use diagnosis::status::{self, Findings, NetworkReport, NetworkStatus};
+use diagnosis::status::{self, Findings, ListsInForce, NetworkReport, NetworkStatus};
 use docker_driver::Containers;
 use model::Problem;
 use networks::default_drop;
@@ -33,6 +33,9 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     if !report.networks.is_empty() {
         let rows: Vec<_> = report.networks.iter().map(network_row).collect();
         tables.push(style.table(["NETWORK", "DRIVER", "CONTAINERS", "STATE"], &rows));
+        tables.push(
+            report.networks.iter().map(|network| lists_line(&network.name, network.allow_lists.as_ref())).collect(),
+        );
     }
     if !report.hosts.is_empty() {
         tables.push(port_test_table(&report.hosts, style));
@@ -58,6 +61,25 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     Ok(Output::new(text, json!(report)).with_problems(&report.findings.problems))
 }
 
+/// Says which allow-lists are in force in a network.
+fn lists_line(network: &str, lists: Option<&ListsInForce>) -> String {
+    const MAX_ENTRIES: usize = 10;
+
+    let mut options = Vec::new();
+    for (key, entries) in lists.into_iter().flatten().rev() {
+        let Some(entries) = entries else { continue };
+        let (shown, rest) = entries.split_at(entries.len().min(MAX_ENTRIES));
+        let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        options.push(format!("{key}={}{more}", shown.join(",")));
+    }
+    let state = match lists {
+        None => "unknown".to_owned(),
+        Some(_) if options.is_empty() => "not set".to_owned(),
+        Some(_) => options.join("; "),
+    };
+    format!("lists in force for {network}: {state}\n")
+}
+
 fn network_row(network: &NetworkStatus) -> [String; 4] {
     let state = if network.ready { "ready" } else { "not ready" };
     [network.name.clone(), network.driver.clone(), network.containers.to_string(), state.to_owned()]
@@ -73,7 +95,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     if is_root() {
         docker_driver::catch_up(runtime, Containers::New);
     }
-    let NetworkReport { network, has_status, findings, unchecked, probes } =
+    let NetworkReport { network, has_status, findings, unchecked, probes, allow_lists } =
         status::examine_network(runtime, argument)?;
 
     let is_ready = findings.problems.is_empty();
@@ -95,6 +117,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
         );
     }
     text += &format!("\n{}{}", scope_text(&findings, style), findings_text(&findings, style));
+    text += &lists_line(&network.name, allow_lists.as_ref());
     text += &probes_text(&probes, style);
     if is_root() {
         text += &default_drop::ufw_advice_for(&runtime.saved_results_of(&network.name)?).unwrap_or_default();
@@ -103,6 +126,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     let mut json = json!({"network": network.name, "ready": is_ready, "asked": has_status});
     json["examined"] = json!(findings.examined);
     json["notExamined"] = json!(findings.not_examined);
+    json["allowLists"] = json!(allow_lists);
     json["probes"] = json!(probes);
     let mut findings_json = json!(findings);
     for (key, list) in [("problems", &findings.problems), ("warnings", &findings.warnings)] {

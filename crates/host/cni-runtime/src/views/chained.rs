@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use cni_protocol::json::Node;
+use cni_protocol::json::{Json, Node};
 use model::keys::types::Bits;
 use model::keys::{Key, bandwidth, portmap};
 
@@ -29,6 +29,23 @@ pub struct BandwidthLimit {
 }
 
 impl NetworkConfig {
+    /// Returns the value of a plugin's key, unless it is missing or `null`.
+    pub fn value_of(&self, plugin: &str, key: &str) -> Option<Json> {
+        let plugin = self.plugin(PluginKind::from_name(plugin))?;
+        Some(Node::root(&plugin.conf).get(key).ok()??.value().clone())
+    }
+
+    /// Returns the key `acceptPublishedPorts`.
+    pub fn accept_published_ports(&self) -> Option<Json> {
+        self.value_of("firewall", model::ACCEPT_PUBLISHED_PORTS)
+    }
+
+    /// Whether the network may have an allow-list, even an invalid one. Executes no plugin to find that out.
+    pub fn has_allow_lists(&self) -> bool {
+        let mut firewalls = self.plugins.iter().filter(|plugin| plugin.may_enforce_allow_lists());
+        firewalls.any(|plugin| model::ALLOW_LIST_KEYS.iter().any(|key| !plugin.conf.values_of(key).is_empty()))
+    }
+
     /// Returns the configuration of each `portmap` entry in the network's list of `plugins`.
     pub fn portmaps(&self) -> impl Iterator<Item = PortmapConf<'_>> {
         let portmaps = self.plugins.iter().filter(|plugin| plugin.kind() == PluginKind::Portmap);

@@ -33,6 +33,11 @@ impl Plugin {
 }
 
 impl NetworkConfig {
+    /// Whether two configurations describe one network. Networks of two runtimes may have the same name.
+    pub fn is_same_network(&self, other: &Self) -> bool {
+        self.name == other.name && self.driver_conf().bridge() == other.driver_conf().bridge()
+    }
+
     /// Returns the configuration of the network's driver.
     pub fn driver_conf(&self) -> DriverConf<'_> {
         self.main_plugin().driver_conf()

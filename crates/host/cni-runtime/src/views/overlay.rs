@@ -5,6 +5,7 @@
 //! address ranges. This module returns only what the file says.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use cni_protocol::Error;
 use cni_protocol::json::Node;
@@ -52,6 +53,16 @@ impl OverlayConf<'_> {
     /// Whether the overlay has a routing mesh (the key `ingress`).
     pub fn has_ingress(&self) -> bool {
         keys::INGRESS.read(&self.0).unwrap_or_default()
+    }
+
+    /// Returns the key `peers`.
+    pub fn peers(&self) -> Result<Vec<IpAddr>, Error> {
+        keys::PEERS.read(&self.0)?.iter().map(Node::as_ip).collect()
+    }
+
+    /// Returns a warning if all `peers` assign the same addresses.
+    pub fn find_shared_addresses(&self) -> Option<Error> {
+        keys::find_shared_addresses(&self.0).ok()?
     }
 
     /// Whether the containers are Kubernetes pods.

@@ -1,5 +1,7 @@
 //! The check of `cnm status` for containers that escape a network's allow-lists.
 
+use std::collections::BTreeMap;
+
 use cni_protocol::Error;
 use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
@@ -7,8 +9,10 @@ use cni_runtime::container;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::runtime::Runtime;
+use cni_runtime::views::GatewayMode;
 use linux::Linux;
-use model::{ALL_LINKS, AllowEntry, AllowList, AllowLists, AllowedPeer, Kernel, Netns};
+use model::{ALL_LINKS, ALLOW_LIST_KEYS, AllowEntry, AllowList, AllowLists, AllowedPeer, Family, Kernel, Netns};
+use networks::cni_status::safety_keys::check_label;
 
 use super::findings::{Findings, network_problem};
 
@@ -19,6 +23,9 @@ pub(super) fn examine(
     network: &NetworkConfig,
     saved_results: &[SavedResult],
 ) {
+    for error in ALLOW_LIST_KEYS.into_iter().filter_map(|key| check_label(network, key)) {
+        findings.add(network_problem(&network.name, error));
+    }
     let Some(lists) = runtime.allow_lists(network).ok().filter(AllowLists::restricts) else { return };
     for saved in attached_to(saved_results, &network.name) {
         let name = container::name_or_sandbox(saved);
@@ -33,13 +40,35 @@ pub(super) fn examine(
         match find_bypass(runtime, &lists, saved, saved_results) {
             Ok(None) => {}
             Ok(Some((way, key))) => {
-                let advice = format!("disconnect {name} there, or give that network the same {key}");
+                let advice = format!(
+                    "unless {name} is meant to join both sides, disconnect it there, or give that network the same {key}"
+                );
                 let warning = Error::config(format!("{name} also has {way}, which leads around {key}"));
                 findings.add_warning(&network.name, warning.with_details(advice));
             }
             Err(error) => findings.not_examined.push(format!("the other interfaces of {name}: {error}")),
         }
     }
+}
+
+/// A network's allow-lists by key. A list that is `None` allows everything.
+pub type ListsInForce = BTreeMap<&'static str, Option<Vec<String>>>;
+
+/// Returns the lists that the kernel has for a network's containers, or that its first container would get.
+pub(super) fn in_force(
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    saved_results: &[SavedResult],
+) -> Result<ListsInForce, Error> {
+    let locator = Locator::default();
+    let running =
+        attached_to(saved_results, &network.name).find(|saved| locator.netns_state(saved) != NetnsState::Deleted);
+    let lists = match (running, netfilter::applied_allow_lists(&network.name, network.bridge_name().as_deref())?) {
+        (None, _) => runtime.allow_lists(network)?,
+        (Some(saved), Some(applied)) if !lacks_rules(saved)? => applied,
+        (Some(_), _) => AllowLists::default(),
+    };
+    Ok(lists.by_key().into_iter().map(|(key, list)| (key, list.map(AllowList::to_strings))).collect())
 }
 
 /// Whether a running container has no lists in the kernel. This also covers the containers that a repair skips.
@@ -69,12 +98,22 @@ fn find_bypass(
         let (way, other_lists) = match saved_results.iter().find(is_of_link) {
             Some(other) => {
                 let mut network = network_of(runtime, other)?;
-                runtime.refresh_allow_lists(&mut network)?;
+                runtime.refresh(&mut network)?;
                 let mut other_lists = runtime.allow_lists(&network)?;
                 // An internal network has no clients, but its containers reach the host.
                 if network.driver_conf().is_internal() {
                     other_lists.from = Some(AllowList::default());
                     other_lists.to.get_or_insert(AllowList(vec![AllowEntry { peer: AllowedPeer::Host, ports: None }]));
+                }
+                // `allowFrom` follows a port into the other network, whose gateway mode admits nothing else.
+                let has_nat = network.ip_subnets().iter().all(|subnet| {
+                    network.driver_conf().gateway_mode(Family::of(subnet.addr())) == Some(GatewayMode::Nat)
+                });
+                if has_nat
+                    && network.bridge_name().is_some()
+                    && other.port_mappings().iter().all(|port| saved.port_mappings().contains(port))
+                {
+                    other_lists.from = Some(AllowList::default());
                 }
                 (format!("the network {}", network.name), other_lists)
             }

@@ -33,6 +33,7 @@ use serde::Serialize;
 use system::process::is_root;
 use system::progress;
 
+pub use self::allow_lists::ListsInForce;
 pub use self::daemons::Daemon;
 pub use self::findings::Findings;
 use self::findings::network_problem;
@@ -67,6 +68,9 @@ pub struct NetworkStatus {
     pub unchecked: usize,
     /// Whether the network has no problem, and accepts new containers.
     pub ready: bool,
+    /// `None` if the lists are unknown.
+    #[serde(rename = "allowLists")]
+    pub allow_lists: Option<ListsInForce>,
 }
 
 /// The state of this host.
@@ -156,6 +160,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
             containers: attached_to(&saved_results, name).count(),
             unchecked,
             ready: can_start,
+            allow_lists: allow_lists::in_force(runtime, network, &saved_results).ok(),
         });
     }
 
@@ -242,6 +247,9 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
         return Ok(false);
     }
 
+    if let Some(warning) = network.overlay().and_then(|overlay| overlay.find_shared_addresses()) {
+        findings.add_warning(name, warning);
+    }
     ignored_keys::examine_plugins(findings, runtime, network);
     let has_status = cni_status::check_network(runtime, network)?;
     if has_status {
@@ -266,6 +274,8 @@ pub struct NetworkReport {
     pub unchecked: usize,
     /// The results of the probes.
     pub probes: Probes,
+    /// `None` if the lists are unknown.
+    pub allow_lists: Option<ListsInForce>,
 }
 
 /// Checks one network and its containers. `argument` is the network's name or id.
@@ -284,7 +294,14 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     let has_status = examine_cni_status(&mut findings, runtime, &network)?;
     if !is_root() {
         findings.not_examined.push("the host and the containers; to examine them, run `cnm status` as root".into());
-        return Ok(NetworkReport { network, has_status, findings, unchecked: 0, probes: Probes::default() });
+        return Ok(NetworkReport {
+            network,
+            has_status,
+            findings,
+            unchecked: 0,
+            probes: Probes::default(),
+            allow_lists: None,
+        });
     }
 
     safety_settings::examine(&mut findings, std::slice::from_ref(&network), Coverage::OnlyNetworks);
@@ -311,7 +328,8 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     }
     findings.add_probes(&probes);
     findings.not_examined.push(NEVER_EXAMINED.into());
-    Ok(NetworkReport { network, has_status, findings, unchecked, probes })
+    let allow_lists = allow_lists::in_force(runtime, &network, &saved_results).ok();
+    Ok(NetworkReport { network, has_status, findings, unchecked, probes, allow_lists })
 }
 
 impl Report {

@@ -5,7 +5,6 @@ use cni_protocol::json::Json;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
-use cni_runtime::published_ports::accept_published_ports_of;
 use model::{ACCEPT_PUBLISHED_PORTS, Family, Problem, Severity};
 use netfilter::settings::{FILE, FirewallSettings};
 
@@ -88,7 +87,7 @@ fn examine_source_restrictions(
     coverage: Coverage,
 ) -> Result<(), Error> {
     let is_host_open = settings.accepts_published == Some(true);
-    let is_open = |network: &NetworkConfig| accept_published_ports_of(network) == Some(Json::Bool(true));
+    let is_open = |network: &NetworkConfig| network.accept_published_ports() == Some(Json::Bool(true));
     let is_ufw_excluded =
         ["table ip filter", "table ip6 filter"].iter().all(|table| settings.allows_rules_in(table) == Some(false));
     if is_ufw_excluded || !(is_host_open || networks.iter().any(is_open)) {
@@ -109,7 +108,7 @@ fn examine_source_restrictions(
             let error = Error::config(format!("\"{ACCEPT_PUBLISHED_PORTS}\": true {effect}"));
             warn(findings, network, error.with_details(advice));
         }
-        is_overridden_by_host |= accept_published_ports_of(network).is_none();
+        is_overridden_by_host |= network.accept_published_ports().is_none();
     }
 
     let covers_host = matches!(coverage, Coverage::WholeHost);

@@ -12,8 +12,8 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::views::OverlaySettings;
 use ipnet::IpNet;
+use model::default_host_prefix;
 use model::keys::vxlan_overlay::{CONTROL_PLANE, ENCRYPTED, HOST_PREFIX, INGRESS, MTU, PORT, UNDERLAY, VNI};
-use model::{ALLOW_LIST_KEYS, default_host_prefix};
 use serde::Deserialize;
 
 use crate::cluster::{agent, agent_files};
@@ -278,16 +278,17 @@ pub(crate) fn define_existing(network: &NetworkConfig) {
     }
 }
 
-/// Advertises the overlays whose allow-lists were changed in their files, so that new hosts get the current lists.
-pub fn advertise_changed_allow_lists(runtime: &Runtime) -> Result<(), Error> {
+/// Advertises the overlays whose live keys were changed in their files, so that new hosts get the current values.
+pub fn advertise_live_keys(runtime: &Runtime) -> Result<(), Error> {
     let advertised = agent_files::claimed_options();
     if advertised.is_empty() {
         return Ok(());
     }
-    for network in store::read_networks(runtime)?.networks.iter().filter(|network| network.allow_lists().is_ok()) {
+    for network in store::read_networks(runtime)?.networks.iter().filter(|network| runtime.allow_lists(network).is_ok())
+    {
         let options = definition(network).and_then(|overlay| overlay.options);
         let Some((options, advertised)) = options.zip(advertised.get(&network.name)) else { continue };
-        if ALLOW_LIST_KEYS.iter().any(|key| options.get(*key) != advertised.get(*key)) {
+        if model::keys::live().any(|(_, key)| options.get(key.name) != advertised.get(key.name)) {
             // Another command may be removing the overlay.
             let _lock = runtime.lock_configurations()?;
             if network.file.exists() {
@@ -298,11 +299,11 @@ pub fn advertise_changed_allow_lists(runtime: &Runtime) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the settings of an overlay that change only if it is created again: its definition without the allow-lists.
+/// Returns the settings of an overlay that change only if it is created again: its definition without the live keys.
 pub(crate) fn fixed_definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
     let mut overlay = definition(network)?;
     if let Some(options) = &mut overlay.options {
-        options.retain(|name, _| !ALLOW_LIST_KEYS.contains(&name.as_str()));
+        options.retain(|name, _| model::keys::live().all(|(_, key)| key.name != name));
     }
     Some(overlay)
 }

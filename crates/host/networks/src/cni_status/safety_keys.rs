@@ -6,11 +6,13 @@ use std::collections::BTreeMap;
 use cni_protocol::Error;
 use cni_protocol::json::Json;
 use cni_runtime::configuration::{NetworkConfig, Plugin};
+use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
-use cni_runtime::published_ports::accept_published_ports_of;
 use cni_runtime::runtime::Runtime;
+use model::AllowList;
 use model::keys::{self, macvlan, tuning};
 use model::{ACCEPT_PUBLISHED_PORTS, ALLOW_LIST_KEYS};
+use system::message::quote;
 
 use crate::new_network::safety_options::{find_conflicting_names, opening_key};
 
@@ -39,7 +41,8 @@ pub(crate) fn refuse_misplaced_allow_lists(network: &NetworkConfig) -> Result<()
     // A network's `bytes` have been parsed before.
     let document = Json::parse(&network.bytes).unwrap_or(Json::Null);
     for key in ALLOW_LIST_KEYS {
-        if let Some(error) = check_place(network, &document, key, &["firewall"]).or_else(|| check_label(network, key)) {
+        let label = if network.metadata.options.contains_key(key) { None } else { check_label(network, key) };
+        if let Some(error) = check_place(network, &document, key, &["firewall"]).or(label) {
             return Err(error.context(format!("network {}", network.name)));
         }
     }
@@ -75,7 +78,6 @@ pub fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
         mistakes.push(error.with_details("set \"gatewayModeIPv4\": \"nat\" in the network's first plugin instead"));
     }
     mistakes.extend(check_accept_option(network));
-    mistakes.extend(ALLOW_LIST_KEYS.into_iter().filter_map(|key| check_label(network, key)));
     mistakes
 }
 
@@ -162,10 +164,10 @@ fn check_values(entries: &[&Plugin], reader: &str, key: &str) -> Option<Error> {
 /// Returns a message if the option `acceptPublishedPorts` that the network lists does not do what it seems to do.
 fn check_accept_option(network: &NetworkConfig) -> Option<Error> {
     let option = network.metadata.options.get(ACCEPT_PUBLISHED_PORTS)?;
-    match accept_published_ports_of(network) {
+    match network.accept_published_ports() {
         Some(Json::Bool(true)) if option.is_empty() => Some(
             Error::config(format!("the option {ACCEPT_PUBLISHED_PORTS} is empty, which opens the published ports"))
-                .with_details("create the network again with the value true or false, and all its other settings"),
+                .with_details(format!("give it the value true or false, as with `cnm network update {} -o {ACCEPT_PUBLISHED_PORTS}=false`", network.name)),
         ),
         None if opening_key(ACCEPT_PUBLISHED_PORTS, option).is_none() => Some(
             Error::config(format!("the key {ACCEPT_PUBLISHED_PORTS} has no effect in \"podman_options\""))
@@ -175,19 +177,34 @@ fn check_accept_option(network: &NetworkConfig) -> Option<Error> {
     }
 }
 
-/// Returns a message if a network has the allow-list `key` only as a label.
-fn check_label(network: &NetworkConfig, key: &str) -> Option<Error> {
+/// Returns a message if a network's label promises another allow-list `key` than the network has.
+pub fn check_label(network: &NetworkConfig, key: &str) -> Option<Error> {
     let label = format!("cnm.{key}");
-    if !network.metadata.labels.contains_key(&label) || network.metadata.options.contains_key(key) {
+    let promised = AllowList::parse_option(key, network.metadata.labels.get(&label)?);
+    let promised = promised.ok().map(|list| list.to_strings().join(","));
+    let actual = network.metadata.options.get(key);
+    if actual.is_some() && promised.as_ref() == actual {
         return None;
     }
-    let error = Error::config(format!("the label {label} has no effect, so the network lacks that list"));
-    let advice = if network.file.is_file() {
-        format!("in {}, delete the label, or add {key} and run `cnm repair`", network.file.display())
-    } else {
-        format!("give the option -o {key} instead")
+
+    let name = &network.name;
+    let update = |value: Option<&String>| match value {
+        Some(value) => format!("`cnm network update {name} -o {}`", quote(&format!("{key}={value}"))),
+        None => format!("`cnm network update {name} --unset {key}`"),
     };
-    Some(error.with_details(advice))
+    let advice = if network.metadata.origin == Origin::Docker {
+        format!(
+            "Docker's driver has no allow-lists; run `docker network rm {name}`, and create it again without the label, or with podman"
+        )
+    } else if !network.file.is_file() {
+        format!("give the option -o {key} instead")
+    } else if promised.is_some() {
+        format!("{} applies the label, and {} keeps the network as it is", update(promised.as_ref()), update(actual))
+    } else {
+        format!("the label is invalid; run {}", update(actual))
+    };
+    let state = if actual.is_some() { "has another list" } else { "lacks that list" };
+    Some(Error::config(format!("the label {label} has no effect, so the network {state}")).with_details(advice))
 }
 
 #[cfg(test)]
@@ -252,9 +269,13 @@ mod tests {
 
     #[test]
     fn an_allow_list_that_is_only_a_label_is_reported() {
-        let labels = r#""nerdctlLabels": {"cnm.allowTo": "none"},"#;
-        assert!(mistakes(labels, r#"{"type": "firewall"}"#).concat().contains("cnm.allowTo has no effect"));
-        assert_eq!(mistakes(labels, r#"{"type": "firewall", "allowTo": ["none"]}"#), [""; 0]);
+        let check = |keys: &str| {
+            let labels = r#""nerdctlLabels": {"cnm.allowTo": "None"}"#;
+            let list = format!(r#"{{"name": "web", {labels}, "plugins": [{{{keys} "type": "firewall"}}]}}"#);
+            check_label(&NetworkConfig::from_saved(list.as_bytes(), "/nonexistent".as_ref()).unwrap(), "allowTo")
+        };
+        assert!(check("").unwrap().msg.contains("cnm.allowTo has no effect"));
+        assert_eq!(check(r#""allowTo": ["none"],"#), None);
     }
 
     #[test]

@@ -4,9 +4,9 @@
 use cni_protocol::COMMON_KEYS;
 use cni_protocol::json::{Node, same_key};
 
-use crate::text::misspelling::most_similar;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
+use model::keys::misspelling::most_similar;
 
 /// Reports a warning for each key that a plugin of the network does not support. Checks the IPAM plugins, too.
 ///

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use crate::new_network::{Conflist, EndpointSettings};
 use crate::properties::has_family;
-use crate::text::misspelling::most_similar;
+use model::keys::misspelling::most_similar;
 use system::message::quote;
 
 /// Docker's `--driver-opt` key that sets the name of the container's interface.

@@ -35,8 +35,8 @@ enum Reach {
 
 impl Reach {
     /// Returns the reach that counts for the order of the default routes.
-    fn of(network: &NetworkConfig) -> Self {
-        let Ok(AllowLists { to: Some(list), .. }) = network.allow_lists() else { return Self::Everywhere };
+    fn of(runtime: &Runtime, network: &NetworkConfig) -> Self {
+        let Ok(AllowLists { to: Some(list), .. }) = runtime.allow_lists(network) else { return Self::Everywhere };
         if has_explicit_metric(network) {
             Self::Everywhere
         } else if list.0.is_empty() {
@@ -72,14 +72,6 @@ struct Preference {
     reach: Reach,
 }
 
-impl Preference {
-    fn of(runtime: &Runtime, saved: &SavedResult) -> Self {
-        let network = NetworkConfig::from_saved(&saved.config, &runtime.config_dir);
-        let reach = network.as_ref().map(Reach::of).unwrap_or_default();
-        Self { gw_priority: gateway_priority(&saved.config), reach }
-    }
-}
-
 /// The interfaces of a sandbox that are connected to networks.
 pub(crate) struct GatewayOrder<'a> {
     sandbox: Sandbox,
@@ -98,8 +90,20 @@ impl<'a> GatewayOrder<'a> {
         let sandbox = Sandbox::at(&saved.netns);
         let others =
             host_results.iter().filter(|other| sandbox.is_at(&other.netns) && other.id.ifname != saved.id.ifname);
-        let saved_results =
-            Vec::from_iter(once(saved).chain(others).map(|saved| (saved, Preference::of(runtime, saved))));
+        let attachments = Vec::from_iter(once(saved).chain(others));
+
+        let mut saved_results = Vec::new();
+        for &saved in &attachments {
+            let mut network = NetworkConfig::from_saved(&saved.config, &runtime.config_dir).ok();
+            if attachments.len() > 1
+                && let Some(network) = &mut network
+            {
+                // If the current lists are unknown, the saved ones count.
+                let _ = runtime.refresh(network);
+            }
+            let reach = network.map(|network| Reach::of(runtime, &network)).unwrap_or_default();
+            saved_results.push((saved, Preference { gw_priority: gateway_priority(&saved.config), reach }));
+        }
         let has_preference = saved_results.iter().any(|(_, preference)| *preference != Preference::default());
         has_preference.then_some(Self { sandbox, saved_results })
     }

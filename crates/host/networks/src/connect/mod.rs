@@ -41,8 +41,8 @@ use crate::connect::target::{ResolvedSelector, Selector};
 use crate::create::remote_overlays;
 use crate::new_network::INTERFACE_PREFIX;
 use crate::properties::DEFAULT_IFNAME;
-use crate::text::misspelling::most_similar;
 use crate::{held_ports, store};
+use model::keys::misspelling::most_similar;
 
 /// The options of `cnm connect`, which are modelled on `docker network connect`.
 #[derive(Debug, Clone, Default)]
@@ -431,10 +431,9 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     };
 
     let mut network = network_of(runtime, &saved)?;
-    if let Some(mistake) = runtime.refresh_allow_lists(&mut network)? {
+    if let Some(mistake) = runtime.refresh(&mut network)?.mistake {
         return Err(mistake);
     }
-    runtime.refresh_accept_published_ports(&mut network)?;
     let located = saved.with_netns(&Locator::default().path(&saved));
     let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;
     if is_checked

@@ -11,7 +11,7 @@ use crate::create::pool::{Pool, Pools};
 use crate::new_network::{Driver, parse_driver};
 use crate::privileges::is_missing_for_user;
 use crate::store::podman::DRIVERS;
-use crate::text::misspelling::most_similar;
+use model::keys::misspelling::most_similar;
 
 /// The file with the address pools and default options for new networks.
 pub(crate) const FILE: &str = "/etc/cni/cnm.toml";

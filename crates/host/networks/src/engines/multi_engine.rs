@@ -8,7 +8,6 @@ use agent_protocol::Difference;
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
-use cni_runtime::published_ports;
 use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
 use serde_json::{Map, Value, json};
@@ -116,7 +115,7 @@ pub fn check_same_overlay_settings(new: &NetworkConfig, existing: &NetworkConfig
 /// affect all of the overlay's containers.
 fn network_wide_keys(network: &NetworkConfig) -> Result<Map<String, Value>, Error> {
     let mut keys = Conflist::from_network(network)?.network_wide_keys();
-    if let Some(value) = published_ports::accept_published_ports_of(network) {
+    if let Some(value) = network.accept_published_ports() {
         keys.insert(ACCEPT_PUBLISHED_PORTS.to_owned(), json!(value));
     }
     Ok(keys)

@@ -15,7 +15,7 @@ const MAX_ADVERTISED_BYTES: usize = 4096;
 const LONG_LIST: &str = "a long list with the hash ";
 
 /// Parses the option `key`, and checks that a network with this driver and these `options` can enforce it.
-pub(super) fn parse(driver: Driver, key: &str, options: &BTreeMap<String, String>) -> Result<Vec<String>, Error> {
+pub(crate) fn parse(driver: Driver, key: &str, options: &BTreeMap<String, String>) -> Result<Vec<String>, Error> {
     if !driver.is_routed_by_host() {
         return Err(Error::config(
             "the packets of this network do not pass the host's routing, so no rule could refuse them",

@@ -15,7 +15,7 @@ use model::keys::{bridge, host_local, portmap, tuning};
 use serde_json::{Map, Value, json};
 
 use super::safety_options::opening_key;
-use crate::text::readable::Readable;
+use crate::readable::Readable;
 
 /// The key in a conflist's `args` object that stores a container's `--gw-priority`.
 const GATEWAY_PRIORITY: &str = "gateway_priority";
@@ -118,16 +118,19 @@ impl Conflist {
         self.json["disableGC"] = json!(true);
         self.enable_stable_addresses();
 
-        let mut options = self.json["args"]["podman_options"].as_object().into_iter().flatten();
-        let opens_ports = options.any(|(name, value)| opening_key(name, value.as_str().unwrap_or_default()).is_some());
-        if opens_ports && kind_of(self.main_plugin()) == PluginKind::Overlay {
+        if self.was_created_with_open_ports() && kind_of(self.main_plugin()) == PluginKind::Overlay {
             self.json["args"][OWN_HOST_OPTIONS] = json!(true);
         }
     }
 
     /// Whether an overlay's options that open ports are known to have been chosen on this host.
     pub fn has_own_host_options(&self) -> bool {
-        self.json["args"][OWN_HOST_OPTIONS] == true
+        self.json["args"][OWN_HOST_OPTIONS] == true || !self.was_created_with_open_ports()
+    }
+
+    fn was_created_with_open_ports(&self) -> bool {
+        let mut options = self.json["args"]["podman_options"].as_object().into_iter().flatten();
+        options.any(|(name, value)| opening_key(name, value.as_str().unwrap_or_default()).is_some())
     }
 
     /// Sets `ipam.args.stableAddresses`, with which `host-local` gives a restarted container its previous address.

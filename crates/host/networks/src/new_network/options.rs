@@ -254,7 +254,7 @@ pub(crate) fn replace_key_with_option(
 }
 
 /// Parses a boolean like Go's `strconv.ParseBool`. An option without a value (`-o icc`) is `true`.
-pub(super) fn parse_flag(text: &str) -> Result<bool, Error> {
+pub(crate) fn parse_flag(text: &str) -> Result<bool, Error> {
     match text {
         "" | "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),

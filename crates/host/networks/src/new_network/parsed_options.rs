@@ -13,7 +13,7 @@ use super::driver::Driver;
 use super::error::NetworkError;
 use super::options::Setting::{Chained, Isolate, Key, Metric, NoDefaultRoute, ReadByCnm, Unsupported};
 use super::options::{INTERFACE_PREFIX, OPTIONS, OptionSpec, families, invalid_value, parse_bits, parse_flag};
-use crate::text::misspelling::most_similar;
+use model::keys::misspelling::most_similar;
 
 /// A new network's `-o` options after parsing, grouped by the plugin that receives them.
 #[derive(Debug)]

@@ -49,7 +49,7 @@ const OWN_STATE: [&str; 11] = [
     "/run/cnm-repaired",
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",
-    cni_runtime::published_ports::APPLIED_VALUES_DIRECTORY,
+    cni_runtime::live_keys::APPLIED_VALUES_DIRECTORY,
     netfilter::ALLOW_LISTS_DIRECTORY,
     "/run/overlay-agent.drained",
     "/run/overlay-agent.health",

@@ -6,9 +6,10 @@
 mod dhcp_lease;
 pub mod follow_podman;
 pub mod host;
+mod lists_first;
 pub mod mark_endpoints;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use cni_protocol::{AttachmentId, Error};
 use cni_runtime::cache::SavedResult;
@@ -16,6 +17,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
 use cni_runtime::metadata::Origin;
 use cni_runtime::parallel;
+use cni_runtime::plugin_chain::publish_again;
 use cni_runtime::repair::{RepairMode, RepairReport};
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{lock, short_name};
@@ -109,6 +111,9 @@ pub fn repair_attachments(
     let mut seen_networks = HashSet::new();
     order.sort_by_cached_key(|&index| !seen_networks.insert(&saved_results[index].id.network));
 
+    let restored =
+        if mode == RepairMode::DryRun { HashMap::new() } else { lists_first::restore(runtime, saved_results, mode) };
+
     let locator = Locator::default();
     let repair_one = |runtime: &Runtime, &index: &usize| {
         let saved = &saved_results[index];
@@ -117,7 +122,15 @@ pub fn repair_attachments(
             // A DEL has removed the attachment during the repair. That explains any differences or errors, so ignore
             // them.
             _ if !runtime.cache.contains(saved) => Outcome::Disconnected,
-            Ok(report) => report.into(),
+            Ok(mut report) => {
+                if let Some(restored) = restored.get(&index) {
+                    report.differences.extend_from_slice(&restored.differences);
+                    if restored.has_early_ports && later_publishers.contains(&index) && report.errors.is_empty() {
+                        report.errors.extend(lock(&saved.netns).and_then(|_lock| publish_again(runtime, saved)).err());
+                    }
+                }
+                report.into()
+            }
             Err(error) => Outcome::Failed(vec![error]),
         }
     };
@@ -187,7 +200,7 @@ fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
 pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<(), Error> {
     let is_selected = |network: &NetworkConfig| name.is_none_or(|name| network.name == name);
     define_missed_overlays(runtime)?;
-    definitions::advertise_changed_allow_lists(runtime)?;
+    definitions::advertise_live_keys(runtime)?;
     loop {
         let overlays = podman_copies::overlays(runtime)?;
         for error in follow_podman::apply_changes(runtime)?.removal_errors {

@@ -128,6 +128,15 @@ impl DockerNetwork {
     }
 }
 
+/// Fails if the options of a Docker network have an allow-list.
+pub fn refuse_allow_lists(options: &BTreeMap<String, String>) -> Result<(), Error> {
+    let Some(key) = model::ALLOW_LIST_KEYS.into_iter().find(|key| options.contains_key(*key)) else { return Ok(()) };
+    let msg = format!(
+        "option {key} cannot be enforced with Docker, whose containers have a second interface in docker_gwbridge"
+    );
+    Err(Error::config(msg).with_details("use a network with --internal instead, or run these containers with podman"))
+}
+
 /// Returns the path of the file for the Docker network with this id.
 pub fn path(id: &str) -> PathBuf {
     Path::new(DIRECTORY).join(format!("{id}.json"))

@@ -17,7 +17,7 @@ pub(crate) mod unlisted;
 use std::fs;
 use std::path::Path;
 
-use cni_protocol::Error;
+use cni_protocol::{Code, Error};
 use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::{
     Directory, NetworkConfig, RESERVED_NETWORK_NAME, find_network, read_candidates, read_directory,
@@ -28,7 +28,7 @@ use cni_runtime::runtime::Runtime;
 use linux::named_netns;
 use system::process::is_root;
 
-use crate::text::misspelling::most_similar;
+use model::keys::misspelling::most_similar;
 
 const LIST_ADVICE: &str = "`cnm network ls` lists all networks";
 
@@ -62,6 +62,25 @@ pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<Netw
         if is_hidden { hidden.push(network) } else { stored.networks.push(network) }
     }
     Ok((stored, hidden))
+}
+
+/// Reads podman's or Docker's file for a network that was saved at a container's ADD. If both have the overlay,
+/// podman's counts, as in [`read_networks`].
+pub fn read_engine_network(runtime: &Runtime, saved: &NetworkConfig) -> Result<Option<NetworkConfig>, Error> {
+    let id = &saved.metadata.id;
+    let of_podman = || podman::read_network(&saved.name, &runtime.config_dir);
+    match saved.metadata.origin {
+        Origin::Podman => Ok(of_podman()?.filter(|network| network.metadata.id == *id)),
+        Origin::Docker => match of_podman() {
+            Ok(Some(network)) if network.overlay().is_some() && network.is_same_network(saved) => Ok(Some(network)),
+            Err(error) if error.code == Code::Io => Err(error),
+            _ => {
+                let network = docker::read::<docker::DockerNetwork>(&docker::path(id))?;
+                network.map(|network| network.to_cni(&runtime.config_dir)).transpose()
+            }
+        },
+        Origin::Cnm | Origin::Other => Ok(None),
+    }
 }
 
 /// Finds a network in `NETCONFPATH` by its name, without parsing the other networks' files. `None` means that only a

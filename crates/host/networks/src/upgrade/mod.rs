@@ -25,7 +25,6 @@ use std::io::ErrorKind;
 use cni_protocol::Error;
 use cni_protocol::json::Json;
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::published_ports::accept_published_ports_of;
 use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::views::GatewayMode;
@@ -254,7 +253,7 @@ fn describe_source_restriction(rules: &[AllowRule], networks: &[NetworkConfig], 
     text += &ufw_commands(&ports);
 
     for network in
-        networks.iter().filter(|network| is_unprotected(network) && accept_published_ports_of(network).is_none())
+        networks.iter().filter(|network| is_unprotected(network) && network.accept_published_ports().is_none())
     {
         // Do not advise `ufw route allow to SUBNET`: it would also open the ports that the administrator has limited to
         // certain clients.
@@ -276,7 +275,7 @@ fn describe_source_restriction(rules: &[AllowRule], networks: &[NetworkConfig], 
 }
 
 fn accepts_published_ports(network: &NetworkConfig) -> bool {
-    accept_published_ports_of(network) == Some(Json::Bool(true))
+    network.accept_published_ports() == Some(Json::Bool(true))
 }
 
 /// Whether other machines may connect to every port of a network's containers.

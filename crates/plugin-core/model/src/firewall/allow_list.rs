@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use crate::Protocol;
 use crate::hash::hex_of_sha512;
 use crate::keys::firewall::{ALLOW_FROM, ALLOW_TO};
+use crate::keys::misspelling::most_similar;
 
 const MAX_ENTRIES: usize = 10_000;
 /// The only entry of a list that allows nothing.
@@ -23,6 +24,13 @@ pub const ALLOW_LIST_KEYS: [&str; 2] = [ALLOW_TO.name, ALLOW_FROM.name];
 pub fn similar_allow_list_key(name: &str) -> Option<&'static str> {
     let letters = name.replace(['_', '-', ' '], "");
     ALLOW_LIST_KEYS.into_iter().find(|key| key.eq_ignore_ascii_case(&letters))
+}
+
+/// Returns the list whose key `name` misspells in the plugin `firewall`, as `allowedTo` does.
+#[must_use]
+pub fn misspelt_allow_list_key(name: &str) -> Option<&'static str> {
+    let key = similar_allow_list_key(name).or_else(|| most_similar(name, &ALLOW_LIST_KEYS))?;
+    (!key.eq_ignore_ascii_case(name)).then_some(key)
 }
 
 /// A network's allow-lists. A missing list allows everything.
@@ -94,7 +102,7 @@ impl AllowLists {
     pub fn read(conf: &Node<'_>) -> Result<Self, Error> {
         if let Json::Object(members) = conf.value() {
             for (name, _) in members {
-                if let Some(key) = similar_allow_list_key(name).filter(|key| !key.eq_ignore_ascii_case(name)) {
+                if let Some(key) = misspelt_allow_list_key(name) {
                     return Err(Error::config(format!("unknown key {name:?}; did you mean {key}?")));
                 }
             }
@@ -104,12 +112,19 @@ impl AllowLists {
 
     /// Replaces the lists in the configuration of the plugin `firewall`.
     pub fn write(&self, conf: &mut Json) {
-        for (key, list) in self.by_key() {
-            match list {
-                Some(list) => conf.set(key, Json::Array(list.to_strings().into_iter().map(Json::String).collect())),
+        for key in ALLOW_LIST_KEYS {
+            match self.to_json(key) {
+                Some(list) => conf.set(key, list),
                 None => conf.remove(key),
             }
         }
+    }
+
+    /// Returns the value of one of the two keys.
+    #[must_use]
+    pub fn to_json(&self, key: &str) -> Option<Json> {
+        let (_, list) = self.by_key().into_iter().find(|(name, _)| *name == key)?;
+        Some(Json::Array(list?.to_strings().into_iter().map(Json::String).collect()))
     }
 
     /// Returns each key with its list.
@@ -174,8 +189,15 @@ impl AllowList {
 
         let mut entries = Vec::with_capacity(count);
         for text in texts {
-            let invalid = |reason| Error::config(format!("entry {:?}: {reason}", text.trim()));
-            let entry = parse_entry(&text.to_ascii_lowercase()).map_err(invalid)?;
+            let invalid = |reason: &str| Error::config(format!("entry {:?}: {reason}", text.trim()));
+            let entry = parse_entry(&text.to_ascii_lowercase()).map_err(|reason| {
+                match respell(&text.to_ascii_lowercase(), entries.last()) {
+                    Some(spelling) if key == ALLOW_TO.name => {
+                        invalid(&format!("expected a destination with at most one port or range; write {spelling}"))
+                    }
+                    _ => invalid(reason),
+                }
+            })?;
             if key == ALLOW_FROM.name && !matches!(entry, AllowEntry { peer: AllowedPeer::Subnet(_), ports: None }) {
                 return Err(invalid("expected a client's address or subnet, without a port"));
             }
@@ -191,6 +213,36 @@ impl AllowList {
     pub fn to_strings(&self) -> Vec<String> {
         if self.0.is_empty() { vec![NONE.to_owned()] } else { self.0.iter().map(ToString::to_string).collect() }
     }
+}
+
+/// Returns how to write what `*:443`, `tcp/443` or `internet:80,443` means. `previous` is the entry before `text`.
+fn respell(text: &str, previous: Option<&AllowEntry>) -> Option<String> {
+    let mut previous = previous.copied();
+    let mut spellings = Vec::new();
+    for part in text.split(',').map(str::trim) {
+        let (peer, ports) = match part.rsplit_once(':') {
+            Some(("*" | "any" | "all" | "", ports)) => (AllowedPeer::Internet, ports),
+            Some(("tcp" | "udp", _)) | None => {
+                (previous.filter(|entry| entry.ports.is_some()).map_or(AllowedPeer::Internet, |entry| entry.peer), part)
+            }
+            Some((peer, _)) if peer.contains(':') && !peer.contains(']') => return None,
+            Some((peer, ports)) => (parse_peer(peer).ok()?, ports),
+        };
+        let ports = match ports.split_once(['/', ':']) {
+            Some((protocol @ ("tcp" | "udp"), range)) => parse_ports(&format!("{range}/{protocol}")),
+            _ => parse_ports(ports),
+        };
+        let entry = AllowEntry { peer, ports: Some(ports.ok()?) };
+        if spellings.is_empty()
+            && let Some(previous) = previous.filter(|previous| previous.peer == peer && previous.ports.is_some())
+        {
+            spellings.push(previous.to_string());
+        }
+        spellings.push(entry.to_string());
+        previous = Some(entry);
+    }
+    let separator = if text.contains(',') { " and " } else { "," };
+    Some(spellings.join(separator))
 }
 
 /// Parses an entry in lower case.

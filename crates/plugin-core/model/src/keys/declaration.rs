@@ -151,6 +151,8 @@ pub struct Declaration {
     pub help: &'static str,
     /// Whether other projects' plugins of the same name ignore the key.
     pub only_cnm: bool,
+    /// Whether a change in the network's file reaches running containers.
+    pub is_live: bool,
     /// The value with which nothing is lost if the key is ignored. `None` if that value is the default.
     pub off_value: Option<DefaultValue>,
     /// `None` if the key does not concern safety.
@@ -174,6 +176,7 @@ pub(super) const fn key(name: &'static str) -> Declaration {
         default: Described("none"),
         help: "",
         only_cnm: false,
+        is_live: false,
         off_value: None,
         safety: None,
         option: None,
@@ -207,6 +210,10 @@ impl Declaration {
 
     pub(super) const fn only_cnm(self) -> Self {
         Self { only_cnm: true, ..self }
+    }
+
+    pub(super) const fn live(self) -> Self {
+        Self { is_live: true, ..self }
     }
 
     pub(super) const fn off_value(self, off_value: DefaultValue) -> Self {

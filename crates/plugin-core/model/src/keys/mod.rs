@@ -5,6 +5,7 @@
 
 mod declaration;
 pub mod help;
+pub mod misspelling;
 mod plugins;
 mod read;
 

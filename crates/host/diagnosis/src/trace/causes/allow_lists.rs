@@ -1,11 +1,13 @@
 //! Explains a probe that `allowTo` or `allowFrom` has refused.
 
+use std::net::IpAddr;
+
 use cni_protocol::Error;
-use cni_runtime::metadata::Origin;
 use model::keys::firewall::ALLOW_TO;
 use model::{AllowEntry, AllowedPeer, OwnerTag, PortRange};
 use networks::store;
 use packet_trace::{Cause, Protocol};
+use system::message::quote;
 
 use super::Failure;
 
@@ -23,7 +25,11 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         };
         let ports =
             protocol.map(|protocol| PortRange { protocol, first: destination.port(), last: destination.port() });
-        AllowEntry { peer: AllowedPeer::Subnet(destination.ip().into()), ports }
+        // The program may use another of the host's addresses than the trace has chosen.
+        let means_host =
+            connection.is_host_address(destination.ip()) && connection.options.to.name.parse::<IpAddr>().is_err();
+        let peer = if means_host { AllowedPeer::Host } else { AllowedPeer::Subnet(destination.ip().into()) };
+        AllowEntry { peer, ports }
     } else {
         AllowEntry { peer: AllowedPeer::Subnet(packet.source.ip().into()), ports: None }
     };
@@ -36,14 +42,14 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         return Ok(Some(cause.with_advice(format!("add {entry} to that list"))));
     };
 
-    let change = match network.metadata.options.get(key) {
-        Some(list) if list == "none" => format!("replace none with {entry} in {key}"),
-        _ => format!("add {entry} to {key}"),
-    };
-    let advice = match network.metadata.origin {
-        _ if network.is_from_cached_result => format!("{change} in the network's file, and restart a container"),
-        Origin::Podman => format!("{change} under \"options\" in {}, and run `cnm repair`", network.file.display()),
-        _ => format!("{change} of the plugin firewall in {}, and run `cnm repair`", network.file.display()),
+    let advice = if network.is_from_cached_result {
+        format!("add {entry} to {key} in the network's file, and restart a container")
+    } else {
+        format!(
+            "add {entry} to {key}: `cnm network update {} --add {}`",
+            network.name,
+            quote(&format!("{key}={entry}"))
+        )
     };
     let text = format!("{key} of the network {} has no entry for {entry}", network.name);
     Ok(Some(failure.restate(text).with_advice(advice)))

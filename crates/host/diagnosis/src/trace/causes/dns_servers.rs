@@ -115,7 +115,8 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
         && let Some(network) = client.networks().find(|network| network.has_no_way_out())
     {
         let reason = format!("the network {} has allowTo=none, so only its containers' names resolve", network.name);
-        let advice = "replace none with the destination's address in the network's file, and run `cnm repair`";
+        let advice =
+            format!("allow the destination, as with `cnm network update {} --add allowTo=internet`", network.name);
         return Ok(lookup.failure(reason).with_advice(advice));
     }
     if !is_embedded {

@@ -4,8 +4,8 @@
 use std::net::IpAddr;
 
 use cni_protocol::Error;
+use model::keys::misspelling::most_similar;
 use model::{KernelNames, RuntimeResolver, VIRTUAL_PREFIX, service_of_virtual_name};
-use networks::text::misspelling::most_similar;
 use packet_trace::{Answer, Cause, CauseKind, Report, ask};
 use resolver_client::{ALTERNATIVE_ADDRESS, Directory};
 

@@ -1,11 +1,13 @@
 //! Finds the directories in which rootful and rootless podman save their networks.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::is_rootless_podman;
+use system::lock::lock_foreign_file;
 use system::process::is_root;
 
 use super::caller::flag;
@@ -30,6 +32,12 @@ pub(crate) fn networks_directories() -> Result<Vec<PathBuf>, Error> {
         directories.push(ROOTFUL_DIRECTORY.into());
     }
     Ok(directories)
+}
+
+/// Takes the lock that podman holds while it changes a network, or connects a container.
+pub(crate) fn lock_networks() -> Result<File, Error> {
+    let path = rootless_directory().map_or(Path::new("/run/lock"), PathBuf::as_path).join(LOCK_FILE);
+    lock_foreign_file(&path).map_err(|error| Error::io("lock", &path, error))
 }
 
 /// Where the podman of this process's user saves its networks. `None` for a user without a home directory.

@@ -8,8 +8,7 @@ use std::time::SystemTime;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::{Directory, NetworkConfig};
-use cni_runtime::metadata::Origin;
-use cni_runtime::runtime::{Runtime, is_rootless_podman};
+use cni_runtime::runtime::is_rootless_podman;
 use ipnet::IpNet;
 use model::ALLOW_LIST_KEYS;
 use serde::Deserialize;
@@ -43,18 +42,10 @@ pub(crate) fn read_network(name: &str, config_dir: &Path) -> Result<Option<Netwo
     for directory in networks_directories()? {
         let file = directory.join(format!("{name}.json"));
         if let Some(saved) = read(&file)? {
-            return translate(&saved, &file, config_dir);
+            return translate(&saved, &file, config_dir).map_err(|error| error.context(file.display()));
         }
     }
     Ok(None)
-}
-
-/// Reads the present form of a network that was saved at a container's ADD, if the network is podman's.
-pub fn read_current(runtime: &Runtime, saved: &NetworkConfig) -> Result<Option<NetworkConfig>, Error> {
-    if saved.metadata.origin != Origin::Podman {
-        return Ok(None);
-    }
-    Ok(read_network(&saved.name, &runtime.config_dir)?.filter(|network| network.metadata.id == saved.metadata.id))
 }
 
 /// Returns the name and the subnets of each podman network, whatever its driver is.
@@ -134,11 +125,11 @@ fn read(file: &Path) -> Result<Option<Value>, Error> {
 }
 
 fn invalid(error: serde_json::Error) -> Error {
-    Error::config(error.to_string())
+    Error::new(Code::Decoding, error.to_string())
 }
 
 /// Converts a podman network to a CNI configuration. Returns `None` if the network does not use one of cnm's drivers.
-fn translate(saved: &Value, file: &Path, config_dir: &Path) -> Result<Option<NetworkConfig>, Error> {
+pub(crate) fn translate(saved: &Value, file: &Path, config_dir: &Path) -> Result<Option<NetworkConfig>, Error> {
     let Some(driver) = saved["driver"].as_str().and_then(find_driver) else { return Ok(None) };
     let conflist = configuration(driver, &PodmanNetwork::deserialize(saved).map_err(invalid)?)?;
     let network = conflist.to_network(config_dir)?;

@@ -104,3 +104,27 @@ fn different_lists_have_different_hashes() {
         }
     }
 }
+
+#[test]
+fn other_programs_spellings_of_ports_are_corrected() {
+    for (list, spelling) in [
+        ("*:443", "internet:443"),
+        ("tcp/443", "internet:443"),
+        ("host:UDP/53", "host:53/udp"),
+        ("internet:80,443", "internet:80,internet:443"),
+        ("10.0.0.1:80, 443", "10.0.0.1:80,10.0.0.1:443"),
+    ] {
+        let error = AllowList::parse_option("allowTo", list).unwrap_err();
+        assert!(error.msg.ends_with(&format!("write {spelling}")), "{error}");
+    }
+}
+
+#[test]
+fn only_slips_count_as_misspelt_lists() {
+    assert_eq!(["allowedTo", "alowTo", "allow_to"].map(misspelt_allow_list_key), [Some("allowTo"); 3]);
+    assert_eq!(misspelt_allow_list_key("allowForm"), Some("allowFrom"));
+    let known = crate::keys::read_by("firewall").into_iter().map(|key| key.name);
+    for name in known.chain(["ALLOWTO", "allowedTables", "args", "comment"]) {
+        assert_eq!(misspelt_allow_list_key(name), None, "{name}");
+    }
+}

@@ -8,14 +8,14 @@ declare_keys! {
         .default(Described("`nftables` if the kernel supports it, else `iptables`"));
     /// Whether cnm opens [published ports](#published-ports) in [another firewall](../../security.md#other-firewalls),
     /// such as ufw, that would drop the connections.
-    ACCEPT_PUBLISHED_PORTS: Flag = key("acceptPublishedPorts").only_cnm().safety(Restricts).option(Host)
+    ACCEPT_PUBLISHED_PORTS: Flag = key("acceptPublishedPorts").live().only_cnm().safety(Restricts).option(Host)
         .default(Described("the host's setting, else `true` unless ufw is active"));
     /// Where the containers may connect: `internet`, `host`, addresses and subnets, each with an optional `:PORT`, or
     /// `none`. See [allow-lists](../../allow-lists.md).
-    ALLOW_TO: List = key("allowTo").type_name("list of strings").default(Described("everywhere")).only_cnm()
+    ALLOW_TO: List = key("allowTo").live().type_name("list of strings").default(Described("everywhere")).only_cnm()
         .safety(Restricts).option(Cluster(Described("everywhere")));
     /// The addresses and subnets that may connect to the containers, or `none`.
-    ALLOW_FROM: List = key("allowFrom").type_name("list of strings").default(Described("all clients")).only_cnm()
+    ALLOW_FROM: List = key("allowFrom").live().type_name("list of strings").default(Described("all clients")).only_cnm()
         .safety(Restricts).option(Cluster(Described("all clients")));
     /// `same-bridge` [drops traffic](#isolation-between-bridges) from other bridges that are not `open`. `isolated`
     /// also drops traffic between this bridge's containers.

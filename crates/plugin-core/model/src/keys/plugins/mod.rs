@@ -21,6 +21,11 @@ pub mod vxlan_overlay;
 
 use super::declaration::Declaration;
 
+/// Returns the [live](Declaration::is_live) keys, each with its plugin's name.
+pub fn live() -> impl Iterator<Item = (&'static str, &'static Declaration)> {
+    PLUGINS.iter().flat_map(|(plugin, keys)| keys.iter().filter(|key| key.is_live).map(|key| (*plugin, *key)))
+}
+
 /// The name of each plugin that has keys, with the keys that it declares. An IPAM plugin's keys are in `ipam`.
 pub const PLUGINS: &[(&str, &[&Declaration])] = &[
     ("bridge", bridge::KEYS),

@@ -1,6 +1,10 @@
 //! The keys that the plugin `vxlan-overlay` adds to the keys of `bridge`, or gives another default.
 
+use cni_protocol::Error;
+use cni_protocol::json::Node;
+
 use super::bridge;
+use super::host_local;
 use crate::keys::declaration::*;
 
 declare_keys! {
@@ -36,7 +40,7 @@ declare_keys! {
     CONTROL_PLANE: Text = key("controlPlane").words(&["overlay-agent", "evpn"]).default(Word("overlay-agent"))
         .option(Host);
     /// Instead of a control plane: the tunnel addresses of all hosts, including this one.
-    PEERS: List = key("peers").type_name("list of addresses");
+    PEERS: List = key("peers").live().type_name("list of addresses");
     /// Instead of a control plane: a multicast group. `underlay` must be an interface.
     GROUP: Address = key("group");
     /// Instead of a control plane: [each container's host](#static-list-of-containers), as `mac` and `vtep`. No
@@ -50,4 +54,26 @@ declare_keys! {
     /// For the pods of [Kubernetes](../../kubernetes.md#without-the-manifest): the network
     /// [outlives its pods](#pod-networks), and kube-proxy's rules apply. Needs `overlay-agent`.
     POD_NETWORK: Flag = key("podNetwork").default(Off);
+}
+
+/// Returns a warning if an overlay has several `peers`, and nothing in its `ipam` tells their addresses apart.
+pub fn find_shared_addresses(conf: &Node<'_>) -> Result<Option<Error>, Error> {
+    let Some(ipam) = conf.object("ipam")? else { return Ok(None) };
+    if PEERS.read(conf)?.len() < 2 {
+        return Ok(None);
+    }
+    let sets = host_local::RANGES.read(&ipam)?;
+    for range in sets.iter().flat_map(|set| set.as_list().unwrap_or_default()).chain([ipam]) {
+        let limits = [HOST_PREFIX.name, host_local::RANGE_START.name, host_local::RANGE_END.name];
+        if let Some(subnet) = host_local::SUBNET.get(&range)?
+            && limits.iter().all(|key| range.value().values_of(key).is_empty())
+        {
+            let prefix = (subnet.prefix_len() + 8).min(subnet.max_prefix_len() - 4);
+            let error = Error::config(format!("without hostPrefix, all peers assign the same addresses in {subnet}"));
+            return Ok(Some(
+                error.with_details(format!("add \"hostPrefix\": {prefix} beside \"subnet\" on each host")),
+            ));
+        }
+    }
+    Ok(None)
 }

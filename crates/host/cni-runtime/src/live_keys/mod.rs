@@ -1,0 +1,174 @@
+//! Gives a running container's configuration the current values of the [live keys](model::keys::live).
+//!
+//! A check or repair uses the configuration that was saved at the container's ADD. But all containers of a network
+//! share the rules for these keys, so an old value would undo a change for the whole network. The network's file is the
+//! source. Without a valid file, the last known values stay.
+
+mod last_known;
+
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Code, Error};
+use model::keys::vxlan_overlay::PEERS;
+use model::{ALLOW_LIST_KEYS, AllowLists, keys, misspelt_allow_list_key};
+
+pub use self::last_known::APPLIED_VALUES_DIRECTORY;
+pub(crate) use self::last_known::save_applied;
+pub use crate::batch::LiveValues;
+use crate::configuration::{NetworkConfig, Plugin, read_candidates};
+use crate::plugin_kind::PluginKind;
+use crate::runtime::Runtime;
+
+impl Runtime {
+    /// Reads the file of a network that was saved at a container's ADD, whichever engine has it.
+    ///
+    /// # Errors
+    /// [`Code::Io`] if reading has failed. Any other code means that an engine's file is invalid.
+    pub fn current_network(&self, saved: &NetworkConfig) -> Result<Option<NetworkConfig>, Error> {
+        let files = read_candidates(&self.config_dir, &saved.name)?.networks;
+        match files.into_iter().find(|file| file.is_same_network(saved)) {
+            Some(file) => Ok(Some(file)),
+            None => (self.read_engine_network)(self, saved),
+        }
+    }
+
+    /// Updates the live keys in the plugins of `network`.
+    ///
+    /// # Errors
+    /// If a value is unknown, because reading a file has failed.
+    pub fn refresh(&self, network: &mut NetworkConfig) -> Result<LiveValues, Error> {
+        let id = (network.metadata.id.clone(), network.bridge_name());
+        let cached = self.batch().and_then(|batch| batch.live_values.get(&id).cloned());
+        let live = cached.map_or_else(|| self.read_live_values(network), Ok)?;
+        if let Some(mut batch) = self.batch() {
+            batch.live_values.entry(id).or_insert_with(|| live.clone());
+        }
+        self.write_live_values(network, &live)?;
+        Ok(live)
+    }
+
+    fn read_live_values(&self, network: &NetworkConfig) -> Result<LiveValues, Error> {
+        let (file, mut mistake) = match self.current_network(network) {
+            Ok(file) => (file, None),
+            Err(error) if error.code == Code::Io => return Err(error),
+            // A damaged file concerns running containers only if it was meant to restrict them.
+            Err(error) if error.code == Code::Decoding && !network.has_allow_lists() => (None, None),
+            Err(error) => (None, Some(error.context("the network's settings and allow-lists stay as they were"))),
+        };
+
+        let mut values = Json::Object(Vec::new());
+        for (plugin, key) in keys::live() {
+            let value = match file.as_ref().map(|file| self.read_from_file(file, plugin, key.name)) {
+                Some(Ok(value)) => value,
+                Some(Err(error)) if error.code == Code::Io => return Err(error),
+                invalid => {
+                    mistake = mistake.or(invalid.and_then(Result::err));
+                    last_known::read(self, network, plugin, key.name)?
+                }
+            };
+            if let Some(value) = value {
+                values.set(key.name, value);
+            }
+        }
+
+        let firewalls = file.as_ref().map(|file| self.firewalls(file)).transpose()?.unwrap_or_default();
+        let firewall_name = firewalls.first().map_or("firewall", |plugin| &plugin.name).to_owned();
+        Ok(LiveValues { values, firewall_name, has_file: file.is_some(), mistake })
+    }
+
+    /// Reads a key from a network's file. An invalid list must not reach a plugin, which would then repair nothing.
+    fn read_from_file(&self, file: &NetworkConfig, plugin: &str, key: &str) -> Result<Option<Json>, Error> {
+        let keep = |error: Error, what| error.context(file.file.display()).context(format!("{what} stay as they were"));
+        if ALLOW_LIST_KEYS.contains(&key) {
+            return Ok(self.allow_lists(file).map_err(|error| keep(error, "the allow-lists"))?.to_json(key));
+        }
+        if key == PEERS.name
+            && let Some(overlay) = file.overlay()
+        {
+            overlay.peers().map_err(|error| keep(error, "the peers"))?;
+        }
+        Ok(file.value_of(plugin, key))
+    }
+
+    fn write_live_values(&self, network: &mut NetworkConfig, live: &LiveValues) -> Result<(), Error> {
+        let value_of = |key: &str| live.values.values_of(key).pop();
+        // Removing the lists of a plugin that the file had gained since the container's ADD needs that plugin, too.
+        let concerns_lists = ALLOW_LIST_KEYS.into_iter().any(|key| value_of(key).is_some())
+            || network.has_allow_lists()
+            || (!network.has_plugin(PluginKind::Firewall)
+                && netfilter::has_allow_lists(&network.name, network.bridge_name().as_deref())?);
+        let mut kinds = Vec::new();
+        for plugin in &network.plugins {
+            kinds.push(if concerns_lists && self.is_firewall(plugin)? { PluginKind::Firewall } else { plugin.kind() });
+        }
+        let is_others_key = network.has_allow_lists() && ALLOW_LIST_KEYS.into_iter().all(|key| value_of(key).is_none());
+        if concerns_lists && !is_others_key && !kinds.contains(&PluginKind::Firewall) {
+            let name = live.firewall_name.clone();
+            let conf = Json::Object(vec![("type".into(), name.as_str().into())]);
+            let index = network.main_plugin_index() + 1;
+            network.plugins.insert(index, Plugin { name, conf, capabilities: Vec::new() });
+            kinds.insert(index, PluginKind::Firewall);
+        }
+
+        // Every firewall must get the lists: one without them would delete them.
+        for (plugin, kind) in network.plugins.iter_mut().zip(kinds) {
+            // COMPAT(0.6.0): that release starts containers whose list is misspelt.
+            if let (PluginKind::Firewall, Json::Object(members)) = (kind, &mut plugin.conf) {
+                members.retain(|(name, _)| misspelt_allow_list_key(name).is_none());
+            }
+            let is_renamed = plugin.kind() != kind;
+            for (_, key) in keys::live().filter(|(owner, _)| PluginKind::from_name(owner) == kind) {
+                match value_of(key.name) {
+                    _ if is_renamed && !ALLOW_LIST_KEYS.contains(&key.name) => {}
+                    // A running overlay cannot change to or from a control plane.
+                    value
+                        if key.name == PEERS.name
+                            && (value.is_none() || plugin.conf.values_of(key.name).is_empty()) => {}
+                    Some(value) => plugin.conf.set(key.name, value.clone()),
+                    None => plugin.conf.remove(key.name),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the keys `allowTo` and `allowFrom` of a network's plugin `firewall`, whatever name it has.
+    ///
+    /// # Errors
+    /// If a list is invalid, or a plugin with such a key cannot be identified.
+    pub fn allow_lists(&self, network: &NetworkConfig) -> Result<AllowLists, Error> {
+        let mut all = Vec::new();
+        for firewall in self.firewalls(network)? {
+            all.push(AllowLists::read(&Node::root(&firewall.conf))?);
+        }
+        all.dedup();
+        if all.len() > 1 {
+            return Err(Error::config("the plugin firewall has different allow-lists; list the plugin only once"));
+        }
+        Ok(all.pop().unwrap_or_default())
+    }
+
+    /// Returns the plugins whose configuration says which lists a network has.
+    pub fn firewalls<'a>(&self, network: &'a NetworkConfig) -> Result<Vec<&'a Plugin>, Error> {
+        let mut firewalls = Vec::new();
+        for plugin in network.plugins.iter().filter(|plugin| plugin.may_enforce_allow_lists()) {
+            if self.is_firewall(plugin)? {
+                firewalls.push(plugin);
+            }
+        }
+        Ok(firewalls)
+    }
+
+    /// Whether `plugin` is `firewall`, perhaps under another name. The binary of an unknown name is asked for its keys.
+    fn is_firewall(&self, plugin: &Plugin) -> Result<bool, Error> {
+        if plugin.kind() != PluginKind::Other {
+            return Ok(plugin.kind() == PluginKind::Firewall);
+        }
+        // The container's runtime may have its own plugin directory.
+        let Ok(binary) = self.find(plugin) else { return Ok(plugin.may_enforce_allow_lists()) };
+        Ok(match self.supported_keys_of_binary(&binary)? {
+            Some(keys) => keys.iter().any(|key| ALLOW_LIST_KEYS.contains(&key.as_str())),
+            // Another project's plugin can have keys of the same names. Only a firewall's are meant for cnm.
+            None => plugin.is_renamed_firewall_with_lists(),
+        })
+    }
+}

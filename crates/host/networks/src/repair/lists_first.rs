@@ -1,0 +1,53 @@
+//! Restores the allow-lists of all containers before anything else. Masquerading and published ports would otherwise
+//! open what the lists close, until the repair reaches them.
+
+use std::collections::HashMap;
+
+use cni_protocol::Error;
+use cni_runtime::cache::SavedResult;
+use cni_runtime::configuration::Plugin;
+use cni_runtime::endpoint::Locator;
+use cni_runtime::plugin_chain::network_of;
+use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::repair::{RepairMode, repair_plugins};
+use cni_runtime::runtime::Runtime;
+use cni_runtime::sandbox::lock;
+
+/// What was restored for one attachment.
+pub(super) struct Restored {
+    pub(super) differences: Vec<Error>,
+    /// Whether its ports were published ahead of their turn, because their `allowFrom` depends on them.
+    pub(super) has_early_ports: bool,
+}
+
+/// Returns the repaired attachments by their index. Ignores errors: the complete repair meets them again, unless it
+/// corrects their cause, such as a missing bridge.
+pub(super) fn restore(runtime: &Runtime, saved_results: &[SavedResult], mode: RepairMode) -> HashMap<usize, Restored> {
+    let locator = Locator::default();
+    let mut restricted_configs = HashMap::new();
+    let mut restored = HashMap::new();
+    for (index, saved) in saved_results.iter().enumerate() {
+        if !*restricted_configs.entry(&saved.config).or_insert_with(|| has_lists(runtime, saved) == Ok(true)) {
+            continue;
+        }
+        let of_container = saved_results.iter().filter(|other| other.id.container == saved.id.container);
+        let has_early_ports = of_container.filter(|other| !other.port_mappings().is_empty()).count() > 1;
+        let select = |plugin: &Plugin| {
+            plugin.may_enforce_allow_lists() || (has_early_ports && plugin.kind() == PluginKind::Portmap)
+        };
+        if let Ok(_lock) = lock(&locator.path(saved))
+            && runtime.cache.read_again(saved).as_ref() == Some(saved)
+            && let Ok(report) = repair_plugins(runtime, &locator, saved, mode, &select)
+            && !report.differences.is_empty()
+        {
+            restored.insert(index, Restored { differences: report.differences, has_early_ports });
+        }
+    }
+    restored
+}
+
+fn has_lists(runtime: &Runtime, saved: &SavedResult) -> Result<bool, Error> {
+    let mut network = network_of(runtime, saved)?;
+    runtime.refresh(&mut network)?;
+    Ok(network.has_allow_lists())
+}

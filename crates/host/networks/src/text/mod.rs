@@ -1,4 +1,0 @@
-//! Helpers for text that people read.
-
-pub mod misspelling;
-pub mod readable;

@@ -1,0 +1,191 @@
+//! Computes and checks the values that `cnm network update` writes.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use cni_protocol::Error;
+use cni_protocol::json::Json;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
+use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::runtime::Runtime;
+use model::keys::misspelling::most_similar;
+use model::keys::vxlan_overlay::PEERS;
+use model::keys::{self, Declaration, ValueType, bridge};
+use model::{ALLOW_LIST_KEYS, AllowList};
+
+use crate::new_network::options::parse_flag;
+use crate::new_network::{Driver, allow_lists};
+
+/// What the user wants to do with a key. Commas separate the entries of a list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Edit {
+    /// Replace the value.
+    Set(String),
+    /// Add entries to a list.
+    Add(String),
+    /// Remove entries from a list.
+    Remove(String),
+    /// Delete the key.
+    Unset,
+}
+
+/// A key with its new value.
+#[derive(Debug)]
+pub struct NewValue {
+    pub(super) plugin: &'static str,
+    /// The key.
+    pub key: &'static Declaration,
+    /// The value, written as an option. `None` if the key is deleted.
+    pub text: Option<String>,
+}
+
+impl NewValue {
+    /// Returns the value for a plugin's configuration.
+    pub(super) fn to_json(&self) -> Option<Json> {
+        let text = self.text.as_ref()?;
+        Some(match self.key.value_type {
+            ValueType::Flag => Json::Bool(text == "true"),
+            _ => Json::Array(text.split(',').map(Json::from).collect()),
+        })
+    }
+}
+
+/// Applies `edits`, each for the key of its name, to a network's current values.
+pub(super) fn compute(
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    edits: &[(String, Edit)],
+) -> Result<Vec<NewValue>, Error> {
+    if let Some((name, _)) = edits.iter().find(|(name, _)| keys::live().all(|(_, key)| key.name != name)) {
+        return Err(refuse_key(network, name));
+    }
+
+    let mut values = Vec::new();
+    for (plugin, key) in keys::live() {
+        let of_key = Vec::from_iter(edits.iter().filter(|(name, _)| name == key.name).map(|(_, edit)| edit));
+        if !of_key.is_empty() {
+            let text = edit_value(runtime, network, key, &of_key)
+                .map_err(|error| error.context(format!("option {}", key.name)))?;
+            values.push(NewValue { plugin, key, text });
+        }
+    }
+    Ok(values)
+}
+
+/// Returns the error for a setting that running containers cannot get.
+fn refuse_key(network: &NetworkConfig, name: &str) -> Error {
+    let live = Vec::from_iter(keys::live().map(|(_, key)| key.name));
+    let advice = match (most_similar(name, &live), network.metadata.origin) {
+        (Some(similar), _) => format!("did you mean {similar}?"),
+        (None, Origin::Podman) if name.starts_with("--dns") => "use `podman network update`".to_owned(),
+        (None, Origin::Podman) => "remove the network with `podman network rm`, and create it again".to_owned(),
+        (None, Origin::Docker) => "remove the network with `docker network rm`, and create it again".to_owned(),
+        (None, Origin::Cnm) if network.overlay().is_some() => {
+            "remove the overlay on all hosts, and create it again".to_owned()
+        }
+        (None, _) => format!("stop the network's containers, and edit its file in {}", network.file.display()),
+    };
+    Error::config(format!("{name} cannot be updated; only these keys can: {}", live.join(", "))).with_details(advice)
+}
+
+fn edit_value(
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    key: &Declaration,
+    edits: &[&Edit],
+) -> Result<Option<String>, Error> {
+    let is_peers = key.name == PEERS.name;
+    if is_peers && (network.value_of("vxlan-overlay", PEERS.name).is_none() || edits.contains(&&Edit::Unset)) {
+        return Err(Error::config("a network cannot change how it finds other hosts").with_details(
+            "only an overlay whose file has peers takes this key; a cluster's hosts use `cnm cluster join`",
+        ));
+    }
+    if edits.len() > 1 && edits.iter().any(|edit| matches!(edit, Edit::Set(_) | Edit::Unset)) {
+        return Err(Error::config("it is given more than once").with_details("give the whole list, with commas"));
+    }
+
+    let entries = match edits[0] {
+        Edit::Unset => return Ok(None),
+        Edit::Set(text) if text.is_empty() => {
+            return Err(
+                Error::config("the value is empty").with_details("give a value, or delete the key with --unset")
+            );
+        }
+        Edit::Set(text) if key.value_type == ValueType::Flag => return Ok(Some(parse_flag(text)?.to_string())),
+        _ if key.value_type == ValueType::Flag => return Err(Error::config("it is no list; set it with -o")),
+        Edit::Set(text) => parse_entries(key, text)?,
+        Edit::Add(_) | Edit::Remove(_) => edit_list(key, read_entries(runtime, network, key)?, edits)?,
+    };
+    match entries.join(",") {
+        text if is_peers && text.is_empty() => Err(Error::config("the list must have this host's address")),
+        text if is_peers => Ok(Some(text)),
+        text => check_allow_list(network, key.name, if text.is_empty() { "none" } else { &text }).map(Some),
+    }
+}
+
+fn read_entries(runtime: &Runtime, network: &NetworkConfig, key: &Declaration) -> Result<Vec<String>, Error> {
+    if let Some(overlay) = network.overlay()
+        && key.name == PEERS.name
+    {
+        return Ok(overlay.peers()?.iter().map(ToString::to_string).collect());
+    }
+    match runtime.allow_lists(network)?.by_key().into_iter().find(|(name, _)| *name == key.name) {
+        Some((_, Some(list))) => Ok(list.0.iter().map(ToString::to_string).collect()),
+        // A list of only the added entry would refuse everything else.
+        _ => Err(Error::config("the network has no such list, and so allows everything")
+            .with_details(format!("to begin one, give all its entries with -o {}=…", key.name))),
+    }
+}
+
+fn edit_list(key: &Declaration, mut entries: Vec<String>, edits: &[&Edit]) -> Result<Vec<String>, Error> {
+    for edit in edits {
+        let (Edit::Add(text) | Edit::Remove(text)) = edit else { continue };
+        let named = parse_entries(key, text)?;
+        if named.is_empty() {
+            return Err(Error::config(format!("{text:?} is no entry"))
+                .with_details("-o replaces a list, and --unset deletes it"));
+        }
+        for entry in named {
+            match (edit, entries.contains(&entry)) {
+                (Edit::Add(_), true) => {}
+                (Edit::Add(_), false) => entries.push(entry),
+                (_, true) => entries.retain(|other| *other != entry),
+                (_, false) => {
+                    return Err(Error::config(format!("the list has no entry {entry}"))
+                        .with_details("`cnm network inspect` shows its entries"));
+                }
+            }
+        }
+    }
+    Ok(entries)
+}
+
+/// Returns the entries in their canonical spelling.
+fn parse_entries(key: &Declaration, text: &str) -> Result<Vec<String>, Error> {
+    if ALLOW_LIST_KEYS.contains(&key.name) {
+        return Ok(AllowList::parse_option(key.name, text)?.0.iter().map(ToString::to_string).collect());
+    }
+    let parse = |entry: &str| match entry.parse::<IpAddr>() {
+        Ok(address) => Ok(address.to_string()),
+        Err(_) => Err(Error::config(format!("entry {entry:?}: expected a host's IP address"))),
+    };
+    text.split([',', '\n']).map(str::trim).filter(|entry| !entry.is_empty()).map(parse).collect()
+}
+
+/// Checks a list as `create` does, also for a hand-written file.
+fn check_allow_list(network: &NetworkConfig, key: &str, text: &str) -> Result<String, Error> {
+    let main_plugin = network.main_plugin();
+    let driver = match main_plugin.kind() {
+        PluginKind::Bridge if network.driver_conf().is_unmanaged()? => Driver::UnmanagedBridge,
+        PluginKind::Bridge | PluginKind::Overlay | PluginKind::Ptp | PluginKind::Other => Driver::Bridge,
+        _ => Driver::Macvlan,
+    };
+    let mut options = BTreeMap::from([(key.to_owned(), text.to_owned())]);
+    for name in [bridge::VLAN.name, bridge::VRF.name] {
+        if let Some(value) = network.value_of(&main_plugin.name, name) {
+            options.insert(name.to_owned(), value.to_string().replace('"', ""));
+        }
+    }
+    Ok(allow_lists::parse(driver, key, &options)?.join(","))
+}
