@@ -128,6 +128,11 @@ impl Overlay {
             claimed: None,
         };
         let mut subnets = division.apply(request)?;
+        if request.command == Command::Add
+            && let Ok(Some(warning)) = keys::find_shared_addresses(&conf)
+        {
+            eprintln!("warning: {warning}");
+        }
         let ingress = keys::INGRESS.read(&conf)?;
         if ingress {
             check_ingress(&conf, &tunnel.peers, &bridge, subnets.as_ref())?;

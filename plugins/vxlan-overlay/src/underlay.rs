@@ -294,7 +294,11 @@ fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(
         return Err(not_found(command, "`underlay` is not set, but a multicast `group` needs it"));
     }
     if !hosts.is_empty() {
-        return Err(not_found(command, "`underlay` is not set, and no entry of `peers` is an address of this host"));
+        return Err(not_found(
+            command,
+            "this host is not among the peers: no entry of `peers` is an address of this host",
+        )
+        .with_details("add the address by which the other hosts reach this one; `ip address show` lists them"));
     }
 
     if let Some(device) = host.default_link(Netns::Host).map_err(kernel_error)?
