@@ -18,7 +18,6 @@ mod docker;
 mod kubernetes;
 mod manual;
 mod nerdctl;
-mod nginx;
 mod overlay;
 mod podman;
 mod podman5;

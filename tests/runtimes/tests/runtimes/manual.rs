@@ -8,9 +8,9 @@ mod others {
     use cnm_runtime_tests::Systemd;
     use cnm_tests::{Host, Lan, Root};
 
+    use crate::application::nginx;
     use crate::cluster::others::start_with_engines;
     use crate::dist::VERSION;
-    use crate::nginx;
 
     const README: &str = include_str!("../../../../README.md");
     const GETTING_STARTED: &str = include_str!("../../../../docs/getting-started.md");

@@ -7,6 +7,7 @@ mod refusals;
 mod released;
 mod traffic;
 mod two_networks;
+mod update;
 
 use std::ops::Deref;
 

@@ -7,13 +7,15 @@ use serde_json::json;
 use super::{DRIVERS, Site};
 
 const ORDERS: [[&str; 2]; 2] = [["box", "other"], ["other", "box"]];
-const PORTS: [&str; 3] = ["10.1.2.10:8080", "10.1.2.10:8081", "10.1.2.10:7000"];
+const PORTS: [&str; 4] = ["10.1.2.10:8090", "10.1.2.10:8080", "10.1.2.10:8081", "10.1.2.10:7000"];
 
 /// Publishes the ports in each network, as runtimes do.
 fn connect(site: &Site, networks: [&str; 2]) -> Sandbox {
     let app = site.sandbox("app");
     for network in networks {
-        site.cnm(&format!("connect {network} app -p 8080:80 -p 8081:80 -p 8080:80/udp -p 10.1.2.10:7000:80"));
+        site.cnm(&format!(
+            "connect {network} app -p 8080:80 -p 8081:80 -p 8090:80 -p 8090:80/udp -p 10.1.2.10:7000:80"
+        ));
     }
     app
 }
@@ -113,4 +115,15 @@ fn status_accepts_an_internal_network_whose_router_is_a_container() {
     site.cnm("create --internal --subnet 10.7.0.0/24 --route 0.0.0.0/0,10.7.0.9 inner");
     let _app = site.connect("inner", "app", "");
     assert!(site.cnm("status").contains("no problems"));
+}
+
+#[test]
+fn the_default_route_leaves_a_network_that_an_update_closes() {
+    let site = Site::new();
+    let app = connect(&site, ["box", "other"]);
+    let _server = app.echo_on(80);
+    site.cnm("network update box -o allowTo=none");
+    assert_open(&app, &["198.51.100.2:80"]);
+    assert_only_the_station_connects(&site);
+    site.cnm("status");
 }

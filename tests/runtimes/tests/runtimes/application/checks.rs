@@ -36,7 +36,8 @@ fn connects(client: &Namespace, server: impl Into<SocketAddr>) -> bool {
 impl Site {
     pub(super) fn inspect(&self) -> Containers {
         let names = self.containers();
-        let inspections: Value = serde_json::from_str(&self.engine(&format!("inspect {}", names.join(" ")))).unwrap();
+        let inspections: Value =
+            serde_json::from_str(&self.engine(&format!("inspect {}", names.join(" ")))).expect("JSON");
         let open = |index: usize| {
             let state = &inspections[index]["State"];
             assert_eq!(state["Running"], true, "{}: {state}", names[index]);

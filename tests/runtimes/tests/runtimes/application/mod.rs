@@ -2,6 +2,7 @@
 
 mod checks;
 mod life;
+pub(crate) mod nginx;
 mod site;
 
 mod slow {

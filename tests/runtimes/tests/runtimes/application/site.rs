@@ -3,8 +3,8 @@
 use cnm_runtime_tests::{Machine, Systemd};
 use cnm_tests::{DnsReply, EchoServer, FakeDnsServer, Finished, Host, Lan, Plugins, Root};
 
+use super::nginx;
 use crate::cluster::others::start_with_engines;
-use crate::nginx;
 
 const PAGE: &str = include_str!("../../../../../docs/application.md");
 

@@ -1,6 +1,8 @@
 //! The same two scenarios with Nomad, containerd 2 and Apptainer: the life of a host, and an overlay across two hosts.
 //! Each has many steps, because the start of a runtime takes long.
 
+mod live_keys;
+
 mod own {
     /// Modules with this name belong to `make test-slow`.
     mod slow {

@@ -40,6 +40,10 @@ fn status_names_a_label_that_podmans_own_driver_ignores() {
     podman.command(&format!("{CREATE} --label cnm.allowFrom=none closed"));
     let status = podman.try_cnm(&[], "status").text();
     assert!(status.contains("cnm.allowTo has no effect") && !status.contains("cnm.allowFrom"), "{status}");
+    for network in ["open", "podman"] {
+        let refused = podman.try_cnm(&[], &format!("network update {network} -o allowTo=none"));
+        assert!(refused.error_text().contains("podman's own driver"), "{}", refused.error_text());
+    }
 }
 
 #[test]

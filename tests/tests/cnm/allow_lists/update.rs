@@ -1,0 +1,109 @@
+//! `cnm network update`, and lists that are not what they seem.
+
+use std::thread;
+
+use cnm_tests::connectivity::allow_lists::{assert_open, assert_refused};
+use serde_json::{Value, json};
+
+use super::{DRIVERS, FILE, Site};
+
+#[test]
+fn entries_are_added_and_removed_and_the_rest_of_the_file_stays() {
+    let site = Site::new();
+    site.edit("bridge", |bridge| bridge["args"] = json!({"note": "kept"}));
+    for line in [format!("mv {FILE} /run/real"), format!("ln -s /run/real {FILE}"), "chmod 640 /run/real".into()] {
+        site.run(&line);
+    }
+    let read = || serde_json::from_str::<Value>(&site.read_file("/run/real").unwrap()).unwrap();
+    let before = read();
+    let app = site.app();
+
+    assert_eq!(site.cnm("update box --remove allowTo=Internet,10.1.2.20:5432/tcp").trim(), "box: allowTo=none");
+    assert_refused(&app, &["10.1.2.20:5432"]);
+    assert_ne!(read(), before);
+    assert!(
+        site.cnm("status")
+            .contains("lists in force for box: allowTo=none; allowFrom=10.1.2.20\nlists in force for other: not set")
+    );
+
+    thread::scope(|scope| {
+        for line in ["update box --add allowTo=internet", "update box --add allowTo=10.1.2.20:5432"] {
+            let host = &site.host;
+            scope.spawn(move || host.cnm(line));
+        }
+    });
+    assert_open(&app, &["10.1.2.20:5432", "198.51.100.2:80"]);
+    assert_eq!(read(), before);
+    assert_eq!(site.run("stat -c %a /run/real").trim(), "640");
+}
+
+#[test]
+fn after_an_error_nothing_has_changed() {
+    let site = Site::new();
+    site.cnm("create -d macvlan -o parent=eth0 --subnet 10.96.0.0/24 lan");
+    let app = site.app();
+    // A repair skips the second container, after it has changed the rules for the first.
+    site.write_file(FILE, site.read_file(FILE).unwrap().replacen('{', r#"{"disableCheck": true,"#, 1));
+    let _unchecked = site.connect("box", "unchecked", "");
+    let before = site.read_file(FILE);
+    for (arguments, cause) in [
+        ("box -o allowTo=host -o allowFrom=internet", "a client's address"),
+        ("box -o mtu=1400", "edit its file"),
+        ("box -o allowedTo=host", "did you mean allowTo?"),
+        ("box --remove allowTo=host", "has no entry host"),
+        ("box -o peers=10.1.2.10", "how it finds other hosts"),
+        ("box -o allowTo=host", "does not reach unchecked"),
+        ("other --add allowTo=host", "has no such list"),
+        ("lan -o allowTo=host", "do not pass the host's routing"),
+        ("bridge -o allowTo=host", "built in"),
+    ] {
+        site.assert_reports(&format!("network update {arguments}"), cause);
+        assert_eq!(site.read_file(FILE), before);
+    }
+    site.around.assert_allow_to(&app);
+}
+
+#[test]
+fn both_remedies_for_a_label_that_differs_work() {
+    let site = Site::new();
+    let original = site.read_file(FILE).unwrap();
+    for index in [1, 3] {
+        site.write_file(FILE, original.replace(r#""podman_labels": {"#, r#""podman_labels": {"cnm.allowTo": "host""#));
+        let status: Value = serde_json::from_str(&site.run_cnm("status box --json").text()).unwrap();
+        let remedy = status["problems"][0]["details"].as_str().and_then(|details| details.split('`').nth(index));
+        site.cnm(remedy.and_then(|remedy| remedy.strip_prefix("cnm ")).expect("a remedy"));
+        site.cnm("status box");
+    }
+}
+
+#[test]
+fn a_misspelt_list_starts_no_container_and_deletes_no_list() {
+    let site = Site::new();
+    let app = site.app();
+    site.write_file(FILE, site.read_file(FILE).unwrap().replace("allowTo", "allowedTo"));
+    let _later = site.sandbox("later");
+    for line in ["connect box later", "repair", "status"] {
+        site.assert_reports(line, "did you mean allowTo?");
+    }
+    site.around.assert_allow_to(&app);
+}
+
+#[test]
+fn a_repair_restores_the_lists_before_the_masquerading() {
+    for driver in DRIVERS {
+        let site = Site::with_driver(driver);
+        let _containers = [site.app(), site.connect("box", "peer", "")];
+        site.run("nft flush ruleset");
+        assert!(site.run_cnm("status").text().contains("lists in force for box: not set"));
+        site.cnm("repair");
+
+        // The kernel numbers a table's objects in the order of their creation.
+        let rules = site.run("nft -a list table inet cnm");
+        let handles = |word: &'static str| {
+            let lines = rules.lines().filter(move |line| line.contains(word));
+            lines.filter_map(|line| line.rsplit_once("# handle ")?.1.parse::<u32>().ok())
+        };
+        assert!(handles("chain allow-lists-").max().unwrap() < handles("masquerade comment").min().unwrap(), "{rules}");
+        assert!(rules.contains("168.63.129.16"), "`internet` includes Azure's platform address");
+    }
+}
