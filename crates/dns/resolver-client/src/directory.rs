@@ -172,6 +172,13 @@ impl Directory {
         self.root.join("servers").join(tag)
     }
 
+    pub(crate) fn remove_own_servers(&self, tag: &str) -> Result<(), KernelError> {
+        remove(&self.own_servers_path(tag))?;
+        // Ignore the error: the directory stays while another container has servers.
+        let _ = fs::remove_dir(self.root.join("servers"));
+        Ok(())
+    }
+
     fn interception_path(&self, tag: &str) -> PathBuf {
         self.root.join("intercepted").join(tag)
     }
@@ -180,7 +187,7 @@ impl Directory {
     /// finds the attachment by it.
     pub fn remove_sandbox(&self, tag: &str) -> Result<(), KernelError> {
         remove(&self.interception_path(tag))?;
-        remove(&self.own_servers_path(tag))?;
+        self.remove_own_servers(tag)?;
         self.write_services(tag, &[])?;
         remove(&self.sandboxes().join(tag))
     }

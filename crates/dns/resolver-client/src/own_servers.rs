@@ -25,7 +25,7 @@ pub enum OwnServers {
 }
 
 impl OwnServers {
-    /// Reads the servers of the attachment `tag`. `None` if the engine was not asked, or has never answered.
+    /// Reads the servers of the attachment `tag`. `None` if it has none, or the engine has never answered.
     pub fn read(tag: &str) -> Result<Option<Self>, KernelError> {
         let path = Directory::unlocked().own_servers_path(tag);
         let Some(text) = read(&path)? else { return Ok(None) };
@@ -45,6 +45,7 @@ impl OwnServers {
         }
         let text = match self {
             Self::Pending => PENDING.to_owned(),
+            Self::Known(servers) if servers.is_empty() => return directory.remove_own_servers(&tag),
             Self::Known(servers) => join(servers),
         };
         replace(&directory.own_servers_path(&tag), &directory.temporary(), &text)
