@@ -12,7 +12,7 @@ use crate::services::client::RESOLVER;
 
 const PUBLISHED: ([u8; 4], u16) = ([10, 1, 2, 10], 8080);
 
-/// So many requests reach both of two replicas, except once in half a million times.
+/// The number of requests in a check. They miss one of two replicas once in half a million checks.
 const REQUESTS: usize = 20;
 
 /// The running containers: the proxy, the two replicas and the database.

@@ -27,7 +27,7 @@ static TCP_PORTS: Set = map("allow_tcp_ports", &[DataType::Port]);
 static UDP_PORTS: Set = map("allow_udp_ports", &[DataType::Port]);
 static MAPS: [(Protocol, &Set); 2] = [(Protocol::Tcp, &TCP_PORTS), (Protocol::Udp, &UDP_PORTS)];
 
-/// So many rules fit into the socket's buffer.
+/// The most rules in one transaction, which must fit into the socket's buffer.
 const RULES_PER_TRANSACTION: usize = 128;
 
 /// The chains that lead to [`PORTS_CHAIN`].
