@@ -94,6 +94,17 @@ pub struct Host {
     /// with version 0.2.0 or later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<TestedPort>,
+    /// Whether the host's agent has not acknowledged that test, although its heartbeats arrive.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unacknowledged: bool,
+}
+
+impl Host {
+    /// Whether gossip passes in both directions, as far as is known.
+    #[must_use]
+    pub const fn has_contact(&self) -> bool {
+        self.alive && !self.unacknowledged
+    }
 }
 
 /// The result of testing whether UDP packets pass in both directions between the VXLAN ports of this host and another

@@ -109,6 +109,7 @@ fn status() -> Status {
         firewall_layout: 2,
         hosts: vec![Host {
             idle_networks: Default::default(),
+            unacknowledged: false,
             name: "two".into(),
             address: ([192, 0, 2, 8], 4794).into(),
             alive: true,

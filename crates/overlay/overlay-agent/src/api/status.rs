@@ -72,6 +72,7 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
         idle_networks: member.idle_networks(),
         subnets: member.subnets(),
         ports: Vec::new(),
+        unacknowledged: false,
     });
     let down = members.hosts_down().map(|host| Host {
         name: host.name.clone(),
@@ -86,6 +87,7 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
         idle_networks: host.idle.clone(),
         subnets: host.subnets(),
         ports: Vec::new(),
+        unacknowledged: false,
     });
     up.chain(down).collect()
 }

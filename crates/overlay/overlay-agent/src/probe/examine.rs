@@ -14,11 +14,12 @@ use tokio::task::JoinSet;
 
 use super::fault::{Fault, needed_path_mtu};
 use super::ping::{self, Pinger};
-use super::port_test::{self, PortTarget};
+use super::port_test::{self, Outcome, PortTarget};
 use super::sockets::ProbeSockets;
 use crate::cluster::Members;
 use crate::networks::{LinkSettings, LocalNetworks, Vni};
 use crate::problem::Problem;
+use crate::problem::host_problem;
 use crate::transport::GossipSocket;
 use crate::upgrade;
 
@@ -40,9 +41,8 @@ pub(crate) struct Plan {
 pub(crate) struct Results {
     round_trips: BTreeMap<IpAddr, Duration>,
     targets: Targets,
-    /// The result of each port test, in the order of `targets`. `None` if the test gave no result, because this process
-    /// lacks `CAP_NET_RAW` or got too little CPU time.
-    ports: Vec<Option<TestedPort>>,
+    /// The result of each port test, in the order of `targets`.
+    ports: Vec<Outcome>,
 }
 
 impl Plan {
@@ -113,11 +113,19 @@ impl Results {
             host.round_trip_seconds = measured.or(host.round_trip_seconds);
         }
 
-        for ((PortTarget { agent, .. }, networks), tested) in self.targets.into_iter().zip(self.ports) {
-            // A port also looks closed if the other agent is stopped or gets no CPU time. So trust the result "closed"
-            // only if that agent has recently sent heartbeats without a break.
-            let Some(tested) = tested.filter(|tested| tested.open || members.is_steady(agent)) else { continue };
+        for ((PortTarget { agent, .. }, networks), outcome) in self.targets.into_iter().zip(self.ports) {
             let Some(host) = status.hosts.iter_mut().find(|host| host.alive && host.address == agent) else { continue };
+            // An agent is also silent if it is stopped or gets no CPU time. So conclude from silence only if that agent
+            // has recently sent heartbeats without a break.
+            let tested = match outcome {
+                Outcome::Tested(tested) if tested.open || members.is_steady(agent) => tested,
+                Outcome::Unacknowledged if members.is_steady(agent) && !host.unacknowledged => {
+                    host.unacknowledged = true;
+                    status.problems.push(one_way_problem(&host.name, agent.port()));
+                    continue;
+                }
+                _ => continue,
+            };
             for (vni, definition) in &networks {
                 let is_known =
                     |problem: &Problem| problem.vni == Some(*vni) && problem.host.as_ref() == Some(&host.name);
@@ -131,6 +139,13 @@ impl Results {
             host.ports.push(tested);
         }
     }
+}
+
+fn one_way_problem(host: &str, port: u16) -> Problem {
+    let msg =
+        format!("the agent of {host} runs, but does not answer this host's gossip, so both may miss container changes");
+    let advice = format!("run `cnm status` on {host}; if it finds no rule, open UDP port {port} between the hosts");
+    host_problem(host, msg, advice)
 }
 
 /// Returns the fault that a port test shows: the port is closed, or the path MTU is too small for `network`.

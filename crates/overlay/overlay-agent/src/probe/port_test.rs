@@ -58,6 +58,16 @@ pub(crate) struct PortTarget {
     pub(crate) agent: SocketAddr,
 }
 
+/// What the test of one port has shown.
+#[derive(Debug, Clone)]
+pub(crate) enum Outcome {
+    Tested(TestedPort),
+    /// The other agent has not acknowledged the request, so its silence says nothing about the port.
+    Unacknowledged,
+    /// This process lacks the capability `CAP_NET_RAW`, or got too little CPU time.
+    Inconclusive,
+}
+
 /// A probe, or the response to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Probe {
@@ -174,13 +184,8 @@ async fn respond(sockets: Arc<dyn ProbeSockets>, listener: Listener) {
     }
 }
 
-/// Tests all `targets` at once, and returns the results in the same order. A result is `None` if this process lacks the
-/// capability `CAP_NET_RAW`, or got too little CPU time.
-pub(crate) async fn test(
-    sockets: &dyn ProbeSockets,
-    gossip: &GossipSocket,
-    targets: &[PortTarget],
-) -> Vec<Option<TestedPort>> {
+/// Tests all `targets` at once, and returns the results in the same order.
+pub(crate) async fn test(sockets: &dyn ProbeSockets, gossip: &GossipSocket, targets: &[PortTarget]) -> Vec<Outcome> {
     if targets.is_empty() {
         return Vec::new();
     }
@@ -204,7 +209,7 @@ pub(crate) async fn test(
         });
     }
     if listeners.is_empty() {
-        return vec![None; targets.len()];
+        return vec![Outcome::Inconclusive; targets.len()];
     }
 
     let mut running = Vec::new();
@@ -213,19 +218,19 @@ pub(crate) async fn test(
         let tester = sockets.open_udp(address.ip()).map(|socket| PortTester { socket, address, probe, responses });
         let gossip = gossip.clone();
         running.push(tokio::spawn(async move {
-            let Ok(tester) = tester else { return Some(closed_port(address)) };
+            let Ok(tester) = tester else { return closed_port(address) };
             tester.test(&gossip, agent).await
         }));
     }
     let mut results = Vec::new();
     for task in running {
-        results.push(task.await.unwrap_or_default());
+        results.push(task.await.unwrap_or(Outcome::Inconclusive));
     }
     results
 }
 
-const fn closed_port(address: SocketAddr) -> TestedPort {
-    TestedPort { address, open: false, path_mtu: None, round_trip_seconds: None }
+const fn closed_port(address: SocketAddr) -> Outcome {
+    Outcome::Tested(TestedPort { address, open: false, path_mtu: None, round_trip_seconds: None })
 }
 
 /// Tests one VXLAN port: sends the probes, and receives their responses.
@@ -240,20 +245,28 @@ struct PortTester {
 
 impl PortTester {
     /// Tests the VXLAN port and its path MTU. Through `gossip`, asks the other host's `agent` to answer the probes.
-    async fn test(mut self, gossip: &GossipSocket, agent: SocketAddr) -> Option<TestedPort> {
+    async fn test(mut self, gossip: &GossipSocket, agent: SocketAddr) -> Outcome {
         let start = Instant::now();
         let address = self.address;
         if self.socket.connect(address).await.is_err() {
-            return Some(closed_port(address));
+            return closed_port(address);
         }
 
         // Each probe has a different size, so that a response can be matched with its probe for the round-trip time.
         let mut sent = Vec::new();
         let (smallest, round_trip) = loop {
+            let is_acknowledged = gossip.statistics().handshakes.get(&agent).is_some_and(|time| *time > start);
             if start.elapsed() > FIRST_RESPONSE_TIMEOUT {
-                return (sent.len() >= MIN_PROBES).then(|| closed_port(address));
+                if sent.len() < MIN_PROBES {
+                    return Outcome::Inconclusive;
+                }
+                return if is_acknowledged { closed_port(address) } else { Outcome::Unacknowledged };
             }
             gossip.request_port_test(agent, self.probe.test);
+            // A handshake takes the request's way, and agents of all versions answer it.
+            if !is_acknowledged && sent.len() >= MIN_PROBES / 2 {
+                gossip.send_handshake(agent);
+            }
             let size = MIN_SIZE + sent.len() as u16;
             sent.push(Instant::now());
             self.send(size).await;
@@ -266,7 +279,12 @@ impl PortTester {
 
         let search = self.find_mtu(smallest, INTERVAL.max(round_trip * 2));
         let path_mtu = timeout_at(start + TEST_TIMEOUT, search).await.ok().flatten().map(u32::from);
-        Some(TestedPort { address, open: true, path_mtu, round_trip_seconds: Some(round_trip.as_secs_f64()) })
+        Outcome::Tested(TestedPort {
+            address,
+            open: true,
+            path_mtu,
+            round_trip_seconds: Some(round_trip.as_secs_f64()),
+        })
     }
 
     async fn send(&self, size: u16) {

@@ -344,6 +344,9 @@ impl<D: Datagrams> Worker<D> {
         let hello = if header.is_handshake() { Hello::decode(&payload) } else { None };
         let message = if header.is_handshake() { None } else { session.add(&header, payload)? };
         lock(&self.statistics).accept(from, datagram.len());
+        if header.is_handshake() {
+            lock(&self.statistics).handshakes.insert(from, tokio::time::Instant::now());
+        }
 
         let peer = self.peers.entry(from).or_default();
         let is_new = peer.session != header.from;

@@ -55,6 +55,8 @@ pub(crate) struct Statistics {
     /// The senders that have proved to have a valid cluster key. The set is cleared when a key is removed from the
     /// configuration, because any of these senders may have used the removed key.
     pub(crate) authenticated: BTreeSet<SocketAddr>,
+    /// The time of each host's last handshake. A host sends one only in response to a datagram of this process.
+    pub(crate) handshakes: BTreeMap<SocketAddr, Instant>,
     /// Whether a key was removed from the configuration while this process ran.
     pub(crate) has_removed_key: bool,
 }
