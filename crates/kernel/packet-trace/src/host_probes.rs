@@ -22,7 +22,7 @@ use crate::namespace::Namespace;
 use crate::path::Hop;
 use crate::probe::{Probe, Protocol, Role, random, random_port};
 use crate::report::{Cause, CauseKind};
-use crate::sender::find_uplink;
+use crate::sender::{find_uplink, send_raw};
 use crate::session::Session;
 use crate::steps::describe_redirection;
 use crate::tracer::{Checkpoint, HookPoint, Layer, Position, Stop};
@@ -129,11 +129,31 @@ impl<'a> HostProbes<'a> {
         source: IpAddr,
         destination: SocketAddr,
     ) -> Result<Observation, Error> {
-        let device = find_uplink(self.host, source, destination.ip())?;
-        let entrance = Entrance::of_machine(self.host, &self.neighbour_entries, device, source)?;
-        let probe = self.next_probe(protocol, source, destination);
+        self.probe_inbound_from(protocol, (source, random_port()).into(), destination)
+    }
+
+    /// Like [`Self::probe_inbound`], with a chosen source port, so that the probe can belong to a tracked connection.
+    pub fn probe_inbound_from(
+        &mut self,
+        protocol: Protocol,
+        source: SocketAddr,
+        destination: SocketAddr,
+    ) -> Result<Observation, Error> {
+        let device = find_uplink(self.host, source.ip(), destination.ip())?;
+        let entrance = Entrance::of_machine(self.host, &self.neighbour_entries, device, source.ip())?;
+        let probe = Probe { source, ..self.next_probe(protocol, source.ip(), destination) };
         let path = self.inject(entrance, &probe, Role::Request, &probe.request())?;
-        self.observe(entrance, probe, &path)
+        self.observe(Some(entrance), probe, &path)
+    }
+
+    /// Probes a UDP packet from the host to another machine.
+    pub fn probe_from_host(&mut self, source: IpAddr, destination: SocketAddr) -> Result<Observation, Error> {
+        let probe = self.next_probe(Protocol::Udp, source, destination);
+        self.session.clear();
+        // Sending always fails, because a firewall or the tracer drops the probe. The trace shows which.
+        let _ = send_raw(self.host, source, destination.ip(), &probe.request())?;
+        let path = self.follow(&probe, Role::Request)?;
+        self.observe(None, probe, &path)
     }
 
     /// Probes a TCP connection from a container to another machine, and the machine's reply. Returns why the connection
@@ -147,7 +167,7 @@ impl<'a> HostProbes<'a> {
     ) -> Result<Option<Cause>, Error> {
         let probe = self.next_probe(Protocol::Tcp, source, server);
         let path = self.inject(container, &probe, Role::Request, &probe.request())?;
-        match self.observe(container, probe, &path)? {
+        match self.observe(Some(container), probe, &path)? {
             Observation::Lost(cause) => return Ok(Some(cause)),
             Observation::Passed { redirection: Some(text), .. } => {
                 return Ok(Some(Cause::new(CauseKind::Unknown, text)));
@@ -210,7 +230,7 @@ impl<'a> HostProbes<'a> {
                  connections may still work",
             )));
         }
-        Ok(match self.observe(uplink, probe, &path)? {
+        Ok(match self.observe(Some(uplink), probe, &path)? {
             Observation::Lost(cause) => Some(Cause { is_for_reply: true, ..cause }),
             Observation::Passed { output, .. } if self.leads_away(output, container.link()) => {
                 let text =
@@ -269,6 +289,15 @@ impl<'a> HostProbes<'a> {
         self.session.drop_rejections_at(self.host, link);
         entrance.inject(&mut self.injector, packet)?;
 
+        let path = self.follow(probe, role)?;
+        if path.is_empty() {
+            self.silent_links.push(link.index);
+        }
+        Ok(path)
+    }
+
+    /// Waits for the trace of a packet that has just been sent.
+    fn follow(&mut self, probe: &Probe, role: Role) -> Result<Vec<Hop<'a>>, Error> {
         let path = |session: &Session<'a>| {
             let mut hops = session.path(role);
             hops.retain(|hop| probe.has_number_of(&hop.checkpoint.headers));
@@ -276,14 +305,12 @@ impl<'a> HostProbes<'a> {
         };
         if self.session.wait(FIRST_EVENT_TIMEOUT, &|session| !path(session).is_empty())? {
             self.session.wait(NEXT_EVENT_TIMEOUT, &|session| path(session).last().is_some_and(Hop::is_dropped))?;
-        } else {
-            self.silent_links.push(link.index);
         }
         Ok(path(&self.session))
     }
 
     /// Concludes from a packet's `path` whether the packet has passed the host's firewalls, or else why it was lost.
-    fn observe(&self, entrance: Entrance<'_>, probe: Probe, path: &[Hop<'_>]) -> Result<Observation, Error> {
+    fn observe(&self, entrance: Option<Entrance<'_>>, probe: Probe, path: &[Hop<'_>]) -> Result<Observation, Error> {
         // `is_stopped` means that the tracer has dropped the probe, after the probe has passed all firewalls.
         if let Some(last) = path.last().filter(|hop| hop.checkpoint.is_stopped) {
             let destination = last.checkpoint.headers.destination;
@@ -296,7 +323,7 @@ impl<'a> HostProbes<'a> {
         let diagnosis = Diagnosis {
             namespaces: &[self.host],
             origin: self.host,
-            arrival: Some(entrance.link()),
+            arrival: entrance.map(|entrance| entrance.link()),
             probe,
             is_sample: true,
             send_error: None,

@@ -202,6 +202,15 @@ impl Namespace {
         listed.map_err(|refusal| netlink::refused("list neighbours", refusal).into())
     }
 
+    /// Lists the hosts to which the forwarding entries of a VXLAN device lead.
+    pub fn tunnel_peers(&self, device: &Link) -> Result<Vec<IpAddr>, Error> {
+        let peers = self.neighbour_tables()?.into_iter().filter_map(|listed| match listed.entry {
+            Entry::Tunnel { vtep, .. } if listed.link == device.index && !vtep.is_multicast() => Some(vtep),
+            _ => None,
+        });
+        Ok(peers.collect())
+    }
+
     /// Whether a machine or container with this address has answered ARP or neighbour discovery on a link.
     pub fn has_neighbour(&self, link: &Link, address: IpAddr) -> Result<bool, Error> {
         let mut entries = self.neighbour_tables()?;

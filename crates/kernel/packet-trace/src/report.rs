@@ -267,6 +267,9 @@ pub struct DroppingRule {
     /// The jumps that have led to the rule, the innermost first.
     #[serde(skip)]
     pub callers: Vec<MatchedRule>,
+    /// firewalld's zone for the packet, if the packet is for the host.
+    #[serde(skip)]
+    pub zone: Option<String>,
 }
 
 impl DroppingRule {

@@ -5,15 +5,17 @@ use std::io::{self, IsTerminal, Read};
 use std::net::IpAddr;
 use std::path::Path;
 
-use agent_protocol::status::Host;
+use agent_protocol::status::{Host, Status};
 use agent_protocol::token::Token;
 use agent_protocol::{CONFIG_FILE, ProblemJson, VXLAN_PORT};
 use cni_protocol::{Code, Error};
 use cni_runtime::runtime::Runtime;
+use diagnosis::probes::cluster_ports;
 use ipnet::IpNet;
 use model::Problem;
 use networks::cluster::agent;
 use networks::cluster::membership::{self, Removed, Started};
+use networks::store;
 use serde_json::json;
 
 use crate::arguments::ClusterCommand;
@@ -39,6 +41,7 @@ pub(crate) fn run(runtime: &Runtime, command: ClusterCommand, style: Style) -> R
 /// Creates a cluster, and prints its join token. The token's first seed is this host.
 fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Output, Error> {
     let (token, started) = membership::init(runtime, address)?;
+    warn_of_closed_ports(runtime, &token);
     let mut text = format!(
         "{}\n",
         style.green(&format!("this host ({}) has started a new cluster that other hosts can join", token.seeds[0]))
@@ -52,6 +55,20 @@ fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Outp
         token.port
     );
     Ok(Output::new(text, json!({"token": token.to_string(), "running": started == Started::Running})))
+}
+
+/// Warns of each port that this host's firewall closes to the cluster of `token`.
+fn warn_of_closed_ports(runtime: &Runtime, token: &Token) {
+    // Without systemd, the agent does not run yet.
+    let status = agent::status().unwrap_or_else(|_| {
+        let address = membership::token().ok().map(|own| (own.seeds[0], own.port).into());
+        Status { address, ..Status::default() }
+    });
+    let networks = store::read_networks(runtime).map(|stored| stored.networks).unwrap_or_default();
+    for port in cluster_ports::probe(Some(&status), &token.seeds, &networks).closed {
+        let problem = port.to_problem();
+        runtime.warn(format!("{}; remedy: {}", problem.msg, problem.details));
+    }
 }
 
 fn start_advice(program: &Path) -> String {
@@ -89,11 +106,14 @@ fn read_token(argument: Option<String>) -> Result<Token, Error> {
 /// host and this one.
 fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error> {
     if let Started::ByUser(program) = membership::join(runtime, token)? {
+        warn_of_closed_ports(runtime, token);
         let text = start_advice(&program) + "Then `cnm status` tests the connections to the other hosts.\n";
         return Ok(Output::new(text, json!({"running": false, "hosts": [], "problems": []})));
     }
 
-    let mut status = membership::wait_for_contact(token)?;
+    let contact = membership::wait_for_contact(token);
+    warn_of_closed_ports(runtime, token);
+    let mut status = contact?;
     for host in &status.hosts {
         // Report a failed test of a VXLAN port as a problem, unless the agent has already reported a problem with this
         // host.

@@ -4,6 +4,7 @@
 //! The probes show whether the host's routes and firewalls let such connections pass. Each probe is injected at one of
 //! the host's links, and dropped after the last firewall rule, so no container or other machine receives it.
 
+pub mod cluster_ports;
 mod cut_off;
 mod outbound;
 mod outside_addresses;

@@ -5,6 +5,17 @@ use cni_runtime::configuration::NetworkConfig;
 
 use super::findings::Findings;
 use crate::cluster::{Coverage, list_overlays, list_problems};
+use crate::probes::cluster_ports;
+
+/// Adds the ports that this host's firewall closes to the other hosts.
+pub(super) fn examine_own_ports(findings: &mut Findings, status: Option<&Status>, networks: &[NetworkConfig]) {
+    let ports = cluster_ports::probe(status, &[], networks);
+    ports.closed.iter().for_each(|port| findings.add(port.to_problem()));
+    findings.not_examined.extend(ports.not_examined);
+    if ports.has_results {
+        findings.record_check("this host's ports for other hosts", Ok(()));
+    }
+}
 
 /// Adds the problems that `overlay-agent` reports in `status` to `findings`, and which paths it has tested.
 pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[NetworkConfig], coverage: Coverage) {

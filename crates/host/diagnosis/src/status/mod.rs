@@ -313,8 +313,9 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     if network.name == pod_routes::NETWORK {
         pod_network::examine(&mut findings, std::slice::from_ref(&network));
     }
-    if definitions::is_agent_overlay(&network) {
-        let status = agent::examine_hosts()?;
+    let status = definitions::is_agent_overlay(&network).then(agent::examine_hosts).transpose()?;
+    cluster::examine_own_ports(&mut findings, status.as_ref(), std::slice::from_ref(&network));
+    if let Some(status) = status {
         cluster::examine(&mut findings, &status, std::slice::from_ref(&network), Coverage::OnlyNetworks);
     }
 
@@ -367,7 +368,13 @@ impl Report {
         let is_needed = !matches!(Path::new(CONFIG_FILE).try_exists(), Ok(false))
             || networks.iter().any(definitions::is_agent_overlay)
             || agent::is_running();
-        let state = match is_needed.then(agent::examine_hosts) {
+        let status = is_needed.then(agent::examine_hosts);
+        cluster::examine_own_ports(
+            &mut self.findings,
+            status.as_ref().and_then(|status| status.as_ref().ok()),
+            networks,
+        );
+        let state = match status {
             None => "not needed",
             Some(Ok(status)) => {
                 cluster::examine(&mut self.findings, &status, networks, Coverage::WholeHost);

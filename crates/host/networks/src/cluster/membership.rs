@@ -220,7 +220,8 @@ pub fn wait_for_contact(token: &Token) -> Result<Status, Error> {
     Err(Error::new(Code::TryAgain, format!("no response from {}{}", seeds.join(", "), problems.collect::<String>()))
         .with_details(format!(
             "check that overlay-agent runs there, that the token is current, and that UDP port {} is open in both \
-             directions. The agent keeps trying; `cnm cluster leave` stops this host's agent",
+             directions; `cnm status` there names a rule that closes it. The agent keeps trying; `cnm cluster leave` \
+             stops this host's agent",
             token.port
         )))
 }

@@ -7,7 +7,7 @@ use cni_protocol::Error;
 use model::keys::{bridge, firewall};
 
 use super::Diagnosis;
-use super::firewall_advice::{advise_for_firewalld, advise_for_ufw, is_ufw_user_chain};
+use super::firewall_advice::{advise_for_firewalld, advise_for_ufw, find_zone, is_ufw_user_chain};
 use crate::path::Hop;
 use crate::report::{Cause, CauseKind, DroppingRule, find_allow_list};
 use crate::tracer::{Action, HookPoint, Layer, MatchedRule, Position};
@@ -108,6 +108,7 @@ pub(super) fn explain(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>
         host_packet,
         has_passed_docker,
         callers,
+        zone: find_zone(hop).map(str::to_owned),
     }));
     Ok(cause)
 }

@@ -1,11 +1,12 @@
 //! Chooses the commands that let a dropped packet through ufw and firewalld. For a traced connection, they admit only
 //! its client, server and port.
 
-use model::{Protocol, is_endpoint_group, is_shared_group};
+use model::{Family, Protocol, ingress_addresses, is_endpoint_group, is_shared_group};
 use netfilter::commands::Admitted;
 
 use super::Diagnosis;
 use crate::path::Hop;
+use crate::report::DroppingRule;
 use crate::tracer::{Action, HookPoint, MatchedRule};
 
 pub(super) fn is_ufw_user_chain(chain: &str) -> bool {
@@ -29,6 +30,11 @@ pub(super) fn advise_for_ufw(diagnosis: &Diagnosis<'_>, hop: &Hop<'_>, rule: &Ma
     let input = hop.namespace.links.get(&hop.checkpoint.input);
     let is_from_container = input.is_some_and(|link| is_shared_group(link.group) || is_endpoint_group(link.group));
     let mut packets = Admitted::connection(headers.source.ip(), headers.destination, protocol?);
+    // Each host uses another ingress address for the same container.
+    let server = headers.destination.ip();
+    if ingress_addresses(Family::of(server)).contains(&server) {
+        packets.server = None;
+    }
     if diagnosis.is_sample {
         packets.server = None;
         if !is_from_container {
@@ -55,15 +61,10 @@ pub(super) fn advise_for_firewalld(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], 
     let original = path.iter().find(|hop| !hop.is_tunnelled).unwrap_or(hop).checkpoint.headers.destination;
     match hop.checkpoint.hook {
         HookPoint::Input => {
-            // A rule that accepts comes too late for a packet that the administrator's own rules have refused.
-            let chain = &hop.dropping_rule()?.chain;
-            if chain.ends_with("_deny") || chain.ends_with("_pre") {
+            if is_before_firewalld_accepts(&hop.dropping_rule()?.chain) {
                 return None;
             }
-            let zone = hop.rules.iter().find_map(|rule| match &rule.action {
-                Action::Jump(chain) => chain.strip_prefix("filter_IN_").filter(|zone| !zone.starts_with("policy_")),
-                _ => None,
-            })?;
+            let zone = find_zone(hop)?;
             Some(Admitted::connection(headers.source.ip(), headers.destination, protocol).in_firewalld(zone))
         }
         // The destination has changed since the start of the trace, so DNAT was applied, as for a published port.
@@ -71,6 +72,47 @@ pub(super) fn advise_for_firewalld(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], 
             Some("firewalld refuses published ports if /etc/firewalld/firewalld.conf has StrictForwardPorts=yes".into())
         }
         _ => None,
+    }
+}
+
+pub(super) fn find_zone<'a>(hop: &'a Hop<'_>) -> Option<&'a str> {
+    hop.rules.iter().find_map(|rule| match &rule.action {
+        Action::Jump(chain) => chain.strip_prefix("filter_IN_").filter(|zone| !zone.starts_with("policy_")),
+        _ => None,
+    })
+}
+
+/// Whether a chain of firewalld has the administrator's refusals, for which an accept rule comes too late.
+fn is_before_firewalld_accepts(chain: &str) -> bool {
+    chain.ends_with("_deny") || chain.ends_with("_pre")
+}
+
+impl DroppingRule {
+    /// Returns the command that lets `packets` to or from the host itself pass this rule. `None` if the rule has to go.
+    #[must_use]
+    pub fn admit(&self, packets: &Admitted) -> Option<String> {
+        let base_chain = self.callers.last().map_or(&self.chain, |caller| &caller.chain);
+        match self.program {
+            Some("ufw") if !self.chain.contains("-before-") => {
+                let position = if is_ufw_user_chain(&self.chain) { "prepend " } else { "" };
+                let direction = if self.hook == HookPoint::Output { " out" } else { "" };
+                Some(packets.in_ufw(&format!("{position}allow{direction}")))
+            }
+            Some("firewalld") if !is_before_firewalld_accepts(&self.chain) => {
+                Some(packets.in_firewalld(self.zone.as_ref()?))
+            }
+            Some(_) => None,
+            None => {
+                // nft's users also call a table `ip filter`, but write its chains in lower case.
+                let is_iptables = self.matched.is_in_iptables() && *base_chain == base_chain.to_ascii_uppercase();
+                let [command, _] = match self.matched.table_name() {
+                    _ if !is_iptables => packets.in_nftables(&self.table, base_chain),
+                    "filter" => packets.in_iptables(base_chain),
+                    table => packets.in_iptables(&format!("{base_chain} -t {table}")),
+                };
+                Some(command)
+            }
+        }
     }
 }
 

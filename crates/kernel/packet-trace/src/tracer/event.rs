@@ -81,7 +81,8 @@ pub struct Headers {
 /// A rule that has matched a packet, or a chain's policy that has applied to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MatchedRule {
-    pub(super) table: Table,
+    /// The table of the chain.
+    pub table: Table,
     /// The name of the chain.
     pub chain: String,
     /// The rule's handle. `None` if the chain's policy has applied instead of a rule.

@@ -39,6 +39,18 @@ impl MatchedRule {
             .any(|rule| rule.handle == handle && matches!(rule.effect, Effect::RefuseAll | Effect::Jump(_))))
     }
 
+    /// Returns the rule's whole table, as iptables or nft prints it. `None` if neither can.
+    #[must_use]
+    pub fn print_table(&self) -> Option<String> {
+        run_iptables(self, &[]).or_else(|| run_nft(self, &format!("list table {}", self.table())))
+    }
+
+    /// Whether the rule's table is one of iptables' tables.
+    #[must_use]
+    pub fn is_in_iptables(&self) -> bool {
+        IPTABLES_TABLES.contains(&self.table.name) && matches!(self.table.family, TableFamily::Ipv4 | TableFamily::Ipv6)
+    }
+
     /// Whether the rule's table is off limits to cnm.
     ///
     /// cnm leaves a table alone if the host's firewall settings list the table in `forbiddenTables`. It also leaves
@@ -94,32 +106,37 @@ fn list_chain(rule: &MatchedRule) -> Result<HashMap<u64, String>, KernelError> {
     Ok(texts)
 }
 
-/// Returns the lines that `iptables -S` prints for the rules in the chain of `rule`. Returns `None` if the table is not
-/// one of iptables' tables, or if iptables fails.
+/// Returns the lines that `iptables -S` prints for the rules in the chain of `rule`.
 fn list_with_iptables(rule: &MatchedRule) -> Option<Vec<String>> {
-    let name = match rule.table.family {
-        _ if !IPTABLES_TABLES.contains(&rule.table.name) => return None,
-        TableFamily::Ipv4 => "iptables-nft",
-        TableFamily::Ipv6 => "ip6tables-nft",
-        _ => return None,
-    };
-    let program = programs::find(name, "iptables").ok()?;
-    let output = programs::run(&program, &["-t", rule.table.name, "-S", &rule.chain], "").ok()?;
+    let output = run_iptables(rule, &[&rule.chain])?;
     Some(output.lines().filter(|line| line.starts_with("-A ")).map(str::to_owned).collect())
 }
 
-/// Returns the text that `nft list` prints for each rule in the chain of `rule`, by handle.
-fn list_with_nft(rule: &MatchedRule) -> Option<HashMap<u64, String>> {
+/// Runs `iptables -S` for the table of `rule`. `None` if that is not one of iptables' tables, or if iptables fails.
+fn run_iptables(rule: &MatchedRule, arguments: &[&str]) -> Option<String> {
+    if !rule.is_in_iptables() {
+        return None;
+    }
+    let name = if rule.table.family == TableFamily::Ipv4 { "iptables-nft" } else { "ip6tables-nft" };
+    let program = programs::find(name, "iptables").ok()?;
+    programs::run(&program, &[&["-t", rule.table.name, "-S"], arguments].concat(), "").ok()
+}
+
+/// Runs a `command` of nft that names the table or the chain of `rule`.
+fn run_nft(rule: &MatchedRule, command: &str) -> Option<String> {
     // Refuse names with special characters, to prevent command injection: nft parses its arguments as a script, and a
     // container can give its own tables and chains any name.
     let is_plain = |name: &str| name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-./".contains(letter));
     if !is_plain(rule.table.name) || !is_plain(&rule.chain) {
         return None;
     }
-    let command = format!("list chain {} {}", rule.table(), rule.chain);
     let program = programs::find("nft", "nftables").ok()?;
-    let output = programs::run(&program, &["--handle", "--stateless", &command], "").ok()?;
+    programs::run(&program, &["--handle", "--stateless", command], "").ok()
+}
 
+/// Returns the text that `nft list` prints for each rule in the chain of `rule`, by handle.
+fn list_with_nft(rule: &MatchedRule) -> Option<HashMap<u64, String>> {
+    let output = run_nft(rule, &format!("list chain {} {}", rule.table(), rule.chain))?;
     let mut texts = HashMap::new();
     for line in output.lines() {
         if let Some((text, handle)) = line.rsplit_once(" # handle ")
