@@ -42,6 +42,8 @@ const REMOTE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Request<'a> {
     /// Where the connection comes from: this host, one of its containers, or another machine.
     pub source: Source,
+    /// The host through which a connection from another machine arrives, if it is for an ingress port there.
+    pub forwarder: Option<Forwarder>,
     /// The server's address and port. The port is 0 for ICMP.
     pub destination: SocketAddr,
     /// The network namespace whose NAT rules may redirect the probe from `destination` to a container.
@@ -54,6 +56,15 @@ pub struct Request<'a> {
     pub lists_rules: bool,
     /// All containers of this host.
     pub containers: &'a [Container],
+}
+
+/// Another host of an overlay that passes on a client's connection to an ingress port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Forwarder {
+    /// That host's address in the overlay.
+    pub gateway: IpAddr,
+    /// The destination that it gives the connection.
+    pub ingress_address: IpAddr,
 }
 
 /// The network namespace whose NAT rules may redirect a probe to a container.
@@ -93,7 +104,8 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
     let source = match &request.source {
         Source::Host(address) | Source::Container(_, address) => address.or(origin.source_towards(destination)),
         Source::Elsewhere { address, interface } => {
-            arrival = Some(Arrival::open(host, server.as_ref(), *address, destination, interface.as_deref())?);
+            let sender = request.forwarder.map_or(*address, |forwarder| forwarder.gateway);
+            arrival = Some(Arrival::open(host, server.as_ref(), sender, destination, interface.as_deref())?);
             Some(*address)
         }
     };
@@ -102,7 +114,10 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
         return Ok(Report::without_probe(cause));
     };
 
-    let Request { protocol, destination, size, .. } = *request;
+    let Request { protocol, mut destination, size, .. } = *request;
+    if let (Some(forwarder), Some(_)) = (request.forwarder, &arrival) {
+        destination.set_ip(forwarder.ingress_address);
+    }
     let port = if protocol == Protocol::Icmp { 0 } else { random_port() };
     let probe = Probe { protocol, source: (source, port).into(), destination, id: random(), number: 0, size };
     let mut sender = Client { origin, arrival, probe };

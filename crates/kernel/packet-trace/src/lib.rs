@@ -20,7 +20,7 @@ mod session;
 mod steps;
 pub mod tracer;
 
-pub use connection::{Request, Translator, trace};
+pub use connection::{Forwarder, Request, Translator, trace};
 pub use entrance::Entrance;
 pub use host_probes::{HostProbes, Masquerading, Observation};
 pub use listeners::Listener;

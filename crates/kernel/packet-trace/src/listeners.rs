@@ -35,6 +35,12 @@ impl Namespace {
 }
 
 impl Listener {
+    /// Describes a socket of which only the address is known.
+    #[must_use]
+    pub const fn at(address: SocketAddr) -> Self {
+        Self { address, waiting: 0, inode: 0 }
+    }
+
     /// Parses a line of `/proc/net/tcp` or `/proc/net/udp`. Returns `None` if the socket has a peer.
     fn parse(line: &str) -> Option<Self> {
         let columns = Vec::from_iter(line.split_whitespace());

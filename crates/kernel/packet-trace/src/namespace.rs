@@ -211,11 +211,13 @@ impl Namespace {
         Ok(peers.collect())
     }
 
-    /// Whether a machine or container with this address has answered ARP or neighbour discovery on a link.
-    pub fn has_neighbour(&self, link: &Link, address: IpAddr) -> Result<bool, Error> {
-        let mut entries = self.neighbour_tables()?;
-        entries.retain(|entry| entry.link == link.index);
-        Ok(find_neighbour(&entries, address).is_some())
+    /// Lists the addresses that have answered ARP or neighbour discovery, each with the index of its link.
+    pub fn neighbours(&self) -> Result<Vec<(u32, IpAddr)>, Error> {
+        let neighbours = self.neighbour_tables()?.into_iter().filter_map(|listed| match listed.entry {
+            Entry::Neighbour { ip, .. } => Some((listed.link, ip)),
+            _ => None,
+        });
+        Ok(neighbours.collect())
     }
 
     /// Whether `link` is on the same Ethernet segment as a container. `veth` is this namespace's end of the container's

@@ -201,6 +201,8 @@ pub enum Fault {
     NoForwarding,
     /// The way to another host loses the packets of a tunnel.
     BetweenHosts,
+    /// A VXLAN device has not sent the packet to any host.
+    NoTunnelEntry,
     /// A link on the way has no carrier.
     NoCarrier,
     /// This address does not answer ARP or neighbour discovery.

@@ -163,3 +163,9 @@ pub struct EndpointStatus {
 pub fn ignores_allow_lists(version: Option<&str>) -> bool {
     matches!(version, None | Some("0.1.0" | "0.2.0" | "0.3.0" | "0.4.0" | "0.5.0"))
 }
+
+/// COMPAT(0.6.0): whether a host whose agent advertises this version has 0.6.0 or an earlier release.
+#[must_use]
+pub fn is_before_0_7_0(version: Option<&str>) -> bool {
+    ignores_allow_lists(version) || version == Some("0.6.0")
+}

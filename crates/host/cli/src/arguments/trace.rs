@@ -3,6 +3,7 @@
 use clap::{Args, value_parser};
 use clap_complete::ArgValueCandidates;
 use diagnosis::trace::Target;
+use packet_trace::Forwarder;
 
 use super::candidates;
 
@@ -34,10 +35,22 @@ pub(crate) struct TraceArguments {
     /// If the client is another machine: the interface of this host on which its packets arrive
     #[arg(short, long, value_name = "NAME")]
     pub(crate) interface: Option<String>,
+    /// If the client has connected to an ingress port of another host: how that host passes the connection on. The
+    /// trace on that host prints the value
+    #[arg(long, value_name = "GATEWAY,ADDRESS", value_parser = parse_forwarder, conflicts_with = "interface")]
+    pub(crate) via: Option<Forwarder>,
     /// The length of a ping or UDP packet, including its IP header. The packet is not fragmented
     #[arg(short, long, value_name = "BYTES", value_parser = value_parser!(u16).range(1..=65000))]
     pub(crate) size: Option<u16>,
     /// Print every step of the packet: routes, bridges, and each firewall rule and policy that applies
     #[arg(short, long)]
     pub(crate) verbose: bool,
+}
+
+fn parse_forwarder(argument: &str) -> Result<Forwarder, &'static str> {
+    let (gateway, address) = argument.split_once(',').unwrap_or_default();
+    match (gateway.parse(), address.parse()) {
+        (Ok(gateway), Ok(ingress_address)) => Ok(Forwarder { gateway, ingress_address }),
+        _ => Err("write two addresses, like 10.94.1.1,240.16.0.1"),
+    }
 }

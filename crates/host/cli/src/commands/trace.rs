@@ -11,13 +11,13 @@ use crate::arguments::TraceArguments;
 use crate::output::{Output, Style, escape_control_characters};
 
 pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) -> Result<Output, Error> {
-    let TraceArguments { from, to, ipv4, ipv6, interface, size, verbose } = arguments;
+    let TraceArguments { from, to, ipv4, ipv6, interface, via, size, verbose } = arguments;
     if size.is_some() && to.protocol == Protocol::Tcp {
         return Err(Error::config("--size does not apply to TCP, whose first packet has no data")
             .with_details("leave out the port to send a ping, or append /udp"));
     }
     let family = if ipv6 { Some(Family::V6) } else { ipv4.then_some(Family::V4) };
-    let options = TraceOptions { from, to, family, interface, size, lists_rules: verbose };
+    let options = TraceOptions { from, to, family, interface, forwarder: via, size, lists_rules: verbose };
 
     let (report, continuation) = trace::trace(runtime, &options)?;
 

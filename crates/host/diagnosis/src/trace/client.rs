@@ -4,31 +4,28 @@ use std::net::IpAddr;
 
 use cni_protocol::{Code, Error};
 use engine_client::storage::engine_command;
-use linux::outside_address;
-use model::Family;
-use packet_trace::{Namespace, Source};
+use model::{Family, ingress_addresses};
+use packet_trace::Source;
 
 use super::causes::overlap;
-use super::connection::{TraceOptions, is_host_address};
-use super::inventory::{Inventory, KnownContainer, State, remote};
-use super::remedy;
+use super::connection::TraceOptions;
+use super::inventory::{Inventory, KnownContainer, State, pods};
 use super::target::{HOST, check_unicast};
 
 /// Returns where the probes begin, and the client's container if it has one.
 pub(super) fn find<'a>(
-    host: &Namespace,
     inventory: &'a Inventory,
     options: &TraceOptions,
 ) -> Result<(Source, Option<&'a KnownContainer>), Error> {
     let from = &options.from;
     let client = match from.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(address) => find_by_address(host, inventory, options, address.to_canonical())?,
+        Ok(address) => find_by_address(inventory, options, address.to_canonical())?,
         Err(_) if from.eq_ignore_ascii_case(HOST) => (Source::Host(None), None),
         Err(_) => match inventory.find(from)? {
-            Some(container) if container.state == State::Stopped => return Err(stopped_error(container)),
+            Some(container) if container.state == State::Stopped => (Source::Host(None), Some(container)),
             Some(container) if container.uses_host_network => (Source::Host(None), Some(container)),
             Some(container) => (Source::Container(container.to_traced(), None), Some(container)),
-            None => find_by_address(host, inventory, options, find_remote_address(inventory, options)?)?,
+            None => find_by_address(inventory, options, find_remote_address(inventory, options)?)?,
         },
     };
     if options.interface.is_some() && !matches!(client.0, Source::Elsewhere { .. }) {
@@ -41,12 +38,20 @@ pub(super) fn find<'a>(
 }
 
 fn find_by_address<'a>(
-    host: &Namespace,
     inventory: &'a Inventory,
     options: &TraceOptions,
     address: IpAddr,
 ) -> Result<(Source, Option<&'a KnownContainer>), Error> {
-    if is_host_address(host, address) {
+    let host = &inventory.host;
+    if let Some(forwarder) = options.forwarder {
+        let family = Family::of(address);
+        if Family::of(forwarder.gateway) != family || !ingress_addresses(family).contains(&forwarder.ingress_address) {
+            return Err(Error::config(format!("--via does not fit the client {address}"))
+                .with_details("copy the command that the trace on the other host has printed"));
+        }
+        return Ok((Source::Elsewhere { address: check_unicast(address)?, interface: None }, None));
+    }
+    if host.has_address(address) {
         return Ok((Source::Host(Some(address)), None));
     }
     if let Some(container) = inventory.with_address(address) {
@@ -57,9 +62,9 @@ fn find_by_address<'a>(
     // If a container network covers the machine's address, the host's route to it does not lead to the machine. Its
     // packets arrive through the route that the network hides.
     if interface.is_none()
-        && let Some(overlap) = overlap::find_covering_network(host, inventory, address)?
+        && let Some(overlap) = overlap::find_covering_network(inventory, address)
     {
-        let default_route = host.route_to(outside_address(Family::of(address)))?;
+        let default_route = host.default_route(Family::of(address));
         let index = overlap.hidden_route.map(|route| route.link).or(default_route.map(|route| route.links[0]));
         interface = index.and_then(|index| host.links.get(&index)).map(|link| link.name.clone());
     }
@@ -70,20 +75,17 @@ fn find_by_address<'a>(
 fn find_remote_address(inventory: &Inventory, options: &TraceOptions) -> Result<IpAddr, Error> {
     let from = &options.from;
     let addresses = if from.contains('/') {
-        remote::find_pod(from)?
+        pods::find_pod(from)?
+    } else if let Some(error) = &inventory.cluster.agent_error {
+        return Err(error.clone());
     } else {
-        remote::find_in_overlays(from)?.into_iter().flatten().flat_map(|container| container.addresses).collect()
+        inventory.cluster.addresses_of(from)
     };
     let family = options.family.or(options.to.name.parse().ok().map(Family::of)).unwrap_or(Family::V4);
     addresses
         .into_iter()
         .min_by_key(|address| Family::of(*address) != family)
         .ok_or_else(|| unknown_error(inventory, from))
-}
-
-fn stopped_error(container: &KnownContainer) -> Error {
-    Error::new(Code::UnknownContainer, format!("container {} {}", container.name, container.describe_stop()))
-        .with_details(remedy::start(container))
 }
 
 fn unknown_error(inventory: &Inventory, from: &str) -> Error {

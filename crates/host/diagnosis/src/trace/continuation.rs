@@ -3,12 +3,11 @@
 //! A trace can follow its test packet only on this host. If the packet leaves for another host and fails there, only a
 //! trace on that host can show why.
 
-use model::{Family, ingress_addresses};
-use packet_trace::{CauseKind, Departure, Fault, Namespace, Protocol, Report};
+use agent_protocol::status::is_before_0_7_0;
+use packet_trace::{CauseKind, Departure, Fault, Protocol, Report};
 use serde::Serialize;
 
-use super::connection::TraceOptions;
-use networks::cluster::agent;
+use super::prober::Prober;
 
 /// A suggestion to the user: run `cnm trace` on another host.
 #[derive(Debug, Clone, Serialize)]
@@ -21,7 +20,8 @@ pub struct Continuation {
 
 /// Returns the host and the command with which the user can continue a trace. Returns `None` unless the test packet was
 /// sent to another host of the cluster and then lost or refused.
-pub(super) fn find(host: &Namespace, options: &TraceOptions, report: &Report) -> Option<Continuation> {
+pub(super) fn find(prober: &Prober<'_>, report: &Report) -> Option<Continuation> {
+    let options = prober.options;
     let cause = report.cause.as_ref()?;
     let may_end_there =
         matches!(cause.kind, CauseKind::Unknown | CauseKind::Refused) || cause.fault == Some(Fault::BetweenHosts);
@@ -30,34 +30,34 @@ pub(super) fn find(host: &Namespace, options: &TraceOptions, report: &Report) ->
     }
     let departure = report.departure?;
     let Departure { mut source, mut destination, .. } = departure;
+    let member = prober.inventory.cluster.host_with(departure.tunnel_peer.unwrap_or(destination.ip()));
 
-    // An ingress address would be useless in a command for the other host, because only this host knows it. This host's
-    // route to the ingress address has the container's real address as its gateway.
-    if ingress_addresses(Family::of(destination.ip())).contains(&destination.ip()) {
-        destination.set_ip(host.route_to(destination.ip()).ok()??.gateway?);
-        source = host.source_towards(destination.ip())?;
+    let mut via = String::new();
+    if let Some(target) = prober.find_ingress_target(destination) {
+        let gateway = prober.host.source_towards(target.ip())?;
+        // COMPAT(0.6.0): that version has no --via, and can only trace from this host's own address.
+        if member.is_some_and(|member| is_before_0_7_0(member.version.as_deref())) {
+            source = gateway;
+        } else {
+            via = format!(" --via {gateway},{}", destination.ip());
+        }
+        destination = target;
     }
 
     let mut command = match options.to.protocol {
         Protocol::Icmp => format!("cnm trace {source} {}", destination.ip()),
-        protocol => format!("cnm trace {source} {destination}/{protocol}"),
+        protocol => format!("cnm trace {source} {destination}/{protocol}{via}"),
     };
     if let Some(size) = options.size {
         command += &format!(" --size {size}");
     }
-    Some(Continuation { host: name_other_host(departure)?, command })
+    let host = member.map(|member| member.name.clone()).or_else(|| name_other_host(departure))?;
+    Some(Continuation { host, command })
 }
 
-/// Returns a name for the host to which the test packet was sent. Returns `None` if the packet went to an ordinary
-/// machine: not to a host of the cluster, not through a VXLAN tunnel, and not to a Kubernetes pod.
+/// Returns a name for a host without overlay-agent. `None` unless the probe has gone through a tunnel or to a pod.
 fn name_other_host(Departure { destination, tunnel_peer, .. }: Departure) -> Option<String> {
     let peer = tunnel_peer.unwrap_or(destination.ip());
-    let members = agent::status().map(|status| status.hosts).unwrap_or_default();
-    for member in members {
-        if member.address.ip() == peer || member.tunnel_addresses.values().any(|address| *address == peer) {
-            return Some(member.name);
-        }
-    }
     if tunnel_peer.is_some() {
         return Some(peer.to_string());
     }

@@ -1,22 +1,25 @@
 //! `cnm trace FROM TO`, as in `cnm trace web db:5432`.
 //!
-//! 1. `inventory` lists the host's containers and networks.
+//! 1. `inventory` records the facts about the host, its containers and networks, and its cluster.
 //! 2. `client` and `server` resolve the two arguments. `service` finds the replicas behind a name or a virtual
 //!    address.
 //! 3. The crate `packet_trace` sends a probe, and says where the kernel has lost it.
 //! 4. `causes` explains that loss by the user's networks, containers and published ports, with a `remedy`.
+//! 5. `follow_up` sends further probes to DNS servers, to replicas and behind proxies.
 
 mod causes;
 mod client;
 mod connection;
 mod continuation;
+mod follow_up;
 mod inventory;
+mod prober;
 mod remedy;
 mod server;
 mod service;
 mod target;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
@@ -26,7 +29,8 @@ use system::message::short_list;
 use self::connection::Connection;
 pub use self::connection::TraceOptions;
 pub use self::continuation::Continuation;
-use self::inventory::Inventory;
+use self::inventory::{Inventory, State};
+use self::prober::Prober;
 use self::server::{Resolved, Server};
 use self::service::{AddressUse, TracedService};
 pub use self::target::Target;
@@ -34,62 +38,79 @@ pub use self::target::Target;
 /// The maximum number of a name's addresses that are probed.
 const MAX_PROBED_ADDRESSES: usize = 16;
 
-/// Traces a connection from the client to the server that `options` names. `docker` describes Docker's containers and
-/// networks, or says why Docker has not answered.
+/// Traces a connection from the client to the server that `options` names.
 ///
 /// # Errors
 /// If the client or the server does not exist, or the kernel cannot trace. A connection that fails is no error.
 pub fn trace(runtime: &Runtime, options: &TraceOptions) -> Result<(Report, Option<Continuation>), Error> {
     let host = Namespace::host()?;
-    let mut inventory = Inventory::read(runtime)?;
-    inventory.add_netns(&options.from)?;
-    inventory.add_netns(&options.to.name)?;
-    let (source, client) = client::find(&host, &inventory, options)?;
-    let connection = Connection { runtime, host: &host, inventory: &inventory, options, source, client };
+    let inventory = Inventory::read(runtime, &host, [&options.from, &options.to.name])?;
+    let (source, client) = client::find(&inventory, options)?;
+    let prober =
+        Prober { connection: Connection { inventory: &inventory, options, source, client }, runtime, host: &host };
+    if let Some(client) = client.filter(|client| client.state == State::Stopped) {
+        return Ok((follow_up::ended_client::examine(&prober, client)?, None));
+    }
 
-    let lost_netns = client.and_then(causes::explain_lost_netns);
-    let server = match server::find(&connection)? {
+    let report = trace_running_client(&prober);
+    // The end of the client during the trace would look like a fault of its links or its DNS server.
+    let has_reached = report.as_ref().is_ok_and(|report| report.cause.is_none());
+    if let Some(client) = client.filter(|client| !has_reached && client.has_ended()) {
+        let client = client.clone().into_ended();
+        let connection = Connection { source: Source::Host(None), client: Some(&client), ..prober.connection };
+        return Ok((follow_up::ended_client::examine(&Prober { connection, ..prober }, &client)?, None));
+    }
+    let report = report?;
+    let continuation = continuation::find(&prober, &report);
+    Ok((report, continuation))
+}
+
+fn trace_running_client(prober: &Prober<'_>) -> Result<Report, Error> {
+    let lost_netns = prober.client.and_then(causes::explain_lost_netns);
+    let server = match server::find(prober)? {
         Resolved::Server(server) => server,
         Resolved::NameFailure(cause) if lost_netns.is_none() => {
-            return Ok((probe_without_name(&connection, cause), None));
+            return Ok(probe_without_name(prober, cause));
         }
         Resolved::NameFailure(cause) | Resolved::Failure(cause) => {
-            return Ok((Report::without_probe(lost_netns.unwrap_or(cause)), None));
+            return Ok(Report::without_probe(lost_netns.unwrap_or(cause)));
         }
     };
-    let address_use = server.addresses.first().map(|address| service::find_by_virtual_address(&connection, *address));
+    let address_use = server.addresses.first().map(|address| service::find_by_virtual_address(prober, *address));
     let mut report = match address_use.transpose()?.flatten() {
         Some(AddressUse::Resolved(service)) => {
-            let mut report = probe_server(&connection, &server, Some(&service))?;
-            causes::readiness::describe(&connection, &service, &server.addresses, &mut report);
+            let mut report = probe_server(prober, &server, Some(&service))?;
+            causes::readiness::describe(prober, &service, &server.addresses, &mut report);
+            let replicas =
+                Vec::from_iter(service.service.replicas.iter().flat_map(|replica| replica.addresses.clone()));
+            causes::resolved_names::check_projects(prober, &replicas, &mut report);
             report
         }
         Some(AddressUse::Unresolved(service)) => {
-            Report::without_probe(causes::virtual_address::explain_unresolved(&connection, &service))
+            Report::without_probe(follow_up::virtual_address::explain_unresolved(prober, &service))
         }
-        None => probe_real_addresses(&connection, &server)?,
+        None => probe_real_addresses(prober, &server)?,
     };
-    if let Some(text) = server.describe_lookup(&options.to.name) {
+    if let Some(text) = server.describe_lookup(&prober.options.to.name) {
         report.steps.insert(0, Step::new(StepKind::Name, text));
     }
     if report.cause.is_some() && lost_netns.is_some() {
         report.cause = lost_netns;
     }
     if report.cause.is_none() {
-        report.caveat = server.caveat;
-        causes::cluster::examine_arrival(&connection, &mut report);
+        report.caveat = report.caveat.or(server.caveat);
+        causes::cluster::examine_arrival(prober, &mut report);
     }
     report.hints.extend(server.hints);
-    let continuation = continuation::find(&host, options, &report);
-    Ok((report, continuation))
+    Ok(report)
 }
 
 /// Returns the report for a name that does not resolve, with `name_cause` as its verdict. If a container of this host
 /// has the name, the report also has the path to that container's address.
-fn probe_without_name(connection: &Connection<'_>, name_cause: Cause) -> Report {
-    let name = &connection.options.to.name;
-    let Some(server) = server::find_by_container_name(connection) else { return Report::without_probe(name_cause) };
-    let mut report = match probe_server(connection, &server, None) {
+fn probe_without_name(prober: &Prober<'_>, name_cause: Cause) -> Report {
+    let name = &prober.options.to.name;
+    let Some(server) = server::find_by_container_name(prober) else { return Report::without_probe(name_cause) };
+    let mut report = match probe_server(prober, &server, None) {
         Ok(report) => report,
         Err(error) => {
             let blind = vec![format!("the path to the container {name}, because {}", error.msg)];
@@ -107,12 +128,13 @@ fn probe_without_name(connection: &Connection<'_>, name_cause: Cause) -> Report 
 }
 
 /// Probes a server without a virtual address, and compares the addresses of its name with the name's containers.
-fn probe_real_addresses(connection: &Connection<'_>, server: &Server) -> Result<Report, Error> {
-    let mut report = probe_server(connection, server, None)?;
+fn probe_real_addresses(prober: &Prober<'_>, server: &Server) -> Result<Report, Error> {
+    let mut report = probe_server(prober, server, None)?;
     let (Some(source), Some(address)) = (&server.name_source, server.addresses.first()) else { return Ok(report) };
-    causes::names::check_addresses(connection, source, &server.addresses, &mut report);
-    if let Some(service) = service::find_by_response(connection, &connection.options.to.name, *address)? {
-        causes::readiness::describe(connection, &service, &server.addresses, &mut report);
+    causes::resolved_names::check_addresses(prober, source, &server.addresses, &mut report);
+    causes::resolved_names::check_projects(prober, &server.addresses, &mut report);
+    if let Some(service) = service::find_by_response(prober, &prober.options.to.name, *address)? {
+        causes::readiness::describe(prober, &service, &server.addresses, &mut report);
     }
     Ok(report)
 }
@@ -124,13 +146,9 @@ fn probe_real_addresses(connection: &Connection<'_>, server: &Server) -> Result<
 /// - A local server's other family only yields a hint, for the clients that try nothing else.
 ///
 /// `service` is the service whose virtual address the server's addresses are. It counts as a local server.
-fn probe_server(
-    connection: &Connection<'_>,
-    server: &Server,
-    service: Option<&TracedService>,
-) -> Result<Report, Error> {
-    let mut addresses = server::rank_addresses(connection, server)?;
-    let is_elsewhere = matches!(connection.source, Source::Elsewhere { .. });
+fn probe_server(prober: &Prober<'_>, server: &Server, service: Option<&TracedService>) -> Result<Report, Error> {
+    let mut addresses = server::rank_addresses(prober, server)?;
+    let is_elsewhere = matches!(prober.source, Source::Elsewhere { .. });
     if server.name_source.is_none() || is_elsewhere {
         addresses.truncate(1);
     }
@@ -141,17 +159,17 @@ fn probe_server(
     let mut skipped = Vec::new();
     let mut probed_containers = Vec::new();
     for address in addresses {
-        let container = connection.inventory.with_address(address).map(|container| container.inode);
-        let is_local = container.is_some() || service.is_some() || connection.is_host_address(address);
+        let container = prober.inventory.with_address(address).map(|container| container.inode);
+        let is_local = container.is_some() || service.is_some() || prober.is_host_address(address);
         let is_other_replica = container.is_some_and(|container| !probed_containers.contains(&container));
-        if reached.is_some() && !is_other_replica && !(is_local && connection.options.to.protocol == Protocol::Tcp) {
+        if reached.is_some() && !is_other_replica && !(is_local && prober.options.to.protocol == Protocol::Tcp) {
             skipped.push(address);
             continue;
         }
         probed_containers.extend(container);
         let report = match service {
-            Some(service) => causes::virtual_address::probe(connection, service, address)?,
-            None => probe_address(connection, address)?,
+            Some(service) => follow_up::virtual_address::probe(prober, service, address)?,
+            None => follow_up::probe(prober, SocketAddr::new(address, prober.options.to.port))?,
         };
         match &report.cause {
             None => reached = reached.or(Some(report)),
@@ -174,12 +192,5 @@ fn probe_server(
     if report.departure.is_some_and(|departure| departure.tunnel_peer.is_some()) {
         report.blind.push("the server's host, whose kernel also answers for a paused container".into());
     }
-    Ok(report)
-}
-
-fn probe_address(connection: &Connection<'_>, address: IpAddr) -> Result<Report, Error> {
-    let destination = SocketAddr::new(address, connection.options.to.port);
-    let mut report = connection.probe(&connection.source, destination)?;
-    causes::explain(connection, destination, &mut report)?;
     Ok(report)
 }

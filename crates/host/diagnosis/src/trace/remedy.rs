@@ -1,6 +1,7 @@
 //! Builds remedies in the commands and options of the engine that manages a container.
 
 use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
 use std::rc::Rc;
 
 use system::message::quote;
@@ -80,6 +81,23 @@ pub(super) fn with_network_option(network: &KnownNetwork, option: &str) -> Strin
     recreate_network(&network.name, &format!("with `{option}`"))
 }
 
+/// Advises how a network's containers get to reach other machines with IPv6.
+pub(super) fn enable_ipv6(inventory: &Inventory, network: &KnownNetwork) -> String {
+    // Before version 27, Docker has no pool of IPv6 subnets, and does not masquerade them by default.
+    if network.engine != Engine::Docker || inventory.docker_version.is_some_and(|version| version >= 27) {
+        return with_network_option(network, "--ipv6");
+    }
+    let is_free =
+        |address: &Ipv6Addr| inventory.networks.iter().all(|other| other.subnet_with((*address).into()).is_none());
+    let mut subnets = (1..=u16::MAX).map(|number| Ipv6Addr::new(0xfd3c, 0x91e7, 0x5a20, number, 0, 0, 0, 0));
+    let subnet = subnets.find(is_free).map_or("SUBNET".into(), |address| format!("{address}/64"));
+    let advice = with_network_option(network, &format!("--ipv6 --subnet {subnet}"));
+    if network.driver != "bridge" {
+        return advice;
+    }
+    format!("put \"experimental\": true, \"ip6tables\": true into /etc/docker/daemon.json, restart Docker, {advice}")
+}
+
 /// Advises creating a network again with one `change`, such as "with another subnet".
 pub(super) fn recreate_network(name: &str, change: &str) -> String {
     format!("create the network {name} again {change}, and keep all its other settings")
@@ -149,13 +167,16 @@ pub(super) fn share_network(
         alias.is_none() || attachments.flat_map(|attachment| &attachment.aliases).any(|own| own == name)
     };
     if let Some(network) = server.networks().filter(has_name_in).find(|network| is_suitable(network, client)) {
-        return join(inventory, client, network, None);
+        return with_new_dns_server(client, join(inventory, client, network, None));
     }
     if let Some(network) = client.networks().find(|network| is_suitable(network, server) && !server.is_in(network)) {
         return join(inventory, server, network, alias);
     }
 
-    let (Some(engine), true) = (client.engine.command(), client.engine == server.engine) else {
+    let (Some(engine), true) = (
+        client.engine.command(),
+        client.engine == server.engine && can_be_connected(client) && can_be_connected(server),
+    ) else {
         return Remedy::Advice(format!("start {} and {} in one network that has DNS", client.name, server.name));
     };
     let network = unused_name(inventory, &format!("{}-{}", client.owner_name(), server.owner_name()));
@@ -173,11 +194,25 @@ pub(super) fn share_network(
         _ => "",
     };
     let kept = kept_options(inventory, &[server, client]);
-    Remedy::Command(format!(
+    let command = format!(
         "{engine} network create {kept}{option}{network} && {} && {}",
         connect_command(engine, client, &network, None),
         connect_command(engine, server, &network, alias)
-    ))
+    );
+    with_new_dns_server(client, Remedy::Command(command))
+}
+
+/// Completes a remedy that gives a client its first network with DNS. podman keeps the host's DNS servers in
+/// `resolv.conf` until a restart, and musl takes the response that comes first.
+fn with_new_dns_server(client: &KnownContainer, remedy: Remedy) -> Remedy {
+    let is_stale = client.engine == Engine::Podman && client.has_netns() && !client.networks().any(|own| own.has_dns);
+    match remedy {
+        Remedy::Command(command) if is_stale => {
+            let pod = if client.infra_container.is_some() { "pod " } else { "" };
+            Remedy::Command(format!("{command} && podman {pod}restart {}", quote(client.owner_name())))
+        }
+        remedy => remedy,
+    }
 }
 
 /// Whether a network connects a newcomer with its containers, without giving it a way out that it does not have yet,
@@ -209,7 +244,7 @@ pub(super) fn join(
 /// Like [`join`], for a network that this host may not have.
 pub(super) fn join_by_name(inventory: &Inventory, container: &KnownContainer, network: &str) -> Remedy {
     match inventory.networks.iter().find(|known| known.name == network) {
-        Some(known) => join(inventory, container, known, None),
+        Some(known) => with_new_dns_server(container, join(inventory, container, known, None)),
         None => Remedy::Advice(format!("start {} in the network {network}", container.name)),
     }
 }
@@ -263,9 +298,12 @@ fn can_connect(inventory: &Inventory, container: &KnownContainer, network: &Know
     can_be_connected(container) && inventory.networks.iter().any(|known| is_of_engine(known))
 }
 
-/// podman connects only containers that were started in a network. Neither engine connects the host's namespace.
+/// podman connects only containers that were started in a network. Neither engine connects the host's namespace. A unit's
+/// next container would lack the network again.
 fn can_be_connected(container: &KnownContainer) -> bool {
-    !container.uses_host_network && (container.engine != Engine::Podman || !container.attachments.is_empty())
+    !container.uses_host_network
+        && !container.is_of_unit
+        && (container.engine != Engine::Podman || !container.attachments.is_empty())
 }
 
 fn connect_command(engine: &str, container: &KnownContainer, network: &str, alias: Option<&str>) -> String {

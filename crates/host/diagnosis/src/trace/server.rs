@@ -9,10 +9,12 @@ use model::Family;
 use packet_trace::{Cause, CauseKind, Resolution, RootDirectory, Source, StubResolver};
 use system::message::short_list;
 
-use super::causes::names::{self, Lookup};
 use super::causes::{explain_lost_netns, format_target};
 use super::connection::Connection;
-use super::inventory::{Engine, KnownContainer, PublishedPort, State, remote};
+use super::follow_up::dns_servers::Lookup;
+use super::follow_up::lookup;
+use super::inventory::{Engine, KnownContainer, PublishedPort, State, pods};
+use super::prober::Prober;
 use super::remedy;
 use super::target::{HOST, Target, check_unicast};
 
@@ -52,8 +54,8 @@ pub(super) enum Resolved {
     Failure(Cause),
 }
 
-pub(super) fn find(connection: &Connection<'_>) -> Result<Resolved, Error> {
-    let name = &connection.options.to.name;
+pub(super) fn find(prober: &Prober<'_>) -> Result<Resolved, Error> {
+    let name = &prober.options.to.name;
     if let Ok(address) = name.parse::<IpAddr>() {
         // Linux takes a connection to 0.0.0.0 for one to localhost.
         let address = match address.to_canonical() {
@@ -64,8 +66,8 @@ pub(super) fn find(connection: &Connection<'_>) -> Result<Resolved, Error> {
         return Ok(Resolved::Server(Server::at(vec![address])));
     }
     if name.eq_ignore_ascii_case(HOST) {
-        let mut server = Server::at(list_host_addresses(connection));
-        if connection.inventory.containers.iter().any(|container| container.is_called(name)) {
+        let mut server = Server::at(list_host_addresses(prober));
+        if prober.inventory.containers.iter().any(|container| container.is_called(name)) {
             server.hints.push(format!("`{name}` means this host; for the container of that name, write its id"));
         }
         return Ok(Resolved::Server(server));
@@ -73,14 +75,14 @@ pub(super) fn find(connection: &Connection<'_>) -> Result<Resolved, Error> {
 
     // A container's program would look the name up. But a path, `NAMESPACE/POD` or an id only selects a container.
     let is_id = |container: &KnownContainer| is_prefix_of(name, &container.id) && !container.is_called(name);
-    let is_dns_name = !name.contains('/') && !connection.inventory.containers.iter().any(is_id);
-    let root = connection.client.and_then(|client| find_root(client, &connection.options.from));
+    let is_dns_name = !name.contains('/') && !prober.inventory.containers.iter().any(is_id);
+    let root = prober.client.and_then(|client| find_root(client, &prober.options.from));
     if is_dns_name && let Some(root) = root {
-        return look_up(connection, root);
+        return look_up(prober, root);
     }
 
     // For other clients, only a running container's own name takes precedence over the host's DNS.
-    let container = connection.inventory.find(name);
+    let container = prober.inventory.find(name);
     let is_weak_match = match &container {
         Ok(Some(server)) => {
             server.state == State::Stopped || server.service.as_ref().is_some_and(|service| service.name == *name)
@@ -88,10 +90,10 @@ pub(super) fn find(connection: &Connection<'_>) -> Result<Resolved, Error> {
         Ok(None) => false,
         Err(_) => true,
     };
-    if is_dns_name && is_weak_match && connection.client.is_none() {
-        let resolver = StubResolver::new(connection.host, RootDirectory::Host);
-        if matches!(resolver.resolve(name, connection.options.family), Resolution::Found { .. }) {
-            return look_up(connection, RootDirectory::Host);
+    if is_dns_name && is_weak_match && prober.client.is_none() {
+        let resolver = StubResolver::new(prober.host, RootDirectory::Host);
+        if matches!(resolver.resolve(name, prober.options.family), Resolution::Found { .. }) {
+            return look_up(prober, RootDirectory::Host);
         }
     }
 
@@ -102,27 +104,27 @@ pub(super) fn find(connection: &Connection<'_>) -> Result<Resolved, Error> {
             let cause = Cause::new(CauseKind::Server, format!("{} {}", server.name, server.describe_stop()));
             return Ok(Resolved::Failure(cause.with_advice(remedy::start(server))));
         }
-        Some(server) if server.uses_host_network => list_host_addresses(connection),
+        Some(server) if server.uses_host_network => list_host_addresses(prober),
         Some(server) => server.addresses.clone(),
-        None if name.contains('/') => remote::find_pod(name)?,
+        None if name.contains('/') => pods::find_pod(name)?,
         None => {
-            let containers = remote::find_in_overlays_or_warn(connection.runtime, name).unwrap_or_default();
-            match connection.client {
-                _ if !containers.is_empty() => containers.into_iter().flat_map(|remote| remote.addresses).collect(),
+            let addresses = prober.inventory.cluster.addresses_of(name);
+            match prober.client {
+                _ if !addresses.is_empty() => addresses,
                 Some(client) => return Ok(Resolved::NameFailure(explain_unreadable_files(client, name))),
-                None => return look_up(connection, RootDirectory::Host),
+                None => return look_up(prober, RootDirectory::Host),
             }
         }
     };
 
     let mut server = Server::at(addresses);
-    if is_dns_name && connection.client.is_none_or(|client| client.engine != Engine::Kubernetes) {
+    if is_dns_name && prober.client.is_none_or(|client| client.engine != Engine::Kubernetes) {
         server.hints.push(format!(
             "the trace has used the address of the container {name}; only the containers of its networks can resolve \
              that name"
         ));
-        if connection.client.is_none() {
-            server.caveat = explain_name_outside(connection, container, &server.addresses);
+        if prober.client.is_none() {
+            server.caveat = explain_name_outside(prober, container, &server.addresses);
         }
     }
     Ok(Resolved::Server(server))
@@ -131,27 +133,26 @@ pub(super) fn find(connection: &Connection<'_>) -> Result<Resolved, Error> {
 /// Says what a program outside of containers must use in place of a container's name. `None` if the host resolves the
 /// name to one of the container's `addresses`.
 fn explain_name_outside(
-    connection: &Connection<'_>,
+    prober: &Prober<'_>,
     container: Option<&KnownContainer>,
     addresses: &[IpAddr],
 ) -> Option<String> {
-    let Target { name, port, protocol } = &connection.options.to;
-    let (problem, host_address) = if let Source::Elsewhere { address, .. } = connection.source {
-        (format!("other machines do not know {name} by that name"), connection.host.address_for(address)?)
+    let Target { name, port, protocol } = &prober.options.to;
+    let (problem, host_address) = if let Source::Elsewhere { address, .. } = prober.source {
+        (format!("other machines do not know {name} by that name"), prober.host.address_for(address)?)
     } else {
-        let problem =
-            match StubResolver::new(connection.host, RootDirectory::Host).resolve(name, connection.options.family) {
-                Resolution::Found { addresses: found, .. } if found.iter().any(|one| addresses.contains(one)) => {
-                    return None;
-                }
-                Resolution::Found { addresses: found, .. } => format!("the host resolves {name} to {}", found[0]),
-                Resolution::Unknown(_) => format!("the host may not resolve {name}"),
-                Resolution::Failed(..) | Resolution::Rejected { .. } => format!("the host cannot resolve {name}"),
-            };
+        let problem = match StubResolver::new(prober.host, RootDirectory::Host).resolve(name, prober.options.family) {
+            Resolution::Found { addresses: found, .. } if found.iter().any(|one| addresses.contains(one)) => {
+                return None;
+            }
+            Resolution::Found { addresses: found, .. } => format!("the host resolves {name} to {}", found[0]),
+            Resolution::Unknown(_) => format!("the host may not resolve {name}"),
+            Resolution::Failed(..) | Resolution::Rejected { .. } => format!("the host cannot resolve {name}"),
+        };
         (problem, Ipv4Addr::LOCALHOST.into())
     };
 
-    let owner = container.and_then(|container| connection.inventory.in_netns(&container.netns));
+    let owner = container.and_then(|container| prober.inventory.in_netns(&container.netns));
     let owner = owner.filter(|owner| owner.networks().any(|network| network.can_publish_ports));
     let is_meant = |published: &&PublishedPort| {
         (published.container_port, published.protocol) == (*port, *protocol)
@@ -167,18 +168,18 @@ fn explain_name_outside(
 }
 
 /// Finds the server among this host's running containers, without a DNS lookup.
-pub(super) fn find_by_container_name(connection: &Connection<'_>) -> Option<Server> {
-    let Connection { inventory, options, .. } = connection;
+pub(super) fn find_by_container_name(prober: &Prober<'_>) -> Option<Server> {
+    let Connection { inventory, options, .. } = &prober.connection;
     let name = &options.to.name;
     let by_name = inventory.find(name).ok().flatten();
     let by_alias = inventory.containers.iter().filter(|container| container.is_called(name));
     let is_apart = |server: &&KnownContainer| {
-        connection.client.is_some_and(|client| client.networks_shared_with(server).next().is_none())
+        prober.client.is_some_and(|client| client.networks_shared_with(server).next().is_none())
     };
     let running = by_name.into_iter().chain(by_alias).filter(|server| server.state != State::Stopped);
     // Several projects may have the name. Take the first container that shares a network with the client, if any does.
     let server = running.min_by_key(is_apart)?;
-    Some(Server::at(if server.uses_host_network { list_host_addresses(connection) } else { server.addresses.clone() }))
+    Some(Server::at(if server.uses_host_network { list_host_addresses(prober) } else { server.addresses.clone() }))
 }
 
 /// Finds the root directory of a container's programs, or of the process that the `argument` `/proc/PID/ns/net` names.
@@ -198,18 +199,18 @@ fn explain_unreadable_files(client: &KnownContainer, name: &str) -> Cause {
 }
 
 /// Resolves the server's name in the client's network namespace, with the files below `root`.
-fn look_up(connection: &Connection<'_>, root: RootDirectory) -> Result<Resolved, Error> {
-    let name = &connection.options.to.name;
-    let namespace = connection.isolated_client().map(KnownContainer::open).transpose()?;
-    let namespace = namespace.as_ref().unwrap_or(connection.host);
+fn look_up(prober: &Prober<'_>, root: RootDirectory) -> Result<Resolved, Error> {
+    let name = &prober.options.to.name;
+    let namespace = prober.isolated_client().map(KnownContainer::open).transpose()?;
+    let namespace = namespace.as_ref().unwrap_or(prober.host);
     let resolver = StubResolver::new(namespace, root);
-    let lookup = Lookup { connection, namespace, resolver: &resolver, name };
+    let lookup = Lookup { prober, namespace, resolver: &resolver, name };
 
     let start = Instant::now();
-    let (addresses, dns_server) = match resolver.resolve(name, connection.options.family) {
+    let (addresses, dns_server) = match resolver.resolve(name, prober.options.family) {
         Resolution::Found { addresses, server } => (addresses, server),
         Resolution::Failed(server, answer) => {
-            return names::explain(&lookup, server, &answer).map(Resolved::NameFailure);
+            return lookup::explain(&lookup, server, &answer).map(Resolved::NameFailure);
         }
         Resolution::Rejected { reason, advice } => {
             return Ok(Resolved::NameFailure(lookup.failure(reason).with_advice(advice)));
@@ -235,7 +236,8 @@ fn look_up(connection: &Connection<'_>, root: RootDirectory) -> Result<Resolved,
 
 /// Returns this host's addresses that the client could connect to. Addresses on the interface that faces the client
 /// come first.
-fn list_host_addresses(Connection { host, source, .. }: &Connection<'_>) -> Vec<IpAddr> {
+fn list_host_addresses(Prober { host, connection, .. }: &Prober<'_>) -> Vec<IpAddr> {
+    let source = &connection.source;
     match source {
         Source::Host(None) => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
         Source::Elsewhere { interface: Some(name), .. } => {
@@ -252,8 +254,8 @@ fn list_host_addresses(Connection { host, source, .. }: &Connection<'_>) -> Vec<
 
 /// Returns the server's addresses that the client can use, at least one. The first is the best: it has a family that
 /// the client has, is in the client's subnet, and is IPv4, in this order of importance.
-pub(super) fn rank_addresses(connection: &Connection<'_>, server: &Server) -> Result<Vec<IpAddr>, Error> {
-    let Connection { source, options, .. } = connection;
+pub(super) fn rank_addresses(prober: &Prober<'_>, server: &Server) -> Result<Vec<IpAddr>, Error> {
+    let Connection { source, options, .. } = &prober.connection;
     let from = &options.from;
     let name = &options.to.name;
     let mut addresses = server.addresses.clone();
@@ -267,7 +269,7 @@ pub(super) fn rank_addresses(connection: &Connection<'_>, server: &Server) -> Re
     addresses.retain(|address| options.family.is_none_or(|family| family == Family::of(*address)));
     addresses.retain(|address| !is_client_given_by_address || client_families.contains(&Family::of(*address)));
 
-    let client = connection.isolated_client().map(KnownContainer::open).transpose()?;
+    let client = prober.isolated_client().map(KnownContainer::open).transpose()?;
     addresses.sort_by_key(|address| {
         let is_neighbour = client.as_ref().is_some_and(|client| client.link_to_neighbour(*address).is_some());
         (!client_families.contains(&Family::of(*address)), !is_neighbour, address.is_ipv6())
@@ -286,7 +288,7 @@ pub(super) fn rank_addresses(connection: &Connection<'_>, server: &Server) -> Re
                     "let it connect to this host's address, and trace that with: cnm trace CLIENT host:PORT",
                 ));
         }
-        if !connection.is_host_address(address) && connection.inventory.with_address(address).is_none() {
+        if !prober.is_host_address(address) && prober.inventory.with_address(address).is_none() {
             return Err(Error::config(format!("neither {from} nor {address} is on this host")).with_details(
                 "run the trace on the source's or the destination's host; if NAT forwards the destination address \
                  to this host, replace that address with the word `host`, as in `cnm trace CLIENT host:PORT`",
@@ -294,7 +296,7 @@ pub(super) fn rank_addresses(connection: &Connection<'_>, server: &Server) -> Re
         }
     }
 
-    let origin = client.as_ref().unwrap_or(connection.host);
+    let origin = client.as_ref().unwrap_or(prober.host);
     check_unicast(address)?;
     addresses.dedup();
     addresses

@@ -72,7 +72,9 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
             "the tunnel {place} sends nothing: it has no forwarding (FDB) entry for the destination, or no \
              route to the other host"
         );
-        return Ok(Cause::new(CauseKind::Link, text).with_advice("run `cnm status` to check the other hosts"));
+        return Ok(Cause::new(CauseKind::Link, text)
+            .with_fault(Fault::NoTunnelEntry)
+            .with_advice("run `cnm status` to check the other hosts"));
     }
     // If the packet's destination is in one of the traced namespaces, a route has sent it the wrong way.
     if let Some(destination_netns) = namespaces.iter().find(|namespace| namespace.link_with(destination).is_some()) {

@@ -2,20 +2,18 @@
 
 use std::net::IpAddr;
 
-use cni_protocol::Error;
 use model::keys::firewall::ALLOW_TO;
 use model::{AllowEntry, AllowedPeer, OwnerTag, PortRange};
-use networks::store;
 use packet_trace::{Cause, Protocol};
 use system::message::quote;
 
 use super::Failure;
 
 /// Names the list, and the narrowest entry that would allow the connection.
-pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
+pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, destination, .. } = *failure;
-    let Some(rule) = &failure.cause.rule else { return Ok(None) };
-    let Some(((network_hash, key), packet)) = rule.allow_list().zip(rule.host_packet) else { return Ok(None) };
+    let rule = failure.cause.rule.as_ref()?;
+    let ((network_hash, key), packet) = rule.allow_list().zip(rule.host_packet)?;
 
     let entry = if key == ALLOW_TO.name {
         let protocol = match connection.options.to.protocol {
@@ -34,12 +32,10 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         AllowEntry { peer: AllowedPeer::Subnet(packet.source.ip().into()), ports: None }
     };
 
-    let runtime = connection.runtime;
-    let mut networks = store::read_networks(runtime)?.networks;
-    store::results::add_networks(runtime, &mut networks, &runtime.saved_results()?);
+    let networks = &connection.inventory.configurations;
     let Some(network) = networks.iter().find(|network| OwnerTag::network_hash(&network.name) == network_hash) else {
         let cause = failure.restate(format!("a network's {key} has no entry for {entry}"));
-        return Ok(Some(cause.with_advice(format!("add {entry} to that list"))));
+        return Some(cause.with_advice(format!("add {entry} to that list")));
     };
 
     let advice = if network.is_from_cached_result {
@@ -52,5 +48,5 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         )
     };
     let text = format!("{key} of the network {} has no entry for {entry}", network.name);
-    Ok(Some(failure.restate(text).with_advice(advice)))
+    Some(failure.restate(text).with_advice(advice))
 }

@@ -2,118 +2,250 @@
 
 use std::net::IpAddr;
 
-use agent_protocol::status::{Host, Status};
-use cni_protocol::Error;
+use agent_protocol::status::Host;
 use model::Problem;
-use networks::cluster::{agent, definitions};
 use packet_trace::{Cause, CauseKind, Fault, Report, Source};
 
 use super::Failure;
-use crate::cluster::{Coverage, list_problems};
+use crate::probes::cluster_ports::ClosedPort;
+use crate::probes::cluster_ports::needs::{Traffic, Urgency};
 use crate::trace::connection::Connection;
 use crate::trace::inventory::KnownContainer;
+use crate::trace::inventory::cluster::{ClusterFacts, KnownOverlay};
 
 /// The length of a probe without `--size`, at most.
 const SMALL_PROBE: u16 = 128;
 
-/// Explains a probe that has vanished on its way to a container of another host.
-pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
-    let Failure { connection, destination, report, cause } = *failure;
-    if !matches!(cause.kind, CauseKind::Unknown | CauseKind::Neighbour) || cause.is_for_reply {
-        return Ok(None);
+/// The way between this host and an address of an overlay.
+struct Path<'a> {
+    facts: &'a ClusterFacts,
+    overlay: &'a KnownOverlay,
+    host: Option<&'a Host>,
+    /// The other end of the tunnel, if it is known.
+    peer: Option<IpAddr>,
+}
+
+impl<'a> Path<'a> {
+    fn to(facts: &'a ClusterFacts, address: IpAddr, peer: Option<IpAddr>) -> Option<Self> {
+        let overlay = facts.overlay_with(address)?;
+        let host = facts.host_with(address).or_else(|| facts.host_with(peer?));
+        let peer = host.and_then(|host| host.tunnel_addresses.get(&overlay.vni)).copied().or(peer);
+        Some(Self { facts, overlay, host, peer })
     }
-    let peer = report.departure.and_then(|departure| departure.tunnel_peer);
-    let address = report.redirection.unwrap_or(destination).ip();
-    let is_destination =
-        |host: &Host| has_container_at(host, address) || host.tunnel_addresses.values().any(|own| Some(*own) == peer);
+
+    /// Returns the fault that stops every tunnelled packet of this `size`.
+    fn find_fault(&self, size: u32) -> Option<Cause> {
+        if let Some(port) = self.facts.own_ports.closed.iter().find(|port| self.is_stopped_by(port)) {
+            return Some(to_cause(CauseKind::Firewall, port.to_problem()));
+        }
+        let host = self.host?;
+        if host.down {
+            return Some(to_cause(CauseKind::Link, find_contact_problem(self.facts, host)?));
+        }
+
+        let ports = Vec::from_iter(host.ports.iter().filter(|port| port.address.port() == self.overlay.port));
+        let kind = if ports.is_empty() {
+            return None;
+        } else if ports.iter().all(|port| !port.open) {
+            CauseKind::Firewall
+        } else if ports.iter().all(|port| port.path_mtu.is_some_and(|mtu| mtu < size)) {
+            CauseKind::Mtu
+        } else {
+            return None;
+        };
+        // A problem of the whole host, such as NAT, also makes its ports look closed.
+        let is_cause =
+            |problem: &&Problem| problem.vni.map_or(kind == CauseKind::Firewall, |vni| vni == self.overlay.vni);
+        let problem = problems_of(self.facts, host).filter(is_cause).min_by_key(|problem| problem.vni)?;
+        Some(Cause { fault: Some(Fault::BetweenHosts), ..to_cause(kind, problem.clone()) })
+    }
+
+    fn is_stopped_by(&self, port: &ClosedPort) -> bool {
+        let need = port.refusal.need;
+        match (need.traffic, self.peer, self.host) {
+            (Traffic::Vxlan, ..) if need.port != self.overlay.port => false,
+            (Traffic::Vxlan, Some(peer), _) => port.stops(Traffic::Vxlan, peer),
+            // Without an agent, ARP itself needs the tunnel, so the server's host is unknown.
+            (Traffic::Vxlan, None, _) => {
+                !self.overlay.uses_agent && (need.urgency == Urgency::Now || need.peer.is_none())
+            }
+            (Traffic::WireGuard, Some(peer), Some(host)) => {
+                peer != host.address.ip() && port.stops(Traffic::WireGuard, host.address.ip())
+            }
+            _ => false,
+        }
+    }
+}
+
+fn to_cause(kind: CauseKind, problem: Problem) -> Cause {
+    Cause::new(kind, problem.msg).with_advice(problem.details)
+}
+
+/// Explains a probe that is lost on its way to or from another host.
+pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
+    let Failure { connection, destination, report, cause, .. } = *failure;
+    if cause.rule.as_ref().is_some_and(|rule| rule.host_packet.is_none()) && cause.advice.is_none() {
+        let mut closed = connection.inventory.cluster.own_ports.closed.iter();
+        let port =
+            closed.find(|port| port.refusal.need.traffic == Traffic::Vxlan && port.refusal.cause.text == cause.text)?;
+        return Some(cause.clone().with_advice(port.to_problem().details));
+    }
+
+    let target = failure.facts.ingress_target.or(report.redirection).unwrap_or(destination).ip();
+    let address = if cause.is_for_reply { find_remote_sender(connection)? } else { target };
+    let is_unresolved = matches!(cause.fault, Some(Fault::NoNeighbour(other)) if other == address)
+        || cause.fault == Some(Fault::NoTunnelEntry);
+    if !is_unresolved && cause.kind != CauseKind::Unknown || connection.inventory.with_address(address).is_some() {
+        return None;
+    }
+
+    let facts = &*connection.inventory.cluster;
+    let Some(path) = Path::to(facts, address, report.departure.and_then(|departure| departure.tunnel_peer)) else {
+        let problem = find_contact_problem(facts, facts.host_with(address).filter(|host| host.down)?)?;
+        return Some(add_problem(cause, problem));
+    };
     let overhead = report.departure.map_or(0, |departure| departure.overhead);
-    Ok(find_fault(connection, address, is_destination, overhead)
-        .map(|fault| Cause { detail: Some(cause.text.clone()), ..fault }))
+    if let Some(fault) = path.find_fault(u32::from(connection.options.size.unwrap_or(SMALL_PROBE)) + overhead) {
+        return Some(Cause { detail: Some(cause.text.clone()), ..fault });
+    }
+
+    let problem = match path.host {
+        Some(host) if is_unresolved => find_reason_for_ignoring(facts, &host.name, &path.overlay.name),
+        Some(host) => find_contact_problem(facts, host),
+        None => find_missing_host_in(facts, path.overlay),
+    };
+    if let Some(problem) = problem {
+        return Some(add_problem(cause, problem));
+    }
+    if !is_unresolved || !facts.is_joined(path.overlay) || facts.container_at(address).is_some() {
+        return None;
+    }
+    let text = format!("{address} is in the network {}, but no container has that address", path.overlay.name);
+    Some(failure.restate(text).with_advice("use the container's name"))
+}
+
+/// Adds a problem that can account for a loss, but does not prove it.
+fn add_problem(cause: &Cause, problem: Problem) -> Cause {
+    Cause { text: format!("{}; {}", cause.text, problem.msg), ..cause.clone() }.with_advice(problem.details)
+}
+
+/// Returns the address from which an imitated probe has come to this host.
+fn find_remote_sender(connection: &Connection<'_>) -> Option<IpAddr> {
+    let Source::Elsewhere { address, .. } = connection.source else { return None };
+    Some(connection.options.forwarder.map_or(address, |forwarder| forwarder.gateway))
 }
 
 /// Completes the report of a probe that has reached its server, if it has only imitated a container of another host.
 pub(crate) fn examine_arrival(connection: &Connection<'_>, report: &mut Report) {
-    let Source::Elsewhere { address, .. } = connection.source else { return };
-    let Some(host) =
-        agent::status().into_iter().flat_map(|status| status.hosts).find(|host| has_container_at(host, address))
+    let Some(address) = find_remote_sender(connection) else { return };
+    let Some(path) = Path::to(&connection.inventory.cluster, address, None) else { return };
+    report.cause = path.find_fault(connection.options.size.unwrap_or(SMALL_PROBE).into());
+    if let (None, Some(host)) = (&report.cause, path.host) {
+        report.caveat = Some(match find_contact_problem(path.facts, host) {
+            Some(problem) => format!("{}; {}", problem.msg, problem.details),
+            None => format!(
+                "the probe has begun on this host, so this trace has seen neither {0} nor the way from there; if a \
+                 trace on {0} has ended at its uplink, the packets are lost between the hosts",
+                host.name
+            ),
+        });
+    }
+}
+
+/// Returns the overlay's problems with the host to which a probe has gone, unless the report has them already.
+pub(crate) fn list_hints(connection: &Connection<'_>, report: &Report) -> Vec<String> {
+    let Some(departure) = report.departure.filter(|departure| departure.tunnel_peer.is_some()) else {
+        return Vec::new();
+    };
+    let facts = &*connection.inventory.cluster;
+    let Some(Path { overlay, host: Some(host), .. }) =
+        Path::to(facts, departure.destination.ip(), departure.tunnel_peer)
     else {
-        return;
+        return Vec::new();
     };
-    report.cause = find_fault(connection, address, |other| other.name == host.name, 0);
-    if report.cause.is_none() {
-        report.caveat = Some(format!(
-            "the probe has begun on this host, so this trace has seen neither {0} nor the way from there; if a trace on \
-             {0} has ended at its uplink, the packets are lost between the hosts",
-            host.name
-        ));
-    }
+    let mut problems = Vec::from_iter(problems_of(facts, host).filter(|problem| problem.vni == Some(overlay.vni)));
+    problems.retain(|problem| {
+        report
+            .cause
+            .as_ref()
+            .is_none_or(|cause| cause.kind == CauseKind::Unknown && cause.advice.as_ref() != Some(&problem.details))
+    });
+    problems.iter().map(|problem| format!("{}; {}", problem.msg, problem.details)).collect()
 }
 
-fn has_container_at(host: &Host, address: IpAddr) -> bool {
-    host.subnets.iter().any(|subnet| subnet.contains(&address))
+/// Lists the problems with one host. The agent may append the host's address to its name.
+fn problems_of<'a>(facts: &'a ClusterFacts, host: &Host) -> impl Iterator<Item = &'a Problem> + use<'a> {
+    let address = host.address.ip();
+    let names = [host.name.clone(), format!("{} ({address})", host.name), address.to_string()];
+    facts.problems.iter().filter(move |problem| problem.host.as_ref().is_some_and(|name| names.contains(name)))
 }
 
-/// Lets the agent test the way to the host of the container with this `address`. Returns the problem that stops a probe
-/// with this tunnel `overhead`.
-fn find_fault(
-    connection: &Connection<'_>,
-    address: IpAddr,
-    is_wanted: impl Fn(&Host) -> bool,
-    overhead: u32,
-) -> Option<Cause> {
-    // The test takes a moment, and most probes have nothing to do with the cluster.
-    agent::status().ok()?.hosts.iter().find(|host| is_wanted(host))?;
-    let status = agent::examine_hosts().ok()?;
-    let host = status.hosts.iter().find(|host| is_wanted(host))?;
-
-    let configurations = &connection.inventory.configurations;
-    let overlays = Vec::from_iter(configurations.iter().filter_map(definitions::definition));
-    let overlay = overlays.iter().find(|overlay| overlay.subnets.iter().any(|subnet| subnet.contains(&address)))?;
-    let ports = Vec::from_iter(host.ports.iter().filter(|port| port.address.port() == overlay.port));
-
-    let size = u32::from(connection.options.size.unwrap_or(SMALL_PROBE)) + overhead;
-    let (kind, fault) = if host.down {
-        (CauseKind::Link, None)
-    } else if ports.is_empty() {
-        return None;
-    } else if ports.iter().all(|port| !port.open) {
-        (CauseKind::Firewall, Some(Fault::BetweenHosts))
-    } else if ports.iter().all(|port| port.path_mtu.is_some_and(|mtu| mtu < size)) {
-        (CauseKind::Mtu, Some(Fault::BetweenHosts))
-    } else {
-        return None;
-    };
-
-    // A problem of the path names its overlay, whereas a host's problem does not.
-    let vni = (!host.down).then_some(overlay.vni);
-    let problems = list_problems(&status, configurations, Coverage::OnlyNetworks);
-    let problem =
-        problems.into_iter().find(|problem| problem.host.as_ref() == Some(&host.name) && problem.vni == vni)?;
-    Some(Cause { fault, ..Cause::new(kind, problem.msg).with_advice(problem.details) })
-}
-
-/// Returns why this host may not know all containers of a client's overlays.
-pub(super) fn find_missing_host(connection: &Connection<'_>, client: &KnownContainer) -> Option<Problem> {
-    if !client.is_in_cni_overlay() {
+/// Returns why gossip with a host does not pass in both directions.
+fn find_contact_problem(facts: &ClusterFacts, host: &Host) -> Option<Problem> {
+    if host.has_contact() {
         return None;
     }
-    let Ok(status) = agent::status() else {
-        let msg = "overlay-agent does not answer, so cnm cannot tell which containers the other hosts have";
-        return Some(Problem::error(msg, "cnm status"));
-    };
-    let mut overlays = connection.inventory.configurations.clone();
-    overlays.retain(|overlay| client.networks().any(|network| network.name == overlay.name));
-    let mut problems = list_problems(&status, &overlays, Coverage::WholeHost);
-    problems.retain(|problem| hides_containers(&status, problem));
+    let own_port = facts.own_ports.closed.iter().find(|port| port.stops(Traffic::Gossip, host.address.ip()));
+    let of_host = problems_of(facts, host).filter(|problem| problem.vni.is_none());
+    own_port.map(ClosedPort::to_problem).or_else(|| of_host.min_by_key(|problem| problem.is_warning()).cloned())
+}
+
+/// Returns why this host may not use what another `host` advertises in the overlay `network`.
+pub(super) fn find_reason_for_ignoring(facts: &ClusterFacts, host: &str, network: &str) -> Option<Problem> {
+    let host = facts.hosts().find(|known| known.name == host)?;
+    let is_of_overlay = |problem: &&Problem| problem.vni.is_some() && problem.network.as_deref() == Some(network);
+    find_contact_problem(facts, host).or_else(|| problems_of(facts, host).find(is_of_overlay).cloned())
+}
+
+/// Returns why this host may not know all containers of a client's networks.
+pub(crate) fn find_missing_host(connection: &Connection<'_>, client: &KnownContainer) -> Option<Problem> {
+    let facts = &*connection.inventory.cluster;
+    let mut problems = Vec::new();
+    for overlay in &facts.overlays {
+        if client.is_in_overlay(&overlay.name) {
+            problems.extend(find_missing_host_in(facts, overlay));
+        } else if client.networks().any(|network| network.name == overlay.name) {
+            // A local network hides the overlay.
+            problems
+                .extend(facts.problems.iter().find(|problem| problem.network.as_ref() == Some(&overlay.name)).cloned());
+        }
+    }
     problems.into_iter().min_by_key(Problem::is_warning)
 }
 
-/// Whether a problem keeps another host's containers from being known: that host is silent, or has never been reached.
-fn hides_containers(status: &Status, problem: &Problem) -> bool {
-    match status.hosts.iter().find(|host| Some(&host.name) == problem.host.as_ref()) {
-        _ if problem.vni.is_some() && problem.network.is_none() => false,
-        // A host that is not down may have joined the overlay since its last heartbeat.
-        Some(host) => !host.alive && problem.vni.is_none() && (problem.network.is_some() || !host.down),
-        None => !problem.is_warning() && problem.host.is_some() && problem.host != status.name,
+/// Returns why this host may not know all containers of an overlay.
+pub(super) fn find_missing_host_in(facts: &ClusterFacts, overlay: &KnownOverlay) -> Option<Problem> {
+    if !overlay.uses_agent {
+        return None;
     }
+    let Some(status) = &facts.status else {
+        let msg = "overlay-agent does not answer, so cnm cannot tell which containers the other hosts have";
+        return Some(Problem::error(msg, "cnm status"));
+    };
+
+    let mut problems = Vec::new();
+    if status.hosts.is_empty() {
+        let needs = |port: &&ClosedPort| {
+            let need = port.refusal.need;
+            need.traffic == Traffic::Gossip && (need.peer.is_none() || need.urgency == Urgency::Now)
+        };
+        problems.extend(facts.own_ports.closed.iter().filter(needs).map(ClosedPort::to_problem));
+    }
+    let mut of_strangers = Vec::from_iter(facts.problems.iter().filter(|problem| !problem.is_warning()));
+    for host in &status.hosts {
+        let is_member = host.tunnel_addresses.contains_key(&overlay.vni);
+        // A host that is not down may have joined the overlay since the last contact.
+        if is_member || !host.down {
+            problems.extend(find_contact_problem(facts, host));
+        }
+        if !is_member {
+            problems.extend(problems_of(facts, host).filter(|problem| problem.vni == Some(overlay.vni)).cloned());
+        }
+        of_strangers.retain(|problem| problems_of(facts, host).all(|other| other != *problem));
+    }
+    of_strangers.retain(|problem| match problem.vni {
+        Some(vni) => vni == overlay.vni && (problem.host != status.name || !facts.is_joined(overlay)),
+        None => problem.host.is_some() && problem.host != status.name,
+    });
+    problems.into_iter().chain(of_strangers.into_iter().cloned()).min_by_key(Problem::is_warning)
 }

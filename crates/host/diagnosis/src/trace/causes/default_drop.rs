@@ -1,20 +1,19 @@
 //! Advises how one connection passes a firewall chain that drops by default, if no program manages that chain.
 
-use cni_protocol::Error;
 use netfilter::commands::Admitted;
 use packet_trace::Cause;
 
 use super::Failure;
 
-pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
+pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let cause = failure.cause;
-    let Some(protocol) = failure.connection.options.to.protocol.with_ports() else { return Ok(None) };
-    let Some(rule) = cause.rule.as_deref() else { return Ok(None) };
-    let Some(packet) = rule.host_packet else { return Ok(None) };
+    let protocol = failure.connection.options.to.protocol.with_ports()?;
+    let rule = cause.rule.as_deref()?;
+    let packet = rule.host_packet?;
     // A policy or catch-all rule is only a default. Any other rule is the administrator's decision.
-    let is_plain_policy = rule.program.is_none() && rule.callers.is_empty() && rule.matched.is_unconditional()?;
+    let is_plain_policy = rule.program.is_none() && rule.callers.is_empty() && failure.facts.is_unconditional_rule;
     if !is_plain_policy || cause.is_for_reply || cause.advice.is_some() {
-        return Ok(None);
+        return None;
     }
 
     let connection = Admitted::connection(packet.source.ip(), packet.destination, protocol);
@@ -25,5 +24,5 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         (table, chain) => connection.in_nftables(table, chain),
     };
     let advice = if cause.is_in_forward_hook { format!("{request} && {reply}") } else { request };
-    Ok(Some(cause.clone().with_advice(advice)))
+    Some(cause.clone().with_advice(advice))
 }

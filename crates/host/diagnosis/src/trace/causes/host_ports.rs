@@ -3,19 +3,17 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use cni_protocol::Error;
-use cni_runtime::runtime::is_rootless_podman;
 use packet_trace::tracer::HookPoint;
 use packet_trace::{Cause, CauseKind, Protocol};
 use system::message::short_list;
 
 use super::ports::{MAX_LISTED, advise_container, list_open_ports, upper_case};
-use super::{Failure, describe_networks, setup};
+use super::{Failure, cluster, describe_networks, setup};
 use crate::trace::connection::Connection;
 use crate::trace::inventory::{Engine, KnownContainer, PublishedPort, State};
 use crate::trace::remedy;
 
-pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
+pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, destination, .. } = *failure;
     let protocol = connection.options.to.protocol;
     let is_for_host = failure.report.delivery.as_ref().is_some_and(|delivery| {
@@ -23,11 +21,11 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
     });
     let lacks_server = is_for_host && failure.cause.kind == CauseKind::Server || is_dropped_without_server(failure);
     if !lacks_server || protocol == Protocol::Icmp {
-        return Ok(None);
+        return None;
     }
-    if is_rootless_podman() {
+    if connection.inventory.host.is_rootless {
         let text = "the trace runs in rootless podman's network namespace, and cannot see the servers of the real host";
-        return Ok(Some(Cause { kind: CauseKind::Unknown, ..failure.restate(text) }));
+        return Some(Cause { kind: CauseKind::Unknown, ..failure.restate(text) });
     }
 
     let mut requests = list_ports(connection);
@@ -36,11 +34,11 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         requests.into_iter().partition(|(container, _)| container.state == State::Stopped);
     let mismatches = |published: &PublishedPort| (published.protocol != protocol, !published.is_at(destination.ip()));
     if let Some((container, published)) = running.into_iter().min_by_key(|(_, published)| mismatches(published)) {
-        return Ok(Some(explain_published(failure, container, published)));
+        return Some(explain_published(failure, container, published));
     }
     // If the host has its own server on the port, the packet trace has already said what is wrong with that server.
-    if connection.host.listeners(protocol).iter().any(|socket| socket.address.port() == destination.port()) {
-        return Ok(None);
+    if connection.inventory.host.sockets.of(protocol).iter().any(|socket| socket.address.port() == destination.port()) {
+        return None;
     }
 
     let mut findings = find_unpublished_servers(failure);
@@ -48,17 +46,20 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         let text = format!("{} publishes that port, but {}", container.name, container.describe_stop());
         findings.push(Finding { text, advice: Some(remedy::start(container)) });
     }
+    if findings.is_empty() {
+        findings = find_remote_publishers(failure);
+    }
     let list = short_list(findings.iter().map(|finding| &finding.text), MAX_LISTED);
     let cause = failure.restate(format!(
         "port {}/{protocol} of the host is not published, and has no server; {list}",
         destination.port()
     ));
-    Ok(match findings.as_slice() {
+    match findings.as_slice() {
         [] => None,
         [finding] => Some(Cause { advice: finding.advice.clone(), ..cause }),
         // Only the user knows which container is meant.
         _ => Some(cause),
-    })
+    }
 }
 
 /// Whether the host's firewall has dropped a probe that no server of the host would have taken anyway.
@@ -70,10 +71,10 @@ fn is_dropped_without_server(failure: &Failure<'_>) -> bool {
     let may_accept = |address: SocketAddr| {
         address.port() == destination.port() && (address.ip().is_unspecified() || address.ip() == destination.ip())
     };
-    let sockets = || connection.host.listeners(connection.options.to.protocol);
+    let sockets = connection.inventory.host.sockets.of(connection.options.to.protocol);
     !cause.is_for_reply
         && packet.is_some_and(|packet| packet.destination == destination)
-        && (is_reserved || !sockets().iter().any(|socket| may_accept(socket.address)))
+        && (is_reserved || !sockets.iter().any(|socket| may_accept(socket.address)))
 }
 
 /// A container that the user may mean by a port of the host, and what would make it get the connection.
@@ -189,6 +190,36 @@ fn find_unpublished_servers(failure: &Failure<'_>) -> Vec<Finding> {
             _ => continue,
         };
         findings.push(Finding { text, advice });
+    }
+    findings
+}
+
+/// Finds what may keep this host from publishing the port of another host's container.
+fn find_remote_publishers(failure: &Failure<'_>) -> Vec<Finding> {
+    let facts = &*failure.connection.inventory.cluster;
+    let containers = facts.containers();
+    let mut findings = Vec::new();
+    for overlay in &facts.overlays {
+        let name = &overlay.name;
+        let members = Vec::from_iter(containers.iter().filter(|container| container.network == name));
+        let mut ports = members.iter().flat_map(|member| member.endpoint.ports.iter().map(move |port| (member, port)));
+        let port = failure.destination.port();
+        if let Some((member, published)) = ports.find(|(_, other)| other.target.port() == port && other.port != port) {
+            let text = format!("{} publishes its port {port} as {}", member.endpoint.short_name(), published.port);
+            findings.push(Finding { text, advice: Some(connect_to(failure, published.port)) });
+        } else if !overlay.has_ingress && !members.is_empty() {
+            let text =
+                format!("the network {name} has no ingress, so each host publishes only its own containers' ports");
+            let advice = format!("for a container of another host, connect to that host, such as {}", members[0].host);
+            findings.push(Finding { text, advice: Some(advice) });
+        } else if overlay.has_ingress
+            && let Some(problem) = cluster::find_missing_host_in(facts, overlay)
+        {
+            findings.push(Finding { text: problem.msg, advice: Some(problem.details) });
+        } else if overlay.has_ingress && overlay.uses_agent && !facts.is_joined(overlay) {
+            let text = format!("the network {name} has ingress ports, but not on this host");
+            findings.push(Finding { text, advice: Some(format!("create the network {name} on this host, too")) });
+        }
     }
     findings
 }

@@ -3,7 +3,6 @@
 
 use std::net::SocketAddr;
 
-use cni_protocol::Error;
 use packet_trace::{Cause, CauseKind, Fault, Source};
 
 use super::{Failure, describe_networks, describe_separation, format_target, ports};
@@ -13,10 +12,10 @@ use crate::trace::remedy;
 /// The programs whose firewall rules separate container networks.
 const ENGINE_FIREWALLS: [&str; 3] = ["cnm", "Docker", "netavark"];
 
-pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
+pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, destination, cause, .. } = *failure;
     if let Some(cause) = explain_internal_publisher(failure) {
-        return Ok(Some(cause));
+        return Some(cause);
     }
     let client = connection.isolated_client();
     let server = connection.inventory.with_address(destination.ip());
@@ -27,7 +26,7 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         && let Some(client) = client
         && !client.addresses.is_empty()
     {
-        return Ok(explain_missing_family(failure, client));
+        return explain_missing_family(failure, client);
     }
     // Without this drop, the networks would still stop the probe.
     let is_closed_anyway = is_dropped_in_forwarding(cause)
@@ -39,14 +38,14 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         && cause.kind != CauseKind::Option
         && !is_dropped_by_engine(failure, network)
     {
-        return Ok(None);
+        return None;
     }
-    Ok(match (client, server.zip(network)) {
+    match (client, server.zip(network)) {
         (Some(client), Some((server, network))) => explain_containers(failure, client, server, network),
         (Some(client), None) => explain_way_out(failure, client).or_else(|| explain_published_port(failure, client)),
         (None, Some((server, network))) => explain_direct_access(failure, server, network),
         (None, None) => None,
-    })
+    }
 }
 
 /// Whether the host has refused to forward the probe, by a sysctl or a firewall rule.
@@ -71,7 +70,7 @@ fn explain_internal_publisher(failure: &Failure<'_>) -> Option<Cause> {
 }
 
 /// Whether the probe was dropped by a rule with which an engine separates networks. `network` has the destination.
-fn is_dropped_by_engine(failure: &Failure<'_>, network: Option<&KnownNetwork>) -> bool {
+pub(super) fn is_dropped_by_engine(failure: &Failure<'_>, network: Option<&KnownNetwork>) -> bool {
     let Some(rule) = &failure.cause.rule else { return false };
     if let Some(program) = rule.program {
         return ENGINE_FIREWALLS.contains(&program) && !failure.cause.is_network_policy;
@@ -95,7 +94,7 @@ fn is_dropped_by_engine(failure: &Failure<'_>, network: Option<&KnownNetwork>) -
 }
 
 /// Explains why a container does not reach the address that another container has in `network`.
-fn explain_containers(
+pub(crate) fn explain_containers(
     failure: &Failure<'_>,
     client: &KnownContainer,
     server: &KnownContainer,
@@ -151,7 +150,7 @@ fn explain_published_port(failure: &Failure<'_>, client: &KnownContainer) -> Opt
 }
 
 /// Explains why a container reaches no other machine.
-fn explain_way_out(failure: &Failure<'_>, client: &KnownContainer) -> Option<Cause> {
+pub(crate) fn explain_way_out(failure: &Failure<'_>, client: &KnownContainer) -> Option<Cause> {
     let Failure { connection, destination, .. } = *failure;
     let text = match client.internal_network() {
         Some(network) => {
@@ -186,7 +185,11 @@ fn explain_missing_family(failure: &Failure<'_>, client: &KnownContainer) -> Opt
     let network = client.networks().next()?;
     let family = if address.is_ipv6() { "IPv6" } else { "IPv4" };
     let cause = failure.restate(format!("{address} needs {family}, which {} does not have", describe_networks(client)));
-    Some(if address.is_ipv6() { cause.with_advice(remedy::with_network_option(network, "--ipv6")) } else { cause })
+    Some(if address.is_ipv6() {
+        cause.with_advice(remedy::enable_ipv6(failure.connection.inventory, network))
+    } else {
+        cause
+    })
 }
 
 /// Explains why another machine does not reach a container's own address.
@@ -199,7 +202,7 @@ fn explain_direct_access(failure: &Failure<'_>, server: &KnownContainer, network
     let text = format!("other machines reach the containers of the network {} only by published ports", network.name);
     let cause = failure.restate(text);
 
-    let host_address = connection.host.address_for(client)?;
+    let host_address = connection.inventory.host.address_for(client)?;
     let port = destination.port();
     let protocol = connection.options.to.protocol;
     let is_usable = |published: &&PublishedPort| {

@@ -1,19 +1,18 @@
 //! Explains why the host and a container of a macvlan or ipvlan network do not find each other.
 
-use cni_protocol::Error;
 use model::LinkKind;
 use packet_trace::{Cause, Fault, Source};
 use system::message::quote;
 
 use super::Failure;
 
-pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
-    Ok(if matches!(failure.cause.fault, Some(Fault::NoNeighbour(_))) { explain_silence(failure) } else { None })
+pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
+    if matches!(failure.cause.fault, Some(Fault::NoNeighbour(_))) { explain_silence(failure) } else { None }
 }
 
 fn explain_silence(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, destination, .. } = *failure;
-    let host = connection.host;
+    let host = &connection.inventory.host;
     let client = connection.isolated_client();
     let (container, address) = match connection.inventory.with_address(destination.ip()) {
         _ if matches!(connection.source, Source::Elsewhere { .. }) => return None,
@@ -30,8 +29,8 @@ fn explain_silence(failure: &Failure<'_>) -> Option<Cause> {
     let cause = failure.restate(format!("the {driver} network {name} does not connect its containers with their host"));
 
     // The container's interface names its parent by the index that the parent has on the host.
-    let parent = host.links.get(&container.open().ok()?.link_with(address)?.parent)?;
-    let route = host.route_to(address).ok()??;
+    let parent = host.links.get(container.interior().parents.get(&address)?)?;
+    let route = host.routes.get(&address)?;
     if !driver.ends_with("vlan") || route.links != [parent.index] {
         return None;
     }

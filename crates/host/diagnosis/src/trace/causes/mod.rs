@@ -2,41 +2,66 @@
 //!
 //! The packet trace reports what the kernel has done: a rule has dropped the probe, or no socket has accepted it. Each
 //! submodule compares one kind of such causes with the inventory. It restates a cause only if the facts that it names
-//! were observed, and account for that loss.
+//! were observed, and account for that loss. The explanations are functions of recorded facts, and send nothing.
 
-mod allow_lists;
+pub(super) mod allow_lists;
 pub(super) mod cluster;
 mod default_drop;
-mod dns_servers;
 mod host_ports;
-mod isolation;
+pub(super) mod isolation;
 mod macvlan;
-mod mtu;
+pub(super) mod mtu;
 pub(super) mod names;
 pub(super) mod overlap;
-mod ports;
-mod proxy;
+pub(super) mod ports;
 pub(super) mod readiness;
+pub(super) mod remote_containers;
+pub(super) mod resolved_names;
+pub(super) mod resolvers;
 mod setup;
-pub(super) mod virtual_address;
+#[cfg(test)]
+mod tests;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use cni_protocol::Error;
-use cni_runtime::runtime::is_rootless_podman;
-use packet_trace::{Cause, CauseKind, Report};
+use packet_trace::{Cause, CauseKind, Report, Source};
 
 use super::connection::Connection;
 use super::inventory::KnownContainer;
+use super::inventory::host::HostRoute;
 use super::remedy;
 
 /// A probe that did not get through.
-struct Failure<'a> {
-    connection: &'a Connection<'a>,
+#[derive(Clone, Copy)]
+pub(super) struct Failure<'a> {
+    pub(super) connection: &'a Connection<'a>,
     /// The address and port to which the client has sent the probe.
-    destination: SocketAddr,
-    report: &'a Report,
-    cause: &'a Cause,
+    pub(super) destination: SocketAddr,
+    pub(super) report: &'a Report,
+    pub(super) cause: &'a Cause,
+    pub(super) facts: &'a LossFacts,
+}
+
+/// What is recorded after a probe was lost.
+#[derive(Debug, Default)]
+pub(super) struct LossFacts {
+    /// The host's route to [`Failure::machine`].
+    pub(super) route_to_machine: Option<HostRoute>,
+    /// The container of another host to which an ingress port has sent the probe.
+    pub(super) ingress_target: Option<SocketAddr>,
+    /// The differences of the client and of the server.
+    pub(super) differences: Vec<Difference>,
+    /// Whether the host's rule that has dropped the probe applies to every packet.
+    pub(super) is_unconditional_rule: bool,
+}
+
+/// Something that cnm has set up for a container, and that is missing or changed.
+#[derive(Debug, Clone)]
+pub(super) struct Difference {
+    /// The container's network namespace.
+    pub(super) inode: Option<u64>,
+    pub(super) text: String,
+    pub(super) remedy: String,
 }
 
 impl<'a> Failure<'a> {
@@ -45,9 +70,17 @@ impl<'a> Failure<'a> {
         self.cause.clone().restate(text)
     }
 
+    /// Returns the end of the connection that may be another machine.
+    pub(super) fn machine(&self) -> IpAddr {
+        match self.connection.source {
+            Source::Elsewhere { address, .. } => address,
+            _ => self.destination.ip(),
+        }
+    }
+
     /// Returns the container that the probe was for: the one that has received it, has its destination address, or
     /// publishes its port.
-    fn server(&self) -> Option<&'a KnownContainer> {
+    pub(super) fn server(&self) -> Option<&'a KnownContainer> {
         let inventory = self.connection.inventory;
         if let Some(netns) = self.report.delivery.as_ref().and_then(|delivery| delivery.netns.as_ref()) {
             return inventory.in_netns(netns);
@@ -57,30 +90,14 @@ impl<'a> Failure<'a> {
     }
 }
 
-/// Completes the report of a probe to `destination`: follows a proxy, and restates the cause or adds hints.
-pub(super) fn explain(connection: &Connection<'_>, destination: SocketAddr, report: &mut Report) -> Result<(), Error> {
-    if let Some(cause) = explain_rootless_address(connection, destination) {
-        *report = Report::without_probe(cause);
-        return Ok(());
-    }
-    proxy::examine_receiver(connection, destination, report)?;
-    if report.cause.is_none() {
-        report.hints.extend(mtu::find_hint(connection, destination, report));
-        report.hints.extend(proxy::find_http_proxy_hint(connection));
-        return Ok(());
-    }
-    restate(connection, destination, report)
-}
-
-/// Replaces the cause of a report with the first explanation that applies.
-fn restate(connection: &Connection<'_>, destination: SocketAddr, report: &mut Report) -> Result<(), Error> {
-    let Some(cause) = &report.cause else { return Ok(()) };
-    let failure = Failure { connection, destination, report, cause };
+/// Returns the first explanation that applies.
+pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let explanations = [
         allow_lists::explain,
         ports::explain,
         host_ports::explain,
         overlap::explain,
+        remote_containers::explain,
         macvlan::explain,
         isolation::explain,
         cluster::explain,
@@ -88,20 +105,14 @@ fn restate(connection: &Connection<'_>, destination: SocketAddr, report: &mut Re
         setup::explain,
         default_drop::explain,
     ];
-    for explain in explanations {
-        if let Some(cause) = explain(&failure)? {
-            report.cause = Some(cause);
-            break;
-        }
-    }
-    Ok(())
+    explanations.iter().find_map(|explain| explain(failure))
 }
 
 /// Explains that only containers reach the addresses of rootless podman. A probe would succeed, because the trace runs
 /// in podman's network namespace instead of the host's.
-fn explain_rootless_address(connection: &Connection<'_>, destination: SocketAddr) -> Option<Cause> {
+pub(super) fn explain_rootless_address(connection: &Connection<'_>, destination: SocketAddr) -> Option<Cause> {
     let server = connection.inventory.with_address(destination.ip()).filter(|server| !server.uses_pasta)?;
-    if !is_rootless_podman() || connection.isolated_client().is_some() {
+    if !connection.inventory.host.is_rootless || connection.isolated_client().is_some() {
         return None;
     }
     let published = server.ports.iter().find(|published| published.container_port == destination.port());
@@ -141,7 +152,7 @@ fn describe_separation(client: &KnownContainer, server: &KnownContainer) -> Stri
 }
 
 /// Lists a container's networks for a sentence: `the network shop`, or `the networks front, back`.
-fn describe_networks(container: &KnownContainer) -> String {
+pub(super) fn describe_networks(container: &KnownContainer) -> String {
     let names = Vec::from_iter(container.networks().map(|network| network.name.as_str()));
     match names.as_slice() {
         [] if container.uses_host_network => "the host's network".into(),

@@ -2,8 +2,6 @@
 
 use std::net::SocketAddr;
 
-use cni_protocol::Error;
-use networks::cluster::agent;
 use packet_trace::{Cause, Departure, Fault, Report, Source};
 use system::message::quote;
 
@@ -13,12 +11,12 @@ use crate::trace::inventory::Engine;
 use crate::trace::remedy;
 
 /// Returns a hint if the probe has passed a path that the connection's largest packets do not fit.
-pub(super) fn find_hint(connection: &Connection<'_>, destination: SocketAddr, report: &Report) -> Option<String> {
+pub(crate) fn find_hint(connection: &Connection<'_>, destination: SocketAddr, report: &Report) -> Option<String> {
     let (Some(sizes), None) = (&report.packet_sizes, connection.options.size) else { return None };
     let (place, mtu) = if sizes.of_path < sizes.of_ends {
         (sizes.narrowest_link.clone(), sizes.of_path)
     } else {
-        find_tunnel_mtu(report.departure?).filter(|(_, mtu)| *mtu < sizes.of_ends)?
+        find_tunnel_mtu(connection, report.departure?).filter(|(_, mtu)| *mtu < sizes.of_ends)?
     };
 
     // A large probe must begin in the container, because an imitated one does not pass the sender's link.
@@ -35,26 +33,22 @@ pub(super) fn find_hint(connection: &Connection<'_>, destination: SocketAddr, re
     ))
 }
 
-/// Lets the agent measure the path of the tunnel that a probe has taken. Returns the path's name, and the length of the
-/// largest packet of a container that fits.
-fn find_tunnel_mtu(departure: Departure) -> Option<(String, u32)> {
+/// Returns the name of the path that a tunnelled probe has taken, and the length of the largest inner packet that fits.
+fn find_tunnel_mtu(connection: &Connection<'_>, departure: Departure) -> Option<(String, u32)> {
     let peer = departure.tunnel_peer?;
-    if !agent::is_running() {
-        return None;
-    }
-    agent::examine_hosts().ok()?.hosts.into_iter().find_map(|host| {
+    connection.inventory.cluster.hosts().find_map(|host| {
         let mtu = host.ports.iter().find(|port| port.address.ip() == peer)?.path_mtu?;
         Some((format!("the path to {}", host.name), mtu.saturating_sub(departure.overhead)))
     })
 }
 
 /// Advises the option that gives the client's network the MTU of the path.
-pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
+pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, report, cause, .. } = *failure;
     let attachment =
         connection.isolated_client().zip(report.source).and_then(|(client, source)| client.attachment_with(source));
     let (Some(attachment), Some(Fault::TooLarge(mtu))) = (attachment, cause.fault) else {
-        return Ok(None);
+        return None;
     };
     let network = &attachment.network;
     let advice = match network.engine {
@@ -63,7 +57,7 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         }
         Engine::Docker => remedy::with_network_option(network, &format!("-o com.docker.network.driver.mtu={mtu}")),
         Engine::Podman | Engine::Cnm => remedy::with_network_option(network, &format!("-o mtu={mtu}")),
-        Engine::Kubernetes | Engine::Other => return Ok(None),
+        Engine::Kubernetes | Engine::Other => return None,
     };
-    Ok(Some(cause.clone().with_advice(advice)))
+    Some(cause.clone().with_advice(advice))
 }

@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use cni_protocol::Error;
 use packet_trace::{Cause, CauseKind, Listener, Protocol};
 use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS};
 use system::message::short_list;
@@ -13,24 +12,22 @@ use crate::trace::inventory::{KnownContainer, PublishedPort, State};
 use crate::trace::remedy;
 
 /// The maximum number of ports or containers in a sentence.
-pub(super) const MAX_LISTED: usize = 5;
+pub(crate) const MAX_LISTED: usize = 5;
 
-pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
+pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let protocol = failure.connection.options.to.protocol;
-    let Some(delivery) = failure.report.delivery.as_ref().filter(|delivery| delivery.netns.is_some()) else {
-        return Ok(None);
-    };
-    let (Some(server), CauseKind::Server) = (failure.server(), failure.cause.kind) else { return Ok(None) };
+    let delivery = failure.report.delivery.as_ref().filter(|delivery| delivery.netns.is_some())?;
+    let (Some(server), CauseKind::Server) = (failure.server(), failure.cause.kind) else { return None };
     let port = delivery.destination.port();
     // If a socket has the port, the packet trace has already said what is wrong with it.
-    let has_socket = server.open()?.listeners(protocol).iter().any(|listener| listener.address.port() == port);
+    let has_socket = server.listeners(protocol).iter().any(|listener| listener.address.port() == port);
     if protocol == Protocol::Icmp || has_socket {
-        return Ok(None);
+        return None;
     }
 
     let is_direct = failure.destination == delivery.destination;
     if is_direct && failure.destination.ip().is_loopback() {
-        return Ok(Some(explain_localhost(failure, server)));
+        return Some(explain_localhost(failure, server));
     }
     if is_direct && server.uses_pasta && failure.report.source == Some(failure.destination.ip()) {
         let text = format!(
@@ -38,10 +35,10 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
             server.name,
             failure.destination.ip()
         );
-        return Ok(Some(failure.restate(text).with_advice(format!("connect to host.containers.internal:{port}"))));
+        return Some(failure.restate(text).with_advice(format!("connect to host.containers.internal:{port}")));
     }
     if let Some(cause) = explain_missing_member(failure, server, port) {
-        return Ok(Some(cause));
+        return Some(cause);
     }
 
     let is_used = |published: &&PublishedPort| {
@@ -49,14 +46,14 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
     };
     let published = server.ports.iter().find(is_used).copied();
     let missing = MissingServer { failure, server, port, protocol };
-    Ok(Some(match published {
+    Some(match published {
         Some(published) if is_direct && list_open_ports(server, protocol).contains(&published.container_port) => {
             missing.explain_host_port(published)
         }
         Some(published) if !is_direct => missing.explain_other_ports(Some(published)),
         _ if is_direct => missing.explain_former_address().unwrap_or_else(|| missing.explain_other_ports(None)),
-        _ => return Ok(None),
-    }))
+        _ => return None,
+    })
 }
 
 /// Explains a missing server by a container that belongs into the network namespace of `owner`, but is not there.
@@ -163,7 +160,7 @@ impl MissingServer<'_> {
 
 /// Explains that `localhost` is the client itself, and says who else has a server on the port. `owner` has the client's
 /// network namespace.
-fn explain_localhost(failure: &Failure<'_>, owner: &KnownContainer) -> Cause {
+pub(crate) fn explain_localhost(failure: &Failure<'_>, owner: &KnownContainer) -> Cause {
     let connection = failure.connection;
     let client = connection.client.unwrap_or(owner);
     let port = failure.destination.port();
@@ -214,7 +211,7 @@ pub(super) fn advise_host_server(connection: &Connection<'_>, client: &KnownCont
     {
         return None;
     }
-    let mut listeners = connection.host.listeners(connection.options.to.protocol);
+    let mut listeners = connection.inventory.host.sockets.of(connection.options.to.protocol).to_vec();
     listeners.retain(|listener| listener.address.port() == port);
     listeners.first()?;
 
@@ -243,12 +240,12 @@ pub(super) fn advise_container(
 
 /// Lists the ports on which a container accepts packets from elsewhere. Empty if the container has just ended.
 pub(super) fn list_open_ports(container: &KnownContainer, protocol: Protocol) -> Vec<u16> {
-    let is_open = |listener: &Listener| {
+    let is_open = |listener: &&Listener| {
         let address = listener.address.ip();
         !address.is_loopback() && address != RESOLVER_ADDRESS && address != ALTERNATIVE_ADDRESS
     };
-    let listeners = container.open().map(|namespace| namespace.listeners(protocol)).unwrap_or_default();
-    let mut ports = Vec::from_iter(listeners.into_iter().filter(is_open).map(|listener| listener.address.port()));
+    let mut ports =
+        Vec::from_iter(container.listeners(protocol).iter().filter(is_open).map(|listener| listener.address.port()));
     ports.sort_unstable();
     ports.dedup();
     ports

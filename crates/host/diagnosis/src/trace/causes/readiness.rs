@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use model::Readiness;
-use packet_trace::{Cause, CauseKind, Protocol, Report, Step, StepKind};
+use packet_trace::{Report, Step, StepKind};
 use system::message::{quote, short_list};
 
 use super::ports::MAX_LISTED;
@@ -35,7 +35,7 @@ pub(crate) fn describe(connection: &Connection<'_>, traced: &TracedService, reso
 }
 
 /// Advises how a replica becomes ready. `None` if it is.
-pub(super) fn advise(connection: &Connection<'_>, replica: &Replica) -> Option<String> {
+pub(crate) fn advise(connection: &Connection<'_>, replica: &Replica) -> Option<String> {
     let name = &replica.name;
     let container = replica.addresses.iter().find_map(|address| connection.inventory.with_address(*address));
     let command = |verb| container.and_then(|container| remedy::engine_command(container, verb));
@@ -54,13 +54,4 @@ pub(super) fn advise(connection: &Connection<'_>, replica: &Replica) -> Option<S
 
 fn advise_unpause(replica: &Replica) -> String {
     format!("unpause {} on {}", quote(&replica.name), replica.host_name().unwrap_or("this host"))
-}
-
-/// Corrects the report of a probe that has reached a paused replica on another host, whose kernel still answers.
-pub(super) fn notice_remote_pause(connection: &Connection<'_>, replica: &Replica, report: &mut Report) {
-    let needs_server = connection.options.to.protocol != Protocol::Icmp;
-    if needs_server && report.cause.is_none() && !replica.is_local && replica.readiness == Readiness::Paused {
-        let cause = Cause::new(CauseKind::Server, format!("{} is paused", replica.name));
-        report.cause = Some(cause.with_advice(advise_unpause(replica)));
-    }
 }

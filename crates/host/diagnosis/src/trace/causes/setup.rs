@@ -1,42 +1,16 @@
 //! Explains a probe that is lost because another program has changed a container's links, routes or firewall rules.
 
-use cni_protocol::Error;
-use cni_runtime::repair::RepairMode;
-use networks::repair::{Outcome, repair_attachments};
 use packet_trace::{Cause, CauseKind, Fault};
-use system::message::quote;
 
 use super::Failure;
-use crate::trace::connection::Connection;
 use crate::trace::inventory::{Engine, KnownContainer, State};
 use crate::trace::remedy;
 
-/// Something that cnm has set up for a container, and that is missing or changed.
-pub(super) struct Difference {
-    pub(super) text: String,
-    pub(super) remedy: String,
-}
-
-/// Finds the first difference that `cnm repair` would correct for one of the `containers`.
-pub(super) fn find_difference(connection: &Connection<'_>, containers: &[&KnownContainer]) -> Option<Difference> {
-    let saved_results = Vec::from_iter(containers.iter().flat_map(|container| container.saved_results.clone()));
-    let host_results = &connection.inventory.saved_results;
-    let outcomes = repair_attachments(connection.runtime, &saved_results, host_results, RepairMode::DryRun);
-    saved_results.iter().zip(outcomes).find_map(|(saved, outcome)| {
-        // In a dry run, `Repaired` holds the differences that a repair would correct.
-        let Outcome::Repaired(errors) = outcome else { return None };
-        Some(Difference {
-            text: errors.first()?.msg.clone(),
-            remedy: format!("cnm repair {}", quote(&saved.id.network)),
-        })
-    })
-}
-
-pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
-    let Failure { connection, report, cause, .. } = *failure;
+pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
+    let Failure { report, cause, .. } = *failure;
     let explanations = [explain_missing_masquerading, explain_flushed_docker, explain_reloaded_firewalld];
     if let Some(cause) = explanations.iter().find_map(|explain| explain(failure)) {
-        return Ok(Some(cause));
+        return Some(cause);
     }
 
     // A repair cannot help against an administrator's rule or route, or once the probe has left the host.
@@ -50,14 +24,13 @@ pub(super) fn explain(failure: &Failure<'_>) -> Result<Option<Cause>, Error> {
         }
         _ => false,
     };
-    let containers = Vec::from_iter([connection.isolated_client(), failure.server()].into_iter().flatten());
     if !may_help {
-        return Ok(None);
+        return None;
     }
-    Ok(find_difference(connection, &containers).map(|difference| {
+    failure.facts.differences.first().map(|difference| {
         let text = format!("{}; cnm's setup has been changed: {}", cause.text, difference.text);
-        Cause { text, ..cause.clone() }.with_advice(difference.remedy)
-    }))
+        Cause { text, ..cause.clone() }.with_advice(&difference.remedy)
+    })
 }
 
 /// Explains a probe that has left the host with the container's address, although its network should masquerade it.
@@ -117,9 +90,9 @@ fn explain_flushed_docker(failure: &Failure<'_>) -> Option<Cause> {
 /// Restates a cause as `text`, which says that one of a container's firewall rules has not applied. Advises the command
 /// with which the rule's owner restores it.
 pub(super) fn explain_missing_rule(failure: &Failure<'_>, container: &KnownContainer, text: String) -> Cause {
-    if let Some(difference) = find_difference(failure.connection, &[container]) {
+    if let Some(difference) = failure.facts.differences.iter().find(|difference| difference.inode == container.inode) {
         let cause = failure.restate(format!("{text}; cnm's setup has been changed"));
-        return Cause { detail: Some(difference.text), ..cause }.with_advice(difference.remedy);
+        return Cause { detail: Some(difference.text.clone()), ..cause }.with_advice(&difference.remedy);
     }
     let advice = match container.engine {
         Engine::Docker => Some(

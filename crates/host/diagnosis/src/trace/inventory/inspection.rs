@@ -25,6 +25,7 @@ pub(super) struct Inspection {
     pub(super) containers: Vec<ContainerInfo>,
     pub(super) networks: Vec<KnownNetwork>,
     pub(super) pods: Vec<PodInfo>,
+    pub(super) version: Option<u32>,
 }
 
 impl Inspection {
@@ -32,7 +33,8 @@ impl Inspection {
         let mut containers = api::inspect_containers()?;
         add_stop_reasons(&mut containers);
         let networks = api::inspect_networks()?.into_iter().filter_map(describe_docker_network).collect();
-        Ok(Self { containers, networks, pods: Vec::new() })
+        let daemon = if containers.is_empty() { None } else { api::daemon().ok() };
+        Ok(Self { containers, networks, pods: Vec::new(), version: daemon.and_then(|daemon| daemon.major_version()) })
     }
 
     /// Asks each podman of this host. Without a container, podman is not run, because it would create directories.
@@ -141,6 +143,9 @@ pub(super) fn describe_container(
     let is_one_off = label("oneoff").as_deref() == Some("True");
     let service = if is_one_off { None } else { label("project").zip(label("service")) };
 
+    let added_hosts = container.host_config.extra_hosts.iter().filter_map(|entry| entry.split([':', '=']).next());
+    let linked_hosts = container.host_config.links.iter().flat_map(|link| link.split([':', '/']));
+
     KnownContainer {
         name: container.name().to_owned(),
         id: container.id.clone(),
@@ -150,6 +155,9 @@ pub(super) fn describe_container(
         uses_host_network: mode == "host",
         uses_pasta: mode == "pasta",
         is_one_off,
+        // podman-compose sets the label even without a unit.
+        is_of_unit: service.is_none() && container.config.labels.contains_key("PODMAN_SYSTEMD_UNIT"),
+        extra_hosts: added_hosts.chain(linked_hosts).map(str::to_owned).collect(),
         netns_owner: mode.strip_prefix("container:").map(str::to_owned),
         is_restarting: container.state.restarting,
         crash_status: container.state.crash_status(),

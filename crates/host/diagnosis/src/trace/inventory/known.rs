@@ -1,15 +1,18 @@
 //! Containers, networks and published ports, in one form for all engines.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::{fmt, fs, io};
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use engine_client::owner::Engine;
 use ipnet::IpNet;
-use packet_trace::{Container, Namespace, Protocol};
+use packet_trace::{Container, Listener, Namespace, Protocol};
+
+use super::host::Sockets;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum State {
@@ -182,10 +185,50 @@ pub(crate) struct KnownContainer {
     pub(crate) ports: Vec<PublishedPort>,
     /// The DNS servers of the option `--dns`.
     pub(crate) dns_servers: Vec<IpAddr>,
+    /// The names that `--add-host` and `--link` put into `/etc/hosts`.
+    pub(crate) extra_hosts: Vec<String>,
+    /// Whether a systemd unit creates the container anew for each start.
+    pub(crate) is_of_unit: bool,
+    /// Whether the container has ended since its engine has described it.
+    pub(crate) has_just_ended: bool,
     pub(crate) saved_results: Vec<SavedResult>,
+    /// Recorded at the first use, because the kernel searches the sockets of the whole machine for each list.
+    pub(crate) interior: OnceCell<Interior>,
+}
+
+/// What is inside a container's network namespace. Empty if the container has ended.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Interior {
+    pub(crate) sockets: Sockets,
+    /// For each address, the host's index of its link's parent.
+    pub(crate) parents: BTreeMap<IpAddr, u32>,
 }
 
 impl KnownContainer {
+    pub(crate) fn interior(&self) -> &Interior {
+        self.interior.get_or_init(|| {
+            let Ok(namespace) = self.open() else { return Interior::default() };
+            let parent_of = |&address: &IpAddr| Some((address, namespace.link_with(address)?.parent));
+            Interior {
+                sockets: Sockets::read(&namespace),
+                parents: self.addresses.iter().filter_map(parent_of).collect(),
+            }
+        })
+    }
+
+    pub(crate) fn listeners(&self, protocol: Protocol) -> &[Listener] {
+        self.interior().sockets.of(protocol)
+    }
+
+    /// Checks whether the process that the engine has reported is gone.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.pid.is_some() && fs::metadata(&self.netns).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    }
+
+    pub(crate) fn into_ended(self) -> Self {
+        Self { state: State::Stopped, has_just_ended: true, pid: None, inode: None, netns: String::new(), ..self }
+    }
+
     /// Whether the container runs, or is paused, in a network namespace other than the host's.
     pub(crate) const fn has_netns(&self) -> bool {
         self.inode.is_some() && !self.uses_host_network
@@ -199,9 +242,8 @@ impl KnownContainer {
         self.networks().any(|own| own.is_same_as(network))
     }
 
-    /// The overlays of Docker Swarm have no saved results, and need no overlay-agent.
-    pub(crate) fn is_in_cni_overlay(&self) -> bool {
-        !self.saved_results.is_empty() && self.networks().any(|network| network.driver == "overlay")
+    pub(crate) fn is_in_overlay(&self, name: &str) -> bool {
+        self.networks().any(|network| network.name == name && network.driver == "overlay")
     }
 
     pub(crate) fn networks_shared_with<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a KnownNetwork> {
@@ -241,13 +283,16 @@ impl KnownContainer {
         if let Some(error) = &self.start_error {
             return format!("is not running (its start has failed: {error})");
         }
+        if self.has_just_ended {
+            return "has just ended".into();
+        }
         let state = if self.is_restarting { "keeps ending, and is being restarted" } else { "is not running" };
         self.crash_status.map_or(state.to_owned(), |status| format!("{state} (it has exited with status {status})"))
     }
 
     /// Whether the container would probably end again if it were started.
     pub(crate) const fn has_crashed(&self) -> bool {
-        self.is_restarting || self.crash_status.is_some()
+        self.is_restarting || self.has_just_ended || self.crash_status.is_some()
     }
 
     /// Whether the container has addresses, but cnm knows none of their networks.

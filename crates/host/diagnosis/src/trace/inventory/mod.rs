@@ -1,13 +1,16 @@
-//! Lists this host's containers and networks for `cnm trace`, whether or not they use CNI.
+//! Records the facts for `cnm trace`: this host, its cluster, and its containers and networks, with or without CNI.
 //!
 //! The sources are the saved CNI results, Docker, podman, and the conmon processes of CRI-O. A container can appear in
 //! several of them, and is recognised by its network namespace.
 
+pub(super) mod cluster;
+pub(super) mod host;
 mod inspection;
-mod known;
-pub(super) mod remote;
+pub(super) mod known;
+pub(super) mod pods;
 mod saved;
 
+use std::cell::LazyCell;
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
@@ -22,14 +25,22 @@ use cni_runtime::runtime::Runtime;
 use engine_client::podman::Conmons;
 use linux::named_netns;
 use networks::store;
+use packet_trace::Namespace;
 
 pub(super) use engine_client::owner::Engine;
 
+use self::cluster::ClusterFacts;
+use self::host::HostFacts;
 use self::inspection::Inspection;
 pub(super) use self::known::{KnownContainer, KnownNetwork, PublishedPort, State};
 
-/// The containers and networks of this host.
+/// What is known before a probe is sent.
 pub(super) struct Inventory {
+    pub(super) host: HostFacts,
+    /// Recorded at the first use, because the tests of broken paths take seconds.
+    pub(super) cluster: LazyCell<ClusterFacts, Box<dyn FnOnce() -> ClusterFacts>>,
+    /// Docker's major version, if it is known.
+    pub(super) docker_version: Option<u32>,
     /// A container that owns a network namespace comes before the containers that have joined it.
     pub(super) containers: Vec<KnownContainer>,
     pub(super) networks: Vec<Rc<KnownNetwork>>,
@@ -41,18 +52,47 @@ pub(super) struct Inventory {
     pub(super) is_complete: bool,
 }
 
+impl Default for Inventory {
+    fn default() -> Self {
+        Self {
+            host: HostFacts::default(),
+            cluster: LazyCell::new(Box::new(ClusterFacts::default)),
+            docker_version: None,
+            containers: Vec::new(),
+            networks: Vec::new(),
+            configurations: Vec::new(),
+            saved_results: Vec::new(),
+            is_complete: true,
+        }
+    }
+}
+
 impl Inventory {
-    /// Reads the inventory.
-    pub(super) fn read(runtime: &Runtime) -> Result<Self, Error> {
+    /// Reads the inventory for a trace with these two `arguments`.
+    pub(super) fn read(runtime: &Runtime, host: &Namespace, arguments: [&str; 2]) -> Result<Self, Error> {
+        let mut inventory = Self::read_containers(runtime)?;
+        arguments.iter().try_for_each(|argument| inventory.add_netns(argument))?;
+
+        let named = arguments.iter().filter_map(|argument| argument.trim_matches(['[', ']']).parse::<IpAddr>().ok());
+        let of_containers = inventory.netns_owners().flat_map(|container| container.addresses.clone());
+        inventory.host = HostFacts::read(host, of_containers.chain(named.map(|address| address.to_canonical())))?;
+
+        store::results::add_networks(runtime, &mut inventory.configurations, &inventory.saved_results);
+        let runtime = runtime.clone();
+        let networks = inventory.configurations.clone();
+        inventory.cluster = LazyCell::new(Box::new(move || ClusterFacts::read(&runtime, &networks)));
+        Ok(inventory)
+    }
+
+    fn read_containers(runtime: &Runtime) -> Result<Self, Error> {
         let docker = Inspection::of_docker();
         let mut saved_results = runtime.saved_results()?;
         saved_results.retain(|saved| !saved.is_loopback());
         let mut inventory = Self {
             containers: saved::list_containers(runtime, &saved_results),
-            networks: Vec::new(),
-            configurations: Vec::new(),
             saved_results,
-            is_complete: true,
+            docker_version: docker.as_ref().ok().and_then(|docker| docker.version),
+            ..Self::default()
         };
         match store::read_networks(runtime) {
             Ok(stored) => {
@@ -100,10 +140,15 @@ impl Inventory {
             container.inode = inode(&container.netns);
             container.uses_host_network = container.inode == inode("/proc/self/ns/net");
         }
+        if container.has_ended() {
+            container = container.into_ended();
+        }
         if container.has_netns() {
-            // Opening fails if the container has just ended.
-            let Ok(namespace) = container.open() else { return };
-            container.addresses = namespace.global_addresses();
+            match container.open() {
+                Ok(namespace) => container.addresses = namespace.global_addresses(),
+                Err(_) if container.has_ended() => container = container.into_ended(),
+                Err(_) => return,
+            }
         }
 
         let has_same_netns = |known: &KnownContainer| container.has_netns() && known.inode == container.inode;
@@ -140,7 +185,7 @@ impl Inventory {
     }
 
     /// If an argument of `cnm trace` is a path or a name of `ip netns`, adds its network namespace unless it is known.
-    pub(super) fn add_netns(&mut self, argument: &str) -> Result<(), Error> {
+    fn add_netns(&mut self, argument: &str) -> Result<(), Error> {
         let Some(netns) = netns_path(argument) else { return Ok(()) };
         if self.in_netns(&netns).is_some() {
             return Ok(());

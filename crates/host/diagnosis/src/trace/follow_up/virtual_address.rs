@@ -7,11 +7,11 @@ use model::{Family, virtual_name};
 use packet_trace::{Cause, CauseKind, Protocol, Report, Source, Step, StepKind, Translator};
 use system::message::short_list;
 
-use super::ports::MAX_LISTED;
-use super::{cluster, format_target, readiness, setup};
 use crate::services::Replica;
-use crate::trace::connection::Connection;
+use crate::trace::causes::ports::MAX_LISTED;
+use crate::trace::causes::{cluster, describe_networks, format_target, readiness};
 use crate::trace::inventory::{KnownContainer, State};
+use crate::trace::prober::Prober;
 use crate::trace::remedy;
 use crate::trace::service::{self, TracedService};
 
@@ -19,9 +19,9 @@ use crate::trace::service::{self, TracedService};
 const MAX_PROBED_REPLICAS: usize = 16;
 
 /// Probes a virtual address that the client has resolved.
-pub(crate) fn probe(connection: &Connection<'_>, traced: &TracedService, address: IpAddr) -> Result<Report, Error> {
-    let destination = SocketAddr::new(address, connection.options.to.port);
-    let mut report = connection.probe_with(&connection.source, destination, Translator::Client)?;
+pub(crate) fn probe(prober: &Prober<'_>, traced: &TracedService, address: IpAddr) -> Result<Report, Error> {
+    let destination = SocketAddr::new(address, prober.options.to.port);
+    let mut report = prober.probe_with(&prober.source, destination, Translator::Client)?;
     let target = report.redirection.unwrap_or(destination);
     let chosen = traced.replica_at(target.ip());
     if let Some(replica) = chosen
@@ -31,12 +31,12 @@ pub(crate) fn probe(connection: &Connection<'_>, traced: &TracedService, address
         *step = Step::new(StepKind::Redirection, format!("load-balanced to the replica {replica} at {target}"));
     }
 
-    if let Some(cause) = explain_translation(connection, traced, address, &report)? {
+    if let Some(cause) = explain_translation(prober, traced, address, &report)? {
         report.cause = Some(cause);
     } else {
-        super::explain(connection, target, &mut report)?;
+        super::explain(prober, target, &mut report)?;
         if let Some(replica) = chosen {
-            report = probe_other_replicas(connection, traced, (replica, target), report)?;
+            report = probe_other_replicas(prober, traced, (replica, target), report)?;
         }
     }
 
@@ -48,12 +48,12 @@ pub(crate) fn probe(connection: &Connection<'_>, traced: &TracedService, address
 
 /// Explains a probe that is lost because the service has no replica, or the client's rule or route is wrong.
 fn explain_translation(
-    connection: &Connection<'_>,
+    prober: &Prober<'_>,
     traced: &TracedService,
     address: IpAddr,
     report: &Report,
 ) -> Result<Option<Cause>, Error> {
-    let (Some(client), Some(cause)) = (connection.isolated_client(), &report.cause) else { return Ok(None) };
+    let (Some(client), Some(cause)) = (prober.isolated_client(), &report.cause) else { return Ok(None) };
     // The container's own firewall has dropped the probe.
     if cause.rule.as_ref().is_some_and(|rule| rule.program != Some("cnm")) {
         return Ok(None);
@@ -64,13 +64,13 @@ fn explain_translation(
     let service = &traced.service.name;
     let target = report.redirection.map(|target| target.ip());
     if target.is_none() && traced.service.replicas.is_empty() {
-        let (kind, text, advice) = explain_missing_replica(connection, client, traced)?;
+        let (kind, text, advice) = explain_missing_replica(prober, client, traced)?;
         return Ok(Some(restate(kind, text).with_advice(advice)));
     }
     if target.is_none() && traced.used_replicas(family).next().is_none() {
         let family = if family.is_v6() { "IPv6" } else { "IPv4" };
         let text = format!("{} has no replica that gets connections and has an {family} address", traced.describe());
-        return Ok(Some(restate(CauseKind::Server, text).with_advice(connect_to_name(connection, traced))));
+        return Ok(Some(restate(CauseKind::Server, text).with_advice(connect_to_name(prober, traced))));
     }
 
     let has_route = client.open()?.route_to(address)?.is_some_and(|route| route.gateway.is_none());
@@ -83,26 +83,25 @@ fn explain_translation(
         Some(_) => return Ok(None),
     };
     let text = format!("{} {fault} the virtual address of {service}", client.name);
-    Ok(setup::find_difference(connection, &[client])
-        .map(|difference| restate(kind, text).with_advice(difference.remedy)))
+    Ok(prober.find_difference(client).map(|difference| restate(kind, text).with_advice(difference.remedy)))
 }
 
 /// Returns the kind, the text and the advice of the cause why a service has no replica.
 fn explain_missing_replica(
-    connection: &Connection<'_>,
+    prober: &Prober<'_>,
     client: &KnownContainer,
     traced: &TracedService,
 ) -> Result<(CauseKind, String, String), Error> {
     let name = &traced.service.name;
     let text = format!("{} has no replica", traced.describe());
-    if find_stopped_replica(connection, client, name).is_none() {
-        let other = service::find_by_name(connection, name)?;
+    if find_stopped_replica(prober, client, name).is_none() {
+        let other = service::find_by_name(prober, name)?;
         if let Some(other) = other.filter(|other| client.networks().all(|network| network.name != other.network)) {
             let text = format!("{text}; {} is not in the network {}, which has one", client.name, other.network);
-            let advice = remedy::join_by_name(connection.inventory, client, &other.network).into_text();
+            let advice = remedy::join_by_name(prober.inventory, client, &other.network).into_text();
             return Ok((CauseKind::Name, text, advice));
         }
-        if let Some(problem) = cluster::find_missing_host(connection, client) {
+        if let Some(problem) = cluster::find_missing_host(prober, client) {
             return Ok((
                 CauseKind::Unknown,
                 format!("{text} that this host knows, but {}", problem.msg),
@@ -110,18 +109,17 @@ fn explain_missing_replica(
             ));
         }
     }
-    Ok((CauseKind::Server, text, advise_replica(connection, client, &traced.network, name)))
+    Ok((CauseKind::Server, text, advise_replica(prober, client, &traced.network, name)))
 }
 
 /// Probes the replicas other than the `chosen` one at their own addresses, because the client's next connection may go
 /// to any of them. Returns the report of the first replica that fails, or else the `report` of the chosen one.
 fn probe_other_replicas(
-    connection: &Connection<'_>,
+    prober: &Prober<'_>,
     traced: &TracedService,
     (chosen, target): (&Replica, SocketAddr),
     mut report: Report,
 ) -> Result<Report, Error> {
-    readiness::notice_remote_pause(connection, chosen, &mut report);
     let (mut failed, mut working) = if report.cause.is_some() { (Some(chosen), None) } else { (None, Some(chosen)) };
 
     let mut skipped = Vec::new();
@@ -132,12 +130,12 @@ fn probe_other_replicas(
             break;
         }
         // A UDP server on another host need not answer.
-        if count >= MAX_PROBED_REPLICAS || !replica.is_local && connection.options.to.protocol == Protocol::Udp {
+        if count >= MAX_PROBED_REPLICAS || !replica.is_local && prober.options.to.protocol == Protocol::Udp {
             skipped.push(replica);
             continue;
         }
 
-        let mut other = probe_replica(connection, replica, SocketAddr::new(address, target.port()))?;
+        let mut other = super::probe(prober, SocketAddr::new(address, target.port()))?;
         if other.cause.is_none() {
             working = Some(replica);
         } else if failed.is_none() {
@@ -150,7 +148,7 @@ fn probe_other_replicas(
 
     if let (Some(failed), Some(cause)) = (failed, report.cause.as_mut().filter(|cause| is_at_server(cause))) {
         cause.text += &format!("; the service {} sends connections to {failed}", traced.service.name);
-        let takeover = working.map(|working| advise_takeover(connection, failed, working));
+        let takeover = working.map(|working| advise_takeover(prober, failed, working));
         cause.advice = takeover.or(cause.advice.take());
         if cause.advice.is_none() && target.port() != 0 {
             cause.advice = Some(format!("let {} accept connections on port {}", failed.name, target.port()));
@@ -161,19 +159,9 @@ fn probe_other_replicas(
     Ok(report)
 }
 
-fn probe_replica(connection: &Connection<'_>, replica: &Replica, destination: SocketAddr) -> Result<Report, Error> {
-    let mut report = connection.probe(&connection.source, destination)?;
-    // For a remote replica that answers, an explanation would only measure the tunnel's MTU again.
-    if replica.is_local || report.cause.is_some() {
-        super::explain(connection, destination, &mut report)?;
-    }
-    readiness::notice_remote_pause(connection, replica, &mut report);
-    Ok(report)
-}
-
 /// Advises how the `working` replica gets the connections of the `failed` one, which has the same readiness.
-fn advise_takeover(connection: &Connection<'_>, failed: &Replica, working: &Replica) -> String {
-    readiness::advise(connection, working).unwrap_or_else(|| {
+fn advise_takeover(prober: &Prober<'_>, failed: &Replica, working: &Replica) -> String {
+    readiness::advise(prober, working).unwrap_or_else(|| {
         format!(
             "{}, so that the other replicas get them; a health check does that by itself",
             remedy::drain(failed, "")
@@ -186,45 +174,40 @@ const fn is_at_server(cause: &Cause) -> bool {
 }
 
 /// Explains why a client that has not resolved a service's virtual address cannot use it.
-pub(crate) fn explain_unresolved(connection: &Connection<'_>, traced: &TracedService) -> Cause {
-    let subject = format!("{} is the virtual address of {}", connection.options.to.name, traced.describe());
-    if matches!(connection.source, Source::Elsewhere { .. }) {
+pub(crate) fn explain_unresolved(prober: &Prober<'_>, traced: &TracedService) -> Cause {
+    let subject = format!("{} is the virtual address of {}", prober.options.to.name, traced.describe());
+    if matches!(prober.source, Source::Elsewhere { .. }) {
         let text = format!("{subject}, which only the client's own container can translate");
         return Cause::new(CauseKind::Unknown, text)
             .with_advice("if the client is a container, run the trace on its host");
     }
-    let Some(client) = connection.isolated_client() else {
+    let Some(client) = prober.isolated_client() else {
         let cause =
             Cause::new(CauseKind::Routing, format!("{subject}, which works only in containers, not on the host"));
         let replicas = Family::BOTH.into_iter().flat_map(|family| traced.used_replicas(family));
         let Some((_, address)) = replicas.min_by_key(|(replica, _)| !replica.is_local) else { return cause };
         return cause
-            .with_advice(format!("connect to {}", format_target(&address.to_string(), connection.options.to.port)));
+            .with_advice(format!("connect to {}", format_target(&address.to_string(), prober.options.to.port)));
     };
 
-    let connect = connect_to_name(connection, traced);
+    let connect = connect_to_name(prober, traced);
     if client.networks().any(|network| network.name == traced.network) {
         let text = format!("{subject}, but {} has never resolved it, and so has no rule for it", client.name);
         return Cause::new(CauseKind::Routing, text).with_advice(connect);
     }
-    let text = format!("{subject}, and {} is in {}", client.name, super::describe_networks(client));
+    let text = format!("{subject}, and {} is in {}", client.name, describe_networks(client));
     Cause::new(CauseKind::Routing, text)
-        .with_advice(remedy::join_by_name(connection.inventory, client, &traced.network).and_then(&connect))
+        .with_advice(remedy::join_by_name(prober.inventory, client, &traced.network).and_then(&connect))
 }
 
-fn connect_to_name(connection: &Connection<'_>, traced: &TracedService) -> String {
+fn connect_to_name(prober: &Prober<'_>, traced: &TracedService) -> String {
     let name = virtual_name(&traced.service.name);
-    format!("connect to {}", format_target(&name, connection.options.to.port))
+    format!("connect to {}", format_target(&name, prober.options.to.port))
 }
 
 /// Advises how the service `name` gets a replica in a `network` of the client.
-pub(super) fn advise_replica(
-    connection: &Connection<'_>,
-    client: &KnownContainer,
-    network: &str,
-    name: &str,
-) -> String {
-    match find_stopped_replica(connection, client, name) {
+pub(super) fn advise_replica(prober: &Prober<'_>, client: &KnownContainer, network: &str, name: &str) -> String {
+    match find_stopped_replica(prober, client, name) {
         Some(container) => remedy::start(container),
         None => format!("start a container with the alias {name} in the network {network}"),
     }
@@ -232,10 +215,10 @@ pub(super) fn advise_replica(
 
 /// Finds a stopped container of this host that would have the `name` in a network of the client.
 pub(super) fn find_stopped_replica<'a>(
-    connection: &Connection<'a>,
+    prober: &Prober<'a>,
     client: &KnownContainer,
     name: &str,
 ) -> Option<&'a KnownContainer> {
-    let mut stopped = connection.inventory.containers.iter().filter(|container| container.state == State::Stopped);
+    let mut stopped = prober.inventory.containers.iter().filter(|container| container.state == State::Stopped);
     stopped.find(|container| container.is_called(name) && client.networks_shared_with(container).next().is_some())
 }

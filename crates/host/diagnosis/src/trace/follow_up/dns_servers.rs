@@ -13,9 +13,10 @@ use model::KernelNames;
 use packet_trace::{Answer, Cause, CauseKind, DNS_PORT, Namespace, Protocol, RootDirectory, Source, StubResolver, ask};
 use resolver_client::{ALTERNATIVE_ADDRESS, OwnServers, RESOLVER_ADDRESS, ResolvConf};
 
-use super::{describe_networks, restate, setup};
+use crate::trace::causes::resolvers::is_embedded;
 use crate::trace::connection::{Connection, TraceOptions};
 use crate::trace::inventory::{Engine, KnownContainer};
+use crate::trace::prober::Prober;
 use crate::trace::remedy;
 use crate::trace::target::Target;
 
@@ -26,7 +27,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(5);
 
 /// The lookup of the server's name.
 pub(crate) struct Lookup<'a> {
-    pub(crate) connection: &'a Connection<'a>,
+    pub(crate) prober: &'a Prober<'a>,
     /// The network namespace from which the queries were sent.
     pub(crate) namespace: &'a Namespace,
     pub(crate) resolver: &'a StubResolver<'a>,
@@ -34,10 +35,8 @@ pub(crate) struct Lookup<'a> {
 }
 
 impl Lookup<'_> {
-    /// Returns the cause that the client cannot resolve the name, for this `reason`.
     pub(crate) fn failure(&self, reason: impl AsRef<str>) -> Cause {
-        let client = self.connection.client.map_or("the host", |client| &client.name);
-        Cause::new(CauseKind::Name, format!("{client} cannot resolve {}: {}", self.name, reason.as_ref()))
+        self.prober.name_failure(reason)
     }
 
     /// Whether a server that has failed for a name without a dot answers for it in all search domains. systemd-resolved
@@ -51,11 +50,11 @@ impl Lookup<'_> {
 
     /// Returns the network namespace from which an upstream server is queried.
     const fn asker(&self, upstream: &Upstream) -> &Namespace {
-        if upstream.is_queried_by_host { self.connection.host } else { self.namespace }
+        if upstream.is_queried_by_host { self.prober.host } else { self.namespace }
     }
 
-    fn host_resolver(&self) -> StubResolver<'_> {
-        StubResolver::new(self.connection.host, RootDirectory::Host)
+    pub(super) fn host_resolver(&self) -> StubResolver<'_> {
+        StubResolver::new(self.prober.host, RootDirectory::Host)
     }
 }
 
@@ -80,17 +79,17 @@ enum Setting {
 /// Explains a lookup that has ended with this `answer` of the DNS `server`.
 pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> Result<Cause, Error> {
     let plain = lookup.failure(format!("the DNS server {server} {answer}"));
-    let Some(client) = lookup.connection.isolated_client() else {
+    let Some(client) = lookup.prober.isolated_client() else {
         let upstream = Upstream { address: server, is_queried_by_host: true, chosen_by: Setting::Host };
         return Ok(explain_upstream(lookup, &upstream, &Outcome::of(lookup, &upstream, answer.clone())?));
     };
     if let Some(cause) = explain_host_entry(lookup, client) {
         return Ok(cause);
     }
-    let is_embedded = is_embedded(lookup.connection, client, server);
+    let is_embedded = is_embedded(lookup.prober, client, server);
 
     if client.addresses.is_empty() {
-        let advice = remedy::add_outside_network(lookup.connection.inventory, client).into_text();
+        let advice = remedy::add_outside_network(lookup.prober.inventory, client).into_text();
         return Ok(lookup.failure(format!("{} is in no network", client.name)).with_advice(advice));
     }
     if is_embedded
@@ -105,7 +104,7 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
     let reaches_upstream =
         if is_embedded { servers.any(is_in_network) } else { is_in_network(&server) || answer.is_final() };
     if !reaches_upstream && let Some(network) = client.internal_network() {
-        let advice = remedy::add_outside_network(lookup.connection.inventory, client).into_text();
+        let advice = remedy::add_outside_network(lookup.prober.inventory, client).into_text();
         let reason = format!("the network {} is internal, so only its containers' names resolve", network.name);
         return Ok(lookup.failure(reason).with_advice(advice));
     }
@@ -156,35 +155,11 @@ fn explain_forwarding(
     Ok(cause.with_advice(format!("put a `nameserver` into the host's /etc/resolv.conf, then: {advice}")))
 }
 
-/// Explains that a container queries other servers than its network's embedded one. `None` if it queries that one.
-pub(super) fn explain_bypassed_resolver(lookup: &Lookup<'_>, client: &KnownContainer) -> Option<Cause> {
-    let first = *lookup.resolver.servers().first()?;
-    if is_embedded(lookup.connection, client, first) {
-        return None;
-    }
-    let has_aardvark = client.engine == Engine::Podman && client.saved_results.is_empty();
-    let embedded = if has_aardvark { lookup.connection.gateway_of(client)? } else { RESOLVER_ADDRESS.into() };
-    let reason = format!("it queries {first}, and not the DNS server of {}", describe_networks(client));
-    let advice = format!("make `nameserver {embedded}` the first line of /etc/resolv.conf in {}", client.name);
-    Some(lookup.failure(reason).with_advice(advice))
-}
-
-fn is_embedded(connection: &Connection<'_>, client: &KnownContainer, server: IpAddr) -> bool {
-    let is_gateway = client.networks().any(|network| network.has_dns && network.subnet_with(server).is_some())
-        && connection.is_host_address(server);
-    is_gateway || server == RESOLVER_ADDRESS || server == ALTERNATIVE_ADDRESS && !client.saved_results.is_empty()
-}
-
-/// Whether the host's `/etc/hosts` has the name.
-pub(super) fn is_known_to_host(lookup: &Lookup<'_>) -> bool {
-    !lookup.host_resolver().find_in_hosts(lookup.name).is_empty()
-}
-
 /// Explains a name that is in the host's `/etc/hosts`.
 fn explain_host_entry(lookup: &Lookup<'_>, client: &KnownContainer) -> Option<Cause> {
     let mut address = *lookup.host_resolver().find_in_hosts(lookup.name).first()?;
     if address.is_loopback() {
-        address = lookup.connection.gateway_of(client)?;
+        address = lookup.prober.gateway_of(client)?;
     }
     let advice = match client.engine {
         Engine::Cnm | Engine::Kubernetes => format!("add `{address} {}` to /etc/hosts of {}", lookup.name, client.name),
@@ -199,12 +174,12 @@ fn explain_embedded_server(
     client: &KnownContainer,
     server: IpAddr,
 ) -> Result<Option<Cause>, Error> {
-    let Some(loss) = trace_query(lookup, &lookup.connection.source, server)? else { return Ok(None) };
+    let Some(loss) = trace_query(lookup, &lookup.prober.source, server)? else { return Ok(None) };
     if loss.kind != CauseKind::Server {
         return Ok(Some(wrap(lookup, &format!("queries to its DNS server {server} are lost"), loss)));
     }
     let cause = lookup.failure(format!("its DNS server {server} is not running"));
-    let advice = match setup::find_difference(lookup.connection, &[client]) {
+    let advice = match lookup.prober.find_difference(client) {
         Some(difference) => Some(difference.remedy),
         None => remedy::engine_command(client, "restart"),
     };
@@ -222,7 +197,7 @@ fn list_upstreams(lookup: &Lookup<'_>, client: &KnownContainer, server: IpAddr) 
     if let Some(OwnServers::Known(servers)) = client.saved_results.iter().find_map(read_own_servers)
         && !servers.is_empty()
     {
-        let own = |address| upstream(address, lookup.connection.is_host_address(address), Setting::Container);
+        let own = |address| upstream(address, lookup.prober.is_host_address(address), Setting::Container);
         return servers.into_iter().map(own).collect();
     }
     if !uses_cnm && !client.dns_servers.is_empty() {
@@ -240,7 +215,7 @@ fn list_upstreams(lookup: &Lookup<'_>, client: &KnownContainer, server: IpAddr) 
         .find(|network| network.is_internal == client.internal_network().is_some() && !network.dns_servers.is_empty())
     {
         let of_network = |address: &IpAddr| {
-            let is_queried_by_host = !uses_cnm || lookup.connection.is_host_address(*address);
+            let is_queried_by_host = !uses_cnm || lookup.prober.is_host_address(*address);
             upstream(*address, is_queried_by_host, Setting::Network(network.name.clone()))
         };
         return network.dns_servers.iter().map(of_network).collect();
@@ -277,7 +252,7 @@ impl Outcome {
         if !matches!(answer, Answer::NoResponse(_)) {
             return Ok(Self { answer, loss: None });
         }
-        let source = if upstream.is_queried_by_host { &Source::Host(None) } else { &lookup.connection.source };
+        let source = if upstream.is_queried_by_host { &Source::Host(None) } else { &lookup.prober.source };
         Ok(Self { answer, loss: trace_query(lookup, source, upstream.address)? })
     }
 }
@@ -326,16 +301,16 @@ fn explain_upstream(lookup: &Lookup<'_>, upstream: &Upstream, Outcome { answer, 
         let reason = format!("{reason}; the next server, {later}, knows it, but is asked only if the first one fails");
         return lookup.failure(reason).with_advice(format!("make {later} the first DNS server"));
     }
-    let Some(client) = lookup.connection.isolated_client() else { return lookup.failure(reason) };
+    let Some(client) = lookup.prober.isolated_client() else { return lookup.failure(reason) };
     // If the server works, the fault is on the container's way to it.
     let is_shared = !upstream.is_queried_by_host && !address.is_loopback();
-    if is_shared && !answer.is_final() && ask(lookup.connection.host, address, lookup.name, USUAL_WAIT).is_final() {
+    if is_shared && !answer.is_final() && ask(lookup.prober.host, address, lookup.name, USUAL_WAIT).is_final() {
         let way = loss.as_ref().map(|loss| format!(": {}", loss.text)).unwrap_or_default();
         return lookup.failure(format!("{subject} answers the host, but not {}{way}", client.name));
     }
     let mut host_servers = lookup.host_resolver().servers();
     host_servers.retain(|server| *server != address || !upstream.is_queried_by_host);
-    match host_servers.into_iter().find(|server| knows_name(lookup.connection.host, *server)) {
+    match host_servers.into_iter().find(|server| knows_name(lookup.prober.host, *server)) {
         Some(working) => lookup
             .failure(format!("{reason}; the host resolves the name with {working}"))
             .with_advice(advise_host_servers(client, upstream, working)),
@@ -364,14 +339,15 @@ fn advise_host_servers(client: &KnownContainer, upstream: &Upstream, working: Ip
 
 /// Traces a query to a DNS server, and returns why it is lost.
 fn trace_query(lookup: &Lookup<'_>, source: &Source, server: IpAddr) -> Result<Option<Cause>, Error> {
-    let client = if matches!(source, Source::Container(..)) { lookup.connection.client } else { None };
+    let client = if matches!(source, Source::Container(..)) { lookup.prober.client } else { None };
     let to = Target { name: server.to_string(), port: DNS_PORT, protocol: Protocol::Udp };
-    let options = TraceOptions { to, size: None, ..lookup.connection.options.clone() };
-    let connection = Connection { source: source.clone(), client, options: &options, ..*lookup.connection };
-    let mut report = connection.probe(source, (server, DNS_PORT).into())?;
+    let options = TraceOptions { to, size: None, ..lookup.prober.options.clone() };
+    let connection = Connection { source: source.clone(), client, options: &options, ..lookup.prober.connection };
+    let prober = Prober { connection, ..*lookup.prober };
+    let mut report = prober.probe(source, (server, DNS_PORT).into())?;
     // The explanations of closed ports are about the user's own port.
     if report.cause.as_ref().is_some_and(|cause| cause.kind != CauseKind::Server) {
-        restate(&connection, (server, DNS_PORT).into(), &mut report)?;
+        prober.restate((server, DNS_PORT).into(), &mut report)?;
     }
     Ok(report.cause)
 }

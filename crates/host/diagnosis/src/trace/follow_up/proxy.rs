@@ -13,8 +13,8 @@ use packet_trace::{Cause, CauseKind, Protocol, Report, Source, Step, StepKind};
 use system::file::is_same_file;
 use system::running::RunningProcess;
 
-use crate::trace::connection::Connection;
 use crate::trace::inventory::{KnownContainer, State};
+use crate::trace::prober::Prober;
 use crate::trace::remedy;
 use crate::trace::target::Target;
 
@@ -28,20 +28,16 @@ const RELAYS: [&str; 8] =
 const TRANSPARENT_PROXIES: [&str; 6] = ["envoy", "linkerd2-proxy", "ztunnel", "squid", "redsocks", "tor"];
 
 /// Corrects the report of a probe that has reached a socket, if that socket's program is no running server.
-pub(super) fn examine_receiver(
-    connection: &Connection<'_>,
-    destination: SocketAddr,
-    report: &mut Report,
-) -> Result<(), Error> {
-    let protocol = connection.options.to.protocol;
+pub(super) fn examine_receiver(prober: &Prober<'_>, destination: SocketAddr, report: &mut Report) -> Result<(), Error> {
+    let protocol = prober.options.to.protocol;
     // If `docker-proxy` gets an ICMP error for a UDP probe, the probe seems to have been refused at the proxy.
     let has_passed_firewalls = report.cause.as_ref().is_none_or(|cause| cause.kind == CauseKind::Server);
     let (Some(delivery), true) = (report.delivery.clone(), has_passed_firewalls && protocol != Protocol::Icmp) else {
         return Ok(());
     };
-    let container = delivery.netns.as_ref().and_then(|netns| connection.inventory.in_netns(netns));
+    let container = delivery.netns.as_ref().and_then(|netns| prober.inventory.in_netns(netns));
     let namespace = container.map(KnownContainer::open).transpose()?;
-    let mut listeners = namespace.as_ref().unwrap_or(connection.host).listeners(protocol);
+    let mut listeners = namespace.as_ref().unwrap_or(prober.host).listeners(protocol);
     listeners.retain(|listener| listener.accepts(delivery.destination));
     // The kernel prefers the socket with an exact address, and then the one of the packet's family.
     listeners.sort_by_key(|socket| {
@@ -55,13 +51,13 @@ pub(super) fn examine_receiver(
         && program == "docker-proxy"
         && let Some(target) = process.as_ref().and_then(|proxy| parse_target(&proxy.arguments()))
     {
-        return follow(connection, destination, target, report);
+        return follow(prober, destination, target, report);
     }
     if report.cause.is_some() {
         return Ok(());
     }
 
-    let publisher = if container.is_none() { connection.find_publisher(destination) } else { None };
+    let publisher = if container.is_none() { prober.find_publisher(destination) } else { None };
     let is_redirected = delivery.destination != destination;
     let unknown = |text: String| Some(Cause::new(CauseKind::Unknown, text));
     report.cause = if publisher.is_some() && PORT_HOLDERS.contains(&program.as_str()) {
@@ -77,9 +73,9 @@ pub(super) fn examine_receiver(
             publisher.name
         ))
     } else {
-        process.and_then(|process| explain_frozen_server(connection, &process))
+        process.and_then(|process| explain_frozen_server(prober, &process))
     };
-    if is_rootless_podman() && !matches!(connection.source, Source::Container(..)) {
+    if is_rootless_podman() && !matches!(prober.source, Source::Container(..)) {
         report.blind.push("the real host and its port forwarder, which are outside rootless podman's namespace".into());
     }
     Ok(())
@@ -92,17 +88,12 @@ fn parse_target(arguments: &[OsString]) -> Option<SocketAddr> {
 }
 
 /// Traces the connection that `docker-proxy` opens from the host to `target`, and appends it to the report.
-fn follow(
-    connection: &Connection<'_>,
-    destination: SocketAddr,
-    target: SocketAddr,
-    report: &mut Report,
-) -> Result<(), Error> {
-    let server = connection.inventory.with_address(target.ip());
+fn follow(prober: &Prober<'_>, destination: SocketAddr, target: SocketAddr, report: &mut Report) -> Result<(), Error> {
+    let server = prober.inventory.with_address(target.ip());
     let name = server.map_or_else(|| target.to_string(), |server| format!("{} ({target})", server.name));
-    let mut second = connection.probe(&Source::Host(None), target)?;
+    let mut second = prober.probe(&Source::Host(None), target)?;
     if second.delivery.as_ref().is_some_and(|delivery| delivery.netns.is_some()) {
-        examine_receiver(connection, destination, &mut second)?;
+        examine_receiver(prober, destination, &mut second)?;
     }
 
     let mut steps = std::mem::take(&mut report.steps);
@@ -115,24 +106,24 @@ fn follow(
 }
 
 /// Explains that the server's `process` cannot answer, because it is suspended or its container is paused.
-fn explain_frozen_server(connection: &Connection<'_>, process: &RunningProcess) -> Option<Cause> {
+fn explain_frozen_server(prober: &Prober<'_>, process: &RunningProcess) -> Option<Cause> {
     if process.status("State")?.starts_with('T') {
         let cause = Cause::new(CauseKind::Server, "the server's process is suspended by a signal");
         return Some(cause.with_advice(format!("kill -CONT {}", process.id())));
     }
     // Several containers can share a network namespace, but each has its own mount namespace.
     let has_process = |pid: u32| is_same_file(&process.path("ns/mnt"), Path::new(&format!("/proc/{pid}/ns/mnt")));
-    let mut paused = connection.inventory.containers.iter().filter(|container| container.state == State::Paused);
+    let mut paused = prober.inventory.containers.iter().filter(|container| container.state == State::Paused);
     let server = paused.find(|container| container.pid.is_some_and(has_process))?;
     let advice = remedy::engine_command(server, "unpause");
     Some(Cause { advice, ..Cause::new(CauseKind::Server, format!("{} is paused", server.name)) })
 }
 
 /// Returns a hint if the client's HTTP programs would not connect to the server, but to a proxy.
-pub(super) fn find_http_proxy_hint(connection: &Connection<'_>) -> Option<String> {
+pub(super) fn find_http_proxy_hint(prober: &Prober<'_>) -> Option<String> {
     const HTTPS_PORT: u16 = 443;
-    let Target { name, port, protocol: Protocol::Tcp } = &connection.options.to else { return None };
-    let client = connection.client?;
+    let Target { name, port, protocol: Protocol::Tcp } = &prober.options.to else { return None };
+    let client = prober.client?;
     let environment = fs::read(format!("/proc/{}/environ", client.pid?)).ok()?;
     let environment = String::from_utf8_lossy(&environment);
     let variables = Vec::from_iter(environment.split('\0').filter_map(|variable| variable.split_once('=')));

@@ -1,0 +1,111 @@
+//! Explains a connection to another host's container by that container's networks and state.
+
+use std::net::IpAddr;
+
+use model::Readiness;
+use packet_trace::{Cause, CauseKind, Fault, Protocol, Source};
+use system::message::{quote, short_list};
+
+use super::ports::MAX_LISTED;
+use super::{Failure, describe_networks, format_target, isolation};
+use crate::trace::connection::Connection;
+use crate::trace::inventory::KnownContainer;
+use crate::trace::remedy;
+
+/// Explains a probe to an address of an overlay that the client is not in.
+pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
+    let Failure { connection, destination, cause, .. } = *failure;
+    let inventory = connection.inventory;
+    let address = destination.ip();
+    if failure.server().is_some()
+        || connection.is_host_address(address)
+        || matches!(connection.source, Source::Elsewhere { .. })
+    {
+        return None;
+    }
+    let facts = &*inventory.cluster;
+    let overlay = facts.overlay_with(address).filter(|overlay| overlay.uses_agent)?;
+    let host = facts
+        .host_with(address)
+        .or_else(|| facts.hosts().find(|host| host.tunnel_addresses.contains_key(&overlay.vni)))?;
+    let is_separated = !facts.is_joined(overlay)
+        || cause.kind == CauseKind::Option
+        || cause.fault == Some(Fault::MissingRoute)
+        || isolation::is_dropped_by_engine(failure, None);
+
+    let network = &overlay.name;
+    let server = facts.container_at(address);
+    let subject = match server {
+        Some(server) => format!(
+            "{address} is the address of {} in the network {network} on the host {}",
+            server.endpoint.short_name(),
+            host.name
+        ),
+        None => format!("{address} is in the network {network} of the host {}", host.name),
+    };
+    let Some(client) = connection.isolated_client() else {
+        let cause = failure.restate(format!("{subject}, and this host has no container in that network"));
+        let advice = format!("publish the port, and connect to {}", host.address.ip());
+        return (!facts.is_joined(overlay)).then(|| Cause { kind: CauseKind::Routing, ..cause.with_advice(advice) });
+    };
+    if client.is_in_overlay(network) || client.has_unknown_networks() {
+        return None;
+    }
+
+    let join = remedy::join_by_name(inventory, client, network).into_text();
+    let mut neighbours = facts.containers();
+    neighbours.retain(|other| other.host == host.name && client.is_in_overlay(other.network));
+    let advice = match server {
+        Some(server) => {
+            match neighbours.iter().find(|other| other.endpoint.names.first() == server.endpoint.names.first()) {
+                Some(same) => format!("connect to {}", format_target(same.endpoint.short_name(), destination.port())),
+                None => join,
+            }
+        }
+        None if neighbours.is_empty() => join,
+        None => {
+            let names = short_list(neighbours.iter().map(|other| other.endpoint.short_name()), MAX_LISTED);
+            format!("if you mean {names}, connect to the name; otherwise: {join}")
+        }
+    };
+    let text = format!("{subject}, and {} is in {}", client.name, describe_networks(client));
+    match cause.kind {
+        CauseKind::Unknown | CauseKind::Refused if is_separated => {
+            Some(Cause { kind: CauseKind::Routing, ..failure.restate(text).with_advice(advice) })
+        }
+        _ if is_separated => Some(failure.restate(text).with_advice(advice)),
+        _ => None,
+    }
+}
+
+/// Explains that the container at `address` is paused, although its host's kernel has answered the probe.
+pub(crate) fn explain_pause(connection: &Connection<'_>, address: IpAddr) -> Option<Cause> {
+    let server = connection.inventory.cluster.container_at(address)?;
+    if server.endpoint.readiness() != Readiness::Paused || connection.options.to.protocol == Protocol::Icmp {
+        return None;
+    }
+    let name = server.endpoint.short_name();
+    let advice = format!("unpause {} on {}", quote(name), server.host);
+    Some(Cause::new(CauseKind::Server, format!("{name} is paused")).with_advice(advice))
+}
+
+/// Says where a container could be that this host does not know. The result is empty, or begins with a semicolon.
+pub(super) fn describe_unknown_places(connection: &Connection<'_>, client: &KnownContainer) -> String {
+    let facts = &*connection.inventory.cluster;
+    let mut text = String::new();
+    let mut unknown = Vec::new();
+    for overlay in &facts.overlays {
+        let has_other_host = facts.hosts().any(|host| host.tunnel_addresses.contains_key(&overlay.vni));
+        if client.is_in_overlay(&overlay.name) && !overlay.uses_agent {
+            text += &format!("; without overlay-agent, names in {} resolve only on their own host", overlay.name);
+        } else if client.is_in_overlay(&overlay.name) && !has_other_host {
+            text += &format!("; no other host is in the network {}", overlay.name);
+        } else if has_other_host && !facts.is_joined(overlay) {
+            unknown.push(&overlay.name);
+        }
+    }
+    if !unknown.is_empty() {
+        text += &format!("; other hosts may have it in {}", short_list(unknown, MAX_LISTED));
+    }
+    text
+}

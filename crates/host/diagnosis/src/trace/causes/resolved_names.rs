@@ -1,0 +1,71 @@
+//! Compares the addresses that a name has resolved to with the containers that have the name.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use packet_trace::{Cause, CauseKind, Report};
+use system::message::short_list;
+
+use super::names::{find_container, is_near};
+use super::ports::MAX_LISTED;
+use crate::trace::connection::Connection;
+use crate::trace::inventory::KnownContainer;
+
+/// Checks that a container's name has resolved to that container. `source` says where the `addresses` were found.
+pub(crate) fn check_addresses(connection: &Connection<'_>, source: &str, addresses: &[IpAddr], report: &mut Report) {
+    let name = &connection.options.to.name;
+    let inventory = connection.inventory;
+    let Some(client) = connection.isolated_client() else { return };
+    let Some(server) = find_container(connection, client).filter(|server| server.has_netns()) else { return };
+    // The name may have replicas on this host, or on other hosts of an overlay.
+    let is_replica = |address: &IpAddr| {
+        address.is_loopback() && server.inode == client.inode
+            || inventory.containers.iter().any(|other| other.is_called(name) && other.addresses.contains(address))
+            || client.networks().any(|network| network.driver == "overlay" && network.subnet_with(*address).is_some())
+    };
+    if addresses.iter().any(is_replica) {
+        return;
+    }
+
+    let text = format!("{source} resolves {name} to {}, which is not the container {}", addresses[0], server.name);
+    // The user may mean the other machine, unless the container is one of the client's neighbours.
+    let is_meant = is_near(client, server) && !name.contains('.');
+    let is_at_machine =
+        |cause: &mut Cause| matches!(cause.kind, CauseKind::Neighbour | CauseKind::Server | CauseKind::Refused);
+    if is_meant
+        && source == "/etc/hosts"
+        && let Some(cause) = report.cause.take_if(is_at_machine)
+    {
+        let advice = format!("create {} again without `--add-host` for {name}", client.name);
+        report.cause = Some(Cause { kind: CauseKind::Name, ..cause.restate(text).with_advice(advice) });
+    } else {
+        report.hints.push(text);
+    }
+}
+
+/// Warns if several Compose projects have the name in the client's networks, and its `addresses` lead to a project
+/// other than the client's.
+pub(crate) fn check_projects(connection: &Connection<'_>, addresses: &[IpAddr], report: &mut Report) {
+    let Some(client) = connection.isolated_client() else { return };
+    let name = &connection.options.to.name;
+    let is_resolved = |server: &KnownContainer| server.addresses.iter().any(|address| addresses.contains(address));
+    let is_hidden = |server: &KnownContainer| server.is_called(name) && server.project() == client.project();
+    let mut servers = Vec::from_iter(connection.inventory.netns_owners().filter(|server| server.project().is_some()));
+    servers.retain(|server| is_resolved(server) || is_hidden(server));
+    if BTreeSet::from_iter(servers.iter().map(|server| server.project())).len() < 2 {
+        return;
+    }
+
+    servers.sort_by_key(|server| server.project() != client.project());
+    let text = format!(
+        "containers of different Compose projects have the name {name}, and it leads to {}; use a name that only one \
+         project has, such as {}",
+        short_list(servers.iter().filter(|server| is_resolved(server)).map(|server| &server.name), MAX_LISTED),
+        servers[0].name
+    );
+    if report.cause.is_none() {
+        report.caveat = Some(text);
+    } else {
+        report.hints.push(text);
+    }
+}

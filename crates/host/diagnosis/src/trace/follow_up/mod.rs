@@ -1,0 +1,41 @@
+//! Sends further probes and queries where the first one leaves the cause open.
+
+pub(super) mod dns_servers;
+pub(super) mod ended_client;
+pub(super) mod lookup;
+mod proxy;
+pub(super) mod virtual_address;
+
+use std::net::SocketAddr;
+
+use cni_protocol::Error;
+use packet_trace::Report;
+
+use super::causes::{cluster, explain_rootless_address, mtu, remote_containers};
+use super::prober::Prober;
+
+/// Sends the client's probe to `destination`, and explains the result.
+pub(super) fn probe(prober: &Prober<'_>, destination: SocketAddr) -> Result<Report, Error> {
+    let mut report = prober.probe(&prober.source, destination)?;
+    explain(prober, destination, &mut report)?;
+    Ok(report)
+}
+
+/// Completes the report of a probe to `destination`: follows a proxy, and restates the cause or adds hints.
+fn explain(prober: &Prober<'_>, destination: SocketAddr, report: &mut Report) -> Result<(), Error> {
+    if let Some(cause) = explain_rootless_address(prober, destination) {
+        *report = Report::without_probe(cause);
+        return Ok(());
+    }
+    proxy::examine_receiver(prober, destination, report)?;
+    prober.restate(destination, report)?;
+    if report.cause.is_none() && report.departure.is_some_and(|departure| departure.tunnel_peer.is_some()) {
+        report.cause = remote_containers::explain_pause(prober, destination.ip());
+    }
+    if report.cause.is_none() {
+        report.hints.extend(mtu::find_hint(prober, destination, report));
+        report.hints.extend(proxy::find_http_proxy_hint(prober));
+    }
+    report.hints.extend(cluster::list_hints(prober, report));
+    Ok(())
+}
