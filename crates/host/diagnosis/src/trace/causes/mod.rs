@@ -83,7 +83,8 @@ impl<'a> Failure<'a> {
     pub(super) fn server(&self) -> Option<&'a KnownContainer> {
         let inventory = self.connection.inventory;
         if let Some(netns) = self.report.delivery.as_ref().and_then(|delivery| delivery.netns.as_ref()) {
-            return inventory.in_netns(netns);
+            let receiver = inventory.containers.iter().find(|container| container.netns == *netns)?;
+            return inventory.containers.iter().find(|owner| owner.inode == receiver.inode);
         }
         let publisher = || self.connection.find_publisher(self.destination);
         inventory.with_address(self.destination.ip()).or_else(publisher)

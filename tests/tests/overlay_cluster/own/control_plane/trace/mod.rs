@@ -1,5 +1,6 @@
 //! The outages of `cnm trace` that need two hosts: the client is on the first host, and the server on the second.
 
+mod own_ports;
 mod slow;
 
 use cnm_tests::cluster::{Agents, Cluster, Family, Plan};
@@ -154,6 +155,19 @@ fn the_server_on_the_second_host_drops() {
         let outage = Outage::default().cause("firewall", &["in server", "--dport 80"]);
         hosts.assert_continues(&hosts.ingress, &outage);
         hosts.assert_continues(&hosts.overlay, &outage);
+    });
+}
+
+#[test]
+fn a_continued_ingress_trace_has_the_real_client() {
+    with_hosts(|hosts| {
+        hosts.server.run("iptables -A INPUT ! -s 10.94.0.0/16 -j DROP");
+        let report = Outage::default().cause("unknown", &[]).assert_traced(&hosts.first, &hosts.ingress);
+        hosts.assert_continuation_finds(&report, &Outage::default().cause("firewall", &["! -s 10.94.0.0/16"]));
+
+        hosts.server.run("iptables -F INPUT");
+        let report = hosts.second.trace(report["continue"]["command"].as_str().expect("a command"));
+        assert_eq!(report["verdict"], "reached", "{report}");
     });
 }
 

@@ -26,6 +26,13 @@ const CLOSED_GOSSIP: Mistake = Mistake {
     words: "4794",
 };
 
+/// The first host still gets heartbeats.
+const ONE_WAY_GOSSIP: Mistake = Mistake {
+    damage: "iptables -I INPUT -p udp --dport 4794 -j DROP",
+    correction: "iptables -D INPUT -p udp --dport 4794 -j DROP",
+    ..CLOSED_GOSSIP
+};
+
 const MISSING_SERVER: Mistake = Mistake {
     host: 2,
     damage: "cnm disconnect shop server",
@@ -33,8 +40,9 @@ const MISSING_SERVER: Mistake = Mistake {
     words: "no container in the network shop has that name",
 };
 
-const MISTAKES: [Mistake; 7] = [
+const MISTAKES: [Mistake; 8] = [
     CLOSED_GOSSIP,
+    ONE_WAY_GOSSIP,
     MISSING_SERVER,
     Mistake {
         host: 2,
@@ -82,7 +90,7 @@ impl Hosts<'_> {
     /// Waits until the first host knows all that it can know while these mistakes are present.
     fn wait_for_gossip(&self, mistakes: &[Mistake]) {
         let is_heard = !mistakes.contains(&CLOSED_GOSSIP);
-        let is_known = is_heard && !mistakes.contains(&MISSING_SERVER);
+        let is_known = is_heard && !mistakes.contains(&ONE_WAY_GOSSIP) && !mistakes.contains(&MISSING_SERVER);
         eventually("the first host has the news", || {
             let status = self.agents.status(self.cluster.host(1));
             let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
@@ -95,7 +103,7 @@ impl Hosts<'_> {
 
     /// Makes the mistakes in an order in which a closed gossip port hides the server.
     fn make(&self, mistakes: &[Mistake]) {
-        let closes_gossip = mistakes.contains(&CLOSED_GOSSIP);
+        let closes_gossip = mistakes.contains(&CLOSED_GOSSIP) || mistakes.contains(&ONE_WAY_GOSSIP);
         if closes_gossip || mistakes.contains(&MISSING_SERVER) {
             self.run(2, MISSING_SERVER.damage);
             self.wait_for_gossip(&[MISSING_SERVER]);
@@ -160,6 +168,8 @@ fn check_pairs(has_resolved_and_ufw: bool) {
     hosts.run(1, "cnm sandbox create idle; cnm connect shop idle");
     hosts.run(2, "cnm connect shop server");
     hosts.correct(Vec::new());
+    hosts.make(&[ONE_WAY_GOSSIP]);
+    hosts.correct(vec![ONE_WAY_GOSSIP]);
 
     for _ in 0..PAIRS {
         let mut others = MISTAKES.to_vec();

@@ -117,7 +117,7 @@ impl Lab {
         self.with_mistake(mistake, |attempt| attempt.follow_remedies())
     }
 
-    fn with_mistake(
+    pub(super) fn with_mistake(
         &self,
         mistake: &Mistake,
         correct: impl FnOnce(&mut Attempt<'_>) -> Result<(), String>,

@@ -1,6 +1,9 @@
 //! The mistakes that users of Docker and podman ask about in public. For each, the verdict of `cnm trace` agrees with a
 //! real client, the cause is named, and the printed remedy makes the connection work.
+//!
+//! There is one mistake for each kind of cause or recorded fact. The unit tests of `diagnosis` have the variants.
 
+mod crashed_client;
 mod lab;
 mod names;
 mod networks;
@@ -121,7 +124,7 @@ fn check_all(engine: Engine, kind: HostKind, mut mistakes: Vec<Mistake>) {
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
-/// Makes four tests of each function that returns mistakes: with Docker and podman, with and without systemd-resolved.
+/// Makes two tests of each function that returns mistakes: with Docker and with podman.
 macro_rules! with_both_engines {
     ($($group:ident),*) => {
         $(mod $group {
@@ -135,16 +138,6 @@ macro_rules! with_both_engines {
             #[test]
             fn with_podman() {
                 check_all(Engine::Podman, HostKind::Plain, super::$group());
-            }
-
-            #[test]
-            fn with_resolved_and_docker() {
-                check_all(Engine::Docker, HostKind::Resolved, super::$group());
-            }
-
-            #[test]
-            fn with_resolved_and_podman() {
-                check_all(Engine::Podman, HostKind::Resolved, super::$group());
             }
         })*
     };

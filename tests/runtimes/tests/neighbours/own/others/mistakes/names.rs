@@ -1,9 +1,24 @@
 //! Names that do not resolve.
 
 use super::Engine::{Docker, Podman};
-use super::{Mistake, with_both_engines};
+use super::{HostKind, Mistake, check_all, with_both_engines};
 
 with_both_engines!(of_containers, of_services, of_shared_namespaces, of_other_machines);
+
+#[test]
+fn docker_with_resolved() {
+    check_all(Docker, HostKind::Resolved, with_upstream_servers());
+}
+
+#[test]
+fn podman_with_resolved() {
+    check_all(Podman, HostKind::Resolved, with_upstream_servers());
+}
+
+/// Returns the mistakes whose explanation depends on the host's DNS server.
+fn with_upstream_servers() -> Vec<Mistake> {
+    of_containers().into_iter().filter(|mistake| mistake.to == "wbe:80").chain(of_other_machines()).collect()
+}
 
 const IN_SHOP: &str = "--network shop";
 
@@ -17,12 +32,11 @@ fn of_containers() -> Vec<Mistake> {
         format!("{labels} --network {project} --network-alias {name}")
     };
     vec![
-        Mistake::connecting("app", "web:80").app("").web("", "80").says(&["has no DNS"]),
-        shop("web:80")
-            .network("back", "")
-            .app(IN_SHOP)
-            .web("--network back", "80")
-            .says(&["network back", "network shop"]),
+        Mistake::connecting("app", "web:80")
+            .app("")
+            .web("", "80")
+            .says(&["has no DNS"])
+            .then_check("test $(engine exec app grep -c ^nameserver /etc/resolv.conf) = 1"),
         shop("web:80").app(IN_SHOP).web("", "80").says(&["web is in the network", "network shop"]),
         shop("web:80").app(IN_SHOP).web(IN_SHOP, "80").after("engine stop web").says(&["web is not running"]),
         // The new network has the options of the old one.
@@ -42,7 +56,6 @@ fn of_containers() -> Vec<Mistake> {
             .then_check("test $(engine network ls --format '{{.Options}}' | grep -c isolate:strict) = 2")
             .only_with(Podman),
         shop("wbe:80").app(IN_SHOP).web(IN_SHOP, "80").says(&["no container in the network shop has that name"]),
-        shop("web:8000").app(IN_SHOP).web("--network host", "8000").says(&["web uses the host's network"]),
         shop("web:80")
             .app("--network host")
             .web("--network shop -p 8080:80", "80")
@@ -53,11 +66,6 @@ fn of_containers() -> Vec<Mistake> {
             .web("--network container:app", "80")
             .says(&["share one network namespace"])
             .only_with(Docker),
-        shop("web:80")
-            .container("vpn", IN_SHOP, None)
-            .app(IN_SHOP)
-            .web("--network container:vpn", "80")
-            .says(&["uses the network of vpn"]),
         Mistake::connecting("front/proxy", "api:80")
             .network("front", "")
             .network("back", "")
@@ -133,7 +141,6 @@ fn of_shared_namespaces() -> Vec<Mistake> {
             .after("engine pause two")
             .fails_sometimes()
             .says(&["two is paused"]),
-        shop("web.back:80").network("back", "").app(IN_SHOP).web(IN_SHOP, "80").says(&["not in one called back"]),
         shop("web.back:80")
             .network("back", "")
             .app(IN_SHOP)

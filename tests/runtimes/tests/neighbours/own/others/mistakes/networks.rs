@@ -24,8 +24,6 @@ fn isolation() -> Vec<Mistake> {
             .app(IN_SHOP)
             .web("--network zone", "80")
             .says(&both_networks),
-        two_networks("--internal").says(&both_networks),
-        two_networks("").after("engine network connect shop web").says(&["which app is not in"]).only_with(Docker),
         shop("app", "198.51.100.2:80", "--internal").app(IN_SHOP).says(&["the network shop is internal"]),
         shop("app", "198.51.100.2:80", "").app("--network none").says(&["app is in no network"]),
         shop("app", "web:80", "-o com.docker.network.bridge.enable_icc=false")

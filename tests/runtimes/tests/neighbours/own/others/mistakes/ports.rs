@@ -15,19 +15,11 @@ fn from_containers() -> Vec<Mistake> {
     let from_app = |to| in_shop("app", to).app(IN_SHOP);
     vec![
         from_app("web:5433").web("--network shop -p 5433:5432", "5432").says(&["publishes its port 5432 as 5433"]),
-        from_app("web:80").web(IN_SHOP, "3000").says(&["web listens on 3000"]),
         from_app("web:80").web(IN_SHOP, "127.0.0.1:80").says(&["listens only on 127.0.0.1"]),
         from_app("web:80").web(IN_SHOP, "80").after("engine pause web").says(&["web is paused"]),
-        // The client has kept an address that now belongs to another container.
-        from_app("10.70.0.9:5000")
-            .container("worker", "--network shop --ip 10.70.0.9", None)
-            .web(IN_SHOP, "5000")
-            .says(&["in worker", "web listens on that port"]),
-        from_app("localhost:5432").web(IN_SHOP, "5432").says(&["the container app itself", "belongs to web"]),
         from_app("127.0.0.1:8080").web("-p 8080:80", "80").says(&["the container app itself", "belongs to web"]),
         from_app("localhost:5000").host_server("0.0.0.0:5000").says(&["the container app itself", "the host has"]),
         from_app("10.70.0.1:11434").host_server("127.0.0.1:11434").says(&["on the host listens only on 127.0.0.1"]),
-        from_app("10.70.0.1:8080").web("--network shop -p 127.0.0.1:8080:80", "80").says(&["only on 127.0.0.1"]),
     ]
 }
 
@@ -38,15 +30,12 @@ fn from_the_host() -> Vec<Mistake> {
         from_host("localhost:5432")
             .web("--expose 5432", "5432")
             .says(&["is not published", "web listens on that port"]),
-        from_host("localhost:5432").web("-p 8001:5432", "5432").says(&["web publishes its port 5432 as 8001"]),
-        from_host("localhost:8080").web("-p 80:8080", "80").says(&["the host's port must come first"]),
         from_host("localhost:3003").web("-p 3003:3003", "3000").says(&["-p 3003:3003", "web listens on 3000"]),
         from_host("localhost:8080").web("-p 8080:80", "127.0.0.1:80").says(&["in web listens only on 127.0.0.1"]),
         from_host("localhost:8080")
             .web("-p 8080:80", "80")
             .after("engine stop web")
             .says(&["web publishes that port, but is not running"]),
-        from_host("localhost:8080").web("-p 198.51.100.1:8080:80", "80").says(&["only on 198.51.100.1"]),
         // podman forgets the option.
         from_host("localhost:9999")
             .web("--network host -p 9999:80", "80")
@@ -62,7 +51,6 @@ fn from_other_machines() -> Vec<Mistake> {
             .web("-p 127.0.0.1:8080:80", "80")
             .says(&["web publishes port 8080 only on 127.0.0.1"]),
         from_outside("198.51.100.1:5353/udp").web("-p 5353:53", "80").says(&["web publishes port 5353 only for TCP"]),
-        from_outside("198.51.100.1:80").web(IN_SHOP, "80").says(&["is not published"]),
         from_outside("198.51.100.1:8080")
             .network("back", "--internal")
             .web("--network back -p 8080:80", "80")
