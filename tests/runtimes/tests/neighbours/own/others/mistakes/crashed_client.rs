@@ -10,7 +10,8 @@ fn check(engine: Engine) {
         .web("--network shop -p 8080:80", "80")
         .container("db", "--network back", Some("5432"))
         .container("cache", "--network back", None)
-        .app("--network shop --add-host cache:198.51.100.2 --entrypoint false")
+        // `sleep` takes the lab's command for an invalid number.
+        .app("--network shop --add-host cache:198.51.100.2 --entrypoint sleep")
         .after("engine wait app");
     let result = lab.with_mistake(&application, |_| {
         for (to, words) in [

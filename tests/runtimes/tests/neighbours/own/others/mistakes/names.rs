@@ -36,7 +36,7 @@ fn of_containers() -> Vec<Mistake> {
             .app("")
             .web("", "80")
             .says(&["has no DNS"])
-            .then_check("test $(engine exec app grep -c ^nameserver /etc/resolv.conf) = 1"),
+            .then_check("test $(engine exec app busybox grep -c ^nameserver /etc/resolv.conf) = 1"),
         shop("web:80").app(IN_SHOP).web("", "80").says(&["web is in the network", "network shop"]),
         shop("web:80").app(IN_SHOP).web(IN_SHOP, "80").after("engine stop web").says(&["web is not running"]),
         // The new network has the options of the old one.
