@@ -62,3 +62,7 @@ impl Chain {
         std::iter::once(Step::FlushChain(self.table, self.name.clone())).chain(self.add_rules())
     }
 }
+
+/// The TTL or hop limit with which cnm sends its test packets, so that its counters can leave them out. Other packets
+/// start with 64, 128 or 255. A packet mark would not survive the way from a container to its host.
+pub const PROBE_TTL: u8 = 77;

@@ -248,6 +248,18 @@ fn allow_lists_offset(owner: &OwnerTag) -> libc::off_t {
     byte_offset(network_group(&format!("allow-lists {owner}")).into())
 }
 
+/// Locks the addresses that a network has learned for the names in `allowTo`: their file, and their sets.
+pub fn lock_learned_addresses(network_hash: &str) -> Result<File, KernelError> {
+    let offset = byte_offset(network_group(&format!("learned {network_hash}")).into());
+    open_and_lock(HOST_LOCK, Lock::Byte(offset, LockMode::Exclusive))
+}
+
+/// Locks the files with what a network's `allowTo` has refused.
+pub fn lock_refusals(network_hash: &str) -> Result<File, KernelError> {
+    let offset = byte_offset(network_group(&format!("refused {network_hash}")).into());
+    open_and_lock(HOST_LOCK, Lock::Byte(offset, LockMode::Exclusive))
+}
+
 /// Takes an exclusive flock(2) on a file.
 ///
 /// # Errors

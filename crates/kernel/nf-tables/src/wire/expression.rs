@@ -95,6 +95,8 @@ pub enum Expression {
     NotIn(&'static Set),
     /// Changes the element of a dynamic set whose key is in the first register.
     ChangeSet(SetOperation, &'static Set),
+    /// `update @set { KEY counter }`.
+    CountInSet(&'static Set),
     /// Loads bytes into the first register.
     Immediate(Vec<u8>),
     /// Sets conntrack labels on the packet's connection: `ct label set`. The first register holds the labels as a
@@ -162,7 +164,7 @@ impl Expression {
             Self::Mask(_) | Self::SetBits(_) => "bitwise",
             Self::Compare { .. } => "cmp",
             Self::Lookup(_) | Self::Map(..) | Self::NotIn(_) => "lookup",
-            Self::ChangeSet(..) => "dynset",
+            Self::ChangeSet(..) | Self::CountInSet(_) => "dynset",
             Self::Immediate(_) | Self::Verdict(_) => "immediate",
             Self::Masquerade | Self::MasqueradeRandomly => "masq",
             Self::Snat { .. } | Self::Dnat { .. } | Self::DnatAddress { .. } => "nat",
@@ -300,6 +302,10 @@ impl Expression {
             Self::ChangeSet(operation, set) => {
                 write_numbers(&[(NFTA_DYNSET_SREG_KEY, FIRST_REGISTER), (NFTA_DYNSET_OP, *operation as u32)]);
                 data.text(NFTA_DYNSET_SET_NAME, set.name);
+            }
+            Self::CountInSet(set) => {
+                Self::ChangeSet(SetOperation::Update, set).write(data);
+                data.nest(NFTA_DYNSET_EXPR, |counter| counter.text(NFTA_EXPR_NAME, Self::Counter.name()));
             }
             Self::Immediate(bytes) => {
                 write_numbers(&[(NFTA_IMMEDIATE_DREG, FIRST_REGISTER)]);

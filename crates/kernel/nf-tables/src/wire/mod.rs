@@ -25,7 +25,8 @@ pub use notification::{Event, Notification};
 pub use object::HookPoint;
 pub use object::{Hook, Table, TableFamily, Verdict};
 pub use read::{
-    ChainState, ListedChain, ListedRule, be32, data_value, expressions, rule_comment, rule_handle, verdict,
+    ChainState, CountedElement, ListedChain, ListedRule, be32, data_value, expressions, rule_comment, rule_handle,
+    verdict,
 };
 pub use request::{Reply, Request, View};
 pub use rule::{ESTABLISHED_RELATED, IPS_DST_NAT, Rule, label};

@@ -3,6 +3,8 @@
 //! A rule is not decoded completely. It is only classified by its `Effect`, such as "drops every packet" or "only
 //! logs". That is enough to find the catch-all drop rule in another program's chain.
 
+use std::time::Duration;
+
 use netlink::{Attributes, Message, read_text};
 
 use crate::wire::attributes::*;
@@ -272,6 +274,30 @@ pub(super) fn set(message: &Message<'_>) -> Option<(String, SetType)> {
 pub(super) fn elements(set: &'static Set, message: &Message<'_>) -> Vec<Element> {
     let list = message.attributes(HEADER).find(NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
     Attributes::inside(list).filter_map(|(_, bytes)| element(set, Attributes::inside(bytes))).collect()
+}
+
+/// An element that [`Expression::CountInSet`](super::Expression::CountInSet) has added.
+#[derive(Debug, Clone)]
+pub struct CountedElement {
+    pub element: Element,
+    pub packets: u64,
+    /// The time until the element expires.
+    pub remaining: Duration,
+}
+
+pub(super) fn counted_elements(set: &'static Set, message: &Message<'_>) -> Vec<CountedElement> {
+    let be64 = |bytes: &[u8]| Some(u64::from_be_bytes(*bytes.first_chunk()?));
+    let list = message.attributes(HEADER).find(NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
+    let elements = Attributes::inside(list).filter_map(|(_, bytes)| {
+        let attributes = Attributes::inside(bytes);
+        let counter = Attributes::inside(attributes.find(NFTA_SET_ELEM_EXPR)?).find(NFTA_EXPR_DATA)?;
+        Some(CountedElement {
+            element: element(set, attributes)?,
+            packets: be64(Attributes::inside(counter).find(NFTA_COUNTER_PACKETS)?)?,
+            remaining: Duration::from_millis(be64(attributes.find(NFTA_SET_ELEM_EXPIRATION)?)?),
+        })
+    });
+    elements.collect()
 }
 
 fn element(set: &'static Set, attributes: Attributes<'_>) -> Option<Element> {

@@ -220,7 +220,7 @@ impl Rule {
 
     /// Appends the expressions that build the key for a look-up in `set`. They load the packet's `selectors` into
     /// consecutive registers, beginning with the first register.
-    fn load_key(mut self, selectors: &[Selector], set: &Set) -> Self {
+    pub fn load_key(mut self, selectors: &[Selector], set: &Set) -> Self {
         let mut offset = 0;
         for (selector, part) in selectors.iter().zip(set.key) {
             self.expressions.push(Expression::Load(*selector, register(offset)));

@@ -297,6 +297,16 @@ impl Nft {
         Err(KernelError::new(format!("list {}", what()), EBUSY, "the set kept changing during the listing; try again"))
     }
 
+    /// Returns a dynamic set's elements with their counters. Packets change these within one generation.
+    pub fn counted_elements(&mut self, set: &'static Set) -> Result<Vec<read::CountedElement>, KernelError> {
+        let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, set.name);
+        let each = |listed: &mut Vec<_>, message: Message<'_>| listed.extend(read::counted_elements(set, &message));
+        let mut counted = self.list(MessageType::GetElement, Some(set.table), fill, each, || set.to_string())?;
+        counted.sort_by(|one, other| one.element.key.cmp(&other.element.key));
+        counted.dedup_by(|one, other| one.element.key == other.element.key);
+        Ok(counted)
+    }
+
     /// Returns the names and types of a table's sets. If the table does not exist, there are none.
     pub fn sets(&mut self, table: Table) -> Result<Vec<(String, SetType)>, KernelError> {
         let each = |listed: &mut Vec<_>, message: Message<'_>| listed.extend(read::set(&message));

@@ -13,6 +13,7 @@ use std::ops::RangeInclusive;
 
 use model::Family;
 use model::pod_policy::Direction;
+use nf_tables::definition::PROBE_TTL;
 use nf_tables::definition::{Chain, map, set};
 use nf_tables::private_table::PrivateTable;
 use nf_tables::wire::{
@@ -24,9 +25,6 @@ pub(super) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-po
 pub(super) const REFUSE: &str = "refuse";
 /// The chain that checks new connections from and to pods.
 pub(super) const POSTROUTING: &str = "postrouting";
-/// The TTL or hop limit with which cnm sends its test packets, so that the metrics need not count them. Other packets
-/// start with 64, 128 or 255. A packet mark would not survive the way from a pod to its node.
-pub const PROBE_TTL: u8 = 77;
 /// The TTLs with which the test packets reach the chains. A packet is forwarded at most by the client's node and by the
 /// server's node.
 pub(super) const PROBE_TTLS: RangeInclusive<u8> = PROBE_TTL - 2..=PROBE_TTL;

@@ -35,9 +35,9 @@ use nf_tables::wire::{Element, Nft, Reply, Request, Step, expressions};
 pub use self::ended::blocking_time;
 pub use self::filter::Decision;
 use self::index::{IndexObjects, PeerChainKey};
-pub use self::layout::PROBE_TTL;
 use self::layout::{LINK_SETS, POSTROUTING, REFUSE, TABLE, part};
 use self::sets::ConditionSets;
+pub use nf_tables::definition::PROBE_TTL;
 
 /// The name of the nftables table that enforces NetworkPolicies: `cnm-policy`.
 pub const NAME: &str = TABLE.name;
