@@ -4,6 +4,7 @@ use std::path::Path;
 
 use cni_protocol::json::Node;
 use cni_protocol::{Command, Error, Request};
+use model::configuration::container_name;
 use model::configuration::is_deleting;
 use model::keys::firewall as keys;
 use model::{AllowLists, Backend, Context, ForwardingBackend, Ingress};
@@ -28,6 +29,8 @@ pub struct Firewall {
     /// `allowTo` and `allowFrom`. Empty for DEL and GC, which find the rules without them.
     pub(crate) allow_lists: AllowLists,
     pub(crate) is_add: bool,
+    /// Set only for DEL.
+    pub(crate) container_name: Option<String>,
 }
 
 /// Whether a bridge port that another project's plugin has created needs the flag `isolated`.
@@ -44,7 +47,8 @@ pub(crate) fn parse(request: &Request, context: &Context<'_>) -> Result<Firewall
     let parsed = parse_keys(&request.conf());
     // DEL and GC fall back to the defaults, because an invalid configuration must not prevent the cleanup.
     if is_deleting(request.command) {
-        return Ok(parsed.unwrap_or_default());
+        let container_name = container_name(request).unwrap_or_default();
+        return Ok(Firewall { container_name, ..parsed.unwrap_or_default() });
     }
 
     let mut firewall = parsed?;
@@ -83,6 +87,7 @@ fn parse_keys(conf: &Node<'_>) -> Result<Firewall, Error> {
         foreign_port: ForeignPort::Unchanged,
         allow_lists: AllowLists::default(),
         is_add: false,
+        container_name: None,
     })
 }
 
@@ -97,6 +102,7 @@ impl Default for Firewall {
             foreign_port: ForeignPort::Unchanged,
             allow_lists: AllowLists::default(),
             is_add: false,
+            container_name: None,
         }
     }
 }

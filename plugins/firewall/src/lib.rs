@@ -63,6 +63,10 @@ container. The host's settings are in /etc/cni/cnm-firewall.json.";
         vec![Cleanup::Firewall(PluginRules::Firewall)]
     }
 
+    fn name_for_refusals(&self, attachment: &AttachmentId) -> Option<String> {
+        Some(self.container_name.clone().unwrap_or_else(|| format!("{:.12}", attachment.container)))
+    }
+
     fn needs(&self) -> Vec<Need> {
         let mut needs = vec![Need::Forwarding(self.forwarding_backend)];
         if self.allow_lists.restricts() {

@@ -86,8 +86,10 @@ pub struct Container {
     pub round_trip: Duration,
     /// How well the container can take new connections.
     pub readiness: Readiness,
-    /// The endpoint hash, if the container was connected with the option `preferLocal`.
-    pub endpoint_preferring_local: Option<String>,
+    /// The endpoint hash of a local container.
+    pub endpoint: Option<String>,
+    /// Whether the container was connected with the option `preferLocal`.
+    pub prefers_local: bool,
 }
 
 impl Container {
@@ -113,7 +115,8 @@ impl Container {
             is_local,
             round_trip: Duration::from_micros(micros.unwrap_or_default()),
             readiness: read_causes(line).readiness(),
-            endpoint_preferring_local: suffixes.starts_with(PREFER_LOCAL).then(|| endpoint_hash(line).to_owned()),
+            prefers_local: suffixes.starts_with(PREFER_LOCAL),
+            endpoint: is_local.then(|| endpoint_hash(line).to_owned()),
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
 use crate::forward::{Attempt, Health, TIMEOUT, forward};
-use crate::lookup::{Lookup, Sender, look_up};
+use crate::handler::lookup::{Lookup, Sender, look_up};
 use crate::message::{Invalid, Query, Rcode, Transport};
 use crate::network::NetworkIndex;
 
@@ -98,6 +98,7 @@ fn simulate_server(input: &mut &[u8], query: &Rc<Query>, rank: usize, health: &R
         _ => message.to_vec(),
     };
 
+    assert!(crate::message::answer_addresses(&message).len() * 15 <= message.len());
     let query = Rc::clone(query);
     let exchange = Box::pin(async move {
         sleep(Duration::from_millis(40) * delay.into()).await;

@@ -2,7 +2,11 @@
 //! upstream servers.
 
 mod attempts;
+mod forwarding;
+mod limit;
+pub(crate) mod lookup;
 mod own_servers;
+mod permission;
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -13,12 +17,15 @@ use resolver_client::{MAX_SERVICES, OwnServers};
 use tokio::net::UdpSocket;
 use tokio::time::sleep;
 
+use self::forwarding::{Forwarding, OwnResponse};
+use self::limit::{Client, Limit, Permit};
+use self::lookup::{Lookup, Sender, is_in_virtual_domain, look_up};
 use self::own_servers::{OwnServersReader, POLL_INTERVAL};
+use self::permission::Permission;
+use crate::allow_lists::ListWriter;
 use crate::docker::DockerServer;
-use crate::forward::{Attempt, forward};
-use crate::limit::{Client, Limit, Permit};
-use crate::lookup::{Lookup, Sender, is_in_virtual_domain, look_up};
-use crate::message::{Invalid, Query, Rcode, Transport};
+use crate::forward::Attempt;
+use crate::message::{HTTPS, Invalid, Query, Rcode, SVCB, Transport};
 use crate::network::NetworkIndex;
 use crate::networks::Networks;
 use crate::services::SandboxServices;
@@ -89,27 +96,10 @@ pub(crate) enum Reply {
     Wait(Rc<SandboxServices>, Permit),
     /// The query must wait until the container's own upstream servers are known.
     Hold(Permit),
+    /// These allow-lists must record the query, with the container's name, before it gets this response code.
+    Refuse(Rc<Query>, Rcode, Vec<(Rc<ListWriter>, String)>, Permit),
     /// Send nothing: the message is not a query, or its sender may not use this resolver.
     Nothing,
-}
-
-/// A query for the upstream servers.
-pub(crate) struct Forwarding {
-    query: Rc<Query>,
-    attempts: Vec<Attempt>,
-    /// Whether the queried name exists in a container network, though without the requested record type. If so, an
-    /// upstream server's NXDOMAIN becomes an empty response.
-    name_exists: bool,
-    /// The response if Docker does not have the name in another of the container's networks.
-    own_response: Option<OwnResponse>,
-    /// Counts the query against its container's `MAX_FORWARDED` until this value is dropped.
-    _permit: Option<Permit>,
-}
-
-struct OwnResponse {
-    response: Vec<u8>,
-    docker: Rc<DockerServer>,
-    socket: Weak<UdpSocket>,
 }
 
 impl Handler {
@@ -212,18 +202,32 @@ impl Handler {
             Err(_) => return failure(),
         };
 
+        let Ok(permission) = Permission::read(&query, &networks, &self.upstream.allow_lists) else { return failure() };
+        // These records carry addresses, too, which a client would use without opening them.
+        if !permission.listing.is_empty() && matches!(query.kind, HTTPS | SVCB) {
+            return Reply::Response(query.response(Rcode::NOERROR, &[]));
+        }
+
         let query = Rc::new(query);
-        let attempts = self.attempts(&query, &networks, &own_servers, &arrival.socket);
+        let attempts = self.attempts(&query, &permission, &own_servers, &arrival.socket);
+        let permit = self.forwarded.acquire(self.client(peer));
         // There may be no usable upstream server, for example if the container has only internal networks.
         if attempts.is_empty() {
-            return Reply::Response(query.response(if name_exists { Rcode::NOERROR } else { Rcode::SERVFAIL }, &[]));
+            let rcode = if name_exists { Rcode::NOERROR } else { permission.refusal_code() };
+            let records = permission.into_records(&query, sender);
+            return match permit {
+                Some(permit) if !records.is_empty() => Reply::Refuse(query, rcode, records, permit),
+                _ => Reply::Response(query.response(rcode, &[])),
+            };
         }
-        match self.forwarded.acquire(self.client(peer)) {
-            Some(permit) => {
-                Reply::Forward(Forwarding { query, attempts, name_exists, own_response: None, _permit: Some(permit) })
-            }
-            None => Reply::Response(query.response(Rcode::SERVFAIL, &[])),
+        if permit.is_none() {
+            return Reply::Response(query.response(Rcode::SERVFAIL, &[]));
         }
+        Reply::Forward(Forwarding {
+            name_exists,
+            lists: permission.listing,
+            ..Forwarding::new(query, attempts, permit)
+        })
     }
 
     fn wait(&self, query: &Query) -> Reply {
@@ -247,6 +251,12 @@ impl Handler {
                 Reply::Nothing => return None,
                 Reply::Response(response) => return Some(response),
                 Reply::Forward(forwarding) => return Some(forwarding.response().await),
+                Reply::Refuse(query, rcode, records, _permit) => {
+                    for (list, container) in records {
+                        list.record(container, &query.name).await;
+                    }
+                    return Some(query.response(rcode, &[]));
+                }
                 Reply::Wait(services, _permit) => services.wait_for_turn().await,
                 Reply::Hold(_permit) => sleep(POLL_INTERVAL).await,
             }
@@ -287,7 +297,7 @@ impl Handler {
         };
         let query = Rc::new(query);
         let attempts = vec![self.docker.attempt(&query, socket)];
-        Reply::Forward(Forwarding { query, attempts, name_exists, own_response, _permit: Some(permit) })
+        Reply::Forward(Forwarding { name_exists, own_response, ..Forwarding::new(query, attempts, Some(permit)) })
     }
 
     /// Handles a query that this resolver has forwarded to itself.
@@ -299,9 +309,8 @@ impl Handler {
     /// The response is SERVFAIL instead if the network is internal, or if its upstream servers are not just its own
     /// gateways. The same goes for a query that has arrived inside a container's namespace.
     fn reply_to_own_query(&self, query: Query, networks: &[Rc<NetworkIndex>]) -> Reply {
-        let uses_gateway_as_upstream =
-            |network: &Rc<NetworkIndex>| !network.is_closed() && network.forwards_only_to_gateways();
-        if self.location.is_sandbox() || !networks.iter().any(uses_gateway_as_upstream) {
+        let open = Permission::read(&query, networks, &self.upstream.allow_lists).unwrap_or_default().open;
+        if self.location.is_sandbox() || !open.iter().any(|network| network.forwards_only_to_gateways()) {
             return Reply::Response(query.response(Rcode::SERVFAIL, &[]));
         }
 
@@ -315,35 +324,7 @@ impl Handler {
             health: self.upstream.health.get(server),
         });
         // Do not count this query against `MAX_FORWARDED`: the container's original query is already counted.
-        Reply::Forward(Forwarding {
-            attempts: attempts.collect(),
-            query,
-            name_exists: false,
-            own_response: None,
-            _permit: None,
-        })
-    }
-}
-
-impl Forwarding {
-    /// Queries the upstream servers, and returns the response for the client.
-    async fn response(self) -> Vec<u8> {
-        if let Some(OwnResponse { response, docker, socket }) = self.own_response {
-            match docker.has_name(&self.query, &socket).await {
-                Some(true) => {}
-                Some(false) => return response,
-                None => return self.query.response(Rcode::SERVFAIL, &[]),
-            }
-        }
-        match forward(self.attempts).await {
-            // Turn NXDOMAIN into an empty response, or the client would conclude that the name has no A records either
-            // (RFC 8020).
-            Some(response) if self.name_exists && Rcode::of(&response) == Rcode::NXDOMAIN => {
-                self.query.response(Rcode::NOERROR, &[])
-            }
-            Some(response) => response,
-            None => self.query.response(Rcode::SERVFAIL, &[]),
-        }
+        Reply::Forward(Forwarding::new(Rc::clone(&query), attempts.collect(), None))
     }
 }
 
@@ -378,7 +359,7 @@ mod tests {
             let peer = SocketAddr::from(([127, 0, 0, 1], 4000));
             let rcode = || match handler.reply(QUERY, Transport::Udp, peer, &Arrival::default()) {
                 Reply::Response(response) => Some(Rcode::of(&response)),
-                Reply::Forward(_) | Reply::Wait(..) | Reply::Hold(_) | Reply::Nothing => None,
+                Reply::Forward(_) | Reply::Wait(..) | Reply::Hold(_) | Reply::Refuse(..) | Reply::Nothing => None,
             };
 
             while_unreadable(Path::new(INTERNAL_FILE), || assert_eq!(rcode(), Some(Rcode::SERVFAIL)));

@@ -11,9 +11,9 @@
 //! | `gateways` | opens additional sockets on the networks' gateway addresses, for clients such as the host itself |
 //! | `listener` | receives queries, by UDP and TCP |
 //! | `handler` | answers or forwards the queries of one sandbox or gateway |
-//! | `limit` | limits each client's concurrent queries and connections |
 //! | `message` | parses queries and builds responses |
-//! | `lookup` | looks up the queried name or address among the containers' DNS names |
+//! | `allow_lists` | opens the addresses of the names in `allowTo`, and records refused names |
+//! | `worker` | runs blocking work in a thread |
 //! | `services` | gives containers the virtual addresses that they ask for, and keeps their rules up to date |
 //! | `docker` | passes queries on to Docker's own DNS server |
 //! | `network` | indexes the containers of one network by name and address |
@@ -26,6 +26,7 @@
 
 #![forbid(unsafe_code)]
 
+mod allow_lists;
 mod control;
 mod docker;
 mod forward;
@@ -34,9 +35,7 @@ pub mod fuzz;
 mod gateways;
 mod handler;
 mod inherited_sockets;
-mod limit;
 mod listener;
-mod lookup;
 mod message;
 mod network;
 mod networks;
@@ -48,6 +47,7 @@ mod services;
 mod testing;
 mod upgrade;
 mod upstream;
+mod worker;
 
 use std::fs::{File, TryLockError};
 use std::io;

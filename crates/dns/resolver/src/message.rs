@@ -1,7 +1,7 @@
 //! DNS messages (RFC 1035): parses queries, builds responses, and checks the responses of upstream servers.
 //!
-//! Only the header, the question section and the OPT record (EDNS) are read, and no compression pointer is followed. So
-//! the parsing time does not depend on a message's length, and unknown record types do no harm.
+//! Of a query, only the header, the question section and the OPT record (EDNS) are read. No compression pointer is ever
+//! followed, and unknown record types do no harm.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -47,6 +47,8 @@ pub(crate) const A: u16 = 1;
 pub(crate) const PTR: u16 = 12;
 pub(crate) const AAAA: u16 = 28;
 const OPT: u16 = 41;
+pub(crate) const SVCB: u16 = 64;
+pub(crate) const HTTPS: u16 = 65;
 /// The wildcard for the record type or the class in a query.
 pub(crate) const ANY: u16 = 255;
 /// The record class IN (Internet).
@@ -296,6 +298,35 @@ pub(crate) fn first_address(response: &[u8]) -> Option<IpAddr> {
     // The type, the class, the TTL and the data's length take 10 bytes.
     let address: &[u8; 4] = response.get(fields + 10..)?.first_chunk()?;
     (read_u16(response, fields)? == A).then(|| IpAddr::from(*address))
+}
+
+/// Returns the addresses of all A and AAAA records in a response's answer section, up to the first incomplete record.
+pub(crate) fn answer_addresses(response: &[u8]) -> Vec<IpAddr> {
+    let mut addresses = Vec::new();
+    let mut rest = response.get(HEADER_LENGTH..).and_then(skip_name).and_then(|rest| rest.get(4..));
+    for _ in 0..read_u16(response, ANCOUNT).unwrap_or(0) {
+        let Some((fields, tail)) = rest.and_then(skip_name).and_then(<[u8]>::split_first_chunk::<10>) else { break };
+        let [kind, class, length] = [0, 2, 8].map(|offset| read_u16(fields, offset).unwrap_or(0));
+        let Some((data, tail)) = tail.split_at_checked(length.into()) else { break };
+        match (kind, class) {
+            (A, IN) => addresses.extend(<[u8; 4]>::try_from(data).map(IpAddr::from)),
+            (AAAA, IN) => addresses.extend(<[u8; 16]>::try_from(data).map(IpAddr::from)),
+            _ => {}
+        }
+        rest = Some(tail);
+    }
+    addresses
+}
+
+/// Returns what follows the name with which `bytes` begin. A name ends with an empty label, or with a pointer.
+fn skip_name(mut bytes: &[u8]) -> Option<&[u8]> {
+    loop {
+        match *bytes.first()? {
+            0 => return bytes.get(1..),
+            length @ 1..=MAX_LABEL => bytes = bytes.get(1 + usize::from(length)..)?,
+            _ => return bytes.get(2..),
+        }
+    }
 }
 
 /// Whether a message's size and record counts are plausible for a query.

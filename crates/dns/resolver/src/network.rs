@@ -39,6 +39,8 @@ pub(crate) struct NetworkIndex {
     reverse: HashMap<IpAddr, Vec<(Location, Option<String>)>>,
     /// The addresses of the containers that were connected with the option `preferLocal`, by their endpoint hashes.
     preferring_local: HashMap<String, Vec<IpAddr>>,
+    /// The addresses and the name of each local container, by its endpoint hash.
+    local_names: HashMap<String, Vec<(IpAddr, String)>>,
 }
 
 /// An address of a container.
@@ -93,9 +95,11 @@ impl NetworkIndex {
         (self.internal, &self.name)
     }
 
-    /// Whether queries must not carry data out of the network. `allowTo=none` counts like `internal`.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.internal || netfilter::may_have_no_way_out(&self.name)
+    /// Returns the name of the local container that `select` accepts, by its endpoint hash and one of its addresses.
+    pub(crate) fn find_local_name(&self, select: impl Fn(&String, IpAddr) -> bool) -> Option<&str> {
+        self.local_names.iter().find_map(|(endpoint, names)| {
+            names.iter().find(|(address, _)| select(endpoint, *address)).map(|(_, name)| name.as_str())
+        })
     }
 
     /// Updates the indexes after one of the network's files in `/run/cnm-dns` has changed. `old` and `new` have one
@@ -125,7 +129,10 @@ impl NetworkIndex {
                 change.apply(&mut self.names, name.to_ascii_lowercase(), address);
             }
             change.apply(&mut self.reverse, ip, (location, reverse_name.clone()));
-            if let Some(endpoint) = &container.endpoint_preferring_local {
+            let Some(endpoint) = &container.endpoint else { continue };
+            let name = container.names.first().unwrap_or(&container.id);
+            change.apply(&mut self.local_names, endpoint.clone(), (ip, name.clone()));
+            if container.prefers_local {
                 change.apply(&mut self.preferring_local, endpoint.clone(), ip);
             }
         }

@@ -23,6 +23,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout_at};
 
+use crate::allow_lists::AllowLists;
 use crate::forward::{Exchange, Health};
 use crate::message::{Query, Transport};
 use crate::networks::FileVersion;
@@ -68,6 +69,8 @@ struct ResolvConfCache {
 /// The state that all forwarded queries share.
 #[derive(Debug, Default)]
 pub(crate) struct Upstream {
+    /// Which names each network may forward.
+    pub(crate) allow_lists: AllowLists,
     resolv_conf: RefCell<ResolvConfCache>,
     /// The health of the upstream servers that are queried from the host's network namespace.
     pub(crate) health: HealthByServer,

@@ -10,26 +10,26 @@ type Work = Box<dyn FnOnce() + Send>;
 
 /// Runs closures one after the other. The thread starts with the first closure.
 #[derive(Debug)]
-pub(super) struct Worker {
+pub(crate) struct Worker {
     name: &'static str,
     sender: RefCell<Option<Sender<Work>>>,
 }
 
 impl Worker {
     /// The thread's `name` must begin with `cnm`: by that, the watcher recognises cnm's own changes of the rules.
-    pub(super) const fn new(name: &'static str) -> Self {
+    pub(crate) const fn new(name: &'static str) -> Self {
         Self { name, sender: RefCell::new(None) }
     }
 
     /// Runs `work` after the earlier closures, and waits for its result.
-    pub(super) async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+    pub(crate) async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let (sender, receiver) = oneshot::channel();
         self.start(move || drop(sender.send(work())));
         receiver.await.expect("the worker's thread does not panic")
     }
 
     /// Like [`Self::run`], but does not wait. If there is no thread, and none can be started, does the work at once.
-    pub(super) fn start(&self, work: impl FnOnce() + Send + 'static) {
+    pub(crate) fn start(&self, work: impl FnOnce() + Send + 'static) {
         let mut slot = self.sender.borrow_mut();
         let sender = slot.get_or_insert_with(|| {
             let (sender, receiver) = mpsc::channel::<Work>();

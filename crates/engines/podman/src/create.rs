@@ -131,6 +131,8 @@ fn validate_and_complete(
 
     let config = conflist.to_network(&runtime.config_dir)?;
     check_bursts(&config)?;
+    // podman does not report the removal of an earlier network with this name.
+    networks::remove::delete_refusals_of_predecessor(runtime, &new.name);
     let config = NetworkConfig { metadata: Metadata { origin: Origin::Podman, ..config.metadata.clone() }, ..config };
     if let Some(existing) = existing {
         // `cnm` or Docker has already created this overlay on this host, and podman will share it.

@@ -118,7 +118,7 @@ fn warn_of_local_preference(
     containers: &[Container],
     network: &NetworkConfig,
 ) -> Option<String> {
-    if containers.iter().all(|other| other == own || other.endpoint_preferring_local.is_none()) {
+    if containers.iter().all(|other| other == own || !other.prefers_local) {
         return None;
     }
     let without_any = aliases_without_better_replica(own, containers.iter());

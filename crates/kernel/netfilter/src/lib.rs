@@ -26,10 +26,14 @@ pub use monitor::host::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use monitor::notifications::{NFTABLES_GROUP, concerns_published_ports};
 pub use nf_tables::wire::cache::cache_lists;
 pub use nftables::features::allow_lists::applied::{
-    ALLOW_LISTS_DIRECTORY, applied_allow_lists, has_allow_lists, is_interface_restricted, may_have_no_way_out,
+    ALLOW_LISTS_DIRECTORY, SavedLists, applied_allow_lists, has_allow_lists, is_interface_restricted,
 };
+pub use nftables::features::allow_lists::chains::is_public_address;
+pub use nftables::features::allow_lists::learner::{Answer, Learner};
 pub use nftables::features::allow_lists::outer_host::ROOTLESS_ALLOW_FROM;
 pub use nftables::features::allow_lists::parse_allow_list_chain;
+pub use nftables::features::allow_lists::refusal_sets::read_counted_refusals;
+pub use nftables::features::allow_lists::refusals;
 pub use nftables::ingress::hosts::IngressHost;
 pub use nftables::ingress::targets::{IngressPorts, PortTargets};
 pub use nftables::ports::HeldPort;

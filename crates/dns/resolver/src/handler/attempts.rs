@@ -6,22 +6,23 @@ use std::rc::{Rc, Weak};
 use tokio::net::UdpSocket;
 
 use super::Handler;
+use super::permission::Permission;
 use crate::forward::Attempt;
 use crate::message::Query;
-use crate::network::NetworkIndex;
 use crate::upstream::{DNS_PORT, Origin};
 
 impl Handler {
     /// Chooses the upstream servers for a query, and the network namespace from which each server is queried.
     ///
-    /// The servers are the container's `own_servers`, or else come from the first of `networks` that configures any, or
+    /// The servers are the container's `own_servers`, or else come from the first network that configures any, or
     /// else from the host's `resolv.conf`.
     ///
     /// The host's namespace is used for:
     ///
     /// - the servers from the host's `resolv.conf`;
     /// - a server that runs on this host;
-    /// - every server, if the client's query has arrived at a gateway address.
+    /// - every server, if the client's query has arrived at a gateway address;
+    /// - every server for a name in `allowTo`, because a container with `NET_ADMIN` could answer in the server's place.
     ///
     /// Any other server is queried from the container's namespace.
     ///
@@ -30,17 +31,19 @@ impl Handler {
     pub(super) fn attempts(
         &self,
         query: &Rc<Query>,
-        networks: &[Rc<NetworkIndex>],
+        permission: &Permission<'_>,
         own_servers: &[IpAddr],
         listening_socket: &Weak<UdpSocket>,
     ) -> Vec<Attempt> {
-        let is_internal_only = networks.iter().all(|network| network.is_closed());
+        let Permission { open, closed, listing, .. } = permission;
+        let is_internal_only = open.is_empty();
         // Use an internal network's upstream servers only if all of the container's networks are internal.
-        let mut with_servers = networks.iter().filter(|network| !network.upstream_servers.is_empty());
-        let forwarding_network = with_servers.find(|network| is_internal_only || !network.is_closed());
-        // Without networks, their files are unreadable.
+        let networks = if is_internal_only { closed } else { open };
+        let forwarding_network = networks.iter().find(|network| !network.upstream_servers.is_empty());
+        // Without networks, their files are unreadable, or their lists lack the name.
         let mut configured = if networks.is_empty() { Vec::new() } else { own_servers.to_vec() };
-        let is_any_gateway = |server: &IpAddr| networks.iter().any(|network| network.gateways.contains(server));
+        let is_any_gateway =
+            |server: &IpAddr| open.iter().chain(closed).any(|network| network.gateways.contains(server));
         let mut host_servers = Vec::new();
         // A container that names only its gateway may mean this resolver, so the usual servers follow.
         if own_servers.iter().all(is_any_gateway) {
@@ -64,7 +67,7 @@ impl Handler {
             let runs_on_host = || is_gateway || (!is_internal_only && linux::is_own_address(server.ip()) == Ok(true));
             // With `--dns 127.0.0.1`, the container may run the server itself.
             let may_be_inside = server.ip().is_loopback() && own_servers.contains(&server.ip());
-            if is_configured && self.location.is_sandbox() && (may_be_inside || !runs_on_host()) {
+            if is_configured && self.location.is_sandbox() && listing.is_empty() && (may_be_inside || !runs_on_host()) {
                 let health = self.health.get(server);
                 attempts.push(attempt(Origin::Sandbox(listening_socket.clone()), Rc::clone(&health)));
                 // The container may be unable to reach the server, for example if its network does not masquerade. So

@@ -8,13 +8,12 @@
 //! - `sandbox` lets queries and requests change that list, and wait for the kernel.
 //! - `follower` notices when replicas change.
 //! - `writer` gives each container with changes its turn in the other threads.
-//! - `kernel` has the work of these threads, and `worker` runs it.
+//! - `kernel` has the work of these threads.
 
 mod follower;
 mod kernel;
 mod registry;
 mod sandbox;
-mod worker;
 mod writer;
 
 use std::rc::Rc;

@@ -16,7 +16,7 @@ use tokio::task::spawn_local;
 use super::follower::Follower;
 use super::kernel::delete_stale_flows;
 use super::sandbox::SandboxServices;
-use super::worker::Worker;
+use crate::worker::Worker;
 
 /// The most sockets that wait to be closed while the queue is not empty.
 const MAX_USED_TABLES: usize = 256;

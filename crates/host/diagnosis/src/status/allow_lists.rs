@@ -12,7 +12,7 @@ use cni_runtime::runtime::Runtime;
 use cni_runtime::views::GatewayMode;
 use linux::Linux;
 use model::{ALL_LINKS, ALLOW_LIST_KEYS, AllowEntry, AllowList, AllowLists, AllowedPeer, Family, Kernel, Netns};
-use networks::cni_status::safety_keys::check_label;
+use networks::cni_status::safety_keys::{check_label, check_names};
 
 use super::findings::{Findings, network_problem};
 
@@ -27,6 +27,9 @@ pub(super) fn examine(
         findings.add(network_problem(&network.name, error));
     }
     let Some(lists) = runtime.allow_lists(network).ok().filter(AllowLists::restricts) else { return };
+    if let Err(error) = check_names(network, &lists) {
+        findings.add(network_problem(&network.name, error));
+    }
     for saved in attached_to(saved_results, &network.name) {
         let name = container::name_or_sandbox(saved);
         match lacks_rules(saved) {

@@ -9,11 +9,12 @@ use cni_runtime::configuration::{NetworkConfig, Plugin};
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
-use model::AllowList;
 use model::keys::{self, macvlan, tuning};
 use model::{ACCEPT_PUBLISHED_PORTS, ALLOW_LIST_KEYS};
+use model::{AllowList, AllowLists};
 use system::message::quote;
 
+use crate::new_network::allow_lists::NAMES_NEED_DNS;
 use crate::new_network::safety_options::{find_conflicting_names, opening_key};
 
 /// The objects in a network's or a plugin's configuration into which a key may slip.
@@ -31,7 +32,8 @@ fn safety_keys() -> BTreeMap<&'static str, Vec<&'static str>> {
 }
 
 pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
-    for mistake in find_mistakes(network) {
+    let of_names = runtime.allow_lists(network).ok().and_then(|lists| check_names(network, &lists).err());
+    for mistake in find_mistakes(network).into_iter().chain(of_names) {
         runtime.warn(format!("network {}: {mistake}", network.name));
     }
 }
@@ -175,6 +177,16 @@ fn check_accept_option(network: &NetworkConfig) -> Option<Error> {
         ),
         _ => None,
     }
+}
+
+/// Fails if a network's `lists` have names, but no resolver would open their addresses.
+pub fn check_names(network: &NetworkConfig, lists: &AllowLists) -> Result<(), Error> {
+    if lists.has_names() && !network.has_plugin(PluginKind::Dnsname) {
+        return Err(
+            Error::config(NAMES_NEED_DNS).with_details("give the network the plugin dnsname, or list addresses")
+        );
+    }
+    Ok(())
 }
 
 /// Returns a message if a network's label promises another allow-list `key` than the network has.

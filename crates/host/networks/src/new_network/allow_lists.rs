@@ -14,6 +14,14 @@ const MAX_ADVERTISED_BYTES: usize = 4096;
 /// What hosts advertise for a longer list, followed by its hash.
 const LONG_LIST: &str = "a long list with the hash ";
 
+pub(crate) const NAMES_NEED_DNS: &str = "the names in allowTo need container DNS, which this network does not have";
+
+/// Whether the option `allowTo` has a domain name.
+pub(crate) fn has_names(options: &BTreeMap<String, String>) -> bool {
+    let key = firewall::ALLOW_TO.name;
+    options.get(key).is_some_and(|value| AllowList::parse_option(key, value).is_ok_and(|list| !list.names().is_empty()))
+}
+
 /// Parses the option `key`, and checks that a network with this driver and these `options` can enforce it.
 pub(crate) fn parse(driver: Driver, key: &str, options: &BTreeMap<String, String>) -> Result<Vec<String>, Error> {
     if !driver.is_routed_by_host() {

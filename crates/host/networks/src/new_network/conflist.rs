@@ -10,6 +10,7 @@ use model::keys::{self, bridge, macvlan, vxlan_overlay};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
+use super::allow_lists;
 use super::description::NewNetwork;
 use super::document::Conflist;
 use super::driver::Driver;
@@ -123,6 +124,10 @@ impl NewNetwork {
             let error =
                 Error::config(format!("option {} needs container DNS, which this network does not have", names[0]));
             return Err(NetworkError::of_options(names, error.with_details("leave out --disable-dns")));
+        } else if allow_lists::has_names(&self.options) {
+            let error =
+                Error::config(allow_lists::NAMES_NEED_DNS).with_details("leave out --disable-dns, or list addresses");
+            return Err(NetworkError::of_options(&[keys::firewall::ALLOW_TO.name], error));
         }
         Ok(plugins)
     }

@@ -161,6 +161,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     // If this process is killed here, the user can finish the removal even without the configuration file. `cnm prune`
     // deletes the links. For an overlay, a second `cnm network rm` releases this host's address ranges.
     let still_connected = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?.kept;
+    netfilter::refusals::delete(Some(name));
     if definitions::is_agent_overlay(network) {
         definitions::forget(runtime, name);
         // The user may already have created a new overlay with the same name. This can happen with podman, because
@@ -177,6 +178,13 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         .with_details(format!("run `cnm disconnect {name} CONTAINER`, then `cnm prune`")));
     }
     Ok(pruned)
+}
+
+/// Deletes what `allowTo` has refused in an earlier network called `name`, unless a network still has that name.
+pub fn delete_refusals_of_predecessor(runtime: &Runtime, name: &str) {
+    if store::read_networks(runtime).is_ok_and(|stored| stored.networks.iter().all(|network| network.name != name)) {
+        netfilter::refusals::delete(Some(name));
+    }
 }
 
 fn warn_of_stale_state(runtime: &Runtime, error: &Error) {

@@ -95,6 +95,7 @@ pub fn prune_all(
 ) -> Result<Vec<Result<Report, Error>>, Error> {
     if !options.dry_run {
         runtime.cache.remove_empty_files();
+        netfilter::refusals::delete(None);
     }
     let mut networks_with_state: BTreeSet<String> =
         lifecycle::networks_with_links(&mut Linux::open(None)?)?.into_iter().collect();

@@ -44,13 +44,14 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
 ///
 /// The list omits the lock files in [`LOCK_FILES`]. It also omits the files of the host's cluster membership, which are
 /// deleted when the host leaves the cluster.
-const OWN_STATE: [&str; 11] = [
+const OWN_STATE: [&str; 12] = [
     "/var/lib/cnm",
     "/run/cnm-repaired",
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",
     cni_runtime::live_keys::APPLIED_VALUES_DIRECTORY,
     netfilter::ALLOW_LISTS_DIRECTORY,
+    netfilter::refusals::DIRECTORY,
     "/run/overlay-agent.drained",
     "/run/overlay-agent.health",
     crate::readiness::ENGINE_PROBLEMS,

@@ -16,6 +16,7 @@ use model::LockMode;
 
 use self::file::ChangedFile;
 pub use self::values::{Edit, NewValue};
+use crate::cni_status::safety_keys::check_names;
 use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::connect::attach::order_gateways;
 use crate::engines::multi_engine;
@@ -88,7 +89,12 @@ fn refuse_podmans_own(runtime: &Runtime, name: &str) -> Result<(), Error> {
 
 /// Lets the plugins judge the new configuration. A fault of the host that the old one has, too, does not count.
 fn check(runtime: &Runtime, old: &NetworkConfig, new: &NetworkConfig) -> Result<(), Error> {
-    runtime.allow_lists(new)?;
+    let lists = runtime.allow_lists(new)?;
+    check_names(new, &lists)?;
+    let had_open_dns = runtime.allow_lists(old).is_ok_and(|old| old.to.is_some_and(|list| !list.limits_dns()));
+    if had_open_dns && lists.has_names() && lists.to.is_some_and(|list| list.limits_dns()) {
+        runtime.note("with names and without internet, only listed names resolve; `cnm refused` shows the others");
+    }
     match check_plugins(runtime, new) {
         Err(error)
             if is_invalid_configuration(&error) || check_plugins(runtime, old).err().as_ref() != Some(&error) =>

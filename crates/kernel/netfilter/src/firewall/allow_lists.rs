@@ -1,19 +1,23 @@
 //! Installs, compares and replaces a network's allow-lists, which use nftables with every backend.
 
+use std::fs::File;
+
 use model::errno::{EEXIST, ENOENT, EOPNOTSUPP};
 use model::{AllowLists, AttachmentId, Intent, KernelError, KernelNames, OwnerTag, Restriction, network_group};
 use nf_tables::definition::INET;
 use nf_tables::modules;
 use nf_tables::private_table::{PrivateTable, Rewrite, plan_deletions};
 use nf_tables::wire::{Element, Nft, Request, Step};
+use system::lock::lock_learned_addresses;
 
 use crate::conntrack::Conntrack;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::backends::{delete_accepts, forwardings};
 use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
-use crate::nftables::features::allow_lists::chains::{ExistingSources, FORMER_NOT_PUBLIC, NOT_PUBLIC};
+use crate::nftables::features::allow_lists::chains::{ExistingSources, Release};
+use crate::nftables::features::allow_lists::learned::{Pair, PairFile};
 use crate::nftables::features::allow_lists::outer_host::OuterHost;
-use crate::nftables::features::allow_lists::{ALLOWED_LABEL, BASE, ListsId, MARKER, applied, chains};
+use crate::nftables::features::allow_lists::{ALLOWED_LABEL, BASE, ListsId, MARKER, applied, chains, refusal_sets};
 use crate::nftables::{RequiredObjects, owners, ruleset};
 
 /// What a name has between the [`ListsId`] and the hash of the lists.
@@ -37,12 +41,15 @@ struct WantedLists {
     device_steps: Vec<Step>,
     /// Whether the interface has another network's lists.
     is_device_taken: bool,
+    /// Keeps the resolver from learning addresses.
+    _lock: Option<File>,
 }
 
 impl WantedLists {
     fn look_up(nft: &mut Nft, network: &str, restriction: &Restriction) -> Result<Self, KernelError> {
         let Restriction { lists, device, is_bridge, .. } = restriction;
         let id = ListsId::new(network, is_bridge.then_some(device));
+        let lock = lists.has_names().then(|| lock_learned_addresses(id.network_hash())).transpose()?;
         let outer_host = OuterHost::read(lists)?;
         let hash = lists.hash();
         let version = id.name(VERSION) + &OwnerTag::short_hash(&format!("{hash}{outer_host:?}"));
@@ -61,17 +68,36 @@ impl WantedLists {
                 Some(existing) => is_device_taken |= existing.verdict != element.verdict,
             }
         }
-        Ok(Self { id, version, outer_host, sources, is_applied, device_steps, is_device_taken })
+        Ok(Self { id, version, outer_host, sources, is_applied, device_steps, is_device_taken, _lock: lock })
     }
 
-    fn describe(&self, restriction: &Restriction, not_public: &[&str]) -> Result<PrivateTable, KernelError> {
+    /// Reads the learned pairs whose names are still listed. Without saved lists, any file is from earlier containers.
+    fn read_pairs(&self, lists: &AllowLists) -> Result<Vec<Pair>, KernelError> {
+        if !lists.has_names() || applied::read(&self.id)?.is_none() {
+            return Ok(Vec::new());
+        }
+        let mut pairs = PairFile::read(&self.id)?.pairs;
+        pairs.retain(|(name, _)| lists.to.as_ref().is_some_and(|list| list.has_name(name)));
+        Ok(pairs)
+    }
+
+    fn describe(&self, restriction: &Restriction, release: Release) -> Result<PrivateTable, KernelError> {
         let subnets = self.sources.subnets.iter().chain(&restriction.subnets).copied().collect();
-        chains::describe(&self.id, &self.version, &restriction.lists, subnets, self.outer_host.as_ref(), not_public)
+        let pairs = self.read_pairs(&restriction.lists)?;
+        chains::describe(
+            &self.id,
+            &self.version,
+            &restriction.lists,
+            subnets,
+            self.outer_host.as_ref(),
+            &pairs,
+            release,
+        )
     }
 
     /// Whether the kernel has exactly the wanted rules and elements.
     fn is_intact(&self, nft: &mut Nft, restriction: &Restriction) -> Result<bool, KernelError> {
-        Ok(self.is_applied && self.describe(restriction, NOT_PUBLIC)?.is_intact(nft)?)
+        Ok(self.is_applied && self.describe(restriction, Release::Current)?.is_intact(nft)?)
     }
 
     /// Whether the lists are applied to the endpoint's subnets, and not flushed. Comparing them is too slow for ADD.
@@ -95,7 +121,8 @@ impl WantedLists {
         self.add_device(nft)?;
         // Without their label, the open connections meet the new lists with their next packet.
         Conntrack::open()?.clear_label(ALLOWED_LABEL)?;
-        applied::write(&self.id, lists)?;
+        PairFile::empty(&self.id).replace(self.read_pairs(lists)?)?;
+        applied::write(&self.id, lists, &self.version)?;
 
         let is_outdated = |name: &str| name.starts_with(&any_version) && !name.starts_with(&self.version);
         let mut steps = plan_deletions(nft, INET, is_outdated)?;
@@ -151,7 +178,7 @@ impl HostFirewall {
 
         let is_current =
             if is_repair { wanted.is_intact(nft, restriction)? } else { wanted.is_installed(nft, restriction)? };
-        let new_objects = if is_current { None } else { Some(wanted.describe(restriction, NOT_PUBLIC)?) };
+        let new_objects = if is_current { None } else { Some(wanted.describe(restriction, Release::Current)?) };
 
         // The marker comes first, so that DEL finds the other objects even if this call is killed.
         let mut required = RequiredObjects::for_allow_lists(attachment, restriction, &wanted.id);
@@ -192,7 +219,7 @@ impl HostFirewall {
         let mut differences = Vec::from_iter(restriction.bypass.clone());
         let mut is_outdated = false;
         if !wanted.is_intact(nft, restriction)? {
-            is_outdated = wanted.is_applied && wanted.describe(restriction, FORMER_NOT_PUBLIC)?.is_intact(nft)?;
+            is_outdated = wanted.is_applied && wanted.describe(restriction, Release::Former)?.is_intact(nft)?;
             if !is_outdated {
                 differences.push("the rules for allowTo and allowFrom differ from the network's configuration".into());
             }
@@ -236,6 +263,13 @@ impl HostFirewall {
             }
         }
         applied::delete(&OwnerTag::network_hash(network))
+    }
+
+    /// See [`refusal_sets::save`]. Ignores errors, because DEL must work even with a full disk.
+    pub(super) fn save_refusals_of(&mut self, network: &str, name_of: &dyn Fn(&str) -> Option<String>) {
+        for id in applied::list_ids(network).unwrap_or_default() {
+            let _ = self.required_nft().and_then(|nft| refusal_sets::save(nft, &id, name_of));
+        }
     }
 
     fn has_lists(&mut self, id: &ListsId) -> Result<bool, KernelError> {

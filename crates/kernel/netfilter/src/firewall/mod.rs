@@ -236,8 +236,14 @@ impl Firewall for HostFirewall {
         }
     }
 
+    fn save_refusals(&mut self, network: &str, container: &str, addresses: &[IpAddr]) {
+        let is_own = |source: &str| source.parse().is_ok_and(|source| addresses.contains(&source));
+        self.save_refusals_of(network, &|source| is_own(source).then(|| container.to_owned()));
+    }
+
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError> {
         self.upgrade()?;
+        self.save_refusals_of(network, &|source| Some(source.to_owned()));
         let Some(nft) = self.nft()? else { return Ok(()) };
         let is_network_tag = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
         ruleset::delete_owners(nft, &is_network_tag, &backends::delete_accepts(network))?;

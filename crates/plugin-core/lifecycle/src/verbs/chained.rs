@@ -78,6 +78,9 @@ pub fn del_chained<C: Chained>(
     // Treat a prevResult that the plugin rejects like a missing prevResult: DEL must not fail because of it.
     let adjustment = previous.and_then(|previous| plugin.adjust(attachment, previous, &RefCell::new(host)).ok());
     let intents = adjustment.map(|adjustment| firewall::intents(&adjustment.endpoint)).unwrap_or_default();
+    if let Some(name) = plugin.name_for_refusals(attachment) {
+        kernel.firewall().save_refusals(&attachment.network, &name, &addresses);
+    }
     delete(&plugin.cleanups(attachment), kernel, attachment, &intents, &addresses)
 }
 

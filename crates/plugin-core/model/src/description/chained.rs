@@ -67,6 +67,11 @@ pub trait Chained: Sized {
     /// Returns what DEL and GC remove: the kinds of objects that the plugin may have created for `attachment`.
     fn cleanups(&self, attachment: &AttachmentId) -> Vec<Cleanup>;
 
+    /// Returns the container's name for [`Firewall::save_refusals`](crate::Firewall::save_refusals), if DEL calls that.
+    fn name_for_refusals(&self, _attachment: &AttachmentId) -> Option<String> {
+        None
+    }
+
     /// Returns what ADD needs from the host. STATUS checks it.
     fn needs(&self) -> Vec<Need> {
         Vec::new()

@@ -1,5 +1,9 @@
 //! A network's allow-lists: the keys `allowTo` and `allowFrom` of the plugin `firewall`.
 
+mod names;
+mod spelling;
+
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -7,12 +11,16 @@ use cni_protocol::Error;
 use cni_protocol::json::{Json, Node};
 use ipnet::IpNet;
 
+pub use self::names::NamePattern;
+use self::spelling::{find_server_of_url, respell};
 use crate::Protocol;
 use crate::hash::hex_of_sha512;
 use crate::keys::firewall::{ALLOW_FROM, ALLOW_TO};
 use crate::keys::misspelling::most_similar;
 
 const MAX_ENTRIES: usize = 10_000;
+/// Each port range of names has its own rules, and all rules must fit into one transaction.
+const MAX_RANGES_OF_NAMES: usize = 24;
 /// The only entry of a list that allows nothing.
 const NONE: &str = "none";
 
@@ -47,7 +55,7 @@ pub struct AllowLists {
 pub struct AllowList(pub Vec<AllowEntry>);
 
 /// An entry of an allow-list, such as `192.168.7.66:5432`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AllowEntry {
     /// The other end of the connection.
     pub peer: AllowedPeer,
@@ -56,7 +64,7 @@ pub struct AllowEntry {
 }
 
 /// The addresses of an [`AllowEntry`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AllowedPeer {
     /// Public unicast addresses, except the host's own and its neighbours'.
     Internet,
@@ -64,6 +72,8 @@ pub enum AllowedPeer {
     Host,
     /// A subnet without host bits, or a single address.
     Subnet(IpNet),
+    /// The addresses that container DNS has given for a name.
+    Name(NamePattern),
 }
 
 /// An inclusive range of TCP or UDP ports.
@@ -75,6 +85,14 @@ pub struct PortRange {
     pub first: u16,
     /// The highest port.
     pub last: u16,
+}
+
+impl PortRange {
+    /// Returns the range with only this port.
+    #[must_use]
+    pub const fn single(protocol: Protocol, port: u16) -> Self {
+        Self { protocol, first: port, last: port }
+    }
 }
 
 /// A network's allow-lists, and the host interface at which they apply to one endpoint.
@@ -152,10 +170,10 @@ impl AllowLists {
         self.to.is_some() || self.from.is_some()
     }
 
-    /// Whether `allowTo` is `none`.
+    /// Whether `allowTo` has a domain name.
     #[must_use]
-    pub fn has_no_way_out(&self) -> bool {
-        self.to.as_ref().is_some_and(|list| list.0.is_empty())
+    pub fn has_names(&self) -> bool {
+        self.to.as_ref().is_some_and(|list| !list.names().is_empty())
     }
 }
 
@@ -190,14 +208,20 @@ impl AllowList {
         let mut entries = Vec::with_capacity(count);
         for text in texts {
             let invalid = |reason: &str| Error::config(format!("entry {:?}: {reason}", text.trim()));
-            let entry = parse_entry(&text.to_ascii_lowercase()).map_err(|reason| {
-                match respell(&text.to_ascii_lowercase(), entries.last()) {
-                    Some(spelling) if key == ALLOW_TO.name => {
+            let lower_case = text.to_ascii_lowercase();
+            let entry = parse_entry(&lower_case).map_err(|reason| {
+                match (find_server_of_url(&lower_case), respell(&lower_case, entries.last())) {
+                    _ if key != ALLOW_TO.name => invalid(reason),
+                    (Some(server), _) => invalid(&format!("a list has servers, and not URLs; write {server}")),
+                    (_, Some(spelling)) => {
                         invalid(&format!("expected a destination with at most one port or range; write {spelling}"))
                     }
                     _ => invalid(reason),
                 }
             })?;
+            if key == ALLOW_FROM.name && entry.name().is_some() {
+                return Err(invalid("only allowTo takes names; write the client's address or subnet"));
+            }
             if key == ALLOW_FROM.name && !matches!(entry, AllowEntry { peer: AllowedPeer::Subnet(_), ports: None }) {
                 return Err(invalid("expected a client's address or subnet, without a port"));
             }
@@ -205,7 +229,14 @@ impl AllowList {
         }
         entries.sort_unstable();
         entries.dedup();
-        Ok(Self(entries))
+
+        let list = Self(entries);
+        if BTreeSet::from_iter(list.names().iter().map(|entry| entry.ports)).len() > MAX_RANGES_OF_NAMES {
+            return Err(Error::config(format!(
+                "names can have at most {MAX_RANGES_OF_NAMES} different ports or ranges; join ports, like 8000-8099"
+            )));
+        }
+        Ok(list)
     }
 
     /// Returns the entries as a configuration has them.
@@ -215,40 +246,10 @@ impl AllowList {
     }
 }
 
-/// Returns how to write what `*:443`, `tcp/443` or `internet:80,443` means. `previous` is the entry before `text`.
-fn respell(text: &str, previous: Option<&AllowEntry>) -> Option<String> {
-    let mut previous = previous.copied();
-    let mut spellings = Vec::new();
-    for part in text.split(',').map(str::trim) {
-        let (peer, ports) = match part.rsplit_once(':') {
-            Some(("*" | "any" | "all" | "", ports)) => (AllowedPeer::Internet, ports),
-            Some(("tcp" | "udp", _)) | None => {
-                (previous.filter(|entry| entry.ports.is_some()).map_or(AllowedPeer::Internet, |entry| entry.peer), part)
-            }
-            Some((peer, _)) if peer.contains(':') && !peer.contains(']') => return None,
-            Some((peer, ports)) => (parse_peer(peer).ok()?, ports),
-        };
-        let ports = match ports.split_once(['/', ':']) {
-            Some((protocol @ ("tcp" | "udp"), range)) => parse_ports(&format!("{range}/{protocol}")),
-            _ => parse_ports(ports),
-        };
-        let entry = AllowEntry { peer, ports: Some(ports.ok()?) };
-        if spellings.is_empty()
-            && let Some(previous) = previous.filter(|previous| previous.peer == peer && previous.ports.is_some())
-        {
-            spellings.push(previous.to_string());
-        }
-        spellings.push(entry.to_string());
-        previous = Some(entry);
-    }
-    let separator = if text.contains(',') { " and " } else { "," };
-    Some(spellings.join(separator))
-}
-
 /// Parses an entry in lower case.
 fn parse_entry(text: &str) -> Result<AllowEntry, &'static str> {
     let whole = parse_peer(text);
-    let (Err(_), Some((peer, ports))) = (whole, text.rsplit_once(':')) else {
+    let (Err(_), Some((peer, ports))) = (&whole, text.rsplit_once(':')) else {
         return Ok(AllowEntry { peer: whole?, ports: None });
     };
     if peer.contains(':') && !peer.contains([']', '/']) {
@@ -277,7 +278,7 @@ fn parse_peer(text: &str) -> Result<AllowedPeer, &'static str> {
         }
         (Err(_), _) if text.contains([' ', ',', ';']) => Err("expected one entry; put a comma between entries"),
         (Err(_), _) if text.contains(char::is_alphabetic) && !text.contains(':') => {
-            Err("host names are not supported; write an address or a subnet, or in allowTo also internet or host")
+            NamePattern::parse(text).map(AllowedPeer::Name)
         }
         (Err(_), _) => Err("expected an address or a subnet, like 192.168.7.0/24"),
     }
@@ -303,11 +304,22 @@ fn parse_ports(text: &str) -> Result<PortRange, &'static str> {
 }
 
 impl AllowEntry {
+    /// Whether the entry allows these `ports`. `None` stands for all ports and protocols.
+    #[must_use]
+    pub fn has_ports(&self, ports: Option<PortRange>) -> bool {
+        let Some(own) = self.ports else { return true };
+        ports.is_some_and(|ports| ports.protocol == own.protocol && own.first <= ports.first && ports.last <= own.last)
+    }
+
     /// Appends the entry to `bytes`. No entry's encoding begins with a letter, or with another entry's encoding.
     fn encode(&self, bytes: &mut Vec<u8>) {
-        match self.peer {
+        match &self.peer {
             AllowedPeer::Internet => bytes.push(0),
             AllowedPeer::Host => bytes.push(1),
+            AllowedPeer::Name(name) => {
+                bytes.extend([2, name.is_wildcard.into(), name.domain.len() as u8]);
+                bytes.extend(name.domain.as_bytes());
+            }
             AllowedPeer::Subnet(IpNet::V4(subnet)) => {
                 bytes.extend([4, subnet.prefix_len()]);
                 bytes.extend(subnet.addr().octets());
@@ -328,11 +340,12 @@ impl AllowEntry {
 
 impl fmt::Display for AllowEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let peer = match self.peer {
+        let peer = match &self.peer {
             AllowedPeer::Internet => "internet".to_owned(),
             AllowedPeer::Host => "host".to_owned(),
             AllowedPeer::Subnet(subnet) if subnet.prefix_len() == subnet.max_prefix_len() => subnet.addr().to_string(),
             AllowedPeer::Subnet(subnet) => subnet.to_string(),
+            AllowedPeer::Name(name) => name.to_string(),
         };
         let Some(PortRange { protocol, first, last }) = self.ports else { return f.write_str(&peer) };
 

@@ -1,5 +1,7 @@
 //! The trait [`Firewall`], which turns intents into rules. `netfilter::HostFirewall` implements the trait.
 
+use std::net::IpAddr;
+
 use crate::{AttachmentId, Backend, ForwardingBackend, Intent, KernelError, RuleConflict, RuleOwner, RuleOwnerId};
 
 /// The plugin to which firewall rules belong.
@@ -139,6 +141,9 @@ pub trait Firewall {
     /// network has no endpoint. This makes a concurrent ADD safe. Either the caller sees that ADD's endpoint and keeps
     /// the rules, or the ADD gets the lock later and creates the rules again.
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError>;
+
+    /// Saves what `allowTo` has refused a container that is leaving, because another one may get its addresses.
+    fn save_refusals(&mut self, _network: &str, _container: &str, _addresses: &[IpAddr]) {}
 
     /// Removes the network's subnets from their firewalld zone.
     ///

@@ -13,9 +13,10 @@ use model::KernelNames;
 use packet_trace::{Answer, Cause, CauseKind, DNS_PORT, Namespace, Protocol, RootDirectory, Source, StubResolver, ask};
 use resolver_client::{ALTERNATIVE_ADDRESS, OwnServers, RESOLVER_ADDRESS, ResolvConf};
 
+use crate::trace::causes::allow_lists;
 use crate::trace::causes::resolvers::is_embedded;
 use crate::trace::connection::{Connection, TraceOptions};
-use crate::trace::inventory::{Engine, KnownContainer};
+use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork};
 use crate::trace::prober::Prober;
 use crate::trace::remedy;
 use crate::trace::target::Target;
@@ -108,15 +109,12 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
         let reason = format!("the network {} is internal, so only its containers' names resolve", network.name);
         return Ok(lookup.failure(reason).with_advice(advice));
     }
+    let lists = Vec::from_iter(client.networks().filter_map(KnownNetwork::allow_to));
     if is_embedded
-        && !reaches_upstream
-        && client.networks().all(|network| network.is_internal || network.has_no_way_out())
-        && let Some(network) = client.networks().find(|network| network.has_no_way_out())
+        && (!reaches_upstream || lists.iter().any(|list| !list.names().is_empty()))
+        && let Some(cause) = allow_lists::explain_name(lookup.prober, client)
     {
-        let reason = format!("the network {} has allowTo=none, so only its containers' names resolve", network.name);
-        let advice =
-            format!("allow the destination, as with `cnm network update {} --add allowTo=internet`", network.name);
-        return Ok(lookup.failure(reason).with_advice(advice));
+        return Ok(cause);
     }
     if !is_embedded {
         let is_option = client.dns_servers.contains(&server);
@@ -135,7 +133,10 @@ fn explain_forwarding(
     plain: Cause,
 ) -> Result<Cause, Error> {
     let mut first_failure = None;
-    for upstream in list_upstreams(lookup, client, server) {
+    let name = lookup.name.trim_end_matches('.').to_ascii_lowercase();
+    let is_listed = client.networks().filter_map(KnownNetwork::allow_to).any(|list| list.has_name(&name));
+    for mut upstream in list_upstreams(lookup, client, server) {
+        upstream.is_queried_by_host |= is_listed;
         let outcome = ask_upstream(lookup, &upstream)?;
         // The embedded server passes on the first final answer.
         match outcome.answer {

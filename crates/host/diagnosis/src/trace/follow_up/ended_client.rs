@@ -7,7 +7,7 @@ use packet_trace::{Cause, CauseKind, Report, Source, Step, StepKind};
 
 use super::proxy;
 use crate::trace::causes::resolvers::FailedLookup;
-use crate::trace::causes::{Failure, LossFacts, isolation, names, ports};
+use crate::trace::causes::{Failure, LossFacts, allow_lists, isolation, names, ports};
 use crate::trace::inventory::known::Isolation;
 use crate::trace::inventory::{Engine, KnownContainer};
 use crate::trace::prober::Prober;
@@ -46,8 +46,12 @@ fn find_cause(prober: &Prober<'_>, client: &KnownContainer) -> Result<Option<Cau
     if let Some(cause) = names::explain(&FailedLookup::without_queries(prober), client) {
         return Ok(Some(cause));
     }
-    let addresses = names::find_container(prober, client).into_iter().flat_map(|server| &server.addresses);
-    addresses.min_by_key(|address| address.is_ipv6()).map_or(Ok(None), |address| examine_server(prober, *address))
+    let Some(server) = names::find_container(prober, client) else {
+        let is_public = name.contains('.') && !name.ends_with(".internal");
+        return Ok(if is_public { allow_lists::explain_name(prober, client) } else { None });
+    };
+    let address = server.addresses.iter().min_by_key(|address| address.is_ipv6());
+    address.map_or(Ok(None), |address| examine_server(prober, *address))
 }
 
 /// Explains an address that the client's networks do not lead to.

@@ -10,6 +10,8 @@ use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use engine_client::owner::Engine;
 use ipnet::IpNet;
+use model::AllowList;
+use model::keys::firewall::ALLOW_TO;
 use packet_trace::{Container, Listener, Namespace, Protocol};
 
 use super::host::Sockets;
@@ -67,8 +69,8 @@ impl KnownNetwork {
         self.subnets.iter().copied().find(|subnet| subnet.contains(&address))
     }
 
-    pub(crate) fn has_no_way_out(&self) -> bool {
-        self.options.get(model::keys::firewall::ALLOW_TO.name).is_some_and(|list| list == "none")
+    pub(crate) fn allow_to(&self) -> Option<AllowList> {
+        AllowList::parse_option(ALLOW_TO.name, self.options.get(ALLOW_TO.name)?).ok()
     }
 
     pub(crate) fn has_allow_lists(&self) -> bool {

@@ -76,7 +76,14 @@ fn add_attachment(container: &mut KnownContainer, saved: &SavedResult, network: 
     // The names and upstream servers only improve explanations, so a failed read leaves them out.
     let dns_file = Directory::unlocked().network_file(&network.name).ok().flatten().unwrap_or_default();
     let aliases = dns_file.local_containers().remove(address).map(|container| container.names).unwrap_or_default();
-    let known_network = KnownNetwork { dns_servers: dns_file.upstream_servers, ..describe_network(network) };
+    let mut known_network = KnownNetwork { dns_servers: dns_file.upstream_servers, ..describe_network(network) };
+    // The lists may have changed since the container has started.
+    if let Ok(applied) = netfilter::applied_allow_lists(&network.name, network.bridge_name().as_deref()) {
+        for (key, list) in applied.unwrap_or_default().by_key() {
+            known_network.options.remove(key);
+            known_network.options.extend(list.map(|list| (key.to_owned(), list.to_strings().join(","))));
+        }
+    }
     container.attachments.push(Attachment { network: Rc::new(known_network), addresses, aliases });
 
     let default_address = network.portmaps().next().and_then(|portmap| portmap.default_host_ip());

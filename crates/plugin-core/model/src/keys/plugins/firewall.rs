@@ -10,8 +10,8 @@ declare_keys! {
     /// such as ufw, that would drop the connections.
     ACCEPT_PUBLISHED_PORTS: Flag = key("acceptPublishedPorts").live().only_cnm().safety(Restricts).option(Host)
         .default(Described("the host's setting, else `true` unless ufw is active"));
-    /// Where the containers may connect: `internet`, `host`, addresses and subnets, each with an optional `:PORT`, or
-    /// `none`. See [allow-lists](../../allow-lists.md).
+    /// Where the containers may connect: `internet`, `host`, addresses, subnets and domain names, each with an
+    /// optional `:PORT`, or `none`. See [allow-lists](../../allow-lists.md).
     ALLOW_TO: List = key("allowTo").live().type_name("list of strings").default(Described("everywhere")).only_cnm()
         .safety(Restricts).option(Cluster(Described("everywhere")));
     /// The addresses and subnets that may connect to the containers, or `none`.

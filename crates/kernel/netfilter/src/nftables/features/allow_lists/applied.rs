@@ -1,37 +1,93 @@
 //! Finds the allow-lists that were last applied to each network. Their files outlive a flush of the firewall.
 //!
-//! A repair uses them if it cannot read the network's file, and `cnm-resolver` learns of `allowTo=none` from them.
+//! A repair uses them if it cannot read the network's file, and `cnm-resolver` reads `allowTo` from them.
 //! A file's first line has the lists' hash, and the rest has the lists as JSON.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
+use cni_protocol::Error;
 use cni_protocol::json::{Json, Node};
-use model::{AllowLists, KernelError, OwnerTag};
+use model::keys::firewall::ALLOW_TO;
+use model::{AllowList, AllowLists, KernelError, OwnerTag};
 use nf_tables::definition::INET;
 use nf_tables::wire::{Element, Key, Nft, Request};
 use system::file::{self, Access, Durability};
+use system::lock::lock_learned_addresses;
 use system::user_namespace::run_path;
 
+use super::refusals::{self, Refusal, RefusalKind};
 use super::{INTERFACES, ListsId};
 
 /// The directory with the allow-lists that were last applied to each network.
 pub const ALLOW_LISTS_DIRECTORY: &str = "/run/cnm-allow-lists";
-/// The end of the name of an empty file which says that `allowTo` is `none`.
+/// COMPAT(0.6.0): the end of the name of an empty file which keeps that release's resolver from forwarding queries.
 const NO_WAY_OUT: &str = ".none";
 /// The end of the name of a file that is being written.
 const TEMPORARY: &str = ".new";
 
+/// COMPAT(0.6.0): the names of `allowTo` have their own key, so that that release can restore the other entries.
+const NAMES_KEY: &str = "names";
+const VERSION_KEY: &str = "version";
+const REFUSALS_KEY: &str = "refusals";
+
+/// The content of a file.
+#[derive(Debug)]
+pub struct SavedLists {
+    pub(crate) id: ListsId,
+    /// The lists that were applied.
+    pub lists: AllowLists,
+    /// What the names of the lists' sets begin with.
+    pub(crate) version: String,
+    /// The plugin's [`refusals::directory`]. The resolver lacks the environment to find it.
+    refusals_directory: Option<PathBuf>,
+}
+
+impl SavedLists {
+    /// Returns the paths of a network's files. Networks of two runtimes may have the same name.
+    pub fn list_paths(network_hash: &str) -> Result<Vec<PathBuf>, KernelError> {
+        Ok(list_ids_by_hash(network_hash)?.iter().map(path_of).collect())
+    }
+
+    /// Reads one of these files. `None` if it is gone.
+    pub fn read(path: &Path) -> Result<Option<Self>, KernelError> {
+        Self::of(&ListsId(path.file_name().unwrap_or_default().to_string_lossy().into_owned()))
+    }
+
+    /// Adds refused DNS queries to the network's record.
+    pub fn save_refused_names(&self, names: Vec<Refusal>) -> Result<(), KernelError> {
+        let directory = self.refusals_directory.clone().unwrap_or_else(refusals::directory);
+        refusals::save(&directory, self.id.network_hash(), RefusalKind::Name, names)
+    }
+
+    pub(crate) fn of(id: &ListsId) -> Result<Option<Self>, KernelError> {
+        let Some(content) = read(id)? else { return Ok(None) };
+        let json = content.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default();
+        Json::parse(json).and_then(|conf| Self::parse(id, &Node::root(&conf))).map(Some).map_err(|error| {
+            let message = format!("{error}; delete the network's file there, and run `cnm repair`");
+            KernelError::other(format!("read {ALLOW_LISTS_DIRECTORY}"), message)
+        })
+    }
+
+    fn parse(id: &ListsId, conf: &Node<'_>) -> Result<Self, Error> {
+        let mut lists = AllowLists::read(conf)?;
+        if let (Some(list), Some(names)) = (&mut lists.to, conf.text(NAMES_KEY)?) {
+            list.0.extend(AllowList::parse_option(ALLOW_TO.name, names)?.0);
+        }
+        let version = conf.text(VERSION_KEY)?.unwrap_or_default().to_owned();
+        Ok(Self { id: id.clone(), lists, version, refusals_directory: conf.text(REFUSALS_KEY)?.map(PathBuf::from) })
+    }
+}
+
+pub(crate) fn path_of(id: &ListsId) -> PathBuf {
+    run_path(ALLOW_LISTS_DIRECTORY).join(&id.0)
+}
+
 /// Returns the lists that were last applied to a network.
 pub fn applied_allow_lists(network: &str, bridge: Option<&str>) -> Result<Option<AllowLists>, KernelError> {
-    let Some(content) = read(&ListsId::new(network, bridge))? else { return Ok(None) };
-    let json = content.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default();
-    let lists = Json::parse(json).and_then(|conf| AllowLists::read(&Node::root(&conf)));
-    lists.map(Some).map_err(|error| {
-        let message = format!("{error}; delete the network's file there, and run `cnm repair`");
-        KernelError::other(format!("read {ALLOW_LISTS_DIRECTORY}"), message)
-    })
+    Ok(SavedLists::of(&ListsId::new(network, bridge))?.map(|saved| saved.lists))
 }
 
 /// Whether a network has a file or rules for allow-lists.
@@ -54,18 +110,19 @@ fn exists_in_kernel(request: Request<'_>) -> Result<bool, KernelError> {
     Ok(view.replies[0].exists())
 }
 
-/// Whether `allowTo=none` applies to a network, or that is unknown. `network` is its name, or the hash of a long name.
-#[must_use]
-pub fn may_have_no_way_out(network: &str) -> bool {
-    let Ok(names) = file::file_names(&run_path(ALLOW_LISTS_DIRECTORY)) else { return true };
-    let mut hashes = names.iter().filter_map(|name| name.strip_suffix(NO_WAY_OUT)?.split('.').next());
-    hashes.any(|hash| hash == network || hash == OwnerTag::network_hash(network))
-}
-
 /// Returns the content of the file for `lists`.
-fn format(lists: &AllowLists) -> String {
+fn format(lists: &AllowLists, version: &str) -> String {
     let mut conf = Json::Object(Vec::new());
-    lists.write(&mut conf);
+    let mut without_names = lists.clone();
+    if let Some(list) = &mut without_names.to {
+        let names = list.0.split_off(list.0.len() - list.names().len());
+        if !names.is_empty() {
+            conf.set(NAMES_KEY, Json::String(AllowList(names).to_strings().join(",")));
+        }
+    }
+    without_names.write(&mut conf);
+    conf.set(VERSION_KEY, Json::String(version.to_owned()));
+    conf.set(REFUSALS_KEY, Json::String(refusals::directory().display().to_string()));
     format!("{}\n{conf}\n", lists.hash())
 }
 
@@ -75,7 +132,7 @@ pub(crate) fn has_hash(id: &ListsId, hash: &str) -> Result<bool, KernelError> {
 }
 
 pub(crate) fn read(id: &ListsId) -> Result<Option<Vec<u8>>, KernelError> {
-    let path = run_path(ALLOW_LISTS_DIRECTORY).join(&id.0);
+    let path = path_of(id);
     match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         content => content.map(Some).map_err(|error| KernelError::io(format!("read {}", path.display()), &error)),
@@ -83,23 +140,27 @@ pub(crate) fn read(id: &ListsId) -> Result<Option<Vec<u8>>, KernelError> {
 }
 
 /// Saves a network's lists. The caller holds the host lock exclusively.
-pub(crate) fn write(id: &ListsId, lists: &AllowLists) -> Result<(), KernelError> {
+pub(crate) fn write(id: &ListsId, lists: &AllowLists, version: &str) -> Result<(), KernelError> {
     let directory = run_path(ALLOW_LISTS_DIRECTORY);
     let path = |suffix: &str| directory.join(format!("{}{suffix}", id.0));
     let io = |error| KernelError::io(format!("write {}", path("").display()), &error);
-    file::replace(&path(""), &path(TEMPORARY), format(lists).as_bytes(), Access::Public, Durability::Volatile)
+    file::replace(&path(""), &path(TEMPORARY), format(lists, version).as_bytes(), Access::Public, Durability::Volatile)
         .map_err(io)?;
-    if lists.has_no_way_out() { fs::write(path(NO_WAY_OUT), "") } else { file::remove(&path(NO_WAY_OUT)) }.map_err(io)
+    let limits_dns = lists.to.as_ref().is_some_and(AllowList::limits_dns);
+    if limits_dns { fs::write(path(NO_WAY_OUT), "") } else { file::remove(&path(NO_WAY_OUT)) }.map_err(io)
 }
 
 /// Returns the ids of a network's lists that have a file.
 pub(crate) fn list_ids(network: &str) -> Result<BTreeSet<ListsId>, KernelError> {
+    list_ids_by_hash(&OwnerTag::network_hash(network))
+}
+
+fn list_ids_by_hash(hash: &str) -> Result<BTreeSet<ListsId>, KernelError> {
     let directory = run_path(ALLOW_LISTS_DIRECTORY);
     let io = |error| KernelError::io(format!("read {}", directory.display()), &error);
-    let hash = OwnerTag::network_hash(network);
     let mut ids = BTreeSet::new();
-    for name in file::file_names(&directory).map_err(io)?.iter().filter(|name| name.starts_with(&hash)) {
-        ids.insert(ListsId(name.trim_end_matches(NO_WAY_OUT).trim_end_matches(TEMPORARY).to_owned()));
+    for name in file::file_names(&directory).map_err(io)?.iter().filter(|name| name.starts_with(hash)) {
+        ids.insert(ListsId(Vec::from_iter(name.split('.').take(2)).join(".")));
     }
     Ok(ids)
 }
@@ -108,6 +169,10 @@ pub(crate) fn list_ids(network: &str) -> Result<BTreeSet<ListsId>, KernelError> 
 pub(crate) fn delete(prefix: &str) -> Result<(), KernelError> {
     let directory = run_path(ALLOW_LISTS_DIRECTORY);
     let io = |error| KernelError::io(format!("clean up {}", directory.display()), &error);
+    if list_ids_by_hash(prefix)?.is_empty() {
+        return Ok(());
+    }
+    let _lock = lock_learned_addresses(ListsId(prefix.to_owned()).network_hash())?;
     for name in file::file_names(&directory).map_err(io)?.iter().filter(|name| name.starts_with(prefix)) {
         file::remove(&directory.join(name)).map_err(io)?;
     }

@@ -15,9 +15,10 @@ use nf_tables::definition::INET;
 use nf_tables::private_table::PrivateTable;
 use nf_tables::wire::{Nft, Operator, Request, Rule, Selector, SetOperation, Verdict};
 
+use super::learned::{NameGroup, Pair};
 use super::outer_host::OuterHost;
 use super::sets::ListSets;
-use super::{ALLOWED_LABEL, FORGED_LABEL, INTERFACES, ListsId, REFUSE_CHAIN, accept_allowed};
+use super::{ALLOWED_LABEL, FORGED_LABEL, INTERFACES, ListsId, REFUSE_CHAIN, accept_allowed, refusal_sets};
 use crate::nftables::features::forward_filter::chain;
 use crate::nftables::features::overlay::OVERLAY_BRIDGES;
 use crate::nftables::port_maps::TO_HOST_LABEL;
@@ -28,7 +29,7 @@ const ARPHRD_ETHER: u16 = 1;
 const LINK_LOCAL: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10);
 
 /// The addresses that `internet` does not include.
-pub(crate) const NOT_PUBLIC: &[&str] = &[
+const NOT_PUBLIC: &[&str] = &[
     // Azure's platform address.
     "168.63.129.16/32",
     "0.0.0.0/8",
@@ -46,8 +47,19 @@ pub(crate) const NOT_PUBLIC: &[&str] = &[
     "8000::/1",
 ];
 
-/// COMPAT(0.6.0): the addresses that `internet` excludes in that release.
-pub(crate) const FORMER_NOT_PUBLIC: &[&str] = NOT_PUBLIC.split_at(1).1;
+/// Whether `internet` includes an address, unless it is the host's or a neighbour's.
+#[must_use]
+pub fn is_public_address(address: IpAddr) -> bool {
+    !NOT_PUBLIC.iter().any(|subnet| subnet.parse::<IpNet>().is_ok_and(|subnet| subnet.contains(&address)))
+}
+
+/// Whose rules are described.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Release {
+    Current,
+    /// COMPAT(0.6.0): that release counts no refusals, and its `internet` includes Azure's platform address.
+    Former,
+}
 
 /// What the kernel has in a network's chain `sources`.
 pub(crate) struct ExistingSources {
@@ -97,15 +109,22 @@ pub(crate) fn describe(
     lists: &AllowLists,
     subnets: BTreeSet<IpNet>,
     outer_host: Option<&OuterHost>,
-    not_public: &[&str],
+    pairs: &[Pair],
+    release: Release,
 ) -> Result<PrivateTable, KernelError> {
     let mut sets = ListSets::new(version);
     let mut to = Vec::new();
     if let Some(list) = &lists.to {
         let list = &outer_host.map_or_else(|| list.clone(), |host| host.expand_host_entries(list));
+        let not_public = if release == Release::Former { &NOT_PUBLIC[1..] } else { NOT_PUBLIC };
+        sets.add_names(list, pairs);
         let internet = internet_rules(&mut sets, list, outer_host, not_public);
         to = [internet.through_router, entry_rules(&mut sets, list)?, internet.tunnels_and_responses].concat();
         to.extend(subnets.iter().copied().map(allow_gateway_pings));
+        if release == Release::Current {
+            sets.sets.extend(Family::BOTH.map(|family| refusal_sets::of(id, family)));
+            to.extend(Family::BOTH.into_iter().flat_map(|family| refusal_sets::rules(id, family)));
+        }
         to.push(refuse(Rule::default(), "allowTo has no entry for the destination"));
     }
     let from = lists.from.as_ref().map(|list| from_rules(&mut sets, list));
@@ -211,12 +230,15 @@ fn from_rules(sets: &mut ListSets, list: &AllowList) -> Vec<Rule> {
     rules
 }
 
-/// Returns the rules for the entries of `allowTo` other than `internet`.
+/// Returns the rules for the entries of `allowTo` other than `internet` and wildcards.
 fn entry_rules(sets: &mut ListSets, list: &AllowList) -> Result<Vec<Rule>, KernelError> {
     let mut rules = Vec::new();
     for (family, set) in sets.add_addresses("servers", &subnets_without_ports(list)) {
         let rule = Rule::default().lookup(&[Selector::ct_original_daddr(family)], set);
         rules.push(allow(rule, "allowTo has the address"));
+    }
+    for group in NameGroup::all(list).into_iter().filter(|group| !group.is_wildcard) {
+        rules.extend(Family::BOTH.map(|family| allow(sets.look_up_names(group, family), "allowTo has the name")));
     }
     for rule in sets.match_addresses_with_ports(list)? {
         rules.push(allow(rule, "allowTo has the address with this port"));
@@ -228,7 +250,7 @@ fn entry_rules(sets: &mut ListSets, list: &AllowList) -> Result<Vec<Rule>, Kerne
     Ok(rules)
 }
 
-/// The rules for the entries `internet`. Few packets need the second kind, so these rules come after all other entries.
+/// The rules for `internet` and wildcards. Few packets need the second kind, so it comes after all other entries.
 #[derive(Default)]
 struct InternetRules {
     through_router: Vec<Rule>,
@@ -244,7 +266,8 @@ fn internet_rules(
     const WITHOUT_OPTIONS: u8 = 0x45;
     let mut rules = InternetRules::default();
     let ports = sets.match_ports("internet", list, AllowedPeer::Internet);
-    if ports.is_empty() {
+    let wildcards = Vec::from_iter(NameGroup::all(list).into_iter().filter(|group| group.is_wildcard));
+    if ports.is_empty() && wildcards.is_empty() {
         return rules;
     }
 
@@ -253,8 +276,9 @@ fn internet_rules(
     for (family, private) in sets.add_addresses("private", &private) {
         let next_hop = Selector::NextHop(family);
         let next_hops = sets.add_next_hops(family);
-        for rule in &ports {
-            let public = rule.clone().family(family).not_in(&[Selector::ct_original_daddr(family)], private);
+        let of_wildcards = wildcards.iter().map(|group| (sets.look_up_names(*group, family), "a wildcard"));
+        for (rule, entry) in ports.iter().map(|rule| (rule.clone(), "the internet")).chain(of_wildcards) {
+            let public = rule.family(family).not_in(&[Selector::ct_original_daddr(family)], private);
             // The host redirects only connections to its own addresses, or to services behind it.
             let mut rule = public.not_redirected();
             if family == Family::V4 {
@@ -262,7 +286,7 @@ fn internet_rules(
                 rule = rule.is(Selector::IPV4_VERSION_AND_LENGTH, [WITHOUT_OPTIONS]);
             }
             if outer_host.is_some() {
-                rules.through_router.push(allow(rule, "allowTo has the internet"));
+                rules.through_router.push(allow(rule, &format!("allowTo has {entry}")));
                 continue;
             }
 
@@ -272,12 +296,12 @@ fn internet_rules(
             let routed = routed.not_in(&[Selector::daddr(family), next_hop], next_hops);
             rules
                 .through_router
-                .push(allow(routed, "allowTo has the internet: through a router, and so not to a neighbour"));
+                .push(allow(routed, &format!("allowTo has {entry}: through a router, and so not to a neighbour")));
 
             let tunnel = rule.clone().differs(Selector::OIFTYPE, ARPHRD_ETHER.to_ne_bytes());
             rules.tunnels_and_responses.extend([
-                allow(tunnel, "allowTo has the internet: through a tunnel, which has no neighbours"),
-                allow(rule.reply(), "allowTo has the internet: a response"),
+                allow(tunnel, &format!("allowTo has {entry}: through a tunnel, which has no neighbours")),
+                allow(rule.reply(), &format!("allowTo has {entry}: a response")),
             ]);
         }
     }
@@ -300,8 +324,8 @@ fn allow_gateway_pings(subnet: IpNet) -> Rule {
 }
 
 fn subnets_without_ports(list: &AllowList) -> Vec<IpNet> {
-    let peers = list.0.iter().filter(|entry| entry.ports.is_none()).map(|entry| entry.peer);
-    peers.filter_map(|peer| if let AllowedPeer::Subnet(subnet) = peer { Some(subnet) } else { None }).collect()
+    let peers = list.0.iter().filter(|entry| entry.ports.is_none()).map(|entry| &entry.peer);
+    peers.filter_map(|peer| if let AllowedPeer::Subnet(subnet) = peer { Some(*subnet) } else { None }).collect()
 }
 
 fn accept_inside(id: &ListsId) -> Rule {

@@ -16,6 +16,7 @@ use nf_tables::wire::{
     DataType, Element, Hook, HookPoint, Key, Nft, Operator, Request, Rule, Selector, Set, Step, Verdict,
 };
 
+use super::sets::match_range;
 use super::{ALLOWED_LABEL, BASE, BEFORE_DNAT, CHAINS_BY_OUTPUT, INTERFACES, ListsId, PRIORITY, accept_allowed};
 use crate::nftables::definition::Base;
 use crate::nftables::port_maps::TO_HOST_LABEL;
@@ -92,16 +93,7 @@ impl PortRange {
     }
 
     fn to_match(&self) -> Rule {
-        let port = Selector::CT_ORIGINAL_DPORT;
-        let mut rule = Rule::default().l4proto(self.protocol.number());
-        if self.first == self.last {
-            rule = rule.is(port, self.first.to_be_bytes());
-        } else {
-            rule = rule.compare(port, Operator::Greater, (self.first - 1).to_be_bytes().into());
-            if let Some(next) = self.last.checked_add(1) {
-                rule = rule.compare(port, Operator::Less, next.to_be_bytes().into());
-            }
-        }
+        let rule = match_range(model::PortRange { protocol: self.protocol, first: self.first, last: self.last });
         match self.host {
             Some(host) => rule.address(Selector::ct_original_daddr(Family::of(host)), host.into(), Operator::Equal),
             None => rule,

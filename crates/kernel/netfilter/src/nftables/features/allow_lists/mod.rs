@@ -10,7 +10,11 @@ pub(crate) mod applied;
 pub(crate) mod chains;
 pub(crate) mod deletion;
 pub(crate) mod host_ports;
+pub(crate) mod learned;
+pub(crate) mod learner;
 pub(crate) mod outer_host;
+pub(crate) mod refusal_sets;
+pub mod refusals;
 pub(crate) mod sets;
 
 use model::{ALLOW_LIST_KEYS, AllowedPeer, Family, OwnerTag, Protocol, Restriction};
@@ -116,6 +120,10 @@ impl ListsId {
     /// Returns the id in a chain's name, if the chain is a [`MARKER`].
     pub(crate) fn of_marker(chain: &SharedChain) -> Option<Self> {
         if chain.kind.prefix == MARKER.prefix { chain.arguments.first().cloned().map(Self) } else { None }
+    }
+
+    pub(crate) fn network_hash(&self) -> &str {
+        self.0.split('.').next().unwrap_or_default()
     }
 
     pub(crate) fn marker(&self, device: &str) -> SharedChain {

@@ -36,14 +36,16 @@ impl OuterHost {
         if lists.from.is_some() {
             return Err(KernelError::other("apply allowFrom", ROOTLESS_ALLOW_FROM));
         }
-        if lists.to.iter().flat_map(|list| &list.0).all(|entry| matches!(entry.peer, AllowedPeer::Subnet(_))) {
+        let needs_host =
+            |entry: &AllowEntry| matches!(entry.peer, AllowedPeer::Internet | AllowedPeer::Host) || entry.is_wildcard();
+        if !lists.to.iter().flat_map(|list| &list.0).any(needs_host) {
             return Ok(None);
         }
 
         let unreadable = |error| {
             let message = format!(
-                "without root, internet and host need the host's addresses from /proc/1/net: {error}; list addresses \
-                 and subnets instead"
+                "without root, internet, host and wildcards need the host's addresses from /proc/1/net: {error}; list \
+                 addresses and exact names instead"
             );
             KernelError::other("apply allowTo", message)
         };
@@ -98,7 +100,7 @@ impl OuterHost {
 
     /// Returns `list`, in which each entry `host` is repeated for each of the host's addresses.
     pub(super) fn expand_host_entries(&self, list: &AllowList) -> AllowList {
-        let mut entries = BTreeSet::from_iter(list.0.iter().copied());
+        let mut entries = BTreeSet::from_iter(list.0.iter().cloned());
         for entry in list.0.iter().filter(|entry| entry.peer == AllowedPeer::Host) {
             for &address in self.addresses.iter().filter(|address| !address.is_loopback()).chain([&PASTA_HOST]) {
                 entries.insert(AllowEntry { peer: AllowedPeer::Subnet(address.into()), ..*entry });

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
-use model::{AllowList, AllowedPeer, Family, KernelError, Protocol};
+use model::{AllowList, AllowedPeer, Family, KernelError, PortRange, Protocol};
 use nf_tables::definition::set;
 use nf_tables::wire::DataType::{self, Ipv4, Ipv6, Port};
-use nf_tables::wire::{Element, Key, Rule, Selector, Set, Value, intern, octets};
+use nf_tables::wire::{Element, Key, Operator, Rule, Selector, Set, Value, intern, octets};
+
+use super::learned::{self, NameGroup, Pair};
 
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 /// The most elements that a set of addresses with ports gets. Overlapping entries can multiply each other.
@@ -56,6 +58,20 @@ impl ListSets {
         sets
     }
 
+    /// Adds the sets for the names of `list`, with the addresses of `pairs`.
+    pub(super) fn add_names(&mut self, list: &AllowList, pairs: &[Pair]) {
+        for group in NameGroup::all(list) {
+            self.sets.extend(Family::BOTH.map(|family| group.set(&self.prefix, family)));
+        }
+        self.elements.extend(learned::elements(&self.prefix, list, pairs));
+    }
+
+    /// Returns a rule that matches the ports and the learned addresses of a `group`.
+    pub(super) fn look_up_names(&self, group: NameGroup, family: Family) -> Rule {
+        let rule = group.ports.map(match_range).unwrap_or_default();
+        rule.lookup(&[Selector::ct_original_daddr(family)], group.set(&self.prefix, family))
+    }
+
     /// Matches the ports that `list` allows for `peer`.
     pub(super) fn match_ports(&mut self, purpose: &str, list: &AllowList, peer: AllowedPeer) -> Vec<Rule> {
         if list.0.iter().any(|entry| entry.peer == peer && entry.ports.is_none()) {
@@ -95,6 +111,20 @@ impl ListSets {
     }
 }
 
+/// Returns a rule that matches the connection's original destination port, without a set.
+pub(super) fn match_range(PortRange { protocol, first, last }: PortRange) -> Rule {
+    let port = Selector::CT_ORIGINAL_DPORT;
+    let rule = Rule::default().l4proto(protocol.number());
+    if first == last {
+        return rule.is(port, first.to_be_bytes());
+    }
+    let rule = rule.compare(port, Operator::Greater, (first - 1).to_be_bytes().into());
+    match last.checked_add(1) {
+        Some(next) => rule.compare(port, Operator::Less, next.to_be_bytes().into()),
+        None => rule,
+    }
+}
+
 /// Appends the IP version to a set's name.
 fn with_version(name: &str, family: Family) -> String {
     format!("{name}{}", if family.is_v6() { 6 } else { 4 })
@@ -105,7 +135,7 @@ fn ports_by_peer(list: &AllowList, protocol: Protocol) -> BTreeMap<AllowedPeer, 
     let mut by_peer = BTreeMap::<_, Vec<Ports>>::new();
     for entry in &list.0 {
         let Some(ports) = entry.ports.filter(|ports| ports.protocol == protocol) else { continue };
-        let ranges = by_peer.entry(entry.peer).or_default();
+        let ranges = by_peer.entry(entry.peer.clone()).or_default();
         match ranges.last_mut() {
             Some((_, last)) if ports.first <= last.saturating_add(1) => *last = ports.last.max(*last),
             _ => ranges.push((ports.first, ports.last)),

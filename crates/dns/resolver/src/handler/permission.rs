@@ -1,0 +1,96 @@
+//! Decides by `internal` and `allowTo` whether a query may leave a container's networks.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use model::{KernelError, NamePattern};
+
+use super::lookup::Sender;
+use crate::allow_lists::{AllowLists, ListWriter};
+use crate::message::{Query, Rcode, answer_addresses};
+use crate::network::NetworkIndex;
+
+/// What a container's networks say about one query.
+#[derive(Default)]
+pub(super) struct Permission<'a> {
+    /// The networks that forward the query.
+    pub(super) open: Vec<&'a NetworkIndex>,
+    /// The networks that pass it only to a server inside: the internal ones, and those with `allowTo=none`.
+    pub(super) closed: Vec<&'a NetworkIndex>,
+    /// Whether a network with names does not pass it to any server.
+    is_unlisted: bool,
+    /// The lists that have the name.
+    pub(super) listing: Vec<Rc<ListWriter>>,
+    refusing: Vec<(&'a NetworkIndex, Rc<ListWriter>)>,
+}
+
+impl<'a> Permission<'a> {
+    pub(super) fn read(
+        query: &Query,
+        networks: &'a [Rc<NetworkIndex>],
+        lists: &AllowLists,
+    ) -> Result<Self, KernelError> {
+        let mut permission = Self::default();
+        for network in networks {
+            let mut is_closed = network.internal;
+            let mut is_unlisted = false;
+            for writer in lists.of(&network.file_name)?.iter() {
+                let Some(list) = writer.allow_to() else { continue };
+                if query.is_standard() && list.has_name(&query.name) {
+                    permission.listing.push(Rc::clone(writer));
+                } else if list.limits_dns() {
+                    permission.refusing.push((network, Rc::clone(writer)));
+                    is_closed = true;
+                    is_unlisted |= !list.0.is_empty();
+                }
+            }
+            if is_unlisted {
+                permission.is_unlisted = true;
+            } else if is_closed {
+                permission.closed.push(network);
+            } else {
+                permission.open.push(network);
+            }
+        }
+        Ok(permission)
+    }
+
+    /// Returns the response code if no server gets the query. Only after NXDOMAIN does musl try its next search domain.
+    pub(super) fn refusal_code(&self) -> Rcode {
+        if self.is_unlisted && self.open.is_empty() { Rcode::NXDOMAIN } else { Rcode::SERVFAIL }
+    }
+
+    /// Returns the lists that record the query's refusal, each with the sender's name. Only a name that a user could
+    /// add is recorded: a container must not make them paste `internet` or `*.com`.
+    pub(super) fn into_records(self, query: &Query, sender: Sender<'_>) -> Vec<(Rc<ListWriter>, String)> {
+        let is_reverse = query.name.ends_with(".in-addr.arpa") || query.name.ends_with(".ip6.arpa");
+        if !self.open.is_empty() || is_reverse || NamePattern::exact(&query.name).is_none() {
+            return Vec::new();
+        }
+        self.refusing.into_iter().map(|(network, writer)| (writer, name_sender(network, sender))).collect()
+    }
+}
+
+fn name_sender(network: &NetworkIndex, sender: Sender<'_>) -> String {
+    match sender {
+        Sender::Sandbox(services) => {
+            let endpoints = services.endpoints_in(network);
+            network.find_local_name(|endpoint, _| endpoints.contains(endpoint)).unwrap_or("?").to_owned()
+        }
+        Sender::AtGateway(peer) => {
+            network.find_local_name(|_, address| address == peer).map_or(peer.to_string(), str::to_owned)
+        }
+    }
+}
+
+/// Opens the addresses of a `response` in all `lists`. Returns `false` if the client must not get it.
+pub(super) async fn open_addresses(lists: &[Rc<ListWriter>], query: &Query, response: &[u8]) -> bool {
+    let mut addresses: Vec<IpAddr> = if lists.is_empty() { Vec::new() } else { answer_addresses(response) };
+    addresses.retain(|address| NamePattern::can_open(*address));
+    for list in lists {
+        if !list.open(&query.name, &addresses).await {
+            return false;
+        }
+    }
+    true
+}

@@ -1,0 +1,217 @@
+//! Opens the addresses that `cnm-resolver` is about to give for the names in `allowTo`.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::IpAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use model::errno::ENOENT;
+use model::{AllowList, Family, KernelError};
+use nf_tables::private_table::plan_elements;
+use nf_tables::wire::{Nft, Request, Step};
+use system::lock::lock_learned_addresses;
+
+use super::applied::{self, SavedLists};
+use super::learned::{self, NameGroup, Pair, PairFile};
+
+/// The most pairs that a network keeps.
+const MAX_PAIRS: usize = 10_000;
+/// The most elements in one transaction, which must fit into the socket's buffer.
+const ELEMENTS_PER_TRANSACTION: usize = 1000;
+
+thread_local! {
+    /// Closing the socket after a deletion waits for the kernel, so each thread keeps its own open.
+    static SOCKET: RefCell<Option<Nft>> = const { RefCell::new(None) };
+}
+
+/// The addresses that an upstream server has given for a name.
+#[derive(Debug, Clone)]
+pub struct Answer {
+    /// The queried name, in lower case.
+    pub name: String,
+    /// The addresses that a name [can open](model::NamePattern::can_open).
+    pub addresses: Vec<IpAddr>,
+}
+
+/// When each address of a name was last given to a container.
+type AnswerTimes = HashMap<String, HashMap<IpAddr, Instant>>;
+
+/// Learns for one file of saved lists. One thread may [learn](Self::learn) while another one answers queries.
+#[derive(Debug)]
+pub struct Learner {
+    /// The lists as they were read.
+    pub saved: SavedLists,
+    /// The pairs that this process has found open.
+    open: Mutex<AnswerTimes>,
+    files: Mutex<Option<Files>>,
+}
+
+/// What a network's files had at the last look.
+#[derive(Debug)]
+struct Files {
+    /// The bytes of the saved lists.
+    content: Vec<u8>,
+    version: String,
+    list: AllowList,
+    file: PairFile,
+    pairs: HashSet<Pair>,
+}
+
+impl Learner {
+    /// Creates a learner that knows no address yet.
+    #[must_use]
+    pub fn new(saved: SavedLists) -> Self {
+        Self { saved, open: Mutex::default(), files: Mutex::default() }
+    }
+
+    /// Notes that a container gets this answer. Returns `false` if it has to be learned first.
+    pub fn reuse(&self, name: &str, addresses: &[IpAddr]) -> bool {
+        let mut open = lock(&self.open);
+        let Some(times) = open.get_mut(name) else { return addresses.is_empty() };
+        let now = Instant::now();
+        addresses.iter().all(|address| times.get_mut(address).map(|time| *time = now).is_some())
+    }
+
+    /// Saves the answers' new pairs, and adds them to the sets. Returns the number of transactions.
+    pub fn learn(&self, answers: &[Answer]) -> Result<usize, KernelError> {
+        let _lock = lock_learned_addresses(self.saved.id.network_hash())?;
+        let mut files = lock(&self.files);
+        self.refresh(&mut files)?;
+        let Some(files) = &mut *files else { return Ok(0) };
+
+        let mut pairs = Vec::new();
+        for answer in answers.iter().filter(|answer| files.list.has_name(&answer.name)) {
+            pairs.extend(answer.addresses.iter().map(|address| (answer.name.clone(), *address)));
+        }
+        pairs.sort_unstable();
+        pairs.dedup();
+        let new_pairs = Vec::from_iter(pairs.iter().filter(|pair| !files.pairs.contains(pair)).cloned());
+        let transactions = if files.pairs.len() + new_pairs.len() > MAX_PAIRS {
+            self.make_room(files, &pairs)?;
+            commit(|nft| files.plan_all(nft))?
+        } else {
+            files.file.append(&new_pairs)?;
+            files.pairs.extend(new_pairs);
+            commit(|nft| files.plan_missing(nft, &pairs))?
+        };
+
+        let mut open = lock(&self.open);
+        for (name, address) in pairs {
+            open.entry(name).or_default().insert(address, Instant::now());
+        }
+        Ok(transactions)
+    }
+
+    /// Reads the files again if the plugin has changed them while a query was under way.
+    fn refresh(&self, files: &mut Option<Files>) -> Result<(), KernelError> {
+        let id = &self.saved.id;
+        let content = applied::read(id)?.unwrap_or_default();
+        if files.as_ref().is_some_and(|files| files.content == content && !files.file.has_changed()) {
+            return Ok(());
+        }
+        *files = None;
+        lock(&self.open).clear();
+        if let Some(SavedLists { lists, version, .. }) = SavedLists::of(id)? {
+            let file = PairFile::read(id)?;
+            let pairs = file.pairs.iter().cloned().collect();
+            *files = Some(Files { content, version, list: lists.to.unwrap_or_default(), file, pairs });
+        }
+        Ok(())
+    }
+
+    /// Replaces the file with one that has the sorted `needed` pairs, and only some of the others.
+    fn make_room(&self, files: &mut Files, needed: &[Pair]) -> Result<(), KernelError> {
+        let mut others = files.file.pairs.clone();
+        others.retain(|pair| needed.binary_search(pair).is_err());
+        // Lock for each pair, so that the thread that answers all networks does not wait for the whole sort.
+        others.sort_by_cached_key(|(name, address)| lock(&self.open).get(name)?.get(address).copied());
+        let (mut kept, dropped) = evict(&files.list, others, MAX_PAIRS.saturating_sub(needed.len()));
+        for (name, address) in dropped {
+            let mut open = lock(&self.open);
+            if open.get_mut(&name).is_some_and(|times| times.remove(&address).is_some() && times.is_empty()) {
+                open.remove(&name);
+            }
+        }
+
+        kept.extend_from_slice(needed);
+        files.file.replace(kept)?;
+        files.pairs = files.file.pairs.iter().cloned().collect();
+        Ok(())
+    }
+}
+
+impl Files {
+    /// Plans the elements of `pairs` that the kernel lacks. Names often share their addresses.
+    fn plan_missing(&self, nft: &mut Nft, pairs: &[Pair]) -> Result<Vec<Step>, KernelError> {
+        let elements = learned::elements(&self.version, &self.list, pairs);
+        let replies = nft.ask(&Vec::from_iter(elements.iter().map(Request::Element)))?.replies;
+        let missing = elements.into_iter().zip(replies).filter(|(_, reply)| !reply.exists());
+        Ok(missing.map(|(element, _)| Step::AddElement(element)).collect())
+    }
+
+    /// Plans the steps that give the sets exactly the file's pairs.
+    fn plan_all(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
+        let groups = NameGroup::all(&self.list).into_iter();
+        let sets = Vec::from_iter(groups.flat_map(|group| Family::BOTH.map(|family| group.set(&self.version, family))));
+        Ok(plan_elements(nft.elements(&sets)?, &learned::elements(&self.version, &self.list, &self.file.pairs)))
+    }
+}
+
+/// Commits the steps of `plan`, and returns the number of transactions. A flush is no error: its repair fills the sets.
+fn commit(plan: impl FnOnce(&mut Nft) -> Result<Vec<Step>, KernelError>) -> Result<usize, KernelError> {
+    // After an error, the socket is dropped with its unread replies.
+    let mut nft = match SOCKET.take() {
+        Some(nft) => nft,
+        None => Nft::open(&[])?.0,
+    };
+    let mut steps = plan(&mut nft)?;
+    if let Some(Step::AddElement(first)) = steps.first()
+        && !nft.ask(&[Request::Set(first.set)])?.replies[0].exists()
+    {
+        steps.clear();
+    }
+    match steps.chunks(ELEMENTS_PER_TRANSACTION).try_for_each(|chunk| nft.commit(chunk)) {
+        Ok(()) => SOCKET.set(Some(nft)),
+        Err(error) if error.errno == ENOENT => {}
+        Err(error) => return Err(error),
+    }
+    Ok(steps.len().div_ceil(ELEMENTS_PER_TRANSACTION))
+}
+
+/// Splits `pairs`, whose oldest come first, into at most `limit` that stay, and the rest. The entry with the most pairs
+/// loses its older half, so that an object store does not push out a quiet name.
+fn evict(list: &AllowList, pairs: Vec<Pair>, limit: usize) -> (Vec<Pair>, Vec<Pair>) {
+    let excess = pairs.len().saturating_sub(limit);
+    let mut by_entry = BTreeMap::<_, Vec<Pair>>::new();
+    for pair in pairs {
+        let entry = list.entries_for(&pair.0).next();
+        by_entry.entry(entry).or_default().push(pair);
+    }
+
+    let mut dropped = by_entry.remove(&None).unwrap_or_default();
+    while dropped.len() < excess
+        && let Some(largest) = by_entry.values_mut().max_by_key(|pairs| pairs.len())
+    {
+        dropped.extend(largest.drain(..largest.len().div_ceil(2)));
+    }
+    (by_entry.into_values().flatten().collect(), dropped)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_entry_with_the_most_pairs_loses_its_older_half() {
+        let list = AllowList::parse_option("allowTo", "quiet.store.example,*.store.example").unwrap();
+        let pair = |label: &str| (format!("{label}.store.example"), IpAddr::from([203, 0, 113, 1]));
+        let (kept, dropped) = evict(&list, ["quiet", "a", "b", "c", "d"].map(pair).into(), 4);
+        assert_eq!(kept, ["quiet", "c", "d"].map(pair));
+        assert_eq!(dropped, ["a", "b"].map(pair));
+    }
+}

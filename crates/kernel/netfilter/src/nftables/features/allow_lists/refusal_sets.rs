@@ -1,0 +1,105 @@
+//! The dynamic sets in which the kernel counts the packets that `allowTo` refuses.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::time::{Duration, SystemTime};
+
+use model::{AllowEntry, AllowedPeer, Family, KernelError, NamePattern, PortRange, Protocol};
+use nf_tables::definition::{PROBE_TTL, set};
+use nf_tables::private_table::commit_in_chunks;
+use nf_tables::wire::DataType::{self, Ipv4, Ipv6, Port};
+use nf_tables::wire::{CountedElement, Element, Expression, Nft, Rule, Selector, Set, Step, Value, intern};
+
+use super::learned::PairFile;
+use super::refusals::{self, MAX_RECORDS, Refusal, RefusalKind};
+use super::{ListsId, applied};
+
+const TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Returns a network's set, which outlives changes of the list.
+pub(super) fn of(id: &ListsId, family: Family) -> &'static Set {
+    let (name, key): (_, &[DataType]) = match family {
+        Family::V4 => ("refused4", &[Ipv4, Ipv4, DataType::Protocol, Port]),
+        Family::V6 => ("refused6", &[Ipv6, Ipv6, DataType::Protocol, Port]),
+    };
+    let value = Value::Limited { seconds: TIMEOUT.as_secs(), size: MAX_RECORDS as u32 };
+    intern(id.name(name), |name| Set { value, ..set(name, key) })
+}
+
+/// Returns the rules that count. They have no verdict, because a full set ends a rule.
+pub(super) fn rules(id: &ListsId, family: Family) -> [Rule; 3] {
+    let [tcp, udp] = [Protocol::Tcp, Protocol::Udp].map(Protocol::number);
+    let ttl = Selector::ttl(family);
+    let real = || Rule::default().family(family).differs(ttl, [PROBE_TTL]).differs(ttl, [PROBE_TTL - 1]);
+    let others = real().differs(Selector::L4PROTO, [tcp]).differs(Selector::L4PROTO, [udp]);
+    let port = Selector::CT_ORIGINAL_DPORT;
+    // ICMP has its type in the place of the source port, so all pings share an element.
+    [(real().l4proto(tcp), port), (real().l4proto(udp), port), (others, Selector::SPORT)].map(|(rule, port)| {
+        let key = [Selector::ct_original_saddr(family), Selector::ct_original_daddr(family), Selector::L4PROTO, port];
+        let set = of(id, family);
+        rule.load_key(&key, set).then([Expression::CountInSet(set)]).comment("count for cnm refused, except probes")
+    })
+}
+
+/// Reads what the kernel has counted for a network. Each `container` is an address.
+pub fn read_counted_refusals(network: &str) -> Result<Vec<Refusal>, KernelError> {
+    let mut refusals = Vec::new();
+    for id in applied::list_ids(network)? {
+        let (mut nft, _) = Nft::open(&[])?;
+        refusals.extend(read(&mut nft, &id)?.into_iter().map(|(_, refusal)| refusal));
+    }
+    Ok(refusals)
+}
+
+/// Moves refusals from the sets to the file. `name_of` selects them, and returns the name for a container's address.
+pub(crate) fn save(nft: &mut Nft, id: &ListsId, name_of: &dyn Fn(&str) -> Option<String>) -> Result<(), KernelError> {
+    let mut steps = Vec::new();
+    let mut saved = Vec::new();
+    for (element, refusal) in read(nft, id)? {
+        if let Some(container) = name_of(&refusal.container) {
+            steps.push(Step::DeleteElement(element));
+            saved.push(Refusal { container, ..refusal });
+        }
+    }
+    if !saved.is_empty() {
+        refusals::save(&refusals::directory(), id.network_hash(), RefusalKind::Address, saved)?;
+    }
+    commit_in_chunks(nft, &steps)
+}
+
+fn read(nft: &mut Nft, id: &ListsId) -> Result<Vec<(Element, Refusal)>, KernelError> {
+    let counted = [nft.counted_elements(of(id, Family::V4))?, nft.counted_elements(of(id, Family::V6))?].concat();
+    let now = SystemTime::now();
+    let pairs = if counted.is_empty() { Vec::new() } else { PairFile::read(id)?.pairs };
+    let names = HashMap::<_, _>::from_iter(pairs.iter().map(|(name, address)| (*address, name)));
+
+    let mut refusals = Vec::new();
+    for CountedElement { element, packets, remaining } in counted {
+        let Some((source, address, ports)) = parse_key(&element.key) else { continue };
+        // The kernel itself sends such packets.
+        if address.is_multicast() {
+            continue;
+        }
+        let refusal = Refusal {
+            container: source.to_string(),
+            destination: AllowEntry { peer: AllowedPeer::Subnet(address.into()), ports }.to_string(),
+            name: names.get(&address).and_then(|name| NamePattern::exact(name)).map(|name| name.domain),
+            count: packets,
+            last: now - TIMEOUT.saturating_sub(remaining),
+        };
+        refusals.push((element, refusal));
+    }
+    Ok(refusals)
+}
+
+/// Returns the source, the destination and the port.
+fn parse_key(key: &[u8]) -> Option<(IpAddr, IpAddr, Option<PortRange>)> {
+    let (addresses, &[protocol, _, _, _, high, low, _, _]) = key.split_last_chunk()?;
+    let (source, destination) = addresses.split_at(addresses.len() / 2);
+    let parse = |bytes: &[u8]| {
+        <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+    };
+    let protocol = Protocol::of_number(protocol).filter(|protocol| *protocol != Protocol::Sctp);
+    let ports = protocol.map(|protocol| PortRange::single(protocol, u16::from_be_bytes([high, low])));
+    Some((parse(source)?, parse(destination)?, ports))
+}
