@@ -164,6 +164,10 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
             require_root()?;
             run_batched(runtime, |runtime| commands::trace::trace(runtime, arguments, style))
         }
+        NetworkCommand::Refused { network } => {
+            require_root()?;
+            commands::refused::refused(runtime, network.as_deref(), style)
+        }
         NetworkCommand::Prune(arguments) => {
             require_root()?;
             wait_for_deleted_sandboxes(runtime)?;

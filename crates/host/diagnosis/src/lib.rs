@@ -7,6 +7,7 @@
 mod cluster;
 pub mod drain;
 pub mod probes;
+pub mod refused;
 pub mod services;
 pub mod status;
 pub mod trace;

@@ -208,6 +208,14 @@ pub(crate) enum NetworkCommand {
     /// simulates its packet on this host, and does not contact that machine.
     #[command(after_help = trace::TRACE_HELP)]
     Trace(TraceArguments),
+    /// List the names and addresses that allowTo has refused, as entries for that list
+    ///
+    /// Includes containers that have ended. Leaves out what the list allows by now.
+    Refused {
+        /// Name or ID of the network. Default: all networks with allowTo
+        #[arg(add = ArgValueCandidates::new(candidates::networks))]
+        network: Option<String>,
+    },
     /// Remove unused networks, and everything that belongs to deleted containers
     ///
     /// Removes the interfaces, firewall rules and addresses of deleted containers, and the bridges of deleted networks.
@@ -261,6 +269,7 @@ impl NetworkCommand {
             | Self::Check(_)
             | Self::Status { .. }
             | Self::Trace(_)
+            | Self::Refused { .. }
             | Self::Prune(_)
             | Self::Reload { .. } => false,
         }
@@ -278,7 +287,7 @@ impl NetworkCommand {
             Self::Disconnect(arguments) | Self::Del(arguments) => from_ref(&arguments.attachment.network),
             Self::Check(arguments) => from_ref(&arguments.network),
             Self::Update(arguments) => from_ref(&arguments.network),
-            Self::Status { network } => network.as_slice(),
+            Self::Status { network } | Self::Refused { network } => network.as_slice(),
             Self::Prune(arguments) => arguments.network.as_slice(),
             Self::Repair(arguments) => arguments.network.as_slice(),
             Self::Create(_) | Self::Exists { .. } | Self::Reload { .. } => return None,

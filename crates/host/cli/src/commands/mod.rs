@@ -9,6 +9,7 @@ pub(crate) mod install;
 pub(crate) mod network;
 pub(crate) mod overlay;
 pub(crate) mod prune;
+pub(crate) mod refused;
 pub(crate) mod repair;
 pub(crate) mod sandbox;
 pub(crate) mod status;

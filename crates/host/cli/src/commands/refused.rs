@@ -1,0 +1,37 @@
+//! `cnm refused`: prints the destinations that `allowTo` has refused.
+
+use cni_protocol::Error;
+use cni_runtime::runtime::Runtime;
+use diagnosis::refused::{self, Refusal};
+use serde_json::json;
+
+use crate::hosts::last_contact;
+use crate::output::{Output, Style, cell};
+
+pub(crate) fn refused(runtime: &Runtime, network: Option<&str>, style: Style) -> Result<Output, Error> {
+    let networks = refused::list(runtime, network)?;
+    let mut rows = Vec::new();
+    let mut objects = Vec::new();
+    for (network, refusals) in &networks {
+        for Refusal { container, destination, count, last, .. } in refusals {
+            let age = last_contact(last.elapsed().unwrap_or_default().as_secs_f64());
+            rows.push([network.clone(), cell(container), destination.clone(), count.to_string(), age]);
+            let last = humantime::format_rfc3339_seconds(*last).to_string();
+            objects.push(json!({"network": network, "container": container, "destination": destination,
+                "count": count, "last": last}));
+        }
+    }
+
+    let text = match (rows.first(), network) {
+        (None, Some(network)) if networks.is_empty() => format!("network {network} has no allowTo\n"),
+        (None, _) if networks.is_empty() => "no network has allowTo\n".to_owned(),
+        (None, _) => "no entry is missing\n".to_owned(),
+        (Some([first, ..]), _) => format!(
+            "{}\nTo allow one: cnm network update {} --add 'allowTo=DESTINATION'\n\
+             Without a port like :443, a destination allows all ports.\n",
+            style.table(["NETWORK", "CONTAINER", "DESTINATION", "COUNT", "LAST"], &rows),
+            if rows.iter().all(|[network, ..]| network == first) { first } else { "NETWORK" }
+        ),
+    };
+    Ok(Output::new(text, objects.into()))
+}
