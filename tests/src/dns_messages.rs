@@ -118,7 +118,12 @@ struct State {
     is_stopped: AtomicBool,
     /// The sender of each query.
     clients: Mutex<Vec<IpAddr>>,
+    names: Mutex<Vec<String>>,
+    zone: Option<Zone>,
 }
+
+/// Fills a response that has only the question.
+pub(crate) type Zone = fn(&mut Packet<'_>);
 
 impl UpstreamServer {
     /// Starts the server on port 53 of `address`.
@@ -127,6 +132,10 @@ impl UpstreamServer {
     /// If the port is in use.
     #[must_use]
     pub fn start(namespace: &Namespace, address: &str) -> Self {
+        Self::with_zone(namespace, address, None)
+    }
+
+    pub(crate) fn with_zone(namespace: &Namespace, address: &str, zone: Option<Zone>) -> Self {
         let address: Ipv4Addr = address.parse().expect("an IPv4 address");
         let udp = namespace.enter(|| UdpSocket::bind((address, 53))).expect("UDP port 53");
         let tcp = namespace.enter(|| TcpListener::bind((address, 53))).expect("TCP port 53");
@@ -134,10 +143,22 @@ impl UpstreamServer {
         // Enlarge the receive buffer, so that a burst of queries does not cause drops.
         setsockopt(&udp, sockopt::RcvBufForce, &(8 << 20)).expect("a larger buffer");
 
-        let state = Arc::new(State { address, is_stopped: AtomicBool::new(false), clients: Mutex::default() });
+        let state = Arc::new(State {
+            address,
+            is_stopped: AtomicBool::new(false),
+            clients: Mutex::default(),
+            names: Mutex::default(),
+            zone,
+        });
         let server = Self(Arc::clone(&state));
         thread::spawn(move || state.serve(&udp, &tcp));
         server
+    }
+
+    /// Whether a query for a name that contains `part` has arrived.
+    #[must_use]
+    pub fn was_asked_for(&self, part: &str) -> bool {
+        self.0.names.lock().expect("the server has not panicked").iter().any(|name| name.contains(part))
     }
 
     /// Returns the sender of each query that has arrived.
@@ -190,6 +211,11 @@ impl State {
         response.questions.push(question.clone());
 
         let name = question.qname.to_string();
+        self.names.lock().ok()?.push(name.clone());
+        if let Some(zone) = self.zone {
+            zone(&mut response);
+            return response.build_bytes_vec_compressed().ok();
+        }
         let label = name.split('.').next()?;
         *response.rcode_mut() = match label.strip_suffix(&self.address.octets()[3].to_string()).unwrap_or(label) {
             "silent" => return None,

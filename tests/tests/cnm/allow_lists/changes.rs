@@ -62,7 +62,8 @@ fn a_changed_list_ends_exactly_the_connections_that_it_refuses() {
         for (sender, connections) in refused.iter().enumerate() {
             connections.iter().for_each(|ends| assert_ended(&ends[sender]));
         }
-        assert!(!site.run("nft list ruleset").contains("fd00:1:2::20"));
+        // Only the record of a refusal, which has a source before it, may still have the address.
+        assert!(!site.run("nft list ruleset").replace(". fd00:1:2::20", "").contains("fd00:1:2::20"));
     }
 }
 
@@ -91,7 +92,11 @@ fn check_finds_and_repair_undoes_any_damage_to_the_rules() {
         let [kind, name, "{"] = Vec::from_iter(line.split_whitespace())[..] else { continue };
         if kind == "chain" && name.contains("-version-") {
             damages.push(format!("delete chain inet cnm {name}"));
-        } else if name.starts_with("allow") && !name.contains("nexthops") && !name.starts_with("allow-lists") {
+        } else if name.starts_with("allow")
+            && !name.contains("nexthops")
+            && !name.contains("-refused")
+            && !name.starts_with("allow-lists")
+        {
             damages.push(format!("flush {kind} inet cnm {name}"));
         }
         if name.ends_with("clients4") {
@@ -215,7 +220,7 @@ fn a_firewall_that_had_no_lists_at_the_start_never_deletes_them() {
         site.cnm("repair");
         assert_refused(&app, &["10.97.0.1:80"]);
 
-        write(json!({"type": later_name, "allowTo": ["example.com"]}));
+        write(json!({"type": later_name, "allowTo": ["interent"]}));
         site.assert_reports("repair", "host names");
         assert_refused(&app, &["10.97.0.1:80"]);
 
@@ -263,7 +268,7 @@ fn the_last_applied_lists_stay_while_the_file_is_invalid() {
     let app = site.app();
     site.apply_list("allowTo", ALLOW_TO);
 
-    site.set_list("allowTo", "example.com");
+    site.set_list("allowTo", "interent");
     site.run("nft flush ruleset");
     site.assert_reports("repair", &format!("{FILE}: allowTo: entry"));
     site.assert_reports("repair", "correct that error");
@@ -286,7 +291,7 @@ fn the_last_applied_lists_outlive_a_flush_and_another_containers_del() {
         let _peer = site.connect("box", "peer", "");
         site.cnm("disconnect box peer");
 
-        site.set_list("allowTo", "example.com");
+        site.set_list("allowTo", "interent");
         site.assert_reports("repair", "host names");
         site.around.assert_allow_to(&app);
     }

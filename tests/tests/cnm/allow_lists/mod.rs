@@ -3,6 +3,7 @@
 mod changes;
 mod explanations;
 mod forgery;
+mod names;
 mod refusals;
 mod released;
 mod traffic;

@@ -12,7 +12,7 @@ fn create_names_the_cause() {
     for (options, cause) in [
         ("-o allowTo=", "the list is empty"),
         ("-o allowTo", "the list is empty"),
-        ("-o allowTo=internet,example.com", "\"example.com\": host names are not supported"),
+        ("-o allowFrom=example.com", "\"example.com\": only allowTo takes names"),
         ("-o allowFrom=10.0.0.1:80", "without a port"),
         ("-d ptp -o allowto=none", "did you mean allowTo?"),
         ("-d ptp -o allow-from=none", "did you mean allowFrom?"),

@@ -1,7 +1,10 @@
 //! Containers with lists that an earlier release has connected.
 
 use cnm_tests::Plugins;
+use cnm_tests::connectivity::allow_lists::{assert_open, assert_refused};
+use cnm_tests::connectivity::listed_names::assert_names_open;
 
+use super::names::site_with;
 use super::{DRIVERS, Site};
 
 #[test]
@@ -26,4 +29,16 @@ fn the_lists_of_0_6_0_hold_after_the_upgrade_and_end_with_their_containers() {
         site.cnm("disconnect box app");
         site.assert_no_lists();
     }
+}
+
+#[test]
+fn after_a_flush_0_6_0_restores_the_list_without_its_names() {
+    let released = Plugins::released("0.6.0");
+    let (site, _server, app) = site_with("h5.test,10.1.2.20");
+    assert_names_open(&app, &["h5.test:80"]);
+    site.run("nft flush ruleset");
+    // The repair also reports the network's file as invalid.
+    let _ = site.try_run(&format!("env NETCONFPATH=/run/conf CNI_PATH={0} {0}/cnm repair", released.directory()));
+    assert_open(&app, &["10.1.2.20:80"]);
+    assert_refused(&app, &["198.51.100.5:80", "198.51.100.6:80"]);
 }

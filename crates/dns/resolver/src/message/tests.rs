@@ -1,9 +1,11 @@
 //! The library `simple-dns` builds the queries and parses the responses.
 
-use simple_dns::rdata::OPT;
-use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
+use std::net::IpAddr;
 
-use super::{Invalid, Query, Rcode, Record, Transport};
+use simple_dns::rdata::{OPT, RData};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, ResourceRecord, TYPE};
+
+use super::{Invalid, Query, Rcode, Record, Transport, answer_addresses};
 
 /// A query for the addresses of a name, with an OPT record if `udp_size` is set.
 fn message(name: &str, udp_size: Option<u16>) -> Vec<u8> {
@@ -115,4 +117,24 @@ fn only_the_response_to_the_forwarded_query_is_accepted() {
     assert_eq!(query.accept_response(*b"ID", response_to("example.com")), None);
     assert_eq!(query.accept_response(*b"id", response_to("example.org")), None);
     assert_eq!(query.accept_response(*b"id", query.with_id(*b"id")), None);
+}
+
+proptest::proptest! {
+    #[test]
+    fn the_addresses_of_a_response_are_read_up_to_where_it_is_cut(addresses: Vec<IpAddr>, cut in 0..200_usize) {
+        let name = Name::new_unchecked("www.example");
+        let record = |data| ResourceRecord::new(name.clone(), CLASS::IN, 0, data);
+        let mut packet = Packet::new_reply(1);
+        packet.questions.push(Question::new(name.clone(), TYPE::A.into(), CLASS::IN.into(), false));
+        packet.answers.push(record(RData::CNAME(name.clone().into())));
+        packet.answers.extend(addresses.iter().map(|address| match *address {
+            IpAddr::V4(address) => record(RData::A(address.into())),
+            IpAddr::V6(address) => record(RData::AAAA(address.into())),
+        }));
+        packet.additional_records = packet.answers.clone();
+        for bytes in [packet.build_bytes_vec().unwrap(), packet.build_bytes_vec_compressed().unwrap()] {
+            assert_eq!(answer_addresses(&bytes), addresses);
+            assert!(addresses.starts_with(&answer_addresses(&bytes[..cut.min(bytes.len())])));
+        }
+    }
 }

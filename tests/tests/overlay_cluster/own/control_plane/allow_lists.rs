@@ -1,6 +1,7 @@
 //! `allowTo` and `allowFrom` in an overlay.
 
 use cnm_tests::connectivity::allow_lists::{assert_open, assert_refused};
+use cnm_tests::connectivity::listed_names::assert_names_open;
 use cnm_tests::eventually;
 
 use super::members::{Member, two_members, wait_until_reached};
@@ -106,5 +107,19 @@ mod released {
             if errors.contains("ignores the allow-lists of shop") { Ok(()) } else { Err(errors) }
         });
         web.assert_cannot_reach("10.94.200.2");
+    }
+}
+
+#[test]
+fn each_host_learns_the_addresses_of_names_for_itself() {
+    let (first, second, lan) = two_members();
+    let _servers = (lan.router.echo_on(80), lan.router.start_dns_server([198, 51, 100, 2].into()));
+    first.cnm("network create -d overlay -o allowTo=*.pkg.test:80 shop");
+    second.wait_for_network("shop");
+    for (host, name) in [(&first, "web"), (&second, "db")] {
+        host.write_file("/etc/resolv.conf", "nameserver 10.1.2.1\n");
+        let (container, _) = host.connect("shop", name);
+        assert_refused(&container, &["198.51.100.2:80"]);
+        assert_names_open(&container, &["a.pkg.test:80"]);
     }
 }

@@ -15,6 +15,7 @@ fn entries_are_read_as_people_type_them() {
         ("10.0.0.0/8:8000 - 8099", "10.0.0.0/8:8000-8099"),
         ("2001:DB8::1,[2001:db8::1]:443", "2001:db8::1,[2001:db8::1]:443"),
         ("[fd00::1/64]:1,[fd00::]/64:1,fd00::/64:1", "[fd00::/64]:1"),
+        ("*.NPMjs.org.:443, GitHub.com.,1.1.1.1.nip.io", "1.1.1.1.nip.io,github.com,*.npmjs.org:443"),
         ("::ffff:10.0.0.1", "10.0.0.1"),
     ] {
         assert_eq!(normalize(typed).as_deref(), Ok(expected));
@@ -26,7 +27,19 @@ fn an_invalid_list_is_refused_with_its_cause() {
     for (typed, cause) in [
         (" , ", "empty"),
         ("none,host", "alone"),
-        ("example.com:443", "host names"),
+        ("interent.", "with a dot"),
+        ("a.*.example", "begins with *."),
+        (".example.com", "begins with *."),
+        ("a..example", "between dots"),
+        ("bücher.example", "xn--"),
+        ("10.0.0.x", "expected an address"),
+        ("host.containers.internal:80", "write host"),
+        ("HTTPS://user@Example.com/a?b", "write example.com:443"),
+        ("http://10.0.0.1:8080/", "write 10.0.0.1:8080"),
+        ("example.com/org/repo", "write example.com:443"),
+        ("git@example.com:org/repo.git", "write example.com:22"),
+        ("example.com:80,443", "write example.com:80,example.com:443"),
+        (&String::from_iter((1..26).map(|port| format!("a.example:{port},"))), "at most 24"),
         ("internet host", "comma"),
         ("10.0.0.1/33", "prefix length"),
         ("10.0.0.256", "expected an address"),
@@ -44,6 +57,15 @@ fn an_invalid_list_is_refused_with_its_cause() {
     for typed in ["internet", "host", "10.0.0.1:80"] {
         assert!(AllowList::parse_option("allowFrom", typed).unwrap_err().msg.contains("client's address"));
     }
+}
+
+#[test]
+fn a_name_has_its_exact_entries_and_then_the_wildcards_above_it() {
+    let list = AllowList::parse_option("allowTo", "host,*.example,*.b.example,a.b.example:1,a.b.example:2").unwrap();
+    let entries = |name| Vec::from_iter(list.entries_for(name).map(ToString::to_string)).join(",");
+    assert_eq!(entries("a.b.example"), "a.b.example:1,a.b.example:2,*.b.example,*.example");
+    assert_eq!([entries("b.example"), entries("ab.example")], ["*.example"; 2]);
+    assert_eq!([entries("example"), entries("host"), entries("")], [""; 3]);
 }
 
 #[test]
@@ -69,7 +91,7 @@ proptest! {
     }
 
     #[test]
-    fn any_string_is_refused_or_has_a_stable_form(text in r"(host|10\.0\.0\.1|fd00::|udp|[\[\]:/, ä0-9-]){0,6}") {
+    fn any_string_is_refused_or_has_a_stable_form(text in r"(host|10\.0\.0\.1|fd00::|udp|a\.b|[\[\]:/,.*@ ä0-9-]){0,6}") {
         if let Ok(normal) = normalize(&text) {
             prop_assert_eq!(normalize(&normal), Ok(normal));
         }

@@ -10,6 +10,7 @@ mod compose;
 mod containers;
 mod dns_servers;
 mod killed;
+mod listed_names;
 mod networks;
 mod options;
 mod overlay;
