@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use cnm_benches::cases::{self, Paths};
-use cnm_benches::data_path::{self, allow_lists, many_networks, rule_costs};
+use cnm_benches::data_path::{self, allow_lists, listed_names, many_networks, rule_costs};
 use cnm_benches::{busy_host, commands, counts, names, published, report, services, two_hosts};
 
 const USAGE: &str = "\
@@ -127,6 +127,9 @@ fn main() -> Result<()> {
     }
     if let Some(ours) = options.paths.ours.as_deref().filter(|_| wanted(allow_lists::CASE)) {
         print!("{}", allow_lists::run(ours).context(allow_lists::CASE)?);
+    }
+    if let Some(ours) = options.paths.ours.as_deref().filter(|_| wanted(listed_names::CASE)) {
+        print!("{}", listed_names::run(ours).context(listed_names::CASE)?);
     }
     if wanted(many_networks::CASE) {
         print!("{}", many_networks::run(&options.paths, &options.netavark).context(many_networks::CASE)?);

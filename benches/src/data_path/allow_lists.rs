@@ -23,7 +23,7 @@ const PATHS: [(&str, SelectPath); 3] = [
     ("published port", Site::published),
 ];
 /// How often each set-up is created. The differences are not much larger than the noise between equal hosts.
-const COPIES: usize = 7;
+pub(super) const COPIES: usize = 7;
 const ADD_ROUNDS: usize = 20;
 const CONTAINERS: usize = 10;
 
@@ -41,7 +41,7 @@ pub fn run(ours: &path::Path) -> Result<String> {
 }
 
 /// Gives the other machine `address`, and returns the path to it.
-fn to_further_address(site: &Site, address: Ipv4Addr) -> Result<Path> {
+pub(super) fn to_further_address(site: &Site, address: Ipv4Addr) -> Result<Path> {
     site.outside.command(&format!("ip address add {address} dev eth0"))?;
     Ok(Path { address: SocketAddrV4::new(address, 80), ..site.masqueraded()? })
 }
