@@ -298,8 +298,8 @@ fn can_connect(inventory: &Inventory, container: &KnownContainer, network: &Know
     can_be_connected(container) && inventory.networks.iter().any(|known| is_of_engine(known))
 }
 
-/// podman connects only containers that were started in a network. Neither engine connects the host's namespace. A unit's
-/// next container would lack the network again.
+/// podman connects only containers that were started in a network. Neither engine connects the host's namespace.
+/// A unit's next container would lack the network again.
 fn can_be_connected(container: &KnownContainer) -> bool {
     !container.uses_host_network
         && !container.is_of_unit

@@ -98,8 +98,10 @@ pub(super) fn find(prober: &Prober<'_>) -> Result<Resolved, Error> {
     }
 
     let container = container?;
+    if let Some(cause) = container.and_then(explain_lost_netns) {
+        return Ok(Resolved::Failure(cause));
+    }
     let addresses = match container {
-        Some(server) if let Some(cause) = explain_lost_netns(server) => return Ok(Resolved::Failure(cause)),
         Some(server) if server.state == State::Stopped => {
             let cause = Cause::new(CauseKind::Server, format!("{} {}", server.name, server.describe_stop()));
             return Ok(Resolved::Failure(cause.with_advice(remedy::start(server))));

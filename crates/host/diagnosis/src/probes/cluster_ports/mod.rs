@@ -122,7 +122,7 @@ impl PortProber<'_> {
             refusals.push(Refusal { need, direction: Direction::Outbound, cause });
         }
         if let Some(cause) = self.probe_inbound(peer.ip(), server)? {
-            // Gossip and WireGuard use one port on both hosts, so a stateful firewall may take their packets for replies.
+            // Gossip and WireGuard use one port on both hosts, so a stateful firewall may see only replies.
             if need.traffic != Traffic::Vxlan
                 && find_refusal(self.sender.probe_inbound_from(Protocol::Udp, peer, server)?)?.is_none()
             {
