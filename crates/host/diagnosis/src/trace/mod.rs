@@ -48,21 +48,23 @@ pub fn trace(runtime: &Runtime, options: &TraceOptions) -> Result<(Report, Optio
     let (source, client) = client::find(&inventory, options)?;
     let prober =
         Prober { connection: Connection { inventory: &inventory, options, source, client }, runtime, host: &host };
-    if let Some(client) = client.filter(|client| client.state == State::Stopped) {
-        return Ok((follow_up::ended_client::examine(&prober, client)?, None));
-    }
-
-    let report = trace_running_client(&prober);
-    // The end of the client during the trace would look like a fault of its links or its DNS server.
-    let has_reached = report.as_ref().is_ok_and(|report| report.cause.is_none());
-    if let Some(client) = client.filter(|client| !has_reached && client.has_ended()) {
-        let client = client.clone().into_ended();
-        let connection = Connection { source: Source::Host(None), client: Some(&client), ..prober.connection };
-        return Ok((follow_up::ended_client::examine(&Prober { connection, ..prober }, &client)?, None));
-    }
-    let report = report?;
+    let report = trace_any_client(&prober)?;
     let continuation = continuation::find(&prober, &report);
     Ok((report, continuation))
+}
+
+fn trace_any_client(prober: &Prober<'_>) -> Result<Report, Error> {
+    if let Some(client) = prober.client.filter(|client| client.state == State::Stopped) {
+        return follow_up::ended_client::examine(prober, client);
+    }
+
+    let report = trace_running_client(prober);
+    // The end of the client during the trace would look like a fault of its links or its DNS server.
+    let has_reached = report.as_ref().is_ok_and(|report| report.cause.is_none());
+    let Some(client) = prober.client.filter(|client| !has_reached && client.has_ended()) else { return report };
+    let client = client.clone().into_ended();
+    let connection = Connection { source: Source::Host(None), client: Some(&client), ..prober.connection };
+    follow_up::ended_client::examine(&Prober { connection, ..*prober }, &client)
 }
 
 fn trace_running_client(prober: &Prober<'_>) -> Result<Report, Error> {

@@ -45,8 +45,11 @@ fn choose_destination(failure: &Failure<'_>, list: &AllowList) -> (AllowedPeer, 
     let by_address = AllowedPeer::Subnet(address.into());
     let name = NamePattern::exact(&connection.options.to.name);
     // A first name could stop the other lookups. A name that has resolved although DNS lacks it is from /etc/hosts.
-    let is_learnable =
-        |name: &NamePattern| list.has_name(&name.domain) || !list.limits_dns() && !list.names().is_empty();
+    let is_learnable = |name: &NamePattern| {
+        let mut lists = connection.client.into_iter().flat_map(KnownContainer::networks).map(KnownNetwork::allow_to);
+        !list.names().is_empty()
+            && lists.any(|list| list.is_none_or(|list| !list.limits_dns() || list.has_name(&name.domain)))
+    };
     let Some(name) = name.filter(is_learnable) else {
         // The program may use another of the host's addresses than the trace has chosen.
         let means_host = connection.is_host_address(address) && connection.options.to.name.parse::<IpAddr>().is_err();

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use agent_protocol::status::Host;
 use model::Problem;
-use packet_trace::{Cause, CauseKind, Fault, Report, Source};
+use packet_trace::{Cause, CauseKind, Fault, Report, Source, StepKind};
 
 use super::Failure;
 use crate::probes::cluster_ports::ClosedPort;
@@ -60,6 +60,14 @@ impl<'a> Path<'a> {
         Some(Cause { fault: Some(Fault::BetweenHosts), ..to_cause(kind, problem.clone()) })
     }
 
+    /// Returns why this host may lack the forwarding entries for the address.
+    fn find_reason_for_missing_entry(&self) -> Option<Problem> {
+        match self.host {
+            Some(host) => find_reason_for_ignoring(self.facts, &host.name, &self.overlay.name),
+            None => find_missing_host_in(self.facts, self.overlay),
+        }
+    }
+
     fn is_stopped_by(&self, port: &ClosedPort) -> bool {
         let need = port.refusal.need;
         match (need.traffic, self.peer, self.host) {
@@ -110,9 +118,8 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     }
 
     let problem = match path.host {
-        Some(host) if is_unresolved => find_reason_for_ignoring(facts, &host.name, &path.overlay.name),
-        Some(host) => find_contact_problem(facts, host),
-        None => find_missing_host_in(facts, path.overlay),
+        Some(host) if !is_unresolved => find_contact_problem(facts, host),
+        _ => path.find_reason_for_missing_entry(),
     };
     if let Some(problem) = problem {
         return Some(add_problem(cause, problem));
@@ -122,6 +129,35 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     }
     let text = format!("{address} is in the network {}, but no container has that address", path.overlay.name);
     Some(failure.restate(text).with_advice("use the container's name"))
+}
+
+/// Returns what would stop any probe to another host's container.
+pub(crate) fn explain_path(facts: &ClusterFacts, address: IpAddr) -> Option<Cause> {
+    Path::to(facts, address, None)?.find_fault(SMALL_PROBE.into())
+}
+
+/// Returns what would keep this host from the other hosts of an overlay that has no container here at present.
+pub(crate) fn explain_idle_overlay(facts: &ClusterFacts, overlay: &KnownOverlay) -> Option<Cause> {
+    let members = Vec::from_iter(facts.hosts().filter(|host| host.tunnel_addresses.contains_key(&overlay.vni)));
+    let is_closed_to_all = |port: &&ClosedPort| {
+        let is_peer = |host: &&Host| port.peers.iter().any(|(peer, _)| *peer == host.tunnel_addresses[&overlay.vni]);
+        port.refusal.need.port == overlay.port && members.iter().all(is_peer)
+    };
+    if let Some(port) = facts.own_ports.closed.iter().find(is_closed_to_all) {
+        return Some(to_cause(CauseKind::Firewall, port.to_problem()));
+    }
+
+    let is_cut_off = |host: &&Host| {
+        let tunnel = (host.tunnel_addresses[&overlay.vni], overlay.port).into();
+        host.ports.iter().any(|port| port.address == tunnel && !port.open)
+    };
+    if let Some(Host { name, .. }) = members.first()
+        && members.iter().all(is_cut_off)
+    {
+        let cause = Cause::new(CauseKind::Firewall, format!("VXLAN packets do not pass between this host and {name}"));
+        return Some(cause.with_advice(format!("run `cnm status` on {name}, and open UDP port {}", overlay.port)));
+    }
+    find_missing_host_in(facts, overlay).map(|problem| to_cause(CauseKind::Unknown, problem))
 }
 
 /// Adds a problem that can account for a loss, but does not prove it.
@@ -140,6 +176,15 @@ pub(crate) fn examine_arrival(connection: &Connection<'_>, report: &mut Report) 
     let Some(address) = find_remote_sender(connection) else { return };
     let Some(path) = Path::to(&connection.inventory.cluster, address, None) else { return };
     report.cause = path.find_fault(connection.options.size.unwrap_or(SMALL_PROBE).into());
+    // Without a forwarding entry for the sender, the probe has begun at the server, and has missed the way back.
+    if report.cause.is_none()
+        && connection.options.interface.is_none()
+        && report.steps.iter().all(|step| step.kind != StepKind::Tunnel)
+        && let Some(problem) = path.find_reason_for_missing_entry()
+    {
+        let cause = Cause::new(CauseKind::Neighbour, format!("this host does not know where {address} is"));
+        report.cause = Some(add_problem(&cause, problem));
+    }
     if let (None, Some(host)) = (&report.cause, path.host) {
         report.caveat = Some(match find_contact_problem(path.facts, host) {
             Some(problem) => format!("{}; {}", problem.msg, problem.details),

@@ -228,15 +228,15 @@ fn explain_unknown_container(lookup: &FailedLookup<'_>, client: &KnownContainer)
     let is_settled = lookup.is_denied || similar.is_some() || client.internal_network().is_some();
     let all_names = Vec::from_iter(inventory.containers.iter().flat_map(KnownContainer::names));
     let similar = similar.or_else(|| most_similar(lookup.name, &all_names).filter(|name| *name != client.name));
-    if !(lookup.resolves_containers || similar.is_some()) || !(is_settled || lookup.needs_dot) {
+    let elsewhere = remote_containers::describe_unknown_places(lookup.connection, client);
+    let lacks_dns = !elsewhere.is_empty() && client.networks().all(|network| !network.has_dns);
+    if !(lookup.resolves_containers || lacks_dns || similar.is_some()) || !(is_settled || lookup.needs_dot) {
         return None;
     }
     let cause = lookup.failure(format!("no container in {} has that name", describe_networks(client)));
     Some(match similar {
         Some(similar) => cause.with_advice(format!("if you mean {similar}, use that name")),
-        None => {
-            Cause { text: cause.text + &remote_containers::describe_unknown_places(lookup.connection, client), ..cause }
-        }
+        None => Cause { text: cause.text + &elsewhere, ..cause },
     })
 }
 

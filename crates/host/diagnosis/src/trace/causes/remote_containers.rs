@@ -95,7 +95,7 @@ pub(super) fn describe_unknown_places(connection: &Connection<'_>, client: &Know
     let mut text = String::new();
     let mut unknown = Vec::new();
     for overlay in &facts.overlays {
-        let has_other_host = facts.hosts().any(|host| host.tunnel_addresses.contains_key(&overlay.vni));
+        let has_other_host = facts.has_other_host(overlay);
         if client.is_in_overlay(&overlay.name) && !overlay.uses_agent {
             text += &format!("; without overlay-agent, names in {} resolve only on their own host", overlay.name);
         } else if client.is_in_overlay(&overlay.name) && !has_other_host {
@@ -104,8 +104,13 @@ pub(super) fn describe_unknown_places(connection: &Connection<'_>, client: &Know
             unknown.push(&overlay.name);
         }
     }
+    let spans_hosts =
+        facts.overlays.iter().any(|overlay| client.is_in_overlay(&overlay.name) && facts.has_other_host(overlay));
+    if spans_hosts || !unknown.is_empty() {
+        text += "; if it is on another host, it is stopped there, or in another network";
+    }
     if !unknown.is_empty() {
-        text += &format!("; other hosts may have it in {}", short_list(unknown, MAX_LISTED));
+        text += &format!(", such as {}", short_list(unknown, MAX_LISTED));
     }
     text
 }

@@ -9,7 +9,6 @@ use system::message::short_list;
 use super::names::{find_container, is_near};
 use super::ports::MAX_LISTED;
 use crate::trace::connection::Connection;
-use crate::trace::inventory::KnownContainer;
 
 /// Checks that a container's name has resolved to that container. `source` says where the `addresses` were found.
 pub(crate) fn check_addresses(connection: &Connection<'_>, source: &str, addresses: &[IpAddr], report: &mut Report) {
@@ -43,24 +42,50 @@ pub(crate) fn check_addresses(connection: &Connection<'_>, source: &str, address
     }
 }
 
+/// A container of Compose that has the server's name.
+struct Candidate<'a> {
+    name: &'a str,
+    project: &'a str,
+    /// Whether the client has got one of its addresses.
+    is_resolved: bool,
+}
+
+/// Returns the project in a name like `PROJECT-SERVICE-1`. Other hosts do not advertise their containers' labels.
+fn parse_project<'a>(container: &'a str, service: &str) -> Option<&'a str> {
+    let (rest, number) = container.rsplit_once(['-', '_'])?;
+    number.parse::<u32>().ok()?;
+    rest.strip_suffix(service)?.strip_suffix(['-', '_'])
+}
+
 /// Warns if several Compose projects have the name in the client's networks, and its `addresses` lead to a project
 /// other than the client's.
 pub(crate) fn check_projects(connection: &Connection<'_>, addresses: &[IpAddr], report: &mut Report) {
     let Some(client) = connection.isolated_client() else { return };
     let name = &connection.options.to.name;
-    let is_resolved = |server: &KnownContainer| server.addresses.iter().any(|address| addresses.contains(address));
-    let is_hidden = |server: &KnownContainer| server.is_called(name) && server.project() == client.project();
-    let mut servers = Vec::from_iter(connection.inventory.netns_owners().filter(|server| server.project().is_some()));
-    servers.retain(|server| is_resolved(server) || is_hidden(server));
-    if BTreeSet::from_iter(servers.iter().map(|server| server.project())).len() < 2 {
+    let mut servers = Vec::new();
+    for server in connection.inventory.netns_owners() {
+        let Some(project) = server.project() else { continue };
+        let is_resolved = server.addresses.iter().any(|address| addresses.contains(address));
+        if is_resolved || server.is_called(name) && server.project() == client.project() {
+            servers.push(Candidate { name: &server.name, project, is_resolved });
+        }
+    }
+    if client.networks().any(|network| network.driver == "overlay") {
+        let remote = connection.inventory.cluster.containers().into_iter().map(|server| server.endpoint);
+        for server in remote.filter(|server| server.addresses.iter().any(|address| addresses.contains(address))) {
+            let project = parse_project(server.short_name(), name.split('.').next().unwrap_or(name));
+            servers.extend(project.map(|project| Candidate { name: server.short_name(), project, is_resolved: true }));
+        }
+    }
+    if BTreeSet::from_iter(servers.iter().map(|server| server.project)).len() < 2 {
         return;
     }
 
-    servers.sort_by_key(|server| server.project() != client.project());
+    servers.sort_by_key(|server| Some(server.project) != client.project());
     let text = format!(
         "containers of different Compose projects have the name {name}, and it leads to {}; use a name that only one \
          project has, such as {}",
-        short_list(servers.iter().filter(|server| is_resolved(server)).map(|server| &server.name), MAX_LISTED),
+        short_list(servers.iter().filter(|server| server.is_resolved).map(|server| server.name), MAX_LISTED),
         servers[0].name
     );
     if report.cause.is_none() {

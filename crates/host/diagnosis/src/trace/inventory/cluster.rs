@@ -134,6 +134,10 @@ impl ClusterFacts {
         self.overlays.iter().find(|overlay| overlay.subnets.iter().any(|subnet| subnet.contains(&address)))
     }
 
+    pub(crate) fn has_other_host(&self, overlay: &KnownOverlay) -> bool {
+        self.hosts().any(|host| host.tunnel_addresses.contains_key(&overlay.vni))
+    }
+
     /// Whether the agent has set up the overlay on this host.
     pub(crate) fn is_joined(&self, overlay: &KnownOverlay) -> bool {
         self.status.iter().flat_map(|status| &status.networks).any(|network| network.vni == overlay.vni)

@@ -151,6 +151,11 @@ impl Inventory {
             }
         }
 
+        // The network namespace and the saved results outlive a container for a moment.
+        if container.state == State::Stopped {
+            self.containers.retain(|saved| saved.id != container.id);
+        }
+
         let has_same_netns = |known: &KnownContainer| container.has_netns() && known.inode == container.inode;
         let same_netns = self.containers.iter().position(has_same_netns);
         if let Some(index) = same_netns

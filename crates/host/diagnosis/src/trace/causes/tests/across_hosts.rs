@@ -9,7 +9,9 @@ use serde_json::json;
 use super::*;
 use crate::probes::cluster_ports::closed::{Direction, Refusal, group};
 use crate::probes::cluster_ports::needs::{Need, Traffic, Urgency};
+use crate::trace::causes::cluster::{examine_arrival, explain_idle_overlay};
 use crate::trace::causes::remote_containers::explain_pause;
+use crate::trace::causes::resolved_names::check_projects;
 use crate::trace::inventory::cluster::{ClusterFacts, KnownOverlay};
 
 fn cluster() -> ClusterFacts {
@@ -81,7 +83,7 @@ fn a_healthy_cluster_is_not_blamed() {
     assert!(host.explain_silence_of_web().is_none());
     assert_says(host.explain_missing_neighbour(), "no container has that address", "use the container's name");
     assert_says(host.explain_name("wbe"), "no container", "if you mean web, use that name");
-    assert_says(host.explain_name("postgres"), "other hosts may have it in inner", "");
+    assert_says(host.explain_name("postgres"), "in another network, such as inner", "");
 }
 
 #[test]
@@ -227,4 +229,43 @@ fn a_paused_container_does_not_count_as_reached() {
     cluster.status.as_mut().unwrap().networks[0].endpoints[0].endpoint.set_readiness(model::Readiness::Paused);
     let cause = cluster.into_host().connect("app", "web:80", |connection| explain_pause(connection, ip("10.1.2.2")));
     assert_says(cause, "web is paused", "unpause web on two");
+}
+
+#[test]
+fn a_client_that_this_host_has_not_heard_of_does_not_reach_its_server() {
+    let mut report = Report::default();
+    let host = ClusterFacts { status: None, ..cluster() }.into_host();
+    host.connect("10.1.2.9", "app:80", |connection| examine_arrival(connection, &mut report));
+    assert_says(report.cause, "where 10.1.2.9 is; overlay-agent does not answer", "cnm status");
+}
+
+#[test]
+fn closed_ports_are_named_for_an_overlay_without_a_container_here() {
+    let mut cluster = cluster();
+    let overlay = cluster.overlays[1].clone();
+    assert!(explain_idle_overlay(&cluster, &overlay).is_none());
+
+    cluster.second_host().ports[0].open = false;
+    assert_says(explain_idle_overlay(&cluster, &overlay), "VXLAN", "run `cnm status` on two, and open UDP port 4789");
+    cluster.own_ports.closed = group(vec![refusal(Traffic::Vxlan, Some("192.0.2.2"), Urgency::Later)]);
+    assert_says(
+        explain_idle_overlay(&cluster, &overlay),
+        "chain INPUT",
+        "ufw allow from 192.0.2.2 to any port 4789 proto udp",
+    );
+}
+
+#[test]
+fn another_hosts_project_shows_in_its_containers_name() {
+    for (remote, has_caveat) in [("papers-web-1", true), ("photos_web_2", false), ("old-web", false)] {
+        let mut cluster = cluster();
+        cluster.status.as_mut().unwrap().networks[0].endpoints[0].endpoint.names.insert(1, remote.into());
+        let mut host = cluster.into_host();
+        host.run("photos-web-1", &["shop"]).serve("photos", "web");
+        let mut report = Report::default();
+        host.connect("app", "web", |connection| {
+            check_projects(connection, &[ip("10.1.0.3"), ip("10.1.2.2")], &mut report)
+        });
+        assert_eq!(report.caveat.is_some(), has_caveat, "{remote}");
+    }
 }
