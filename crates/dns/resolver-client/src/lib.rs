@@ -45,6 +45,8 @@ pub const RESOLVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The resolver's address in containers where another DNS server uses 127.0.0.11. It is the same on every host, so
 /// that `docker run --dns` can name it.
 pub const ALTERNATIVE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
+/// The transaction id of the queries of `cnm trace`, which `cnm refused` does not count.
+pub const PROBE_QUERY_ID: u16 = 0xc4e7;
 
 /// A plugin's handle for container DNS: it writes the files with container names, and notifies `cnm-resolver`.
 #[derive(Debug)]

@@ -2,18 +2,21 @@
 
 use std::collections::HashMap;
 use std::fs;
-use std::time::SystemTime;
+use std::net::IpAddr;
+use std::time::{Duration, SystemTime};
 
 use cni_protocol::Error;
 use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::runtime::Runtime;
+use ipnet::IpNet;
 use model::keys::firewall::ALLOW_TO;
-use model::{AllowEntry, AllowList, AllowedPeer, NamePattern};
+use model::{AllowEntry, AllowList, AllowedPeer, NamePattern, PortRange};
 pub use netfilter::refusals::Refusal;
 use netfilter::{is_public_address, read_counted_refusals, refusals};
 use networks::store;
+use packet_trace::Namespace;
 use resolver_client::ResolvConf;
 
 /// Returns the name and the refusals of the network `argument`, or of each network with `allowTo`.
@@ -29,6 +32,7 @@ pub fn list(runtime: &Runtime, argument: Option<&str>) -> Result<Vec<(String, Ve
         }
     };
 
+    let host = Namespace::host()?;
     let mut by_network = Vec::new();
     for network in networks {
         let applied = netfilter::applied_allow_lists(&network.name, network.bridge_name().as_deref())?;
@@ -38,13 +42,18 @@ pub fn list(runtime: &Runtime, argument: Option<&str>) -> Result<Vec<(String, Ve
             Err(_) => Some(AllowList::default()),
         };
         if let Some(list) = list {
-            by_network.push((network.name.clone(), read(&network, list, &saved_results)?));
+            by_network.push((network.name.clone(), read(&host, &network, list, &saved_results)?));
         }
     }
     Ok(by_network)
 }
 
-fn read(network: &NetworkConfig, list: AllowList, saved_results: &[SavedResult]) -> Result<Vec<Refusal>, Error> {
+fn read(
+    host: &Namespace,
+    network: &NetworkConfig,
+    list: AllowList,
+    saved_results: &[SavedResult],
+) -> Result<Vec<Refusal>, Error> {
     let mut names = HashMap::new();
     for saved in attached_to(saved_results, &network.name) {
         names.extend(saved.ips().map(|address| (address.to_string(), container::name_or_sandbox(saved))));
@@ -57,10 +66,12 @@ fn read(network: &NetworkConfig, list: AllowList, saved_results: &[SavedResult])
     let current = CurrentList {
         list,
         changed: fs::metadata(&network.file).and_then(|metadata| metadata.modified()).ok(),
+        host_addresses: host.addresses.iter().map(|(_, address)| *address).collect(),
         search_domains: ResolvConf::parse(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default()).search,
     };
-    let missing = all.iter().filter_map(|refusal| {
-        Some(Refusal { destination: current.find_missing_entry(refusal, &all)?.to_string(), ..refusal.clone() })
+    let missing = all.iter().flat_map(|refusal| {
+        let entries = current.list_missing_entries(refusal, &all).into_iter();
+        entries.map(|entry| Refusal { destination: entry.to_string(), ..refusal.clone() })
     });
     Ok(refusals::merge(missing))
 }
@@ -70,42 +81,56 @@ struct CurrentList {
     list: AllowList,
     /// When the network's file was written.
     changed: Option<SystemTime>,
+    host_addresses: Vec<IpNet>,
     search_domains: Vec<String>,
 }
 
 impl CurrentList {
-    /// Returns the entry that would allow one of `all` refusals. `None` if the list has gained one.
-    fn find_missing_entry(&self, refusal: &Refusal, all: &[Refusal]) -> Option<AllowEntry> {
-        let refused = AllowList::parse_option(ALLOW_TO.name, &refusal.destination).ok()?.0.pop()?;
-        let AllowedPeer::Subnet(subnet) = refused.peer else {
-            let name = &refusal.destination;
-            let is_missing = self.list.limits_dns() && !self.list.has_name(name) && !self.is_from_search(name, all);
-            return is_missing.then_some(refused);
-        };
-
-        // `internet` and wildcards exclude some public addresses, too, so they cover only an earlier refusal.
-        let address = subnet.addr();
-        let is_earlier = self.changed.is_some_and(|changed| refusal.last < changed);
-        let name = refusal.name.as_deref().unwrap_or_default();
-        let is_covered =
-            self.list.0.iter().filter(|entry| entry.has_ports(refused.ports)).any(|entry| match &entry.peer {
-                AllowedPeer::Subnet(subnet) => subnet.contains(&address),
-                AllowedPeer::Host => linux::is_own_address(address) == Ok(true),
-                AllowedPeer::Internet => is_earlier && is_public_address(address),
-                AllowedPeer::Name(pattern) if pattern.is_wildcard => {
-                    is_earlier && is_public_address(address) && self.list.entries_for(name).any(|other| other == entry)
-                }
-                AllowedPeer::Name(pattern) => pattern.domain == name,
-            });
-        (!is_covered)
-            .then(|| AllowEntry { peer: NamePattern::exact(name).map_or(refused.peer, AllowedPeer::Name), ..refused })
+    /// Returns the entry that would allow one of `all` refusals, or one for each name of its address. Empty if the list
+    /// has gained such an entry.
+    fn list_missing_entries(&self, refusal: &Refusal, all: &[Refusal]) -> Vec<AllowEntry> {
+        let mut entries = AllowList::parse_option(ALLOW_TO.name, &refusal.destination).unwrap_or_default().0;
+        entries.retain(|refused| match refused.peer {
+            AllowedPeer::Subnet(subnet) => !self.covers(refusal, subnet.addr(), refused.ports),
+            _ => {
+                self.list.limits_dns()
+                    && !self.list.has_name(&refusal.destination)
+                    && !self.is_from_search(refusal, all)
+            }
+        });
+        let Some(&AllowEntry { ports, .. }) = entries.first() else { return entries };
+        let names = refusal.names.iter().filter_map(|name| NamePattern::exact(name));
+        let by_name = Vec::from_iter(names.map(|name| AllowEntry { peer: AllowedPeer::Name(name), ports }));
+        if by_name.is_empty() { entries } else { by_name }
     }
 
-    /// Whether a C library has made up `name`, by appending a search domain to a name that is listed or refused.
-    fn is_from_search(&self, name: &str, all: &[Refusal]) -> bool {
-        let domains = self.search_domains.iter().map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
-        let mut stems = domains.filter_map(|domain| name.strip_suffix(&domain)?.strip_suffix('.'));
-        stems.any(|stem| self.list.has_name(stem) || all.iter().any(|other| other.destination == stem))
+    fn covers(&self, refusal: &Refusal, address: IpAddr, ports: Option<PortRange>) -> bool {
+        let is_internet = is_public_address(address) && !self.host_addresses.iter().any(|own| own.contains(&address));
+        let of_names = refusal.names.iter().flat_map(|name| self.list.entries_for(name));
+        let entries = self.list.0.iter().filter(|entry| entry.name().is_none()).chain(of_names);
+        entries.filter(|entry| entry.has_ports(ports)).any(|entry| match &entry.peer {
+            AllowedPeer::Subnet(subnet) => subnet.contains(&address),
+            AllowedPeer::Host => self.host_addresses.iter().any(|own| own.addr() == address),
+            // A refusal despite this entry has another reason, such as DNAT.
+            AllowedPeer::Internet => is_internet && self.changed.is_some_and(|changed| refusal.last < changed),
+            AllowedPeer::Name(pattern) => is_internet || !pattern.is_wildcard,
+        })
+    }
+
+    /// Whether a C library has made up a refused name, by appending a search domain. A container's own search domain
+    /// shows by a refusal of the shorter name in the same moment.
+    fn is_from_search(&self, refusal: &Refusal, all: &[Refusal]) -> bool {
+        const MOMENT: Duration = Duration::from_secs(1);
+        let name = &refusal.destination;
+        name.match_indices('.').map(|(dot, _)| (&name[..dot], &name[dot + 1..])).any(|(stem, domain)| {
+            let is_hosts = self.search_domains.iter().any(|own| own.trim_end_matches('.').eq_ignore_ascii_case(domain));
+            let is_same_lookup = |other: &Refusal| {
+                other.container == refusal.container
+                    && (other.last - MOMENT..other.last + MOMENT).contains(&refusal.last)
+            };
+            is_hosts && self.list.has_name(stem)
+                || all.iter().any(|other| other.destination == stem && (is_hosts || is_same_lookup(other)))
+        })
     }
 }
 
@@ -113,18 +138,25 @@ impl CurrentList {
 mod tests {
     use super::*;
 
-    /// Returns what `list` lacks for an earlier refusal.
-    fn missing(list: &str, destination: &str, name: Option<&str>) -> String {
+    /// Returns what `list` lacks for an earlier refusal. The container has asked for `docs.example` at the same time.
+    fn missing(list: &str, destination: &str, names: Option<&str>) -> String {
         let list = AllowList::parse_option(ALLOW_TO.name, list).unwrap();
-        let current = CurrentList { list, changed: Some(SystemTime::now()), search_domains: vec!["lan".into()] };
+        let current = CurrentList {
+            list,
+            changed: Some(SystemTime::now()),
+            host_addresses: Vec::new(),
+            search_domains: vec!["lan".into()],
+        };
+        let names = names.unwrap_or_default().split_whitespace().map(str::to_owned).collect();
         let refusal = Refusal {
             container: "app".into(),
             destination: destination.into(),
-            name: name.map(str::to_owned),
+            names,
             count: 1,
             last: SystemTime::UNIX_EPOCH,
         };
-        current.find_missing_entry(&refusal, &[]).map(|entry| entry.to_string()).unwrap_or_default()
+        let other = Refusal { destination: "docs.example".into(), ..refusal.clone() };
+        Vec::from_iter(current.list_missing_entries(&refusal, &[other]).iter().map(ToString::to_string)).join(",")
     }
 
     #[test]
@@ -132,6 +164,7 @@ mod tests {
         assert_eq!(missing("none", "git.example", None), "git.example");
         assert_eq!(missing("git.example", "nas.lan", None), "nas.lan");
         assert_eq!(missing("git.example", "git.example.lan", None), "");
+        assert_eq!(missing("git.example", "docs.example.corp", None), "");
         for list in ["git.example:443", "*.example", "internet:443"] {
             assert_eq!(missing(list, "git.example", None), "");
         }
@@ -142,6 +175,10 @@ mod tests {
         assert_eq!(missing("git.example:443", "203.0.113.1:22", Some("git.example")), "git.example:22");
         assert_eq!(missing("*.example,internet", "10.0.0.1:22", Some("git.example")), "git.example:22");
         assert_eq!(missing("203.0.113.0/24:53", "203.0.113.1:53/udp", None), "203.0.113.1:53/udp");
+        assert_eq!(
+            missing("*.example:443", "203.0.113.1:22", Some("a.example b.example")),
+            "a.example:22,b.example:22"
+        );
         for list in ["git.example:22", "*.example", "internet:1-100", "203.0.113.0/24"] {
             assert_eq!(missing(list, "203.0.113.1:22", Some("git.example")), "");
         }

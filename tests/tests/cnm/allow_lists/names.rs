@@ -91,6 +91,11 @@ fn each_network_that_lists_a_name_learns_it_and_any_network_forwards() {
     assert_response(&app, "h6.test", TYPE::A, "198.51.100.6");
     assert_open(&neighbour, &["198.51.100.5:80", "198.51.100.6:80"]);
 
+    // The default route is in the network that lacks the name.
+    assert_refused(&app, &["198.51.100.6:80"]);
+    assert!(site.cnm("refused box").contains(" h6.test:80 "));
+    site.assert_reports("trace app h6.test:80", "allowTo of the network box has no entry for h6.test:80");
+
     site.cnm("connect other app");
     assert_response(&app, "h7.test", TYPE::A, "198.51.100.7");
     assert_refused(&neighbour, &["198.51.100.7:80"]);

@@ -2,7 +2,7 @@
 
 use cnm_tests::Plugins;
 use cnm_tests::connectivity::allow_lists::{assert_open, assert_refused};
-use cnm_tests::connectivity::listed_names::assert_names_open;
+use cnm_tests::connectivity::listed_names::{RESOLVER, assert_names_open};
 
 use super::names::site_with;
 use super::{DRIVERS, Site};
@@ -34,11 +34,14 @@ fn the_lists_of_0_6_0_hold_after_the_upgrade_and_end_with_their_containers() {
 #[test]
 fn after_a_flush_0_6_0_restores_the_list_without_its_names() {
     let released = Plugins::released("0.6.0");
-    let (site, _server, app) = site_with("h5.test,10.1.2.20");
+    let (site, server, app) = site_with("h5.test,10.1.2.20");
     assert_names_open(&app, &["h5.test:80"]);
     site.run("nft flush ruleset");
+    site.kill_processes("cnm-resolver");
     // The repair also reports the network's file as invalid.
     let _ = site.try_run(&format!("env NETCONFPATH=/run/conf CNI_PATH={0} {0}/cnm repair", released.directory()));
     assert_open(&app, &["10.1.2.20:80"]);
     assert_refused(&app, &["198.51.100.5:80", "198.51.100.6:80"]);
+    assert_eq!(app.resolve(RESOLVER, "secret.test"), Ok(Vec::new()));
+    assert!(!server.was_asked_for("secret"));
 }

@@ -133,7 +133,7 @@ impl ListWriter {
     /// Records a refused name. The query waits for that, because the resolver ends with the last container.
     pub(crate) async fn record(self: &Rc<Self>, container: String, name: &str) {
         let refusal =
-            Refusal { container, destination: name.to_owned(), name: None, count: 1, last: SystemTime::now() };
+            Refusal { container, destination: name.to_owned(), names: Vec::new(), count: 1, last: SystemTime::now() };
         let _ = timeout(MAX_RECORDING, self.refusals.push(refusal, Rc::clone(self).record_all())).await;
     }
 

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use model::{KernelError, NamePattern};
+use resolver_client::PROBE_QUERY_ID;
 
 use super::lookup::Sender;
 use crate::allow_lists::{AllowLists, ListWriter};
@@ -64,7 +65,8 @@ impl<'a> Permission<'a> {
     /// add is recorded: a container must not make them paste `internet` or `*.com`.
     pub(super) fn into_records(self, query: &Query, sender: Sender<'_>) -> Vec<(Rc<ListWriter>, String)> {
         let is_reverse = query.name.ends_with(".in-addr.arpa") || query.name.ends_with(".ip6.arpa");
-        if !self.open.is_empty() || is_reverse || NamePattern::exact(&query.name).is_none() {
+        let is_probe = query.id() == PROBE_QUERY_ID.to_be_bytes();
+        if !self.open.is_empty() || is_probe || is_reverse || NamePattern::exact(&query.name).is_none() {
             return Vec::new();
         }
         self.refusing.into_iter().map(|(network, writer)| (writer, name_sender(network, sender))).collect()

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use model::Family;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use resolver_client::PROBE_QUERY_ID;
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 
 use crate::namespace::Namespace;
-use crate::probe::random;
 
 /// The port of DNS servers.
 pub const DNS_PORT: u16 = 53;
@@ -193,7 +193,7 @@ fn send(namespace: &Namespace, query: Query, name: &str) -> io::Result<(UdpSocke
 
 fn build(family: Family, name: &str) -> io::Result<Vec<u8>> {
     let kind = if family.is_v6() { TYPE::AAAA } else { TYPE::A };
-    let mut query = Packet::new_query(random() as u16);
+    let mut query = Packet::new_query(PROBE_QUERY_ID);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     // `false` clears the unicast-response bit, which only mDNS uses.
     query.questions.push(Question::new(Name::new_unchecked(name), kind.into(), CLASS::IN.into(), false));

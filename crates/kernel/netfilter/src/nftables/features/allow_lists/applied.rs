@@ -25,6 +25,8 @@ use super::{INTERFACES, ListsId};
 pub const ALLOW_LISTS_DIRECTORY: &str = "/run/cnm-allow-lists";
 /// COMPAT(0.6.0): the end of the name of an empty file which keeps that release's resolver from forwarding queries.
 const NO_WAY_OUT: &str = ".none";
+/// COMPAT(0.6.0): the same for a list with names. That release's repair keeps this file.
+const ONLY_NAMES: &str = ".names.none";
 /// The end of the name of a file that is being written.
 const TEMPORARY: &str = ".new";
 
@@ -147,7 +149,10 @@ pub(crate) fn write(id: &ListsId, lists: &AllowLists, version: &str) -> Result<(
     file::replace(&path(""), &path(TEMPORARY), format(lists, version).as_bytes(), Access::Public, Durability::Volatile)
         .map_err(io)?;
     let limits_dns = lists.to.as_ref().is_some_and(AllowList::limits_dns);
-    if limits_dns { fs::write(path(NO_WAY_OUT), "") } else { file::remove(&path(NO_WAY_OUT)) }.map_err(io)
+    for (suffix, is_wanted) in [(NO_WAY_OUT, !lists.has_names()), (ONLY_NAMES, lists.has_names())] {
+        if limits_dns && is_wanted { fs::write(path(suffix), "") } else { file::remove(&path(suffix)) }.map_err(io)?;
+    }
+    Ok(())
 }
 
 /// Returns the ids of a network's lists that have a file.
@@ -155,7 +160,8 @@ pub(crate) fn list_ids(network: &str) -> Result<BTreeSet<ListsId>, KernelError> 
     list_ids_by_hash(&OwnerTag::network_hash(network))
 }
 
-fn list_ids_by_hash(hash: &str) -> Result<BTreeSet<ListsId>, KernelError> {
+/// Like [`list_ids`], for the networks whose hashes begin with `hash`.
+pub(super) fn list_ids_by_hash(hash: &str) -> Result<BTreeSet<ListsId>, KernelError> {
     let directory = run_path(ALLOW_LISTS_DIRECTORY);
     let io = |error| KernelError::io(format!("read {}", directory.display()), &error);
     let mut ids = BTreeSet::new();

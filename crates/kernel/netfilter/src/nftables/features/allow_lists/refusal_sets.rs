@@ -4,15 +4,16 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
-use model::{AllowEntry, AllowedPeer, Family, KernelError, NamePattern, PortRange, Protocol};
+use model::{AllowEntry, AllowedPeer, Family, KernelError, PortRange, Protocol};
 use nf_tables::definition::{PROBE_TTL, set};
 use nf_tables::private_table::commit_in_chunks;
 use nf_tables::wire::DataType::{self, Ipv4, Ipv6, Port};
 use nf_tables::wire::{CountedElement, Element, Expression, Nft, Rule, Selector, Set, Step, Value, intern};
 
+use super::ListsId;
+use super::applied::{self, SavedLists};
 use super::learned::PairFile;
 use super::refusals::{self, MAX_RECORDS, Refusal, RefusalKind};
-use super::{ListsId, applied};
 
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -70,8 +71,7 @@ pub(crate) fn save(nft: &mut Nft, id: &ListsId, name_of: &dyn Fn(&str) -> Option
 fn read(nft: &mut Nft, id: &ListsId) -> Result<Vec<(Element, Refusal)>, KernelError> {
     let counted = [nft.counted_elements(of(id, Family::V4))?, nft.counted_elements(of(id, Family::V6))?].concat();
     let now = SystemTime::now();
-    let pairs = if counted.is_empty() { Vec::new() } else { PairFile::read(id)?.pairs };
-    let names = HashMap::<_, _>::from_iter(pairs.iter().map(|(name, address)| (*address, name)));
+    let names = if counted.is_empty() { HashMap::new() } else { read_names(id)? };
 
     let mut refusals = Vec::new();
     for CountedElement { element, packets, remaining } in counted {
@@ -83,13 +83,34 @@ fn read(nft: &mut Nft, id: &ListsId) -> Result<Vec<(Element, Refusal)>, KernelEr
         let refusal = Refusal {
             container: source.to_string(),
             destination: AllowEntry { peer: AllowedPeer::Subnet(address.into()), ports }.to_string(),
-            name: names.get(&address).and_then(|name| NamePattern::exact(name)).map(|name| name.domain),
+            names: names.get(&address).cloned().unwrap_or_default(),
             count: packets,
             last: now - TIMEOUT.saturating_sub(remaining),
         };
         refusals.push((element, refusal));
     }
     Ok(refusals)
+}
+
+/// Returns the latest names of each learned address. A container may have resolved a name in another of its networks.
+fn read_names(id: &ListsId) -> Result<HashMap<IpAddr, Vec<String>>, KernelError> {
+    const MAX_NAMES: usize = 4;
+    let mut all = HashMap::new();
+    if !SavedLists::of(id)?.is_some_and(|saved| saved.lists.has_names()) {
+        return Ok(all);
+    }
+    // The network's own names come last, and so replace the others.
+    for source in applied::list_ids_by_hash("")?.iter().filter(|other| *other != id).chain([id]) {
+        let mut by_address = HashMap::<_, Vec<String>>::new();
+        for (name, address) in PairFile::read(source)?.pairs.into_iter().rev() {
+            let names = by_address.entry(address).or_default();
+            if names.len() < MAX_NAMES {
+                names.push(name);
+            }
+        }
+        all.extend(by_address);
+    }
+    Ok(all)
 }
 
 /// Returns the source, the destination and the port.

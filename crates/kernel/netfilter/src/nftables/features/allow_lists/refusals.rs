@@ -1,5 +1,5 @@
 //! The files with what each network's `allowTo` has refused. A line is `MILLISECONDS COUNT CONTAINER DESTINATION`, and
-//! may end in a learned name of the destination.
+//! may end in learned names of the destination.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -34,8 +34,8 @@ pub struct Refusal {
     pub container: String,
     /// The destination, as an entry of `allowTo`.
     pub destination: String,
-    /// The name for which the network has learned the destination's address.
-    pub name: Option<String>,
+    /// The names for which the destination's address was learned.
+    pub names: Vec<String>,
     /// The number of queries or packets.
     pub count: u64,
     /// The time of the last attempt.
@@ -50,15 +50,15 @@ impl Refusal {
             count: fields.next()?.parse().ok()?,
             container: fields.next()?.to_owned(),
             destination: fields.next()?.to_owned(),
-            name: fields.next().map(str::to_owned),
+            names: fields.map(str::to_owned).collect(),
         })
     }
 
     fn to_line(&self) -> String {
         let time = self.last.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let container = self.container.replace(|character: char| !character.is_ascii_graphic(), "?");
-        let name = self.name.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
-        format!("{time} {} {container} {}{name}\n", self.count, self.destination)
+        let names = String::from_iter(self.names.iter().map(|name| format!(" {name}")));
+        format!("{time} {} {container} {}{names}\n", self.count, self.destination)
     }
 }
 
