@@ -221,7 +221,7 @@ fn a_firewall_that_had_no_lists_at_the_start_never_deletes_them() {
         assert_refused(&app, &["10.97.0.1:80"]);
 
         write(json!({"type": later_name, "allowTo": ["interent"]}));
-        site.assert_reports("repair", "host names");
+        site.assert_reports("repair", "allowTo: entry \"interent\"");
         assert_refused(&app, &["10.97.0.1:80"]);
 
         write(json!({"type": later_name}));
@@ -292,7 +292,7 @@ fn the_last_applied_lists_outlive_a_flush_and_another_containers_del() {
         site.cnm("disconnect box peer");
 
         site.set_list("allowTo", "interent");
-        site.assert_reports("repair", "host names");
+        site.assert_reports("repair", "allowTo: entry \"interent\"");
         site.around.assert_allow_to(&app);
     }
 }
