@@ -66,6 +66,9 @@ pub(super) fn read(runtime: &Runtime, network: &NetworkConfig, plugin: &str, key
 /// Saves the values that a repair has `applied`, once one differs from the configuration `at_add`.
 pub(crate) fn save_applied(at_add: &NetworkConfig, applied: &NetworkConfig) {
     for (plugin, key) in keys::live().filter(|(_, key)| !ALLOW_LIST_KEYS.contains(&key.name)) {
+        if !applied.has_plugin(PluginKind::from_name(plugin)) {
+            continue;
+        }
         let value = applied.value_of(plugin, key.name);
         let path = applied_path(applied, key.name);
         if value != at_add.value_of(plugin, key.name) || !matches!(path.try_exists(), Ok(false)) {
