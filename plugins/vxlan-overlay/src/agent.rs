@@ -64,9 +64,9 @@ impl LocalSettings<'_> {
     /// - In any other network, ADD uses the host subnets that this host already has. The new container reaches only
     ///   local containers until the agent starts.
     pub(crate) fn ask(&self, request: &Request, context: &Context<'_>) -> Result<Response, Error> {
-        let response = send(context, &self.to_agent_request(request)?)
-            .map_err(|error| error.to_string())
-            .and_then(|line| Json::parse(line.as_bytes()).map_err(|error| format!("its response is invalid: {error}")));
+        let response = send(context, &self.to_agent_request(request)?).and_then(|line| {
+            Json::parse(line.as_bytes()).map_err(|error| io::Error::other(format!("its response is invalid: {error}")))
+        });
         let response = match &response {
             Ok(response) => Node::root(response),
             Err(reason) if self.pod_network && request.command == Command::Add => {
@@ -77,7 +77,7 @@ impl LocalSettings<'_> {
                     ));
             }
             Err(reason) => {
-                let host_subnets = self.read_saved_host_subnets(request, context)?;
+                let host_subnets = self.read_saved_host_subnets(request, context, reason)?;
                 report_missing_agent(request, context, reason)?;
                 return Ok(Response { has_answered: false, has_old_firewall_layout: false, host_subnets });
             }
@@ -133,12 +133,17 @@ impl LocalSettings<'_> {
             && context.host.link(&device).map_err(kernel_error)?.is_none())
     }
 
-    /// Reads this host's host subnets from the agent's state file. Used while the agent is stopped. `None` has the same
-    /// meaning as in [`Response::host_subnets`].
+    /// Reads this host's host subnets from the agent's state file, after a request to the agent has failed with
+    /// `reason`. `None` has the same meaning as in [`Response::host_subnets`].
     ///
     /// # Errors
     /// If this host needs a reservation but has none yet, or if another host may have taken its ranges over.
-    fn read_saved_host_subnets(&self, request: &Request, context: &Context<'_>) -> Result<Option<HostSubnets>, Error> {
+    fn read_saved_host_subnets(
+        &self,
+        request: &Request,
+        context: &Context<'_>,
+        reason: &io::Error,
+    ) -> Result<Option<HostSubnets>, Error> {
         let divided = self.divided();
         let file = read_state_file(request, context, &format!("{}.json", self.vxlan.vni))?;
         if divided.is_empty() {
@@ -175,8 +180,12 @@ impl LocalSettings<'_> {
             return Ok(None);
         }
         let subnets = divided.iter().map(|(subnet, _)| subnet.to_string()).collect::<Vec<_>>().join(" and ");
+        let problem = match reason.kind() {
+            io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => "does not run".to_owned(),
+            _ => format!("does not answer ({reason})"),
+        };
         let msg = format!(
-            "overlay-agent does not run, so this host cannot give containers addresses: no range in {subnets} is \
+            "overlay-agent {problem}, so this host cannot give containers addresses: no range in {subnets} is \
              reserved for this host"
         );
         Err(Error::new(code, msg).with_details(RESTART_AGENT))
@@ -249,7 +258,7 @@ fn parse_host_subnets(response: &Node<'_>) -> Result<Option<HostSubnets>, Error>
 /// - STATUS returns an error, but only if the caller asks for all problems, as `cnm status` does.
 /// - ADD succeeds. For a container, it prints a warning to stderr for the runtime's log.
 /// - All other commands ignore the problem.
-fn report_missing_agent(request: &Request, context: &Context<'_>, reason: &str) -> Result<(), Error> {
+fn report_missing_agent(request: &Request, context: &Context<'_>, reason: &io::Error) -> Result<(), Error> {
     match request.command {
         Command::Status if request.asks_for_all_problems() => {
             let msg = format!("overlay-agent does not answer: {reason}");

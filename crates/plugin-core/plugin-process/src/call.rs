@@ -71,8 +71,7 @@ fn refuse_misplaced_allow_lists(plugin_type: &str, request: &Request) -> Result<
     Ok(())
 }
 
-/// Timeout for a response from `overlay-agent`, after which the agent counts as not running. The agent closes
-/// connections after the same time.
+/// Timeout for a response from `overlay-agent`. The agent closes connections after the same time.
 const OVERLAY_AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends a line of JSON to `overlay-agent` on this host, and returns its response.
@@ -82,8 +81,12 @@ const OVERLAY_AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn ask_overlay_agent(request: &str) -> io::Result<String> {
     let stream = UnixStream::connect(OVERLAY_AGENT_SOCKET)
         .or_else(|error| UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).map_err(|_| error))?;
-    let response = socket::ask(&stream, request, Framing::Line, OVERLAY_AGENT_TIMEOUT)?;
-    if response.is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(response) }
+    match socket::ask(&stream, request, Framing::Line, OVERLAY_AGENT_TIMEOUT) {
+        Ok(response) if response.is_empty() => Err(io::ErrorKind::UnexpectedEof.into()),
+        // A socket reports a timeout as "Resource temporarily unavailable", which would mislead the user.
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(io::ErrorKind::TimedOut.into()),
+        outcome => outcome,
+    }
 }
 
 /// Checks whether this host or its default gateway has `address`, in which case a container on the host's LAN must not

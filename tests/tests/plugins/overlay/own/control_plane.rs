@@ -176,3 +176,11 @@ fn without_the_agent_a_cluster_host_needs_a_valid_claim_of_its_host_subnet() {
     site.assert_add_fails(&with_agent(), 11, &words);
     assert_eq!(site.reserved_addresses("blue"), [""; 0]);
 }
+
+#[test]
+fn add_without_a_claim_says_that_the_agent_has_timed_out() {
+    let site = Site::new();
+    site.write_file("/var/lib/cni/overlay-agent/id", "7");
+    let _silent = site.enter(|| UnixListener::bind("/run/overlay-agent.sock").expect("bind the agent's socket"));
+    site.assert_add_fails(&with_agent(), 11, &["overlay-agent does not answer (timed out)", "no range in"]);
+}

@@ -1,4 +1,4 @@
-//! The advice that `vxlan-overlay` gives when `overlay-agent` does not run.
+//! The advice that `vxlan-overlay` gives when `overlay-agent` does not answer.
 
 use std::cell::RefCell;
 use std::io::ErrorKind;
@@ -17,7 +17,12 @@ use super::OverlaySetup;
 const AGENT_ID: &str = "/var/lib/cni/overlay-agent/id";
 
 /// Returns the error for a configuration with the additional `keys`, on a host that has only `files` and no agent.
-fn error_without_agent(mut kernel: FakeKernel, command: Command, keys: &str, files: &[&str]) -> Error {
+fn error_without_agent(kernel: FakeKernel, command: Command, keys: &str, files: &[&str]) -> Error {
+    error_after(ErrorKind::NotFound, kernel, command, keys, files)
+}
+
+/// Like [`error_without_agent`], but each request to the agent fails with `failure`.
+fn error_after(failure: ErrorKind, mut kernel: FakeKernel, command: Command, keys: &str, files: &[&str]) -> Error {
     let conf = format!(
         r#"{{"cniVersion": "1.1.0", "name": "web", "type": "vxlan-overlay", "vni": 94, {keys},
             "ipam": {{"type": "host-local", "subnet": "10.94.0.0/16"}}}}"#
@@ -30,11 +35,8 @@ fn error_without_agent(mut kernel: FakeKernel, command: Command, keys: &str, fil
         }
     };
     let kernel = RefCell::new(&mut kernel);
-    let context = Context {
-        overlay_agent: &|_| Err(ErrorKind::NotFound.into()),
-        read_file: &read_file,
-        ..driver_tests::context(&kernel)
-    };
+    let context =
+        Context { overlay_agent: &|_| Err(failure.into()), read_file: &read_file, ..driver_tests::context(&kernel) };
     Overlay::parse(&driver_tests::request(command, "one", conf.into()), &context).unwrap_err()
 }
 
@@ -73,6 +75,20 @@ fn a_member_of_a_cluster_is_told_to_restart_the_agent() {
         let error = error_without_agent(host_with_uplink(), command, keys, &files);
         assert!(!error.msg.contains("cnm cluster"), "{error}");
         assert_eq!(error.details, "run: systemctl restart overlay-agent");
+    }
+}
+
+#[test]
+fn only_an_agent_without_a_listening_socket_is_said_not_to_run() {
+    for (failure, expected) in [
+        (ErrorKind::NotFound, "overlay-agent does not run, so"),
+        (ErrorKind::ConnectionRefused, "overlay-agent does not run, so"),
+        (ErrorKind::TimedOut, "overlay-agent does not answer (timed out), so"),
+        (ErrorKind::PermissionDenied, "overlay-agent does not answer (permission denied), so"),
+    ] {
+        let error = error_after(failure, host_with_uplink(), Command::Add, r#""underlay": "up0""#, &[AGENT_ID]);
+        assert_eq!(error.code, Code::TryAgain, "{error}");
+        assert!(error.msg.starts_with(expected), "{error}");
     }
 }
 
