@@ -151,7 +151,9 @@ fn describe_containers(RevertReport { handed_over, to_restart, networks_to_chang
 /// outcome; nothing has been removed yet.
 fn confirm_plan(plan: &Cleared) -> Result<(), Error> {
     if !plan.networks.is_empty() {
-        eprintln!("These networks will be deleted: {}", plan.networks.join(", "));
+        // stderr has no buffer. Write the line in one piece, so that the echo of an early answer cannot split it.
+        let line = format!("These networks will be deleted: {}\n", plan.networks.join(", "));
+        eprint!("{line}");
     }
     if plan.has_left_cluster {
         eprintln!("This host will leave its cluster.");
