@@ -32,8 +32,8 @@ pub(crate) fn choose_unused_networks(
     }
 
     let names: Vec<&str> = unused.iter().map(|network| network.name.as_str()).collect();
-    eprintln!("No container uses these networks: {}", names.join(", "));
-    Ok(if confirm("Remove them?")? { unused } else { Vec::new() })
+    let question = format!("No container uses these networks: {}\nRemove them?", names.join(", "));
+    Ok(if confirm(&question)? { unused } else { Vec::new() })
 }
 
 /// Runs `cnm prune [NETWORK]`, which removes the stale links, firewall rules and address reservations of a network.
