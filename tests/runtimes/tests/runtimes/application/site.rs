@@ -14,12 +14,16 @@ const LAST_RELEASE: &str = "0.6.0";
 /// The address of every external name. The LAN's router has it.
 pub(super) const INTERNET: [u8; 4] = [198, 51, 100, 2];
 
-/// The files of the images, beside busybox. A stopping replica asks for a name, as its last requests would.
+/// A replica's process. When it stops, it asks for a name, as its last requests would. Its trap first ignores the
+/// signal, because systemd also sends it to the processes that the trap starts.
+const APP: &str = r#"
+trap 'trap "" TERM; sleep 1; nslookup -type=a app.front. && echo resolved >>/log/stops; exit 0' TERM
+httpd -p 8000 -h /www; sleep 9999 & wait
+"#;
+
+/// The files of the images, beside busybox.
 const IMAGE_FILES: [(&str, &str); 5] = [
-    (
-        "app",
-        "trap 'sleep 1; nslookup -type=a app.front. && echo resolved >>/log/stops; exit 0' TERM\nhttpd -p 8000 -h /www; sleep 9999 & wait",
-    ),
+    ("app", APP),
     ("db", "trap 'exit 0' TERM; httpd -p 5432 -h /www; sleep 9999 & wait"),
     ("www/cgi-bin/order", "#!/bin/sh\necho; echo $(wget -qO- db:5432/row) $(cat /etc/hostname)"),
     ("www/health", ""),
