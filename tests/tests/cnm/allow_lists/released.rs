@@ -9,7 +9,16 @@ use super::{DRIVERS, Site};
 
 #[test]
 fn the_lists_of_0_6_0_hold_after_the_upgrade_and_end_with_their_containers() {
-    let released = Plugins::released("0.6.0");
+    assert_lists_hold_after_the_upgrade("0.6.0");
+}
+
+#[test]
+fn the_lists_of_0_7_0_hold_after_the_upgrade_and_end_with_their_containers() {
+    assert_lists_hold_after_the_upgrade("0.7.0");
+}
+
+fn assert_lists_hold_after_the_upgrade(version: &str) {
+    let released = Plugins::released(version);
     let old_cnm = format!("env NETCONFPATH=/run/conf CNI_PATH={0} {0}/cnm", released.directory());
     for driver in DRIVERS {
         let site = Site::with_driver(driver);

@@ -49,6 +49,11 @@ fn containers_of_0_6_0_stay_connected() {
 }
 
 #[test]
+fn containers_of_0_7_0_stay_connected() {
+    assert_upgrade(&Plugins::released("0.7.0"), &all_networks(), &[]);
+}
+
+#[test]
 fn install_replaces_the_daemons_of_0_2_0() {
     super::daemons::assert_daemons_are_replaced(&Plugins::released("0.2.0"));
 }
@@ -74,6 +79,11 @@ fn install_replaces_the_daemons_of_0_6_0() {
 }
 
 #[test]
+fn install_replaces_the_daemons_of_0_7_0() {
+    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.7.0"));
+}
+
+#[test]
 fn installing_0_2_0_downgrades_the_daemons() {
     super::daemons::assert_goes_back_to(&Plugins::released("0.2.0"));
 }
@@ -96,6 +106,11 @@ fn installing_0_5_0_downgrades_the_daemons() {
 #[test]
 fn installing_0_6_0_downgrades_the_daemons() {
     super::daemons::assert_goes_back_to(&Plugins::released("0.6.0"));
+}
+
+#[test]
+fn installing_0_7_0_downgrades_the_daemons() {
+    super::daemons::assert_goes_back_to(&Plugins::released("0.7.0"));
 }
 
 #[test]
@@ -159,6 +174,11 @@ fn overlays_of_0_5_0_work_before_and_after_the_agent_is_restarted() {
 #[test]
 fn overlays_of_0_6_0_work_before_and_after_the_agent_is_restarted() {
     assert_overlays_work("0.6.0");
+}
+
+#[test]
+fn overlays_of_0_7_0_work_before_and_after_the_agent_is_restarted() {
+    assert_overlays_work("0.7.0");
 }
 
 fn assert_overlays_work(version: &str) {

@@ -31,12 +31,17 @@ fn an_encrypted_overlay_survives_the_upgrade_from_0_3_0_and_earlier() {
 }
 
 #[test]
-fn an_encrypted_overlay_survives_the_upgrade_from_later_releases() {
-    assert_connections_stay_and_are_encrypted(["0.4.0", "0.5.0", "0.6.0"]);
+fn an_encrypted_overlay_survives_the_upgrade_from_0_4_0_and_0_5_0() {
+    assert_connections_stay_and_are_encrypted(["0.4.0", "0.5.0"]);
 }
 
-/// Upgrades one host with each version. With more hosts on the emulated processor, the agents miss their timeouts.
-fn assert_connections_stay_and_are_encrypted(versions: [&'static str; 3]) {
+#[test]
+fn an_encrypted_overlay_survives_the_upgrade_from_later_releases() {
+    assert_connections_stay_and_are_encrypted(["0.6.0", "0.7.0"]);
+}
+
+/// Upgrades one host with each version. With more than three emulated hosts, the agents miss their timeouts.
+fn assert_connections_stay_and_are_encrypted<const HOSTS: usize>(versions: [&'static str; HOSTS]) {
     require_features(&[Feature::WireGuard]);
     let cluster = Cluster::build(Plan::hosts(versions.len()).switched());
     let mut agents = Agents::configure(&cluster);

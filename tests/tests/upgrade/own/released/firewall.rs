@@ -79,6 +79,11 @@ fn a_repair_of_0_6_0_takes_over_the_standby_rules_and_its_del_leaves_none() {
     assert_release_takes_over_the_standby_rules("0.6.0");
 }
 
+#[test]
+fn a_repair_of_0_7_0_takes_over_the_standby_rules_and_its_del_leaves_none() {
+    assert_release_takes_over_the_standby_rules("0.7.0");
+}
+
 fn assert_release_takes_over_the_standby_rules(version: &str) {
     let released = Plugins::released(version);
     let host = Host::new();

@@ -38,6 +38,11 @@ fn containers_of_0_6_0_stay_connected() {
     assert_containers_survive_the_upgrade(Engine::Docker, "0.6.0");
 }
 
+#[test]
+fn containers_of_0_7_0_stay_connected() {
+    assert_containers_survive_the_upgrade(Engine::Docker, "0.7.0");
+}
+
 /// Copies binaries to `/root/NAME` on the host.
 fn unpack(host: &Host, plugins: &Plugins, name: &str) {
     plugins.copy_to(host, &format!("/root/{name}"));
