@@ -36,6 +36,34 @@ fn printed_name(kind: &str) -> &str {
 }
 
 #[test]
+fn a_whole_network_file_is_refused_with_a_command_that_selects_an_entry() {
+    let host = Host::new();
+    let one = host.sandbox("one");
+    host.write_file("/run/file", include_str!("../../../conf-examples/bridge.conflist"));
+    let run = |input: &str, command: &str, kind: &str| {
+        let directory = host.plugins().directory();
+        let variables = format!("CNI_CONTAINERID=one CNI_NETNS=/run/netns/one CNI_IFNAME=eth0 CNI_PATH={directory}");
+        host.start("sh", &["-c", &format!("{input} | CNI_COMMAND={command} {variables} {directory}/{kind}")]).finish()
+    };
+    let before = host.snapshot();
+
+    let mut error = json!(null);
+    for kind in PLUGINS {
+        for command in ["ADD", "CHECK", "DEL"] {
+            let refused = run("cat /run/file", command, kind);
+            error = serde_json::from_str(&refused.text()).unwrap();
+            assert_eq!((refused.status.code(), &error["code"]), (Some(1), &json!(7)), "{kind} {command}");
+            assert!(refused.text().contains("expects one entry"), "{kind} {command}: {error}");
+        }
+    }
+    host.assert_unchanged(&before);
+
+    let (_, remedy) = error["details"].as_str().unwrap().rsplit_once(": ").unwrap();
+    let _ = run(&remedy.replace("FILE", "/run/file"), "ADD", "bridge").expect_success();
+    one.assert_reaches("10.90.0.1");
+}
+
+#[test]
 fn all_plugins_support_all_versions() {
     let host = Host::new();
     for kind in PLUGINS {

@@ -160,6 +160,7 @@ fn read_request(environment: Environment, stdin: &mut dyn FnMut() -> io::Result<
         command.map_err(|name| Error::new(Code::InvalidEnvironment, format!("unknown CNI_COMMAND: {name}")))?;
     let version = root.string("cniVersion").map_err(|error| error.context("decoding version from network config"))?;
     let version = check_version(command, version.unwrap_or_default())?;
+    refuse_plugin_list(&root)?;
     Ok(Request {
         command,
         container_id,
@@ -174,6 +175,18 @@ fn read_request(environment: Environment, stdin: &mut dyn FnMut() -> io::Result<
         network,
         version,
     })
+}
+
+/// Fails if the configuration is a whole `.conflist`. The plugin would find none of its keys, and use their defaults.
+fn refuse_plugin_list(conf: &Node<'_>) -> Result<(), Error> {
+    if conf.get("type")?.is_some() || conf.get("plugins")?.is_none() {
+        return Ok(());
+    }
+    let msg = "stdin has a whole network file (.conflist), but a plugin expects one entry of its list `plugins`";
+    Err(Error::config(msg).with_details(
+        "pass this plugin's entry with the file's cniVersion and name; for the first entry, that is the output of: \
+         jq '{cniVersion, name} + .plugins[0]' FILE",
+    ))
 }
 
 fn parse_conf(bytes: &[u8]) -> Result<Json, Error> {
