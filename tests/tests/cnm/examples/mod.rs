@@ -85,6 +85,28 @@ fn connect_and_disconnect(file: &Path) {
     assert_eq!(links(&host), before, "{name}");
 }
 
+#[test]
+fn the_general_examples_and_the_built_in_bridge_publish_ports() {
+    let files = ["bridge", "dual-stack", "limited", "names", "ptp", "overlay", "overlay-peers", "overlay-evpn/overlay"];
+    for file in files.map(Some).into_iter().chain([None]) {
+        let host = TestHost::new();
+        let outside = host.outside();
+        host.run("ip address add 192.0.2.1/24 dev eth0");
+        let mut name = "bridge".to_owned();
+        if let Some(file) = file {
+            let conf = parse(&directory().join(format!("{file}.conflist")));
+            host.write_file("/run/conf/example.conflist", conf.to_string());
+            name = conf["name"].as_str().unwrap().to_owned();
+        }
+        let web = host.sandbox("web");
+        let _server = web.echo_on(80);
+
+        let _ = host.run_cnm(&format!("connect {name} web -p 8080:80")).expect_success();
+        assert!(outside.query_tcp(("198.51.100.1", 8080)).is_some(), "{file:?}");
+        host.cnm(&format!("disconnect {name} web"));
+    }
+}
+
 /// CRI-O calls GC for every file, and Multus passes a result of the highest offered version on to containerd 1.6.
 #[test]
 fn the_examples_are_safe_beside_cri_o_and_multus() {

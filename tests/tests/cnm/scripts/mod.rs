@@ -44,7 +44,8 @@ mod smoke {
             let releases: Vec<_> = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
             assert!(!releases.is_empty());
             for release in releases {
-                let golden: Vec<Value> = serde_json::from_slice(&fs::read(&release).unwrap()).unwrap();
+                let mut golden: Vec<Value> = serde_json::from_slice(&fs::read(&release).unwrap()).unwrap();
+                append_portmap_to_built_in_bridge(&mut golden);
                 assert!(golden.len() <= outputs.len(), "a command was removed from commands.txt");
                 for (old, new) in golden.iter().zip(&outputs) {
                     compare(
@@ -70,6 +71,19 @@ mod smoke {
         assert_eq!(count_differences(json!({"a": null}), json!({})), 1);
         assert_eq!(count_differences(json!({"a": "1"}), json!({"a": 1})), 1);
         assert_eq!(count_differences(json!([1]), json!([1, 2])), 1);
+    }
+}
+
+/// Corrects what `cnm inspect bridge` has printed before 0.8.0, when that network could not publish ports.
+fn append_portmap_to_built_in_bridge(golden: &mut [Value]) {
+    let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
+    for network in golden.iter_mut().filter_map(|output| output["stdout"].as_array_mut()).flatten() {
+        if network["Name"] == "bridge"
+            && let Some(Value::Array(plugins)) = network.get_mut("Plugins")
+            && !plugins.contains(&portmap)
+        {
+            plugins.push(portmap.clone());
+        }
     }
 }
 
