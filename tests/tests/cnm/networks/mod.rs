@@ -3,6 +3,7 @@
 mod create;
 mod later_uplink;
 mod overlay;
+mod plugin_names;
 mod readiness;
 mod remove;
 mod unknown_keys;

@@ -51,8 +51,8 @@ pub(crate) struct CreateArguments {
     /// Name of the new network
     #[arg(value_name = "NETWORK")]
     pub(crate) name: String,
-    /// Network driver: bridge, macvlan, ipvlan, overlay, or the name of another CNI plugin. With another plugin, -o
-    /// sets that plugin's configuration keys
+    /// Network driver: bridge, macvlan, ipvlan, overlay (or vxlan-overlay), or the name of another CNI plugin. With
+    /// another plugin, -o sets that plugin's configuration keys
     #[arg(short, long, default_value = "bridge", value_parser = parse_driver, add = ArgValueCandidates::new(candidates::drivers))]
     pub(crate) driver: Driver,
     /// Subnet, like 10.7.0.0/24. Can be repeated; containers get an address from each subnet
@@ -99,8 +99,8 @@ pub(crate) struct CreateArguments {
     /// Succeed without changes if the network exists
     #[arg(long)]
     pub(crate) ignore: bool,
-    /// How containers get addresses: default (from the subnet), dhcp (from the LAN's DHCP server), none (no addresses),
-    /// or the name of another IPAM plugin
+    /// How containers get addresses: default (from the subnet; also called host-local or host-local-ipam), dhcp (from
+    /// the LAN's DHCP server), none (no addresses), or the name of another IPAM plugin
     #[arg(long, value_name = "DRIVER", default_value = "default", value_parser = parse_ipam_driver)]
     pub(crate) ipam_driver: String,
     /// Configuration key for the IPAM plugin. The value is a string or JSON. Can be repeated

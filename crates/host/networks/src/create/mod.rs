@@ -6,6 +6,7 @@
 pub mod checks;
 pub mod defaults;
 pub mod next_hops;
+mod plugin_names;
 mod pool;
 pub mod remote_overlays;
 pub mod settings;
@@ -59,6 +60,8 @@ pub struct CreateOptions {
 /// # Errors
 /// If the name or a subnet is already in use, or a setting is invalid. Nothing is created in that case.
 pub fn create(runtime: &Runtime, mut new: NewNetwork, flags: &CreateOptions) -> Result<NetworkConfig, Error> {
+    let flags = &mut flags.clone();
+    plugin_names::resolve(&mut new, flags)?;
     if let Some(interface) = &flags.interface_name {
         new.options.insert(new.driver.interface_option().to_owned(), interface.clone());
     }

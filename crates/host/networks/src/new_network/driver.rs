@@ -5,8 +5,10 @@
 
 use cni_runtime::runtime::Runtime;
 
+/// The second name of the plugin `host-local`.
+pub(crate) const HOST_LOCAL_IPAM: &str = "host-local-ipam";
 /// The known IPAM plugins.
-const IPAM_PLUGINS: [&str; 5] = ["host-local", "host-local-ipam", "static", "dhcp", "whereabouts"];
+const IPAM_PLUGINS: [&str; 5] = ["host-local", HOST_LOCAL_IPAM, "static", "dhcp", "whereabouts"];
 /// Binaries in the plugin directory that cannot be a driver, because they create no interface for a container.
 const WITHOUT_INTERFACE: [&str; 12] = [
     "bandwidth",
@@ -134,6 +136,7 @@ pub fn parse_driver(text: &str) -> Result<Driver, String> {
                  another network with this driver"
                 .to_owned())
         }
+        _ if text == Driver::Overlay.plugin() => Ok(Driver::Plugin(Driver::Overlay.plugin())),
         _ if IPAM_PLUGINS.contains(&text) => Err(format!("`{text}` only assigns addresses; use --ipam-driver {text}")),
         _ if WITHOUT_INTERFACE.contains(&text) => Err(format!("{expected} that connects containers, like ptp")),
         // Leak the name, so that `Driver` can be `Copy`. A process parses only a few driver names.
@@ -148,7 +151,7 @@ pub fn parse_driver(text: &str) -> Result<Driver, String> {
 pub fn parse_ipam_driver(text: &str) -> Result<String, String> {
     let is_other_plugin = [&WITHOUT_INTERFACE[..], &NOT_ROUTED_BY_HOST, &OTHER_DRIVERS].concat().contains(&text);
     match text {
-        "default" | "host-local" | "none" | "dhcp" => Ok(text.to_owned()),
+        "default" | "host-local" | HOST_LOCAL_IPAM | "none" | "dhcp" => Ok(text.to_owned()),
         _ if !is_other_plugin && Runtime::from_environment().has_plugin(text) => Ok(text.to_owned()),
         _ => Err("expected default, dhcp or none, or an IPAM plugin that is installed".into()),
     }

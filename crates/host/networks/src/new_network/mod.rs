@@ -23,6 +23,7 @@ pub(crate) use conflist::{derived_vni, dns_plugin};
 pub use description::{Families, NewNetwork, NewSubnet};
 pub(crate) use document::EndpointSettings;
 pub use document::{Conflist, OWN_HOST_OPTIONS};
+pub(crate) use driver::HOST_LOCAL_IPAM;
 pub use driver::{Driver, IpamDriver, parse_driver, parse_ipam_driver};
 pub(crate) use ipam::complete_default_routes;
 pub use option_help::option_help;
