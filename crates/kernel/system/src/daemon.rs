@@ -71,9 +71,10 @@ impl Daemon<'_> {
         let program = std::path::absolute(self.program)?.into_os_string();
         let direct_command: Vec<OsString> =
             [program].into_iter().chain(self.arguments.iter().map(Into::into)).collect();
-        let systemd_command = self.systemd_run().map(|prefix| [prefix, direct_command.clone()].concat());
 
-        for command in systemd_command.into_iter().chain([direct_command]) {
+        // The empty prefix starts the daemon without systemd.
+        for prefix in self.systemd_run_prefixes().into_iter().chain([Vec::new()]) {
+            let command = [prefix, direct_command.clone()].concat();
             if wait_until_ready(self.spawn(&command)?, &mut is_ready)? {
                 return Ok(());
             }
@@ -81,39 +82,50 @@ impl Daemon<'_> {
         Err(io::Error::other(fs::read_to_string(self.log).unwrap_or_default().trim()))
     }
 
-    /// Returns the `systemd-run` prefix that starts the daemon in its own unit, or `None` without systemd.
+    /// Returns the `systemd-run` prefixes that start the daemon in its own unit, in the order in which to try them.
     ///
-    /// Without its own unit, the daemon would be killed when systemd stops the caller's unit or login session. The type
-    /// of the daemon's unit depends on the caller's namespaces:
+    /// Without its own unit, the daemon would be killed when systemd stops the caller's unit or login session. There
+    /// are two types of units:
     ///
-    /// - If the caller is in systemd's namespaces, the unit is a service, which systemd restarts after a crash.
-    /// - Otherwise the unit is a scope, which keeps the daemon in the caller's namespaces. A service would run in
-    ///   systemd's namespaces. Without its default dependencies, the scope outlives the containers at a shutdown.
-    fn systemd_run(&self) -> Option<Vec<OsString>> {
+    /// - systemd restarts a service after a crash. But a service runs in systemd's namespaces, and systemd must be
+    ///   allowed to execute the binary, which SELinux may deny.
+    /// - A scope keeps the caller's namespaces and permissions. Without its default dependencies, the scope outlives
+    ///   the containers at a shutdown.
+    fn systemd_run_prefixes(&self) -> Vec<Vec<OsString>> {
         if !has_systemd() {
-            return None;
+            return Vec::new();
         }
-        let systemd_run = programs::find("systemd-run", "systemd").ok()?;
+        let Ok(systemd_run) = programs::find("systemd-run", "systemd") else { return Vec::new() };
         let namespace = |process: &str, kind: &str| fs::read_link(format!("/proc/{process}/ns/{kind}")).ok();
         let shares_systemd_namespaces = ["mnt", "net", "pid", "user"]
             .into_iter()
             .all(|kind| namespace("self", kind).is_some_and(|inode| Some(inode) == namespace("1", kind)));
 
         let name = self.name;
-        let options = if shares_systemd_namespaces {
-            format!(
+        let mut units = Vec::new();
+        if shares_systemd_namespaces {
+            // With `Type=exec`, systemd-run fails if the binary cannot be executed. The exit status is 203 then.
+            units.push(format!(
                 "--unit={name}-{} --setenv={DAEMON_NAME}={name} -pSyslogIdentifier={name} -pLimitNOFILE=524288 \
-                 -pRestart=on-failure -pRestartSec=300ms -pStartLimitIntervalSec=0",
+                 -pType=exec -pRestart=on-failure -pRestartPreventExitStatus=203 -pRestartSec=300ms \
+                 -pStartLimitIntervalSec=0",
                 std::process::id()
-            )
-        } else if is_in_user_namespace() {
+            ));
+        }
+        if is_in_user_namespace() && !shares_systemd_namespaces {
             // The caller is rootless, so use the user's instance of systemd. A shutdown stops all its other slices.
-            "--user --scope --slice=-.slice -pDefaultDependencies=no".to_owned()
+            units.push("--user --scope --slice=-.slice -pDefaultDependencies=no".to_owned());
         } else {
-            "--scope -pDefaultDependencies=no".to_owned()
-        };
-        let options = ["--quiet", "--collect"].into_iter().chain(options.split(' ')).map(OsString::from);
-        Some([systemd_run.into_os_string()].into_iter().chain(options).collect())
+            units.push("--scope -pDefaultDependencies=no".to_owned());
+        }
+
+        let mut prefixes = Vec::new();
+        for options in units {
+            let mut prefix = vec![systemd_run.clone().into_os_string(), "--quiet".into(), "--collect".into()];
+            prefix.extend(options.split(' ').map(OsString::from));
+            prefixes.push(prefix);
+        }
+        prefixes
     }
 
     /// Starts a command in a session of its own, without the environment and the OOM score of the container runtime.

@@ -7,6 +7,27 @@ mod own {
         use cnm_tests::{Host, Root};
 
         #[test]
+        fn names_resolve_although_systemd_may_not_execute_the_resolver() {
+            for root in [Root::debian_12(), Root::debian_13()] {
+                let host = Host::with_root(&root);
+                host.plugins().copy_to(&host, "/root/cnm");
+                host.write_file("/etc/resolv.conf", "nameserver 127.0.0.1\n");
+                let denial = "[Service]\nNoExecPaths=/opt/cni/bin\n";
+                host.write_file("/etc/systemd/system/cnm-resolver-.service.d/denied.conf", denial);
+                let systemd = Systemd::start(Machine::new(Box::new(host), &[]));
+                systemd.run("/root/cnm/cnm install");
+                systemd.run("systemctl stop cnm-repair");
+                systemd.run("cnm create --subnet 172.18.0.0/24 web");
+                systemd.run("cnm sandbox create one");
+
+                systemd.run("systemd-run --service-type=oneshot /usr/local/bin/cnm connect web one");
+
+                assert!(systemd.run("ip netns exec one getent hosts one").starts_with("172.18.0.2"));
+                assert_eq!(systemd.run("systemctl list-units --all --no-legend cnm-resolver-*.service"), "");
+            }
+        }
+
+        #[test]
         fn del_is_complete_although_its_child_is_killed() {
             let systemd = Systemd::start(Machine::new(Box::new(Host::with_root(&Root::debian_13())), &[]));
             // systemd hides the temporary directory, in which the checkout may be.
