@@ -21,10 +21,9 @@ fn entries_are_added_and_removed_and_the_rest_of_the_file_stays() {
     assert_eq!(site.cnm("update box --remove allowTo=Internet,10.1.2.20:5432/tcp").trim(), "box: allowTo=none");
     assert_refused(&app, &["10.1.2.20:5432"]);
     assert_ne!(read(), before);
-    assert!(
-        site.cnm("status")
-            .contains("lists in force for box: allowTo=none; allowFrom=10.1.2.20\nlists in force for other: not set")
-    );
+    let status = site.cnm("status");
+    assert!(status.contains("lists in force for box: allowTo=none; allowFrom=10.1.2.20\n"), "{status}");
+    assert!(!status.contains("lists in force for other"), "{status}");
 
     thread::scope(|scope| {
         for line in ["update box --add allowTo=internet", "update box --add allowTo=10.1.2.20:5432"] {
@@ -94,7 +93,8 @@ fn a_repair_restores_the_lists_before_the_masquerading() {
         let site = Site::with_driver(driver);
         let _containers = [site.app(), site.connect("box", "peer", "")];
         site.run("nft flush ruleset");
-        assert!(site.run_cnm("status").text().contains("lists in force for box: not set"));
+        let status = site.run_cnm("status").text();
+        assert!(status.contains("problem: network box") && !status.contains("lists in force for box"), "{status}");
         site.cnm("repair");
 
         // The kernel numbers a table's objects in the order of their creation.

@@ -5,6 +5,13 @@ use serde_json::json;
 use crate::test_host::TestHost;
 
 #[test]
+fn an_empty_host_gets_a_note() {
+    let graph = TestHost::new().run_cnm("graph");
+    assert_eq!(graph.expect_success(), "");
+    assert!(graph.error_text().contains("nothing to draw"), "{graph:?}");
+}
+
+#[test]
 fn containers_ports_and_problems_are_drawn() {
     let host = TestHost::new();
     let _sandboxes = ["one", "two"].map(|name| host.sandbox(name));
@@ -74,7 +81,8 @@ fn only_published_ports_are_listed() {
     assert!(printed.contains("8081/tcp") && !printed.contains("8080/tcp"), "{printed}");
     assert_eq!(host.cnm_json("graph web")[0]["containers"][0]["ports"], json!(["8081→80/tcp"]));
 
-    // The built-in network has no `portmap`.
-    host.cnm(&format!("connect bridge two --cap {}", json!({"portMappings": [{"hostPort": 82, "containerPort": 80}]})));
-    assert_eq!(host.cnm_json("graph bridge")[0]["containers"][0]["ports"], json!([]));
+    // This network has no `portmap`.
+    host.add_bridge_network("plain");
+    host.cnm(&format!("connect plain two --cap {}", json!({"portMappings": [{"hostPort": 82, "containerPort": 80}]})));
+    assert_eq!(host.cnm_json("graph plain")[0]["containers"][0]["ports"], json!([]));
 }

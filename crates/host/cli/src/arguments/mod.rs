@@ -64,7 +64,7 @@ The exit status is 1 if the command has failed, and 2 if the command line is wro
 /// Manage the networks of containers, with the commands of `docker network`
 #[derive(Debug, Parser)]
 #[command(name = "cnm", override_usage = "cnm [OPTIONS] <COMMAND>", after_help = MAIN_HELP)]
-#[command(max_term_width = HELP_WIDTH, disable_version_flag = true)]
+#[command(max_term_width = HELP_WIDTH, disable_version_flag = true, arg_required_else_help = true)]
 struct Arguments {
     /// Print the result, or the error, as JSON
     #[arg(long, global = true, display_order = 100)]

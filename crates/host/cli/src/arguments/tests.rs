@@ -125,7 +125,8 @@ fn create_has_the_options_of_docker_and_podman() {
 #[test]
 fn errors_say_what_to_do() {
     for (line, text) in [
-        ("", "a command is missing"),
+        ("", "Commands:\n  create "),
+        ("--json", "a command is missing"),
         ("conect n s", "'connect'"),
         ("network creat", "'create'"),
         ("connect", "<NETWORK>"),

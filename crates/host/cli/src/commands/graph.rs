@@ -66,6 +66,10 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
         networks.push(network);
     }
 
+    if networks.is_empty() && status.hosts.is_empty() {
+        runtime.note("there is nothing to draw: no network was created, and no container is connected");
+    }
+
     let length = if arguments.no_trunc { Length::Full } else { Length::Short };
     let text = if arguments.svg {
         svg::draw(&cluster::hosts(&networks, &status, length), &networks, length)

@@ -61,7 +61,7 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     Ok(Output::new(text, json!(report)).with_problems(&report.findings.problems))
 }
 
-/// Says which allow-lists are in force in a network.
+/// Says which allow-lists are in force in a network. Empty if it has none.
 fn lists_line(network: &str, lists: Option<&ListsInForce>) -> String {
     const MAX_ENTRIES: usize = 10;
 
@@ -74,7 +74,7 @@ fn lists_line(network: &str, lists: Option<&ListsInForce>) -> String {
     }
     let state = match lists {
         None => "unknown".to_owned(),
-        Some(_) if options.is_empty() => "not set".to_owned(),
+        Some(_) if options.is_empty() => return String::new(),
         Some(_) => options.join("; "),
     };
     format!("lists in force for {network}: {state}\n")
