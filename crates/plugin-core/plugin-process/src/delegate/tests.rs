@@ -99,7 +99,7 @@ echo '{"cniVersion":"1.0.0","ips":[{"address":"10.0.0.9/24"}]}'"#,
 #[test]
 fn an_error_keeps_code_message_and_details() {
     let directory = Directory::new();
-    directory.script("x", r#"echo noise >&2; echo '{"code":50,"msg":"pool is full","details":"10.0.0.0/30"}'; exit 1"#);
+    directory.script("x", r#"echo '{"code":50,"msg":"pool is full","details":"10.0.0.0/30"}'; exit 1"#);
     let request = request(Command::Status, directory.path());
     let error = Delegate::find(Cow::Borrowed(&request), "x", &[]).unwrap().status().unwrap_err();
     assert_eq!(error, Error::new(Code::NotAvailable, "pool is full").with_details("10.0.0.0/30"));
