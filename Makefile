@@ -96,10 +96,11 @@ image: all cnm-kubernetes ## build the container image for Kubernetes
 
 # ---- Try it
 
-demo: needs-namespaces ## show containers on a bridge, and an allow-list
+demo: needs-namespaces ## show the six plugins with real traffic
 	@scripts/install-packages demo
-	scripts/dev-bin --without-daemons $(LOCKED)
-	BIN="$(DEV_BIN)" scripts/as-root $@ demo/bridge
+	@echo "building the plugins; the first build takes a few minutes"
+	@scripts/dev-bin --without-daemons --quiet $(LOCKED)
+	@BIN="$(DEV_BIN)" scripts/as-root $@ demo/plugins
 
 demo-overlay: needs-root ## show an overlay across three hosts (root)
 	@scripts/install-packages demo

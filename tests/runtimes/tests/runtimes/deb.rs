@@ -54,7 +54,7 @@ fn the_demonstration_succeeds_with_the_installed_programs() {
         let _ = copied.expect_success();
         host.run(&format!("mkdir {copy}/bin"));
         host.run(&format!("cp -P --symbolic-link --recursive /usr/lib/cni/. /usr/bin/cnm {copy}/bin"));
-        let output = host.run(&format!("env BIN={copy}/bin {copy}/demo/bridge"));
+        let output = host.run(&format!("env BIN={copy}/bin {copy}/demo/plugins"));
         assert!(output.contains("all checks passed"), "{output}");
     }
 }

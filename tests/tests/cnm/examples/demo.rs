@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use cnm_tests::Plugins;
+use cnm_tests::{Host, Plugins};
 use tempfile::TempDir;
 
 /// Creates a directory like `bin`, with the plugins under test and `cnm`.
@@ -37,10 +37,31 @@ fn run_demo(name: &str) -> String {
 }
 
 #[test]
-fn demo_bridge() {
-    let text = run_demo("bridge");
-    assert!(text.contains("alice to bob: 3 of 3 answered"), "{text}");
-    assert!(text.contains("in the LAN: refused"), "{text}");
+fn demo_plugins() {
+    let text = run_demo("plugins");
+    for plugin in ["bridge", "host-local-ipam", "macvlan", "host", "none", "vxlan-overlay"] {
+        assert!(text.contains(&format!(r#""type": "{plugin}""#)), "{plugin}: {text}");
+    }
+    for wanted in ["CNI_COMMAND=ADD", "laptop → 192.0.2.1:8080: alice responds", "grace responds", "DROPPED: allowTo"]
+    {
+        assert!(text.contains(wanted), "{wanted}: {text}");
+    }
+    assert!(text.lines().count() < 120, "{text}");
+}
+
+#[test]
+fn demo_plugins_names_the_parts_that_the_kernel_lacks() {
+    let host = Host::new();
+    let ip =
+        "#!/bin/sh\ncase $* in *'type macvlan'* | *'type vxlan'*) exit 2 ;; esac\nPATH=${PATH#*:} exec ip \"$@\"\n";
+    host.write_file("/etc/stubs/ip", ip);
+    host.run("chmod +x /etc/stubs/ip");
+
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../demo/plugins");
+    let text = host.run(&format!("env PATH=/etc/stubs:/usr/bin BIN={} {script}", host.plugins().directory()));
+
+    assert!(text.contains("not shown: this kernel lacks macvlan") && text.contains("DROPPED"), "{text}");
+    assert!(text.ends_with("no check failed; 2 part(s) not shown\n"), "{text}");
 }
 
 #[test]
