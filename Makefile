@@ -56,7 +56,7 @@ ALL_TESTS := $(LOCKED) --workspace --features privileged
 .DEFAULT_GOAL := all
 .PHONY: all demo demo-overlay demo-evpn demo-docker cluster quick test test-more test-without-root test-files test-slow test-released test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
 	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb dist test-arm64 install uninstall clean help
-.PHONY: cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes bench-rules test-main-paths needs-cargo needs-namespaces needs-root
+.PHONY: cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes bench-rules test-main-paths test-vm-main-paths needs-cargo needs-namespaces needs-root
 
 # These prerequisites come first, so that a target fails before it installs or builds anything.
 
@@ -134,7 +134,7 @@ test: needs-namespaces ## cargo test, real traffic, and the main paths
 	@scripts/install-packages test
 	@test "$$(scripts/privileges $@)" != real-root || scripts/install-packages real-root
 ifeq ($(T),)
-	$(WITH_DEV) scripts/test $(LOCKED)
+	@$(WITH_DEV) scripts/test $(LOCKED)
 else
 	@scripts/tool --install cargo-nextest
 	$(CARGO) fetch $(LOCKED)
@@ -228,7 +228,12 @@ test-reference: needs-root all
 # Run the tests that need another kernel, in a virtual machine.
 test-vm: needs-root all
 	@scripts/install-packages test-vm
-	scripts/test-vm $(LOCKED)
+	scripts/test-vm vm $(LOCKED)
+
+# Run the tests of test-vm that CI runs.
+test-vm-main-paths: needs-root all
+	@scripts/install-packages test-vm
+	scripts/test-vm vm-main-paths $(LOCKED)
 
 # List small changes of crates/plugin-core/lifecycle that its tests do not notice (hours; needs nextest); installs cargo-mutants.
 mutants:

@@ -52,7 +52,7 @@ jobs:
           && '["demo test test-without-root", "test-more", "test-slow", "test-released", "test-docker28", "test-kubernetes", "test-vm", "test-podman6", "test-reference", "test-arm64"]'
           || github.ref_type == 'tag'
           && '["demo test test-without-root", "test-more", "test-slow", "test-released", "test-docker28", "test-kubernetes", "test-vm"]'
-          || '["demo test test-without-root", "test-more", "test-main-paths", "test-kubernetes"]') }}
+          || '["demo test test-without-root", "test-more", "test-main-paths test-vm-main-paths", "test-kubernetes"]') }}
     env:
       PROPTEST_RNG_SEED: ${{ github.event_name == 'schedule' && github.run_id || 1 }}
     steps:
@@ -74,7 +74,7 @@ jobs:
           path: target/registry
           key: registry-${{ hashFiles('Cargo.lock') }}
       - name: Cache the binaries of earlier releases
-        if: contains(fromJSON('["test-main-paths", "test-slow", "test-docker28", "test-kubernetes", "test-vm", "test-podman6"]'), matrix.targets)
+        if: contains(fromJSON('["test-main-paths test-vm-main-paths", "test-slow", "test-docker28", "test-kubernetes", "test-vm", "test-podman6"]'), matrix.targets)
         uses: actions/cache@v4
         with:
           path: target/released

@@ -9,25 +9,29 @@ fn network() -> Conf {
     Conf::new("ipvlan", "lan").version("1.1.0").with("master", "eth0").range_set(v4)
 }
 
-#[test]
-fn containers_have_the_masters_mac_and_reach_its_network() {
-    require_features(&[Feature::Ipvlan]);
-    let host = Host::new();
-    let lan = Lan::new(&host);
-    host.prepare_network(&network());
-    let (one, two) = (host.sandbox("one"), host.sandbox("two"));
-    let before = host.snapshot();
-    let first = host.add(&network(), &one).result();
-    let second = host.add(&network(), &two).result();
-    assert_eq!(one.link("eth0").kind, "ipvlan");
-    assert_eq!(one.link("eth0").mac, host.link("eth0").mac);
-    lan.station.assert_reaches(first.ip());
-    one.assert_reaches(second.ip());
-    host.check(&network().prev_result(&first), &one).succeeds_silently();
-    host.del(&network(), &one).succeeds_silently();
-    lan.station.assert_reaches(second.ip());
-    host.gc(&network()).succeeds_silently();
-    host.assert_unchanged(&before);
+mod main_path {
+    use super::*;
+
+    #[test]
+    fn containers_have_the_masters_mac_and_reach_its_network() {
+        require_features(&[Feature::Ipvlan]);
+        let host = Host::new();
+        let lan = Lan::new(&host);
+        host.prepare_network(&network());
+        let (one, two) = (host.sandbox("one"), host.sandbox("two"));
+        let before = host.snapshot();
+        let first = host.add(&network(), &one).result();
+        let second = host.add(&network(), &two).result();
+        assert_eq!(one.link("eth0").kind, "ipvlan");
+        assert_eq!(one.link("eth0").mac, host.link("eth0").mac);
+        lan.station.assert_reaches(first.ip());
+        one.assert_reaches(second.ip());
+        host.check(&network().prev_result(&first), &one).succeeds_silently();
+        host.del(&network(), &one).succeeds_silently();
+        lan.station.assert_reaches(second.ip());
+        host.gc(&network()).succeeds_silently();
+        host.assert_unchanged(&before);
+    }
 }
 
 #[test]

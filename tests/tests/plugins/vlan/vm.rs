@@ -16,20 +16,25 @@ fn lan(host: &Host) -> Lan {
     lan
 }
 
-#[test]
-fn a_container_is_in_the_vlan_with_the_mac_address_of_the_master() {
-    require_features(&[Feature::VlanDevices]);
-    let host = Host::new();
-    let lan = lan(&host);
-    let (one, result) = host.attach(&network(), "one");
-    assert_eq!((one.link("eth0").kind.as_str(), one.link("eth0").mac), ("vlan", host.link("eth0").mac));
-    lan.station.assert_reaches(result.ip());
-    host.check(&network().prev_result(&result), &one).succeeds_silently();
-    let two = host.sandbox("two");
-    host.add(&network(), &two).fails_with(999, &["eth0 has an interface for this VLAN already", "id: one", "macvlan"]);
-    host.del(&network(), &one).succeeds_silently();
-    lan.station.assert_cannot_reach(result.ip());
-    host.add(&network(), &two).succeeds();
+mod main_path {
+    use super::*;
+
+    #[test]
+    fn a_container_is_in_the_vlan_with_the_mac_address_of_the_master() {
+        require_features(&[Feature::VlanDevices]);
+        let host = Host::new();
+        let lan = lan(&host);
+        let (one, result) = host.attach(&network(), "one");
+        assert_eq!((one.link("eth0").kind.as_str(), one.link("eth0").mac), ("vlan", host.link("eth0").mac));
+        lan.station.assert_reaches(result.ip());
+        host.check(&network().prev_result(&result), &one).succeeds_silently();
+        let two = host.sandbox("two");
+        host.add(&network(), &two)
+            .fails_with(999, &["eth0 has an interface for this VLAN already", "id: one", "macvlan"]);
+        host.del(&network(), &one).succeeds_silently();
+        lan.station.assert_cannot_reach(result.ip());
+        host.add(&network(), &two).succeeds();
+    }
 }
 
 #[test]

@@ -74,64 +74,69 @@ fn assert_tunnels_are_closed(host: &Node, target: &str) {
     assert!(forwards("cnmwg") && !forwards("eth0"), "{}", host.run("ip -6 rule"));
 }
 
-#[test]
-fn an_encrypted_overlay_sends_nothing_in_clear_text_and_excludes_hosts_without_the_new_key() {
-    require_features(&[Feature::WireGuard]);
-    let cluster = Cluster::build(Plan::hosts(3).switched());
-    let mut agents = Agents::configure(&cluster);
-    let seed = cluster.host(1).vtep(Family::V4).to_string();
-    for host in cluster.hosts() {
-        configure(host, host.label(), &seed, &[AGENT_KEY]);
-        agents.restart(host);
-    }
-    for host in cluster.hosts() {
-        agents.wait_for_hosts(host, 2);
-    }
-    let network = Overlay::new("shop", 94).with("bridge", "ov94");
-    let mut capture = cluster.router().capture();
-    let conf = shop().with("ingress", true);
-    let containers: Vec<_> = cluster.hosts().map(|host| host.attach(&conf, &format!("web{}", host.number()))).collect();
-    cluster.assert_tables_exact(&network, &[1, 2, 3]);
-    let [(one, at_one), (two, at_two), (three, _)] = &containers[..] else { panic!("three containers") };
-    three.assert_reaches(at_one.ip());
-    // This also sends packets of the largest size.
-    one.assert_transfers_to(two, at_two.ip(), 100_000);
-    assert_eq!(one.link("eth0").mtu, 1500 - 80 - 70);
-    assert_port_on_every_host(&cluster, two, at_two);
-    let status = agents.status(cluster.host(1));
-    assert!(
-        status["hosts"].as_array().is_some_and(|hosts| hosts.iter().all(|host| host["encryption"] == "all")),
-        "{status}"
-    );
-    assert_no_clear_text(&mut capture);
-    let target = cluster.host(1).addresses("cnmwg")[0].address.addr().to_string();
-    assert_tunnels_are_closed(cluster.host(2), &target);
+mod main_path {
+    use super::*;
 
-    change_address(cluster.host(2), &at_two.mac("eth0").expect("a MAC address"), cluster.host(1));
-    one.assert_reaches(at_two.ip());
-
-    // While `cnmwg` is down, the packets must not leave in clear text by the default route.
-    agents.kill(cluster.host(1));
-    cluster.host(1).run("ip link set cnmwg down");
-    one.assert_cannot_reach(at_two.ip());
-    assert_no_clear_text(&mut capture);
-    agents.restart(cluster.host(1));
-    one.assert_reaches(at_two.ip());
-
-    for keys in [&[AGENT_KEY, NEW_KEY][..], &[NEW_KEY, AGENT_KEY], &[NEW_KEY]] {
-        for number in [1, 2] {
-            let host = cluster.host(number);
-            configure(host, host.label(), &seed, keys);
-            agents.reload(host);
-            one.assert_reaches(at_two.ip());
+    #[test]
+    fn an_encrypted_overlay_sends_nothing_in_clear_text_and_excludes_hosts_without_the_new_key() {
+        require_features(&[Feature::WireGuard]);
+        let cluster = Cluster::build(Plan::hosts(3).switched());
+        let mut agents = Agents::configure(&cluster);
+        let seed = cluster.host(1).vtep(Family::V4).to_string();
+        for host in cluster.hosts() {
+            configure(host, host.label(), &seed, &[AGENT_KEY]);
+            agents.restart(host);
         }
+        for host in cluster.hosts() {
+            agents.wait_for_hosts(host, 2);
+        }
+        let network = Overlay::new("shop", 94).with("bridge", "ov94");
+        let mut capture = cluster.router().capture();
+        let conf = shop().with("ingress", true);
+        let containers: Vec<_> =
+            cluster.hosts().map(|host| host.attach(&conf, &format!("web{}", host.number()))).collect();
+        cluster.assert_tables_exact(&network, &[1, 2, 3]);
+        let [(one, at_one), (two, at_two), (three, _)] = &containers[..] else { panic!("three containers") };
+        three.assert_reaches(at_one.ip());
+        // This also sends packets of the largest size.
+        one.assert_transfers_to(two, at_two.ip(), 100_000);
+        assert_eq!(one.link("eth0").mtu, 1500 - 80 - 70);
+        assert_port_on_every_host(&cluster, two, at_two);
+        let status = agents.status(cluster.host(1));
+        assert!(
+            status["hosts"].as_array().is_some_and(|hosts| hosts.iter().all(|host| host["encryption"] == "all")),
+            "{status}"
+        );
+        assert_no_clear_text(&mut capture);
+        let target = cluster.host(1).addresses("cnmwg")[0].address.addr().to_string();
+        assert_tunnels_are_closed(cluster.host(2), &target);
+
+        change_address(cluster.host(2), &at_two.mac("eth0").expect("a MAC address"), cluster.host(1));
+        one.assert_reaches(at_two.ip());
+
+        // While `cnmwg` is down, the packets must not leave in clear text by the default route.
+        agents.kill(cluster.host(1));
+        cluster.host(1).run("ip link set cnmwg down");
+        one.assert_cannot_reach(at_two.ip());
+        assert_no_clear_text(&mut capture);
+        agents.restart(cluster.host(1));
+        one.assert_reaches(at_two.ip());
+
+        for keys in [&[AGENT_KEY, NEW_KEY][..], &[NEW_KEY, AGENT_KEY], &[NEW_KEY]] {
+            for number in [1, 2] {
+                let host = cluster.host(number);
+                configure(host, host.label(), &seed, keys);
+                agents.reload(host);
+                one.assert_reaches(at_two.ip());
+            }
+        }
+        eventually("the host without the new key is excluded", || match three.ping(at_one.ip()) {
+            true => Err("it reaches a container".into()),
+            false => Ok(()),
+        });
+        two.assert_reaches(at_one.ip());
+        assert_no_clear_text(&mut capture);
     }
-    eventually("the host without the new key is excluded", || match three.ping(at_one.ip()) {
-        true => Err("it reaches a container".into()),
-        false => Ok(()),
-    });
-    two.assert_reaches(at_one.ip());
-    assert_no_clear_text(&mut capture);
 }
 
 #[test]

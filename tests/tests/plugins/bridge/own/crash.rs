@@ -5,7 +5,6 @@ use cnm_tests::{Conf, Host, KillTest, tests_in_parts};
 use crate::bridge::{ipv4_network, nat_network};
 
 tests_in_parts!(
-    del_cleans_up_after_a_killed_add,
     gc_cleans_up_after_a_killed_add,
     del_cleans_up_after_a_killed_del,
     del_cleans_up_after_a_killed_add_with_iptables,
@@ -29,8 +28,14 @@ fn iptables() -> KillTest {
     kill_test(ipv4_network().with_nat().version("1.1.0").with("ipMasqBackend", "iptables"))
 }
 
-fn del_cleans_up_after_a_killed_add(part: usize) {
-    nftables().kill_add(part, KillTest::del);
+mod main_path {
+    use super::*;
+
+    tests_in_parts!(del_cleans_up_after_a_killed_add);
+
+    fn del_cleans_up_after_a_killed_add(part: usize) {
+        nftables().kill_add(part, KillTest::del);
+    }
 }
 
 fn gc_cleans_up_after_a_killed_add(part: usize) {
