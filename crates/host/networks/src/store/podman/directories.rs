@@ -13,6 +13,9 @@ use system::process::is_root;
 use super::caller::flag;
 use super::settings::{CONTAINERS_CONF, STORAGE_CONF, rootless_user, variable};
 
+/// podman's default search path for network drivers.
+pub const DRIVER_PATH: &str =
+    "/usr/local/libexec/netavark:/usr/libexec/netavark:/usr/local/lib/netavark:/usr/lib/netavark";
 /// Where podman with root privileges saves its networks by default.
 const ROOTFUL_DIRECTORY: &str = "/etc/containers/networks";
 /// The file that rootless podman creates in the directory of its networks.

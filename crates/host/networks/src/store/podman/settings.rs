@@ -15,15 +15,15 @@ use system::process::is_root;
 use crate::store::engine_files::read_error;
 
 /// The configuration files of one kind, like `containers.conf` with its drop-in directories.
-pub(super) struct Files {
+pub(crate) struct Files {
     /// The name without `.conf`.
     stem: &'static str,
     /// The environment variable that names a file instead of the usual ones.
     variable: &'static str,
 }
 
-pub(super) const CONTAINERS_CONF: Files = Files { stem: "containers", variable: "CONTAINERS_CONF" };
-pub(super) const STORAGE_CONF: Files = Files { stem: "storage", variable: "CONTAINERS_STORAGE_CONF" };
+pub(crate) const CONTAINERS_CONF: Files = Files { stem: "containers", variable: "CONTAINERS_CONF" };
+pub(crate) const STORAGE_CONF: Files = Files { stem: "storage", variable: "CONTAINERS_STORAGE_CONF" };
 
 /// Returns the id of rootless podman's user. `None` for root.
 pub(super) fn rootless_user() -> Option<String> {
@@ -41,7 +41,7 @@ pub(super) fn variable(name: &str) -> Option<PathBuf> {
 impl Files {
     /// Returns the strings that these files have under one of `keys`, beginning with the file that has precedence.
     /// `user` is the id of rootless podman's user, and `None` for root.
-    pub(super) fn values(&self, keys: &[&str], user: Option<&str>) -> Result<Vec<String>, Error> {
+    pub(crate) fn values(&self, keys: &[&str], user: Option<&str>) -> Result<Vec<String>, Error> {
         let mut all = Vec::new();
         for text in self.read(user)? {
             let values = keys.iter().filter_map(|key| string_value(&text, key));
@@ -68,7 +68,7 @@ impl Files {
     }
 
     /// Lists the files that podman 5 or 6 may read. A later file overrides the earlier ones.
-    fn paths(&self, user: Option<&str>) -> Result<Vec<PathBuf>, Error> {
+    pub(crate) fn paths(&self, user: Option<&str>) -> Result<Vec<PathBuf>, Error> {
         let mut files = match variable(self.variable) {
             Some(file) => vec![file],
             None => self.usual_paths(user)?,

@@ -1,0 +1,125 @@
+//! Reads the CNI settings of containerd 1 and 2, as containerd-config.toml(5) describes them.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use cni_protocol::Error;
+use system::programs;
+use system::running::processes_named;
+
+use super::settings::{Section, flag_value, matching_files, read_file, read_version, read_words};
+use super::{CniSettings, NETWORK_DIR, NetworkBackend, PLUGIN_DIR, UsedFiles};
+
+const PROGRAM: &str = "containerd";
+const CONFIG_FILE: &str = "/etc/containerd/config.toml";
+/// The name of the plugin with the CNI settings, in files with `version` 1, 2, and 3 or more.
+const CRI_PLUGINS: [&str; 3] = ["cri", "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.runtime"];
+
+/// Returns the backend of each running containerd, or else of the installed one.
+pub(super) fn find_backends() -> Vec<Result<NetworkBackend, Error>> {
+    let program = programs::find(PROGRAM, PROGRAM).ok();
+    let processes = processes_named(PROGRAM);
+    if processes.is_empty() && program.is_some() {
+        return vec![read_backend(Path::new(CONFIG_FILE), program.as_deref())];
+    }
+
+    let mut backends = Vec::new();
+    for process in processes {
+        let file = find_config_file(&process, program.as_deref());
+        let backend = file.and_then(|file| read_backend(&file, program.as_deref()));
+        if !backends.contains(&backend) {
+            backends.push(backend);
+        }
+    }
+    backends
+}
+
+/// Returns the main configuration file of a running containerd. `program` is the installed binary.
+fn find_config_file(process: &str, program: Option<&Path>) -> Result<PathBuf, Error> {
+    match flag_value(&read_words(process, "cmdline")?, &["c", "config"]) {
+        Some(file) => {
+            fs::canonicalize(Path::new(process).join("cwd").join(file)).map_err(|error| Error::io("read", file, error))
+        }
+        None if program.is_some() => Ok(CONFIG_FILE.into()),
+        // Another program, such as k3s, contains this containerd.
+        None => Err(Error::config("it runs, but is not in PATH, and its command line names no configuration file")),
+    }
+}
+
+fn read_backend(main_file: &Path, program: Option<&Path>) -> Result<NetworkBackend, Error> {
+    let files = read_with_imports(main_file)?;
+    let mut format_version = 1;
+    for file in &files {
+        let disabled: Vec<String> = file.get("disabled_plugins")?.unwrap_or_default();
+        if disabled.iter().any(|plugin| CRI_PLUGINS.contains(&plugin.as_str())) {
+            return Ok(NetworkBackend::Disabled);
+        }
+        format_version = file.get("version")?.unwrap_or(format_version);
+    }
+
+    let of_containerd_1 = to_settings(&merge_like_containerd_1(&files, format_version))?;
+    let of_containerd_2 = to_settings(&merge_like_containerd_2(&files)?)?;
+    if format_version >= 3 || of_containerd_1 == of_containerd_2 {
+        return Ok(NetworkBackend::Cni(of_containerd_2));
+    }
+    let program = program.ok_or_else(|| Error::config("its settings depend on its version, and it is not in PATH"))?;
+    let (major, _) = read_version(program)?;
+    Ok(NetworkBackend::Cni(if major == 1 { of_containerd_1 } else { of_containerd_2 }))
+}
+
+/// Reads a file, and then the files in its `imports`, breadth first.
+fn read_with_imports(main_file: &Path) -> Result<Vec<Section>, Error> {
+    let mut files = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut pending = VecDeque::from([main_file.to_owned()]);
+    while let Some(path) = pending.pop_front() {
+        if !seen.insert(fs::canonicalize(&path).unwrap_or_else(|_| path.clone())) {
+            continue;
+        }
+        let file = read_file(&path)?;
+        for pattern in file.get::<Vec<PathBuf>>("imports")?.unwrap_or_default() {
+            pending.extend(matching_files(&path.parent().unwrap_or(&path).join(pattern))?);
+        }
+        files.push(file);
+    }
+    Ok(files)
+}
+
+/// Returns the table `cni` of containerd 1, in which a later file replaces all settings of the CRI plugin.
+fn merge_like_containerd_1(files: &[Section], format_version: usize) -> Section {
+    let plugin = if format_version < 2 { CRI_PLUGINS[0] } else { CRI_PLUGINS[1] };
+    let cri = files.iter().rev().find_map(|file| file.table(&["plugins", plugin]));
+    let mut cni = cri.and_then(|cri| cri.table(&["cni"])).unwrap_or_default();
+    cni.0.remove("bin_dirs");
+    cni
+}
+
+/// Returns the table `cni` of containerd 2, which converts old files, and merges them key by key.
+fn merge_like_containerd_2(files: &[Section]) -> Result<Section, Error> {
+    let mut merged = Section::default();
+    for file in files {
+        let format_version: usize = file.get("version")?.unwrap_or(1);
+        for plugin in &CRI_PLUGINS[format_version.clamp(1, CRI_PLUGINS.len()) - 1..] {
+            let cni = file.table(&["plugins", plugin, "cni"]).unwrap_or_default();
+            if cni.0.contains_key("bin_dirs") {
+                merged.0.remove("bin_dir");
+            }
+            merged.0.extend(cni.0);
+        }
+    }
+    Ok(merged)
+}
+
+fn to_settings(cni: &Section) -> Result<CniSettings, Error> {
+    let plugin_dirs = match cni.get::<PathBuf>("bin_dir")? {
+        Some(directory) if directory.is_relative() => return Err(Error::config("bin_dir is not an absolute path")),
+        Some(directory) => vec![directory],
+        None => cni.directories("bin_dirs", &[PLUGIN_DIR])?,
+    };
+    Ok(CniSettings {
+        plugin_dirs,
+        network_dir: cni.get("conf_dir")?.unwrap_or_else(|| NETWORK_DIR.into()),
+        used_files: if cni.get("max_conf_num")?.unwrap_or(1) == 1 { UsedFiles::First } else { UsedFiles::Any },
+    })
+}

@@ -1,0 +1,92 @@
+//! Finds the keys that restrict a network's traffic, but that an installed runtime's plugins would ignore.
+
+use std::collections::BTreeSet;
+
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
+use cni_runtime::own_keys;
+use cni_runtime::runtime::Runtime;
+use model::ALLOW_LIST_KEYS;
+use system::message::short_list;
+
+use super::{CniSettings, InstalledRuntime, NetworkBackend, RuntimeKind, remedy};
+
+const MAX_NAMED_NETWORKS: usize = 5;
+
+/// The result of [`find`].
+#[derive(Debug, Default)]
+pub struct IgnoredByRuntimes {
+    /// A warning for each runtime that would ignore keys.
+    pub warnings: Vec<Error>,
+    /// The name of each network whose allow-lists a runtime would ignore, with that runtime.
+    pub allow_lists: Vec<(String, RuntimeKind)>,
+    /// What could not be examined, and why.
+    pub unknown: Vec<String>,
+}
+
+/// Finds the restrictions of `networks` that the installed runtimes would ignore. Needs root.
+pub fn find(runtime: &Runtime, networks: &[NetworkConfig]) -> IgnoredByRuntimes {
+    let mut ignored = IgnoredByRuntimes::default();
+    let networks = Vec::from_iter(networks.iter().filter(|network| depends_on_runtimes_plugins(network)));
+    if networks.is_empty() {
+        return ignored;
+    }
+
+    for InstalledRuntime { kind, backend } in super::find() {
+        match backend {
+            Ok(NetworkBackend::Cni(settings)) => ignored.add(runtime, kind, &settings, &networks),
+            Ok(_) => {}
+            Err(error) => ignored.unknown.push(format!("whether {kind} uses cnm's plugins: {error}")),
+        }
+    }
+    ignored
+}
+
+/// Warns if an installed runtime would ignore the restrictions of a network, or if that is unknown.
+pub fn warn(runtime: &Runtime, network: &NetworkConfig) {
+    let ignored = find(runtime, std::slice::from_ref(network));
+    for warning in ignored.warnings {
+        runtime.warn(warning);
+    }
+    for subject in ignored.unknown {
+        runtime.note(format!("only cnm's plugins isolate {}, and cnm does not know {subject}", network.name));
+    }
+}
+
+/// Whether a network has a restriction that only cnm's plugins enforce, and a runtime chooses the plugins.
+fn depends_on_runtimes_plugins(network: &NetworkConfig) -> bool {
+    !matches!(network.metadata.origin, Origin::Podman | Origin::Docker)
+        && own_keys::used_by_network(network).iter().any(|key| key.restricts_traffic)
+}
+
+impl IgnoredByRuntimes {
+    fn add(&mut self, runtime: &Runtime, kind: RuntimeKind, settings: &CniSettings, networks: &[&NetworkConfig]) {
+        let runtime = settings.apply_to(runtime);
+        let mut directories = BTreeSet::new();
+        let mut descriptions = Vec::new();
+        for network in networks.iter().filter(|network| settings.may_use(network)) {
+            let mut keys = Vec::new();
+            for plugin in runtime.find_ignored_keys(network) {
+                directories.extend(plugin.binary.parent().map(|directory| directory.display().to_string()));
+                keys.extend(plugin.keys.into_iter().filter(|key| key.restricts_traffic));
+            }
+            if keys.iter().any(|key| ALLOW_LIST_KEYS.contains(&key.name)) {
+                self.allow_lists.push((network.name.clone(), kind));
+            }
+            if !keys.is_empty() {
+                descriptions.push(format!("{} ({})", network.name, own_keys::join_names(&keys)));
+            }
+        }
+        if descriptions.is_empty() {
+            return;
+        }
+
+        let msg = format!(
+            "{kind} runs the plugins in {}, which are not cnm's, and would ignore the keys that isolate {}",
+            Vec::from_iter(directories).join(" and "),
+            short_list(descriptions, MAX_NAMED_NETWORKS)
+        );
+        self.warnings.push(Error::config(msg).with_details(remedy::advise(kind, settings)));
+    }
+}

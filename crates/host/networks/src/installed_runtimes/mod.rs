@@ -1,0 +1,130 @@
+//! Finds out where the installed container runtimes look for plugins, from their documented settings and defaults.
+//!
+//! A runtime is executed only with `--version`. Other commands change the host: `podman info` creates podman's storage,
+//! and fixes its network backend.
+
+mod containerd;
+mod crio;
+pub mod ignored_keys;
+mod podman;
+pub mod remedy;
+mod settings;
+
+use std::fmt;
+use std::path::PathBuf;
+
+use cni_protocol::Error;
+use cni_runtime::configuration::{NetworkConfig, first_file};
+use cni_runtime::runtime::Runtime;
+use system::file::is_same_file;
+
+/// The default directory of network files, in all runtimes.
+const NETWORK_DIR: &str = "/etc/cni/net.d";
+/// The default plugin directory of containerd and CRI-O.
+const PLUGIN_DIR: &str = "/opt/cni/bin";
+
+/// A runtime whose settings cnm can read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RuntimeKind {
+    /// containerd's CRI service, which kubelet uses. `ctr` and nerdctl call plugins themselves.
+    Containerd,
+    /// CRI-O.
+    Crio,
+    /// Root's podman.
+    Podman,
+}
+
+impl fmt::Display for RuntimeKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Containerd => "containerd",
+            Self::Crio => "CRI-O",
+            Self::Podman => "podman",
+        })
+    }
+}
+
+/// A runtime on this host.
+#[derive(Debug)]
+pub struct InstalledRuntime {
+    /// Which runtime it is.
+    pub kind: RuntimeKind,
+    /// How the runtime connects containers, or why that is unknown.
+    pub backend: Result<NetworkBackend, Error>,
+}
+
+/// How a runtime connects containers.
+#[derive(Debug, PartialEq, Eq)]
+pub enum NetworkBackend {
+    /// It executes CNI plugins.
+    Cni(CniSettings),
+    /// podman executes netavark, which finds further drivers in these directories.
+    Netavark(Vec<PathBuf>),
+    /// podman executes a netavark that is too old for further drivers. The settings apply after a switch to CNI.
+    NetavarkWithoutDrivers(CniSettings),
+    /// containerd's CRI service is disabled, as in Docker's packages.
+    Disabled,
+}
+
+/// Where a runtime finds CNI plugins and networks.
+#[derive(Debug, PartialEq, Eq)]
+pub struct CniSettings {
+    /// The plugin directories, in the order of the search. Never empty.
+    pub plugin_dirs: Vec<PathBuf>,
+    network_dir: PathBuf,
+    used_files: UsedFiles,
+}
+
+/// Which files of its network directory a runtime may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum UsedFiles {
+    First,
+    Any,
+}
+
+/// Finds the runtimes that are installed or running. Needs root.
+pub fn find() -> Vec<InstalledRuntime> {
+    let mut runtimes = Vec::new();
+    for (kind, backends) in [
+        (RuntimeKind::Containerd, containerd::find_backends()),
+        (RuntimeKind::Crio, Vec::from_iter(crio::find_backend())),
+        (RuntimeKind::Podman, Vec::from_iter(podman::find_backend())),
+    ] {
+        runtimes.extend(backends.into_iter().map(|backend| InstalledRuntime { kind, backend }));
+    }
+    runtimes
+}
+
+impl InstalledRuntime {
+    /// Returns the runtime's settings, if it is known to execute CNI plugins.
+    pub fn cni(&self) -> Option<&CniSettings> {
+        match &self.backend {
+            Ok(NetworkBackend::Cni(settings)) => Some(settings),
+            _ => None,
+        }
+    }
+}
+
+impl CniSettings {
+    /// Returns a copy of `runtime` that finds the same plugins as the installed runtime.
+    pub fn apply_to(&self, runtime: &Runtime) -> Runtime {
+        let mut runtime = runtime.clone();
+        runtime.path = Vec::from_iter(self.plugin_dirs.iter().map(|directory| directory.to_string_lossy())).join(":");
+        runtime
+    }
+
+    /// Whether the runtime may connect containers to a network.
+    pub(crate) fn may_use(&self, network: &NetworkConfig) -> bool {
+        let is_in_directory = network.file.parent().is_some_and(|parent| is_same_file(parent, &self.network_dir));
+        if network.is_built_in() || network.is_from_cached_result || !is_in_directory {
+            return false;
+        }
+        if self.used_files == UsedFiles::Any {
+            return true;
+        }
+
+        let Ok(Some(first)) = first_file(&self.network_dir) else { return true };
+        // Multus calls the plugins of other files.
+        is_same_file(&first, &network.file) || first.to_string_lossy().contains("multus")
+    }
+}

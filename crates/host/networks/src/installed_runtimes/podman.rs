@@ -1,0 +1,82 @@
+//! Reads the network settings of root's podman, as containers.conf(5) describes them.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use cni_protocol::Error;
+use cni_runtime::configuration::read_directory;
+use system::programs;
+
+use super::settings::{Section, read_version};
+use super::{CniSettings, NETWORK_DIR, NetworkBackend, UsedFiles};
+use crate::store::podman::{CONTAINERS_CONF, DRIVER_PATH, STORAGE_CONF};
+
+const PLUGIN_DIRS: &[&str] =
+    &["/usr/local/libexec/cni", "/usr/libexec/cni", "/usr/local/lib/cni", "/usr/lib/cni", "/opt/cni/bin"];
+const PLUGIN_DIRS_BEFORE_3_4: &[&str] = &["/usr/libexec/cni", "/usr/lib/cni", "/usr/local/lib/cni", "/opt/cni/bin"];
+const STORAGE: &str = "/var/lib/containers/storage";
+/// The file in podman's storage that has the backend which podman chose at its first run.
+const CHOSEN_BACKEND: &str = "defaultNetworkBackend";
+
+/// Returns podman's backend, or `None` if it is not installed.
+pub(super) fn find_backend() -> Option<Result<NetworkBackend, Error>> {
+    Some(read_backend(&programs::find("podman", "podman").ok()?))
+}
+
+fn read_backend(program: &Path) -> Result<NetworkBackend, Error> {
+    let network = Section::read(&CONTAINERS_CONF.paths(None)?, &["network"])?;
+    let version = read_version(program)?;
+    let default_dirs = if version < (3, 4) { PLUGIN_DIRS_BEFORE_3_4 } else { PLUGIN_DIRS };
+    let cni = CniSettings {
+        plugin_dirs: network.directories("cni_plugin_dirs", default_dirs)?,
+        network_dir: network.get("network_config_dir")?.unwrap_or_else(|| NETWORK_DIR.into()),
+        used_files: UsedFiles::Any,
+    };
+
+    if uses_cni(version.0, &network, &cni.network_dir)? {
+        return Ok(NetworkBackend::Cni(cni));
+    }
+    if !supports_drivers(version)? {
+        return Ok(NetworkBackend::NetavarkWithoutDrivers(cni));
+    }
+    let default_dirs = Vec::from_iter(DRIVER_PATH.split(':'));
+    Ok(NetworkBackend::Netavark(network.directories("netavark_plugin_dirs", &default_dirs)?))
+}
+
+/// Whether podman uses CNI, or will choose it at its first run. Only some builds of podman 5 have CNI.
+fn uses_cni(major_version: u32, network: &Section, network_dir: &Path) -> Result<bool, Error> {
+    if !(4..=5).contains(&major_version) {
+        return Ok(major_version < 4);
+    }
+    if let Some(backend) = network.get::<String>("network_backend")? {
+        return Ok(backend == "cni");
+    }
+    if let Some(backend) = read_chosen_backend()? {
+        return Ok(backend == "cni");
+    }
+    if major_version == 5 {
+        return Ok(false);
+    }
+
+    let networks = read_directory(network_dir)?.networks;
+    let has_cni_networks = networks.iter().any(|network| !network.is_built_in() && network.name != "podman");
+    Ok(has_cni_networks || programs::find_in_system("netavark").is_none())
+}
+
+fn read_chosen_backend() -> Result<Option<String>, Error> {
+    let storage = STORAGE_CONF.values(&["graphroot"], None)?.into_iter().find(|path| !path.is_empty());
+    let file = PathBuf::from(storage.as_deref().unwrap_or(STORAGE)).join(CHOSEN_BACKEND);
+    match fs::read_to_string(&file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        backend => backend.map(Some).map_err(|error| Error::io("read", &file, error)),
+    }
+}
+
+/// Whether podman and netavark are new enough for other projects' drivers.
+fn supports_drivers(podman_version: (u32, u32)) -> Result<bool, Error> {
+    if !((4, 5)..(5, 0)).contains(&podman_version) {
+        return Ok(podman_version >= (5, 0));
+    }
+    Ok(read_version(&programs::find("netavark", "netavark")?)? >= (1, 6))
+}

@@ -1,0 +1,61 @@
+//! Says how to make a runtime use cnm. cnm itself edits no runtime's settings.
+
+use std::env;
+use std::path::Path;
+
+use system::file::is_same_file;
+use system::message::quote;
+
+use super::{CniSettings, RuntimeKind};
+
+/// The directories with the plugins of the Debian package and of the RPM package.
+const PACKAGED_PLUGINS: [&str; 2] = ["/usr/lib/cni", "/usr/libexec/cni"];
+/// The file that the user writes with [`select_cni_command`].
+pub const PODMAN_DROP_IN: &str = "/etc/containers/containers.conf.d/90-cnm.conf";
+
+/// Returns the plugin directory of cnm's Debian or RPM package, if one is installed.
+pub fn packaged_plugin_dir() -> Option<&'static Path> {
+    PACKAGED_PLUGINS.into_iter().map(Path::new).find(|directory| directory.join("cnm-plugins").exists())
+}
+
+/// Whether this process is the `cnm` of the Debian or RPM package.
+pub fn is_packaged() -> bool {
+    is_same_file("/proc/self/exe".as_ref(), "/usr/bin/cnm".as_ref())
+}
+
+/// Returns the advice for a runtime that executes another project's plugins.
+pub(super) fn advise(kind: RuntimeKind, settings: &CniSettings) -> String {
+    if is_packaged()
+        && let Some(directory) = packaged_plugin_dir()
+    {
+        let directory = directory.display();
+        return match kind {
+            RuntimeKind::Containerd => {
+                format!("set containerd's bin_dir or bin_dirs to {directory} in its config.toml, and restart it")
+            }
+            RuntimeKind::Crio => format!("put {directory} first in plugin_dirs of crio.conf, and restart CRI-O"),
+            RuntimeKind::Podman => format!("put {directory} first in cni_plugin_dirs of containers.conf"),
+        };
+    }
+
+    let cnm = env::current_exe().unwrap_or_else(|_| "cnm".into());
+    format!("to make {kind} use cnm, run: {}", install_command(&cnm, &settings.plugin_dirs[0]))
+}
+
+/// Returns the command with which the binary `cnm` installs the plugins in a directory.
+pub fn install_command(cnm: &Path, plugin_dir: &Path) -> String {
+    let search_path = env::var_os("PATH").unwrap_or_default();
+    let in_path = env::split_paths(&search_path).map(|directory| directory.join("cnm")).find(|file| file.is_file());
+    let program = if in_path.is_some_and(|file| is_same_file(&file, cnm)) { Path::new("cnm") } else { cnm };
+    format!("{}{} install {}", sudo(), quote(&program.to_string_lossy()), quote(&plugin_dir.to_string_lossy()))
+}
+
+/// Returns the command that switches podman's backend to CNI.
+pub fn select_cni_command() -> String {
+    format!(r#"printf '[network]\nnetwork_backend="cni"\n' | {}install -Dm644 /dev/stdin {PODMAN_DROP_IN}"#, sudo())
+}
+
+/// Returns the prefix with which the user runs commands as root.
+fn sudo() -> &'static str {
+    if env::var_os("SUDO_USER").is_some() { "sudo " } else { "" }
+}

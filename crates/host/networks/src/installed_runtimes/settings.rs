@@ -1,0 +1,125 @@
+//! Reads a runtime's settings from its TOML files, its command line and its version.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cni_protocol::Error;
+use serde::de::DeserializeOwned;
+use system::process::{Call, Limits};
+use system::programs;
+use toml::{Table, Value};
+
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The settings in one TOML table, merged from several files.
+#[derive(Default)]
+pub(super) struct Section(pub(super) Table);
+
+impl Section {
+    /// Reads the table at `path` from each of the `files` that exists. A later file overrides the earlier ones.
+    pub(super) fn read(files: &[PathBuf], path: &[&str]) -> Result<Self, Error> {
+        let mut section = Self::default();
+        for file in files {
+            section.0.extend(read_file(file)?.table(path).unwrap_or_default().0);
+        }
+        Ok(section)
+    }
+
+    /// Returns the nested table at `path`.
+    pub(super) fn table(&self, path: &[&str]) -> Option<Self> {
+        path.iter().try_fold(&self.0, |table, key| table.get(*key)?.as_table()).cloned().map(Self)
+    }
+
+    /// Returns a setting. An empty string counts as not set.
+    pub(super) fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
+        let value = self.0.get(key).filter(|value| value.as_str() != Some("")).cloned();
+        value.map(Value::try_into).transpose().map_err(|error| Error::config(format!("{key}: {}", error.message())))
+    }
+
+    /// Returns a list of directories, or `default` if it is not set or empty.
+    pub(super) fn directories(&self, key: &str, default: &[&str]) -> Result<Vec<PathBuf>, Error> {
+        let directories: Vec<PathBuf> = self.get(key)?.unwrap_or_default();
+        if let Some(relative) = directories.iter().find(|directory| directory.is_relative()) {
+            return Err(Error::config(format!("{key}: {} is not an absolute path", relative.display())));
+        }
+        Ok(if directories.is_empty() { default.iter().map(PathBuf::from).collect() } else { directories })
+    }
+}
+
+/// Reads a whole TOML file. A missing file has no settings.
+pub(super) fn read_file(file: &Path) -> Result<Section, Error> {
+    let text = match system::text::read(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        text => text.map_err(|error| Error::io("read", file, error))?,
+    };
+    toml::from_str(&text)
+        .map(Section)
+        .map_err(|error| Error::config(format!("{} is not valid TOML: {}", file.display(), error.message())))
+}
+
+/// Returns the files that match a pattern, in alphabetical order.
+pub(super) fn matching_files(pattern: &Path) -> Result<Vec<PathBuf>, Error> {
+    let paths = glob::glob(&pattern.to_string_lossy()).map_err(|error| Error::io("read", pattern, error))?;
+    let mut paths = paths.collect::<Result<Vec<_>, _>>().map_err(|error| Error::io("read", pattern, error))?;
+    paths.retain(|path| !path.is_dir());
+    paths.sort();
+    Ok(paths)
+}
+
+/// Returns the words in `cmdline` or `environ` of the process with the directory `/proc/PID`.
+pub(super) fn read_words(process: &str, file: &str) -> Result<Vec<String>, Error> {
+    let file = Path::new(process).join(file);
+    let bytes = fs::read(&file).map_err(|error| Error::io("read", &file, error))?;
+    Ok(String::from_utf8_lossy(&bytes).split('\0').map(str::to_owned).collect())
+}
+
+/// Returns the value of a Go program's flag, which may have one dash or two, and `=` before its value.
+pub(super) fn flag_value<'a>(words: &'a [String], names: &[&str]) -> Option<&'a str> {
+    for (index, word) in words.iter().enumerate().filter(|(_, word)| word.starts_with('-')) {
+        let flag = word.trim_start_matches('-');
+        match flag.split_once('=') {
+            Some((name, value)) if names.contains(&name) => return Some(value),
+            None if names.contains(&flag) => return words.get(index + 1).map(String::as_str),
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Returns the major and minor version that `PROGRAM --version` prints.
+pub(super) fn read_version(program: &Path) -> Result<(u32, u32), Error> {
+    let limits = Limits { time: Some(VERSION_TIMEOUT), ..Limits::default() };
+    let text = programs::run_call(&Call { arguments: &["--version"], limits, ..Call::new(program) })?;
+    parse_version(&text).ok_or_else(|| Error::config(format!("`{} --version` prints no version", program.display())))
+}
+
+fn parse_version(text: &str) -> Option<(u32, u32)> {
+    text.split_whitespace().find_map(|word| {
+        let mut numbers = word.trim_start_matches('v').split('.');
+        Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_version_is_the_first_number_with_a_dot() {
+        assert_eq!(parse_version("podman version 4.3.1"), Some((4, 3)));
+        assert_eq!(parse_version("containerd containerd.io 1.6.20~ds1 1.6.20~ds1-1"), Some((1, 6)));
+        assert_eq!(parse_version("containerd example.org/containerd/v2 v2.1.9+unknown"), Some((2, 1)));
+        assert_eq!(parse_version("containerd"), None);
+    }
+
+    #[test]
+    fn a_flag_is_found_in_each_spelling() {
+        for line in ["x -c /a", "x --config /a", "x --config-dir /b -config=/a", "x --root c -c=/a"] {
+            let words = Vec::from_iter(line.split(' ').map(str::to_owned));
+            assert_eq!(flag_value(&words, &["c", "config"]), Some("/a"), "{line}");
+            assert_eq!(flag_value(&words, &["d"]), None, "{line}");
+        }
+    }
+}
