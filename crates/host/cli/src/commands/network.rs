@@ -16,6 +16,7 @@ use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::short_name;
 use networks::cluster::definitions::{self, OverlayRemoval};
 use networks::create::remote_overlays::{self, is_remote_overlay};
+use networks::installed_runtimes::ignored_keys;
 use networks::properties::{driver, scope};
 use networks::readable::Readable;
 use networks::remove::{IfInUse, check_has_no_file, check_removable, remove_network, remove_without_file};
@@ -33,7 +34,10 @@ use crate::template::Format;
 /// `cnm network create`: prints the id of the network, like Docker.
 pub(crate) fn create(runtime: &Runtime, arguments: CreateArguments) -> Result<Output, Error> {
     let (new, flags) = arguments.into_request(runtime)?;
-    let NetworkConfig { name, file, metadata, .. } = networks::create::create(runtime, new, &flags)?;
+    let network = networks::create::create(runtime, new, &flags)?;
+    ignored_keys::warn(runtime, &network);
+
+    let NetworkConfig { name, file, metadata, .. } = network;
     Ok(Output::new(format!("{}\n", metadata.id), json!({"id": metadata.id, "name": name, "file": file})))
 }
 

@@ -34,7 +34,11 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
         let rows: Vec<_> = report.networks.iter().map(network_row).collect();
         tables.push(style.table(["NETWORK", "DRIVER", "CONTAINERS", "STATE"], &rows));
         tables.push(
-            report.networks.iter().map(|network| lists_line(&network.name, network.allow_lists.as_ref())).collect(),
+            report
+                .networks
+                .iter()
+                .map(|network| lists_line(&network.name, network.allow_lists.as_ref(), &report.findings))
+                .collect(),
         );
     }
     if !report.hosts.is_empty() {
@@ -62,7 +66,7 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
 }
 
 /// Says which allow-lists are in force in a network. Empty if it has none.
-fn lists_line(network: &str, lists: Option<&ListsInForce>) -> String {
+fn lists_line(network: &str, lists: Option<&ListsInForce>, findings: &Findings) -> String {
     const MAX_ENTRIES: usize = 10;
 
     let mut options = Vec::new();
@@ -77,7 +81,10 @@ fn lists_line(network: &str, lists: Option<&ListsInForce>) -> String {
         Some(_) if options.is_empty() => return String::new(),
         Some(_) => options.join("; "),
     };
-    format!("lists in force for {network}: {state}\n")
+    match findings.allow_lists_ignored_by.get(network) {
+        Some(runtimes) => format!("lists of {network}, which {} would ignore: {state}\n", runtimes.join(" and ")),
+        None => format!("lists in force for {network}: {state}\n"),
+    }
 }
 
 fn network_row(network: &NetworkStatus) -> [String; 4] {
@@ -117,7 +124,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
         );
     }
     text += &format!("\n{}{}", scope_text(&findings, style), findings_text(&findings, style));
-    text += &lists_line(&network.name, allow_lists.as_ref());
+    text += &lists_line(&network.name, allow_lists.as_ref(), &findings);
     text += &probes_text(&probes, style);
     if is_root() {
         text += &default_drop::ufw_advice_for(&runtime.saved_results_of(&network.name)?).unwrap_or_default();
@@ -133,6 +140,9 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
         if !list.is_empty() {
             json[key] = findings_json[key].take();
         }
+    }
+    if !findings.allow_lists_ignored_by.is_empty() {
+        json["allowListsIgnoredBy"] = json!(findings.allow_lists_ignored_by);
     }
     if unchecked > 0 {
         json["unchecked"] = json!(unchecked);

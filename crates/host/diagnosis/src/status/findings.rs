@@ -1,5 +1,7 @@
 //! Collects the problems that `cnm status` finds, and lists which checks it has run or skipped.
 
+use std::collections::BTreeMap;
+
 use cni_protocol::Error;
 use model::{Problem, Severity};
 use serde::{Serialize, Serializer};
@@ -49,6 +51,9 @@ pub struct Findings {
     pub examined: Vec<&'static str>,
     /// The subjects of the checks that were skipped, usually with the reason.
     pub not_examined: Vec<String>,
+    /// The runtimes that would ignore a network's allow-lists, by the network's name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub allow_lists_ignored_by: BTreeMap<String, Vec<String>>,
 }
 
 impl Findings {

@@ -12,11 +12,27 @@ use cni_runtime::metadata::Origin;
 use cni_runtime::own_keys;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_choice::has_foreign_link;
-use cni_runtime::runtime::Runtime;
+use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use model::{Problem, Severity};
+use networks::installed_runtimes;
 use system::message::and_more;
 
 use super::findings::{Findings, network_problem};
+
+/// Warns of each installed runtime whose plugins would ignore keys that isolate one of the `networks`.
+pub(super) fn examine_runtimes(findings: &mut Findings, runtime: &Runtime, networks: &[NetworkConfig]) {
+    if is_rootless_podman() {
+        return;
+    }
+    let ignored = installed_runtimes::ignored_keys::find(runtime, networks);
+    for Error { msg, details, .. } in ignored.warnings {
+        findings.add(Problem::warning(msg, details));
+    }
+    findings.not_examined.extend(ignored.unknown);
+    for (network, kind) in ignored.allow_lists {
+        findings.allow_lists_ignored_by.entry(network).or_default().push(kind.to_string());
+    }
+}
 
 /// Reports the cnm-specific keys in a network's configuration that would have no effect on new containers. That happens
 /// if another project's plugin of the same name comes before cnm's in `CNI_PATH`, so that a runtime executes it.

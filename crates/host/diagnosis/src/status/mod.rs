@@ -133,6 +133,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     docker_policy::examine(findings);
     health::examine(findings);
     safety_settings::examine(findings, &networks, Coverage::WholeHost);
+    ignored_keys::examine_runtimes(findings, runtime, &networks);
     for (network, warning) in find_ignored_allow_lists() {
         findings.add_warning(&network, warning);
     }
@@ -305,6 +306,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     }
 
     safety_settings::examine(&mut findings, std::slice::from_ref(&network), Coverage::OnlyNetworks);
+    ignored_keys::examine_runtimes(&mut findings, runtime, std::slice::from_ref(&network));
     let saved_results = runtime.saved_results()?;
     let unchecked = containers::examine(&mut findings, runtime, &network.name, &saved_results);
     allow_lists::examine(&mut findings, runtime, &network, &saved_results);

@@ -20,6 +20,7 @@ use crate::cni_status::safety_keys::check_names;
 use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::connect::attach::order_gateways;
 use crate::engines::multi_engine;
+use crate::installed_runtimes::ignored_keys;
 use crate::repair::{Outcome, join_ingress_networks, repair_attachments};
 use crate::{ingress, store};
 
@@ -68,6 +69,9 @@ pub fn update(
     drop((podman_lock, files_lock, network_lock));
     if network.overlay().is_some() {
         join_ingress_networks(runtime, Some(&name)).unwrap_or_else(|error| runtime.warn(error));
+    }
+    for file in &files {
+        ignored_keys::warn(runtime, &file.network);
     }
     Ok((network, values))
 }
