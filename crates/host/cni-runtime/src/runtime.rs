@@ -297,7 +297,7 @@ pub fn lock_network(name: &str, mode: LockMode) -> Result<File, Error> {
 }
 
 /// Returns the path of `cnm-plugins`, the multicall binary with all plugins, which `cargo install` puts next to `cnm`.
-pub fn multicall_binary_path() -> io::Result<PathBuf> {
+fn multicall_binary_path() -> io::Result<PathBuf> {
     std::env::current_exe().and_then(fs::canonicalize).map(|cnm| cnm.with_file_name("cnm-plugins"))
 }
 

@@ -76,15 +76,16 @@ pub(crate) struct InstallArguments {
     /// Directory for the plugins
     #[arg(value_name = "DIRECTORY", default_value = "/opt/cni/bin")]
     pub(crate) plugin_dir: PathBuf,
-    /// Directory for cnm and overlay-agent. Completion scripts and manual pages go into DIRECTORY/../share
-    #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/bin")]
-    pub(crate) bin_dir: PathBuf,
-    /// Directory for podman's network drivers
-    #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/libexec/netavark")]
-    pub(crate) driver_dir: PathBuf,
-    /// Directory for systemd units
-    #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/lib/systemd/system")]
-    pub(crate) unit_dir: PathBuf,
+    /// Directory for cnm and overlay-agent. Completion scripts and manual pages go into DIRECTORY/../share. Default:
+    /// /usr/local/bin
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(crate) bin_dir: Option<PathBuf>,
+    /// Directory for podman's network drivers. Default: /usr/local/libexec/netavark
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(crate) driver_dir: Option<PathBuf>,
+    /// Directory for systemd units. Default: /usr/local/lib/systemd/system
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(crate) unit_dir: Option<PathBuf>,
     /// Install below this directory, like DESTDIR, and leave the running system unchanged
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) root: Option<PathBuf>,

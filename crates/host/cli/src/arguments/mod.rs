@@ -119,7 +119,10 @@ pub(crate) enum Command {
     ///
     /// Run the command from the unpacked archive, or after `cargo install`. If another project's plugin has the same
     /// name as one of cnm's, it is saved in the subdirectory replaced-by-cnm. The last step is `cnm upgrade`, so the
-    /// command also upgrades an existing installation.
+    /// command also upgrades an existing installation, in all its plugin directories.
+    ///
+    /// The output ends with a line for each of containerd, CRI-O and podman that says whether it uses cnm. To add a
+    /// runtime's plugin directory, you can run the installed cnm. Its options then default to its own directories.
     Install(InstallArguments),
     /// Remove cnm from this host, and restore the plugins that it has replaced
     ///

@@ -10,26 +10,29 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use agent_protocol::CONFIG_FILE;
 use clap_complete::Shell;
 use cni_protocol::Error;
-use cni_runtime::runtime::{DEFAULT_CNI_PATH, Runtime, multicall_binary_path};
+use cni_runtime::runtime::{DEFAULT_CNI_PATH, Runtime};
+use networks::installed_runtimes;
 use networks::privileges::require_root;
 use networks::remove::uninstall::STATE_DIRECTORIES;
-use networks::store::podman::DRIVERS;
+use networks::store::podman::{DRIVER_PATH, DRIVERS};
 use serde_json::json;
 use system::daemon::has_systemd;
 use system::file::is_same_file;
-use system::process::{Call, run};
-use system::programs;
 
 use super::upgrade::{Caller, installed_version, upgrade};
 use crate::arguments::{InstallArguments, completion, manual_pages};
-use crate::installation::hidden::{self, hiding_files};
-use crate::installation::units::{self, DEFAULT_UNITS, is_default_plugin_dir, systemctl};
+use crate::installation::binaries::Binaries;
+use crate::installation::hidden::{self, hiding_files, is_found_first};
+use crate::installation::next_steps::{Installed, RuntimeUse, describe_first_network};
+use crate::installation::units::{self, DEFAULT_UNITS, REPAIR_UNIT, systemctl};
 use crate::installation::{Installation, Item, share_directory, warn};
 use crate::output::Output;
 
+const BIN_DIR: &str = "/usr/local/bin";
+const DRIVER_DIR: &str = "/usr/local/libexec/netavark";
+const UNIT_DIR: &str = "/usr/local/lib/systemd/system";
 /// The binaries that are installed into `--bin-dir`.
 const COMMANDS: [&str; 2] = ["cnm", "overlay-agent"];
 /// The path of each shell's completion script, relative to a directory like `/usr/local/share`.
@@ -39,22 +42,11 @@ const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Fish, "fish/vendor_completions.d/cnm.fish"),
 ];
 
-/// The binary of each container runtime, and the commands that create a first network for that runtime.
-const FIRST_NETWORK: [(&str, &str); 3] = [
-    ("docker", "docker network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 NAME"),
-    (
-        "podman",
-        "podman network create -d cnm-bridge NAME (for several hosts, use -d overlay; if podman 4 uses its CNI \
-         backend, run: cnm network create NAME)",
-    ),
-    ("nerdctl", "cnm network create NAME, then nerdctl run --network NAME IMAGE"),
-];
-
 /// Runs `cnm install`: installs the plugins, the commands, podman's drivers, the systemd `units`, the shell completion
 /// and the manual pages.
 ///
 /// # Errors
-/// If the plugins' binary is not in the same directory as `cnm`, or a file cannot be written. Nothing is changed then.
+/// If the plugins' binary is missing, or a file cannot be written. Nothing is changed then.
 pub(crate) fn install(
     runtime: &Runtime,
     arguments: &InstallArguments,
@@ -64,17 +56,28 @@ pub(crate) fn install(
     if is_for_this_host {
         require_root()?;
     }
-    let mut installation = Installation::open(arguments.root.as_deref(), &arguments.bin_dir)?;
-    let (plugin_binary, plugin_names) = find_plugins()?;
+    let binaries = Binaries::find()?;
+    let plugin_names = binaries.list_plugins()?;
+    let source = binaries.installation.as_ref();
+    let bin_dir = source.and_then(|source| source.find_file(&binaries.command)?.parent());
+    let bin_dir = arguments.bin_dir.as_deref().or(bin_dir).unwrap_or(BIN_DIR.as_ref());
+    let driver_dir = arguments.driver_dir.clone().or_else(|| source?.directories_of("cnm-bridge").pop());
+    let unit_dir = arguments.unit_dir.clone().or_else(|| source?.directories_of(REPAIR_UNIT).pop());
+
+    let mut installation = Installation::open(arguments.root.as_deref(), bin_dir)?;
+    let plugin_dir = installation.locate(&arguments.plugin_dir);
+    let mut other_plugin_dirs = installation.plugin_directories();
+    other_plugin_dirs.retain(|directory| !is_same_file(directory, &plugin_dir));
     let layout = Layout {
-        plugin_binary,
+        binaries: &binaries,
         plugin_names: plugin_names.split_whitespace().collect(),
         driver_names: DRIVERS.iter().map(|(name, _)| *name).collect(),
         units,
-        plugin_dir: installation.locate(&arguments.plugin_dir),
-        bin_dir: installation.locate(&arguments.bin_dir),
-        driver_dir: installation.locate(&arguments.driver_dir),
-        unit_dir: installation.locate(&arguments.unit_dir),
+        plugin_dir,
+        other_plugin_dirs,
+        bin_dir: installation.locate(bin_dir),
+        driver_dir: installation.locate(driver_dir.as_deref().unwrap_or(DRIVER_DIR.as_ref())),
+        unit_dir: installation.locate(unit_dir.as_deref().unwrap_or(UNIT_DIR.as_ref())),
     };
     let files = list_files(&installation, &layout)?;
 
@@ -88,39 +91,47 @@ pub(crate) fn install(
 
 /// What is installed, and into which directories. With `--root DIR`, the directories' paths already begin with `DIR`.
 struct Layout<'a> {
-    /// The multicall binary. The other binaries to install are in the same directory.
-    plugin_binary: PathBuf,
+    binaries: &'a Binaries,
     plugin_names: Vec<&'a str>,
     /// The names of cnm's network drivers for podman, such as `cnm-bridge`.
     driver_names: Vec<&'a str>,
     /// The name and the template of each systemd unit.
     units: &'a [(&'a str, &'a str)],
     plugin_dir: PathBuf,
+    /// The directories of earlier installations. cnm's files there are upgraded, so that all runtimes run one version.
+    other_plugin_dirs: Vec<PathBuf>,
     bin_dir: PathBuf,
     driver_dir: PathBuf,
     unit_dir: PathBuf,
 }
 
+impl Layout<'_> {
+    fn plugin_dirs(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.plugin_dir].into_iter().chain(&self.other_plugin_dirs)
+    }
+}
+
 /// Returns the files in the order in which they are installed.
 fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result<Vec<Item<'a>>, Error> {
-    let Layout { plugin_binary, plugin_names, driver_names, units, plugin_dir, bin_dir, driver_dir, unit_dir } = layout;
-    let mut files = vec![
-        // Install `cnm-resolver` in the plugin directory, where the plugin `dnsname` searches for it. Install it before
-        // the plugins, because the new `dnsname` needs the same version of `cnm-resolver`.
-        Item::Binary {
-            source: plugin_binary.with_file_name(resolver_client::PROGRAM),
-            path: plugin_dir.join(resolver_client::PROGRAM),
-        },
-        Item::Plugins { source: plugin_binary.clone(), directory: plugin_dir, names: plugin_names },
-        Item::Drivers { source: plugin_binary.with_file_name("cnm"), directory: driver_dir, names: driver_names },
-    ];
+    let Layout { binaries, plugin_names, driver_names, units, plugin_dir, bin_dir, driver_dir, unit_dir, .. } = layout;
+    let mut files = Vec::from(list_plugin_files(binaries, plugin_dir, plugin_names.clone()));
+    for directory in &layout.other_plugin_dirs {
+        let remaining = installation.remaining_plugins(directory)?;
+        let mut names = plugin_names.clone();
+        names.retain(|name| remaining.contains(&directory.join(name)));
+        if !names.is_empty() {
+            files.extend(list_plugin_files(binaries, directory, names));
+        }
+    }
 
+    let source = binaries.command.with_file_name("cnm");
+    files.push(Item::Drivers { source, directory: driver_dir.clone(), names: driver_names.clone() });
     for command in COMMANDS {
-        let source = plugin_binary.with_file_name(command);
+        let source = binaries.command.with_file_name(command);
         let path = bin_dir.join(command);
-        // Skip a binary that is missing or already in place. Both can happen after `cargo install`: the user may not
-        // have built `overlay-agent`, and cargo may have put `cnm` directly into `bin_dir`.
-        if exists(&source)? && !is_same_file(&source, &path) {
+        // After `cargo install`, `overlay-agent` may be missing, and the `cnm` in `bin_dir` may belong to cargo.
+        let belongs_to_cargo = is_same_file(&source, &path) && binaries.installation.is_none();
+        if exists(&source)? && !belongs_to_cargo {
             files.push(Item::Binary { source, path });
         }
     }
@@ -135,6 +146,16 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
 
     files.extend(documentation(&share_directory(bin_dir)));
     Ok(files)
+}
+
+/// Returns the files of a plugin directory. The plugin `dnsname` needs the `cnm-resolver` of its version beside it, so
+/// the resolver comes first.
+fn list_plugin_files<'a>(binaries: &Binaries, directory: &Path, names: Vec<&'a str>) -> [Item<'a>; 2] {
+    let resolver = resolver_client::PROGRAM;
+    [
+        Item::Binary { source: binaries.plugins.with_file_name(resolver), path: directory.join(resolver) },
+        Item::Plugins { source: binaries.plugins.clone(), directory: directory.to_owned(), names },
+    ]
 }
 
 fn exists(path: &Path) -> Result<bool, Error> {
@@ -160,7 +181,7 @@ fn install_and_activate(
     for directory in STATE_DIRECTORIES {
         installation.list_if_missing(Path::new(directory));
     }
-    let previous_version = installed_version(&layout.plugin_dir);
+    let previous_version = layout.plugin_dirs().find_map(|directory| installed_version(directory));
     let backup_dirs = installation.install(files)?;
 
     let mut runtime = runtime.clone();
@@ -169,11 +190,34 @@ fn install_and_activate(
     let upgraded = upgrade(&runtime, previous_version.as_deref(), Caller::Install)?;
     let started = start_units(installation);
     warn_of_hiding_files(layout);
+    warn_of_package_upgrades(&backup_dirs);
 
     let mut output = summarize(layout, &backup_dirs);
-    output.text = upgraded.text + &started + &output.text + &next_step(&layout.plugin_dir);
+    output.text = upgraded.text + &started + &output.text;
     output.json["upgrade"] = upgraded.json;
+    add_next_steps(&runtime, layout, &mut output);
     Ok(output)
+}
+
+/// Adds what the user has to do next. The last lines say whether each runtime uses cnm.
+fn add_next_steps(runtime: &Runtime, layout: &Layout<'_>, output: &mut Output) {
+    let Layout { plugin_dir, plugin_names, bin_dir, driver_dir, .. } = layout;
+    if !is_found_first(&plugin_dir.join("bridge"), DEFAULT_CNI_PATH.split(':')) {
+        output.text += &format!("set CNI_PATH={} when you run cnm\n", plugin_dir.display());
+    }
+
+    let runtimes = installed_runtimes::find();
+    output.text += &describe_first_network(&runtimes);
+    let installed = Installed { runtime, cnm: &bin_dir.join("cnm"), plugin_dir, driver_dir, plugin_names };
+    let uses = Vec::from_iter(runtimes.iter().map(|runtime| installed.examine(runtime)));
+    output.text.extend(uses.iter().map(RuntimeUse::line));
+    output.json["runtimes"] = json!(uses);
+    if uses.is_empty() {
+        output.text += &format!(
+            "found no containerd, CRI-O or podman; another CNI runtime must take its plugins from {}\n",
+            plugin_dir.display()
+        );
+    }
 }
 
 /// Returns the command's output, which says where the files were installed. `backup_dirs` are the directories with the
@@ -185,6 +229,7 @@ fn summarize(layout: &Layout<'_>, backup_dirs: &BTreeSet<PathBuf>) -> Output {
         ("podman's drivers", &layout.driver_dir),
         ("systemd units", &layout.unit_dir),
     ];
+    parts.extend(layout.other_plugin_dirs.iter().map(|directory| ("more CNI plugins", directory)));
     parts.extend(backup_dirs.iter().map(|directory| ("replaced plugins", directory)));
     let mut text = format!("cnm {} is installed\n", env!("CARGO_PKG_VERSION"));
     for (part, directory) in parts {
@@ -209,7 +254,7 @@ fn warn_of_hiding_files(layout: &Layout<'_>) {
     let mut files = hiding_files(hidden::COMMAND_PATH, &layout.bin_dir, &COMMANDS);
     // Check only `bridge`, as a sample of the CNI plugins.
     files.extend(hiding_files(DEFAULT_CNI_PATH, &layout.plugin_dir, &["bridge"]));
-    files.extend(hiding_files(hidden::DRIVER_PATH, &layout.driver_dir, &layout.driver_names));
+    files.extend(hiding_files(DRIVER_PATH, &layout.driver_dir, &layout.driver_names));
     files.extend(hiding_files(hidden::UNIT_PATH, &layout.unit_dir, &unit_names));
 
     if !files.is_empty() {
@@ -222,33 +267,16 @@ fn warn_of_hiding_files(layout: &Layout<'_>) {
     }
 }
 
-/// Returns the commands to run after the installation, for the container runtimes that this host has.
-fn next_step(plugin_dir: &Path) -> String {
-    let mut text = String::new();
-    if !is_default_plugin_dir(plugin_dir) {
-        text += &format!(
-            "set CNI_PATH={} when you run cnm, and configure your container runtime to load CNI plugins from that \
-             directory\n",
-            plugin_dir.display()
-        );
-    }
-    // A host that has a configuration of `overlay-agent` already belongs to a cluster.
-    if Path::new(CONFIG_FILE).exists() {
-        return text + "next: `cnm status` checks this host and its cluster\n";
-    }
-
-    text += "next: to connect several hosts, run `cnm cluster init` on one of them. To create a network:\n";
-    let mut has_runtime = false;
-    for (program, commands) in FIRST_NETWORK {
-        if programs::find(program, program).is_ok() {
-            has_runtime = true;
-            text += &format!("  with {program}: {commands}\n");
+/// Warns of each directory in which plugins of the distribution were replaced.
+fn warn_of_package_upgrades(backup_dirs: &BTreeSet<PathBuf>) {
+    for directory in backup_dirs.iter().filter_map(|backups| backups.parent()) {
+        if directory.starts_with("/usr") && !directory.starts_with("/usr/local") {
+            eprintln!(
+                "note: an upgrade of the distribution's plugins overwrites cnm's in {}; repeat this command then",
+                directory.display()
+            );
         }
     }
-    if !has_runtime {
-        text += "  cnm network create NAME\n";
-    }
-    text
 }
 
 fn documentation<'a>(share: &Path) -> Vec<Item<'a>> {
@@ -283,26 +311,4 @@ fn start_units(installation: &mut Installation) -> String {
         installation.save().unwrap_or_else(warn);
     }
     text
-}
-
-/// Returns the path of the multicall binary. Also returns the plugins' names, separated by white space.
-fn find_plugins() -> Result<(PathBuf, String), Error> {
-    let mut binary = multicall_binary_path().map_err(|error| {
-        Error::internal(format!("cannot find the running cnm binary through /proc/self/exe: {error}"))
-    })?;
-    if !binary.exists() && binary.with_file_name("host-local").exists() {
-        // `make` puts the multicall binary into `bin/` only under the plugins' names, and not as `cnm-plugins`. Any of
-        // those files will do, so use `host-local`.
-        binary.set_file_name("host-local");
-    }
-    let output = run(&Call { arguments: &["--plugins"], ..Call::new(&binary) }).map_err(|error| {
-        Error::io("execute", &binary, error).with_details(
-            "run `cnm install` from the unpacked archive; if you installed cnm as a package, skip `cnm install`",
-        )
-    })?;
-    if !output.status.success() || output.stdout.is_empty() {
-        let msg = format!("{} does not list its plugins ({})", binary.display(), output.status);
-        return Err(Error::internal(msg).with_details("the file may be damaged; unpack the archive again"));
-    }
-    Ok((binary, String::from_utf8_lossy(&output.stdout).into_owned()))
 }

@@ -3,7 +3,6 @@
 //!
 //! Running containers get the new version's firewall rules through a repair.
 
-use std::io;
 use std::path::Path;
 
 use cni_protocol::Error;
@@ -15,10 +14,9 @@ use networks::repair::mark_endpoints::mark_endpoints;
 use networks::upgrade::FirewallUpgrade;
 use serde_json::json;
 use system::file::is_failed_read;
-use system::process::{Call, run};
-use system::programs::is_own_binary;
 
 use super::repair::repair_containers;
+use crate::installation::binaries::read_version;
 use crate::installation::daemons::replace_daemons;
 use crate::installation::warn;
 use crate::output::{Output, Style};
@@ -134,14 +132,4 @@ pub(super) fn installed_version(plugin_dir: &Path) -> Option<String> {
         }
         version => version.ok().flatten(),
     }
-}
-
-fn read_version(plugin: &Path) -> io::Result<Option<String>> {
-    if !is_own_binary(plugin)? {
-        return Ok(None);
-    }
-    // If `CNI_COMMAND` is not set, the plugin prints its version, like `CNI firewall plugin v1.9.1+cnm0.3.0`.
-    let output = run(&Call::new(plugin))?;
-    let text = String::from_utf8_lossy(&output.stderr);
-    Ok(text.lines().next().and_then(|line| line.rsplit_once("+cnm")).map(|(_, version)| version.to_owned()))
 }

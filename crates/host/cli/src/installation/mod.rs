@@ -5,20 +5,23 @@
 //! subdirectory `replaced-by-cnm` before it is replaced, and `cnm uninstall` restores it.
 
 mod backups;
+pub(crate) mod binaries;
 pub(crate) mod daemons;
 pub(crate) mod hidden;
+pub(crate) mod next_steps;
 mod transaction;
 pub(crate) mod units;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
+use cni_runtime::runtime::UNIQUE_PLUGIN;
 use networks::repair::mark_endpoints::REPLACED;
 use serde::{Deserialize, Serialize};
-use system::file;
+use system::file::{self, is_same_file};
 
 use backups::{backup_path, find_foreign_files};
 use transaction::{Content, Transaction, delete_staging, find_metadata, parent, remove_if_empty};
@@ -32,10 +35,10 @@ const NETWORK_DIRECTORY: &str = "/etc/cni/net.d";
 /// A file, or a group of files, to install.
 pub(crate) enum Item<'a> {
     /// The CNI plugins: one copy of the binary `source` for each name.
-    Plugins { source: PathBuf, directory: &'a Path, names: &'a [&'a str] },
+    Plugins { source: PathBuf, directory: PathBuf, names: Vec<&'a str> },
     /// podman's drivers: one hard link for each name, all to one copy of the binary `source`. Other projects' drivers
     /// are backed up like plugins.
-    Drivers { source: PathBuf, directory: &'a Path, names: &'a [&'a str] },
+    Drivers { source: PathBuf, directory: PathBuf, names: Vec<&'a str> },
     /// A binary such as `cnm`. No other project uses its name, so an existing file is replaced without a backup.
     Binary { source: PathBuf, path: PathBuf },
     /// A text file.
@@ -49,6 +52,9 @@ pub(crate) enum Item<'a> {
 struct Manifest {
     /// The paths of the installed CNI plugins and podman drivers.
     plugins: BTreeSet<PathBuf>,
+    /// The targets of the symlinks that [`Installation::link_plugins`] has put in place of some `plugins`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    links: BTreeMap<PathBuf, PathBuf>,
     /// The installed files other than plugins and drivers.
     files: BTreeSet<PathBuf>,
     /// The directories that did not exist before the installation.
@@ -89,6 +95,61 @@ impl Installation {
         Ok(installation)
     }
 
+    /// Returns the installation that has installed this `cnm` binary, if any.
+    pub(crate) fn of_command(cnm: &Path) -> Result<Option<Self>, Error> {
+        let installation = Self::open(None, parent(cnm))?;
+        Ok(installation.find_file(cnm).is_some().then_some(installation))
+    }
+
+    /// Returns the path under which a file was installed. It may contain symlinks.
+    pub(crate) fn find_file(&self, file: &Path) -> Option<&Path> {
+        self.manifest.files.iter().map(PathBuf::as_path).find(|path| is_same_file(&self.locate(path), file))
+    }
+
+    /// Returns the existing directories in which a file of this name was installed, each once.
+    pub(crate) fn directories_of(&self, name: &str) -> Vec<PathBuf> {
+        let mut directories: Vec<PathBuf> = Vec::new();
+        for path in self.manifest.plugins.iter().chain(&self.manifest.files).filter(|path| path.ends_with(name)) {
+            let directory = self.locate(parent(path));
+            if directory.is_dir() && !directories.iter().any(|other| is_same_file(other, &directory)) {
+                directories.push(directory);
+            }
+        }
+        directories
+    }
+
+    /// Returns the directories in which the CNI plugins were installed.
+    pub(crate) fn plugin_directories(&self) -> Vec<PathBuf> {
+        self.directories_of(UNIQUE_PLUGIN)
+    }
+
+    /// Returns the plugins in a directory that were neither deleted nor overwritten since their installation.
+    pub(crate) fn remaining_plugins(&self, directory: &Path) -> Result<Vec<PathBuf>, Error> {
+        let mut plugins = self.plugins();
+        plugins.retain(|path| parent(path) == directory && path.symlink_metadata().is_ok());
+        let foreign = self.find_foreign(&plugins)?;
+        Ok(plugins.iter().filter(|path| !foreign.contains(path)).cloned().collect())
+    }
+
+    /// Returns the `paths` that hold neither a binary nor a symlink that cnm has installed.
+    fn find_foreign<'a>(&self, paths: &'a [PathBuf]) -> Result<Vec<&'a PathBuf>, Error> {
+        let mut foreign = find_foreign_files(paths)?;
+        foreign.retain(|path| {
+            let target = self.manifest.links.get(&self.without_root(path));
+            !fs::read_link(path).is_ok_and(|actual| Some(&actual) == target)
+        });
+        Ok(foreign)
+    }
+
+    /// Replaces plugins with symlinks. `links` has each plugin's path, and its link's target.
+    pub(crate) fn link_plugins(&mut self, links: &BTreeMap<PathBuf, PathBuf>) -> Result<(), Error> {
+        self.manifest.links.extend(links.clone());
+        Transaction::run(|transaction| {
+            self.stage_manifest(transaction)?;
+            links.iter().try_for_each(|(path, target)| transaction.stage(path, Content::Symlink(target)))
+        })
+    }
+
     /// Whether `cnm install` has installed anything.
     pub(crate) fn exists(&self) -> bool {
         !self.manifest.files.is_empty()
@@ -106,11 +167,6 @@ impl Installation {
     pub(crate) fn without_root(&self, path: &Path) -> PathBuf {
         let relative = self.root.as_ref().and_then(|root| path.strip_prefix(root).ok());
         Path::new("/").join(relative.unwrap_or(path))
-    }
-
-    /// Returns the directories with plugins and drivers.
-    pub(crate) fn plugin_directories(&self) -> BTreeSet<PathBuf> {
-        self.manifest.plugins.iter().map(|path| self.locate(parent(path))).collect()
     }
 
     /// Lists a directory and its ancestors if they do not exist yet, so that [`Self::remove`] deletes them when they
@@ -156,7 +212,7 @@ impl Installation {
         // Skip the first file, `installed.json` itself.
         self.manifest.files.extend(files[1..].iter().map(|path| self.without_root(path)).collect::<Vec<_>>());
 
-        let foreign = find_foreign_files(&plugins)?;
+        let foreign = self.find_foreign(&plugins)?;
         Transaction::run(|transaction| {
             // Write the list of installed files first, so that `cnm uninstall` can clean up if this process is killed.
             self.stage_manifest(transaction)?;
@@ -173,12 +229,13 @@ impl Installation {
         Ok(foreign.into_iter().map(|path| parent(&backup_path(path)).to_owned()).collect())
     }
 
-    fn plugins(&self) -> Vec<PathBuf> {
+    /// Returns the paths at which plugins and drivers were installed.
+    pub(crate) fn plugins(&self) -> Vec<PathBuf> {
         self.manifest.plugins.iter().map(|path| self.locate(path)).collect()
     }
 
-    fn backup_directories(&self) -> Vec<PathBuf> {
-        self.plugin_directories().into_iter().map(|directory| directory.join(REPLACED)).collect()
+    fn backup_directories(&self) -> BTreeSet<PathBuf> {
+        self.plugins().iter().map(|path| parent(path).join(REPLACED)).collect()
     }
 
     /// Restores the other projects' plugins that `cnm install` has backed up, and returns their paths.
@@ -205,7 +262,7 @@ impl Installation {
     /// after a failure.
     pub(crate) fn remove(&self) -> Result<Vec<PathBuf>, Error> {
         let plugins = self.plugins();
-        let foreign = find_foreign_files(&plugins)?;
+        let foreign = self.find_foreign(&plugins)?;
         // Delete each installed plugin, except in two cases:
         // - Another installer has overwritten the plugin (`foreign`), so the file is not cnm's.
         // - The plugin has a backup, which `restore_plugins` renames over it. Deleting the plugin first would leave a

@@ -33,6 +33,8 @@ pub(super) enum Content<'a> {
     Text(&'a str),
     /// A hard link to the file at the given path, or else a copy.
     Link(&'a Path),
+    /// A symlink to the given path.
+    Symlink(&'a Path),
 }
 
 /// A file that was written to the temporary path `new`, and waits to be renamed to its destination `path`.
@@ -116,6 +118,7 @@ impl Transaction {
             Content::SharedBinary(source) => self.share_binary(source, &new),
             Content::Text(text) => self.write(&new, 0o644, |file| file.write_all(text.as_bytes())),
             Content::Link(original) => link_or_copy(original, &new),
+            Content::Symlink(target) => symlink(target, &new),
         }?;
         let old = match link_or_copy(path, &old) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,

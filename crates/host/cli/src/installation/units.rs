@@ -85,7 +85,7 @@ pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path
 }
 
 /// Whether `cnm` looks for plugins in this directory first.
-pub(crate) fn is_default_plugin_dir(directory: &Path) -> bool {
+fn is_default_plugin_dir(directory: &Path) -> bool {
     DEFAULT_CNI_PATH.split(':').next().map(Path::new) == Some(directory)
 }
 
