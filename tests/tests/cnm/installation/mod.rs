@@ -4,3 +4,4 @@ mod faults;
 mod install;
 mod plugin_choice;
 mod restore_plugins;
+mod runtimes;

@@ -4,27 +4,28 @@
 //! Uninstalling deletes the listed files and restores the backups. With `--restore-plugins`, the command only
 //! switches the host back to the original plugins, and the rest of cnm stays installed.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use cni_protocol::{Code, Error};
 use cni_runtime::runtime::Runtime;
 use networks::connect::name_files;
+use networks::installed_runtimes;
+use networks::installed_runtimes::remedy::{PODMAN_DROP_IN, is_packaged, packaged_plugin_dir};
 use networks::privileges::require_root;
+use networks::remove::dependent_networks::{self, DependentNetworks};
 use networks::remove::revert_to_reference::{RevertReport, revert_to_reference};
+use networks::remove::successors::find_displaced_plugin;
 use networks::remove::uninstall::{self, Cleared};
 use serde_json::json;
 use system::daemon::has_systemd;
-use system::file::is_same_file;
 use system::running::{self, Signal};
 
 use crate::arguments::UninstallArguments;
 use crate::installation::Installation;
 use crate::installation::units::{DEFAULT_UNITS, systemctl};
 use crate::output::{Output, confirm};
-
-/// The directories with the plugins of the Debian package and of the RPM package.
-const PACKAGED_PLUGINS: [&str; 2] = ["/usr/lib/cni", "/usr/libexec/cni"];
 
 /// Removes cnm's networks, services and state, and then the installed files. With `--root DIR`, only removes the files
 /// that were installed below `DIR`, and leaves the running host alone.
@@ -51,7 +52,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
         runtime.path.insert_str(0, &format!("{}:", directory.display()));
     }
     if *restore_plugins {
-        return restore_replaced_plugins(&runtime, &installation);
+        return restore_replaced_plugins(&runtime, &mut installation);
     }
 
     let cleared = if root.is_none() { clear_host(&runtime, &mut installation)? } else { Cleared::default() };
@@ -68,12 +69,25 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
         text += "this host has left the cluster\n";
     }
     text += &describe_backups(&installation, &restored);
+    let mut json = json!({"networks": cleared.networks, "leftCluster": cleared.has_left_cluster, "restored": restored});
+    if root.is_none() && installation.exists() {
+        match dependent_networks::find(&runtime, None, &installation.plugins()) {
+            Ok(networks) if networks.to_change.is_empty() => {}
+            Ok(networks) => {
+                text += &describe_networks(&networks);
+                json["networksToChange"] = json!(networks.to_change);
+            }
+            Err(error) => runtime.warn(format!("cannot list the networks that need cnm's plugins: {error}")),
+        }
+        if Path::new(PODMAN_DROP_IN).exists() {
+            text += &format!("to switch podman back to netavark, stop its containers, and delete {PODMAN_DROP_IN}\n");
+        }
+    }
     text += if installation.exists() {
         "cnm is uninstalled\n"
     } else {
         "cnm's files belong to a package; remove the package with `apt purge cnm` or `dnf remove cnm`\n"
     };
-    let json = json!({"networks": cleared.networks, "leftCluster": cleared.has_left_cluster, "restored": restored});
     Ok(Output::new(text, json))
 }
 
@@ -95,24 +109,23 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
 /// Implements `--restore-plugins`, which switches the host back to the CNI plugins that cnm has replaced. It has two
 /// steps:
 ///
-/// 1. Restore the plugins from the backups that `cnm install` has made.
+/// 1. Restore the plugins from the backups that `cnm install` has made, and link cnm's other copies to them.
 /// 2. Hand over the running containers: convert their firewall rules, so that the restored plugins can disconnect the
 ///    containers without cnm.
 ///
 /// cnm's Debian and RPM packages also run this command, just before they are removed. They need only step 2, because
 /// the package manager restores the plugins. For a package, `installation.exists()` is false.
-fn restore_replaced_plugins(runtime: &Runtime, installation: &Installation) -> Result<Output, Error> {
+fn restore_replaced_plugins(runtime: &Runtime, installation: &mut Installation) -> Result<Output, Error> {
     // Restore the plugins first, so that cnm's plugins connect no further container.
     let restored = installation.restore_plugins()?;
+    let links = link_to_displaced_plugins(runtime, installation)?;
     // The directory from which the package manager is about to delete cnm's plugins.
-    let packaged_dir = if installation.exists() {
-        None
-    } else {
-        PACKAGED_PLUGINS.into_iter().map(Path::new).find(|directory| directory.join("cnm-plugins").exists())
-    };
+    let packaged_dir = if installation.exists() { None } else { packaged_plugin_dir() };
     let containers = revert_to_reference(runtime, packaged_dir)?;
 
-    let mut text = describe_backups(installation, &restored) + &describe_containers(&containers);
+    let mut text = describe_backups(installation, &restored) + &describe_links(&links);
+    text += &describe_containers(&containers);
+    text += &describe_networks(&containers.networks);
     if installation.exists() {
         text += "next: once no container uses cnm any more, run `cnm uninstall` to remove the rest\n";
     } else if !containers.to_restart.is_empty() {
@@ -121,10 +134,54 @@ fn restore_replaced_plugins(runtime: &Runtime, installation: &Installation) -> R
     }
     let mut json = json!(containers);
     json["restored"] = json!(restored);
+    json["linked"] = json!(links);
     Ok(Output::new(text, json))
 }
 
-fn describe_containers(RevertReport { handed_over, to_restart, networks_to_change }: &RevertReport) -> String {
+/// Replaces each of cnm's plugins with a symlink to the plugin that the runtimes executed before. Returns the links.
+///
+/// This is the way back from a directory in which cnm has replaced nothing, but shadows a later directory. The plugins
+/// are not deleted, because a runtime whose settings cnm does not read may search only their directory.
+fn link_to_displaced_plugins(
+    runtime: &Runtime,
+    installation: &mut Installation,
+) -> Result<BTreeMap<PathBuf, PathBuf>, Error> {
+    let runtimes = installed_runtimes::find();
+    for installed in &runtimes {
+        if let Err(error) = &installed.backend {
+            runtime.warn(format!(
+                "{} may still use cnm, because its plugin directory is unknown: {error}",
+                installed.kind
+            ));
+        }
+    }
+
+    let directories = installation.plugin_directories();
+    let mut links = BTreeMap::new();
+    for directory in &directories {
+        for plugin in installation.remaining_plugins(directory)?.into_iter().filter(|path| !path.is_symlink()) {
+            if let Some(target) = find_displaced_plugin(&runtimes, &directories, &plugin)? {
+                links.insert(plugin, target);
+            }
+        }
+    }
+    if !links.is_empty() {
+        installation.link_plugins(&links)?;
+    }
+    Ok(links)
+}
+
+fn describe_links(links: &BTreeMap<PathBuf, PathBuf>) -> String {
+    let directories: BTreeSet<_> =
+        links.iter().filter_map(|(link, target)| link.parent().zip(target.parent())).collect();
+    let mut text = String::new();
+    for (directory, target_directory) in directories {
+        text += &format!("linked the plugins in {} to those in {}\n", directory.display(), target_directory.display());
+    }
+    text
+}
+
+fn describe_containers(RevertReport { handed_over, to_restart, .. }: &RevertReport) -> String {
     let mut text = String::new();
     for connection in handed_over {
         text += &format!("handed over {} in {}\n", connection.container, connection.network);
@@ -137,10 +194,18 @@ fn describe_containers(RevertReport { handed_over, to_restart, networks_to_chang
         text += &format!("  {} in {}\n", connection.container, connection.network);
         text.extend(connection.reasons.iter().map(|reason| format!("    {reason}\n")));
     }
-    if !networks_to_change.is_empty() {
+    text
+}
+
+fn describe_networks(DependentNetworks { to_change, with_own_plugins }: &DependentNetworks) -> String {
+    let mut text = String::new();
+    for (network, plugins) in with_own_plugins {
+        text += &format!("the network {network} still needs cnm's {}\n", Vec::from_iter(plugins.clone()).join(", "));
+    }
+    if !to_change.is_empty() {
         text += "warning: change these networks before you start a container in them; the reasons are listed below:\n";
     }
-    for (network, reasons) in networks_to_change {
+    for (network, reasons) in to_change {
         text += &format!("  {network}\n");
         text.extend(reasons.iter().map(|reason| format!("    {reason}\n")));
     }
@@ -163,11 +228,6 @@ fn confirm_plan(plan: &Cleared) -> Result<(), Error> {
         return Err(Error::config("uninstall cancelled; nothing was changed"));
     }
     Ok(())
-}
-
-/// Whether this process is the `cnm` of the Debian or RPM package.
-fn is_packaged() -> bool {
-    is_same_file("/proc/self/exe".as_ref(), "/usr/bin/cnm".as_ref())
 }
 
 /// Stops cnm's services, leaves the cluster, and removes cnm's networks, firewall rules and state. The installed files,

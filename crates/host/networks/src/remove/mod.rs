@@ -1,8 +1,10 @@
 //! Removes networks: their configuration files, links, firewall rules and address reservations.
 
+pub mod dependent_networks;
 pub mod prune;
 mod pruner;
 pub mod revert_to_reference;
+pub mod successors;
 pub mod uninstall;
 mod unknown;
 

@@ -25,6 +25,7 @@ use system::lock::LOCK_FILES;
 use crate::cluster::membership;
 use crate::cni_status::default_bridge;
 use crate::engines::multi_engine;
+use crate::installed_runtimes::{self, InstalledRuntime};
 use crate::remove::prune::{self, PruneOptions};
 use crate::remove::{IfInUse, remove_network};
 use crate::store;
@@ -78,10 +79,11 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     let mut saved_results = runtime.complete_saved_results()?;
     let locator = Locator::default();
     let networks = store::networks(runtime)?;
+    let runtimes = installed_runtimes::find();
     saved_results.retain(|saved| {
         let endpoint = locator.locate(saved);
         let is_foreign = endpoint.link_state == LinkState::Foreign || saved.is_loopback();
-        endpoint.is_in_use && !(is_foreign && works_without_cnm(runtime, &networks, saved))
+        endpoint.is_in_use && !(is_foreign && works_without_cnm(runtime, &runtimes, &networks, saved))
     });
     let mut connected: Vec<String> =
         saved_results.iter().map(|saved| format!("{} in {}", container::describe(saved), saved.id.network)).collect();
@@ -122,20 +124,37 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
 
 /// Whether a container keeps working without cnm: it uses none of cnm's plugins or networks, and has no published port
 /// in cnm's nftables tables.
-fn works_without_cnm(runtime: &Runtime, networks: &[NetworkConfig], saved: &SavedResult) -> bool {
+fn works_without_cnm(
+    runtime: &Runtime,
+    runtimes: &[InstalledRuntime],
+    networks: &[NetworkConfig],
+    saved: &SavedResult,
+) -> bool {
     let is_cnm_network = |network: &NetworkConfig| network.metadata.origin == Origin::Cnm || network.is_built_in();
-    let may_be_own =
-        |name: &str| !matches!(runtime.plugin_origin(name), Ok(PluginOrigin::Foreign | PluginOrigin::NotInstalled));
-    let has_own_plugin = |network: NetworkConfig| {
-        let ipam = network.ipam().and_then(|ipam| ipam.name());
-        network.plugins.iter().map(|plugin| plugin.name.as_str()).chain(ipam).any(may_be_own)
-    };
     let has_ports = HostFirewall::new(linux::is_own_address).has_ports_in_nftables(&saved.id);
 
     saved.result.is_some()
         && !networks.iter().any(|network| network.name == saved.id.network && is_cnm_network(network))
-        && network_of(runtime, saved).is_ok_and(|network| !has_own_plugin(network))
+        && network_of(runtime, saved).is_ok_and(|network| has_only_foreign_plugins(runtime, runtimes, &network))
         && matches!(has_ports, Ok(false))
+}
+
+/// Whether the runtime that has run another project's main plugin for a network needs none of cnm's plugins for it.
+fn has_only_foreign_plugins(runtime: &Runtime, runtimes: &[InstalledRuntime], network: &NetworkConfig) -> bool {
+    let ipam = network.ipam().and_then(|ipam| ipam.name());
+    let names = Vec::from_iter(network.plugins.iter().map(|plugin| plugin.name.as_str()).chain(ipam));
+    if names
+        .iter()
+        .all(|name| matches!(runtime.plugin_origin(name), Ok(PluginOrigin::Foreign | PluginOrigin::NotInstalled)))
+    {
+        return true;
+    }
+
+    // cnm's plugins come first in `CNI_PATH`, but a runtime may search other directories.
+    runtimes.iter().filter_map(InstalledRuntime::cni).any(|settings| {
+        let runtime = settings.apply_to(runtime);
+        names.iter().all(|name| matches!(runtime.plugin_origin(name), Ok(PluginOrigin::Foreign)))
+    })
 }
 
 /// Returns what [`clear_host`] would remove, without changing anything.
