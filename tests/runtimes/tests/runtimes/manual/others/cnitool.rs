@@ -1,5 +1,5 @@
-//! The README's first session, with the archive of the plugins and the real cnitool. For the plugins other than
-//! `bridge`, the session is changed as "Getting started" says.
+//! The README's plain call, and the session of "Getting started" with the real cnitool, both with the archive of the
+//! plugins. For the plugins other than `bridge`, the session is changed as that page says.
 
 use std::fs;
 use std::net::IpAddr;
@@ -8,16 +8,16 @@ use cnm_runtime_tests::find_tool;
 use cnm_tests::{Finished, Host, Lan, Namespace, Root, Sandbox};
 use serde_json::Value;
 
-use super::{README, is_shown};
+use super::{GETTING_STARTED, README, is_shown};
 use crate::dist::{VERSION, architecture, read_release_file};
 
-/// The container's address in the README.
+/// The container's address in the session.
 const ADDRESS: &str = "10.22.0.2";
 const NETWORK_FILE: &str = "/run/mynet.conflist";
 
-/// Returns the session's commands, each with what it prints.
-fn read_session() -> Vec<(String, String)> {
-    let session = README.split("```").find_map(|block| block.strip_prefix("console")).expect("a console block");
+/// Returns the commands of a page's session with the prompt `#`, each with what it prints.
+fn read_session(page: &str) -> Vec<(String, String)> {
+    let session = page.split("```").find(|block| block.starts_with("console\n# ")).expect("a console block");
     let commands = session.split("\n# ").skip(1).map(|text| {
         // Output begins with `…`. Other lines continue the command.
         let (command, shown) = text.split_at(text.find('…').unwrap_or(text.len()));
@@ -46,7 +46,7 @@ impl Reader {
         host.run("tar -C /root/bin -xf /root/bin/archive");
 
         // Omit the line with `unshare`, so that the tests can look at the network.
-        let mut remaining = read_session().split_off(1);
+        let mut remaining = read_session(GETTING_STARTED).split_off(1);
         let (export, _) = remaining.remove(0);
         Self { host, export, remaining }
     }
@@ -63,7 +63,7 @@ impl Reader {
     fn write_network_from(&mut self, example: &str) {
         self.type_until("ip netns");
         let parse = |text: &str| serde_json::from_str::<Value>(text).expect("a network file");
-        let mut network = parse(&self.host.read_file(NETWORK_FILE).expect("the README's network file"));
+        let mut network = parse(&self.host.read_file(NETWORK_FILE).expect("the session's network file"));
         network["plugins"] = parse(example)["plugins"].take();
         self.host.write_file(NETWORK_FILE, network.to_string());
     }
@@ -84,7 +84,7 @@ impl Reader {
     /// Types the commands before the one that contains `text`.
     fn type_until(&mut self, text: &str) {
         let count = self.remaining.iter().position(|(command, _)| command.contains(text));
-        for _ in 0..count.unwrap_or_else(|| panic!("the README has no command with {text}")) {
+        for _ in 0..count.unwrap_or_else(|| panic!("the session has no command with {text}")) {
             self.type_next();
         }
     }
@@ -135,9 +135,14 @@ mod main_path {
     use super::*;
 
     #[test]
-    fn the_session_leaves_the_host_unchanged() {
+    fn the_sessions_leave_the_host_unchanged() {
+        assert_session_works(README);
+        assert_session_works(GETTING_STARTED);
+    }
+
+    fn assert_session_works(page: &str) {
         let host = Reader::new().host;
-        let (commands, shown): (Vec<String>, String) = read_session().into_iter().unzip();
+        let (commands, shown): (Vec<String>, String) = read_session(page).into_iter().unzip();
         host.write_file("/root/typed", commands.join("\n"));
         let before = host.snapshot();
 
