@@ -64,6 +64,31 @@ impl<H: Deref<Target = Host>> Containerd<H> {
         let machine = Machine::new(host, &["containerd", "ctr", "runc"]);
         fs::create_dir(machine.path("net.d")).expect("a directory for networks");
         write_config(&machine, machine.plugins());
+        Self::with_image(machine)
+    }
+
+    /// Starts containerd 1 with the configuration file of Debian's package, whose CNI settings stay as they are.
+    ///
+    /// # Panics
+    /// If a program is missing or containerd does not start.
+    #[must_use]
+    #[track_caller]
+    pub fn as_packaged(host: H) -> Self {
+        const FILE: &str = "/etc/containerd/config.toml";
+        const CRI: &str = "[plugins.\"io.containerd.grpc.v1.cri\"]";
+        let machine = Machine::new(host, &["containerd", "ctr", "runc"]);
+        let for_tests = format!(
+            "{CRI}\nsandbox_image = '{IMAGE}'\ndisable_apparmor = true\nrestrict_oom_score_adj = true\n\
+             containerd.snapshotter = 'native'"
+        );
+        let config = machine.read_file(FILE).expect("the package's file").replace(CRI, &for_tests);
+        machine.write_file(FILE, format!("{config}[grpc]\naddress = '{}'\n", machine.file("containerd.sock")));
+        machine.run(&format!("ln -s {FILE} {}", machine.file("config.toml")));
+        Self::with_image(machine)
+    }
+
+    #[track_caller]
+    fn with_image(machine: Machine<H>) -> Self {
         let containerd = Self { machine, daemon: Mutex::default() };
         containerd.start_daemon();
         let archive = image::docker_archive(&containerd.machine, IMAGE);

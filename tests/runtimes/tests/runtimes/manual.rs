@@ -4,6 +4,7 @@
 /// Modules with this name belong to `make test-slow`.
 mod others {
     mod cnitool;
+    mod first_installation;
 
     use cnm_runtime_tests::Systemd;
     use cnm_tests::{Host, Lan, Root};
@@ -136,6 +137,6 @@ mod others {
     fn getting_started_works_as_shown() {
         let (hosts, _lan) = start_hosts(["podman", "docker"]);
         hosts.iter().for_each(install);
-        follow(GETTING_STARTED, &hosts);
+        follow(GETTING_STARTED.split_once("## With cnitool").expect("the heading").0, &hosts);
     }
 }
