@@ -64,12 +64,20 @@ pub(crate) fn is_assigned(address: IpAddr) -> bool {
 
 /// Returns the source address of the route to `seeds`, which is not a temporary IPv6 address.
 ///
-/// The first usable seed decides. A seed is unusable if there is no route to it, or if the source would be a loopback
-/// address. If no seed is usable, returns the source address of the default route in the seeds' address family.
+/// The first usable seed decides. A seed is unusable if there is no route to it, or if the source would not be
+/// [reachable](is_reachable_by_others). If no seed is usable, returns the source address of the default route in the
+/// seeds' address family.
 fn source_address(seeds: &[SocketAddr]) -> Option<IpAddr> {
     let via_default_route = DOCUMENTATION_ADDRESSES
         .into_iter()
         .filter(|to| seeds.is_empty() || seeds.iter().any(|seed| seed.is_ipv4() == to.is_ipv4()));
     let mut destinations = seeds.iter().map(SocketAddr::ip).chain(via_default_route);
-    destinations.find_map(|to| linux::stable_source(to).ok().filter(|source| !source.is_loopback()))
+    destinations.find_map(|to| linux::stable_source(to).ok().filter(is_reachable_by_others))
+}
+
+/// Whether other hosts can reach an address of this host. The kernel chooses an IPv6 link-local source while an
+/// interface has no other address, and such an address is useless without the interface's name.
+fn is_reachable_by_others(address: &IpAddr) -> bool {
+    let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+    !address.is_loopback() && !is_link_local
 }

@@ -1,6 +1,6 @@
 //! Hosts that join and leave after mistakes, and after their addresses have changed.
 
-use cnm_tests::eventually;
+use cnm_tests::{Lan, eventually};
 use serde_json::Value;
 
 use crate::own::control_plane::members::{Member, two_members, wait_until_reached};
@@ -55,7 +55,8 @@ fn a_current_token_connects_hosts_whose_addresses_have_all_changed() {
     for (host, address) in hosts {
         eventually("the agent has the new address", || {
             let own = host.cnm_json("cluster ls")[0]["address"].to_string();
-            if own.contains(address) { Ok(()) } else { Err(own) }
+            let log = host.read_file("/run/agent.log").unwrap_or_default();
+            if own.contains(address) { Ok(()) } else { Err(format!("{own}\n{log}")) }
         });
     }
     second.wait_for("h1", "alive", false);
@@ -69,6 +70,24 @@ fn a_current_token_connects_hosts_whose_addresses_have_all_changed() {
 
     first.cnm("disconnect shop db");
     second.cnm("disconnect shop web");
+}
+
+#[test]
+fn the_agent_waits_while_its_host_has_only_a_link_local_address() {
+    let mut host = Member::new(1);
+    let _lan = Lan::new(&host);
+    host.cnm("cluster init");
+    host.run("ip address flush dev eth0");
+    host.ip_batch(&["address add fe80::2/64 dev eth0 nodad", "route replace default via fe80::1 dev eth0"]);
+
+    host.start_agent();
+    assert!(host.cnm_json("overlay")["problems"].to_string().contains("no route"));
+
+    host.ip_batch(&["address add 10.1.2.10/24 dev eth0", "route add default via 10.1.2.1"]);
+    eventually("the agent has its address", || match host.cnm_json("cluster ls")[0]["address"].to_string() {
+        address if address.contains("10.1.2.10") => Ok(()),
+        address => Err(address),
+    });
 }
 
 #[test]
