@@ -31,6 +31,14 @@ which connects the networks of several hosts.
 %install
 cp -a "%{cnm_tree}/." "%{buildroot}"
 
+%pre
+# The package would overwrite the files of `cnm install /usr/libexec/cni`, and each removal would damage the other
+# installation.
+if test "$1" = 1 && grep -qs '"/usr/libexec/cni/' /usr/local/share/cnm/installed.json; then
+    echo "error: 'cnm install' has put plugins into /usr/libexec/cni. Delete its files with 'cnm uninstall --root /', which keeps networks and containers, and install the package again." >&2
+    exit 1
+fi
+
 %post
 if test "$1" = 1 && command -v systemctl >/dev/null; then
     # Enable overlay-agent only if its configuration exists: `cnm cluster` writes it, and a removal keeps it.

@@ -150,6 +150,24 @@ fn assert_package_leaves_nothing(name: &str, install: &str, remove: &str) {
 }
 
 #[test]
+fn a_package_refuses_a_plugin_directory_of_cnm_install() {
+    for (name, install, directory) in [
+        (format!("cnm_{VERSION}-1_{}.deb", architecture()), "dpkg --install", "/usr/lib/cni"),
+        (format!("cnm-{VERSION}-1.{ARCH}.rpm"), "rpm --install --nodeps", "/usr/libexec/cni"),
+    ] {
+        let host = host_with(&Root::debian_12(), &name);
+        host.plugins().copy_to(&host, "/root/bin");
+        host.run(&format!("/root/bin/cnm install {directory}"));
+
+        let refused = host.try_run(&format!("{install} /root/{name}"));
+        assert!(!refused.status.success() && refused.error_text().contains("'cnm uninstall --root /'"));
+        host.run("/usr/local/bin/cnm uninstall --root /");
+        assert_eq!(host.run("dpkg --verify containernetworking-plugins"), "");
+        host.run(&format!("{install} /root/{name}"));
+    }
+}
+
+#[test]
 fn the_rpm_package_leaves_nothing() {
     // On Debian, rpm does not know that /bin/sh is installed.
     let install = "rpm --upgrade --replacepkgs --nodeps";
