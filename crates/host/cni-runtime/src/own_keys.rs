@@ -60,7 +60,13 @@ pub fn used_by_network(network: &NetworkConfig) -> Vec<OwnKey> {
     keys
 }
 
-/// The names of keys, separated by commas.
+/// The names of keys, separated by commas. A key that several plugins have is named once.
 pub fn join_names(keys: &[OwnKey]) -> String {
-    Vec::from_iter(keys.iter().map(|key| key.name)).join(", ")
+    let mut names = Vec::new();
+    for key in keys {
+        if !names.contains(&key.name) {
+            names.push(key.name);
+        }
+    }
+    names.join(", ")
 }

@@ -81,9 +81,12 @@ fn lists_line(network: &str, lists: Option<&ListsInForce>, findings: &Findings) 
         Some(_) if options.is_empty() => return String::new(),
         Some(_) => options.join("; "),
     };
-    match findings.allow_lists_ignored_by.get(network) {
-        Some(runtimes) => format!("lists of {network}, which {} would ignore: {state}\n", runtimes.join(" and ")),
-        None => format!("lists in force for {network}: {state}\n"),
+    if let Some(runtimes) = findings.allow_lists_ignored_by.get(network) {
+        format!("lists of {network}, which {} would ignore: {state}\n", runtimes.join(" and "))
+    } else if let Some(runtimes) = findings.unknown_runtimes.get(network) {
+        format!("lists of {network}, which {} might ignore: {state}\n", runtimes.join(" and "))
+    } else {
+        format!("lists in force for {network}: {state}\n")
     }
 }
 

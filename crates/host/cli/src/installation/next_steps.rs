@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use agent_protocol::CONFIG_FILE;
-use cni_protocol::OWN_VERSION;
+use cni_protocol::{Error, OWN_VERSION};
 use cni_runtime::runtime::Runtime;
-use networks::installed_runtimes::remedy::{install_command, select_cni_command};
+use networks::installed_runtimes::remedy::{install_command, select_backend_command};
 use networks::installed_runtimes::{CniSettings, InstalledRuntime, NetworkBackend, RuntimeKind};
 use serde::Serialize;
 use system::message::quote;
@@ -112,7 +112,7 @@ impl Installed<'_> {
                 if self.find_used_directory(settings).is_err() {
                     commands.push(install_command(self.cnm, &settings.plugin_dirs[0]));
                 }
-                commands.push(select_cni_command());
+                commands.push(select_backend_command("cni"));
                 usage.text = "does not use this cnm: its netavark is too old for drivers. A switch to CNI hides all \
                               users' present networks, so stop their containers first. To switch"
                     .into();
@@ -121,9 +121,9 @@ impl Installed<'_> {
             Ok(NetworkBackend::Disabled) => usage.text = "calls no plugins, because its CRI service is disabled".into(),
             Err(error) => {
                 usage.uses_cnm = None;
-                usage.text = format!(
-                    "may not use cnm: its plugin directory is unknown ({error}). Pass that directory to `cnm install`"
-                );
+                let Error { msg, details, .. } = error;
+                let remedy = if details.is_empty() { "pass that directory to `cnm install`" } else { details };
+                usage.text = format!("may not use cnm: its plugin directory is unknown ({msg}); {remedy}");
             }
         }
         usage

@@ -54,6 +54,9 @@ pub struct Findings {
     /// The runtimes that would ignore a network's allow-lists, by the network's name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub allow_lists_ignored_by: BTreeMap<String, Vec<String>>,
+    /// The runtimes that may use a restricted network, and whose plugins are unknown, by the network's name.
+    #[serde(skip)]
+    pub unknown_runtimes: BTreeMap<String, Vec<String>>,
 }
 
 impl Findings {

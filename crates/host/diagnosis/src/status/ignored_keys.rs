@@ -15,6 +15,7 @@ use cni_runtime::plugin_choice::has_foreign_link;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use model::{Problem, Severity};
 use networks::installed_runtimes;
+use networks::installed_runtimes::ignored_keys::depends_on_runtimes_plugins;
 use system::message::and_more;
 
 use super::findings::{Findings, network_problem};
@@ -28,7 +29,12 @@ pub(super) fn examine_runtimes(findings: &mut Findings, runtime: &Runtime, netwo
     for Error { msg, details, .. } in ignored.warnings {
         findings.add(Problem::warning(msg, details));
     }
-    findings.not_examined.extend(ignored.unknown);
+    for (kind, error) in ignored.unknown {
+        findings.not_examined.push(format!("whether {kind} uses cnm's plugins: {error}"));
+        for network in networks.iter().filter(|network| depends_on_runtimes_plugins(network)) {
+            findings.unknown_runtimes.entry(network.name.clone()).or_default().push(kind.to_string());
+        }
+    }
     for (network, kind) in ignored.allow_lists {
         findings.allow_lists_ignored_by.entry(network).or_default().push(kind.to_string());
     }

@@ -1,4 +1,6 @@
 //! Reads the CNI settings of containerd 1 and 2, as containerd-config.toml(5) describes them.
+//!
+//! `containerd config dump` cannot replace this module: in 2.0, it does not convert files of version 2.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs;
@@ -8,8 +10,8 @@ use cni_protocol::Error;
 use system::programs;
 use system::running::processes_named;
 
-use super::settings::{Section, flag_value, matching_files, read_file, read_version, read_words};
-use super::{CniSettings, NETWORK_DIR, NetworkBackend, PLUGIN_DIR, UsedFiles};
+use super::settings::{Section, flag_value, matching_files, query, read_file, read_version, read_words};
+use super::{CniSettings, NETWORK_DIR, NetworkBackend, UsedFiles};
 
 const PROGRAM: &str = "containerd";
 const CONFIG_FILE: &str = "/etc/containerd/config.toml";
@@ -58,14 +60,33 @@ fn read_backend(main_file: &Path, program: Option<&Path>) -> Result<NetworkBacke
         format_version = file.get("version")?.unwrap_or(format_version);
     }
 
-    let of_containerd_1 = to_settings(&merge_like_containerd_1(&files, format_version))?;
-    let of_containerd_2 = to_settings(&merge_like_containerd_2(&files)?)?;
-    if format_version >= 3 || of_containerd_1 == of_containerd_2 {
-        return Ok(NetworkBackend::Cni(of_containerd_2));
+    let program = program.ok_or_else(|| Error::config("its settings depend on its binary, which is not in PATH"));
+    let mut cni = merge_like_containerd_2(&files)?;
+    let of_containerd_1 = merge_like_containerd_1(&files, format_version);
+    if format_version < 3 && of_containerd_1.0 != cni.0 && read_version(program.clone()?)? < (2, 0) {
+        cni = of_containerd_1;
     }
-    let program = program.ok_or_else(|| Error::config("its settings depend on its version, and it is not in PATH"))?;
-    let (major, _) = read_version(program)?;
-    Ok(NetworkBackend::Cni(if major == 1 { of_containerd_1 } else { of_containerd_2 }))
+
+    let mut plugin_dirs = plugin_dirs(&cni)?;
+    if plugin_dirs.is_empty() {
+        plugin_dirs = read_default_plugin_dirs(program?)?;
+    }
+    Ok(NetworkBackend::Cni(CniSettings {
+        plugin_dirs,
+        network_dir: cni.get("conf_dir")?.unwrap_or_else(|| NETWORK_DIR.into()),
+        used_files: if cni.get("max_conf_num")?.unwrap_or(1) == 1 { UsedFiles::First } else { UsedFiles::Any },
+    }))
+}
+
+/// Asks containerd for its default plugin directories, which Debian 13 has changed.
+fn read_default_plugin_dirs(program: &Path) -> Result<Vec<PathBuf>, Error> {
+    let command = format!("`{} config default`", program.display());
+    let defaults = Section::parse(&query(program, &["config", "default"])?, &command)?;
+    let directories = plugin_dirs(&merge_like_containerd_2(&[defaults])?)?;
+    if directories.is_empty() {
+        return Err(Error::config(format!("{command} prints no plugin directory")));
+    }
+    Ok(directories)
 }
 
 /// Reads a file, and then the files in its `imports`, breadth first.
@@ -111,15 +132,11 @@ fn merge_like_containerd_2(files: &[Section]) -> Result<Section, Error> {
     Ok(merged)
 }
 
-fn to_settings(cni: &Section) -> Result<CniSettings, Error> {
-    let plugin_dirs = match cni.get::<PathBuf>("bin_dir")? {
-        Some(directory) if directory.is_relative() => return Err(Error::config("bin_dir is not an absolute path")),
-        Some(directory) => vec![directory],
-        None => cni.directories("bin_dirs", &[PLUGIN_DIR])?,
-    };
-    Ok(CniSettings {
-        plugin_dirs,
-        network_dir: cni.get("conf_dir")?.unwrap_or_else(|| NETWORK_DIR.into()),
-        used_files: if cni.get("max_conf_num")?.unwrap_or(1) == 1 { UsedFiles::First } else { UsedFiles::Any },
-    })
+/// Returns the plugin directories in a table `cni`. Empty if it sets none.
+fn plugin_dirs(cni: &Section) -> Result<Vec<PathBuf>, Error> {
+    match cni.get::<PathBuf>("bin_dir")? {
+        Some(directory) if directory.is_relative() => Err(Error::config("bin_dir is not an absolute path")),
+        Some(directory) => Ok(vec![directory]),
+        None => cni.directories("bin_dirs", &[]),
+    }
 }

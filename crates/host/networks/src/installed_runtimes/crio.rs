@@ -7,10 +7,11 @@ use system::programs;
 use system::running::processes_named;
 
 use super::settings::{Section, flag_value, matching_files, read_words};
-use super::{CniSettings, NETWORK_DIR, NetworkBackend, PLUGIN_DIR, UsedFiles};
+use super::{CniSettings, NETWORK_DIR, NetworkBackend, UsedFiles};
 
 const PROGRAM: &str = "crio";
 const CONFIG_FILE: &str = "/etc/crio/crio.conf";
+const PLUGIN_DIR: &str = "/opt/cni/bin";
 const DROP_IN_FILES: &str = "/etc/crio/crio.conf.d/**/*";
 /// The flags that override the files' CNI settings.
 const FLAGS: [&str; 7] = ["c", "config", "d", "config-dir", "cni-plugin-dir", "cni-config-dir", "cni-default-network"];

@@ -21,8 +21,8 @@ pub struct IgnoredByRuntimes {
     pub warnings: Vec<Error>,
     /// The name of each network whose allow-lists a runtime would ignore, with that runtime.
     pub allow_lists: Vec<(String, RuntimeKind)>,
-    /// What could not be examined, and why.
-    pub unknown: Vec<String>,
+    /// Each runtime whose plugins are unknown, with the reason.
+    pub unknown: Vec<(RuntimeKind, Error)>,
 }
 
 /// Finds the restrictions of `networks` that the installed runtimes would ignore. Needs root.
@@ -37,7 +37,7 @@ pub fn find(runtime: &Runtime, networks: &[NetworkConfig]) -> IgnoredByRuntimes 
         match backend {
             Ok(NetworkBackend::Cni(settings)) => ignored.add(runtime, kind, &settings, &networks),
             Ok(_) => {}
-            Err(error) => ignored.unknown.push(format!("whether {kind} uses cnm's plugins: {error}")),
+            Err(error) => ignored.unknown.push((kind, error)),
         }
     }
     ignored
@@ -49,13 +49,14 @@ pub fn warn(runtime: &Runtime, network: &NetworkConfig) {
     for warning in ignored.warnings {
         runtime.warn(warning);
     }
-    for subject in ignored.unknown {
-        runtime.note(format!("only cnm's plugins isolate {}, and cnm does not know {subject}", network.name));
+    for (kind, error) in ignored.unknown {
+        let name = &network.name;
+        runtime.note(format!("only cnm's plugins isolate {name}, and it is unknown whether {kind} uses them: {error}"));
     }
 }
 
 /// Whether a network has a restriction that only cnm's plugins enforce, and a runtime chooses the plugins.
-fn depends_on_runtimes_plugins(network: &NetworkConfig) -> bool {
+pub fn depends_on_runtimes_plugins(network: &NetworkConfig) -> bool {
     !matches!(network.metadata.origin, Origin::Podman | Origin::Docker)
         && own_keys::used_by_network(network).iter().any(|key| key.restricts_traffic)
 }

@@ -1,7 +1,7 @@
 //! Finds out where the installed container runtimes look for plugins, from their documented settings and defaults.
 //!
-//! A runtime is executed only with `--version`. Other commands change the host: `podman info` creates podman's storage,
-//! and fixes its network backend.
+//! A runtime is executed only for its version or its defaults. Other commands change the host: `podman info` creates
+//! podman's storage, and fixes its network backend.
 
 mod containerd;
 mod crio;
@@ -20,8 +20,6 @@ use system::file::is_same_file;
 
 /// The default directory of network files, in all runtimes.
 const NETWORK_DIR: &str = "/etc/cni/net.d";
-/// The default plugin directory of containerd and CRI-O.
-const PLUGIN_DIR: &str = "/opt/cni/bin";
 
 /// A runtime whose settings cnm can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use cni_protocol::Error;
 use cni_runtime::configuration::read_directory;
+use system::file::file_names;
 use system::programs;
 
 use super::settings::{Section, read_version};
@@ -52,7 +53,9 @@ fn uses_cni(major_version: u32, network: &Section, network_dir: &Path) -> Result
     if let Some(backend) = network.get::<String>("network_backend")? {
         return Ok(backend == "cni");
     }
-    if let Some(backend) = read_chosen_backend()? {
+    let storage = STORAGE_CONF.values(&["graphroot"], None)?.into_iter().find(|path| !path.is_empty());
+    let storage = Path::new(storage.as_deref().unwrap_or(STORAGE));
+    if let Some(backend) = read_chosen_backend(storage)? {
         return Ok(backend == "cni");
     }
     if major_version == 5 {
@@ -61,12 +64,19 @@ fn uses_cni(major_version: u32, network: &Section, network_dir: &Path) -> Result
 
     let networks = read_directory(network_dir)?.networks;
     let has_cni_networks = networks.iter().any(|network| !network.is_built_in() && network.name != "podman");
-    Ok(has_cni_networks || programs::find_in_system("netavark").is_none())
+    if has_cni_networks || programs::find_in_system("netavark").is_none() {
+        return Ok(true);
+    }
+    // podman 4 also chooses CNI if its storage has an image or a container, as after an upgrade from podman 3.
+    if !file_names(storage).map_err(|error| Error::io("read", storage, error))?.is_empty() {
+        return Err(Error::config("it has not chosen its network backend yet")
+            .with_details("run `podman info`, and repeat this command"));
+    }
+    Ok(false)
 }
 
-fn read_chosen_backend() -> Result<Option<String>, Error> {
-    let storage = STORAGE_CONF.values(&["graphroot"], None)?.into_iter().find(|path| !path.is_empty());
-    let file = PathBuf::from(storage.as_deref().unwrap_or(STORAGE)).join(CHOSEN_BACKEND);
+fn read_chosen_backend(storage: &Path) -> Result<Option<String>, Error> {
+    let file = storage.join(CHOSEN_BACKEND);
     match fs::read_to_string(&file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         backend => backend.map(Some).map_err(|error| Error::io("read", &file, error)),

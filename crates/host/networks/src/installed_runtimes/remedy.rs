@@ -10,7 +10,7 @@ use super::{CniSettings, RuntimeKind};
 
 /// The directories with the plugins of the Debian package and of the RPM package.
 const PACKAGED_PLUGINS: [&str; 2] = ["/usr/lib/cni", "/usr/libexec/cni"];
-/// The file that the user writes with [`select_cni_command`].
+/// The file that the user writes with [`select_backend_command`].
 pub const PODMAN_DROP_IN: &str = "/etc/containers/containers.conf.d/90-cnm.conf";
 
 /// Returns the plugin directory of cnm's Debian or RPM package, if one is installed.
@@ -50,9 +50,10 @@ pub fn install_command(cnm: &Path, plugin_dir: &Path) -> String {
     format!("{}{} install {}", sudo(), quote(&program.to_string_lossy()), quote(&plugin_dir.to_string_lossy()))
 }
 
-/// Returns the command that switches podman's backend to CNI.
-pub fn select_cni_command() -> String {
-    format!(r#"printf '[network]\nnetwork_backend="cni"\n' | {}install -Dm644 /dev/stdin {PODMAN_DROP_IN}"#, sudo())
+/// Returns the command that switches podman's backend to `cni` or `netavark`.
+pub fn select_backend_command(backend: &str) -> String {
+    let sudo = sudo();
+    format!(r#"printf '[network]\nnetwork_backend="{backend}"\n' | {sudo}install -Dm644 /dev/stdin {PODMAN_DROP_IN}"#)
 }
 
 /// Returns the prefix with which the user runs commands as root.

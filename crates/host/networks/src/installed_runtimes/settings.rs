@@ -1,5 +1,6 @@
 //! Reads a runtime's settings from its TOML files, its command line and its version.
 
+use std::fmt::Display;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use system::process::{Call, Limits};
 use system::programs;
 use toml::{Table, Value};
 
-const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings in one TOML table, merged from several files.
 #[derive(Default)]
@@ -25,6 +26,12 @@ impl Section {
             section.0.extend(read_file(file)?.table(path).unwrap_or_default().0);
         }
         Ok(section)
+    }
+
+    /// Parses a whole TOML document. `source` names it in an error.
+    pub(super) fn parse(text: &str, source: impl Display) -> Result<Self, Error> {
+        let table = toml::from_str(text);
+        table.map(Self).map_err(|error| Error::config(format!("{source} is not valid TOML: {}", error.message())))
     }
 
     /// Returns the nested table at `path`.
@@ -54,9 +61,7 @@ pub(super) fn read_file(file: &Path) -> Result<Section, Error> {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         text => text.map_err(|error| Error::io("read", file, error))?,
     };
-    toml::from_str(&text)
-        .map(Section)
-        .map_err(|error| Error::config(format!("{} is not valid TOML: {}", file.display(), error.message())))
+    Section::parse(&text, file.display())
 }
 
 /// Returns the files that match a pattern, in alphabetical order.
@@ -88,10 +93,15 @@ pub(super) fn flag_value<'a>(words: &'a [String], names: &[&str]) -> Option<&'a 
     None
 }
 
+/// Executes a runtime, and returns what it prints.
+pub(super) fn query(program: &Path, arguments: &[&str]) -> Result<String, Error> {
+    let limits = Limits { time: Some(QUERY_TIMEOUT), ..Limits::default() };
+    Ok(programs::run_call(&Call { arguments, limits, ..Call::new(program) })?)
+}
+
 /// Returns the major and minor version that `PROGRAM --version` prints.
 pub(super) fn read_version(program: &Path) -> Result<(u32, u32), Error> {
-    let limits = Limits { time: Some(VERSION_TIMEOUT), ..Limits::default() };
-    let text = programs::run_call(&Call { arguments: &["--version"], limits, ..Call::new(program) })?;
+    let text = query(program, &["--version"])?;
     parse_version(&text).ok_or_else(|| Error::config(format!("`{} --version` prints no version", program.display())))
 }
 

@@ -70,8 +70,9 @@ pub fn update(
     if network.overlay().is_some() {
         join_ingress_networks(runtime, Some(&name)).unwrap_or_else(|error| runtime.warn(error));
     }
-    for file in &files {
-        ignored_keys::warn(runtime, &file.network);
+    match store::network(runtime, &name) {
+        Ok(updated) => ignored_keys::warn(runtime, &updated),
+        Err(error) => runtime.warn(error),
     }
     Ok((network, values))
 }
