@@ -7,6 +7,8 @@ use super::install::isolate_installation;
 use crate::test_host::TestHost;
 
 const CONTAINERD: &str = "/etc/containerd/config.toml";
+/// What `containerd config default` prints.
+const DEFAULTS: &str = "/run/defaults.toml";
 const PODMAN: &str = "/etc/containers/containers.conf";
 /// The tables with containerd's CNI settings in the files of version 2 and 3.
 const CNI_2: &str = "[plugins.'io.containerd.grpc.v1.cri'.cni]";
@@ -19,6 +21,7 @@ fn host_with(programs: &[&str]) -> TestHost {
     isolate_installation(&host);
     host.run("cp -Rs /run/reference/. /usr/lib/cni");
     host.run("rm -rf /etc/containerd /etc/crio");
+    host.write_file(DEFAULTS, format!("version = 2\n{CNI_2}\nbin_dir = '/opt/cni/bin'"));
     host.write_file("/run/empty", "");
     for program in ["/usr/bin/containerd", "/usr/bin/crio", "/usr/bin/podman", "/usr/lib/podman/netavark"] {
         // The machine may lack the program.
@@ -26,7 +29,9 @@ fn host_with(programs: &[&str]) -> TestHost {
     }
     for line in programs {
         let path = format!("/usr/local/sbin/{}", line.split(' ').next().unwrap());
-        host.write_file(&path, format!("#!/bin/sh\ntest \"$*\" = --version && echo {line}\n"));
+        let script =
+            format!("case $* in --version) echo {line} ;; 'config default') cat {DEFAULTS} ;; *) exit 1 ;; esac");
+        host.write_file(&path, format!("#!/bin/sh\n{script}\n"));
         host.run(&format!("chmod +x {path}"));
     }
     host
@@ -78,6 +83,20 @@ fn containerds_directory_follows_from_its_version_files_and_imports() {
             assert_eq!(reported_directory(host), expected, "{main}\n{imported}");
         }
     }
+}
+
+#[test]
+fn containerd_is_asked_for_its_default_directory() {
+    let host = host_with_network(&["containerd 1.7.24"]);
+    for (defaults, expected) in [
+        (format!("version = 2\n{CNI_2}\nbin_dir = '/opt/a'"), "/opt/a"),
+        (format!("version = 3\n{CNI_3}\nbin_dir = ''\nbin_dirs = ['/opt/b', '/opt/cni/bin']"), "/opt/b"),
+        (String::new(), "unknown"),
+    ] {
+        host.write_file(DEFAULTS, defaults);
+        assert_eq!(reported_directory(&host), expected);
+    }
+    assert!(host.cnm("status").contains("lists of closed, which containerd might ignore"));
 }
 
 #[test]
@@ -148,7 +167,8 @@ fn create_update_and_status_warn_without_a_container() {
     assert!(!host.cnm("status").contains("warning"));
 
     assert!(host.cnm_warnings("network create --internal db").contains("isolate db (internal)"));
-    assert!(host.cnm_warnings("network update open -o allowTo=internet").contains("isolate open (allowTo)"));
+    let warnings = host.cnm_warnings("network update open -o allowTo=internet");
+    assert!(warnings.contains("isolate open (allowTo)"), "{warnings}");
 
     let status = host.cnm("status");
     assert!(status.contains("db (internal), open (allowTo)") && !status.contains("in force"), "{status}");
@@ -199,6 +219,7 @@ mod slow {
         host.run("cmp /run/archive/cnm-resolver /usr/local/lib/cni/cnm-resolver");
         assert_eq!(host.read_file("/usr/local/lib/cni/sbr").unwrap(), "another project's plugin");
         host.run("test ! -e /usr/local/lib/cni/vrf");
+        host.run("grep CNI_PATH=/usr/local/lib/cni: /usr/local/lib/systemd/system/cnm-repair.service");
     }
 
     #[test]
@@ -209,16 +230,25 @@ mod slow {
 
         for _ in 0..2 {
             host.run("/usr/local/bin/cnm install /usr/local/lib/cni");
-            host.run("cmp /run/archive/cnm-plugins /opt/cni/bin/bridge");
+            host.run("cmp /run/archive/cnm-plugins /usr/local/lib/cni/bridge");
             for _ in 0..2 {
                 host.run("/usr/local/bin/cnm uninstall --restore-plugins");
                 assert_eq!(host.run("readlink /usr/local/lib/cni/bridge"), "/usr/lib/cni/bridge\n");
+                host.run("cmp /run/archive/cnm-plugins /opt/cni/bin/bridge");
             }
         }
 
         host.run("/usr/local/bin/cnm uninstall");
         assert_eq!(host.list_directory("/usr/local"), ["sbin"]);
         assert_eq!(host.list_directory("/opt"), [""; 0]);
+    }
+
+    #[test]
+    fn podman_4_is_unknown_if_its_storage_predates_its_choice_of_a_backend() {
+        let host = host_with(&["podman version 4.3.1", "netavark 1.4.0"]);
+        host.write_file("/var/lib/containers/storage/vfs-images/images.json", "[{}]");
+        let printed = host.run("/run/archive/cnm install");
+        assert!(printed.ends_with("run `podman info`, and repeat this command\n"), "{printed}");
     }
 
     #[test]

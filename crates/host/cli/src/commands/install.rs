@@ -115,10 +115,14 @@ impl Layout<'_> {
 fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result<Vec<Item<'a>>, Error> {
     let Layout { binaries, plugin_names, driver_names, units, plugin_dir, bin_dir, driver_dir, unit_dir, .. } = layout;
     let mut files = Vec::from(list_plugin_files(binaries, plugin_dir, plugin_names.clone()));
+    let mut dirs_in_use = vec![plugin_dir];
     for directory in &layout.other_plugin_dirs {
         let remaining = installation.remaining_plugins(directory)?;
         let mut names = plugin_names.clone();
         names.retain(|name| remaining.contains(&directory.join(name)));
+        if names.contains(&"bridge") {
+            dirs_in_use.push(directory);
+        }
         if !names.is_empty() {
             files.extend(list_plugin_files(binaries, directory, names));
         }
@@ -138,9 +142,9 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
 
     // The systemd units must name the directories as the installed system will see them, without the `--root` prefix.
     let final_bin_dir = installation.without_root(bin_dir);
-    let final_plugin_dir = installation.without_root(plugin_dir);
+    let final_plugin_dirs = Vec::from_iter(dirs_in_use.iter().map(|directory| installation.without_root(directory)));
     for (name, template) in *units {
-        let text = units::with_directories(template, &final_bin_dir, &final_plugin_dir)?;
+        let text = units::with_directories(template, &final_bin_dir, &final_plugin_dirs)?;
         files.push(Item::Text { path: unit_dir.join(name), text });
     }
 

@@ -12,14 +12,15 @@ use cni_protocol::{Code, Error};
 use cni_runtime::runtime::Runtime;
 use networks::connect::name_files;
 use networks::installed_runtimes;
-use networks::installed_runtimes::remedy::{PODMAN_DROP_IN, is_packaged, packaged_plugin_dir};
+use networks::installed_runtimes::remedy::{PODMAN_DROP_IN, is_packaged, packaged_plugin_dir, select_backend_command};
 use networks::privileges::require_root;
 use networks::remove::dependent_networks::{self, DependentNetworks};
 use networks::remove::revert_to_reference::{RevertReport, revert_to_reference};
-use networks::remove::successors::find_displaced_plugin;
+use networks::remove::successors::find_hidden_plugin;
 use networks::remove::uninstall::{self, Cleared};
 use serde_json::json;
 use system::daemon::has_systemd;
+use system::programs::is_own_binary;
 use system::running::{self, Signal};
 
 use crate::arguments::UninstallArguments;
@@ -79,8 +80,10 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
             }
             Err(error) => runtime.warn(format!("cannot list the networks that need cnm's plugins: {error}")),
         }
-        if Path::new(PODMAN_DROP_IN).exists() {
-            text += &format!("to switch podman back to netavark, stop its containers, and delete {PODMAN_DROP_IN}\n");
+        // To delete the file is not enough: podman 4 would choose CNI again if it has got its first image since.
+        if system::text::read(Path::new(PODMAN_DROP_IN)).is_ok_and(|text| text.contains("\"cni\"")) {
+            let command = select_backend_command("netavark");
+            text += &format!("to switch podman back to netavark, stop its containers, and run: {command}\n");
         }
     }
     text += if installation.exists() {
@@ -109,7 +112,7 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
 /// Implements `--restore-plugins`, which switches the host back to the CNI plugins that cnm has replaced. It has two
 /// steps:
 ///
-/// 1. Restore the plugins from the backups that `cnm install` has made, and link cnm's other copies to them.
+/// 1. Restore the plugins from the backups that `cnm install` has made, and link to those that cnm hides.
 /// 2. Hand over the running containers: convert their firewall rules, so that the restored plugins can disconnect the
 ///    containers without cnm.
 ///
@@ -118,10 +121,17 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
 fn restore_replaced_plugins(runtime: &Runtime, installation: &mut Installation) -> Result<Output, Error> {
     // Restore the plugins first, so that cnm's plugins connect no further container.
     let restored = installation.restore_plugins()?;
-    let links = link_to_displaced_plugins(runtime, installation)?;
+    let links = link_to_hidden_plugins(runtime, installation)?;
     // The directory from which the package manager is about to delete cnm's plugins.
     let packaged_dir = if installation.exists() { None } else { packaged_plugin_dir() };
-    let containers = revert_to_reference(runtime, packaged_dir)?;
+    // The containers go to the restored plugins, although another directory may keep cnm's plugins for the drivers.
+    let mut runtime = runtime.clone();
+    for directory in installation.plugin_directories() {
+        if is_own_binary(&directory.join("bridge")).is_ok_and(|is_own| !is_own) {
+            runtime.path.insert_str(0, &format!("{}:", directory.display()));
+        }
+    }
+    let containers = revert_to_reference(&runtime, packaged_dir)?;
 
     let mut text = describe_backups(installation, &restored) + &describe_links(&links);
     text += &describe_containers(&containers);
@@ -138,11 +148,11 @@ fn restore_replaced_plugins(runtime: &Runtime, installation: &mut Installation) 
     Ok(Output::new(text, json))
 }
 
-/// Replaces each of cnm's plugins with a symlink to the plugin that the runtimes executed before. Returns the links.
+/// Replaces each of cnm's plugins that hides another project's plugin with a symlink to it. Returns the links.
 ///
-/// This is the way back from a directory in which cnm has replaced nothing, but shadows a later directory. The plugins
-/// are not deleted, because a runtime whose settings cnm does not read may search only their directory.
-fn link_to_displaced_plugins(
+/// This is the way back from a directory in which cnm has replaced nothing. The plugins are not deleted, because a
+/// runtime whose settings cnm does not read may search only their directory.
+fn link_to_hidden_plugins(
     runtime: &Runtime,
     installation: &mut Installation,
 ) -> Result<BTreeMap<PathBuf, PathBuf>, Error> {
@@ -156,11 +166,10 @@ fn link_to_displaced_plugins(
         }
     }
 
-    let directories = installation.plugin_directories();
     let mut links = BTreeMap::new();
-    for directory in &directories {
-        for plugin in installation.remaining_plugins(directory)?.into_iter().filter(|path| !path.is_symlink()) {
-            if let Some(target) = find_displaced_plugin(&runtimes, &directories, &plugin)? {
+    for directory in installation.plugin_directories() {
+        for plugin in installation.remaining_plugins(&directory)?.into_iter().filter(|path| !path.is_symlink()) {
+            if let Some(target) = find_hidden_plugin(&runtimes, &plugin)? {
                 links.insert(plugin, target);
             }
         }

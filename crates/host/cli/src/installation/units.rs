@@ -2,7 +2,7 @@
 //! enabled units.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
 use cni_runtime::runtime::DEFAULT_CNI_PATH;
@@ -55,14 +55,18 @@ pub(crate) fn start_enabled() -> String {
     text
 }
 
-/// Fills in a unit template from `packaging/systemd`: makes the binary's path absolute, and sets `CNI_PATH` if
-/// `plugin_dir` is not the default.
+/// Fills in a unit template from `packaging/systemd`: makes the binary's path absolute, and puts the `plugin_dirs` other
+/// than the default first in `CNI_PATH`. So the automatic repair notices when a runtime's plugins are exchanged.
 ///
 /// # Errors
 /// If a directory's path has characters that are special in unit files.
-pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path) -> Result<String, Error> {
+pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dirs: &[PathBuf]) -> Result<String, Error> {
     let bin_text = escape_directory(bin_dir)?;
-    let plugin_text = escape_directory(plugin_dir)?;
+    let mut path_prefix = String::new();
+    for directory in plugin_dirs.iter().filter(|directory| !is_default_plugin_dir(directory)) {
+        path_prefix += &format!("{}:", escape_directory(directory)?);
+    }
+
     let mut unit = String::new();
     for line in template.lines() {
         if let Some((key @ ("ExecStart" | "ExecStop"), command)) = line.split_once('=') {
@@ -70,8 +74,8 @@ pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path
             // `cnm-overlay` as its `argv[0]`. The `@` must stay in front when the directory is inserted.
             let (prefix, command) = command.split_at(usize::from(command.starts_with('@')));
             let (program, arguments) = command.split_at(command.find(' ').unwrap_or(command.len()));
-            if !is_default_plugin_dir(plugin_dir) && program == "cnm" {
-                unit += &format!("Environment={}\n", quote(&format!("CNI_PATH={plugin_text}:{DEFAULT_CNI_PATH}")));
+            if !path_prefix.is_empty() && program == "cnm" {
+                unit += &format!("Environment={}\n", quote(&format!("CNI_PATH={path_prefix}{DEFAULT_CNI_PATH}")));
             }
             unit += &format!("{key}={}{arguments}\n", quote(&format!("{prefix}{bin_text}/{program}")));
         } else if line == "ProtectHome=yes" && ["/home", "/root"].iter().any(|home| bin_dir.starts_with(home)) {
@@ -108,7 +112,7 @@ mod tests {
     use super::*;
 
     fn unit(template: &str, bin_dir: &str, plugin_dir: &str) -> Result<String, Error> {
-        with_directories(template, bin_dir.as_ref(), plugin_dir.as_ref())
+        with_directories(template, bin_dir.as_ref(), &[plugin_dir.into()])
     }
 
     #[test]

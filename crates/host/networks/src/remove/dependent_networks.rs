@@ -51,7 +51,8 @@ pub fn find(
     }
     let mut successors = Successors::new(runtime.clone(), removed_directory);
     for network in &networks {
-        dependent.add(&mut successors, network, deleted_plugins);
+        let mut of_driver = successors.of_driver(network);
+        dependent.add(of_driver.as_mut().unwrap_or(&mut successors), network, deleted_plugins);
     }
     Ok(dependent)
 }

@@ -108,7 +108,11 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
                         .into(),
                 ]
             }
-            Ok(network) => convert_attachment(&mut successors, &mut firewall, &network, &located, port_rules),
+            Ok(network) => {
+                let mut of_driver = successors.of_driver(stored_network.unwrap_or(&network));
+                let successors = of_driver.as_mut().unwrap_or(&mut successors);
+                convert_attachment(successors, &mut firewall, &network, &located, port_rules)
+            }
             Err(error) => vec![error.to_string()],
         };
         containers.push(Container { container: container::describe(saved), network: located.id.network, reasons });

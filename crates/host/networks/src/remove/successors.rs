@@ -16,7 +16,7 @@ use plugin_process::delegate;
 use system::file::{is_failed_read, is_same_file};
 use system::programs::is_own_binary;
 
-use crate::installed_runtimes::{CniSettings, InstalledRuntime};
+use crate::installed_runtimes::InstalledRuntime;
 
 /// The successors in one plugin search path.
 pub(super) struct Successors<'a> {
@@ -55,6 +55,17 @@ impl<'a> Successors<'a> {
             .entry(name.to_owned())
             .or_insert_with(|| find_successor(&runtime.path, *removed_directory, name))
             .clone()
+    }
+
+    /// Returns the successors for a network of cnm's driver for podman or Docker, and `None` for another network. The
+    /// drivers choose the plugins themselves, and prefer cnm's.
+    pub(super) fn of_driver(&self, network: &NetworkConfig) -> Option<Self> {
+        if !matches!(network.metadata.origin, Origin::Podman | Origin::Docker) {
+            return None;
+        }
+        let mut runtime = self.runtime.clone();
+        runtime.path = Runtime::from_environment().path;
+        Some(Self::new(runtime.for_network(network).into_owned(), self.removed_directory))
     }
 
     /// Whether the network uses cnm's driver for podman or Docker, and that driver is being removed with the package.
@@ -142,28 +153,18 @@ pub(super) fn describe_own_keys(name: &str, conf: &Node<'_>) -> Option<String> {
     (!keys.is_empty()).then(|| format!("the reference plugin {name} ignores {}", own_keys::join_names(&keys)))
 }
 
-/// Returns the plugin that a runtime executed before cnm was installed in `own_dirs`, and that has the same name as
-/// cnm's `plugin`. Returns `None` if the installation has neither replaced nor shadowed such a plugin.
+/// Returns another project's plugin that cnm's `plugin` hides, because a runtime searches its directory later.
 ///
 /// # Errors
 /// If a plugin cannot be read.
-pub fn find_displaced_plugin(
-    runtimes: &[InstalledRuntime],
-    own_dirs: &[PathBuf],
-    plugin: &Path,
-) -> Result<Option<PathBuf>, Error> {
+pub fn find_hidden_plugin(runtimes: &[InstalledRuntime], plugin: &Path) -> Result<Option<PathBuf>, Error> {
     let name = plugin.file_name().unwrap_or_default();
-    let mut all_settings: Vec<&CniSettings> = runtimes.iter().filter_map(InstalledRuntime::cni).collect();
-    // Prefer the runtimes that search the directory of `plugin`.
-    all_settings.sort_by_key(|settings| !settings.plugin_dirs.iter().any(|dir| is_same_file(&dir.join(name), plugin)));
-
-    for settings in all_settings {
-        let mut has_reached_cnm = false;
-        for directory in &settings.plugin_dirs {
-            has_reached_cnm |= own_dirs.iter().any(|own_dir| is_same_file(own_dir, directory));
-            let binary = directory.join(name);
+    for settings in runtimes.iter().filter_map(InstalledRuntime::cni) {
+        let mut has_passed_plugin = false;
+        for binary in settings.plugin_dirs.iter().map(|directory| directory.join(name)) {
+            has_passed_plugin |= is_same_file(&binary, plugin);
             match is_own_binary(&binary) {
-                Ok(false) if has_reached_cnm => return Ok(Some(binary)),
+                Ok(false) if has_passed_plugin => return Ok(Some(binary)),
                 Ok(false) => break,
                 Err(error) if is_failed_read(&error) => return Err(Error::io("read", &binary, error)),
                 _ => {}

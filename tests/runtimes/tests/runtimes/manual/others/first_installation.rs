@@ -88,6 +88,7 @@ fn assert_containerd_uses_cnm_and_goes_back(root: &Root) {
 
     assert_says(&host.type_line("cnm uninstall --restore-plugins"), "handed over");
     pod.sandbox().assert_reaches(INTERNET);
+    assert_says(&host.type_line("cnm status"), "no problems");
     pod.delete();
     let later = host.run_pod(&host.pod_config("later"));
     assert_eq!(count_endpoints_of_cnm(&host), 0);
@@ -105,8 +106,12 @@ fn containerd_on_debian_12() {
 /// Boots a host whose podman has an image.
 fn boot(host: Host) -> Systemd {
     let host = start_with_engines(host, "h1");
-    host.run(&format!("podman import {} busybox", host.image()));
+    import_image(&host);
     host
+}
+
+fn import_image(host: &Systemd) {
+    host.run(&format!("podman import {} busybox", host.image()));
 }
 
 /// Boots Debian 12 without the recommended package netavark, so that podman uses CNI.
@@ -139,19 +144,17 @@ fn assert_podman_obeys_a_list(host: &Systemd, printed: &str) {
 #[test]
 fn podman_with_netavark_on_debian_12() {
     let (host, _lan) = create_host(&Root::debian_12());
-    let host = boot(host);
+    let host = start_with_engines(host, "h1");
     let files = host.type_line(LIST_FILES);
-    let backend = || host.run("podman info --format {{.Host.NetworkBackend}}");
 
+    // podman runs for the first time after the switch, so it never saves its choice of netavark.
     let printed = host.make("install");
-    assert_eq!(backend().trim(), "netavark");
     host.follow(&printed, "podman does not use");
+    import_image(&host);
     assert_podman_obeys_a_list(&host, &printed);
 
-    let printed = host.make("uninstall");
-    let (_, file) = printed.lines().find_map(|line| line.split_once("and delete ")).expect("the way to netavark");
-    host.run(&format!("rm {file}"));
-    assert_eq!(backend().trim(), "netavark");
+    host.follow(&host.make("uninstall"), "to switch podman back");
+    assert_eq!(host.run("podman info --format {{.Host.NetworkBackend}}").trim(), "netavark");
     run_container(&host, "later", "").assert_reaches(INTERNET);
     assert_eq!(host.type_line(LIST_FILES), files);
 }
@@ -170,6 +173,26 @@ fn podman_on_debian_13() {
     assert!(!host.make("uninstall").contains("warning"));
     run_container(&host, "later", "").assert_reaches(INTERNET);
     assert_eq!(host.type_line(LIST_FILES), files);
+}
+
+#[test]
+fn podmans_driver_keeps_working_when_containerd_goes_back() {
+    let (host, lan) = create_host(&Root::debian_13());
+    let host = boot(host);
+    // Debian 13's containerd has /usr/lib/cni as its built-in default, too.
+    host.run("rm /etc/containerd/config.toml");
+    host.follow(&host.make("install"), "containerd does not use");
+    host.run("podman network create -d cnm-bridge web");
+    let web = run_container(&host, "web", "--network web -p 8080:80");
+    let _server = web.echo_on(80);
+
+    let printed = host.type_line("cnm uninstall --restore-plugins");
+    assert_says(&printed, "the network web still needs cnm's bridge");
+    assert!(!printed.contains("reference plugin"), "{printed}");
+    assert!(lan.station.query_tcp(PUBLISHED).is_some());
+    host.run("podman rm --force --time 0 web");
+    assert!(!host.run("nft list ruleset").contains("8080"));
+    run_container(&host, "later", "--network web").assert_reaches(INTERNET);
 }
 
 #[test]
@@ -217,6 +240,7 @@ mod main_path {
             assert_says(&printed, text);
         }
         assert!(lan.station.query_tcp(PUBLISHED).is_some());
+        assert_says(&host.type_line("cnm status"), "no problems");
         host.run("podman rm --force --time 0 web");
         eventually("no rule of the port is left", || match host.run("nft list ruleset") {
             rules if rules.contains("8080") => Err(rules),
