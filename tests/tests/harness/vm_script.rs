@@ -62,7 +62,7 @@ fn test_vm(stubs: &Stubs) -> Finished {
     let script = format!("{}/../scripts/test-vm", env!("CARGO_MANIFEST_DIR"));
     host.try_run(&format!(
         "env -i PATH={DIRECTORY}/stub CARGO_TARGET_DIR={DIRECTORY} CNM_TEST_BIN={DIRECTORY} \
-         CNM_RELEASED={DIRECTORY} {script}"
+         CNM_RELEASED={DIRECTORY} {script} vm"
     ))
 }
 
@@ -79,7 +79,7 @@ fn every_problem_is_a_failure_with_a_message() {
         (Stubs { nextest_status: 101, ..GOOD }, &[][..]),
         (Stubs { lists_json: false, ..GOOD }, &[]),
         (Stubs { kernel_exists: false, ..GOOD }, &["no kernel for the virtual machine", "apt-get update failed"]),
-        (Stubs { qemu: None, ..GOOD }, &["qemu-system-x86_64 is missing", "scripts/install-packages test-vm"]),
+        (Stubs { qemu: None, ..GOOD }, &["could not download qemu-system-x86", "install qemu-system-x86_64"]),
         (Stubs { qemu: Some("exit 1"), ..GOOD }, &["ended without an exit status (qemu: 1)"]),
         (
             // One machine ends during its test.

@@ -47,7 +47,7 @@ fn ports_are_published_with_the_syntax_of_docker() {
 
     host.assert_refuses("connect web two -p 8080:80", "published by another container, one");
     host.assert_refuses("connect web two -p 9000-9001:80", "no free port from 9000 to 9001");
-    host.assert_refuses("connect bridge two -p 80", "network bridge cannot publish ports");
+    host.assert_refuses("connect none two -p 80", "network none cannot publish ports");
     assert!(host.cnm("connect web two -p 80").contains("32802/tcp"));
     host.cnm("rm -f web");
 }

@@ -140,11 +140,8 @@ fn a_capability_that_no_plugin_accepts_causes_a_warning() {
     let host = TestHost::new();
     let _one = host.sandbox("one");
     host.cnm("network create n");
-    let published = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80}]});
-    let warnings = host.cnm_warnings(&format!("connect bridge one --cap {published}"));
-    assert!(
-        warnings.contains("portMappings has no effect, because no plugin of network bridge accepts it"),
-        "{warnings}"
-    );
-    assert_eq!(host.cnm_warnings(&format!("connect n one --cap {published}")), "");
+    let aliases = json!({"aliases": {"n": ["db"]}});
+    let warnings = host.cnm_warnings(&format!("connect bridge one --cap {aliases}"));
+    assert!(warnings.contains("aliases has no effect, because no plugin of network bridge accepts it"), "{warnings}");
+    assert_eq!(host.cnm_warnings(&format!("connect n one --cap {aliases}")), "");
 }

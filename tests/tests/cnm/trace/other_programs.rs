@@ -60,6 +60,9 @@ chmod +x /run/plugins/acme"#;
 #[test]
 fn another_projects_plugin_causes_no_problem_if_it_fails_its_check_or_is_elsewhere() {
     let host = Host::new();
+    // Status warns of this machine's runtimes if they run the reference plugins.
+    host.write_file("/etc/containerd/config.toml", "disabled_plugins = ['cri']");
+    host.write_file("/etc/containers/containers.conf", "[network]\nnetwork_backend = 'netavark'");
     let site = bridge_site(&host);
     let bridge = r#"{"type": "bridge", "ipam": {"type": "host-local", "subnet": "10.82.0.0/24"}}"#;
     let network = format!(r#"{{"cniVersion": "1.0.0", "name": "mesh", "plugins": [{bridge}, {{"type": "acme"}}]}}"#);

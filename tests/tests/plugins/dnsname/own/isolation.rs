@@ -106,7 +106,7 @@ fn a_namespace_with_the_inode_and_the_path_of_a_deleted_one_inherits_nothing() {
 fn systemd_starts_the_resolver_again_however_often_it_fails() {
     let (host, web) = (Host::new(), Network::new("web", 1));
     let (sandbox, attached) = host.attach(&web.bridge, "one");
-    host.write_file("/run/systemd/system/systemd-run", "#!/bin/sh\necho \"$@\" >/run/arguments\nexit 1\n");
+    host.write_file("/run/systemd/system/systemd-run", "#!/bin/sh\necho \"$@\" >>/run/arguments\nexit 1\n");
     host.run("chmod +x /run/systemd/system/systemd-run");
     host.run("mount --bind /run/systemd/system/systemd-run /usr/bin/systemd-run");
 
