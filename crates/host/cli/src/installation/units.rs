@@ -55,8 +55,8 @@ pub(crate) fn start_enabled() -> String {
     text
 }
 
-/// Fills in a unit template from `packaging/systemd`: makes the binary's path absolute, and puts the `plugin_dirs` other
-/// than the default first in `CNI_PATH`. So the automatic repair notices when a runtime's plugins are exchanged.
+/// Fills in a unit template from `packaging/systemd`: makes the binary's path absolute, and adds the `plugin_dirs`
+/// other than the default to `CNI_PATH`. They come first, so that a repair notices if a runtime's plugins change.
 ///
 /// # Errors
 /// If a directory's path has characters that are special in unit files.
