@@ -183,6 +183,14 @@ pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
     lock_network(&format!("zone {name}"), LockMode::Exclusive)
 }
 
+/// Locks the files with the values of a network's live keys that a repair has applied.
+///
+/// # Errors
+/// If another process holds the lock for more than 30 seconds.
+pub fn lock_live_keys(network: &str) -> Result<File, KernelError> {
+    lock_network(&format!("live keys {network}"), LockMode::Exclusive)
+}
+
 /// Takes the lock by which the watcher shows that it watches this network namespace. Several watchers can hold it.
 ///
 /// # Errors

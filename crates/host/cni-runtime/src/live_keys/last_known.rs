@@ -1,14 +1,15 @@
 //! The values that live keys keep while a network has no valid file: the newer of what the last repair has applied, and
 //! what the last ADD has saved.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{fs, process, thread};
 
 use cni_protocol::json::Json;
 use cni_protocol::{Code, Error};
 use model::plugin_kind::PluginKind;
 use model::{ACCEPT_PUBLISHED_PORTS, ALLOW_LIST_KEYS, keys};
 use system::file::{self, Access, Durability, is_failed_read};
+use system::lock::lock_live_keys;
 
 use crate::configuration::NetworkConfig;
 use crate::runtime::Runtime;
@@ -72,13 +73,18 @@ pub(crate) fn save_applied(at_add: &NetworkConfig, applied: &NetworkConfig) {
         let value = applied.value_of(plugin, key.name);
         let path = applied_path(applied, key.name);
         if value != at_add.value_of(plugin, key.name) || !matches!(path.try_exists(), Ok(false)) {
-            let content = value.unwrap_or(Json::Null).pretty();
-            // Several threads and processes may repair containers of the same network.
-            let temporary = path.with_file_name(format!(".{}-{:?}", process::id(), thread::current().id()));
             // Ignore errors: the repair must continue even if /run is full or read-only.
-            let _ = file::replace(&path, &temporary, content.as_bytes(), Access::Public, Durability::Volatile);
+            let _ = write(&applied.name, &path, &value.unwrap_or(Json::Null));
         }
     }
+}
+
+fn write(network: &str, path: &Path, value: &Json) -> Result<(), Error> {
+    // The temporary file has a fixed name, so that the next repair removes the file of a killed one.
+    let temporary = path.with_file_name(format!(".{}", path.file_name().unwrap_or_default().display()));
+    let _lock = lock_live_keys(network)?;
+    file::replace(path, &temporary, value.pretty().as_bytes(), Access::Public, Durability::Volatile)
+        .map_err(|error| Error::io("write", path, error))
 }
 
 fn applied_path(network: &NetworkConfig, key: &str) -> PathBuf {
