@@ -11,10 +11,10 @@ use cni_runtime::port_mapping::PORT_MAPPINGS;
 use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use engine_client::owner::possible_podman_id;
+use engine_client::podman::internals::Caller;
 use model::KernelNames;
 use networks::new_network::Driver;
 use networks::repair::{Outcome, repair_attachments};
-use networks::store::podman::Caller;
 use resolver_client::{Directory, change_readiness, read_readiness};
 use serde_json::Value;
 

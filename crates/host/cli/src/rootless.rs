@@ -9,10 +9,8 @@ use std::env;
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::find_network;
 use cni_runtime::runtime::Runtime;
-use networks::store::{
-    self,
-    podman::{has_rootless_storage, is_rootless},
-};
+use engine_client::podman::internals::has_rootless_storage;
+use networks::store::{self, podman::is_rootless};
 use system::process::{is_root, replace_process};
 
 use crate::arguments::NetworkCommand;

@@ -5,14 +5,16 @@
 //! |---|---|
 //! | [`owner`] | which engine an attachment's container belongs to |
 //! | [`storage`] | which containers the engines have in their files |
+//! | [`files`] | lists and reads such files |
 //! | [`docker`] | Docker's API and events |
-//! | [`podman`] | podman's commands, and its conmon processes |
+//! | [`podman`] | podman's commands, and what cnm infers from its processes and files |
 //! | [`container`], [`network`] | the engines' inspections |
 
 #![warn(clippy::print_stderr)]
 
 pub mod container;
 pub mod docker;
+pub mod files;
 mod json;
 pub mod network;
 pub mod owner;

@@ -8,7 +8,7 @@ use cni_runtime::metadata::Origin;
 use linux::named_netns;
 
 use crate::podman::Podman;
-use crate::storage::is_in_podman_storage;
+use crate::podman::internals::{is_container_netns, is_in_podman_storage};
 
 /// The key in `SavedResult::capabilities` that lists the ports which Docker publishes itself, without `portmap`. The
 /// list is saved only for `cnm graph` to show, and no plugin receives it.
@@ -71,8 +71,7 @@ pub fn docker_id(saved: &SavedResult) -> Option<&str> {
 /// so can any other runtime. The proof is the container's conmon, or [`is_podmans`].
 #[must_use]
 pub fn possible_podman_id(saved: &SavedResult) -> Option<&str> {
-    let name = Path::new(&saved.netns).file_name()?.to_str()?;
-    name.starts_with("netns-").then_some(&saved.id.container)
+    is_container_netns(&saved.netns).then_some(&saved.id.container)
 }
 
 /// Returns the id under which the watcher follows an attachment's container, if Docker or podman may own it.

@@ -1,9 +1,8 @@
 //! Asks podman, which has no daemon. Each container's conmon says which podman owns the container.
 
 mod command;
-mod conmon;
-mod process;
+mod control_group;
+pub mod internals;
 
 pub use command::{PodInfo, Podman, PodmanEvent};
-pub use conmon::{Conmon, Conmons};
-pub use process::{is_frozen, last_health};
+pub use control_group::is_frozen;

@@ -1,24 +1,20 @@
 //! Reads the network settings of root's podman, as containers.conf(5) describes them.
 
-use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use cni_protocol::Error;
 use cni_runtime::configuration::read_directory;
+use engine_client::podman::internals::{CONTAINERS_CONF, read_chosen_backend, rootful_storage};
 use system::file::file_names;
 use system::programs;
 
 use super::settings::{Section, read_version};
 use super::{CniSettings, NETWORK_DIR, NetworkBackend, UsedFiles};
-use crate::store::podman::{CONTAINERS_CONF, DRIVER_PATH, STORAGE_CONF};
+use crate::store::podman::DRIVER_PATH;
 
 const PLUGIN_DIRS: &[&str] =
     &["/usr/local/libexec/cni", "/usr/libexec/cni", "/usr/local/lib/cni", "/usr/lib/cni", "/opt/cni/bin"];
 const PLUGIN_DIRS_BEFORE_3_4: &[&str] = &["/usr/libexec/cni", "/usr/lib/cni", "/usr/local/lib/cni", "/opt/cni/bin"];
-const STORAGE: &str = "/var/lib/containers/storage";
-/// The file in podman's storage that has the backend which podman chose at its first run.
-const CHOSEN_BACKEND: &str = "defaultNetworkBackend";
 
 /// Returns podman's backend, or `None` if it is not installed.
 pub(super) fn find_backend() -> Option<Result<NetworkBackend, Error>> {
@@ -53,8 +49,7 @@ fn uses_cni(major_version: u32, network: &Section, network_dir: &Path) -> Result
     if let Some(backend) = network.get::<String>("network_backend")? {
         return Ok(backend == "cni");
     }
-    let storage = STORAGE_CONF.values(&["graphroot"], None)?.into_iter().find(|path| !path.is_empty());
-    let storage = Path::new(storage.as_deref().unwrap_or(STORAGE));
+    let storage = &rootful_storage()?;
     if let Some(backend) = read_chosen_backend(storage)? {
         return Ok(backend == "cni");
     }
@@ -73,14 +68,6 @@ fn uses_cni(major_version: u32, network: &Section, network_dir: &Path) -> Result
             .with_details("run `podman info`, and repeat this command"));
     }
     Ok(false)
-}
-
-fn read_chosen_backend(storage: &Path) -> Result<Option<String>, Error> {
-    let file = storage.join(CHOSEN_BACKEND);
-    match fs::read_to_string(&file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        backend => backend.map(Some).map_err(|error| Error::io("read", &file, error)),
-    }
 }
 
 /// Whether podman and netavark are new enough for other projects' drivers.

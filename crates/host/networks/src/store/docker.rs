@@ -15,6 +15,7 @@ use cni_runtime::configuration::{Directory, NetworkConfig};
 use cni_runtime::id::short_id;
 use cni_runtime::metadata::DOCKER_ID;
 use cni_runtime::plugin_kind::PluginKind;
+use engine_client::files::{list_json_files, read_error};
 use ipnet::IpNet;
 use model::keys::dnsname::PREFER_LOCAL;
 use serde::de::DeserializeOwned;
@@ -22,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use system::file::{self, Access, Durability};
 
-use super::engine_files::{list_json_files, read_error};
 use crate::new_network::{Driver, NewNetwork, NewSubnet};
 
 const DIRECTORY: &str = "/var/lib/cnm/docker";

@@ -6,7 +6,6 @@
 
 pub mod conflist;
 pub mod docker;
-mod engine_files;
 pub mod holders;
 pub mod podman;
 pub mod results;

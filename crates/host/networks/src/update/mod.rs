@@ -13,6 +13,7 @@ use cni_runtime::plugin_chain::join_errors;
 use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::{Runtime, is_rootless_podman, lock_network};
 use cni_runtime::sandbox::{self, without_var};
+use engine_client::podman::internals::lock_networks;
 use model::LockMode;
 use model::keys::firewall::ALLOW_TO;
 
@@ -45,7 +46,7 @@ pub fn update(
     };
     // podman takes these locks in the same order.
     let is_podmans = read()?.iter().any(|network| network.metadata.origin == Origin::Podman);
-    let podman_lock = if is_podmans { Some(store::podman::lock_networks()?) } else { None };
+    let podman_lock = if is_podmans { Some(lock_networks()?) } else { None };
     let files_lock = if is_rootless_podman() { None } else { Some(runtime.lock_configurations()?) };
     let network_lock = lock_network(&name, LockMode::Exclusive)?;
 

@@ -9,7 +9,8 @@ use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use engine_client::container::ContainerInfo;
 use engine_client::owner::{is_podmans, possible_podman_id};
-use engine_client::podman::{Conmon, Conmons, Podman, PodmanEvent, is_frozen, last_health};
+use engine_client::podman::internals::{Conmon, Conmons, last_health};
+use engine_client::podman::{Podman, PodmanEvent, is_frozen};
 use model::Readiness;
 use system::coprocess::LineStream;
 

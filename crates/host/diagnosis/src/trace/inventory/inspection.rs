@@ -11,8 +11,8 @@ use engine_client::container::{ContainerInfo, PortBindings};
 use engine_client::docker::{add_stop_reasons, api};
 use engine_client::network::{NetworkInfo, PodmanNetworkInfo};
 use engine_client::owner::Engine;
-use engine_client::podman::{Conmon, Conmons, PodInfo, Podman};
-use engine_client::storage::has_podman_containers;
+use engine_client::podman::internals::{Conmon, Conmons, has_podman_containers};
+use engine_client::podman::{PodInfo, Podman};
 use system::programs;
 
 use super::known::{Attachment, ComposeService, KnownContainer, KnownNetwork, PublishedPort, State};

@@ -22,7 +22,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::id::is_prefix_of;
 use cni_runtime::runtime::Runtime;
-use engine_client::podman::Conmons;
+use engine_client::podman::internals::Conmons;
 use linux::named_netns;
 use networks::store;
 use packet_trace::Namespace;

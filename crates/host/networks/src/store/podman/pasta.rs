@@ -8,12 +8,12 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use cni_runtime::views::GatewayMode;
+use engine_client::podman::internals::{CONTAINERS_CONF, rootless_user};
 use linux::Linux;
 use model::keys::bridge::TRUSTED_INTERFACES;
 use model::{ALL_LINKS, Family, Kernel, LinkKind, Netns};
 use serde_json::json;
 
-use super::settings::{CONTAINERS_CONF, rootless_user};
 use crate::new_network::Conflist;
 
 /// A capability of the plugin `portmap`: another program forwards the host's ports to the container.

@@ -9,14 +9,14 @@ use std::time::SystemTime;
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::{Directory, NetworkConfig};
 use cni_runtime::runtime::is_rootless_podman;
+use engine_client::files::{list_json_files, read_error};
+use engine_client::podman::internals::networks_directories;
 use ipnet::IpNet;
 use model::ALLOW_LIST_KEYS;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::directories::networks_directories;
 use super::network::{PodmanNetwork, configuration, find_driver};
-use crate::store::engine_files::{list_json_files, read_error};
 
 /// Adds podman's networks to `directory`. Only networks that use one of cnm's drivers are added.
 pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) -> Result<(), Error> {

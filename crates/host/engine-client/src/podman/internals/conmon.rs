@@ -15,7 +15,7 @@ use system::programs;
 use system::running::is_process_named;
 use system::user_namespace::is_rootless_podman;
 
-use super::command::Podman;
+use crate::podman::command::Podman;
 
 /// The options of podman that select where it stores its containers, networks and events, and in which format.
 const STORAGE_OPTIONS: [&str; 10] = [

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use cni_protocol::Error;
-use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::is_rootless_podman;
 use system::lock::lock_foreign_file;
 use system::process::is_root;
@@ -13,9 +12,6 @@ use system::process::is_root;
 use super::caller::flag;
 use super::settings::{CONTAINERS_CONF, STORAGE_CONF, rootless_user, variable};
 
-/// podman's default search path for network drivers.
-pub const DRIVER_PATH: &str =
-    "/usr/local/libexec/netavark:/usr/libexec/netavark:/usr/local/lib/netavark:/usr/lib/netavark";
 /// Where podman with root privileges saves its networks by default.
 const ROOTFUL_DIRECTORY: &str = "/etc/containers/networks";
 /// The file that rootless podman creates in the directory of its networks.
@@ -29,7 +25,7 @@ const LOCK_FILE: &str = "netavark.lock";
 ///
 /// # Errors
 /// If podman's configuration cannot be read.
-pub(crate) fn networks_directories() -> Result<Vec<PathBuf>, Error> {
+pub fn networks_directories() -> Result<Vec<PathBuf>, Error> {
     let mut directories = Vec::from_iter(own_directory()?.cloned());
     if !is_rootless_podman() && !is_root() {
         directories.push(ROOTFUL_DIRECTORY.into());
@@ -38,7 +34,7 @@ pub(crate) fn networks_directories() -> Result<Vec<PathBuf>, Error> {
 }
 
 /// Takes the lock that podman holds while it changes a network, or connects a container.
-pub(crate) fn lock_networks() -> Result<File, Error> {
+pub fn lock_networks() -> Result<File, Error> {
     let path = rootless_directory().map_or(Path::new("/run/lock"), PathBuf::as_path).join(LOCK_FILE);
     lock_foreign_file(&path).map_err(|error| Error::io("lock", &path, error))
 }
@@ -72,22 +68,12 @@ fn find_own_directory(user: Option<&str>) -> Result<Option<PathBuf>, Error> {
 
 /// Where rootless podman saves the user's networks. `None` for root, and after a failed read, which
 /// [`networks_directories`] reports.
-fn rootless_directory() -> Option<&'static PathBuf> {
+#[must_use]
+pub fn rootless_directory() -> Option<&'static PathBuf> {
     rootless_user().and_then(|_| own_directory().ok()?)
 }
 
 /// Whether the user has used rootless podman.
 pub fn has_rootless_storage() -> bool {
     rootless_directory().is_some_and(|networks| networks.parent().is_some_and(std::path::Path::exists))
-}
-
-/// Whether a network belongs to the user's rootless podman.
-pub fn is_rootless(network: &NetworkConfig) -> bool {
-    rootless_directory().is_some_and(|directory| network.file.starts_with(directory))
-}
-
-/// Whether this process runs in the right namespaces to manage a network's containers. A rootless network requires
-/// rootless podman's namespaces, and every other network requires the host's.
-pub fn is_manageable_here(network: &NetworkConfig) -> bool {
-    is_rootless_podman() == is_rootless(network)
 }

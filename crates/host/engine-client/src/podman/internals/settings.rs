@@ -12,21 +12,23 @@ use nix::unistd::geteuid;
 use system::file::{file_names, is_failed_read};
 use system::process::is_root;
 
-use crate::store::engine_files::read_error;
+use crate::files::read_error;
 
 /// The configuration files of one kind, like `containers.conf` with its drop-in directories.
-pub(crate) struct Files {
+pub struct Files {
     /// The name without `.conf`.
     stem: &'static str,
     /// The environment variable that names a file instead of the usual ones.
     variable: &'static str,
 }
 
-pub(crate) const CONTAINERS_CONF: Files = Files { stem: "containers", variable: "CONTAINERS_CONF" };
-pub(crate) const STORAGE_CONF: Files = Files { stem: "storage", variable: "CONTAINERS_STORAGE_CONF" };
+/// podman's main settings.
+pub const CONTAINERS_CONF: Files = Files { stem: "containers", variable: "CONTAINERS_CONF" };
+pub(super) const STORAGE_CONF: Files = Files { stem: "storage", variable: "CONTAINERS_STORAGE_CONF" };
 
 /// Returns the id of rootless podman's user. `None` for root.
-pub(super) fn rootless_user() -> Option<String> {
+#[must_use]
+pub fn rootless_user() -> Option<String> {
     if is_rootless_podman() {
         return std::env::var("_CONTAINERS_ROOTLESS_UID").ok();
     }
@@ -41,7 +43,7 @@ pub(super) fn variable(name: &str) -> Option<PathBuf> {
 impl Files {
     /// Returns the strings that these files have under one of `keys`, beginning with the file that has precedence.
     /// `user` is the id of rootless podman's user, and `None` for root.
-    pub(crate) fn values(&self, keys: &[&str], user: Option<&str>) -> Result<Vec<String>, Error> {
+    pub fn values(&self, keys: &[&str], user: Option<&str>) -> Result<Vec<String>, Error> {
         let mut all = Vec::new();
         for text in self.read(user)? {
             let values = keys.iter().filter_map(|key| string_value(&text, key));
@@ -68,7 +70,7 @@ impl Files {
     }
 
     /// Lists the files that podman 5 or 6 may read. A later file overrides the earlier ones.
-    pub(crate) fn paths(&self, user: Option<&str>) -> Result<Vec<PathBuf>, Error> {
+    pub fn paths(&self, user: Option<&str>) -> Result<Vec<PathBuf>, Error> {
         let mut files = match variable(self.variable) {
             Some(file) => vec![file],
             None => self.usual_paths(user)?,

@@ -1,14 +1,15 @@
-//! Lists the files in which podman, and cnm's driver for Docker, save their networks.
+//! Reads the files in which the engines, and cnm's driver for Docker, save their networks and containers.
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use cni_protocol::{Code, Error};
+use serde::de::DeserializeOwned;
 use system::file::{file_names, is_failed_read};
 
 /// Returns the sorted paths of the `.json` files in a directory. There are none if the directory is missing, or is not
 /// meant for this user.
-pub(super) fn list_json_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn list_json_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let names = match file_names(directory) {
         Err(error) if !is_failed_read(&error) => Vec::new(),
         names => names?,
@@ -19,7 +20,13 @@ pub(super) fn list_json_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Converts the error of reading a file or directory. The code is [`Code::Io`] only if the content is unknown. Any
 /// other code says that there is nothing usable at this path.
-pub(super) fn read_error(path: &Path, error: &io::Error) -> Error {
+#[must_use]
+pub fn read_error(path: &Path, error: &io::Error) -> Error {
     let code = if is_failed_read(error) { Code::Io } else { Code::Decoding };
     Error { code, ..Error::io("read", path, error) }
+}
+
+/// Reads an engine's file. Returns `None` after any error, because the content only improves a message.
+pub(crate) fn read_json<T: DeserializeOwned>(file: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(file).ok()?).ok()
 }
