@@ -1,8 +1,9 @@
 //! The files in `/run/cnm-dns/servers`. Each lists the upstream servers that one attachment's container has asked its
 //! engine for, as with `podman run --dns`.
 
+use std::fs::File;
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use model::{AttachmentId, KernelError, KernelNames};
 
@@ -12,7 +13,7 @@ use crate::directory::{Directory, read, replace};
 /// The content of a file while the engine is being asked.
 const PENDING: &str = "pending";
 
-/// How long the engine may take to start the container, and to answer.
+/// How long a file counts as pending without a sign of life from the process that asks the engine.
 pub const PENDING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What is known about a container's own upstream servers.
@@ -34,6 +35,13 @@ impl OwnServers {
         }
         let age = path.metadata().and_then(|file| file.modified()).ok().and_then(|time| time.elapsed().ok());
         Ok(age.is_some_and(|age| age < PENDING_TIMEOUT).then_some(Self::Pending))
+    }
+
+    /// Shows that the engine is still being asked about an attachment.
+    pub fn keep_pending(attachment: &AttachmentId) {
+        let path = Directory::unlocked().own_servers_path(&attachment.tag().to_string());
+        // Ignore the error: the attachment may be gone, or have no container DNS.
+        let _ = File::open(path).and_then(|file| file.set_modified(SystemTime::now()));
     }
 
     /// Saves the servers of an attachment, unless it has no container DNS.

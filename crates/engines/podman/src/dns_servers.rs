@@ -1,17 +1,20 @@
-//! Finds a container's own DNS servers (`podman run --dns`), which netavark does not pass to a driver.
+//! Finds a container's own DNS servers, which netavark does not pass to a driver. They are `dns_servers` of
+//! `containers.conf`, followed by those of `podman run --dns`.
 //!
-//! Only an inspection shows them, and podman keeps the container locked until it has started. So `setup` leaves the
+//! Only an inspection shows `--dns`, and podman keeps the container locked until it has started. So `setup` leaves the
 //! inspection to a background process. Meanwhile, the resolver holds the container's queries for external names.
 
 use std::net::IpAddr;
+use std::path::Path;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::lock;
-use engine_client::podman::internals::{Caller, Conmon, Conmons};
+use engine_client::podman::internals::{Caller, Conmon, Conmons, configured_dns_servers, is_container_netns};
 use model::KernelNames;
 use resolver_client::{ALTERNATIVE_ADDRESS, Directory, OwnServers, PENDING_TIMEOUT, RESOLVER_ADDRESS};
 use system::daemon::start_in_background;
@@ -24,9 +27,16 @@ pub(crate) const INSPECT: &str = "inspect-dns-servers";
 /// The pause between two searches for the container's conmon.
 const CONMON_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Gives a new attachment the servers of its container's `other_results`, or starts the inspection. The caller holds
-/// the sandbox's lock.
+/// How long podman may keep the container locked after it has started conmon.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Gives a new attachment the servers of its container's `other_results`, or finds them. The caller holds the sandbox's
+/// lock.
 pub(crate) fn request(saved: &SavedResult, other_results: &[SavedResult]) -> Result<(), Error> {
+    // A build step cannot be inspected. podman writes its own servers into its resolv.conf instead of the network's.
+    if !is_container_netns(&saved.netns) {
+        return Ok(());
+    }
     for other in other_results.iter().filter(|other| other.id.container == saved.id.container) {
         if other.netns == saved.netns
             && let Some(servers) = OwnServers::read(&other.id.tag().to_string())?
@@ -34,56 +44,93 @@ pub(crate) fn request(saved: &SavedResult, other_results: &[SavedResult]) -> Res
             return Ok(servers.write(&saved.id)?);
         }
     }
-    let Some(program) = own_path() else { return Ok(()) };
-    if Caller::find().is_none_or(|caller| caller.sets_no_dns_servers()) {
-        return Ok(());
-    }
+
+    let caller = Caller::find();
+    let configured = configured_dns_servers(&caller.as_ref().map(Caller::modules).unwrap_or_default())?;
+    let caller = caller.filter(|caller| !caller.sets_no_dns_servers());
+    let Some((caller, program)) = caller.zip(own_path()) else {
+        let servers = parse_servers(&configured);
+        return if servers.is_empty() { Ok(()) } else { Ok(OwnServers::Known(servers).write(&saved.id)?) };
+    };
+
     OwnServers::Pending.write(&saved.id)?;
-    start_in_background("cnm", program, &[INSPECT, &saved.netns, &saved.id.container], &Directory::unlocked().log())
+    let mut arguments = vec![INSPECT, &saved.netns, &saved.id.container, &caller.pid];
+    arguments.extend(configured.iter().map(String::as_str));
+    start_in_background("cnm", program, &arguments, &Directory::unlocked().log())
         .map_err(|error| Error::io("start", program, error))
 }
 
-/// Inspects a container, and saves its servers. Runs in the background process.
-pub(crate) fn inspect(runtime: &Runtime, netns: &str, container: &str) -> Result<(), Error> {
-    let inspected = ask_podman(runtime, netns, container);
-    if attachments(runtime, netns, container)?.is_empty() {
-        return Ok(());
-    }
-    let servers = inspected.unwrap_or_else(|error| {
-        log::warn(format!("the container {container:.12} gets its network's DNS servers, even with --dns: {error}"));
-        Vec::new()
-    });
-
-    let _lock = lock(netns)?;
-    let servers = OwnServers::Known(servers);
-    Ok(attachments(runtime, netns, container)?.iter().try_for_each(|saved| servers.write(&saved.id))?)
-}
-
-fn attachments(runtime: &Runtime, netns: &str, container: &str) -> Result<Vec<SavedResult>, Error> {
-    let mut saved_results = runtime.cache.read_container(container)?.saved_results;
-    saved_results.retain(|saved| saved.netns == netns);
-    Ok(saved_results)
-}
-
-fn ask_podman(runtime: &Runtime, netns: &str, container: &str) -> Result<Vec<IpAddr>, Error> {
-    let deadline = Instant::now() + PENDING_TIMEOUT;
-    let mut conmons = Conmons::list();
-    // conmon's command line has the options that select podman's storage.
-    let podman = loop {
-        if let Some(podman) = conmons.get(container).and_then(Conmon::podman) {
-            break podman;
-        }
-        if Instant::now() > deadline || attachments(runtime, netns, container)?.is_empty() {
-            return Err(Error::internal("it has no process"));
-        }
-        #[expect(clippy::disallowed_methods, reason = "no event reports the start of a process")]
-        thread::sleep(CONMON_INTERVAL);
-        conmons.refresh();
-    };
-
-    let inspections = podman.inspect(&[container], PENDING_TIMEOUT)?;
-    let servers = inspections.iter().flat_map(|inspection| &inspection.host_config.dns);
+fn parse_servers(servers: &[String]) -> Vec<IpAddr> {
     // A Compose file for other engines may name the resolver itself.
     let is_upstream = |server: &IpAddr| *server != RESOLVER_ADDRESS && *server != ALTERNATIVE_ADDRESS;
-    Ok(servers.filter_map(|server| server.parse().ok()).filter(is_upstream).collect())
+    servers.iter().filter_map(|server| server.parse().ok()).filter(is_upstream).collect()
+}
+
+/// The work of the background process.
+pub(crate) struct Inspection<'a> {
+    pub(crate) runtime: &'a Runtime,
+    pub(crate) netns: &'a str,
+    pub(crate) container: &'a str,
+    /// The process id of the podman that starts the container.
+    pub(crate) podman_pid: &'a str,
+}
+
+impl Inspection<'_> {
+    /// Inspects the container, and saves its servers after the `configured` ones.
+    pub(crate) fn run(&self, configured: &[&str]) -> Result<(), Error> {
+        let inspected = thread::scope(|scope| {
+            let (_running, end) = channel();
+            thread::Builder::new()
+                .spawn_scoped(scope, move || self.keep_pending(&end))
+                .map_err(|error| Error::internal(format!("cannot start a thread: {error}")))?;
+            self.ask_podman()
+        });
+        if self.attachments()?.is_empty() {
+            return Ok(());
+        }
+
+        let mut servers = Vec::from_iter(configured.iter().map(ToString::to_string));
+        match inspected {
+            Ok(inspected) => servers.extend(inspected),
+            Err(error) => log::warn(format!("the container {:.12} does not get its --dns: {error}", self.container)),
+        }
+        let _lock = lock(self.netns)?;
+        let servers = OwnServers::Known(parse_servers(&servers));
+        Ok(self.attachments()?.iter().try_for_each(|saved| servers.write(&saved.id))?)
+    }
+
+    /// Keeps the resolver waiting until the sender of `end` is dropped.
+    fn keep_pending(&self, end: &Receiver<()>) {
+        while end.recv_timeout(PENDING_TIMEOUT / 4) == Err(RecvTimeoutError::Timeout) {
+            // After a failed read, the next attempt is still in time.
+            self.attachments().iter().flatten().for_each(|saved| OwnServers::keep_pending(&saved.id));
+        }
+    }
+
+    fn attachments(&self) -> Result<Vec<SavedResult>, Error> {
+        let mut saved_results = self.runtime.cache.read_container(self.container)?.saved_results;
+        saved_results.retain(|saved| saved.netns == self.netns);
+        Ok(saved_results)
+    }
+
+    /// Returns the values of `--dns`, however long podman takes to start the container.
+    fn ask_podman(&self) -> Result<Vec<String>, Error> {
+        let mut conmons = Conmons::default();
+        // conmon's command line has the options that select podman's storage.
+        let podman = loop {
+            let is_starting = Path::new("/proc").join(self.podman_pid).exists() && !self.attachments()?.is_empty();
+            conmons.refresh();
+            if let Some(podman) = conmons.get(self.container).and_then(Conmon::podman) {
+                break podman;
+            }
+            if !is_starting {
+                return Err(Error::internal("it has no process"));
+            }
+            #[expect(clippy::disallowed_methods, reason = "no event reports the start of a process")]
+            thread::sleep(CONMON_INTERVAL);
+        };
+
+        let inspections = podman.inspect(&[self.container], INSPECTION_TIMEOUT)?;
+        Ok(inspections.into_iter().flat_map(|inspection| inspection.host_config.dns).collect())
+    }
 }

@@ -21,6 +21,7 @@ use std::process::ExitCode;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::runtime::Runtime;
+use dns_servers::Inspection;
 use messages::parse;
 use networks::new_network::Driver;
 pub use networks::store::podman::find_driver;
@@ -54,7 +55,9 @@ fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
             block_signals()?;
             reload::setup(&runtime, driver, netns, &parse(&read_input()?)?).map(Some)
         }
-        [dns_servers::INSPECT, netns, container] => dns_servers::inspect(&runtime, netns, container).map(|()| None),
+        [dns_servers::INSPECT, netns, container, podman_pid, configured @ ..] => {
+            Inspection { runtime: &runtime, netns, container, podman_pid }.run(configured).map(|()| None)
+        }
         // `setup` and its child process print their responses themselves, so they return `None`.
         ["setup", netns] => {
             block_signals()?;

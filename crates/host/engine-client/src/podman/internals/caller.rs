@@ -4,16 +4,18 @@ use std::fs;
 use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
 
-use super::settings::{CONTAINERS_CONF, rootless_user};
-
 /// How far up podman can be among a driver's ancestors. netavark and the driver's first process are between them.
 const MAX_ANCESTORS: usize = 3;
 
 /// podman's global flags that take no value.
 const SWITCHES: [&str; 5] = ["--debug", "-D", "--noout", "--syslog", "--transient-store"];
 
-/// The arguments of the podman command that has started this process.
-pub struct Caller(Vec<String>);
+/// The podman command that has started this process.
+pub struct Caller {
+    /// podman's process id.
+    pub pid: String,
+    arguments: Vec<String>,
+}
 
 impl Caller {
     /// Finds podman among this process's ancestors.
@@ -23,7 +25,7 @@ impl Caller {
             let line = fs::read_to_string(format!("/proc/{process}/cmdline")).ok()?;
             let mut words = line.split('\0');
             if Path::new(words.next()?).ends_with("podman") {
-                return Some(Self(words.map(str::to_owned).collect()));
+                return Some(Self { pid: process, arguments: words.map(str::to_owned).collect() });
             }
             let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
             status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().clone_into(&mut process);
@@ -36,17 +38,21 @@ impl Caller {
         self.operands().starts_with(&["network", "reload"])
     }
 
-    /// Whether the command creates its container, and is known to give it no DNS servers of its own.
+    /// Whether the command creates its container, and is known to give it no `--dns`.
     pub fn sets_no_dns_servers(&self) -> bool {
         self.operands().starts_with(&["run"])
-            && ["--dns", "--pod", "--pod-id-file", "--module"].iter().all(|name| self.flag(name).is_none())
-            && CONTAINERS_CONF.has_key("dns_servers", rootless_user().as_deref()) == Ok(false)
+            && ["--dns", "--pod", "--pod-id-file"].iter().all(|name| self.flag(name).is_none())
+    }
+
+    /// Returns the values of `--module`, which name further files of `containers.conf`.
+    pub fn modules(&self) -> Vec<&str> {
+        self.flags("--module").collect()
     }
 
     /// Returns the words without the global flags. They begin with the subcommand.
     fn operands(&self) -> Vec<&str> {
         let mut operands = Vec::new();
-        let mut words = self.0.iter().map(String::as_str);
+        let mut words = self.arguments.iter().map(String::as_str);
         while let Some(word) = words.next() {
             if !word.starts_with('-') {
                 operands.push(word);
@@ -58,7 +64,11 @@ impl Caller {
     }
 
     fn flag(&self, name: &str) -> Option<&str> {
-        self.0.windows(2).find_map(|pair| match pair[0].strip_prefix(name)? {
+        self.flags(name).next()
+    }
+
+    fn flags(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.arguments.windows(2).filter_map(move |pair| match pair[0].strip_prefix(name)? {
             "" => Some(pair[1].as_str()),
             rest => rest.strip_prefix('='),
         })
@@ -75,7 +85,7 @@ mod tests {
     use super::*;
 
     fn caller(line: &str) -> Caller {
-        Caller(line.split(' ').map(str::to_owned).collect())
+        Caller { pid: "1".into(), arguments: line.split(' ').map(str::to_owned).collect() }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::caller::flag;
 use super::settings::{CONTAINERS_CONF, STORAGE_CONF, rootless_user, variable};
 
 /// Where podman with root privileges saves its networks by default.
-const ROOTFUL_DIRECTORY: &str = "/etc/containers/networks";
+pub const ROOTFUL_DIRECTORY: &str = "/etc/containers/networks";
 /// The file that rootless podman creates in the directory of its networks.
 const LOCK_FILE: &str = "netavark.lock";
 
@@ -40,7 +40,7 @@ pub fn lock_networks() -> Result<File, Error> {
 }
 
 /// Where the podman of this process's user saves its networks. `None` for a user without a home directory.
-fn own_directory() -> Result<Option<&'static PathBuf>, Error> {
+pub fn own_directory() -> Result<Option<&'static PathBuf>, Error> {
     static DIRECTORY: OnceLock<Option<PathBuf>> = OnceLock::new();
     if let Some(directory) = DIRECTORY.get() {
         return Ok(directory.as_ref());
