@@ -7,6 +7,7 @@
 //! the kernel.
 
 mod address;
+mod address_monitor;
 mod change;
 mod dhcp_socket;
 mod kernel;
@@ -28,6 +29,7 @@ mod sysctl;
 mod tc;
 
 pub use address::{prefer_stable_source, stable_source};
+pub use address_monitor::open_address_monitor;
 pub use dhcp_socket::DhcpSocket;
 pub use kernel::Linux;
 pub use link::{Injector, add_alternative_name, set_tunnel_address};
