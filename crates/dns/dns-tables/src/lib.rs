@@ -4,7 +4,9 @@ mod dns_redirection;
 mod gateway_dns;
 pub mod service_table;
 
-pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets, PASSED_QUERY_SOURCE, tcp_socket_address};
+pub use dns_redirection::{
+    DnsMethod, DnsRedirection, DnsTargets, PASSED_QUERY_MARK, PASSED_QUERY_SOURCE, tcp_socket_address,
+};
 pub use gateway_dns::{GatewayClients, GatewayRedirection};
 
 /// The names of the tables that are inside of sandboxes.

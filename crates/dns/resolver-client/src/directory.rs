@@ -8,6 +8,7 @@
 //! - `sandboxes/TAG`, a sandbox file, says which network namespace an attachment is in.
 //! - `intercepted/TAG` is empty, and exists if the resolver answers in front of the runtime's DNS server.
 //! - `servers/TAG` lists a container's own upstream servers.
+//! - `podman-directories` lists where podman saves its networks.
 //! - `services/TAG` lists the virtual addresses that an attachment's container has asked for.
 //!
 //! `NAME` is the network's name, or its hash if the name is very long.
@@ -177,6 +178,10 @@ impl Directory {
         // Ignore the error: the directory stays while another container has servers.
         let _ = fs::remove_dir(self.root.join("servers"));
         Ok(())
+    }
+
+    pub(crate) fn podman_directories_path(&self) -> PathBuf {
+        self.root.join("podman-directories")
     }
 
     fn interception_path(&self, tag: &str) -> PathBuf {

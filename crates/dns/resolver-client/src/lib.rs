@@ -15,6 +15,7 @@ mod directory;
 mod dnsmasq;
 mod network_file;
 mod own_servers;
+mod podman_directories;
 mod remote;
 mod request;
 mod resolv_conf;
@@ -34,6 +35,7 @@ pub use directory::{Directory, read as read_file};
 use directory::{StoredNetwork, file_name};
 pub use network_file::NetworkFile;
 pub use own_servers::{OwnServers, PENDING_TIMEOUT};
+pub use podman_directories::{add_podman_directory, read_podman_directories};
 pub use request::{OK, PING, PROGRAM, UNKNOWN_REQUEST};
 pub use resolv_conf::ResolvConf;
 pub use resolver::{close_deleted_sandboxes, start_resolver, wait_for_virtual_addresses};
@@ -47,6 +49,18 @@ pub const RESOLVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 pub const ALTERNATIVE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
 /// The transaction id of the queries of `cnm trace`, which `cnm refused` does not count.
 pub const PROBE_QUERY_ID: u16 = 0xc4e7;
+
+/// Returns an address of the resolver that belongs to the attachment `tag` alone. A podman container gets it in a network
+/// whose gateway is not on the host.
+///
+/// When a container leaves one network, podman deletes all of that network's servers from `resolv.conf`. That includes
+/// [`RESOLVER_ADDRESS`], although the other networks have named it, too.
+#[must_use]
+pub fn attachment_address(tag: &str) -> Ipv4Addr {
+    let digits = tag.get(tag.len().saturating_sub(4)..).unwrap_or_default();
+    let [third, fourth] = u16::from_str_radix(digits, 16).unwrap_or_default().to_be_bytes();
+    Ipv4Addr::new(127, 53, third, fourth)
+}
 
 /// A plugin's handle for container DNS: it writes the files with container names, and notifies `cnm-resolver`.
 #[derive(Debug)]
@@ -152,7 +166,9 @@ impl DnsServer for HostDns {
     fn remove(&mut self, attachment: &AttachmentId, addresses: &[IpAddr]) -> Result<(), KernelError> {
         let tag = attachment.tag().to_string();
         dnsmasq::remove(&attachment.network, addresses)?;
-        revive_intercepting_resolver(&tag);
+        if is_intercepted(&tag) {
+            revive_resolver(attachment);
+        }
         let find_sandboxes =
             |directory: &Directory| Ok(if directory.has_sandbox(&tag)? { vec![tag] } else { Vec::new() });
         remove_entries(&attachment.network, |file| file.remove(attachment, addresses), find_sandboxes)
@@ -254,14 +270,21 @@ pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
     Ok(gateways)
 }
 
-/// Starts a killed resolver again if it takes the queries for Docker's DNS server in the attachment's container. Only a
-/// running resolver deletes the rules for that, and a container that stays in other networks would have no DNS.
-fn revive_intercepting_resolver(tag: &str) {
-    let sandbox = Directory::unlocked().read_sandbox(tag).ok().flatten();
-    if sandbox.is_some_and(|sandbox| sandbox.runtime_resolver == RuntimeResolver::Second) {
+/// Starts a killed resolver again before a container leaves its network. Only a running resolver deletes the rules that
+/// take the queries for an engine's own DNS server, and a container that stays in other networks would have no DNS.
+pub fn revive_resolver(attachment: &AttachmentId) {
+    let directory = Directory::unlocked();
+    let has_dns = directory.has_sandbox(&attachment.tag().to_string()) == Ok(true);
+    if has_dns && request::ask(&directory, PING) == Ok(None) {
         // DEL must go on, even if the resolver's binary is gone.
         Directory::lock().and_then(|directory| resolver::start_unless_running(&directory)).unwrap_or_else(log::warn);
     }
+}
+
+/// Whether the resolver takes the queries for Docker's DNS server in the container of the attachment `tag`.
+fn is_intercepted(tag: &str) -> bool {
+    let sandbox = Directory::unlocked().read_sandbox(tag).ok().flatten();
+    sandbox.is_some_and(|sandbox| sandbox.runtime_resolver == RuntimeResolver::Second)
 }
 
 /// Removes attachments from the network `name`, and notifies the resolver, which exits if no container is left.
@@ -309,6 +332,7 @@ fn remove_entries(
         // COMPAT(0.1.0-beta): that release's aardvark-dns may still run.
         upgrade::stop_aardvark(&directory)?;
         directory::remove(&directory.log())?;
+        directory::remove(&directory.podman_directories_path())?;
     } else {
         // COMPAT(0.1.0-beta): if that release's aardvark-dns still runs, it must read the changed files.
         upgrade::reload_aardvark(&directory)?;

@@ -10,6 +10,7 @@
 //! - `check`: checks only the sockets at the networks' gateway addresses, where the resolver can listen as well.
 //! - `follow NETWORK`: responds when the virtual addresses in that network's containers lead to the replicas that the
 //!   files list.
+//! - `podman`: examines again in which of podman's own networks the containers are.
 //! - `ready`: responds when the DNS sockets in all sandboxes are open.
 //!
 //! COMPAT(0.1.0): `add TAG` is a synonym of `update TAG`, and `version` is a synonym of `ready`. The resolver of 0.1.0

@@ -63,7 +63,8 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
     let listener = retry("create the control socket", || listen(&socket, Replace::Always))?;
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
-    let sandboxes = Rc::new(RefCell::new(Sandboxes::new(directory, inherited)));
+    let (address_sender, mut address_changes) = mpsc::unbounded_channel();
+    let sandboxes = Rc::new(RefCell::new(Sandboxes::new(directory, inherited, address_sender)));
     // Read the plugins' files only after the socket exists. Otherwise a plugin could change a file that was already
     // read, and find no socket on which to report the change.
     for error in sandboxes.borrow_mut().update_all() {
@@ -89,6 +90,10 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             Some(_) = requests.join_next() => continue,
+            Some(inode) = address_changes.recv() => {
+                sandboxes.borrow_mut().follow_podman(inode);
+                continue;
+            }
             () = sleep_until(retry_at), if needs_retry => {
                 // `update_all` logs its failures.
                 sandboxes.borrow_mut().update_all();
@@ -173,6 +178,10 @@ async fn execute(request: &str, plugin_pid: Option<i32>, sandboxes: &RefCell<San
         None if matches!(line, "ready" | "version") => Ok(()),
         None if line == "update" => first_error(sandboxes.borrow_mut().update_all()),
         None if line == "catch-up" => first_error(sandboxes.borrow_mut().catch_up()),
+        None if line == "podman" => {
+            sandboxes.borrow_mut().follow_podman_everywhere();
+            Ok(())
+        }
         None if line == "check" => sandboxes.borrow_mut().check_gateways(),
         _ => Err(format!("{UNKNOWN_REQUEST} {request:?}")),
     }

@@ -53,6 +53,7 @@ pub fn handle_message(message: &[u8]) {
         };
         let response = match look_up(&query, &[NETWORK.with(Rc::clone)], Sender::AtGateway([10, 0, 0, 1].into())) {
             Lookup::Response(response) => response,
+            Lookup::NoName => query.response(Rcode::NXDOMAIN, &[]),
             Lookup::OtherRecords | Lookup::Unknown | Lookup::Pending => query.response(Rcode::SERVFAIL, &[]),
         };
         assert!(response.len() <= max_length);

@@ -2,32 +2,35 @@
 //! upstream servers.
 
 mod attempts;
+mod external;
 mod forwarding;
 mod limit;
 pub(crate) mod lookup;
 mod own_servers;
 mod permission;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 
 use model::VIRTUAL_PREFIX;
-use resolver_client::{MAX_SERVICES, OwnServers};
+use resolver_client::MAX_SERVICES;
 use tokio::net::UdpSocket;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
+use self::external::ExternalQuery;
 use self::forwarding::{Forwarding, OwnResponse};
 use self::limit::{Client, Limit, Permit};
 use self::lookup::{Lookup, Sender, is_in_virtual_domain, look_up};
-use self::own_servers::{OwnServersReader, POLL_INTERVAL};
+use self::own_servers::{MAX_HOLD, POLL_INTERVAL};
 use self::permission::Permission;
 use crate::allow_lists::ListWriter;
 use crate::docker::DockerServer;
 use crate::forward::Attempt;
-use crate::message::{HTTPS, Invalid, Query, Rcode, SVCB, Transport};
+use crate::message::{Invalid, Query, Rcode, Transport};
 use crate::network::NetworkIndex;
 use crate::networks::Networks;
+use crate::podman::{Aardvark, PodmanNetworks};
 use crate::services::SandboxServices;
 use crate::upstream::{HealthByServer, Origin, Upstream};
 
@@ -77,10 +80,13 @@ pub(crate) struct Handler {
     /// How each upstream server has responded to earlier queries that were sent from the container's network namespace.
     /// For queries from the host's namespace, `upstream.health` has this information.
     health: HealthByServer,
-    own_servers: OwnServersReader,
     docker: Rc<DockerServer>,
+    /// Whether the container is podman's.
+    pub(crate) is_podmans: Cell<bool>,
+    /// The DNS server of the container's networks with podman's own driver.
+    aardvark: RefCell<Option<Rc<Aardvark>>>,
     forwarded: Limit,
-    /// Counts the queries that are passed to Docker. Each may come back, and then counts in `forwarded`.
+    /// Counts the queries that are passed to an engine's server. Each may then also count in `forwarded`.
     passed: Limit,
     waiting: Limit,
     connections: Limit,
@@ -92,6 +98,8 @@ pub(crate) enum Reply {
     Response(Vec<u8>),
     /// The query must be forwarded to upstream servers. [`Handler::complete`] does that.
     Forward(Forwarding),
+    /// podman's DNS server must be asked whether it has the name.
+    AskPodman(Query, Rc<Aardvark>, Permit),
     /// The query must wait for the rules of a virtual address. [`Handler::complete`] does that.
     Wait(Rc<SandboxServices>, Permit),
     /// The query must wait until the container's own upstream servers are known.
@@ -100,6 +108,13 @@ pub(crate) enum Reply {
     Refuse(Rc<Query>, Rcode, Vec<(Rc<ListWriter>, String)>, Permit),
     /// Send nothing: the message is not a query, or its sender may not use this resolver.
     Nothing,
+}
+
+/// Whether podman's DNS server was asked for a query's name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PodmanName {
+    NotAsked,
+    Absent,
 }
 
 impl Handler {
@@ -115,8 +130,9 @@ impl Handler {
             networks: Rc::clone(networks),
             upstream: Rc::clone(upstream),
             health: HealthByServer::default(),
-            own_servers: OwnServersReader::default(),
             docker: DockerServer::new(upstream),
+            is_podmans: Cell::new(false),
+            aardvark: RefCell::default(),
             forwarded: Limit::new(MAX_FORWARDED),
             passed: Limit::new(MAX_FORWARDED),
             waiting: Limit::new(MAX_WAITING),
@@ -126,6 +142,15 @@ impl Handler {
 
     pub(crate) fn set_networks(&self, names: Vec<String>) {
         *self.network_names.borrow_mut() = names;
+    }
+
+    pub(crate) fn network_names(&self) -> Vec<String> {
+        self.network_names.borrow().clone()
+    }
+
+    /// Sets the container's networks with podman's own driver. Their DNS server is reached at `port`.
+    pub(crate) fn set_podman_networks(&self, networks: &PodmanNetworks, port: u16) {
+        *self.aardvark.borrow_mut() = Aardvark::new(networks, port, &self.upstream);
     }
 
     pub(crate) fn has_connections(&self) -> bool {
@@ -167,6 +192,17 @@ impl Handler {
 
     /// Decides how to respond to a DNS message.
     pub(crate) fn reply(&self, message: &[u8], transport: Transport, peer: SocketAddr, arrival: &Arrival) -> Reply {
+        self.decide(message, transport, peer, arrival, PodmanName::NotAsked)
+    }
+
+    fn decide(
+        &self,
+        message: &[u8],
+        transport: Transport,
+        peer: SocketAddr,
+        arrival: &Arrival,
+        podman_name: PodmanName,
+    ) -> Reply {
         let Some(networks) = self.networks_of(peer) else { return Reply::Nothing };
         let query = match Query::parse(message, transport) {
             Ok(query) => query,
@@ -184,50 +220,27 @@ impl Handler {
             SocketLocation::Sandbox(services) => Sender::Sandbox(services),
             SocketLocation::Gateway => Sender::AtGateway(peer.ip()),
         };
-        let name_exists = match look_up(&query, &networks, sender) {
-            Lookup::Pending => return self.wait(&query),
-            lookup if arrival.is_intercepted => {
-                return self.reply_for_docker(query, lookup, &networks, &arrival.socket);
+        // Without networks, one of them is unknown, and its names would come before podman's.
+        let aardvark = if networks.is_empty() { None } else { self.aardvark.borrow().clone() };
+        let asks_podman = podman_name == PodmanName::NotAsked && aardvark.is_some() && Aardvark::may_have_name(&query);
+        match (look_up(&query, &networks, sender), aardvark) {
+            (Lookup::Pending, _) => self.wait(&query),
+            (lookup, _) if arrival.is_intercepted => self.reply_for_docker(query, lookup, &networks, &arrival.socket),
+            (Lookup::Response(response), _) => Reply::Response(response),
+            (Lookup::NoName | Lookup::Unknown, Some(aardvark)) if asks_podman => match self.passed.acquire(None) {
+                Some(permit) => Reply::AskPodman(query, aardvark, permit),
+                None => Reply::Response(query.response(Rcode::SERVFAIL, &[])),
+            },
+            (Lookup::NoName, _) => Reply::Response(query.response(Rcode::NXDOMAIN, &[])),
+            (lookup @ (Lookup::OtherRecords | Lookup::Unknown), aardvark) => {
+                let name_exists = lookup == Lookup::OtherRecords;
+                let socket = &arrival.socket;
+                self.reply_for_external_name(
+                    query,
+                    &ExternalQuery { name_exists, networks: &networks, aardvark, sender, peer, socket },
+                )
             }
-            Lookup::Response(response) => return Reply::Response(response),
-            Lookup::OtherRecords => true,
-            Lookup::Unknown => false,
-        };
-
-        let tags = if let Sender::Sandbox(services) = sender { services.tags() } else { Vec::new() };
-        let failure = || Reply::Response(query.response(Rcode::SERVFAIL, &[]));
-        let own_servers = match self.own_servers.read(&tags) {
-            Ok(OwnServers::Known(servers)) => servers,
-            Ok(OwnServers::Pending) => return self.waiting.acquire(None).map_or_else(failure, Reply::Hold),
-            Err(_) => return failure(),
-        };
-
-        let Ok(permission) = Permission::read(&query, &networks, &self.upstream.allow_lists) else { return failure() };
-        // These records carry addresses, too, which a client would use without opening them.
-        if !permission.listing.is_empty() && matches!(query.kind, HTTPS | SVCB) {
-            return Reply::Response(query.response(Rcode::NOERROR, &[]));
         }
-
-        let query = Rc::new(query);
-        let attempts = self.attempts(&query, &permission, &own_servers, &arrival.socket);
-        let permit = self.forwarded.acquire(self.client(peer));
-        // There may be no usable upstream server, for example if the container has only internal networks.
-        if attempts.is_empty() {
-            let rcode = if name_exists { Rcode::NOERROR } else { permission.refusal_code() };
-            let records = permission.into_records(&query, sender);
-            return match permit {
-                Some(permit) if !records.is_empty() => Reply::Refuse(query, rcode, records, permit),
-                _ => Reply::Response(query.response(rcode, &[])),
-            };
-        }
-        if permit.is_none() {
-            return Reply::Response(query.response(Rcode::SERVFAIL, &[]));
-        }
-        Reply::Forward(Forwarding {
-            name_exists,
-            lists: permission.listing,
-            ..Forwarding::new(query, attempts, permit)
-        })
     }
 
     fn wait(&self, query: &Query) -> Reply {
@@ -246,6 +259,8 @@ impl Handler {
         peer: SocketAddr,
         arrival: &Arrival,
     ) -> Option<Vec<u8>> {
+        let start = Instant::now();
+        let mut podman_name = PodmanName::NotAsked;
         loop {
             match reply {
                 Reply::Nothing => return None,
@@ -257,10 +272,15 @@ impl Handler {
                     }
                     return Some(query.response(rcode, &[]));
                 }
+                Reply::AskPodman(query, aardvark, _permit) => match aardvark.look_up(&query, &arrival.socket).await {
+                    Some(response) => return Some(response),
+                    None => podman_name = PodmanName::Absent,
+                },
                 Reply::Wait(services, _permit) => services.wait_for_turn().await,
+                Reply::Hold(_) if start.elapsed() > MAX_HOLD => return None,
                 Reply::Hold(_permit) => sleep(POLL_INTERVAL).await,
             }
-            reply = self.reply(message, transport, peer, arrival);
+            reply = self.decide(message, transport, peer, arrival, podman_name);
         }
     }
 
@@ -273,6 +293,8 @@ impl Handler {
         socket: &Weak<UdpSocket>,
     ) -> Reply {
         let name_exists = lookup == Lookup::OtherRecords;
+        let lookup =
+            if lookup == Lookup::NoName { Lookup::Response(query.response(Rcode::NXDOMAIN, &[])) } else { lookup };
         // Docker's other networks have no names of these forms, and none of the addresses in cnm's networks.
         let name = &query.name;
         let is_only_cnms = name.starts_with("tasks.")
@@ -289,7 +311,7 @@ impl Handler {
                 Some(false) => return Reply::Response(response),
                 None => return Reply::Response(query.response(Rcode::SERVFAIL, &[])),
             },
-            Lookup::OtherRecords | Lookup::Unknown | Lookup::Pending => None,
+            Lookup::OtherRecords | Lookup::NoName | Lookup::Unknown | Lookup::Pending => None,
         };
 
         let Some(permit) = self.passed.acquire(None) else {
@@ -359,7 +381,7 @@ mod tests {
             let peer = SocketAddr::from(([127, 0, 0, 1], 4000));
             let rcode = || match handler.reply(QUERY, Transport::Udp, peer, &Arrival::default()) {
                 Reply::Response(response) => Some(Rcode::of(&response)),
-                Reply::Forward(_) | Reply::Wait(..) | Reply::Hold(_) | Reply::Refuse(..) | Reply::Nothing => None,
+                _ => None,
             };
 
             while_unreadable(Path::new(INTERNAL_FILE), || assert_eq!(rcode(), Some(Rcode::SERVFAIL)));

@@ -16,6 +16,8 @@
 //! | `worker` | runs blocking work in a thread |
 //! | `services` | gives containers the virtual addresses that they ask for, and keeps their rules up to date |
 //! | `docker` | passes queries on to Docker's own DNS server |
+//! | `podman` | finds the networks of podman's own driver that a container is in, and asks their DNS server |
+//! | `foreign_addresses` | lists a container's addresses in other programs' networks |
 //! | `network` | indexes the containers of one network by name and address |
 //! | `networks` | caches each network's data, which it reads from files that plugins and `overlay-agent` write |
 //! | `upstream` | sends a query to one upstream server, and receives the response |
@@ -29,6 +31,7 @@
 mod allow_lists;
 mod control;
 mod docker;
+mod foreign_addresses;
 mod forward;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -39,6 +42,7 @@ mod listener;
 mod message;
 mod network;
 mod networks;
+mod podman;
 mod privileges;
 mod redirection;
 mod sandboxes;

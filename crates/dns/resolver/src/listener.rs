@@ -115,7 +115,7 @@ async fn serve_udp(socket: Rc<UdpSocket>, arrival: Arrival, handler: Rc<Handler>
     let mut serve = |message: &[u8], peer: SocketAddr| match handler.reply(message, Transport::Udp, peer, &arrival) {
         Reply::Nothing => {}
         Reply::Response(response) => send_or_drop(&socket, &response, peer),
-        reply @ (Reply::Forward(_) | Reply::Wait(..) | Reply::Hold(_) | Reply::Refuse(..)) => {
+        reply => {
             while waiting.try_join_next().is_some() {}
             let message = message.to_vec();
             let registration = Registration::new(socket.as_raw_fd(), PendingQuery { peer, message: message.clone() });

@@ -3,7 +3,7 @@
 //! Of a query, only the header, the question section and the OPT record (EDNS) are read. No compression pointer is ever
 //! followed, and unknown record types do no harm.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The length of the DNS header, in bytes.
 const HEADER_LENGTH: usize = 12;
@@ -192,7 +192,11 @@ impl Query {
 
     /// Returns a query for the name of `address`, with the transaction id and the transport of this query.
     pub(crate) fn reverse(&self, address: Ipv4Addr) -> Self {
-        let name = format!("{}.in-addr.arpa", Ipv4Addr::from_bits(address.to_bits().swap_bytes()));
+        self.with_question(format!("{}.in-addr.arpa", Ipv4Addr::from_bits(address.to_bits().swap_bytes())), PTR)
+    }
+
+    /// Returns a query for a valid domain name, with the transaction id and the transport of this query.
+    pub(crate) fn with_question(&self, name: String, kind: u16) -> Self {
         let mut message = self.id().to_vec();
         // The flags, and the counts of the four sections.
         message.extend([RECURSION_DESIRED, 1, 0, 0, 0].map(u16::to_be_bytes).as_flattened());
@@ -201,10 +205,10 @@ impl Query {
             message.extend(label.bytes());
         }
         message.push(0);
-        message.extend([PTR, IN].map(u16::to_be_bytes).as_flattened());
+        message.extend([kind, IN].map(u16::to_be_bytes).as_flattened());
 
         let question_end = message.len();
-        Self { message, transport: self.transport, name, kind: PTR, class: IN, question_end, edns: None }
+        Self { message, transport: self.transport, name, kind, class: IN, question_end, edns: None }
     }
 
     /// Returns the size of the largest UDP response that the client accepts.
@@ -316,6 +320,21 @@ pub(crate) fn answer_addresses(response: &[u8]) -> Vec<IpAddr> {
         rest = Some(tail);
     }
     addresses
+}
+
+/// Parses the address in the name of a reverse lookup: `2.0.1.10.in-addr.arpa`, or 32 hex digits and `ip6.arpa`.
+pub(crate) fn reverse_address(name: &str) -> Option<IpAddr> {
+    if let Some(octets) = name.strip_suffix(".in-addr.arpa") {
+        let octets: Vec<u8> = octets.rsplit('.').map(|octet| octet.parse().ok()).collect::<Option<_>>()?;
+        return <[u8; 4]>::try_from(octets).ok().map(|octets| Ipv4Addr::from(octets).into());
+    }
+    let digits = name.strip_suffix(".ip6.arpa")?;
+    let digits = digits.rsplit('.').map(|digit| (digit.len() == 1).then_some(digit)).collect::<Option<String>>()?;
+    if digits.len() != 32 {
+        return None;
+    }
+    let bits = u128::from_str_radix(&digits, 16).ok()?;
+    Some(Ipv6Addr::from(bits).into())
 }
 
 /// Returns what follows the name with which `bytes` begin. A name ends with an empty label, or with a pointer.

@@ -30,6 +30,7 @@ use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS};
 
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::{INTERCEPTION_PORT, REDIRECTED_PORT, Sockets};
+use crate::podman::PodmanNetworks;
 use crate::upstream::DNS_PORT;
 
 /// The ports on which the resolver listens inside a container, instead of port 53. It uses the highest port first, and
@@ -39,14 +40,16 @@ const LISTEN_PORTS: RangeInclusive<u16> = 249..=REDIRECTED_PORT;
 const LOOPBACK: u32 = 1;
 
 /// Describes which destination addresses of DNS queries are redirected to the resolver in one sandbox.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Redirection {
     /// Whether another DNS server, such as Docker's, uses 127.0.0.11 in the sandbox.
     pub(crate) has_foreign_resolver: bool,
     /// Whether the queries for the foreign resolver are redirected, too.
     pub(crate) intercepts: bool,
-    /// The host's addresses in the networks of the sandbox.
+    /// The host's addresses in the networks of the sandbox, or the addresses that take their place.
     pub(crate) gateways: BTreeSet<IpAddr>,
+    /// The networks of podman's own driver, whose gateways are redirected, too.
+    pub(crate) podman_networks: PodmanNetworks,
 }
 
 /// The addresses of the sockets that are already open in a sandbox.
@@ -62,8 +65,8 @@ pub(crate) struct Installed {
     pub(crate) needed_addresses: BTreeSet<SocketAddr>,
     /// The newly opened sockets, by address.
     pub(crate) new_sockets: BTreeMap<SocketAddr, Sockets>,
-    /// Whether nftables rules redirect DNS queries from port 53 to the resolver's sockets.
-    pub(crate) is_redirected: bool,
+    /// How nftables rules redirect DNS queries from port 53 to the resolver's sockets. `None` if they do not.
+    pub(crate) method: Option<DnsMethod>,
 }
 
 impl Redirection {
@@ -78,7 +81,8 @@ impl Redirection {
 
     /// Opens the rules of the calling thread's network namespace.
     fn open_rules(&self) -> Result<DnsRedirection, KernelError> {
-        Ok(DnsRedirection::open()?.intercepting(self.intercepted()))
+        let outside_servers = self.podman_networks.servers().collect();
+        Ok(DnsRedirection::open()?.intercepting(self.intercepted()).passing_on_to(outside_servers))
     }
 
     /// Maps each address that the sandbox may query (the resolver's address and the gateways) to the address of the
@@ -86,7 +90,9 @@ impl Redirection {
     fn targets(&self, method: DnsMethod) -> Option<DnsTargets> {
         let mut v4_ports = LISTEN_PORTS.rev();
         let mut v6_ports = LISTEN_PORTS.rev();
-        let gateways = self.gateways.iter().copied().filter(|gateway| *gateway != self.resolver());
+        let mut gateways = self.gateways.clone();
+        gateways.extend(self.podman_networks.servers());
+        gateways.remove(&self.resolver());
         let target = |address: IpAddr| {
             let port = match method {
                 DnsMethod::Stateless if address.is_ipv6() => v6_ports.next()?,
@@ -144,7 +150,7 @@ impl Redirection {
         // - The route is left from the `previous` redirection, and the new redirection uses 127.0.0.11.
         let had_route =
             self.has_foreign_resolver || previous.is_some_and(|(previous, _)| previous.has_foreign_resolver);
-        let needs_route = self.has_foreign_resolver && installed.is_redirected;
+        let needs_route = self.has_foreign_resolver && installed.method.is_some();
         if had_route && !needs_route {
             delete_route(path)?;
         }
@@ -178,15 +184,16 @@ impl Redirection {
             // Do not switch a sandbox from NAT to stateless rules: conntrack already has NAT entries for its queries.
             let method = if previous_method == Some(DnsMethod::Nat) { DnsMethod::Nat } else { preferred };
             let targets = self.set_rules(&mut rules, method, &mut bind);
+            let rules_method = rules.method();
             // If the sandbox already had rules, `set_rules` may have deleted them to install new ones.
             if previous_method.is_some() {
                 close_in_background(rules);
             }
-            targets
+            Ok((rules_method, targets?))
         });
 
         let needed_addresses = match &redirected {
-            Ok(targets) => targets.values().copied().collect(),
+            Ok((_, targets)) => targets.values().copied().collect(),
             // Do not fall back to port 53 if another attempt may succeed. That includes a sandbox in which the rules
             // have worked before, as the open socket at `main_address` shows.
             Err(error) if existing_sockets.contains(&main_address) || error.is_temporary() => {
@@ -203,7 +210,7 @@ impl Redirection {
         };
         // Close the sockets that were opened for a kind of rules that could not be installed.
         new_sockets.retain(|address, _| needed_addresses.contains(address));
-        Ok(Installed { needed_addresses, new_sockets, is_redirected: redirected.is_ok() })
+        Ok(Installed { needed_addresses, new_sockets, method: redirected.ok().and_then(|(method, _)| method) })
     }
 
     /// Opens the resolver's sockets with `bind`, and installs the rules that redirect DNS queries to them.

@@ -10,8 +10,10 @@
 //! A namespace is identified by its inode and its cookie (`SO_NETNS_COOKIE`). The kernel reuses inodes, but not
 //! cookies.
 
+mod check;
 mod deleted;
 mod netns_path;
+mod podman;
 mod served;
 
 use std::collections::{BTreeSet, HashMap};
@@ -20,8 +22,9 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use model::{KernelError, RuntimeResolver};
-use resolver_client::{Directory, RESOLVER_ADDRESS, ResolvConf, SandboxFile};
+use resolver_client::{Directory, ResolvConf, SandboxFile};
 use system::log;
+use tokio::sync::mpsc::UnboundedSender;
 
 use crate::gateways::Gateways;
 use crate::handler::{Handler, SocketLocation};
@@ -58,6 +61,8 @@ pub(crate) struct Sandboxes {
     outdated: BTreeSet<String>,
     /// The errors that are in the log already, so that a retry does not repeat them there.
     logged: BTreeSet<String>,
+    /// Gets the inode of a podman container's network namespace when its addresses change.
+    address_changes: UnboundedSender<u64>,
 }
 
 /// Why the resolver has not updated a sandbox.
@@ -90,7 +95,11 @@ impl From<Failure> for String {
 }
 
 impl Sandboxes {
-    pub(crate) fn new(directory: Directory, inherited: InheritedSockets) -> Self {
+    pub(crate) fn new(
+        directory: Directory,
+        inherited: InheritedSockets,
+        address_changes: UnboundedSender<u64>,
+    ) -> Self {
         let networks = Rc::new(Networks::new(Directory::unlocked()));
         let upstream = Rc::new(Upstream::new(ResolvConf::PATH.into()));
         let gateways = Gateways::new(&networks, &upstream);
@@ -108,6 +117,7 @@ impl Sandboxes {
             needs_retry: false,
             outdated: BTreeSet::new(),
             logged: BTreeSet::new(),
+            address_changes,
         }
     }
 
@@ -305,7 +315,7 @@ impl Sandboxes {
             let Some(closed) = self.served.remove(&file.inode) else { return Ok(()) };
             let services_deleted = closed.update_services(&[]);
             self.changed_services.push(Rc::clone(&closed.services));
-            if closed.is_redirected
+            if closed.method.is_some()
                 && let Some(path) = find_netns_path(file, plugin_pid)?
             {
                 drop(closed.listeners);
@@ -316,31 +326,28 @@ impl Sandboxes {
 
         let path = find_netns_path(file, plugin_pid)?.ok_or_else(|| Failure::DeletedNetns(file.path.clone()))?;
         let indexes = self.networks.get_all(&networks)?;
-        let redirection = Redirection {
+        // Subscribe before the addresses are read, so that no change is missed.
+        let address_follower = self.start_address_follower(file, &path)?;
+        let mut redirection = Redirection {
             has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
             intercepts: runtime_resolver == RuntimeResolver::Second,
             gateways: indexes.iter().flat_map(|network| network.gateways.clone()).collect(),
+            podman_networks: podman::find_networks(file, &path, &indexes)?,
         };
+        redirection.gateways.extend(podman::attachment_addresses(file, &attachments, &indexes));
         drop(indexes);
         // A sandbox without sockets is set up like a new one, even if it is in `served`. It got no sockets because
         // another DNS server occupied 127.0.0.11, and that server may have exited since.
         if let Some(sandbox) = self.served.get_mut(&file.inode).filter(|sandbox| !sandbox.listeners.is_empty()) {
             sandbox.handler.set_networks(networks);
-            // Install the DNS redirection rules even if nothing has changed, so that `cnm repair` restores rules that
-            // another program has deleted.
-            if sandbox.is_redirected {
-                let sockets = sandbox.listeners.keys().copied().collect();
-                let installed =
-                    redirection.install(&path, Some((&sandbox.redirection, &sockets)), &mut self.inherited)?;
-                sandbox.listen(installed)?;
-            }
-            sandbox.redirection = redirection;
+            sandbox.redirect(&path, redirection, &mut self.inherited)?;
         } else {
             let services = self.services.new_sandbox();
             let location = SocketLocation::Sandbox(Rc::clone(&services));
             let handler = Handler::new(location, networks, &self.networks, &self.upstream);
+            handler.is_podmans.set(podman::is_podmans(file));
             let sandbox = ServedSandbox::new(file, &path, redirection, handler, services, &mut self.inherited)?;
-            self.served.insert(file.inode, sandbox);
+            self.served.insert(file.inode, ServedSandbox { address_follower, ..sandbox });
         }
 
         let sandbox = &self.served[&file.inode];
@@ -375,39 +382,6 @@ impl Sandboxes {
         }
         // A network's cached data may lack a new gateway or container.
         self.needs_retry |= self.networks.has_failed();
-    }
-
-    /// Checks that DNS queries in the sandbox of the attachment `tag` can reach a DNS server. Also runs
-    /// [`Self::check_gateways`]. Returns the rest of the check, which examines the virtual addresses.
-    pub(crate) fn check(
-        &mut self,
-        tag: &str,
-        plugin_pid: Option<i32>,
-    ) -> Result<impl Future<Output = Result<(), String>> + use<>, String> {
-        self.check_gateways()?;
-        let file = self.attachments.get(tag).ok_or("cnm-resolver does not know the container; run `cnm repair`")?;
-        let sandbox = self.served.get(&file.inode);
-        let sandbox =
-            sandbox.ok_or_else(|| format!("cnm-resolver has no socket in {}; run `cnm repair`", file.path))?;
-        let path = find_netns_path(file, plugin_pid)?.ok_or_else(|| Failure::DeletedNetns(file.path.clone()))?;
-        // If another DNS server was using 127.0.0.11, cnm's resolver does not answer at that address. So check that the
-        // other server has not exited.
-        if sandbox.redirection.has_foreign_resolver && !self.has_foreign_resolver(file, &path)? {
-            return Err(format!("no DNS server answers at {RESOLVER_ADDRESS} in {}", file.path));
-        }
-
-        if sandbox.is_redirected && !sandbox.redirection.exists(&path)? {
-            return Err(format!("the firewall rule for DNS queries is missing in {}; run `cnm repair`", file.path));
-        }
-        let services = Rc::clone(&sandbox.services);
-        let path = file.path.clone();
-        Ok(async move { services.check().await.map_err(|error| format!("{error} in {path}; run `cnm repair`")) })
-    }
-
-    /// Checks the nftables rules that redirect DNS queries for the gateway addresses to the resolver. Fails if a rule
-    /// is missing.
-    pub(crate) fn check_gateways(&mut self) -> Result<(), String> {
-        self.gateways.check()
     }
 
     pub(crate) fn paths(&self) -> impl Iterator<Item = String> {

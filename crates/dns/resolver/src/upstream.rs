@@ -13,10 +13,11 @@ use std::path::PathBuf;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use dns_tables::{PASSED_QUERY_MARK, PASSED_QUERY_SOURCE};
 use model::KernelError;
 use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
-use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockType, SockaddrStorage};
+use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockType, SockaddrStorage, sockopt};
 use resolver_client::ResolvConf;
 use system::log;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -43,6 +44,8 @@ pub(crate) enum Origin {
     Sandbox(Weak<UdpSocket>),
     /// Like `Sandbox`, with the source address whose queries are not redirected to the resolver.
     BehindRedirection(Weak<UdpSocket>),
+    /// Like `Sandbox`, with the packet mark whose queries are not redirected to the resolver.
+    Marked(Weak<UdpSocket>),
     /// The host's namespace, as a fallback for a container that cannot reach the server itself.
     ///
     /// The field is the server's health as seen from the container's namespace. Once the server has answered a query
@@ -214,27 +217,32 @@ impl Origin {
             Self::HostFallback(health) if health.is_reachable.get() => {
                 Err(io::Error::other("not queried from the host, because the container can reach the server"))
             }
-            Self::Host | Self::HostFallback(_) => connect(None, server, transport),
-            Self::Sandbox(listening_socket) | Self::BehindRedirection(listening_socket) => {
-                let source = matches!(self, Self::BehindRedirection(_)).then_some(dns_tables::PASSED_QUERY_SOURCE);
+            Self::Host | Self::HostFallback(_) => self.connect_here(server, transport),
+            Self::Sandbox(listening_socket)
+            | Self::BehindRedirection(listening_socket)
+            | Self::Marked(listening_socket) => {
                 let listening_socket = listening_socket.upgrade().ok_or(io::ErrorKind::NotFound)?;
-                linux::run_in_netns_of(listening_socket.as_fd(), || connect(source, server, transport))?
+                linux::run_in_netns_of(listening_socket.as_fd(), || self.connect_here(server, transport))?
             }
         }
     }
-}
 
-/// Connects a non-blocking socket in the network namespace of this thread.
-fn connect(source: Option<Ipv4Addr>, server: SocketAddr, transport: Transport) -> io::Result<OwnedFd> {
-    let family = if server.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-    let kind = if transport == Transport::Udp { SockType::Datagram } else { SockType::Stream };
-    let socket = socket::socket(family, kind, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?;
-    if let Some(source) = source {
-        socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(SocketAddr::from((source, 0))))?;
-    }
-    match socket::connect(socket.as_raw_fd(), &SockaddrStorage::from(server)) {
-        Ok(()) | Err(Errno::EINPROGRESS) => Ok(socket),
-        Err(errno) => Err(errno.into()),
+    /// Connects a non-blocking socket in the network namespace of this thread.
+    fn connect_here(&self, server: SocketAddr, transport: Transport) -> io::Result<OwnedFd> {
+        let family = if server.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+        let kind = if transport == Transport::Udp { SockType::Datagram } else { SockType::Stream };
+        let socket = socket::socket(family, kind, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?;
+        match self {
+            Self::BehindRedirection(_) => {
+                socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(SocketAddr::from((PASSED_QUERY_SOURCE, 0))))?;
+            }
+            Self::Marked(_) => socket::setsockopt(&socket, sockopt::Mark, &PASSED_QUERY_MARK)?,
+            Self::Host | Self::HostFallback(_) | Self::Sandbox(_) => {}
+        }
+        match socket::connect(socket.as_raw_fd(), &SockaddrStorage::from(server)) {
+            Ok(()) | Err(Errno::EINPROGRESS) => Ok(socket),
+            Err(errno) => Err(errno.into()),
+        }
     }
 }
 

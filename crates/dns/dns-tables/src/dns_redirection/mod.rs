@@ -5,6 +5,7 @@
 //! the queries from port 53 to these sockets.
 
 mod interception;
+mod passed_queries;
 mod stateless;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use nf_tables::wire::{
 };
 
 pub use self::interception::PASSED_QUERY_SOURCE;
+pub use self::passed_queries::PASSED_QUERY_MARK;
 
 /// The nftables table with the DNS redirection rules, in the container's network namespace.
 ///
@@ -91,6 +93,8 @@ pub struct DnsRedirection {
     method: Option<DnsMethod>,
     /// The address of the runtime's DNS server, if the resolver takes the queries for it.
     intercepted: Option<IpAddr>,
+    /// The redirected addresses outside of the container to which the resolver passes queries on.
+    outside_servers: Vec<IpAddr>,
 }
 
 impl DnsRedirection {
@@ -102,7 +106,12 @@ impl DnsRedirection {
         let [queries, responses] = stateless::OWN_CHAINS.map(|chain| Request::Chain(TABLE, chain));
         let (nft, view) = Nft::open(&[Request::Table(TABLE), queries, responses])?;
         let method = if view.replies[1..].iter().any(Reply::exists) { DnsMethod::Stateless } else { DnsMethod::Nat };
-        Ok(Self { nft, method: view.replies[0].exists().then_some(method), intercepted: None })
+        Ok(Self {
+            nft,
+            method: view.replies[0].exists().then_some(method),
+            intercepted: None,
+            outside_servers: Vec::new(),
+        })
     }
 
     /// Declares that one of the redirected addresses belongs to the runtime's own DNS server, to which the resolver
@@ -110,6 +119,13 @@ impl DnsRedirection {
     #[must_use]
     pub fn intercepting(self, server: Option<IpAddr>) -> Self {
         Self { intercepted: server, ..self }
+    }
+
+    /// Declares which of the redirected addresses belong to a DNS server outside of the container, to which the
+    /// resolver passes queries on.
+    #[must_use]
+    pub fn passing_on_to(self, outside_servers: Vec<IpAddr>) -> Self {
+        Self { outside_servers, ..self }
     }
 
     /// Returns the method that the installed rules use, or `None` if no rules are installed.
@@ -158,13 +174,21 @@ impl DnsRedirection {
             chains[0].rules.insert(0, interception::exemption_rule());
             chains.push(interception::waiting_chain(*socket));
         }
-        let elements =
-            targets.iter().flat_map(|(address, socket)| PROTOCOLS.map(|protocol| element(*address, *socket, protocol)));
+
+        let mut elements = Vec::new();
+        for (address, socket) in targets {
+            elements.extend(PROTOCOLS.map(|protocol| element(*address, *socket, protocol)));
+        }
+        if method == DnsMethod::Nat {
+            elements.extend(self.outside_servers.iter().copied().flat_map(passed_queries::nat_elements));
+        } else if !self.outside_servers.is_empty() {
+            chains[0].rules.insert(0, passed_queries::exemption_rule());
+        }
         PrivateTable {
             table: TABLE,
             comment: "redirects DNS queries to cnm-resolver",
             sets: vec![&SOCKETS4, &SOCKETS6],
-            elements: Some(elements.collect()),
+            elements: Some(elements),
             chains,
             is_whole: true,
         }
@@ -173,10 +197,14 @@ impl DnsRedirection {
 
 /// Returns the map element that leads from port 53 of `address` to the resolver. `target` is the resolver's UDP socket.
 fn element(address: IpAddr, target: SocketAddr, protocol: Protocol) -> Element {
-    let socket = socket_for(protocol, target);
-    let key = Key::default().address(address).bytes(&[protocol.number()]).bytes(&DNS_PORT.to_be_bytes());
-    let data = Key::default().address(socket.ip()).bytes(&socket.port().to_be_bytes()).into_bytes();
-    Element { data, ..Element::new(if address.is_ipv6() { &SOCKETS6 } else { &SOCKETS4 }, key) }
+    translation(protocol, SocketAddr::new(address, DNS_PORT), socket_for(protocol, target))
+}
+
+/// Returns the map element that changes a packet's destination.
+fn translation(protocol: Protocol, from: SocketAddr, to: SocketAddr) -> Element {
+    let key = Key::default().address(from.ip()).bytes(&[protocol.number()]).bytes(&from.port().to_be_bytes());
+    let data = Key::default().address(to.ip()).bytes(&to.port().to_be_bytes()).into_bytes();
+    Element { data, ..Element::new(if from.is_ipv6() { &SOCKETS6 } else { &SOCKETS4 }, key) }
 }
 
 fn redirecting_chains(method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {

@@ -1,14 +1,18 @@
 //! Chooses where a container's query is forwarded.
 
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
 use std::rc::{Rc, Weak};
 
+use linux::Linux;
+use model::{Kernel, Netns};
 use tokio::net::UdpSocket;
 
 use super::Handler;
 use super::permission::Permission;
 use crate::forward::Attempt;
 use crate::message::Query;
+use crate::network::NetworkIndex;
 use crate::upstream::{DNS_PORT, Origin};
 
 impl Handler {
@@ -68,6 +72,9 @@ impl Handler {
             // With `--dns 127.0.0.1`, the container may run the server itself.
             let may_be_inside = server.ip().is_loopback() && own_servers.contains(&server.ip());
             if is_configured && self.location.is_sandbox() && listing.is_empty() && (may_be_inside || !runs_on_host()) {
+                if is_internal_only && is_out_of_reach(server.ip(), closed, listening_socket) {
+                    continue;
+                }
                 let health = self.health.get(server);
                 attempts.push(attempt(Origin::Sandbox(listening_socket.clone()), Rc::clone(&health)));
                 // The container may be unable to reach the server, for example if its network does not masquerade. So
@@ -83,5 +90,18 @@ impl Handler {
         }
         attempts.extend(fallbacks);
         attempts
+    }
+}
+
+/// Whether the container in which `socket` is has no route to `server`, or one that an `allowTo=none` refuses.
+fn is_out_of_reach(server: IpAddr, closed: &[&NetworkIndex], socket: &Weak<UdpSocket>) -> bool {
+    let Some(socket) = socket.upgrade() else { return false };
+    let is_refusing =
+        |gateway: IpAddr| closed.iter().any(|network| !network.internal && network.gateways.contains(&gateway));
+    match linux::run_in_netns_of(socket.as_fd(), || Linux::open(None)?.route_to(Netns::Host, server)) {
+        Ok(Ok(Some(route))) => route.gateway.is_some_and(is_refusing),
+        Ok(Ok(None)) => true,
+        // The query itself will show it.
+        Ok(Err(_)) | Err(_) => false,
     }
 }

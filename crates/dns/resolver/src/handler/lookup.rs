@@ -1,14 +1,14 @@
 //! Answers a container's DNS query from the names and addresses of the containers in its networks, or decides that the
 //! query must be forwarded to an upstream server.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::rc::Rc;
 
 use model::{EndpointMode, VIRTUAL_DOMAIN, VIRTUAL_PREFIX, is_domain_name, service_of_virtual_name};
 use rand::seq::SliceRandom;
 use resolver_client::ServiceRole;
 
-use crate::message::{A, AAAA, ANY, PTR, Query, Rcode, Record};
+use crate::message::{A, AAAA, ANY, PTR, Query, Rcode, Record, reverse_address};
 use crate::network::{Address, NetworkIndex, most_ready};
 use crate::services::{Resolution, SandboxServices, WantedService};
 
@@ -20,6 +20,8 @@ pub(crate) enum Lookup {
     /// The name exists in a container network, but has no records of the requested type there. The query is forwarded,
     /// because an upstream server may have such records, for example MX.
     OtherRecords,
+    /// The name is in a network's domain, so no upstream server can know it.
+    NoName,
     /// Only an upstream server can know the name.
     Unknown,
     /// The response needs a virtual address whose rules are not written yet. Look the query up again after that.
@@ -133,7 +135,7 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>], sender: Send
     if networks.iter().any(|network| network.domain.as_deref() == Some(name)) {
         Lookup::OtherRecords
     } else if networks.iter().any(|network| network.is_in_domain(name)) {
-        Lookup::Response(query.response(Rcode::NXDOMAIN, &[]))
+        Lookup::NoName
     } else {
         Lookup::Unknown
     }
@@ -233,21 +235,6 @@ fn address_records(query: &Query, addresses: &[Address]) -> Vec<Record<'static>>
         records.extend(chosen.iter().copied().map(Record::Address));
     }
     records
-}
-
-/// Parses the address in the name of a reverse lookup: `2.0.1.10.in-addr.arpa`, or 32 hex digits and `ip6.arpa`.
-fn reverse_address(name: &str) -> Option<IpAddr> {
-    if let Some(octets) = name.strip_suffix(".in-addr.arpa") {
-        let octets: Vec<u8> = octets.rsplit('.').map(|octet| octet.parse().ok()).collect::<Option<_>>()?;
-        return <[u8; 4]>::try_from(octets).ok().map(|octets| Ipv4Addr::from(octets).into());
-    }
-    let digits = name.strip_suffix(".ip6.arpa")?;
-    let digits = digits.rsplit('.').map(|digit| (digit.len() == 1).then_some(digit)).collect::<Option<String>>()?;
-    if digits.len() != 32 {
-        return None;
-    }
-    let bits = u128::from_str_radix(&digits, 16).ok()?;
-    Some(Ipv6Addr::from(bits).into())
 }
 
 #[cfg(test)]

@@ -1,33 +1,22 @@
 //! The upstream servers that a container has asked its engine for.
 
-use std::cell::OnceCell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use model::KernelError;
 use resolver_client::OwnServers;
 
 /// How often a held query looks for the engine's answer.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long a container's first queries wait for that answer. Clients wait five seconds.
-const MAX_HOLD: Duration = Duration::from_secs(4);
+/// How long a query is held. Its client has then repeated it, or has given up.
+pub(super) const MAX_HOLD: Duration = Duration::from_secs(10);
 
-/// Reads one container's own servers.
-#[derive(Debug, Default)]
-pub(crate) struct OwnServersReader {
-    held_since: OnceCell<Instant>,
-}
-
-impl OwnServersReader {
-    /// Returns the servers of the container whose attachments have these `tags`.
-    pub(crate) fn read(&self, tags: &[String]) -> Result<OwnServers, KernelError> {
-        for tag in tags {
-            match OwnServers::read(tag)? {
-                Some(OwnServers::Pending) if self.held_since.get_or_init(Instant::now).elapsed() > MAX_HOLD => {}
-                Some(servers) => return Ok(servers),
-                None => {}
-            }
+/// Returns the servers of the container whose attachments have these `tags`.
+pub(super) fn read(tags: &[String]) -> Result<OwnServers, KernelError> {
+    for tag in tags {
+        if let Some(servers) = OwnServers::read(tag)? {
+            return Ok(servers);
         }
-        Ok(OwnServers::Known(Vec::new()))
     }
+    Ok(OwnServers::Known(Vec::new()))
 }

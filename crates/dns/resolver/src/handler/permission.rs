@@ -8,7 +8,7 @@ use resolver_client::PROBE_QUERY_ID;
 
 use super::lookup::Sender;
 use crate::allow_lists::{AllowLists, ListWriter};
-use crate::message::{Query, Rcode, answer_addresses};
+use crate::message::{Query, answer_addresses};
 use crate::network::NetworkIndex;
 
 /// What a container's networks say about one query.
@@ -19,7 +19,7 @@ pub(super) struct Permission<'a> {
     /// The networks that pass it only to a server inside: the internal ones, and those with `allowTo=none`.
     pub(super) closed: Vec<&'a NetworkIndex>,
     /// Whether a network with names does not pass it to any server.
-    is_unlisted: bool,
+    pub(super) is_unlisted: bool,
     /// The lists that have the name.
     pub(super) listing: Vec<Rc<ListWriter>>,
     refusing: Vec<(&'a NetworkIndex, Rc<ListWriter>)>,
@@ -54,11 +54,6 @@ impl<'a> Permission<'a> {
             }
         }
         Ok(permission)
-    }
-
-    /// Returns the response code if no server gets the query. Only after NXDOMAIN does musl try its next search domain.
-    pub(super) fn refusal_code(&self) -> Rcode {
-        if self.is_unlisted && self.open.is_empty() { Rcode::NXDOMAIN } else { Rcode::SERVFAIL }
     }
 
     /// Returns the lists that record the query's refusal, each with the sender's name. Only a name that a user could

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use dns_tables::DnsMethod;
 use model::KernelError;
 use resolver_client::SandboxFile;
 
+use super::podman::AddressFollower;
 use crate::handler::Handler;
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
@@ -32,9 +34,11 @@ pub(super) struct ServedSandbox {
     pub(super) listeners: BTreeMap<SocketAddr, Listener>,
     /// Which destination addresses are redirected to the listeners.
     pub(super) redirection: Redirection,
-    /// Whether nftables rules redirect DNS queries to the resolver's sockets. If not, the sockets bind port 53
+    /// How nftables rules redirect DNS queries to the resolver's sockets. Without rules, the sockets bind port 53
     /// directly.
-    pub(super) is_redirected: bool,
+    pub(super) method: Option<DnsMethod>,
+    /// Reports when the container joins or leaves a network. Only podman's containers have one.
+    pub(super) address_follower: Option<AddressFollower>,
 }
 
 impl ServedSandbox {
@@ -57,10 +61,34 @@ impl ServedSandbox {
             services,
             listeners: BTreeMap::new(),
             redirection,
-            is_redirected: false,
+            method: None,
+            address_follower: None,
         };
         sandbox.listen(installed)?;
+        sandbox.update_aardvark();
         Ok(sandbox)
+    }
+
+    /// Changes which addresses are redirected. It installs the rules even if nothing has changed, so that `cnm repair`
+    /// restores rules that another program has deleted.
+    pub(super) fn redirect(
+        &mut self,
+        path: &str,
+        redirection: Redirection,
+        inherited: &mut InheritedSockets,
+    ) -> Result<(), String> {
+        if self.method.is_some() {
+            let sockets = self.listeners.keys().copied().collect();
+            let installed = redirection.install(path, Some((&self.redirection, &sockets)), inherited)?;
+            self.listen(installed)?;
+        }
+        self.redirection = redirection;
+        self.update_aardvark();
+        Ok(())
+    }
+
+    fn update_aardvark(&self) {
+        self.handler.set_podman_networks(&self.redirection.podman_networks, DnsMethod::passed_query_port(self.method));
     }
 
     /// Loads the virtual addresses of the sandbox's `attachments`, and deletes all others.
@@ -70,11 +98,8 @@ impl ServedSandbox {
     }
 
     /// Starts serving the newly opened sockets, and closes the sockets that are not needed any more.
-    pub(super) fn listen(
-        &mut self,
-        Installed { needed_addresses, new_sockets, is_redirected }: Installed,
-    ) -> Result<(), String> {
-        self.is_redirected = is_redirected;
+    fn listen(&mut self, Installed { needed_addresses, new_sockets, method }: Installed) -> Result<(), String> {
+        self.method = method;
         self.listeners.retain(|address, _| needed_addresses.contains(address));
         for (address, sockets) in new_sockets {
             let listener = sockets.listen(Rc::clone(&self.handler));

@@ -30,7 +30,11 @@ fn with_container(test: impl FnOnce(&mut Sandboxes) + Send) {
         symlink(netns, NETNS).unwrap();
         let runtime = Builder::new_current_thread().enable_io().build().unwrap();
         LocalSet::new().block_on(&runtime, async {
-            test(&mut Sandboxes::new(Directory::unlocked(), InheritedSockets::default()));
+            test(&mut Sandboxes::new(
+                Directory::unlocked(),
+                InheritedSockets::default(),
+                tokio::sync::mpsc::unbounded_channel().0,
+            ));
         });
     });
 }

@@ -1,3 +1,5 @@
+use std::net::{Ipv4Addr, Ipv6Addr};
+
 use simple_dns::Packet;
 use simple_dns::rdata::RData;
 
@@ -29,6 +31,7 @@ fn ask(networks: &[Rc<NetworkIndex>], name: &str, kind: u16) -> String {
     let question: Vec<u8> = labels.chain([0]).chain(kind.to_be_bytes()).chain([0, 1]).collect();
     let query = Query::parse(&[&b"id\x01\0\0\x01\0\0\0\0\0\0"[..], &question].concat(), Transport::Udp).unwrap();
     let response = match look_up(&query, networks, Sender::AtGateway([10, 1, 0, 2].into())) {
+        Lookup::NoName => return "NXDOMAIN".to_owned(),
         Lookup::Response(response) if Rcode::of(&response) == Rcode::NXDOMAIN => return "NXDOMAIN".to_owned(),
         Lookup::Response(response) if response[3..8] == [0x80, 0, 1, 0, 0] => return String::new(),
         Lookup::Response(response) => response,
