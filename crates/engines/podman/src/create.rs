@@ -17,7 +17,7 @@ use networks::engines::multi_engine;
 use networks::new_network::error::{Cause, NetworkError};
 use networks::new_network::{Driver, Families, INTERFACE_PREFIX, IpamDriver, NewNetwork, NewSubnet, families};
 use networks::store;
-use networks::store::podman::PodmanNetwork;
+use networks::store::podman::{PodmanNetwork, find_wrong_parent};
 use serde_json::Value;
 
 use crate::document::NetworkDocument;
@@ -150,6 +150,13 @@ fn validate_and_complete(
         return Ok(document.into_json());
     }
     check_conflicts(runtime, &config, &networks)?;
+    if let Some(problem) = find_wrong_parent(&config)? {
+        // Compose shows no warnings of a driver.
+        if new.labels.contains_key(COMPOSE_LABEL) {
+            return Err(problem.into());
+        }
+        runtime.warn(problem);
+    }
     let mut problem = check_configuration(runtime, &config)?;
     check_sizes(&new)?;
     if is_rootless_podman() {

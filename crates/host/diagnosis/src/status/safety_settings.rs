@@ -14,6 +14,7 @@ use networks::cluster::definitions::is_agent_overlay;
 use networks::cni_status::safety_keys;
 use networks::new_network::safety_options::opening_key;
 use networks::new_network::{Conflist, OWN_HOST_OPTIONS};
+use networks::store::podman::find_wrong_parent;
 use networks::upgrade::ufw_rules::OverridableRules;
 
 /// Checks the settings of `networks`, and the host's firewall settings.
@@ -21,6 +22,11 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], cover
     for network in networks {
         for mistake in safety_keys::find_mistakes(network).into_iter().chain(find_copied_options(network)) {
             warn(findings, network, mistake);
+        }
+        match find_wrong_parent(network) {
+            Ok(None) => {}
+            Ok(Some(problem)) => warn(findings, network, problem),
+            Err(error) => findings.not_examined.push(format!("the parent of network {}: {error}", network.name)),
         }
     }
 

@@ -1,10 +1,12 @@
 //! Reads the networks that podman 5 has saved, and converts them to CNI configurations.
 
+mod macvlan_parent;
 mod network;
 mod pasta;
 mod rootless;
 mod saved;
 
+pub use macvlan_parent::find_wrong_parent;
 pub(crate) use network::BRIDGE_METRIC;
 pub use network::{DRIVER_PATH, DRIVERS, IPAM_DRIVER, PodmanNetwork, configuration, find_driver};
 pub use pasta::{HAS_FORWARDER, warn_if_refused};
