@@ -11,6 +11,7 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{Runtime, is_rootless_podman, lock_network};
 use cni_runtime::sandbox::{Sandbox, lock};
 use engine_client::owner::STARTING;
+use engine_client::podman::internals::is_container_netns;
 use linux::Linux;
 use model::{AttachmentId, KernelNames, LockMode};
 use networks::connect::attach::{Connector, follow_disconnection};
@@ -19,7 +20,8 @@ use networks::engines::podman_copies::has_copy;
 use networks::ingress::has_ingress;
 use networks::new_network::{Conflist, Driver};
 use networks::readiness::is_health_followed;
-use networks::store::podman::{HAS_FORWARDER, configuration, warn_if_refused};
+use networks::store::podman::{HAS_FORWARDER, configuration, share_directory_with_resolver, warn_if_refused};
+use resolver_client::{RESOLVER_ADDRESS, attachment_address, revive_resolver};
 use serde_json::{Value, json};
 
 use crate::messages::{PortMapping, Request, status_block};
@@ -71,8 +73,9 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         }
         if network.has_plugin(PluginKind::Dnsname) {
             dns_servers::request(&saved, &connector.saved_results)?;
+            share_directory_with_resolver()?;
         }
-        response(driver, &result, ifname)
+        response(driver, &result, &saved)
     });
     if connected.is_err() {
         // Release the connector's locks, because `delete_unused_links` locks the network again.
@@ -97,10 +100,13 @@ pub(crate) fn with_current_keys(runtime: &Runtime, saved: &SavedResult) -> Resul
 }
 
 /// Converts the result of ADD to the response to `setup`.
-pub(crate) fn response(driver: Driver, result: &Object, ifname: &str) -> Result<Value, Error> {
+pub(crate) fn response(driver: Driver, result: &Object, saved: &SavedResult) -> Result<Value, Error> {
     let mut result = parse_result(result, Version::V1_0_0)?;
     append_host_search_domains(driver, &mut result.dns.search);
-    status_block(&result, ifname)
+    if result.dns.nameservers == [RESOLVER_ADDRESS.to_string()] && is_container_netns(&saved.netns) {
+        result.dns.nameservers.push(attachment_address(&saved.id.tag().to_string()).to_string());
+    }
+    status_block(&result, &saved.id.ifname)
 }
 
 /// Warns of the ports that this network does not publish. Rootless podman forwards them itself.
@@ -193,6 +199,7 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
         Some(saved) => saved,
         None => build_saved_result(driver, netns, request)?,
     };
+    revive_resolver(&saved.id);
     detach(runtime, &saved)?;
     match runtime.cache.read_container(&saved.id.container) {
         Ok(content) => follow_disconnection(runtime, &saved, &content.saved_results),

@@ -47,7 +47,7 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         && repair(runtime, &saved)?
         && let Some(SavedResult { result: Some(result), .. }) = runtime.cache.try_read_again(&saved)?
     {
-        return container::response(driver, &result, &saved.id.ifname);
+        return container::response(driver, &result, &saved);
     }
 
     let id = &requested.id;

@@ -21,6 +21,7 @@ use cni_runtime::parallel;
 use cni_runtime::repair::{RepairMode, RepairReport};
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{lock, short_name};
+use engine_client::owner::possible_podman_id;
 use linux::Linux;
 use model::Kernel;
 use serde_json::json;
@@ -74,6 +75,10 @@ pub fn repair(
     saved_results.retain(|saved| !ingress::is_empty_sandbox(saved));
     let host_results = saved_results.clone();
     saved_results.retain(|saved| network.map_or(!saved.is_loopback(), |name| saved.id.network == name));
+    // COMPAT(0.7.0): that release's drivers did not share the directory.
+    if mode != RepairMode::DryRun && saved_results.iter().any(|saved| possible_podman_id(saved).is_some()) {
+        store::podman::share_directory_with_resolver().unwrap_or_else(|error| runtime.warn(error));
+    }
     let outcomes = repair_attachments(runtime, &saved_results, &host_results, mode);
 
     if mode != RepairMode::DryRun {

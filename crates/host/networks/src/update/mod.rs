@@ -108,6 +108,8 @@ fn refuse_podmans_own(runtime: &Runtime, name: &str) -> Result<(), Error> {
         || store::podman::subnets_by_network().iter().all(|(other, _)| other != name)
     {
         return Ok(());
+    } else {
+        advice = format!("remove it with `podman network rm {name}`, and {advice}");
     }
     Err(Error::config(format!("network {name} has podman's own driver, which knows none of these keys"))
         .with_details(advice))

@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
+use model::KernelNames;
 use packet_trace::Cause;
-use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS};
+use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS, attachment_address};
 
 use super::{Difference, describe_networks};
 use crate::trace::connection::Connection;
@@ -96,5 +97,10 @@ pub(super) fn explain_bypassed_resolver(lookup: &FailedLookup<'_>, client: &Know
 pub(crate) fn is_embedded(connection: &Connection<'_>, client: &KnownContainer, server: IpAddr) -> bool {
     let is_gateway = client.networks().any(|network| network.has_dns && network.subnet_with(server).is_some())
         && connection.is_host_address(server);
-    is_gateway || server == RESOLVER_ADDRESS || server == ALTERNATIVE_ADDRESS && !client.saved_results.is_empty()
+    let is_of_attachment =
+        client.saved_results.iter().any(|saved| server == attachment_address(&saved.id.tag().to_string()));
+    is_gateway
+        || is_of_attachment
+        || server == RESOLVER_ADDRESS
+        || server == ALTERNATIVE_ADDRESS && !client.saved_results.is_empty()
 }

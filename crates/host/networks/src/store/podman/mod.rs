@@ -12,4 +12,4 @@ pub use network::{DRIVER_PATH, DRIVERS, IPAM_DRIVER, PodmanNetwork, configuratio
 pub use pasta::{HAS_FORWARDER, warn_if_refused};
 pub use rootless::{is_manageable_here, is_rootless};
 pub(crate) use saved::{add_networks, read_network, subnets_by_network, translate};
-pub use saved::{file_versions, find_ignored_allow_lists};
+pub use saved::{file_versions, find_ignored_allow_lists, share_directory_with_resolver};

@@ -10,7 +10,7 @@ use cni_protocol::{Code, Error};
 use cni_runtime::configuration::{Directory, NetworkConfig};
 use cni_runtime::runtime::is_rootless_podman;
 use engine_client::files::{list_json_files, read_error};
-use engine_client::podman::internals::networks_directories;
+use engine_client::podman::internals::{ROOTFUL_DIRECTORY, networks_directories, own_directory};
 use ipnet::IpNet;
 use model::ALLOW_LIST_KEYS;
 use serde::Deserialize;
@@ -114,6 +114,12 @@ pub fn file_versions() -> Vec<(u64, Option<SystemTime>)> {
     let mut paths = directories.clone();
     paths.extend(directories.iter().flat_map(|directory| list_json_files(directory).unwrap_or_default()));
     paths.iter().filter_map(|path| path.metadata().ok()).map(|file| (file.len(), file.modified().ok())).collect()
+}
+
+/// Lets `cnm-resolver` find podman's own networks, whose containers it must recognise.
+pub fn share_directory_with_resolver() -> Result<(), Error> {
+    let Some(directory) = own_directory()? else { return Ok(()) };
+    Ok(resolver_client::add_podman_directory(directory, ROOTFUL_DIRECTORY)?)
 }
 
 fn read(file: &Path) -> Result<Option<Value>, Error> {
