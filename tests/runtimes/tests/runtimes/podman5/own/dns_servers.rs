@@ -1,9 +1,12 @@
-//! `podman run --dns`.
+//! `podman run --dns`, and `dns_servers` in `containers.conf`.
 
+use std::fs;
 use std::net::Ipv4Addr;
 
-use cnm_runtime_tests::{Machine, Podman, RootlessPodman};
+use cnm_runtime_tests::{LOOKUP_VOLUME, Machine, Podman, RootlessPodman, install_lookup_programs};
 use cnm_tests::{Host, Lan, Root};
+
+use super::engine::Engine;
 
 /// Each container asks as soon as it starts.
 fn assert_first_queries_reach_the_containers_server(machine: &Machine, podman: &dyn Fn(&str) -> String) {
@@ -53,4 +56,65 @@ fn a_container_has_its_own_server() {
 fn a_rootless_container_has_its_own_server() {
     let podman = RootlessPodman::new();
     assert_first_queries_reach_the_containers_server(&podman, &|line| podman.command(line));
+}
+
+fn assert_containers_conf_names_the_server(podman: &Engine, file: &str) {
+    let lan = Lan::new(podman);
+    let _of_network = lan.router.start_dns_server(Ipv4Addr::new(192, 0, 2, 1));
+    let _of_container = lan.station.start_dns_server(Ipv4Addr::new(192, 0, 2, 20));
+    podman.command("network create -d cnm-bridge --dns 10.1.2.1 front");
+    let container =
+        format!("{} --network front local/busybox nslookup -type=a www.example.", podman.control_group_option());
+    let assert_asks_station = |line: &str| {
+        let printed = podman.command(line);
+        assert!(printed.contains("192.0.2.20"), "{line}: {printed}");
+    };
+
+    podman.write_file("/srv/module.conf", "[containers]\ndns_servers = ['10.1.2.20']\n");
+    assert_asks_station(&format!("--module /srv/module.conf run --rm {container}"));
+
+    // podman reads the file at each start.
+    podman.command(&format!("create --name later {container}"));
+    let earlier = fs::read_to_string(file).unwrap_or_default();
+    let setting = "[containers]\ndns_servers = [\n  \"10.1.2.20\",\n]\n";
+    podman
+        .write_file(file, if earlier.is_empty() { setting.into() } else { earlier.replace("[containers]\n", setting) });
+    assert_asks_station("start --attach later");
+    assert_asks_station(&format!("run --rm {container}"));
+    assert_asks_station(&format!("run --rm --dns 10.1.2.1 {container}"));
+}
+
+#[test]
+fn containers_conf_names_the_server() {
+    let podman = Engine::root();
+    assert_containers_conf_names_the_server(&podman, &podman.file("containers.conf"));
+}
+
+#[test]
+fn containers_conf_names_a_rootless_containers_server() {
+    assert_containers_conf_names_the_server(&Engine::rootless(), "/etc/containers/containers.conf.d/cnm-test.conf");
+}
+
+/// podman runs a hook while it holds the container's lock. The first one delays the container's process, and the second
+/// one only the inspection.
+#[test]
+fn the_server_holds_after_a_slow_start() {
+    let podman = Engine::root();
+    install_lookup_programs(&podman);
+    let lan = Lan::new(&podman);
+    let _of_network = lan.router.start_dns_server(Ipv4Addr::new(192, 0, 2, 1));
+    let _of_container = lan.station.start_dns_server(Ipv4Addr::new(192, 0, 2, 20));
+    podman.command("network create -d cnm-bridge --dns 10.1.2.1 front");
+    for (stage, seconds) in [("prestart", 25), ("poststart", 6)] {
+        let hook = serde_json::json!({
+            "version": "1.0.0",
+            "hook": {"path": "/bin/sleep", "args": ["sleep", seconds.to_string()]},
+            "when": {"always": true},
+            "stages": [stage],
+        });
+        podman.write_file(&format!("/srv/hooks/{stage}.json"), hook.to_string());
+    }
+    let options = format!("{} {LOOKUP_VOLUME} --network front --dns 10.1.2.20", podman.control_group_option());
+    let line = format!("--hooks-dir /srv/hooks run --name app {options} local/busybox /lookup/glibc www.example");
+    assert_eq!(podman.command(&line), "www.example=192.0.2.20\n");
 }

@@ -1,12 +1,11 @@
 //! A host with podman on a LAN, which runs the cases with one driver.
 
-use std::ops::Deref;
-
-use cnm_runtime_tests::{Machine, Podman, RootlessPodman};
-use cnm_tests::{Finished, Host, Lan, Namespace, Root, Running, eventually};
+use cnm_runtime_tests::{LOOKUP_VOLUME, install_lookup_programs};
+use cnm_tests::{Finished, Lan, Namespace, Running, eventually};
 use serde_json::Value;
 
 use super::observations::{Container, Observations};
+use crate::podman5::own::engine::Engine;
 
 /// The user that runs podman, and for a rootless user the port forwarder.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,22 +27,6 @@ impl User {
     }
 }
 
-enum Engine {
-    Root(Podman),
-    Rootless(RootlessPodman),
-}
-
-impl Deref for Engine {
-    type Target = Machine;
-
-    fn deref(&self) -> &Machine {
-        match self {
-            Self::Root(podman) => podman,
-            Self::Rootless(podman) => podman,
-        }
-    }
-}
-
 pub(super) struct Lab {
     _servers: Vec<Running>,
     lan: Lan,
@@ -54,13 +37,16 @@ pub(super) struct Lab {
 impl Lab {
     pub(super) fn new(driver: &str, user: User, cases: &[String]) -> Self {
         let engine = match user {
-            User::Root => Engine::Root(Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())))),
-            User::Rootless | User::RootlessWithPasta => Engine::Rootless(RootlessPodman::new()),
+            User::Root => Engine::root(),
+            User::Rootless | User::RootlessWithPasta => Engine::rootless(),
         };
         if user == User::RootlessWithPasta {
             let settings = "[network]\nrootless_port_forwarder = \"pasta\"\n";
             engine.write_file("/etc/containers/containers.conf.d/pasta.conf", settings);
         }
+
+        install_lookup_programs(&engine);
+        engine.write_file("/srv/build/Containerfile", CONTAINERFILE);
 
         let lan = Lan::new(&engine);
         lan.station.run("ip route add 10.7.0.0/16 via 10.1.2.10");
@@ -81,16 +67,9 @@ impl Lab {
         Self { _servers: servers, lan, engine, driver: driver.to_owned() }
     }
 
-    fn try_podman(&self, line: &str) -> Finished {
-        match &self.engine {
-            Engine::Root(podman) => podman.try_command(line),
-            Engine::Rootless(podman) => podman.try_command(line),
-        }
-    }
-
     /// Returns podman's major version.
     pub(super) fn version(&self) -> String {
-        let version = self.try_podman("version --format {{.Client.Version}}").expect_success();
+        let version = self.engine.try_command("version --format {{.Client.Version}}").expect_success();
         version.split('.').next().expect("a number").to_owned()
     }
 
@@ -126,7 +105,7 @@ impl Lab {
     /// Removes all pods, containers and networks.
     pub(super) fn remove_all(&self) -> Result<(), String> {
         for line in ["pod rm --all --force --time 0", "rm --all --force --time 0", "network prune --force"] {
-            let output = self.try_podman(line);
+            let output = self.engine.try_command(line);
             if !output.status.success() {
                 return Err(output.error_text());
             }
@@ -136,11 +115,9 @@ impl Lab {
 
     fn run_step(&self, number: usize, step: &str) -> Finished {
         let (verb, flags) = step.split_once(' ').unwrap_or((step, ""));
-        let cgroup = match &self.engine {
-            Engine::Root(podman) => format!("--cgroup-parent={}", podman.control_group()),
-            Engine::Rootless(_) => String::new(),
-        };
+        let cgroup = self.engine.control_group_option();
         let line = match verb {
+            "build" => format!("build {cgroup} {LOOKUP_VOLUME} {BUILD_OPTIONS} {flags} /srv/build"),
             "pod" => format!("{step} {cgroup} --share net --infra-image local/busybox --infra-command /bin/pause"),
             "host" => return self.engine.try_shell(flags),
             "masquerade" => {
@@ -152,23 +129,33 @@ impl Lab {
                 let name = if verb == "run" { "web" } else { "peer" };
                 let network =
                     if flags.contains("--network ") || flags.contains("--pod") { "" } else { "--network NET" };
-                format!("run --detach {cgroup} --name {name} {network} {flags} local/busybox sleep 1000")
+                format!(
+                    "run --detach {cgroup} {LOOKUP_VOLUME} --name {name} {network} {flags} local/busybox sleep 1000"
+                )
             }
             _ => step.to_owned(),
         };
         let line = line.replace("NET", &format!("net{number}")).replace("OTHER", &format!("other{number}"));
-        self.try_podman(&line.replace("DRIVER", &self.driver))
+        self.engine.try_command(&line.replace("DRIVER", &self.driver))
     }
 
     /// Returns the running containers.
     fn containers(&self) -> Vec<Container> {
         // The command fails if a container is missing, but still prints the other one.
-        let text = self.try_podman("inspect --type container web peer").text();
+        let text = self.engine.try_command("inspect --type container web peer").text();
         let mut documents: Vec<Value> = serde_json::from_str(&text).expect("a list of containers");
         documents.retain(|document| document["State"]["Running"] == true);
         documents.into_iter().map(|document| Container::open(&self.engine, document)).collect()
     }
 }
+
+const BUILD_OPTIONS: &str = "--pull=never --no-cache --ulimit nofile=1024:1024 --ulimit nproc=1024:1024";
+
+/// A build whose steps resolve names with both C libraries.
+const CONTAINERFILE: &str = "FROM localhost/local/busybox
+RUN /lookup/glibc outside.example peer nobody
+RUN /lookup/musl outside.example peer nobody
+";
 
 const MASQUERADE: &str =
     "nft add table ip vpn ; add chain ip vpn out { type nat hook postrouting priority 100 ; masquerade ; }";

@@ -3,6 +3,7 @@
 //! `cases.txt` has the command lines, and the table in `docs/reference/podman.md` has the permitted differences.
 
 mod lab;
+mod names;
 mod observations;
 mod table;
 
@@ -93,13 +94,13 @@ macro_rules! compare_groups {
 
 mod root {
     compare_groups!(Root: bridge_addresses, bridge_routes, bridge_names, bridge_ports, bridge_changes, bridge_mistakes);
-    compare_groups!(Root: bridge_usual, bridge_unmanaged, macvlan_subnets, macvlan_dhcp);
+    compare_groups!(Root: bridge_usual, bridge_builds, bridge_pods, bridge_unmanaged, macvlan_subnets, macvlan_dhcp);
 }
 
 /// Rootless podman's network namespace is not on the LAN, so it has neither a LAN's bridge nor a DHCP server.
 mod rootless {
     compare_groups!(Rootless: bridge_addresses, bridge_routes, bridge_names, bridge_ports, bridge_changes);
-    compare_groups!(Rootless: bridge_usual, bridge_mistakes, macvlan_subnets);
+    compare_groups!(Rootless: bridge_usual, bridge_pods, bridge_mistakes, macvlan_subnets);
 }
 
 /// podman 6.1 can let pasta forward the published ports.

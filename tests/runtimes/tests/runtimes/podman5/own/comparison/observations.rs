@@ -9,6 +9,8 @@ use cnm_runtime_tests::Machine;
 use cnm_tests::{Finished, Lan, Namespace, Sandbox, eventually};
 use serde_json::Value;
 
+use super::names::name_probes;
+
 const HOST: [&str; 2] = ["10.1.2.10", "fd00:1:2::10"];
 const INTERNET: [&str; 2] = ["198.51.100.2", "2001:db8:51::2"];
 const NO_CONNECTION: &str = "no connection";
@@ -17,7 +19,7 @@ const NO_CONNECTION: &str = "no connection";
 pub(super) struct Container {
     pub(super) name: String,
     /// The output of `podman inspect`.
-    document: Value,
+    pub(super) document: Value,
     pub(super) sandbox: Sandbox,
     /// Each global address, with its interface and prefix length.
     addresses: Vec<(String, IpAddr, u64)>,
@@ -43,17 +45,8 @@ impl Container {
         Self { name, document, sandbox, addresses }
     }
 
-    fn ips(&self) -> Vec<IpAddr> {
+    pub(super) fn ips(&self) -> Vec<IpAddr> {
         self.addresses.iter().map(|(_, ip, _)| *ip).collect()
-    }
-
-    /// Resolves a name with the container's own files and C library. `family` is `-4` or `-6`.
-    fn resolve(&self, machine: &Machine, family: &str, name: &str) -> String {
-        let pid = self.document["State"]["Pid"].to_string();
-        let arguments = ["--target", &pid, "--mount", "--net", "/bin/busybox", "ping", family, "-c1", "-w1", name];
-        // The first line is like `PING web (10.7.0.2): 56 data bytes`.
-        let output = machine.run_with_env(&[], "nsenter", &arguments).text();
-        output.split(['(', ')']).nth(1).unwrap_or("no address").to_owned()
     }
 }
 
@@ -85,7 +78,7 @@ impl fmt::Display for Difference {
 }
 
 /// An observation that takes time: its aspect, its subject, and the function that makes it.
-type Probe<'a> = (&'static str, String, Box<dyn FnOnce() -> String + Send + 'a>);
+pub(super) type Probe<'a> = (&'static str, String, Box<dyn FnOnce() -> String + Send + 'a>);
 
 /// What one driver has shown in one case.
 #[derive(Default)]
@@ -110,6 +103,12 @@ impl Observations {
         if output.status.success() {
             if step == "run" && self.has_warned {
                 self.wrong_promise = Some("`create` has warned, but a container has started".to_owned());
+            }
+            if step.starts_with("build") {
+                let printed = output.text();
+                let results = Vec::from_iter(printed.lines().filter(|line| line.contains('=')));
+                assert_eq!(results.len(), 6, "{printed}");
+                self.add("names in a build", step, results.join(" "));
             }
             self.has_warned |= output.error_text().contains("warning: containers cannot be connected");
             return;
@@ -257,41 +256,6 @@ impl Observations {
         }
         differences
     }
-}
-
-fn name_probes<'a>(host: &'a Machine, web: &'a Container, peer: Option<&'a Container>) -> Vec<Probe<'a>> {
-    let mut lookups = vec![
-        ("external names", web, "-4", "outside.example"),
-        ("external names", web, "-4", "printer"),
-        ("external names", web, "-4", "scanner"),
-        ("host's name", web, "-4", "host.containers.internal"),
-        ("host's name", web, "-4", "gateway"),
-        ("container names", web, "-4", "peer"),
-        ("container names", web, "-4", "www"),
-    ];
-    if let Some(peer) = peer {
-        let short_id = &web.document["Id"].as_str().expect("an id")[..12];
-        lookups.push(("container names", peer, "-6", "web"));
-        for name in ["web", "web.dns.podman", "www", "www.example", "box", short_id] {
-            lookups.push(("container names", peer, "-4", name));
-        }
-    }
-
-    let mut probes: Vec<Probe<'a>> = Vec::new();
-    for (aspect, client, family, name) in lookups {
-        let is_id = name.len() == 12 && name.chars().all(|digit| digit.is_ascii_hexdigit());
-        let subject = format!("{} resolves {} {family}", client.name, if is_id { "the id" } else { name });
-        let resolve = move || {
-            let address = client.resolve(host, family, name);
-            // A name with several addresses has them in any order.
-            let owner = [Some(web), peer].into_iter().flatten().find(|container| {
-                aspect == "container names" && container.ips().iter().any(|ip| ip.to_string() == address)
-            });
-            owner.map_or(address, |container| container.name.clone())
-        };
-        probes.push((aspect, subject, Box::new(resolve)));
-    }
-    probes
 }
 
 /// Returns a probe whose value is the client's address, as the server sees it.

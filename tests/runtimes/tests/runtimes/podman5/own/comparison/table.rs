@@ -9,8 +9,7 @@ use super::observations::Difference;
 const HEADING: &str = "## Differences from podman's own drivers";
 const WORDS: [&str; 8] = ["always", "bridge", "macvlan", "root", "rootless", "pasta", "podman 5", "podman 6"];
 /// The words that describe a case, each with the part of the case's line by which it is recognised.
-const CASE_WORDS: [(&str, &str); 2] =
-    [("a second network", "OTHER"), ("a second network of podman's bridge", "network create --subnet")];
+const CASE_WORDS: [(&str, &str); 1] = [("a second network", "OTHER")];
 
 struct Row {
     conditions: String,
