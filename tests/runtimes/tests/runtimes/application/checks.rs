@@ -28,7 +28,7 @@ impl Containers {
     }
 }
 
-fn connects(client: &Namespace, server: impl Into<SocketAddr>) -> bool {
+pub(super) fn connects(client: &Namespace, server: impl Into<SocketAddr>) -> bool {
     let server = server.into();
     client.enter(|| TcpStream::connect_timeout(&server, Duration::from_millis(300)).is_ok())
 }

@@ -7,7 +7,7 @@ use super::site::{Setup, Site};
 use crate::services::client::RESOLVER;
 
 pub(super) fn assert_works_through_its_life(setup: Setup) {
-    let site = Site::new(setup);
+    let site = Site::with_last_release(setup);
     site.up();
     site.wait_for_replicas();
     site.as_root("/root/new/cnm install");
@@ -55,6 +55,7 @@ fn visit_further_networks(site: &Site) {
             "cnm-bridge".into(),
             "cnm-bridge -o metric=50".into(),
             "bridge --disable-dns -o metric=50".into(),
+            "bridge".into(),
             "overlay --subnet 10.95.0.0/16".into(),
             format!("cnm-macvlan {LAN}"),
         ],

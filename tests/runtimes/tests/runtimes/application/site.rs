@@ -56,20 +56,32 @@ pub(super) struct Site {
     pub(super) host: Systemd,
 }
 
-fn code_blocks(language: &str) -> Vec<&'static str> {
-    PAGE.split("```").filter_map(|block| block.strip_prefix(language)).collect()
+/// Returns the blocks of `page` that are in a `language`.
+pub(super) fn code_blocks(page: &'static str, language: &str) -> Vec<&'static str> {
+    page.split("```").filter_map(|block| block.strip_prefix(language)).collect()
 }
 
 impl Site {
     /// Boots a host with the last release. Today's binaries wait in `/root/new`.
-    pub(super) fn new(setup: Setup) -> Self {
+    pub(super) fn with_last_release(setup: Setup) -> Self {
+        Self::new(setup, Some(LAST_RELEASE))
+    }
+
+    /// Boots a host with today's binaries.
+    pub(super) fn with_todays_binaries(setup: Setup) -> Self {
+        Self::new(setup, None)
+    }
+
+    fn new(setup: Setup, release: Option<&str>) -> Self {
         let host = Host::with_root(&Root::debian_13());
         let lan = Lan::new(&host);
         let dns_server = lan.router.start_dns_server_with(|name, _| {
             if name.contains(".example") { DnsReply::Address(INTERNET.into()) } else { DnsReply::NoName }
         });
         host.plugins().copy_to(&host, "/root/new");
-        Plugins::released(LAST_RELEASE).copy_to(&host, "/root/old");
+        if let Some(release) = release {
+            Plugins::released(release).copy_to(&host, "/root/old");
+        }
         // The strict mode drops a response that leaves by another network than its request has entered.
         host.set_sysctl("net/ipv4/conf/all/rp_filter", "1");
 
@@ -77,7 +89,7 @@ impl Site {
         let site = Self { setup, _servers: (dns_server, lan.router.echo_on(443)), lan, host };
         site.write("/etc/resolv.conf", "nameserver 10.1.2.1\n");
         site.write_files();
-        site.as_root("/root/old/cnm install");
+        site.as_root(if release.is_some() { "/root/old/cnm install" } else { "/root/new/cnm install" });
         if setup == Setup::Rootless {
             site.write(
                 "/etc/systemd/system/user@.service.d/test.conf",
@@ -103,8 +115,8 @@ impl Site {
     }
 
     fn write_files(&self) {
-        self.write("/srv/shop/app.conf", code_blocks("nginx")[0]);
-        let [compose, dockers_networks] = code_blocks("yaml")[..] else { panic!("two Compose files") };
+        self.write("/srv/shop/app.conf", code_blocks(PAGE, "nginx")[0]);
+        let [compose, dockers_networks] = code_blocks(PAGE, "yaml")[..] else { panic!("two Compose files") };
         let compose = match self.setup {
             Setup::Docker => compose.split_once("\nnetworks:").expect("networks").0.to_owned() + dockers_networks,
             Setup::Rootless => compose.replace("labels: {cnm.allowFrom", "#"),
@@ -115,7 +127,7 @@ impl Site {
         self.write("/srv/shop/compose.yaml", &compose.replace("    image:", "    pull_policy: never\n    image:"));
 
         if self.setup == Setup::Quadlets {
-            for (name, content) in code_blocks("ini")[0].split("\n# ").filter_map(|file| file.split_once('\n')) {
+            for (name, content) in code_blocks(PAGE, "ini")[0].split("\n# ").filter_map(|file| file.split_once('\n')) {
                 let content = content.replace("Image=", "Pull=never\nVolume=/srv/log:/log\nImage=");
                 self.write(&format!("/etc/containers/systemd/{name}"), &content);
             }
