@@ -29,11 +29,13 @@ const PLUGINS_WITH_CHAINS: [&str; 3] = ["bridge", "portmap", "ptp"];
 /// plugin is from another project. If the network's configuration cannot be found, all three plugins are checked.
 pub(super) fn may_belong_to_other_plugin(runtime: &Runtime, rule_owner: &RuleOwnerId) -> Result<bool, Error> {
     let RuleOwnerId::Container(attachment) = rule_owner else { return Ok(false) };
-    let mut plugin_names = PLUGINS_WITH_CHAINS.to_vec();
-    if let Ok(network) = store::network(runtime, &attachment.network) {
-        plugin_names.retain(|name| network.has_plugin(PluginKind::from_name(name)));
-    }
-    for name in plugin_names {
+    let network = store::network(runtime, &attachment.network).ok();
+    for standard_name in PLUGINS_WITH_CHAINS {
+        let name = match network.as_ref().map(|network| network.plugin(PluginKind::from_name(standard_name))) {
+            Some(Some(plugin)) => &plugin.name,
+            Some(None) => continue,
+            None => standard_name,
+        };
         if runtime.plugin_origin(name)? == PluginOrigin::Foreign {
             return Ok(true);
         }

@@ -5,14 +5,12 @@ use std::time::SystemTime;
 use std::{fs, io};
 
 use anyhow::Context;
+use model::plugin_kind::POD_PLUGIN_NAMES;
 
-/// Each binary in the image, with the names under which it is installed on the node. `loopback` is included because
-/// containerd calls it for each pod. `cnm` is included so that an operator can remove the network after deleting the
-/// DaemonSet.
-const BINARIES: [(&str, &[&str]); 2] = [
-    ("cnm-plugins", &["bandwidth", "firewall", "host-local", "loopback", "portmap", "ptp", "vxlan-overlay"]),
-    ("cnm", &["cnm"]),
-];
+/// The plugins that are installed under their standard names. containerd calls `loopback` for each pod. The mode
+/// `overlay`, the files of earlier releases and users' own files name the others.
+const STANDARD_PLUGINS: [&str; 7] =
+    ["bandwidth", "firewall", "host-local", "loopback", "portmap", "ptp", "vxlan-overlay"];
 
 /// Installs the binaries of the directory `source` in `target`, and leaves the other files of `target` alone.
 ///
@@ -30,7 +28,9 @@ pub fn install(source: &Path, target: &Path) -> anyhow::Result<()> {
     // modification time with its own executable. If they match, it runs `host-local` in-process instead of starting a
     // child process.
     let modified = SystemTime::now();
-    for (binary, names) in BINARIES {
+    let plugins = Vec::from_iter(STANDARD_PLUGINS.into_iter().chain(POD_PLUGIN_NAMES.map(|(_, own)| own)));
+    // With `cnm`, an operator removes the network after deleting the DaemonSet.
+    for (binary, names) in [("cnm-plugins", plugins), ("cnm", vec!["cnm"])] {
         for name in names {
             copy_atomically(&source.join(binary), &temporary, &target.join(name), modified)
                 .with_context(|| format!("cannot install {name} in {}", target.display()))?;
@@ -65,9 +65,10 @@ mod tests {
 
         let read = |name| fs::read_to_string(node.path().join(name)).unwrap();
         assert_eq!(["bridge", "portmap", "cnm"].map(read), ["old", "cnm-plugins", "cnm"]);
-        assert_eq!(fs::read_dir(node.path()).unwrap().count(), 9);
+        assert_eq!(fs::read_dir(node.path()).unwrap().count(), 13);
         let identity = |name| system::file::copy_identity(&fs::metadata(node.path().join(name)).unwrap());
         assert_eq!(identity("ptp"), identity("host-local"));
+        assert_eq!(identity("cnm-ptp"), identity("cnm-host-local"));
     }
 
     #[test]

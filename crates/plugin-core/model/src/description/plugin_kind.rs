@@ -3,6 +3,17 @@
 //! A network's *main plugin*, such as `bridge`, is the plugin that connects the container. From the kind of the main
 //! plugin, cnm knows whether to expect a link in each of the network's containers.
 
+/// The plugins of the Kubernetes pod network: each standard name, with the name by which that network calls the plugin.
+/// Other packages install files with the standard names into the same directory, and would replace cnm's plugins.
+pub const POD_PLUGIN_NAMES: [(&str, &str); 4] =
+    [("ptp", "cnm-ptp"), ("host-local", "cnm-host-local"), ("portmap", "cnm-portmap"), ("bandwidth", "cnm-bandwidth")];
+
+/// Returns the standard name for one of the [`POD_PLUGIN_NAMES`], like `ptp` for `cnm-ptp`. Other names stay the same.
+#[must_use]
+pub fn standard_name(name: &str) -> &str {
+    POD_PLUGIN_NAMES.iter().find(|(_, own)| *own == name).map_or(name, |(standard, _)| standard)
+}
+
 /// Identifies a CNI plugin, including an IPAM plugin, by its name in the configuration key `type`.
 ///
 /// Only the name counts. For example, `Bridge` stands for both cnm's `bridge` and the CNI project's `bridge`.
@@ -64,7 +75,7 @@ impl PluginKind {
     #[must_use]
     pub fn from_name(name: &str) -> Self {
         // BuildKit ships the plugins under names with this prefix.
-        match name.strip_prefix("buildkit-cni-").unwrap_or(name) {
+        match name.strip_prefix("buildkit-cni-").unwrap_or_else(|| standard_name(name)) {
             "bandwidth" => Self::Bandwidth,
             "bridge" => Self::Bridge,
             "dhcp" => Self::Dhcp,
