@@ -109,9 +109,12 @@ fn containerd_concerns_only_the_first_file() {
 
 #[test]
 fn a_running_daemons_command_line_counts() {
-    for (name, flag, expected) in
-        [("containerd", "--config=/run/other.toml", "/opt/b"), ("crio", "--cni-plugin-dir=/opt/b", "unknown")]
-    {
+    for (name, flag, expected) in [
+        ("containerd", "--config=/run/other.toml", "/opt/b"),
+        // This process is not the installed containerd, so it need not read the usual file.
+        ("containerd", "--log-level=info", "unknown"),
+        ("crio", "--cni-plugin-dir=/opt/b", "unknown"),
+    ] {
         let host = host_with_network(&[&format!("{name} 1.7.24")]);
         host.write_file("/run/other.toml", format!("version = 2\n{CNI_2}\nbin_dir = '/opt/b'"));
         host.run(&format!("cp /usr/bin/perl /run/{name}"));

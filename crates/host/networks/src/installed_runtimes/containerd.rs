@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
+use system::file::is_same_file;
 use system::programs;
 use system::running::processes_named;
 
@@ -43,10 +44,17 @@ fn find_config_file(process: &str, program: Option<&Path>) -> Result<PathBuf, Er
         Some(file) => {
             fs::canonicalize(Path::new(process).join("cwd").join(file)).map_err(|error| Error::io("read", file, error))
         }
-        None if program.is_some() => Ok(CONFIG_FILE.into()),
+        None if program.is_some_and(|program| has_executed(process, program)) => Ok(CONFIG_FILE.into()),
         // Another program, such as k3s, contains this containerd.
         None => Err(Error::config("it runs, but is not in PATH, and its command line names no configuration file")),
     }
+}
+
+/// Whether a process was started from the file `program`, which an upgrade may have replaced since.
+fn has_executed(process: &str, program: &Path) -> bool {
+    let Ok(executable) = fs::read_link(Path::new(process).join("exe")) else { return false };
+    let executable = executable.to_string_lossy();
+    is_same_file(executable.trim_end_matches(" (deleted)").as_ref(), program)
 }
 
 fn read_backend(main_file: &Path, program: Option<&Path>) -> Result<NetworkBackend, Error> {

@@ -82,15 +82,17 @@ enum UsedFiles {
 
 /// Finds the runtimes that are installed or running. Needs root.
 pub fn find() -> Vec<InstalledRuntime> {
-    let mut runtimes = Vec::new();
-    for (kind, backends) in [
-        (RuntimeKind::Containerd, containerd::find_backends()),
-        (RuntimeKind::Crio, Vec::from_iter(crio::find_backend())),
-        (RuntimeKind::Podman, Vec::from_iter(podman::find_backend())),
-    ] {
-        runtimes.extend(backends.into_iter().map(|backend| InstalledRuntime { kind, backend }));
-    }
-    runtimes
+    [RuntimeKind::Containerd, RuntimeKind::Crio, RuntimeKind::Podman].into_iter().flat_map(find_of_kind).collect()
+}
+
+/// Like [`find`], for one kind of runtime. A host can run several instances of containerd.
+pub fn find_of_kind(kind: RuntimeKind) -> Vec<InstalledRuntime> {
+    let backends = match kind {
+        RuntimeKind::Containerd => containerd::find_backends(),
+        RuntimeKind::Crio => Vec::from_iter(crio::find_backend()),
+        RuntimeKind::Podman => Vec::from_iter(podman::find_backend()),
+    };
+    backends.into_iter().map(|backend| InstalledRuntime { kind, backend }).collect()
 }
 
 impl InstalledRuntime {

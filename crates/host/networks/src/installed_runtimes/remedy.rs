@@ -28,18 +28,23 @@ pub(super) fn advise(kind: RuntimeKind, settings: &CniSettings) -> String {
     if is_packaged()
         && let Some(directory) = packaged_plugin_dir()
     {
-        let directory = directory.display();
-        return match kind {
-            RuntimeKind::Containerd => {
-                format!("set containerd's bin_dir or bin_dirs to {directory} in its config.toml, and restart it")
-            }
-            RuntimeKind::Crio => format!("put {directory} first in plugin_dirs of crio.conf, and restart CRI-O"),
-            RuntimeKind::Podman => format!("put {directory} first in cni_plugin_dirs of containers.conf"),
-        };
+        return advise_plugin_dir(kind, directory);
     }
 
     let cnm = env::current_exe().unwrap_or_else(|_| "cnm".into());
     format!("to make {kind} use cnm, run: {}", install_command(&cnm, &settings.plugin_dirs[0]))
+}
+
+/// Returns the change of a runtime's settings after which it finds the plugins in `directory`.
+pub fn advise_plugin_dir(kind: RuntimeKind, directory: &Path) -> String {
+    let directory = directory.display();
+    match kind {
+        RuntimeKind::Containerd => {
+            format!("set containerd's bin_dir or bin_dirs to {directory} in its config.toml, and restart it")
+        }
+        RuntimeKind::Crio => format!("put {directory} first in plugin_dirs of crio.conf, and restart CRI-O"),
+        RuntimeKind::Podman => format!("put {directory} first in cni_plugin_dirs of containers.conf"),
+    }
 }
 
 /// Returns the command with which the binary `cnm` installs the plugins in a directory.
