@@ -129,7 +129,7 @@ spec:
         securityContext:
           readOnlyRootFilesystem: true
           # NET_RAW pings other nodes. SYS_ADMIN enters the sandboxes of pods, to repair them and to change their MTU.
-          capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW, SYS_ADMIN, SYS_PTRACE]}
+          capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW, SYS_ADMIN, SYS_CHROOT, SYS_PTRACE]}
           appArmorProfile: {type: Unconfined} # the default profile forbids to mount
         volumeMounts:
         - {name: pod, mountPath: /run}
@@ -149,6 +149,7 @@ spec:
       - {name: networks, hostPath: {path: /etc/cni/net.d, type: DirectoryOrCreate}}
       - {name: state, hostPath: {path: /var/lib/cni, type: DirectoryOrCreate}}
       # With SYS_PTRACE, /proc/1/root shows the sandboxes of new pods, also on a node without shared mounts.
+      # With SYS_CHROOT, cnm reads the container runtime's plugin directory there.
       - {name: node-init, hostPath: {path: /proc/1}}
       # `kubeadm reset` deletes this directory. That keeps new pods from getting addresses of the old podCIDR.
       - {name: stamp, hostPath: {path: /var/lib/kubelet/cnm, type: DirectoryOrCreate}}

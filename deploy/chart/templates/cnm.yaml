@@ -146,7 +146,7 @@ spec:
         securityContext:
           readOnlyRootFilesystem: true
           # NET_RAW pings other nodes. SYS_ADMIN enters the sandboxes of pods, to repair them and to change their MTU.
-          capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW, SYS_ADMIN{{ if not $mountsSandboxes }}, SYS_PTRACE{{ end }}]}
+          capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW, SYS_ADMIN{{ if not $mountsSandboxes }}, SYS_CHROOT, SYS_PTRACE{{ end }}]}
           appArmorProfile: {type: Unconfined} # the default profile forbids to mount
         volumeMounts:
         - {name: pod, mountPath: /run}
@@ -173,6 +173,7 @@ spec:
       - {name: sandboxes, hostPath: {path: {{ .Values.directories.sandboxes }}, type: DirectoryOrCreate}}
       {{- else }}
       # With SYS_PTRACE, /proc/1/root shows the sandboxes of new pods, also on a node without shared mounts.
+      # With SYS_CHROOT, cnm reads the container runtime's plugin directory there.
       - {name: node-init, hostPath: {path: /proc/1}}
       {{- end }}
       # `kubeadm reset` deletes this directory. That keeps new pods from getting addresses of the old podCIDR.

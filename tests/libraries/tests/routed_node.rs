@@ -40,6 +40,7 @@ impl TestNode {
             tunnel_address: None,
             is_ready: true,
             is_network_unavailable: true,
+            runtime: String::new(),
         };
         let settings = Settings::parse(|variable| if variable == "NODE_NAME" { name.clone() } else { String::new() });
         let daemon = host.enter(|| RoutedNode::new(settings.unwrap())).unwrap();
@@ -279,6 +280,35 @@ fn additions_of_others_stay_in_the_file_when_cnms_values_change() {
     node.run_round();
     assert_eq!(node.network()["plugins"][0]["ipam"]["ranges"], json!([[{"subnet": "10.244.9.0/24"}]]));
     assert_eq!(node.network()["plugins"][3], edited["plugins"][3]);
+}
+
+#[test]
+fn an_upgraded_file_gets_cnms_plugin_names_once_a_pod_shows_that_the_runtime_finds_them() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::listed(&lan, 1);
+    let mut of_release = pod_routes::configuration(&node.object.pod_cidrs, 1450);
+    of_release["plugins"].as_array_mut().unwrap().push(json!({"type": "mesh"}));
+    node.host.write_file(files::INSTALLED_CONFLIST, of_release.to_string());
+    let types = |node: &TestNode| {
+        Vec::from_iter(node.network()["plugins"].as_array().unwrap().iter().map(|plugin| plugin["type"].clone()))
+    };
+    node.run_round();
+    assert_eq!(types(&node), ["ptp", "portmap", "bandwidth", "mesh"]);
+
+    let _pod = node.host.sandbox("pod");
+    let directory = node.host.plugins().directory().to_owned();
+    node.host
+        .write_file("/run/conf/pods.conflist", pod_routes::configuration(&node.object.pod_cidrs, 1450).to_string());
+    node.host.run(&format!("env NETCONFPATH=/run/conf CNI_PATH={directory} {directory}/cnm connect cluster-pods pod"));
+    // A new daemon visits the pods in its first round.
+    let settings = Settings::parse(|variable| if variable == "NODE_NAME" { node.name.clone() } else { String::new() });
+    node.daemon = node.host.enter(|| RoutedNode::new(settings.unwrap())).unwrap();
+    node.send(NodeEvent::All(Nodes::from([(node.name.clone(), node.object.clone())])));
+    node.run_round();
+    node.run_round();
+    assert_eq!(types(&node), ["cnm-ptp", "cnm-portmap", "cnm-bandwidth", "mesh"]);
+    assert_eq!(node.network()["plugins"][0]["ipam"]["type"], "cnm-host-local");
 }
 
 #[test]

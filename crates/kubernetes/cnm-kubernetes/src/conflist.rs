@@ -5,7 +5,7 @@
 //! JSON, unlike [`cni_runtime::views`], which needs a successfully parsed network. Also unlike `cni_runtime::views`,
 //! this module treats keys as case-sensitive.
 
-use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::plugin_kind::{POD_PLUGIN_NAMES, PluginKind, standard_name};
 use ipnet::IpNet;
 use model::keys::host_local::{RANGES, RESOLV_CONF, SUBNET};
 use model::keys::ptp::MTU;
@@ -33,6 +33,25 @@ pub(crate) fn copy_cni_version(source: &Value, target: &mut Value) {
 /// Returns the `type` of each plugin that has one, in the order of the list.
 pub(crate) fn plugin_types(configuration: &Value) -> Vec<&str> {
     configuration["plugins"].as_array().into_iter().flatten().filter_map(|plugin| plugin["type"].as_str()).collect()
+}
+
+/// Replaces the standard names of the pod network's plugins by cnm's own names, like `ptp` by `cnm-ptp`.
+pub(crate) fn use_own_plugin_names(configuration: &mut Value) {
+    let plugins = configuration.get_mut("plugins").and_then(Value::as_array_mut);
+    for plugin in plugins.into_iter().flatten() {
+        for pointer in ["/type", "/ipam/type"] {
+            if let Some(name) = plugin.pointer_mut(pointer)
+                && let Some((_, own)) = POD_PLUGIN_NAMES.iter().find(|(standard, _)| name == standard)
+            {
+                *name = (*own).into();
+            }
+        }
+    }
+}
+
+/// Whether two entries of `plugins` have the same `type`, apart from the difference between `ptp` and `cnm-ptp`.
+fn is_same_plugin(one: &Value, other: &Value) -> bool {
+    one["type"].as_str().map(standard_name) == other["type"].as_str().map(standard_name)
 }
 
 /// Returns the main plugin's configuration for editing.
@@ -129,7 +148,7 @@ pub(crate) fn find_copy(value: &Value) -> Option<&Value> {
 /// - If `installed` is broken or has a different main plugin, the result is just `wanted`.
 pub(crate) fn merge(installed: &Value, wanted: &Value) -> Value {
     let mut plugins = installed["plugins"].as_array().cloned().unwrap_or_default();
-    let has_same_main_plugin = installed["plugins"][0]["type"] == wanted["plugins"][0]["type"];
+    let has_same_main_plugin = is_same_plugin(&installed["plugins"][0], &wanted["plugins"][0]);
     if !has_same_main_plugin || plugins.iter().any(|plugin| !plugin["type"].is_string()) {
         return wanted.clone();
     }
@@ -137,7 +156,7 @@ pub(crate) fn merge(installed: &Value, wanted: &Value) -> Value {
     // Pair the plugins by `type`. Insert a missing plugin after the plugin that precedes it in `wanted`.
     let mut next_position = 0;
     for plugin in wanted["plugins"].as_array().into_iter().flatten() {
-        if let Some(position) = plugins.iter().position(|other| other["type"] == plugin["type"]) {
+        if let Some(position) = plugins.iter().position(|other| is_same_plugin(other, plugin)) {
             overwrite(&mut plugins[position], plugin);
             next_position = position + 1;
         } else {

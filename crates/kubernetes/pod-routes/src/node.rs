@@ -85,6 +85,8 @@ pub struct Node {
     pub is_ready: bool,
     /// Whether the node's condition `NetworkUnavailable` is true.
     pub is_network_unavailable: bool,
+    /// The name of kubelet's container runtime, like `containerd` or `cri-o`. Empty if kubelet has not reported it.
+    pub runtime: String,
 }
 
 impl Node {

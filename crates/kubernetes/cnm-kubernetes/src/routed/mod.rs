@@ -11,6 +11,7 @@ mod pods;
 mod preceding_file;
 mod probes;
 mod round;
+mod runtime_plugins;
 mod saved_mtu;
 
 pub use round::RoutedNode;

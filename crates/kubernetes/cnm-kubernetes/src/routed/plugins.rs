@@ -1,7 +1,7 @@
 //! Finds plugin binaries that the node's CNI configuration needs, but that another DaemonSet has replaced or deleted.
 //!
 //! Two cases are reported:
-//! - cnm's `ptp` was overwritten, for example by the reference plugin.
+//! - The file of cnm's `ptp` was overwritten.
 //! - Another program, such as a service mesh, has added its plugin to the configuration, but the plugin's binary is
 //!   missing. This happens when that program is uninstalled.
 //!
@@ -18,7 +18,7 @@ use crate::conflist::plugin_types;
 use crate::files::{self, INSTALLED_CONFLIST};
 
 /// The path at which cnm's DaemonSet mounts the node's directory of CNI plugins.
-const DIRECTORY: &str = "/opt/cni/bin";
+pub(super) const DIRECTORY: &str = "/opt/cni/bin";
 
 /// Reports replaced or missing plugin binaries. `configuration` is the CNI configuration that cnm generates, without
 /// the plugins that other programs have added to the installed file.

@@ -6,7 +6,7 @@
 use anyhow::Context;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::container::describe;
-use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
+use cni_runtime::endpoint::{LinkState, Locator, NetnsState, saved_veths};
 use cni_runtime::plugin_chain::detach;
 use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
@@ -16,7 +16,9 @@ use pod_routes::NETWORK;
 use system::log;
 
 use super::forwarding::PodAddress;
+use super::runtime_plugins::{Evidence, PluginNames};
 use super::saved_mtu::with_mtu;
+use crate::upgrade::plugin_names::rename_saved_plugins;
 
 /// The pods of this node.
 #[derive(Default)]
@@ -28,13 +30,17 @@ pub(crate) struct Pods {
     without_sandbox: Vec<SavedResult>,
     /// The addresses of the running pods whose MTU the last call of `visit` has checked or corrected.
     pub(crate) running: Vec<PodAddress>,
+    /// What the running pods of all calls of `visit` have shown.
+    pub(crate) evidence: Evidence,
 }
 
 impl Pods {
     /// Sets the MTU of each pod to `mtu`, and frees the addresses of pods whose sandbox is gone.
     ///
+    /// `names` are the plugins' names in the node's CNI configuration.
+    ///
     /// Returns the problems that it could not fix, such as a pod whose address is outside this node's `pod_cidrs`.
-    pub(crate) fn visit(&mut self, pod_cidrs: &[IpNet], mtu: u32) -> anyhow::Result<Vec<Problem>> {
+    pub(crate) fn visit(&mut self, pod_cidrs: &[IpNet], mtu: u32, names: PluginNames) -> anyhow::Result<Vec<Problem>> {
         let runtime = Runtime::from_environment();
         let locator = Locator::default();
         let previously_without_sandbox = std::mem::take(&mut self.without_sandbox);
@@ -43,9 +49,23 @@ impl Pods {
         let mut outside_pod_cidr = Vec::new();
         let mut with_invisible_netns = Vec::new();
 
-        for saved in runtime.cache.read_network(NETWORK)?.saved_results {
+        for mut saved in runtime.cache.read_network(NETWORK)?.saved_results {
             let endpoint = locator.locate(&saved);
             let pod = describe(&saved);
+            // Only cnm's `ptp` derives the veth's name from the pod.
+            if endpoint.is_in_use && saved_veths(&saved).any(|veth| veth == saved.id.host_link()) {
+                self.evidence = Evidence::OwnPod;
+                if names == PluginNames::Own {
+                    match rename_saved_plugins(&runtime, &saved) {
+                        Ok(renamed) => saved = renamed,
+                        Err(error) => problems.push(Problem::warning(
+                            format!("cannot update the saved result of {pod}: {error:#}"),
+                            "cnm tries again by itself",
+                        )),
+                    }
+                }
+            }
+
             if !endpoint.is_in_use && previously_without_sandbox.contains(&saved) {
                 // The saved path of the pod's network namespace may lead to another pod's namespace by now. `resolve`
                 // corrects or clears such a path, so that DEL cannot affect the other pod.

@@ -15,8 +15,9 @@ use super::forwarding::Forwarding;
 use super::metrics::Metrics;
 use super::pods::Pods;
 use super::probes::Probes;
+use super::runtime_plugins::{PluginNames, RuntimePlugins, installed_names};
 use super::{plugins, preceding_file};
-use crate::conflist::{parse_overlay_settings, valid_subnets};
+use crate::conflist::{parse_overlay_settings, use_own_plugin_names, valid_subnets};
 use crate::daemon::run_command;
 use crate::node_api::{Connectivity, NodeEvent, NodePatch};
 use crate::outage::Outage;
@@ -61,6 +62,9 @@ pub struct RoutedNode {
     pods: Pods,
     /// The periodic check of the pods, the plugin binaries and the firewall.
     pod_visit: PeriodicStep,
+    runtime_plugins: RuntimePlugins,
+    /// The problem that the runtime does not find cnm's plugins, if the last round has had it.
+    directory_mismatch: Option<Problem>,
     probes: Probes,
     /// One check for IPv4 and one for IPv6.
     forwarding: [Forwarding; 2],
@@ -82,6 +86,8 @@ impl RoutedNode {
             route_comparison: PeriodicStep::due_now(),
             pods: Pods::default(),
             pod_visit: PeriodicStep::due_now(),
+            runtime_plugins: RuntimePlugins::new(),
+            directory_mismatch: None,
             probes: Probes::default(),
             forwarding: Default::default(),
         })
@@ -212,7 +218,6 @@ impl RoutedNode {
         let wiring = self.router.wiring().context(
             "the routes to other nodes' pods are missing, although cnm has just set them up; report this as a bug",
         )?;
-        let configuration = wiring.configuration();
         if self.enforcement == Enforcement::On && !self.has_network && !policies::is_list_current() {
             // Do not install the CNI configuration yet. It would let pods start unprotected, because the plugin does
             // not know yet which namespaces have NetworkPolicies.
@@ -221,17 +226,28 @@ impl RoutedNode {
                 "wait: new pods can start once cnm has read them; if this lasts, see the log of cnm's pod",
             )]);
         }
+
+        self.runtime_plugins.check(self.router.nodes().get(&self.settings.node).map_or("", |node| &node.runtime));
+        let installed = files::read_installed_conflist()?.unwrap_or_default();
+        let names = self.runtime_plugins.choose_names(installed_names(&installed), self.pods.evidence);
+        let mut configuration = wiring.configuration();
+        if names == PluginNames::Own {
+            use_own_plugin_names(&mut configuration);
+        }
         network_file::install(configuration.clone())?;
         self.has_network = true;
 
         if start >= self.pod_visit.due {
-            let mut problems = self.pods.visit(&wiring.pod_cidrs, wiring.mtu)?;
+            let mut problems = self.pods.visit(&wiring.pod_cidrs, wiring.mtu, names)?;
             problems.extend(plugins::examine(&configuration, &wiring.advertisement)?);
             problems.extend(self.check_forwarding());
             self.pod_visit = PeriodicStep { problems, due: Instant::now() + PODS_INTERVAL };
         }
 
         let mut problems = Vec::from_iter(preceding_file::examine(&configuration)?);
+        let of_runtime = self.runtime_plugins.problem(names, self.pods.evidence);
+        self.directory_mismatch = if self.runtime_plugins.has_mismatch() { of_runtime.clone() } else { None };
+        problems.extend(of_runtime);
         problems.extend_from_slice(&self.route_comparison.problems);
         problems.extend_from_slice(&self.pod_visit.problems);
         Ok(problems)
@@ -251,6 +267,12 @@ impl RoutedNode {
     #[must_use]
     pub const fn has_network(&self) -> bool {
         self.has_network
+    }
+
+    /// Returns the problem that the container runtime looks for plugins in another directory than cnm's.
+    #[must_use]
+    pub const fn directory_mismatch(&self) -> Option<&Problem> {
+        self.directory_mismatch.as_ref()
     }
 
     /// Returns whether this node enforces NetworkPolicies.

@@ -6,6 +6,7 @@
 
 pub mod network;
 pub mod nodes;
+pub(crate) mod plugin_names;
 
 use anyhow::Context;
 use pod_routes::{Mode, Nodes, OverlaySettings};

@@ -101,6 +101,7 @@ fn parse_node(node: core::Node) -> Node {
         advertisement,
         is_ready: has_condition(&status, "Ready"),
         is_network_unavailable: has_condition(&status, "NetworkUnavailable"),
+        runtime: runtime_name(&status).unwrap_or_default().to_owned(),
     }
 }
 
@@ -113,6 +114,11 @@ pub(crate) fn pod_cidrs(node: &core::Node) -> Vec<IpNet> {
 fn addresses_of_type(status: &core::NodeStatus, address_type: &str) -> Vec<IpAddr> {
     let addresses = status.addresses.iter().flatten().filter(|address| address.type_ == address_type);
     addresses.filter_map(|address| address.address.parse().ok()).collect()
+}
+
+/// Returns the first part of a runtime's version like `containerd://1.7.24`.
+fn runtime_name(status: &core::NodeStatus) -> Option<&str> {
+    Some(status.node_info.as_ref()?.container_runtime_version.split_once("://")?.0)
 }
 
 fn has_condition(status: &core::NodeStatus, name: &str) -> bool {

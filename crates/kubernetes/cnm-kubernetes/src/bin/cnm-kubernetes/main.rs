@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod api;
+mod events;
 mod policy;
 mod routed;
 mod upgrade;

@@ -21,14 +21,16 @@ use system::log;
 use tokio::signal::unix::Signal;
 use tokio::time::{Instant, sleep_until};
 
-use crate::api;
 use crate::policy::{NodeState, PolicyThread};
+use crate::{api, events};
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait when a Node event requires a full reconciliation. The delay lets one reconciliation handle a burst
 /// of events.
 const SETTLING_TIME: Duration = Duration::from_millis(50);
+/// The reason of the Event that says that the container runtime does not find cnm's plugins.
+const DIRECTORY_MISMATCH: &str = "PluginDirectoryMismatch";
 
 /// Watches the Kubernetes nodes and reconciles this node's pod network, until SIGTERM.
 pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Signal) -> anyhow::Result<()> {
@@ -68,6 +70,12 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         policies.configure(node_state(&node));
         network_file::check_stamp_directory()?;
         let mut problems = node.run_round(async |patch| api::patch_node(client, &settings.node, patch).await).await;
+        if let Some(mismatch) = node.directory_mismatch()
+            && !reporter.logged_problems.contains(mismatch)
+            && problems.contains(mismatch)
+        {
+            tokio::spawn(events::warn(client.clone(), settings.clone(), DIRECTORY_MISMATCH, mismatch.to_string()));
+        }
         if node.has_network()
             && let Err(error) = repairer.start()
         {

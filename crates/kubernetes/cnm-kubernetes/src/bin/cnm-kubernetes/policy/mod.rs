@@ -193,11 +193,11 @@ async fn run(
 
                 for message in enforcer.take_gap_messages() {
                     log::warn(&message);
-                    tokio::spawn(api::warn_by_event(client.clone(), settings.clone(), INTERRUPTED, message));
+                    tokio::spawn(crate::events::warn(client.clone(), settings.clone(), INTERRUPTED, message));
                 }
                 if Instant::now() >= next_warning && let Some(warning) = enforcer.unenforced_policies() {
                     let message = warning.to_string();
-                    tokio::spawn(api::warn_by_event(client.clone(), settings.clone(), NOT_ENFORCED, message));
+                    tokio::spawn(crate::events::warn(client.clone(), settings.clone(), NOT_ENFORCED, message));
                     next_warning = Instant::now() + EVENT_INTERVAL;
                 }
             }
