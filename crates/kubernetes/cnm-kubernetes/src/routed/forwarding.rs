@@ -96,9 +96,8 @@ impl Forwarding {
 }
 
 fn gets_reply(pod: &PodAddress, destination: IpAddr) -> bool {
-    const ECHO_IDENTIFIER: u16 = 0;
     let Ok(sandbox) = Sandbox::open(&pod.netns) else { return false };
-    let replies = sandbox.run(|| ping_all(pod.address, once(destination), ECHO_IDENTIFIER, NO_PADDING));
+    let replies = sandbox.run(|| ping_all(pod.address, once(destination), NO_PADDING));
     matches!(replies, Ok(Ok(replied)) if !replied.is_empty())
 }
 

@@ -1,8 +1,11 @@
 //! Pings many addresses at once, through one raw socket.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use model::Family;
@@ -20,13 +23,16 @@ pub(super) const NO_PADDING: u32 = 0;
 
 /// Sends one echo request from `source` to each destination, and returns the destinations that reply.
 /// Each request is padded to `size` bytes, including its IP header.
+///
+/// Each call has a new ICMP identifier. With an earlier one, conntrack would take the pings for an established
+/// connection, which a firewall that has started since then lets pass.
 pub(super) fn ping_all(
     source: IpAddr,
     destinations: impl Iterator<Item = IpAddr>,
-    identifier: u16,
     size: u32,
 ) -> io::Result<BTreeSet<IpAddr>> {
     let socket = open_icmp_socket(source)?;
+    let identifier = next_identifier();
     let mut awaited = BTreeSet::new();
     for destination in destinations {
         // The upper 16 bits are the ICMP identifier. The lower 16 bits are the sequence number, which is always 0.
@@ -57,6 +63,13 @@ pub(super) fn ping_all(
     Ok(replied)
 }
 
+/// Returns an identifier that this process has not used recently. The first one is random, because conntrack may still
+/// know the pings of the previous daemon.
+fn next_identifier() -> u16 {
+    static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(RandomState::new().hash_one(()) as u16));
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
 /// Opens a raw ICMP socket. It is wrapped in `UdpSocket`, whose `send_to` and `recv_from` also work on raw sockets.
 fn open_icmp_socket(source: IpAddr) -> io::Result<UdpSocket> {
     let socket = match source {
@@ -74,4 +87,15 @@ fn open_icmp_socket(source: IpAddr) -> io::Result<UdpSocket> {
     let _ = setsockopt(&socket, sockopt::SndBufForce, &BUFFER_BYTES);
     socket.bind(&SocketAddr::new(source, 0).into())?;
     Ok(socket.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_identifier_does_not_return_while_conntrack_may_know_it() {
+        let identifiers = BTreeSet::from_iter((0..1000).map(|_| next_identifier()));
+        assert_eq!(identifiers.len(), 1000);
+    }
 }

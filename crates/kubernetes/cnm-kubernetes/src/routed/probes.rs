@@ -53,8 +53,6 @@ pub(crate) struct Probes {
     replied_only_to_small: BTreeSet<IpAddr>,
     /// For each address family, the address of one other node that has answered the latest pings.
     pub(crate) reachable: Vec<IpAddr>,
-    /// A counter that grows with each call of [`Probes::run`]. That call's pings carry it as their ICMP identifier.
-    round: u16,
     /// Whether this node has ever received a reply to its pings, or has ever had no other node to ping, as in a
     /// single-node cluster. cnm's pod is unready while this is false.
     has_been_connected: bool,
@@ -71,16 +69,15 @@ impl Probes {
         self.misses.retain(|target, _| targets_of(&target.node, wiring, nodes).contains(target));
         let gateways = BTreeSet::from_iter(sample.iter().chain(self.misses.keys()).map(|target| target.gateway));
 
-        self.round = self.round.wrapping_add(1);
         self.replied_only_to_small.clear();
         self.reachable.clear();
         let mut replied = BTreeSet::new();
         for source in wiring.pod_cidrs.iter().copied().filter_map(first_address) {
             let destinations = gateways.iter().copied().filter(|gateway| gateway.is_ipv4() == source.is_ipv4());
-            let replied_to_large = ping_all(source, destinations.clone(), self.round, wiring.mtu)?;
+            let replied_to_large = ping_all(source, destinations.clone(), wiring.mtu)?;
             // Send small pings to the gateways that have not replied, to tell an MTU problem from an unreachable node.
             let silent = destinations.filter(|gateway| !replied_to_large.contains(gateway));
-            self.replied_only_to_small.extend(ping_all(source, silent, self.round, NO_PADDING)?);
+            self.replied_only_to_small.extend(ping_all(source, silent, NO_PADDING)?);
             self.reachable.extend(replied_to_large.first());
             replied.extend(replied_to_large);
         }
