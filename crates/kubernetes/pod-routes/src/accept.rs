@@ -69,9 +69,7 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
     drop(lock);
     // Store the subnets even if `install` has failed, because some of their rules may exist.
     device::apply(kernel, &[Change::Alias(LinkName::Index(tunnel.index), alias)])?;
-    // If the host runs firewalld, the subnets may also have to be added to a firewalld zone. Do that after releasing
-    // the host-wide lock, because firewalld can be slow.
-    installed.and_then(|()| kernel.firewall().add_to_zones())?;
+    installed?;
     Ok(1)
 }
 
@@ -92,10 +90,9 @@ pub fn accepted_subnet(pod_cidr: IpNet) -> anyhow::Result<Option<IpNet>> {
     Ok(None)
 }
 
-/// Deletes the accept rules for pods, and removes the pods' subnets from firewalld's zones.
+/// Deletes the accept rules for pods.
 pub(crate) fn remove(kernel: &mut Linux) -> anyhow::Result<()> {
-    HostLock::take(kernel, LockMode::Exclusive)?.kernel().firewall().remove_shared(OWNER)?;
-    Ok(kernel.firewall().remove_from_zones(OWNER)?)
+    Ok(HostLock::take(kernel, LockMode::Exclusive)?.kernel().firewall().remove_shared(OWNER)?)
 }
 
 #[cfg(test)]

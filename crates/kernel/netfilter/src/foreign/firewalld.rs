@@ -24,6 +24,10 @@ const SOCKET: &str = "/run/dbus/system_bus_socket";
 
 /// Calls a method with strings as arguments, and returns its reply as busctl prints it: `b true`, `s "trusted"`.
 fn call(object: [&str; 3], method: &str, arguments: &[&str]) -> Result<String, KernelError> {
+    if is_out_of_reach()? {
+        let message = "this container has no access to the host's D-Bus; run `cnm repair` on the host";
+        return Err(KernelError::other("call firewalld", message));
+    }
     // `systemd` is the package to suggest if `busctl` is missing.
     let busctl = programs::find("busctl", "systemd")?;
     let signature = "s".repeat(arguments.len());
@@ -50,6 +54,12 @@ pub(crate) fn can_be_called() -> Result<bool, KernelError> {
     // running there. `run_path` achieves this: under such a runtime, it maps `SOCKET` into a private directory, which
     // does not have the host's D-Bus socket.
     Ok((exists(packaged_policy)? || exists(local_policy)?) && exists(&system::user_namespace::run_path(SOCKET))?)
+}
+
+/// Whether this process sees neither firewalld nor `busctl`, as in cnm's Kubernetes pod. Installing a package on the
+/// host would not help then.
+pub(crate) fn is_out_of_reach() -> Result<bool, KernelError> {
+    Ok(programs::find("busctl", "systemd").is_err() && !can_be_called()?)
 }
 
 fn exists(file: &Path) -> Result<bool, KernelError> {

@@ -106,6 +106,11 @@ impl ForwardAccept {
         Self::new(&address.to_string(), None, address, InboundConnections::Redirected)
     }
 
+    /// Whether the rules are for the routed pod network of Kubernetes, whose rules alone come after the host's.
+    pub(crate) const fn is_for_routed_pods(&self) -> bool {
+        !self.precedes_host_rules
+    }
+
     /// Returns the name of the subnet's marker chain.
     pub(crate) fn marker_chain(&self) -> &str {
         &self.comment[COMMENT_PREFIX.len()..]

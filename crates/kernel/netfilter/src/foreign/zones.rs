@@ -85,12 +85,16 @@ fn zone_setting(intents: &[Intent]) -> ZoneSetting<'_> {
 /// With `ingress`, hosts forward the connections to a published port across the overlay. These packets keep the
 /// client's source address, so they match none of the subnets in the zone. firewalld filters them on the overlay's
 /// bridge if `bridge-nf-call-iptables` is on. Adding the bridge to the zone lets them through.
+///
+/// The routed pod network has no members. The administrator adds the cluster's whole range to a zone, because cnm's pod
+/// cannot reach firewalld.
 fn required_members(accepts: &[ForwardAccept]) -> Vec<Member> {
     // Find the bridges of the overlays with `ingress`. Only such an overlay has accept rules for the range of the
     // ingress addresses, and these rules name the overlay's bridge.
     let with_ingress = accepts.iter().filter(|accept| accept.subnet == ingress_addresses(accept.family()));
     let bridges: BTreeSet<String> = with_ingress.filter_map(|accept| accept.device.clone()).collect();
-    let subnets = accepts.iter().map(|accept| Member::Source(accept.subnet));
+    let subnets =
+        accepts.iter().filter(|accept| !accept.is_for_routed_pods()).map(|accept| Member::Source(accept.subnet));
     subnets.chain(bridges.into_iter().map(Member::Interface)).collect()
 }
 
@@ -191,7 +195,8 @@ impl HostFirewall {
         let nft = self.required_nft()?;
         let view = nft.ask(&[FIREWALLD_REQUEST])?;
         let has_table = view.replies[0].exists();
-        if !has_table && !requires_firewalld {
+        // In a container, the zones are left to the host's plugins. An error would stop the repair of the other rules.
+        if !requires_firewalld && (!has_table || firewalld::is_out_of_reach()?) {
             return Ok(Vec::new());
         }
 
