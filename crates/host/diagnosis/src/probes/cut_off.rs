@@ -59,7 +59,8 @@ pub(super) fn explain(
         }
         None => format!("traffic between {subnet} and other networks fails; {lost_packet} is lost: {}", cause.text),
     };
-    let mut advice = format!("`cnm trace {from} SERVER:PORT` follows a real packet");
+    let client = if has_pod_routes(network) { "NAMESPACE/POD".into() } else { from.to_string() };
+    let mut advice = format!("`cnm trace {client} SERVER:PORT` follows a real packet");
     if cause.kind == CauseKind::Firewall {
         advice += &format!("; if you allow only some servers on purpose, also allow the probe to {to}");
     }
@@ -88,12 +89,7 @@ pub(super) fn explain(
                 );
             }
         }
-        // The pod of cnm's DaemonSet should have added accept rules to the chain, so refer the user to that pod's log.
-        _ if has_pod_routes(network) => {
-            let all_pods = pod_routes::accepted_subnet(subnet).ok().flatten().unwrap_or(subnet);
-            advice =
-                format!("check the log of cnm's pod, or add firewall rules that accept packets from and to {all_pods}");
-        }
+        _ if has_pod_routes(network) => advice = advise_for_pods(cause, subnet),
         _ if !has_accept_rules(network, family) => advice = firewall_plugin_advice(network),
         _ => {}
     }
@@ -103,6 +99,16 @@ pub(super) fn explain(
 
     let error = Error::new(Code::LimitedConnectivity, msg).with_details(advice);
     Ok(CutOff { network: network.name.clone(), error, is_default_drop })
+}
+
+/// Advises how the pods' packets pass a forward chain. `subnet` is this node's `podCIDR`.
+pub(super) fn advise_for_pods(cause: &Cause, subnet: IpNet) -> String {
+    if let (Some("firewalld"), Some(advice)) = (cause.rule.as_ref().and_then(|rule| rule.program), &cause.advice) {
+        return advice.clone();
+    }
+    // cnm's pod should have added accept rules to a chain that drops by default, so its log may have the reason.
+    let all_pods = pod_routes::accepted_subnet(subnet).ok().flatten().unwrap_or(subnet);
+    format!("check the log of cnm's pod, or add firewall rules that accept packets from and to {all_pods}")
 }
 
 /// Explains why a probe was dropped that has left its container by an interface of the container's engine. cnm adds no

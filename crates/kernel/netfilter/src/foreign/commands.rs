@@ -4,6 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
+use ipnet::IpNet;
 use model::Protocol;
 use system::message::quote;
 
@@ -11,9 +12,9 @@ use system::message::quote;
 #[derive(Debug, Clone)]
 pub struct Admitted {
     /// `None` for all clients.
-    pub client: Option<IpAddr>,
+    pub client: Option<IpNet>,
     /// `None` for all servers.
-    pub server: Option<IpAddr>,
+    pub server: Option<IpNet>,
     /// The server's ports.
     pub ports: RangeInclusive<u16>,
     /// The transport protocol.
@@ -23,8 +24,13 @@ pub struct Admitted {
 impl Admitted {
     /// Returns the packets of one client to one port of a server.
     #[must_use]
-    pub const fn connection(client: IpAddr, server: SocketAddr, protocol: Protocol) -> Self {
-        Self { client: Some(client), server: Some(server.ip()), ports: server.port()..=server.port(), protocol }
+    pub fn connection(client: IpAddr, server: SocketAddr, protocol: Protocol) -> Self {
+        Self {
+            client: Some(client.into()),
+            server: Some(server.ip().into()),
+            ports: server.port()..=server.port(),
+            protocol,
+        }
     }
 
     fn ports(&self, separator: char) -> String {
@@ -34,14 +40,14 @@ impl Admitted {
     }
 
     fn is_ipv6(&self) -> bool {
-        self.client.or(self.server).is_some_and(|address| address.is_ipv6())
+        self.client.or(self.server).is_some_and(|subnet| subnet.addr().is_ipv6())
     }
 
     /// Returns the command for ufw. `action` is like `allow`, `allow out` or `route prepend allow`.
     #[must_use]
     pub fn in_ufw(&self, action: &str) -> String {
         let from = argument("from", self.client);
-        let to = self.server.map_or("any".into(), |server| server.to_string());
+        let to = self.server.map_or("any".into(), format_subnet);
         format!("ufw {action} {from}to {to} port {} proto {}", self.ports(':'), self.protocol)
     }
 
@@ -49,7 +55,7 @@ impl Admitted {
     #[must_use]
     pub fn in_firewalld(&self, zone: &str) -> String {
         let family = if self.is_ipv6() { "ipv6" } else { "ipv4" };
-        let source = self.client.map(|client| format!("source address={client} ")).unwrap_or_default();
+        let source = self.client.map(|client| format!("source address={} ", format_subnet(client))).unwrap_or_default();
         let rule =
             format!("rule family={family} {source}port port={} protocol={} accept", self.ports('-'), self.protocol);
         let options = format!("--zone={zone} --add-rich-rule='{rule}'");
@@ -92,7 +98,18 @@ pub fn accept_in_nftables(table: &str, chain: &str, conditions: &[String]) -> St
     format!("nft {}", quote(&rules.join("; ")))
 }
 
-/// Returns `KEYWORD ADDRESS ` for an address that is given.
-fn argument(keyword: &str, address: Option<IpAddr>) -> String {
-    address.map(|address| format!("{keyword} {address} ")).unwrap_or_default()
+/// Returns the commands that let firewalld accept all packets from a subnet, also after a reboot.
+#[must_use]
+pub fn trust_in_firewalld(subnet: IpNet) -> String {
+    format!("firewall-cmd --permanent --zone=trusted --add-source={subnet} && firewall-cmd --reload")
+}
+
+/// Returns `KEYWORD SUBNET ` for a subnet that is given.
+fn argument(keyword: &str, subnet: Option<IpNet>) -> String {
+    subnet.map(|subnet| format!("{keyword} {} ", format_subnet(subnet))).unwrap_or_default()
+}
+
+/// Formats a subnet, or a single address without its prefix length.
+fn format_subnet(subnet: IpNet) -> String {
+    if subnet.prefix_len() == subnet.max_prefix_len() { subnet.addr().to_string() } else { subnet.to_string() }
 }

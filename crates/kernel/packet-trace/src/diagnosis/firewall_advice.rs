@@ -1,13 +1,14 @@
 //! Chooses the commands that let a dropped packet through ufw and firewalld. For a traced connection, they admit only
-//! its client, server and port.
+//! its client, server and port. For a Kubernetes pod, whose address soon belongs to another, they name the pods' subnet.
 
+use ipnet::IpNet;
 use model::{Family, Protocol, ingress_addresses, is_endpoint_group, is_shared_group};
-use netfilter::commands::Admitted;
+use netfilter::commands::{Admitted, trust_in_firewalld};
 
 use super::Diagnosis;
 use crate::path::Hop;
 use crate::report::DroppingRule;
-use crate::tracer::{Action, HookPoint, MatchedRule};
+use crate::tracer::{Action, Headers, HookPoint, MatchedRule};
 
 pub(super) fn is_ufw_user_chain(chain: &str) -> bool {
     chain.starts_with("ufw-user-") || chain.starts_with("ufw6-user-")
@@ -29,7 +30,7 @@ pub(super) fn advise_for_ufw(diagnosis: &Diagnosis<'_>, hop: &Hop<'_>, rule: &Ma
     // cnm recognises its bridges, and the host's ends of its veth pairs, by their link group.
     let input = hop.namespace.links.get(&hop.checkpoint.input);
     let is_from_container = input.is_some_and(|link| is_shared_group(link.group) || is_endpoint_group(link.group));
-    let mut packets = Admitted::connection(headers.source.ip(), headers.destination, protocol?);
+    let mut packets = headers.admitted(protocol?);
     // Each host uses another ingress address for the same container.
     let server = headers.destination.ip();
     if ingress_addresses(Family::of(server)).contains(&server) {
@@ -56,8 +57,17 @@ pub(super) fn advise_for_ufw(diagnosis: &Diagnosis<'_>, hop: &Hop<'_>, rule: &Ma
 
 /// Returns advice on how to let the packet through firewalld, or `None` if there is no advice for this case.
 pub(super) fn advise_for_firewalld(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>) -> Option<String> {
-    let protocol = protocol_at(diagnosis, hop)?;
     let headers = hop.checkpoint.headers;
+    if hop.checkpoint.hook == HookPoint::Forward
+        && let Some(pods) = find_pod_subnet(headers.source.ip().into())
+    {
+        return Some(format!(
+            "run `{}`; to cover future nodes, too, replace {pods} by the cluster's --cluster-cidr",
+            trust_in_firewalld(pods)
+        ));
+    }
+
+    let protocol = protocol_at(diagnosis, hop)?;
     let original = path.iter().find(|hop| !hop.is_tunnelled).unwrap_or(hop).checkpoint.headers.destination;
     match hop.checkpoint.hook {
         HookPoint::Input => {
@@ -65,7 +75,7 @@ pub(super) fn advise_for_firewalld(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], 
                 return None;
             }
             let zone = find_zone(hop)?;
-            Some(Admitted::connection(headers.source.ip(), headers.destination, protocol).in_firewalld(zone))
+            Some(headers.admitted(protocol).in_firewalld(zone))
         }
         // The destination has changed since the start of the trace, so DNAT was applied, as for a published port.
         HookPoint::Forward if headers.destination != original => {
@@ -85,6 +95,22 @@ pub(super) fn find_zone<'a>(hop: &'a Hop<'_>) -> Option<&'a str> {
 /// Whether a chain of firewalld has the administrator's refusals, for which an accept rule comes too late.
 fn is_before_firewalld_accepts(chain: &str) -> bool {
     chain.ends_with("_deny") || chain.ends_with("_pre")
+}
+
+/// Returns the subnet of all pods, if `address` is a pod's address in cnm's pod network.
+fn find_pod_subnet(address: IpNet) -> Option<IpNet> {
+    // After an error, the advice names the single address, which still helps.
+    pod_routes::accepted_subnet(address).ok().flatten()
+}
+
+impl Headers {
+    /// Returns the packets that a firewall must admit for this packet's connection.
+    #[must_use]
+    pub fn admitted(&self, protocol: Protocol) -> Admitted {
+        let connection = Admitted::connection(self.source.ip(), self.destination, protocol);
+        let widen = |address| find_pod_subnet(address).unwrap_or(address);
+        Admitted { client: connection.client.map(widen), server: connection.server.map(widen), ..connection }
+    }
 }
 
 impl DroppingRule {

@@ -77,7 +77,7 @@ impl Forwarding {
     fn record_trace(&mut self, address: IpAddr, outcome: anyhow::Result<TraceReport>) {
         match outcome {
             Ok(report) => {
-                self.problem = report.cause.and_then(blame_firewall);
+                self.problem = report.cause.and_then(|cause| blame_firewall(cause, address));
                 self.traced_at = Some(Instant::now());
             }
             // A failed trace does not show that the firewall has stopped dropping the pings.
@@ -112,6 +112,7 @@ struct TraceReport {
 #[derive(Deserialize)]
 struct DropCause {
     text: String,
+    advice: Option<String>,
     #[serde(rename = "forwardHook")]
     is_in_forward_hook: bool,
     #[serde(rename = "networkPolicy")]
@@ -138,12 +139,19 @@ fn parse_trace(stdout: &[u8], stderr: &[u8]) -> anyhow::Result<TraceReport> {
 }
 
 /// Returns a problem if a forward chain of this node has dropped the packet for a reason other than a NetworkPolicy.
-fn blame_firewall(cause: DropCause) -> Option<Problem> {
+/// `address` is the address of the pod that has sent the packet.
+fn blame_firewall(cause: DropCause, address: IpAddr) -> Option<Problem> {
     if !cause.is_in_forward_hook || cause.is_network_policy {
         return None;
     }
     let msg = format!("a forward chain of this node drops the packets of pods: {}", cause.text);
-    Some(Problem::critical(msg, "in that chain, accept packets from and to the pods' subnet (--cluster-cidr)"))
+    // The trace's advice for firewalld names the pods' subnet. Its other advice is for finding the rule.
+    let advice = cause.advice.filter(|advice| advice.contains("firewall-cmd")).unwrap_or_else(|| {
+        let today = pod_routes::accepted_subnet(address.into()).ok().flatten();
+        let today = today.map(|subnet| format!(", at least {subnet}")).unwrap_or_default();
+        format!("in that chain, accept packets from and to the pods' subnet (--cluster-cidr{today})")
+    });
+    Some(Problem::critical(msg, advice))
 }
 
 #[cfg(test)]

@@ -87,8 +87,8 @@ impl ClosedPort {
             let (client, server) =
                 if *direction == Direction::Inbound { (peer, need.local) } else { (need.local, peer) };
             cause.rule.as_ref()?.admit(&Admitted {
-                client,
-                server,
+                client: client.map(Into::into),
+                server: server.map(Into::into),
                 ports: need.port..=need.port,
                 protocol: Protocol::Udp,
             })

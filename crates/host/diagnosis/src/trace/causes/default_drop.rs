@@ -1,6 +1,5 @@
 //! Advises how one connection passes a firewall chain that drops by default, if no program manages that chain.
 
-use netfilter::commands::Admitted;
 use packet_trace::Cause;
 
 use super::Failure;
@@ -16,7 +15,7 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
         return None;
     }
 
-    let connection = Admitted::connection(packet.source.ip(), packet.destination, protocol);
+    let connection = packet.admitted(protocol);
     let [request, reply] = match (rule.table.as_str(), rule.chain.as_str()) {
         // Docker moves its own rules to the top of FORWARD when it starts, and leaves this chain alone.
         ("ip filter" | "ip6 filter", "FORWARD") if rule.has_passed_docker => connection.in_iptables("DOCKER-USER"),
