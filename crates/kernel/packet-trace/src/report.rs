@@ -207,6 +207,8 @@ pub enum Fault {
     NoCarrier,
     /// This address does not answer ARP or neighbour discovery.
     NoNeighbour(IpAddr),
+    /// kube-proxy has no endpoint for the Service.
+    NoEndpoints,
     /// The host or another machine has reported this MTU.
     TooLarge(u16),
 }

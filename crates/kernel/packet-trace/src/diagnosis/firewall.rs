@@ -110,7 +110,7 @@ pub(super) fn explain(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>
         callers,
         zone: find_zone(hop).map(str::to_owned),
     }));
-    Ok(cause)
+    super::kube_proxy::restate(cause, hop, rule, diagnosis.probe.protocol)
 }
 
 /// Returns the jumps that have led from the base chain to `rule`, the innermost first.

@@ -5,6 +5,7 @@
 
 mod firewall;
 mod firewall_advice;
+mod kube_proxy;
 mod link;
 pub(crate) mod mtu;
 pub(crate) mod policy;
