@@ -3,6 +3,7 @@
 //! The files have the names and the format that Go's libcni uses. So `cnm` can detach what podman, cnitool and other
 //! users of that library have attached, and those programs can detach what `cnm` has attached.
 
+mod pod_dns;
 mod saved_result;
 mod tracker;
 
@@ -17,6 +18,7 @@ use system::file::{self, Access, Durability, is_failed_read};
 
 use crate::configuration::mention::may_mention;
 
+pub use pod_dns::PodDns;
 pub use saved_result::{Object, SavedInterface, SavedResult, attached_to};
 pub use tracker::{Changes, Tracker};
 

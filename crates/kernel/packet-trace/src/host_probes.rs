@@ -156,6 +156,19 @@ impl<'a> HostProbes<'a> {
         self.observe(None, probe, &path)
     }
 
+    /// Probes the first packet of a connection from a container to any server.
+    pub fn probe_from_container(
+        &mut self,
+        container: Entrance<'_>,
+        protocol: Protocol,
+        source: IpAddr,
+        server: SocketAddr,
+    ) -> Result<Observation, Error> {
+        let probe = self.next_probe(protocol, source, server);
+        let path = self.inject(container, &probe, Role::Request, &probe.request())?;
+        self.observe(Some(container), probe, &path)
+    }
+
     /// Probes a TCP connection from a container to another machine, and the machine's reply. Returns why the connection
     /// fails, or `None` if it works.
     pub fn probe_outbound(

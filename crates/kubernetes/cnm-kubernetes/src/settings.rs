@@ -4,7 +4,7 @@
 //! omits `MODE` or `NETWORK_POLICY`, these annotations show what the cluster has used so far. That way, an omitted
 //! variable does not turn off encryption or NetworkPolicies.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, bail, ensure};
 use ipnet::IpNet;
@@ -39,6 +39,8 @@ pub struct Settings {
     pub wireguard_port: Option<u16>,
     /// `METRICS_ADDRESS`: where the metrics are served.
     pub metrics: SocketAddr,
+    /// `KUBERNETES_PORT_443_TCP_ADDR`, which kubelet sets: the cluster IP by which pods reach the API server.
+    pub api_service: Option<IpAddr>,
     /// COMPAT(0.2.0): `POD_SUBNETS`, the subnets of all pods. Only that release's pod network (the mode `overlay`) uses
     /// them.
     pub subnets: Vec<IpNet>,
@@ -104,6 +106,7 @@ impl Settings {
             vxlan_port,
             wireguard_port,
             metrics,
+            api_service: value("KUBERNETES_PORT_443_TCP_ADDR").parse().ok(),
             subnets,
             encrypted,
         })

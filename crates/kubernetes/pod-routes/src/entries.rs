@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use linux::Linux;
+use linux::routing_table::RoutingTable;
 use model::interface::first_address;
 use model::{Change, FdbEntry, Kernel, LinkName, Mac, Neighbour, Netns, Route};
 use pod_tables::pod_table::PodElements;
@@ -29,6 +30,12 @@ pub(crate) const NO_LINK: u32 = 0;
 fn is_cnm_route(route: &Route) -> bool {
     let own_metric = if route.link == NO_LINK { UNREACHABLE_METRIC } else { METRIC };
     route.priority == own_metric
+}
+
+/// Returns the other nodes' `podCIDRs` to which this node has a route.
+pub fn routed_pod_cidrs() -> anyhow::Result<Vec<IpNet>> {
+    let routes = RoutingTable::open()?.main_routes()?;
+    Ok(routes.iter().filter(|route| route.link != NO_LINK && is_cnm_route(route)).map(|route| route.dst).collect())
 }
 
 /// Whether `route` belongs to another program, and wins against cnm's route to `pod_cidr`.

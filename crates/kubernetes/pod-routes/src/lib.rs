@@ -40,6 +40,7 @@ mod wiring;
 
 pub use accept::accepted_subnet;
 pub use configuration::{NETWORK, configuration};
+pub use entries::routed_pod_cidrs;
 pub use node::{Advertisement, Mode, Node, Nodes, OverlaySettings, TUNNEL_ADDRESS_ANNOTATION};
 pub use peer::{Path, Peer};
 pub use router::{Router, Settings, Update, has_tunnel, remove};

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -23,6 +24,9 @@ struct StatusJson {
     failures: Vec<ProblemJson>,
     problems: Vec<ProblemJson>,
     warnings: Vec<ProblemJson>,
+    /// The cluster IP of the Service `kubernetes`.
+    #[serde(rename = "apiService", skip_serializing_if = "Option::is_none")]
+    api_service: Option<IpAddr>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -31,10 +35,16 @@ struct ProblemJson {
     details: String,
 }
 
-/// Replaces the status file.
-pub fn write(problems: &[Problem]) -> io::Result<()> {
+/// Replaces the status file. `api_service` is the cluster IP by which pods reach the API server.
+pub fn write(problems: &[Problem], api_service: Option<IpAddr>) -> io::Result<()> {
     let path = Path::new(FILE);
-    system::file::replace(path, &path.with_extension("new"), &encode(problems)?, Access::Public, Durability::Volatile)
+    system::file::replace(
+        path,
+        &path.with_extension("new"),
+        &encode(problems, api_service)?,
+        Access::Public,
+        Durability::Volatile,
+    )
 }
 
 /// Reads the problems in the status file, the worst first. `None` if the daemon does not run.
@@ -49,8 +59,16 @@ pub fn read() -> io::Result<Option<Vec<Problem>>> {
     Ok(Some(decode(io::read_to_string(file)?.as_bytes())?))
 }
 
-fn encode(problems: &[Problem]) -> serde_json::Result<Vec<u8>> {
-    let mut json = StatusJson::default();
+/// Reads the cluster IP by which pods reach the API server. `None` if the daemon has not reported it since the boot.
+pub fn read_api_service() -> io::Result<Option<IpAddr>> {
+    match std::fs::read(FILE) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        bytes => Ok(serde_json::from_slice::<StatusJson>(&bytes?)?.api_service),
+    }
+}
+
+fn encode(problems: &[Problem], api_service: Option<IpAddr>) -> serde_json::Result<Vec<u8>> {
+    let mut json = StatusJson { api_service, ..StatusJson::default() };
     for problem in problems {
         let list = match problem.severity {
             Severity::Critical => &mut json.failures,
@@ -83,6 +101,6 @@ mod tests {
         );
         let problems = [Problem::critical("a", "b"), Problem::error("c", ""), Problem::warning("d", "e")];
         assert_eq!(decode(file.as_bytes()).unwrap(), problems);
-        assert_eq!(encode(&problems).unwrap(), file.as_bytes());
+        assert_eq!(encode(&problems, None).unwrap(), file.as_bytes());
     }
 }

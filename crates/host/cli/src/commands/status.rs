@@ -155,7 +155,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
 
 /// Formats a table with the results of the test packets, followed by a line for each test that was skipped.
 fn probes_text(probes: &Probes, style: Style) -> String {
-    let rows = Vec::from_iter(probes.outbound.iter().chain(&probes.ports).map(probe_row));
+    let rows = Vec::from_iter(probes.outbound.iter().chain(&probes.pods).chain(&probes.ports).map(probe_row));
     let mut text = if rows.is_empty() { String::new() } else { style.table(["PROBE", "NETWORK", "RESULT"], &rows) };
     for subject in &probes.not_probed {
         text += &format!("{} {}\n", style.dim("not probed:"), escape_control_characters(subject));

@@ -1,5 +1,5 @@
 //! The test packets (probes) of `cnm status`, `cnm check` and `cnm upgrade`: one connection from each network to the
-//! outside, and one from outside to each published port.
+//! outside, and one from outside to each published port. On a Kubernetes node, `cnm status` also probes the pods' needs.
 //!
 //! The probes show whether the host's routes and firewalls let such connections pass. Each probe is injected at one of
 //! the host's links, and dropped after the last firewall rule, so no container or other machine receives it.
@@ -8,6 +8,7 @@ pub mod cluster_ports;
 mod cut_off;
 mod outbound;
 mod outside_addresses;
+mod pods;
 mod ports;
 pub mod routed;
 mod way_out;
@@ -19,6 +20,7 @@ use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
+use networks::properties::has_pod_routes;
 use networks::upgrade::all_networks;
 use packet_trace::{Cause, CauseKind, HostProbes, Namespace, Protocol, Verdict};
 use serde::Serialize;
@@ -44,6 +46,9 @@ pub struct Probes {
     pub outbound: Vec<ProbedConnection>,
     /// One connection from outside to each probed port. On a host with many published ports, only some are probed.
     pub ports: Vec<ProbedConnection>,
+    /// On a Kubernetes node: the connections between pods, to the cluster's DNS Service, and to the API server.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pods: Vec<ProbedConnection>,
     /// What could not be probed, with the reason.
     pub not_probed: Vec<String>,
     /// The networks that are cut off.
@@ -86,6 +91,10 @@ pub fn run(networks: &[NetworkConfig], saved_results: &[SavedResult], ports: Pro
         let mut prober = Prober { host: &host, sender: None, saved_results, results: &mut results };
         for network in networks.iter().filter(|network| !network.driver_conf().is_internal()) {
             prober.probe_network(network)?;
+            // `cnm check` and `cnm upgrade` probe no ports, and examine only the way out.
+            if ports != ProbedPorts::None && has_pod_routes(network) {
+                prober.probe_pod_network(network)?;
+            }
         }
         prober.probe_ports(networks, ports)
     });

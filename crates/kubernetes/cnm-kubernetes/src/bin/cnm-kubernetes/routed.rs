@@ -3,6 +3,7 @@
 //! The loop watches the Node objects, and applies most changes at once. Every two seconds, it also runs a round. A
 //! separate thread enforces the NetworkPolicies. Pods still start and stay reachable while the loop is not running.
 
+use std::net::IpAddr;
 use std::sync::PoisonError;
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
     let policies = PolicyThread::start(settings)?;
     let watch_nodes = || api::parse_nodes(policies.read_claims_from(api::watch_node_objects(client, None)));
     let mut events = watch_nodes();
-    let mut reporter = Reporter::default();
+    let mut reporter = Reporter { api_service: settings.api_service, ..Reporter::default() };
     let mut previous_address = None;
     let mut next_round = Instant::now() + INTERVAL;
 
@@ -114,6 +115,7 @@ fn node_state(node: &RoutedNode) -> NodeState {
 struct Reporter {
     logged_problems: Vec<Problem>,
     was_connected: bool,
+    api_service: Option<IpAddr>,
 }
 
 impl Reporter {
@@ -130,7 +132,7 @@ impl Reporter {
 
         let unready_reason = problems.iter().find(|problem| problem.is_critical()).map(ToString::to_string);
         files::report_readiness(unready_reason.as_deref())?;
-        pod_routes::status::write(&problems).context("cannot write the state for `cnm status`")?;
+        pod_routes::status::write(&problems, self.api_service).context("cannot write the state for `cnm status`")?;
 
         self.logged_problems = problems;
         self.was_connected = is_connected;

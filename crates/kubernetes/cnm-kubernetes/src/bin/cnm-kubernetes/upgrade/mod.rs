@@ -121,7 +121,7 @@ async fn report_policies(thread: PolicyThread) {
         report.problems.iter().filter(|problem| !previous.contains(*problem)).for_each(log::warn);
         if !report.problems.is_empty() || !previous.is_empty() {
             failure.ok_or_log(
-                pod_routes::status::write(&report.problems).context("cannot write the state for `cnm status`"),
+                pod_routes::status::write(&report.problems, None).context("cannot write the state for `cnm status`"),
             );
         }
         previous = report.problems;

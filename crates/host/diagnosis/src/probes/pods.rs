@@ -1,0 +1,196 @@
+//! Probes the connections that every Kubernetes cluster needs: between pods, to a Service, and to the API server.
+
+use std::net::{IpAddr, SocketAddr};
+
+use cni_protocol::{Code, Error};
+use cni_runtime::cache::{PodDns, SavedResult, attached_to};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::container;
+use model::Family;
+use model::interface::first_address;
+use packet_trace::{Cause, CauseKind, DNS_PORT, Entrance, Fault, Observation, Protocol, Verdict};
+
+use super::cut_off::{CutOff, advise_for_pods};
+use super::routed::{RoutedAddress, routed_addresses};
+use super::{ProbedConnection, Prober, inconclusive};
+
+/// The port of the Service `kubernetes`. The probes between pods use it, too.
+const HTTPS_PORT: u16 = 443;
+/// How many pods are tried for one kind of connection. A NetworkPolicy may isolate some of them.
+const MAX_PODS: usize = 3;
+
+/// One address of a running pod.
+struct Pod<'a> {
+    saved: &'a SavedResult,
+    routed: RoutedAddress<'a>,
+}
+
+impl Pod<'_> {
+    fn address(&self) -> IpAddr {
+        self.routed.address.addr()
+    }
+}
+
+/// A kind of connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    LocalPod,
+    ToRemotePod,
+    FromRemotePod,
+    ClusterDns,
+    ApiServer,
+}
+
+impl Need {
+    const fn describe(self) -> &'static str {
+        match self {
+            Self::LocalPod => "connections between this node's pods",
+            Self::ToRemotePod => "connections to other nodes' pods",
+            Self::FromRemotePod => "connections from other nodes' pods",
+            Self::ClusterDns => "connections from pods to the cluster's DNS Service",
+            Self::ApiServer => "connections from pods to the API server",
+        }
+    }
+
+    const fn is_for_service(self) -> bool {
+        matches!(self, Self::ClusterDns | Self::ApiServer)
+    }
+}
+
+/// A connection that can be probed: a pod of this node, and the address at the other end.
+type Candidate<'a> = (&'a Pod<'a>, IpAddr);
+
+impl Prober<'_> {
+    /// Probes each [`Need`] of the routed pod `network`, and records the results.
+    pub(super) fn probe_pod_network(&mut self, network: &NetworkConfig) -> Result<(), Error> {
+        let mut pods = Vec::new();
+        for saved in attached_to(self.saved_results, &network.name) {
+            pods.extend(routed_addresses(self.host, saved).into_iter().map(|routed| Pod { saved, routed }));
+        }
+        // The outbound probe has already reported that nothing can be probed.
+        if pods.is_empty() {
+            return Ok(());
+        }
+
+        let remote_cidrs = pod_routes::routed_pod_cidrs().map_err(|error| Error::internal(format!("{error:#}")))?;
+        for family in Family::BOTH {
+            let pods = Vec::from_iter(pods.iter().filter(|pod| Family::of(pod.address()) == family));
+            let neighbours = pods.iter().zip(pods.iter().skip(1)).map(|(pod, next)| (*pod, next.address()));
+            self.probe_need(network, Need::LocalPod, neighbours.collect())?;
+
+            // The other node's gateway stands for its pods, because the probe does not leave this node.
+            let remote_cidr = remote_cidrs.iter().find(|subnet| Family::of(subnet.addr()) == family);
+            let Some(remote) = remote_cidr.copied().and_then(first_address) else { continue };
+            for need in [Need::ToRemotePod, Need::FromRemotePod] {
+                self.probe_need(network, need, pods.iter().map(|pod| (*pod, remote)).collect())?;
+            }
+        }
+
+        let dns_clients = pods.iter().filter_map(|pod| Some((pod, PodDns::of(pod.saved)?.cluster_server()?)));
+        self.probe_service(network, Need::ClusterDns, dns_clients.collect(), "no pod is known to use it")?;
+        let api_service = pod_routes::status::read_api_service()
+            .map_err(|error| Error::io("read", pod_routes::status::FILE, error))?;
+        let api_clients = pods.iter().filter_map(|pod| Some((pod, api_service?)));
+        self.probe_service(network, Need::ApiServer, api_clients.collect(), "cnm's pod has not reported its address")
+    }
+
+    /// Like [`Self::probe_need`]. If there is no candidate, records `reason` as the cause.
+    fn probe_service(
+        &mut self,
+        network: &NetworkConfig,
+        need: Need,
+        mut candidates: Vec<Candidate<'_>>,
+        reason: &str,
+    ) -> Result<(), Error> {
+        candidates.retain(|(pod, service)| Family::of(pod.address()) == Family::of(*service));
+        if candidates.is_empty() {
+            self.results.not_probed.push(format!("{}: {reason}", need.describe()));
+        }
+        self.probe_need(network, need, candidates)
+    }
+
+    /// Probes the `candidates` until one is not dropped, and records one result.
+    fn probe_need(&mut self, network: &NetworkConfig, need: Need, candidates: Vec<Candidate<'_>>) -> Result<(), Error> {
+        let mut dropped = Vec::new();
+        for (pod, peer) in candidates.into_iter().take(MAX_PODS) {
+            let connection = self.probe_candidate(network, need, pod, peer)?;
+            if connection.cause.as_ref().is_none_or(|cause| cause.verdict() != Verdict::Dropped) {
+                self.results.pods.push(connection);
+                return Ok(());
+            }
+            dropped.push((pod, connection));
+        }
+
+        // A NetworkPolicy drops packets on purpose, so prefer any other cause.
+        let is_intended = |connection: &ProbedConnection| connection.cause.iter().any(|cause| cause.is_network_policy);
+        let Some((pod, connection)) = dropped.into_iter().min_by_key(|(_, connection)| is_intended(connection)) else {
+            return Ok(());
+        };
+        if let Some(cause) = connection.cause.as_ref().filter(|cause| !cause.is_network_policy) {
+            let error = explain(need, pod, cause);
+            // The DNS server's pods are not ready yet for some seconds after the pod network's installation.
+            if need == Need::ClusterDns && cause.fault == Some(Fault::NoEndpoints) {
+                self.results.warnings.push((network.name.clone(), error));
+            } else {
+                self.results.cut_off.push(CutOff { network: network.name.clone(), error, is_default_drop: false });
+            }
+        }
+        self.results.pods.push(connection);
+        Ok(())
+    }
+
+    fn probe_candidate(
+        &mut self,
+        network: &NetworkConfig,
+        need: Need,
+        pod: &Pod<'_>,
+        peer: IpAddr,
+    ) -> Result<ProbedConnection, Error> {
+        let (protocol, port) =
+            if need == Need::ClusterDns { (Protocol::Udp, DNS_PORT) } else { (Protocol::Tcp, HTTPS_PORT) };
+        let (source, server) = if need == Need::FromRemotePod { (peer, pod.address()) } else { (pod.address(), peer) };
+        let server = SocketAddr::new(server, port);
+
+        let observation = if need == Need::FromRemotePod {
+            self.sender()?.probe_inbound(protocol, source, server)
+        } else {
+            let sender = container::mac(pod.saved).and_then(|mac| mac.parse().ok());
+            let entrance = Entrance { device: pod.routed.gateway_link, port: None, sender };
+            self.sender()?.probe_from_container(entrance, protocol, source, server)
+        };
+        let cause = match observation {
+            Ok(Observation::Lost(cause)) => Some(cause),
+            // With IPVS, the host itself has the Service's address, so the packet has no output link.
+            Ok(Observation::Passed { redirection: None, output: 1.., .. }) if need.is_for_service() => {
+                Some(explain_untranslated(need))
+            }
+            Ok(Observation::Passed { .. }) => None,
+            Err(error) => Some(inconclusive(error)),
+        };
+        Ok(ProbedConnection::new(Some(&network.name), source, server, protocol, cause))
+    }
+}
+
+/// Explains a probe for a Service's address that the host has routed away unchanged.
+fn explain_untranslated(need: Need) -> Cause {
+    let text = "no rule translates the Service's address";
+    if need == Need::ClusterDns {
+        // kubelet gives pods this address even if the cluster has no such Service.
+        return Cause::new(CauseKind::Unknown, format!("{text}; the cluster may have no DNS Service"));
+    }
+    Cause::new(CauseKind::Routing, text).with_advice("check that kube-proxy runs on this node")
+}
+
+fn explain(need: Need, pod: &Pod<'_>, cause: &Cause) -> Error {
+    let verb = if cause.names_rule() { "are dropped by" } else { "fail:" };
+    let advice = match &cause.advice {
+        Some(advice) if !cause.is_in_forward_hook || cause.fault.is_some() => advice.clone(),
+        _ if cause.is_in_forward_hook => advise_for_pods(cause, pod.routed.address.trunc()),
+        _ => {
+            let subnet = pod.routed.address.trunc();
+            let all_pods = pod_routes::accepted_subnet(subnet).ok().flatten().unwrap_or(subnet);
+            format!("let this node accept these packets from {all_pods}; `cnm trace NAMESPACE/POD TO` follows one")
+        }
+    };
+    Error::new(Code::LimitedConnectivity, format!("{} {verb} {}", need.describe(), cause.text)).with_details(advice)
+}
