@@ -16,6 +16,7 @@ use model::keys::firewall::ALLOW_TO;
 use model::{AllowEntry, AllowList, AllowedPeer, NamePattern, PortRange, is_public_subnet};
 pub use netfilter::refusals::Refusal;
 use netfilter::{PASTA_HOST, read_counted_refusals, refusals};
+use networks::properties::has_pod_routes;
 use networks::store;
 use packet_trace::Namespace;
 use resolver_client::ResolvConf;
@@ -55,6 +56,12 @@ pub fn list(
         }
     }
     Ok(by_network)
+}
+
+/// Whether this host has cnm's Kubernetes pod network, and `argument` does not select another network.
+pub fn has_pod_network(runtime: &Runtime, argument: Option<&str>) -> bool {
+    let network = store::network_from_file_or_results(runtime, argument.unwrap_or(pod_routes::NETWORK));
+    network.is_ok_and(|network| has_pod_routes(&network))
 }
 
 fn read(

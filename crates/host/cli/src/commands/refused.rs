@@ -43,5 +43,9 @@ pub(crate) fn refused(
     if rows.iter().any(|[_, _, destination, ..]| destination.ends_with(":53/udp") || destination.ends_with(":53")) {
         text += "For port 53, rather let the container ask 127.0.0.11, because only its responses open names.\n";
     }
+    if refused::has_pod_network(runtime, network) {
+        text += "Connections that a NetworkPolicy refuses are not listed. To see which policy refuses one, run: \
+                 cnm trace NAMESPACE/POD TO:PORT\n";
+    }
     Ok(Output::new(text, objects.into()))
 }
