@@ -7,6 +7,7 @@ use agent_protocol::status::is_before_0_7_0;
 use packet_trace::{CauseKind, Departure, Fault, Protocol, Report};
 use serde::Serialize;
 
+use super::inventory::pods::find_node;
 use super::prober::Prober;
 
 /// A suggestion to the user: run `cnm trace` on another host.
@@ -51,7 +52,13 @@ pub(super) fn find(prober: &Prober<'_>, report: &Report) -> Option<Continuation>
     if let Some(size) = options.size {
         command += &format!(" --size {size}");
     }
-    let host = member.map(|member| member.name.clone()).or_else(|| name_other_host(departure))?;
+    let host = match member {
+        Some(member) => member.name.clone(),
+        None => match find_node(&destination.ip().to_string()) {
+            Some(node) => node.name,
+            None => name_other_host(departure)?,
+        },
+    };
     Some(Continuation { host, command })
 }
 

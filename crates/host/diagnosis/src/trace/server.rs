@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
 use cni_protocol::Error;
+use cni_runtime::cache::PodDns;
 use cni_runtime::id::is_prefix_of;
 use model::Family;
 use packet_trace::{Cause, CauseKind, Resolution, RootDirectory, Source, StubResolver};
@@ -14,6 +15,7 @@ use super::connection::Connection;
 use super::follow_up::dns_servers::Lookup;
 use super::follow_up::lookup;
 use super::inventory::{Engine, KnownContainer, PublishedPort, State, pods};
+use super::other_node::refer_to_clients_node;
 use super::prober::Prober;
 use super::remedy;
 use super::target::{HOST, Target, check_unicast};
@@ -113,8 +115,8 @@ pub(super) fn find(prober: &Prober<'_>) -> Result<Resolved, Error> {
             let addresses = prober.inventory.cluster.addresses_of(name);
             match prober.client {
                 _ if !addresses.is_empty() => addresses,
-                Some(client) => return Ok(Resolved::NameFailure(explain_unreadable_files(client, name))),
-                None => return look_up(prober, RootDirectory::Host),
+                Some(client) => return look_up_by_saved_settings(prober, client),
+                None => return look_up_for_other_client(prober),
             }
         }
     };
@@ -195,9 +197,26 @@ fn find_root(container: &KnownContainer, argument: &str) -> Option<RootDirectory
     }
 }
 
-fn explain_unreadable_files(client: &KnownContainer, name: &str) -> Cause {
+/// Resolves the server's name for a client whose files are not visible, by the DNS settings in its saved result.
+fn look_up_by_saved_settings(prober: &Prober<'_>, client: &KnownContainer) -> Result<Resolved, Error> {
+    if let Some(dns) = client.saved_results.iter().find_map(PodDns::of) {
+        return look_up(prober, RootDirectory::OnlyResolvConf(dns.to_resolv_conf()));
+    }
+    let name = &prober.options.to.name;
     let text = format!("cnm cannot read /etc/resolv.conf of {}, so it cannot resolve {name}", client.name);
-    Cause::new(CauseKind::Unknown, text).with_advice("trace to the address instead")
+    Ok(Resolved::NameFailure(Cause::new(CauseKind::Unknown, text).with_advice("trace to the address instead")))
+}
+
+/// Resolves the server's name as this host does, for a client that is no container of this host.
+fn look_up_for_other_client(prober: &Prober<'_>) -> Result<Resolved, Error> {
+    let resolved = look_up(prober, RootDirectory::Host)?;
+    // A pod has other DNS servers than the host, which know the names of Services.
+    if matches!(resolved, Resolved::NameFailure(_))
+        && let Some(elsewhere) = refer_to_clients_node(prober.options)
+    {
+        return Err(elsewhere);
+    }
+    Ok(resolved)
 }
 
 /// Resolves the server's name in the client's network namespace, with the files below `root`.
@@ -291,6 +310,9 @@ pub(super) fn rank_addresses(prober: &Prober<'_>, server: &Server) -> Result<Vec
                 ));
         }
         if !prober.is_host_address(address) && prober.inventory.with_address(address).is_none() {
+            if let Some(elsewhere) = refer_to_clients_node(options) {
+                return Err(elsewhere);
+            }
             return Err(Error::config(format!("neither {from} nor {address} is on this host")).with_details(
                 "run the trace on the source's or the destination's host; if NAT forwards the destination address \
                  to this host, replace that address with the word `host`, as in `cnm trace CLIENT host:PORT`",

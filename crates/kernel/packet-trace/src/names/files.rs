@@ -25,6 +25,8 @@ pub enum RootDirectory {
     NamedNetns(String),
     /// The root directory of a process.
     Process(u32),
+    /// A root directory that is not visible, but whose `/etc/resolv.conf` is known to have this text.
+    OnlyResolvConf(String),
 }
 
 impl RootDirectory {
@@ -46,6 +48,9 @@ impl RootDirectory {
 
     /// Reads a file in `/etc`.
     pub(super) fn read_etc(&self, file: &str) -> Option<String> {
+        if let (Self::OnlyResolvConf(text), "resolv.conf") = (self, file) {
+            return Some(text.clone());
+        }
         if let Self::NamedNetns(name) = self
             && let Some(text) = self.read(&format!("etc/netns/{name}/{file}"))
         {
@@ -59,13 +64,16 @@ impl RootDirectory {
     pub(super) fn find_library(&self) -> Option<Library> {
         match self {
             Self::Host if self.has("etc/ld.so.cache") => Some(Library::Glibc),
-            Self::Host | Self::NamedNetns(_) => None,
+            Self::Host | Self::NamedNetns(_) | Self::OnlyResolvConf(_) => None,
             Self::Process(id) => library::of_container(*id),
         }
     }
 
     /// Returns what follows the first dot of the programs' host name.
     pub(super) fn host_name_domain(&self) -> Option<String> {
+        if matches!(self, Self::OnlyResolvConf(_)) {
+            return None;
+        }
         let read = || {
             if let Self::Process(id) = self {
                 #[expect(
@@ -95,6 +103,11 @@ impl RootDirectory {
         lines
     }
 
+    /// Whether the files that decide a lookup can be read. They cannot after the process has ended.
+    pub(super) fn is_readable(&self) -> bool {
+        matches!(self, Self::OnlyResolvConf(_)) || self.has(".")
+    }
+
     pub(super) fn has(&self, path: &str) -> bool {
         self.find(path).is_some()
     }
@@ -102,7 +115,11 @@ impl RootDirectory {
     /// Returns an `O_PATH` descriptor of a file, which does not really open it. Symbolic links are resolved within the
     /// root directory, so a container cannot use a link to make cnm read a file of the host.
     fn find(&self, path: &str) -> Option<File> {
-        let root = if let Self::Process(id) = self { format!("/proc/{id}/root") } else { "/".into() };
+        let root = match self {
+            Self::Host | Self::NamedNetns(_) => "/".into(),
+            Self::Process(id) => format!("/proc/{id}/root"),
+            Self::OnlyResolvConf(_) => return None,
+        };
         let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_IN_ROOT);
         Some(File::from(openat2(File::open(root).ok()?, path, how).ok()?))
     }

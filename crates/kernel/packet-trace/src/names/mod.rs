@@ -105,7 +105,7 @@ impl<'a> StubResolver<'a> {
     #[must_use]
     pub fn resolve(&self, name: &str, family: Option<Family>) -> Resolution {
         // Otherwise, all files would count as missing, and the lookup would use the C library's defaults.
-        if !self.root.has(".") {
+        if !self.root.is_readable() {
             return Resolution::Unknown("its root directory cannot be opened".into());
         }
         if let Some(library) = self.root.find_library() {

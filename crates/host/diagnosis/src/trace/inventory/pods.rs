@@ -8,6 +8,32 @@ use system::programs;
 /// The program in cnm's Kubernetes pod that can query the API server.
 const KUBERNETES_PROGRAM: &str = "cnm-kubernetes";
 
+/// The node on which a pod runs.
+pub(crate) struct PodNode {
+    pub(crate) name: String,
+    /// The namespace and the name of cnm's pod on that node, if it has one.
+    cnm_pod: Option<(String, String)>,
+}
+
+impl PodNode {
+    /// Returns the command that runs a `command` of cnm in cnm's pod on this node.
+    pub(crate) fn command(&self, command: &str) -> String {
+        match &self.cnm_pod {
+            Some((namespace, pod)) => format!("kubectl --namespace {namespace} exec {pod} -- {command}"),
+            None => command.to_owned(),
+        }
+    }
+}
+
+/// Finds the node of a pod, given as `NAMESPACE/NAME` or by its first address. `None` outside of cnm's pod, or if the
+/// API server does not name a node. Callers then give advice without the node's name.
+pub(crate) fn find_node(pod: &str) -> Option<PodNode> {
+    let program = programs::find(KUBERNETES_PROGRAM, "").ok()?;
+    let output = programs::run(&program, &["node", pod], "").ok()?;
+    let mut words = output.split_whitespace().map(str::to_owned);
+    Some(PodNode { name: words.next()?, cnm_pod: words.next().zip(words.next()) })
+}
+
 /// Returns the addresses of the pod `NAMESPACE/NAME`, which is not on this node.
 pub(crate) fn find_pod(pod: &str) -> Result<Vec<IpAddr>, Error> {
     let missing = Error::new(Code::UnknownContainer, format!("there is no pod {pod} on this host"));

@@ -1,4 +1,4 @@
-//! Watches the Node objects in the Kubernetes API, patches this node's object, and looks up pods.
+//! Watches the Node objects in the Kubernetes API, and patches this node's object.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use futures_util::stream::BoxStream;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, Config, ResourceExt};
 use pod_routes::{Node, Nodes, TUNNEL_ADDRESS_ANNOTATION};
 use serde_json::{Value, json};
@@ -35,19 +35,6 @@ pub(crate) fn connect() -> anyhow::Result<Client> {
         "cannot read the service account of the pod; cnm-kubernetes must run in a pod that mounts its token",
     )?;
     api_watch::create_client(config)
-}
-
-/// Returns the addresses of a pod. The list is empty if there is no such pod, or it has ended.
-pub(crate) async fn list_pod_addresses(client: &Client, namespace: &str, name: &str) -> anyhow::Result<Vec<String>> {
-    // cnm's service account may list pods, but not get one.
-    let selector = format!("metadata.name={name},status.phase!=Succeeded,status.phase!=Failed");
-    let api = Api::<core::Pod>::namespaced(client.clone(), namespace);
-    let pods = tokio::time::timeout(REQUEST_TIMEOUT, api.list(&ListParams::default().fields(&selector)))
-        .await
-        .context("the Kubernetes API does not answer")?
-        .context("cannot list the pods")?;
-    let addresses = pods.items.into_iter().filter_map(|pod| pod.status?.pod_ips).flatten();
-    Ok(addresses.map(|address| address.ip).collect())
 }
 
 /// Lists all nodes, or only the node `name`, and then reports each change. The stream continues after an error.

@@ -5,12 +5,14 @@
 //! - `run` is the daemon, which sets up and maintains the node's pod network.
 //! - `ready` and `alive` are the readiness and liveness probes.
 //!
-//! `cnm trace` runs `addresses NAMESPACE/POD`, which prints the addresses of a pod on any node.
+//! `cnm trace` runs `addresses NAMESPACE/POD`, which prints the addresses of a pod on any node, and `node POD`, which
+//! prints that pod's node.
 
 #![forbid(unsafe_code)]
 
 mod api;
 mod events;
+mod pods;
 mod policy;
 mod routed;
 mod upgrade;
@@ -31,7 +33,8 @@ use system::lock::{HOST_LOCK, NETWORK_LOCKS, SANDBOX_LOCKS};
 use system::log;
 use tokio::signal::unix::{SignalKind, signal};
 
-const USAGE: &str = "usage: cnm-kubernetes install DIRECTORY | run | ready | alive | addresses NAMESPACE/POD";
+const USAGE: &str =
+    "usage: cnm-kubernetes install DIRECTORY | run | ready | alive | addresses NAMESPACE/POD | node POD";
 /// The lock files that the manifest mounts from the node, so that this pod and the node's CNI plugins take the same
 /// locks.
 const LOCKS: [&str; 3] = [HOST_LOCK, NETWORK_LOCKS, SANDBOX_LOCKS];
@@ -58,11 +61,8 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
         ["run"] => run(&settings()?).await,
         ["ready"] => files::check_ready(),
         ["alive"] => files::check_alive(),
-        ["addresses", pod] => {
-            let (namespace, name) = pod.split_once('/').context(USAGE)?;
-            let addresses = api::list_pod_addresses(&api::connect()?, namespace, name).await?;
-            writeln!(io::stdout(), "{}", addresses.join(" ")).context("cannot write to stdout")
-        }
+        ["addresses", pod] => print_words(&pods::list_addresses(&api::connect()?, pod).await?),
+        ["node", pod] => print_words(&pods::locate(&api::connect()?, pod).await?),
         // In the mode `overlay`, the daemon starts `cnm-kubernetes agent` as a child process with fewer privileges.
         ["agent"] => upgrade::agent::run(&settings()?).await,
         // COMPAT(0.2.0): that release's DaemonSet does not use `run`. It has two containers instead, one for the
@@ -73,6 +73,10 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
         }
         _ => bail!(USAGE),
     }
+}
+
+fn print_words(words: &[String]) -> anyhow::Result<()> {
+    writeln!(io::stdout(), "{}", words.join(" ")).context("cannot write to stdout")
 }
 
 /// Runs the daemon until SIGTERM. The pod network stays in place afterwards: every upgrade restarts cnm's pod, and must

@@ -1,0 +1,32 @@
+//! Says on which Kubernetes node a trace must run, if its client is a pod of another node.
+
+use cni_protocol::Error;
+use model::Family;
+use packet_trace::Protocol;
+use system::message::quote;
+
+use super::causes::format_target;
+use super::connection::TraceOptions;
+use super::inventory::pods::find_node;
+
+/// Returns an error with the command that runs the same trace on the client's node. `None` unless the client is a pod
+/// whose node is known.
+pub(super) fn refer_to_clients_node(options: &TraceOptions) -> Option<Error> {
+    let TraceOptions { from, to, .. } = options;
+    let node = find_node(from)?;
+
+    let mut target = format_target(&to.name, to.port);
+    if to.protocol == Protocol::Udp {
+        target += "/udp";
+    }
+    let mut command = format!("cnm trace {} {}", quote(from), quote(&target));
+    if let Some(family) = options.family {
+        command += if family == Family::V6 { " -6" } else { " -4" };
+    }
+    if let Some(size) = options.size {
+        command += &format!(" --size {size}");
+    }
+
+    let error = Error::config(format!("{from} runs on the node {}, so the trace must run there", node.name));
+    Some(error.with_details(node.command(&command)))
+}
