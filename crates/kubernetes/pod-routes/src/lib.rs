@@ -43,6 +43,6 @@ pub use configuration::{NETWORK, configuration};
 pub use entries::routed_pod_cidrs;
 pub use node::{Advertisement, Mode, Node, Nodes, OverlaySettings, TUNNEL_ADDRESS_ANNOTATION};
 pub use peer::{Path, Peer};
-pub use router::{Router, Settings, Update, has_tunnel, remove};
+pub use router::{Router, Settings, Update, has_state, has_tunnel, remove};
 pub use underlay::PodCidrOverlap;
 pub use wiring::Wiring;

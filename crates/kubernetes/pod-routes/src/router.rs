@@ -400,6 +400,11 @@ pub fn has_tunnel() -> anyhow::Result<bool> {
     Ok(device::find(kernel, VXLAN_DEVICE)?.is_some() || device::find(kernel, WIREGUARD_DEVICE)?.is_some())
 }
 
+/// Whether the node has something that [`remove`] deletes. The file of the pod subnets outlives a reboot.
+pub fn has_state() -> anyhow::Result<bool> {
+    Ok(has_tunnel()? || std::fs::exists(pod_subnets::FILE).with_context(|| format!("examine {}", pod_subnets::FILE))?)
+}
+
 /// Deletes everything that a [`Router`] has created, and the rules of NetworkPolicies. IP forwarding stays enabled.
 pub fn remove() -> anyhow::Result<()> {
     let kernel = &mut Linux::open(None)?;

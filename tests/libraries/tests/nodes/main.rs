@@ -293,7 +293,7 @@ fn cnm_keeps_the_routes_until_the_network_is_removed() {
     machine.host.run(&format!("{cnm} network rm --force cluster-pods"));
     let rest =
         ["ip link", "ip route", "ip -6 route", "nft list ruleset"].map(|command| machine.host.run(command)).concat();
-    for word in ["vxpods", "10.244.", "fd00:244", "cnm-pods"] {
+    for word in ["vxpods", "10.244.", "fd00:244", "cnm"] {
         assert!(!rest.contains(word), "{word}: {rest}");
     }
 }
@@ -318,4 +318,31 @@ fn status_reports_a_policy_of_drop_only_while_the_pods_have_no_accept_rules() {
     machine.synchronize();
     let status = machine.host.run(&command);
     assert!(!status.contains("drops packets"), "{status}");
+}
+
+#[test]
+fn removal_needs_no_file_and_keeps_the_table_of_another_network() {
+    let mut cluster = Cluster::new(&[Vxlan, Vxlan]);
+    let machine = &mut cluster.machines[0];
+    let directory = machine.host.plugins().directory();
+    let cnm = format!("env NETCONFPATH=/run/conf CNI_PATH={directory} {directory}/cnm");
+    let _other = machine.host.sandbox("other");
+    machine.host.run(&format!("{cnm} network create --disable-dns web && {cnm} connect web other"));
+
+    assert_eq!(machine.host.run(&format!("{cnm} network rm --force cluster-pods")).trim(), "cluster-pods");
+
+    assert!(!machine.host.run("ip link && ip route && nft list tables").contains("pods"));
+    machine.host.run(&format!("{cnm} check web other"));
+}
+
+#[test]
+fn the_accept_rules_do_not_wait_for_firewalld() {
+    let mut cluster = Cluster::new(&[Vxlan, Vxlan]);
+    let machine = &mut cluster.machines[0];
+    // No firewalld answers for this table, as in cnm's pod.
+    machine.host.run("nft add table inet firewalld && iptables -P FORWARD DROP");
+
+    assert_eq!(machine.synchronize(), []);
+
+    assert!(machine.host.run("iptables-save").contains("10.244.0.0/22"));
 }

@@ -19,7 +19,7 @@ use networks::create::remote_overlays::{self, is_remote_overlay};
 use networks::installed_runtimes::ignored_keys;
 use networks::properties::{driver, scope};
 use networks::readable::Readable;
-use networks::remove::{IfInUse, check_has_no_file, check_removable, remove_network, remove_without_file};
+use networks::remove::{IfInUse, check_has_no_file, check_removable, pod_network, remove_network, remove_without_file};
 use networks::store::{self, podman::is_manageable_here};
 use serde_json::{Value, json};
 use system::process::is_root;
@@ -86,6 +86,9 @@ fn remove_unlisted(
     not_found: Error,
 ) -> Result<Removal, Error> {
     check_has_no_file(runtime, networks, argument)?;
+    if pod_network::remove_without_file(runtime, argument, if_in_use)? {
+        return Ok(Removal::Removed);
+    }
     // `cnm ls` also lists overlays that exist only on other hosts, so a script may pass such an overlay to `rm`. Do not
     // fail with "not found". Release whatever this host still has of the overlay.
     if let Some(name) = overlay_without_file(runtime, argument) {

@@ -1,6 +1,7 @@
 //! Removes networks: their configuration files, links, firewall rules and address reservations.
 
 pub mod dependent_networks;
+pub mod pod_network;
 pub mod prune;
 mod pruner;
 pub mod revert_to_reference;
@@ -153,8 +154,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     let data_dir = network.ipam().and_then(|ipam| ipam.data_dir());
     host_local::delete_network(data_dir, name)?;
     if has_pod_routes(network) {
-        pod_routes::remove()
-            .map_err(|error| Error::internal(format!("cannot delete the routes to other nodes' pods: {error:#}")))?;
+        pod_network::delete_routes()?;
     }
     delete_file(network)?;
 
@@ -178,6 +178,9 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
             "{container} was connected to network {name} while the network was being removed"
         ))
         .with_details(format!("run `cnm disconnect {name} CONTAINER`, then `cnm prune`")));
+    }
+    if name == pod_routes::NETWORK {
+        pod_network::delete_unused_tables(runtime)?;
     }
     Ok(pruned)
 }
