@@ -82,13 +82,13 @@ fn the_configuration_says_whether_a_network_is_internal() {
     let on_lan = |name, number| macvlan(name, number).with("master", "lan");
     let cases = [
         (bridge("no-routes", 1), None, HOST_SERVER),
-        (bridge("closed", 2).with("internal", true).routes(&["0.0.0.0/0"]), None, "ServerFailure"),
-        (bridge("stated", 3).routes(&["0.0.0.0/0"]), Some(true), "ServerFailure"),
+        (bridge("closed", 2).with("internal", true).routes(&["0.0.0.0/0"]), None, "NameError"),
+        (bridge("stated", 3).routes(&["0.0.0.0/0"]), Some(true), "NameError"),
         (on_lan("office", 4).routes(&["192.168.7.0/24"]), None, HOST_SERVER),
         (on_lan("stated-open", 5), Some(false), HOST_SERVER),
         // The configuration that `cnm network create --internal -o parent=lan` wrote in 0.1.0.
-        (on_lan("earlier", 6), None, "ServerFailure"),
-        (on_lan("host-access", 7).with("hostAccess", true).with("hostAddress", "10.1.7.1"), None, "ServerFailure"),
+        (on_lan("earlier", 6), None, "NameError"),
+        (on_lan("host-access", 7).with("hostAccess", true).with("hostAddress", "10.1.7.1"), None, "NameError"),
     ];
     for (driver, internal, expected) in cases {
         let name = driver.name().to_owned();
@@ -101,4 +101,17 @@ fn the_configuration_says_whether_a_network_is_internal() {
         let mail_exchanger = if expected == HOST_SERVER { "mx.example" } else { "" };
         assert_response(&container.sandbox, "app.example.com", TYPE::MX, mail_exchanger);
     }
+}
+
+/// After SERVFAIL, a client asks the next server in its resolv.conf, which another program's network may have brought.
+#[test]
+fn an_internal_network_leaves_unknown_names_to_the_server_of_another_programs_network() {
+    let (host, mut closed) = (Host::new(), Network::new("closed", 1));
+    closed.bridge = closed.bridge.with("internal", true);
+    let app = closed.attach(&host, "app", &[]);
+    assert_response(&app.sandbox, "www.example.com", TYPE::A, "NameError");
+
+    app.sandbox.run("ip link add other type veth peer name peer");
+    app.sandbox.run("ip address add 10.9.0.2/24 dev other");
+    assert_response(&app.sandbox, "www.example.com", TYPE::A, "ServerFailure");
 }

@@ -61,7 +61,7 @@ fn a_server_without_a_route_from_the_container_is_asked_from_the_host_unless_the
     let outside = host.outside();
     let server = UpstreamServer::start(&outside, cnm_tests::OUTSIDE[0]);
     for (name, number, internal, expected) in
-        [("closed", 1, true, "ServerFailure"), ("open", 2, false, cnm_tests::OUTSIDE[0])]
+        [("closed", 1, true, "NameError"), ("open", 2, false, cnm_tests::OUTSIDE[0])]
     {
         assert!(server.clients().is_empty());
         let mut network = Network::new(name, number);

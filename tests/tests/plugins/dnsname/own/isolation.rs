@@ -91,7 +91,7 @@ fn a_namespace_with_the_inode_and_the_path_of_a_deleted_one_inherits_nothing() {
         }
         let new = vault.connect(&host, sandbox, "eth0", &[]);
         for name in ["db", "www.example.com"] {
-            assert_response(&new.sandbox, name, TYPE::A, "ServerFailure");
+            assert_response(&new.sandbox, name, TYPE::A, "NameError");
         }
 
         // The late DEL of the deleted container does not concern the new one.
