@@ -327,11 +327,19 @@ fn removal_needs_no_file_and_keeps_the_table_of_another_network() {
     let directory = machine.host.plugins().directory();
     let cnm = format!("env NETCONFPATH=/run/conf CNI_PATH={directory} {directory}/cnm");
     let _other = machine.host.sandbox("other");
-    machine.host.run(&format!("{cnm} network create --disable-dns web && {cnm} connect web other"));
+    machine.host.run(&format!("{cnm} network create --disable-dns web"));
+    machine.host.run(&format!("{cnm} connect web other"));
 
-    assert_eq!(machine.host.run(&format!("{cnm} network rm --force cluster-pods")).trim(), "cluster-pods");
+    // This pod has no saved result, so nothing can disconnect it.
+    let remove = format!("{cnm} network rm --force cluster-pods");
+    assert!(machine.host.try_run(&remove).error_text().contains("is used by pod"));
+    machine.assert_settled();
+    machine.pod.run("ip link delete eth0");
 
-    assert!(!machine.host.run("ip link && ip route && nft list tables").contains("pods"));
+    assert_eq!(machine.host.run(&remove).trim(), "cluster-pods");
+
+    let rest = ["ip link", "ip route", "nft list tables"].map(|command| machine.host.run(command)).concat();
+    assert!(!rest.contains("pods"), "{rest}");
     machine.host.run(&format!("{cnm} check web other"));
 }
 
@@ -340,7 +348,8 @@ fn the_accept_rules_do_not_wait_for_firewalld() {
     let mut cluster = Cluster::new(&[Vxlan, Vxlan]);
     let machine = &mut cluster.machines[0];
     // No firewalld answers for this table, as in cnm's pod.
-    machine.host.run("nft add table inet firewalld && iptables -P FORWARD DROP");
+    machine.host.run("nft add table inet firewalld");
+    machine.host.run("iptables -P FORWARD DROP");
 
     assert_eq!(machine.synchronize(), []);
 

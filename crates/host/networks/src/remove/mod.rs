@@ -101,14 +101,19 @@ pub fn check_has_no_file(runtime: &Runtime, listed: &[NetworkConfig], argument: 
 /// If a container on this host is connected to the overlay. This is possible if the overlay does have a configuration
 /// file, but in a directory that cnm does not read.
 pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<OverlayRemoval, Error> {
-    if let Some(AttachmentId { container, .. }) =
-        lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?.first()
-    {
-        return Err(
-            Error::config(format!("network {name} is used by {container}")).with_details("stop that container first")
-        );
-    }
+    refuse_connected(name)?;
     Ok(definitions::forget(runtime, name))
+}
+
+/// Fails if the kernel has the link of a container in the network `name`, which has no file to disconnect it with.
+fn refuse_connected(name: &str) -> Result<(), Error> {
+    match lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?.first() {
+        Some(AttachmentId { container, .. }) => {
+            Err(Error::config(format!("network {name} is used by {container}"))
+                .with_details("stop that container first"))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Removes a network: its configuration file, links, firewall rules and address reservations. The returned report lists

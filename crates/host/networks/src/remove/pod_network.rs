@@ -9,13 +9,13 @@ use pod_routes::NETWORK;
 use system::lock::lock_host;
 
 use super::pruner::{PruneOptions, Pruner};
-use super::{IfInUse, refuse_running};
+use super::{IfInUse, refuse_connected, refuse_running};
 
 /// Removes the pod network from a node without its configuration file, which cnm's pod deletes when the node leaves the
 /// cluster. Returns `false` if `name` is another network, or if the node has nothing of the pod network.
 ///
 /// # Errors
-/// With [`IfInUse::Refuse`], if a pod is connected.
+/// If a pod is connected, unless [`IfInUse::Force`] can disconnect it with its saved result.
 pub fn remove_without_file(runtime: &Runtime, name: &str, if_in_use: IfInUse) -> Result<bool, Error> {
     if name != NETWORK || !pod_routes::has_state().map_err(|error| Error::internal(format!("{error:#}")))? {
         return Ok(false);
@@ -27,6 +27,7 @@ pub fn remove_without_file(runtime: &Runtime, name: &str, if_in_use: IfInUse) ->
     }
     let options = PruneOptions { all: if_in_use == IfInUse::Force, ..PruneOptions::default() };
     Pruner::new(runtime, &options, NETWORK)?.prune_without_configuration(NETWORK)?;
+    refuse_connected(NETWORK)?;
     host_local::delete_network(None, NETWORK)?;
     delete_routes()?;
     delete_unused_tables(runtime)?;
