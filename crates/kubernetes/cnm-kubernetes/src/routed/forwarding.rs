@@ -23,6 +23,8 @@ const SAMPLE_SIZE: usize = 4;
 /// The pause between two runs of `cnm trace` while the pods' pings keep failing. Each run adds and deletes nftables
 /// tables, so it should be rare.
 const TRACE_INTERVAL: Duration = Duration::from_secs(60);
+/// The table of firewalld's rules, as `cnm trace` names it.
+const FIREWALLD_TABLE: &str = "inet firewalld";
 
 /// One address of a running pod.
 #[derive(Debug, Clone)]
@@ -113,10 +115,17 @@ struct TraceReport {
 struct DropCause {
     text: String,
     advice: Option<String>,
+    rule: Option<DroppingRule>,
     #[serde(rename = "forwardHook")]
     is_in_forward_hook: bool,
     #[serde(rename = "networkPolicy")]
     is_network_policy: bool,
+}
+
+/// The firewall rule that has dropped the test packet.
+#[derive(Deserialize)]
+struct DroppingRule {
+    table: String,
 }
 
 /// Runs `cnm trace` to follow a test packet from the pod to `destination`.
@@ -146,11 +155,14 @@ fn blame_firewall(cause: DropCause, address: IpAddr) -> Option<Problem> {
     }
     let msg = format!("a forward chain of this node drops the packets of pods: {}", cause.text);
     // The trace's advice for firewalld names the pods' subnet. Its other advice is for finding the rule.
-    let advice = cause.advice.filter(|advice| advice.contains("firewall-cmd")).unwrap_or_else(|| {
-        let today = pod_routes::accepted_subnet(address.into()).ok().flatten();
-        let today = today.map(|subnet| format!(", at least {subnet}")).unwrap_or_default();
-        format!("in that chain, accept packets from and to the pods' subnet (--cluster-cidr{today})")
-    });
+    if cause.rule.is_some_and(|rule| rule.table == FIREWALLD_TABLE)
+        && let Some(advice) = cause.advice
+    {
+        return Some(Problem::critical(msg, advice));
+    }
+    let subnet = pod_routes::accepted_subnet(address.into()).ok().flatten();
+    let at_least = subnet.map(|subnet| format!(", at least {subnet}")).unwrap_or_default();
+    let advice = format!("in that chain, accept packets from and to the pods' subnet (--cluster-cidr{at_least})");
     Some(Problem::critical(msg, advice))
 }
 
