@@ -228,8 +228,8 @@ impl RoutedNode {
         }
 
         self.runtime_plugins.check(self.router.nodes().get(&self.settings.node).map_or("", |node| &node.runtime));
-        let installed = files::read_installed_conflist()?.unwrap_or_default();
-        let names = self.runtime_plugins.choose_names(installed_names(&installed), self.pods.evidence);
+        let installed = files::read_installed_conflist()?.as_ref().map(installed_names);
+        let names = self.runtime_plugins.choose_names(installed, self.pods.evidence);
         let mut configuration = wiring.configuration();
         if names == PluginNames::Own {
             use_own_plugin_names(&mut configuration);

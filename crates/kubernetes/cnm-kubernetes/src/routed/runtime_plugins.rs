@@ -103,15 +103,20 @@ impl RuntimePlugins {
         self.due = Instant::now() + if has_fault { FAULT_INTERVAL } else { INTERVAL };
     }
 
-    /// Chooses the names for the node's CNI configuration.
+    /// Chooses the names for the node's CNI configuration. `installed` are the names in its present one.
     ///
     /// COMPAT(0.7.0): under that release, a runtime with another directory may have run other files with the standard
-    /// names. So an `installed` configuration keeps these names until the runtime is known to find cnm's.
-    pub(super) fn choose_names(&self, installed: PluginNames, evidence: Evidence) -> PluginNames {
-        match self.finding {
-            Finding::Match => PluginNames::Own,
-            Finding::OtherRuntime | Finding::Unknown(..) if evidence == Evidence::OwnPod => PluginNames::Own,
-            _ => installed,
+    /// names. So a node keeps these names until the runtime is known to find cnm's, and a new node gets them if its
+    /// runtime finds no others.
+    pub(super) fn choose_names(&self, installed: Option<PluginNames>, evidence: Evidence) -> PluginNames {
+        match (&self.finding, installed) {
+            (Finding::Match, _) => PluginNames::Own,
+            (Finding::OtherRuntime | Finding::Unknown(..), _) if evidence == Evidence::OwnPod => PluginNames::Own,
+            (_, Some(installed)) => installed,
+            (Finding::Mismatch(mismatch), None) if mismatch.usable_names == [PluginNames::Standard] => {
+                PluginNames::Standard
+            }
+            (_, None) => PluginNames::Own,
         }
     }
 
@@ -138,7 +143,7 @@ impl RuntimePlugins {
     }
 }
 
-/// Returns the names in the node's `installed` CNI configuration. A node without that file gets cnm's own names.
+/// Returns the names in the node's `installed` CNI configuration.
 pub(super) fn installed_names(installed: &Value) -> PluginNames {
     if has_standard_names(installed) { PluginNames::Standard } else { PluginNames::Own }
 }
@@ -255,11 +260,23 @@ mod tests {
     #[test]
     fn the_standard_names_stay_until_the_runtime_is_known_to_find_cnms() {
         let unknown = after(Finding::Unknown(RuntimeKind::Crio, String::new()));
-        assert_eq!(after(Finding::Match).choose_names(Standard, Evidence::None), Own);
-        assert_eq!(after(Finding::Mismatch(mismatch(&[Standard]))).choose_names(Standard, Evidence::OwnPod), Standard);
-        assert_eq!(unknown.choose_names(Standard, Evidence::None), Standard);
-        assert_eq!(unknown.choose_names(Standard, Evidence::OwnPod), Own);
-        assert_eq!(after(Finding::Mismatch(mismatch(&[Standard]))).choose_names(Own, Evidence::None), Own);
+        assert_eq!(after(Finding::Match).choose_names(Some(Standard), Evidence::None), Own);
+        assert_eq!(
+            after(Finding::Mismatch(mismatch(&[Standard]))).choose_names(Some(Standard), Evidence::OwnPod),
+            Standard
+        );
+        assert_eq!(unknown.choose_names(Some(Standard), Evidence::None), Standard);
+        assert_eq!(unknown.choose_names(Some(Standard), Evidence::OwnPod), Own);
+        assert_eq!(after(Finding::Mismatch(mismatch(&[Standard]))).choose_names(Some(Own), Evidence::None), Own);
+    }
+
+    #[test]
+    fn a_new_node_gets_the_standard_names_only_if_its_runtime_finds_no_others() {
+        let choose = |finding| after(finding).choose_names(None, Evidence::None);
+        assert_eq!(choose(Finding::Mismatch(mismatch(&[Standard]))), Standard);
+        assert_eq!(choose(Finding::Mismatch(mismatch(&[Own, Standard]))), Own);
+        assert_eq!(choose(Finding::Mismatch(mismatch(&[]))), Own);
+        assert_eq!(choose(Finding::Unknown(RuntimeKind::Crio, String::new())), Own);
     }
 
     #[test]
