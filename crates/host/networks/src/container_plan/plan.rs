@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::Family;
 
 use super::attachment::{Attachment, HostPort, Reach};
+use crate::store::podman::BRIDGE_METRIC;
 
 /// A default route that the container has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +94,8 @@ fn rank_routes(attachments: &[Attachment], routes: Vec<DefaultRoute>, ranking: R
     let by_lists = |route: &DefaultRoute| (by_priority(route).0, of(route).map(Attachment::reach).unwrap_or_default());
 
     let kept = sort_by_preference(routes.clone(), by_priority);
-    let best = sort_by_preference(routes.clone(), by_lists);
+    let mut best = sort_by_preference(routes.clone(), by_lists);
+    yield_to_podmans_bridges(attachments, &mut best);
     // Any other move could end open connections, or take destinations away.
     let is_without_loss = kept.iter().find_map(of).is_some_and(|gateway| gateway.reach() == Reach::Nowhere);
     match ranking {
@@ -121,6 +123,22 @@ fn sort_by_preference(
         lowest_metric = route.metric.saturating_add(1);
     }
     routes
+}
+
+/// Raises the metrics of podman's networks with a list above the metric of podman's own driver, and keeps the order of
+/// `routes`. That driver may add its route later, and the kernel alternates between two routes with the same metric.
+fn yield_to_podmans_bridges(attachments: &[Attachment], routes: &mut [DefaultRoute]) {
+    let must_yield = |attachment: &Attachment| {
+        attachment.is_shuffled && attachment.gw_priority <= 0 && attachment.reach() != Reach::Everywhere
+    };
+    let first = routes.iter().position(|route| route.attachment.is_some_and(|index| must_yield(&attachments[index])));
+    let Some(first) = first else { return };
+
+    let mut lowest_metric = BRIDGE_METRIC + 1;
+    for route in &mut routes[first..] {
+        route.metric = route.metric.max(lowest_metric);
+        lowest_metric = route.metric.saturating_add(1);
+    }
 }
 
 fn plan_ports(attachments: &[Attachment], port_order: &[usize]) -> BTreeMap<HostPort, PortPlan> {

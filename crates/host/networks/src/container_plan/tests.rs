@@ -168,7 +168,8 @@ fn the_gateway_follows_the_documented_ranking_and_no_metric_is_lowered() {
     assert_eq!(gateway_of(&["allowTo=10.50.0.1", "plain"], |_| {}), (0, vec![0, 1]));
     assert_eq!(gateway_of(&["allowTo=none", "allowTo=10.50.0.1"], |_| {}), (1, vec![1, 2]));
     assert_eq!(gateway_of(&["allowTo=10.50.0.1", "allowTo=internet"], shuffle).0, 1);
-    assert_eq!(gateway_of(&["allowTo=10.50.0.1", "allowTo=internet", "plain"], shuffle), (2, vec![2, 3, 4]));
+    assert_eq!(gateway_of(&["allowTo=10.50.0.1", "allowTo=internet", "plain"], shuffle), (2, vec![2, 101, 102]));
+    assert_eq!(gateway_of(&["allowTo=none", "allowTo=none"], shuffle), (0, vec![101, 102]));
     assert_eq!(gateway_of(&["allowTo=none", "plain"], |pair| pair[0].has_explicit_metric = true).0, 0);
     assert_eq!(gateway_of(&["plain", "allowTo=none"], |pair| pair[1].gw_priority = 1).0, 1);
 }
