@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use engine_client::podman::internals::AARDVARK_DOMAIN;
 use model::is_domain_name;
@@ -17,9 +17,10 @@ use crate::upstream::{Origin, Upstream};
 
 /// How long a query waits for aardvark-dns, which normally responds at once. Clients wait five seconds.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Replaces `TIMEOUT` for a name that may be external, while aardvark-dns is silent. A host's firewall often drops its
-/// queries.
+/// Replaces `TIMEOUT` while aardvark-dns is silent. A host's firewall often drops its queries.
 const SILENT_TIMEOUT: Duration = Duration::from_millis(100);
+/// After this time, a query for a container's name waits for the whole `TIMEOUT` again, in case the server is only slow.
+const SILENT_PERIOD: Duration = Duration::from_secs(10);
 
 /// aardvark-dns, as one container sees it.
 #[derive(Debug)]
@@ -28,8 +29,8 @@ pub(crate) struct Aardvark {
     /// Where the queries go. Each of the server's addresses has the names of all of the container's networks.
     server: SocketAddr,
     upstream: Rc<Upstream>,
-    /// Whether the last query for a name has got no response.
-    is_silent: Cell<bool>,
+    /// When a query for a name has last waited in vain for the whole `TIMEOUT`. `None` after a response.
+    silent_at: Cell<Option<Instant>>,
 }
 
 impl Aardvark {
@@ -37,7 +38,7 @@ impl Aardvark {
     pub(crate) fn new(networks: &PodmanNetworks, port: u16, upstream: &Rc<Upstream>) -> Option<Rc<Self>> {
         let server = SocketAddr::new(networks.servers().next()?, port);
         let upstream = Rc::clone(upstream);
-        Some(Rc::new(Self { networks: networks.clone(), server, upstream, is_silent: Cell::new(false) }))
+        Some(Rc::new(Self { networks: networks.clone(), server, upstream, silent_at: Cell::new(None) }))
     }
 
     /// Returns the attempt that passes a query on unchanged. `socket` is a socket in the container.
@@ -65,10 +66,15 @@ impl Aardvark {
     pub(crate) async fn look_up(&self, query: &Query, socket: &Weak<UdpSocket>) -> Option<Vec<u8>> {
         let name = qualify(&query.name);
         let may_be_external = name != query.name && query.name.contains('.');
-        let wait = if may_be_external && self.is_silent.get() { SILENT_TIMEOUT } else { TIMEOUT };
+        let is_silent = self.silent_at.get().is_some_and(|time| may_be_external || time.elapsed() < SILENT_PERIOD);
+        let wait = if is_silent { SILENT_TIMEOUT } else { TIMEOUT };
         let response = timeout(wait, self.exchange(&Rc::new(query.with_question(name, query.kind)), socket)).await;
         let response = response.ok().and_then(Result::ok);
-        self.is_silent.set(response.is_none());
+        if response.is_some() {
+            self.silent_at.set(None);
+        } else if !is_silent {
+            self.silent_at.set(Some(Instant::now()));
+        }
 
         match response {
             Some(response) if Rcode::of(&response) == Rcode::NOERROR => {
