@@ -13,6 +13,7 @@ use model::KernelNames;
 use packet_trace::{Answer, Cause, CauseKind, DNS_PORT, Namespace, Protocol, RootDirectory, Source, StubResolver, ask};
 use resolver_client::{ALTERNATIVE_ADDRESS, OwnServers, RESOLVER_ADDRESS, ResolvConf};
 
+use super::aardvark;
 use crate::trace::causes::allow_lists;
 use crate::trace::causes::resolvers::is_embedded;
 use crate::trace::connection::{Connection, TraceOptions};
@@ -24,7 +25,7 @@ use crate::trace::target::Target;
 /// How long to wait for a DNS server before the way to it is traced.
 pub(super) const USUAL_WAIT: Duration = Duration::from_secs(1);
 /// How long to wait for a DNS server if the way to it is open. This is the embedded DNS servers' own timeout.
-const LONGEST_WAIT: Duration = Duration::from_secs(5);
+pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(5);
 
 /// The lookup of the server's name.
 pub(crate) struct Lookup<'a> {
@@ -96,6 +97,12 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
     if is_embedded
         && matches!(ask(lookup.namespace, server, client.owner_name(), USUAL_WAIT), Answer::NoResponse(_))
         && let Some(cause) = explain_embedded_server(lookup, client, server)?
+    {
+        return Ok(cause);
+    }
+    if is_embedded
+        && !answer.is_final()
+        && let Some(cause) = aardvark::explain_silence(lookup, client, server)
     {
         return Ok(cause);
     }

@@ -1,5 +1,6 @@
 //! Sends further probes and queries where the first one leaves the cause open.
 
+mod aardvark;
 pub(super) mod dns_servers;
 pub(super) mod ended_client;
 pub(super) mod lookup;

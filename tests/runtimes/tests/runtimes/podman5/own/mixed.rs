@@ -185,6 +185,38 @@ fn other_names_resolve_without_podmans_server() {
 }
 
 #[test]
+fn a_trace_names_podmans_server_if_it_is_silent() {
+    let site = Site::new(Engine::root(), "", BRIDGE);
+    let app = site.podman.start_container("app", "--network shared,project");
+    let assert_trace_says = |expected: &str| {
+        let trace = site.podman.try_cnm(&[], "trace app edge:80").text();
+        assert!(trace.contains("(aardvark-dns) of the network shared") && trace.contains(expected), "{trace}");
+    };
+
+    site.podman.run("iptables -I INPUT -i podman+ -p udp --dport 53 -j DROP");
+    assert_trace_says("accept port 53 from 10.8.0.0/24 to 10.8.0.1");
+    site.podman.run("iptables -D INPUT 1");
+
+    site.podman.kill_processes("aardvark-dns");
+    assert_trace_says("podman network reload app");
+    site.podman.command("network reload app");
+    assert_eq!(app.resolve_in_order(RESOLVER, "edge"), Ok(vec![EDGE]));
+}
+
+/// With equal metrics, the kernel would alternate between the gateways, and the list would refuse every other connection.
+#[test]
+fn podmans_bridge_is_the_gateway_beside_a_list_in_both_orders() {
+    let site = Site::new(Engine::root(), "", &format!("{BRIDGE} -o allowTo=none"));
+    for (name, first, second) in [("one", "project", "shared"), ("two", "shared", "project")] {
+        let app = site.podman.start_container(name, &format!("--network {first}"));
+        site.podman.command(&format!("network connect {second} {name}"));
+        let routes = app.run("ip route show default");
+        let metrics = Vec::from_iter(routes.lines().filter_map(|route| route.split_whitespace().last()));
+        assert!(routes.starts_with("default via 10.8.0.1 ") && metrics == ["100", "101"], "{routes}");
+    }
+}
+
+#[test]
 fn a_killed_resolver_comes_back_for_a_repair_and_for_a_disconnect() {
     let site = Site::new(Engine::root(), "", BRIDGE);
     let app = site.podman.start_container("app", "--network project");
