@@ -171,9 +171,12 @@ pub(super) fn assert_defaults_move(setup: Setup) {
     let settings = format!("{directory}/containers.conf.d/cnm.conf");
     site.run(&format!("mkdir -p {directory}/containers.conf.d"));
     site.engine("create --name earlier --network podman --pull never shop-db");
+    site.engine("run --detach --name web --network podman --publish 8099:80 --pull never shop-db");
 
     site.run(block("sh", "cnm-bridge cnm"));
     site.write(&settings, block("toml", "default_network"));
+    // The rule of a port on podman's bridge would take precedence over cnm's.
+    assert!(!site.as_root("nft list ruleset; iptables-save").contains("8099"));
     site.engine("run --detach --name db --pull never shop-db");
     assert!(site.engine(&format!("{RUN} nslookup -type=a db.cnm.")).contains("Name:"));
     site.engine("pod create --infra-image shop-db --infra-command '/bin/sleep 999' --name store");
