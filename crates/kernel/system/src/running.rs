@@ -7,12 +7,14 @@ use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 use model::errno::is_temporary;
 use nix::errno::Errno;
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 pub use nix::sys::signal::Signal;
+use nix::time::{ClockId, clock_gettime};
 
 use crate::file::{file_names, is_same_file};
 use crate::process::pidfd;
@@ -198,6 +200,20 @@ impl RunningProcess {
 pub fn processes_named(name: &str) -> Vec<String> {
     let entries = file_names(Path::new("/proc")).unwrap_or_default();
     entries.iter().map(|entry| format!("/proc/{entry}")).filter(|process| is_process_named(process, name)).collect()
+}
+
+/// Returns when the process with the directory `/proc/PID` has started.
+pub fn start_time(process: &str) -> io::Result<SystemTime> {
+    /// The unit of the times in `/proc/PID/stat`, on all architectures that cnm supports.
+    const TICK: Duration = Duration::from_millis(10);
+    /// The position of the field `starttime` after the process's name, which may contain spaces.
+    const POSITION: usize = 19;
+
+    let stat = fs::read_to_string(format!("{process}/stat"))?;
+    let ticks = stat.rsplit_once(')').and_then(|(_, fields)| fields.split_whitespace().nth(POSITION)?.parse().ok());
+    let ticks: u64 = ticks.ok_or(io::ErrorKind::InvalidData)?;
+    let uptime = Duration::from(clock_gettime(ClockId::CLOCK_BOOTTIME)?);
+    Ok(SystemTime::now() - uptime + TICK.mul_f64(ticks as f64))
 }
 
 /// Whether the process with the directory `/proc/PID` is called `name`, and runs as root.

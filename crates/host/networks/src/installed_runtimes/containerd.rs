@@ -3,13 +3,14 @@
 //! `containerd config dump` cannot replace this module: in 2.0, it does not convert files of version 2.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
 
 use cni_protocol::Error;
 use system::file::is_same_file;
 use system::programs;
-use system::running::processes_named;
+use system::running::{processes_named, start_time};
 
 use super::settings::{Section, flag_value, matching_files, query, read_file, read_version, read_words};
 use super::{CniSettings, NETWORK_DIR, NetworkBackend, UsedFiles};
@@ -36,6 +37,27 @@ pub(super) fn find_backends() -> Vec<Result<NetworkBackend, Error>> {
         }
     }
     backends
+}
+
+/// Whether the main configuration file of a running containerd has changed since its start. containerd reads the file
+/// only once, so its settings may then differ from the file's.
+pub fn has_unread_settings() -> Result<bool, Error> {
+    /// Covers the rounding of a process's start time.
+    const TOLERANCE: Duration = Duration::from_millis(100);
+
+    let program = programs::find(PROGRAM, PROGRAM).ok();
+    for process in processes_named(PROGRAM) {
+        // The settings of such a process are unknown anyway.
+        let Ok(file) = find_config_file(&process, program.as_deref()) else { continue };
+        let changed_at = match fs::metadata(&file).and_then(|metadata| metadata.modified()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            changed_at => changed_at.map_err(|error| Error::io("examine", &file, error))?,
+        };
+        if changed_at > start_time(&process).map_err(|error| Error::io("examine", &process, error))? + TOLERANCE {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the main configuration file of a running containerd. `program` is the installed binary.

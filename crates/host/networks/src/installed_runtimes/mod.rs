@@ -3,7 +3,7 @@
 //! A runtime is executed only for its version or its defaults. Other commands change the host: `podman info` creates
 //! podman's storage, and fixes its network backend.
 
-mod containerd;
+pub mod containerd;
 mod crio;
 pub mod ignored_keys;
 mod podman;

@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail};
 use model::plugin_kind::POD_PLUGIN_NAMES;
 use model::{Problem, Severity};
 use networks::installed_runtimes::remedy::advise_plugin_dir;
-use networks::installed_runtimes::{NetworkBackend, RuntimeKind, find_of_kind};
+use networks::installed_runtimes::{NetworkBackend, RuntimeKind, containerd, find_of_kind};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{chdir, chroot};
 use serde_json::Value;
@@ -56,6 +56,8 @@ enum Finding {
     OtherRuntime,
     /// The runtime's settings cannot be read, for this reason.
     Unknown(RuntimeKind, String),
+    /// containerd's file has changed since its start, so the file does not show what containerd does.
+    UnreadSettings,
     /// The runtime finds the plugins that cnm's pod has installed.
     Match,
     Mismatch(Mismatch),
@@ -98,7 +100,12 @@ impl RuntimePlugins {
             return;
         }
 
-        self.finding = examine(kind).unwrap_or_else(|error| Finding::Unknown(kind, format!("{error:#}")));
+        let finding = examine(kind).unwrap_or_else(|error| Finding::Unknown(kind, format!("{error:#}")));
+        let is_known = matches!(self.finding, Finding::Match | Finding::Mismatch(_));
+        // What is known about the running containerd holds until its restart.
+        if !(is_known && matches!(finding, Finding::UnreadSettings)) {
+            self.finding = finding;
+        }
         let has_fault = matches!(self.finding, Finding::Mismatch(_) | Finding::Deleted(_));
         self.due = Instant::now() + if has_fault { FAULT_INTERVAL } else { INTERVAL };
     }
@@ -111,7 +118,11 @@ impl RuntimePlugins {
     pub(super) fn choose_names(&self, installed: Option<PluginNames>, evidence: Evidence) -> PluginNames {
         match (&self.finding, installed) {
             (Finding::Match, _) => PluginNames::Own,
-            (Finding::OtherRuntime | Finding::Unknown(..), _) if evidence == Evidence::OwnPod => PluginNames::Own,
+            (Finding::OtherRuntime | Finding::Unknown(..) | Finding::UnreadSettings, _)
+                if evidence == Evidence::OwnPod =>
+            {
+                PluginNames::Own
+            }
             (_, Some(installed)) => installed,
             (Finding::Mismatch(mismatch), None) if mismatch.usable_names == [PluginNames::Standard] => {
                 PluginNames::Standard
@@ -128,7 +139,11 @@ impl RuntimePlugins {
                 "start a pod on this node; if that fails, set the chart's value directories.plugins to the runtime's \
                  plugin directory",
             )),
-            Finding::OtherRuntime | Finding::Unknown(..) | Finding::Match => None,
+            Finding::UnreadSettings if evidence == Evidence::None => Some(Problem::warning(
+                "it is unknown whether containerd finds cnm's plugins: its config.toml has changed since its start",
+                "restart containerd on this node",
+            )),
+            Finding::OtherRuntime | Finding::Unknown(..) | Finding::UnreadSettings | Finding::Match => None,
             Finding::Mismatch(mismatch) => Some(mismatch.describe(names)),
             Finding::Deleted(name) => Some(Problem::critical(
                 format!("no pod can start, because another program has deleted the plugin {name} on this node"),
@@ -209,6 +224,10 @@ fn examine(kind: RuntimeKind) -> anyhow::Result<Finding> {
 
 /// Compares the `installed` plugins with the files that the runtime finds. Call it in the node's root directory.
 fn compare_on_node(kind: RuntimeKind, installed: &[Option<FileId>]) -> anyhow::Result<Finding> {
+    if kind == RuntimeKind::Containerd && containerd::has_unread_settings()? {
+        return Ok(Finding::UnreadSettings);
+    }
+
     // kubelet may use any of several instances, so a mismatch is known only if it applies to all of them.
     let mut mismatch = None;
     let mut failure = None;
