@@ -59,6 +59,7 @@ pub(super) fn advise_for_ufw(diagnosis: &Diagnosis<'_>, hop: &Hop<'_>, rule: &Ma
 pub(super) fn advise_for_firewalld(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>) -> Option<String> {
     let headers = hop.checkpoint.headers;
     if hop.checkpoint.hook == HookPoint::Forward
+        && !is_before_firewalld_accepts(&hop.dropping_rule()?.chain)
         && let Some(pods) = find_pod_subnet(headers.source.ip().into())
     {
         return Some(format!(
