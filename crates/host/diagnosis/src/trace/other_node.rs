@@ -1,5 +1,7 @@
 //! Says on which Kubernetes node a trace must run, if its client is a pod of another node.
 
+use std::env;
+
 use cni_protocol::Error;
 use model::Family;
 use packet_trace::Protocol;
@@ -10,10 +12,14 @@ use super::connection::TraceOptions;
 use super::inventory::pods::find_node;
 
 /// Returns an error with the command that runs the same trace on the client's node. `None` unless the client is a pod
-/// whose node is known.
+/// whose node is known, and is not this one.
 pub(super) fn refer_to_clients_node(options: &TraceOptions) -> Option<Error> {
     let TraceOptions { from, to, .. } = options;
     let node = find_node(from)?;
+    // A pod with `hostNetwork` is not in the inventory, even on its own node.
+    if env::var("NODE_NAME").is_ok_and(|own| own == node.name) {
+        return None;
+    }
 
     let mut target = format_target(&to.name, to.port);
     if to.protocol == Protocol::Udp {

@@ -83,8 +83,16 @@ pub(super) fn find(prober: &Prober<'_>) -> Result<Resolved, Error> {
         return look_up(prober, root);
     }
 
-    // For other clients, only a running container's own name takes precedence over the host's DNS.
+    // A pod gets the Service of that name, even if another pod has the name, too.
     let container = prober.inventory.find(name);
+    if is_dns_name
+        && !matches!(container, Ok(None))
+        && let Some(service) = look_up_service(prober)?
+    {
+        return Ok(service);
+    }
+
+    // For other clients, only a running container's own name takes precedence over the host's DNS.
     let is_weak_match = match &container {
         Ok(Some(server)) => {
             server.state == State::Stopped || server.service.as_ref().is_some_and(|service| service.name == *name)
@@ -195,6 +203,14 @@ fn find_root(container: &KnownContainer, argument: &str) -> Option<RootDirectory
         None if container.uses_host_network => None,
         None => RootDirectory::of(&container.to_traced()),
     }
+}
+
+/// Resolves the server's name in the cluster's DNS. `None` if the client is no pod that uses it, or gets no address.
+fn look_up_service(prober: &Prober<'_>) -> Result<Option<Resolved>, Error> {
+    let dns = prober.client.and_then(|client| client.saved_results.iter().find_map(PodDns::of));
+    let Some(dns) = dns.filter(|dns| dns.cluster_server().is_some()) else { return Ok(None) };
+    let resolved = look_up(prober, RootDirectory::OnlyResolvConf(dns.to_resolv_conf()))?;
+    Ok(Some(resolved).filter(|resolved| matches!(resolved, Resolved::Server(_))))
 }
 
 /// Resolves the server's name for a client whose files are not visible, by the DNS settings in its saved result.
