@@ -1,4 +1,4 @@
-//! Reads the health of Docker's containers. The survey is Docker's list of containers.
+//! Reads the health of Docker's containers. The poll is Docker's list of containers.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -39,13 +39,13 @@ impl DockerEngine {
 fn is_finished(session: &Session, containers: &Containers) -> bool {
     let Some(closed_at) = session.closed_at() else { return containers.is_empty() };
     let awaits_signal =
-        |container: &Container| container.run().is_some() && !container.is_in_run(container.stop_signal);
+        |container: &Container| container.current_run().is_some() && !container.is_in_run(container.stop_signal);
     !session.expects_events() || !containers.values().any(awaits_signal) || closed_at.elapsed() > SIGNAL_TIMEOUT
 }
 
 impl Engine for DockerEngine {
     const NAME: &str = "Docker";
-    const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+    const POLL_INTERVAL: Duration = Duration::from_secs(5);
     const INSPECTION_INTERVAL: Duration = Duration::from_secs(300);
     const MAX_INSPECTED: usize = 1;
 
@@ -77,7 +77,7 @@ impl Engine for DockerEngine {
         session.wait_for_events(timeout).into_iter().filter_map(convert).collect()
     }
 
-    fn survey(&mut self, _: &Containers) -> Result<BTreeMap<String, Summary>, Error> {
+    fn poll(&mut self, _: &Containers) -> Result<BTreeMap<String, Summary>, Error> {
         let mut summaries = BTreeMap::new();
         for listed in self.session()?.list()? {
             let summary = Summary { health: listed.health(), name: Some(listed.name().to_owned()) };

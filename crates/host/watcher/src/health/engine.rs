@@ -11,8 +11,8 @@ use model::Readiness;
 /// A container engine.
 pub(super) trait Engine {
     const NAME: &str;
-    /// The pause between two surveys.
-    const SURVEY_INTERVAL: Duration;
+    /// The pause between two polls.
+    const POLL_INTERVAL: Duration;
     /// The longest pause between two inspections of a container.
     const INSPECTION_INTERVAL: Duration;
     /// The most containers in one inspection.
@@ -26,7 +26,7 @@ pub(super) trait Engine {
 
     /// Takes a cheap look at all running containers, and returns a summary by id. A container gets an inspection if its
     /// summary is missing, or differs from what is known.
-    fn survey(&mut self, containers: &Containers) -> Result<BTreeMap<String, Summary>, Error>;
+    fn poll(&mut self, containers: &Containers) -> Result<BTreeMap<String, Summary>, Error>;
 
     /// Inspects the containers with these `ids`. Leaves out a container if it is not known to be this engine's.
     fn inspect(&mut self, containers: &Containers, ids: &[&str]) -> Result<Vec<ContainerInfo>, Error>;
@@ -48,7 +48,7 @@ pub(super) struct Signal {
     pub(super) time: SystemTime,
 }
 
-/// What a survey shows of a container.
+/// What a poll shows of a container.
 pub(super) struct Summary {
     pub(super) health: Readiness,
     /// `None` if the engine's renaming is not followed.
@@ -92,13 +92,14 @@ impl Container {
         }
     }
 
-    /// Returns the last inspection if it shows a running or paused container.
-    pub(super) fn run(&self) -> Option<&ContainerInfo> {
+    /// Returns the inspection of the container's current run, which lasts from a start to the end of its process.
+    /// `None` if the last inspection has shown no running or paused container.
+    pub(super) fn current_run(&self) -> Option<&ContainerInfo> {
         self.inspection.as_ref().filter(|inspection| inspection.state.has_process())
     }
 
     /// Whether a signal with this time belongs to the inspected run, and not to an earlier one.
     pub(super) fn is_in_run(&self, signal: Option<SystemTime>) -> bool {
-        signal.is_some() && self.run().is_some_and(|run| signal >= run.state.started_at())
+        signal.is_some() && self.current_run().is_some_and(|run| signal >= run.state.started_at())
     }
 }

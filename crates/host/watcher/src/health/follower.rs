@@ -1,6 +1,6 @@
 //! Keeps the health of one engine's containers in the files equal to their last inspection.
 //!
-//! A container is inspected when it is connected, after an event, when a *survey* of all containers shows a difference,
+//! A container is inspected when it is connected, after an event, when a poll of all containers shows a difference,
 //! and periodically. A failed inspection changes nothing. Only the stop signal is taken from an event, because no
 //! inspection shows it.
 
@@ -22,7 +22,7 @@ use super::host::Host;
 const TICK: Duration = Duration::from_millis(250);
 /// How often the files are compared with the inspections.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(2);
-/// The pause after a failed inspection or survey.
+/// The pause after a failed inspection or poll.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A container without a process is inspected again after this part of the time that it has been connected.
 const START_POLL_DIVISOR: u32 = 10;
@@ -37,8 +37,8 @@ pub(super) struct Follower<E, H> {
     signals: Vec<(Signal, Instant)>,
     /// When all containers are inspected next, if the engine can inspect several at once.
     inspect_all_at: Instant,
-    survey_at: Instant,
-    survey_failure: Option<String>,
+    poll_at: Instant,
+    poll_failure: Option<String>,
     compare_at: Instant,
 }
 
@@ -51,8 +51,8 @@ impl<E: Engine, H: Host> Follower<E, H> {
             containers: Containers::new(),
             signals: Vec::new(),
             inspect_all_at: now,
-            survey_at: now,
-            survey_failure: None,
+            poll_at: now,
+            poll_failure: None,
             compare_at: now,
         }
     }
@@ -67,8 +67,8 @@ impl<E: Engine, H: Host> Follower<E, H> {
         self.save_stop_signals();
 
         self.inspect();
-        if self.host.now() >= self.survey_at {
-            self.survey();
+        if self.host.now() >= self.poll_at {
+            self.poll();
         }
         if self.host.now() >= self.compare_at {
             self.read_attachments();
@@ -77,7 +77,7 @@ impl<E: Engine, H: Host> Follower<E, H> {
         }
 
         let failure = self.containers.values().find_map(|container| container.failure.as_ref());
-        self.host.report_problem(self.survey_failure.as_ref().or(failure));
+        self.host.report_problem(self.poll_failure.as_ref().or(failure));
     }
 
     /// Takes over the changes of the saved results, and returns the ids of their containers. These may be in a new run,
@@ -133,7 +133,7 @@ impl<E: Engine, H: Host> Follower<E, H> {
             let Some(container) = self.containers.get_mut(&signal.container) else {
                 return now < *arrived_at + SIGNAL_LIFETIME;
             };
-            let Some(run) = container.run() else { return now < *arrived_at + SIGNAL_LIFETIME };
+            let Some(run) = container.current_run() else { return now < *arrived_at + SIGNAL_LIFETIME };
             let time = Some(signal.time);
             // A repeated event must not undo `cnm drain --undo`.
             let is_new = time > container.stop_signal && container.is_in_run(time);
@@ -169,7 +169,7 @@ impl<E: Engine, H: Host> Follower<E, H> {
             let inspection = inspections.iter().find(|inspection| inspection.id == *id);
             container.inspect_at = match inspection {
                 Some(inspection) if inspection.state.has_process() => next_periodic,
-                _ => now + ((now - container.connected_at) / START_POLL_DIVISOR).clamp(TICK, E::SURVEY_INTERVAL),
+                _ => now + ((now - container.connected_at) / START_POLL_DIVISOR).clamp(TICK, E::POLL_INTERVAL),
             };
             if let Some(inspection) = inspection {
                 Self::accept(&mut self.host, container, inspection);
@@ -211,25 +211,25 @@ impl<E: Engine, H: Host> Follower<E, H> {
     }
 
     /// Makes an inspection due for each running container that seems to have changed.
-    fn survey(&mut self) {
-        self.survey_failure = None;
-        if self.containers.values().all(|container| container.run().is_none()) {
+    fn poll(&mut self) {
+        self.poll_failure = None;
+        if self.containers.values().all(|container| container.current_run().is_none()) {
             return;
         }
-        let outcome = self.engine.survey(&self.containers);
+        let outcome = self.engine.poll(&self.containers);
         let now = self.host.now();
         let summaries = match outcome {
             Ok(summaries) => summaries,
             Err(error) => {
-                self.survey_failure = Some(error.msg);
-                self.survey_at = now + RETRY_INTERVAL;
+                self.poll_failure = Some(error.msg);
+                self.poll_at = now + RETRY_INTERVAL;
                 return;
             }
         };
 
-        self.survey_at = now + E::SURVEY_INTERVAL;
+        self.poll_at = now + E::POLL_INTERVAL;
         for (id, container) in &mut self.containers {
-            let Some(run) = container.run() else { continue };
+            let Some(run) = container.current_run() else { continue };
             let is_as_known = |summary: &Summary| {
                 let has_name = |one: &Attachment| summary.name.is_none() || summary.name.as_deref() == name(&one.saved);
                 summary.health == run.state.health() && container.attachments.iter().all(has_name)

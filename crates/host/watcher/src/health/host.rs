@@ -14,7 +14,7 @@ use networks::readiness::{set_engine_problem, set_health};
 use networks::store::stop_signals;
 use system::log;
 
-/// The most attachments that wait to be renamed. The next survey finds any further ones again.
+/// The most attachments that wait to be renamed. The next poll finds any further ones again.
 const MAX_RENAMINGS: usize = 16;
 
 pub(super) trait Host {
@@ -101,7 +101,7 @@ impl Host for RealHost {
             self.renamings = start_renaming(self.runtime.clone());
         }
         if let Some(renamings) = &self.renamings {
-            // Ignore a full queue: the next survey finds the old name again.
+            // Ignore a full queue: the next poll finds the old name again.
             let _ = renamings.try_send((saved.clone(), container.clone()));
         }
     }

@@ -1,4 +1,10 @@
-//! Reads the health of podman's containers. The survey looks at their processes and at the logs of their checks.
+//! Reads the health of podman's containers.
+//!
+//! Only `podman inspect` is authoritative, but running podman is expensive. So two cheaper sources say when a container
+//! needs an inspection: `podman events`, and a poll of each container's control group and log of health checks.
+//!
+//! A host can have several instances of podman, each with its own storage (`--root`). A container's conmon, its monitor
+//! process, shows to which instance the container belongs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,16 +26,17 @@ use super::engine::{Container, Containers, Engine, Event, Summary};
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest time between two starts of `podman events`.
 const SUBSCRIPTION_INTERVAL: Duration = Duration::from_secs(30);
-/// How often podman is asked about a container that seems to have no process. Its conmon or PID file may be gone.
-const DOUBT_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause between two inspections of a container without a PID file. The container is probably starting, but it may
+/// also be running and have lost its conmon or that file.
+const INSPECTION_INTERVAL_WITHOUT_PID: Duration = Duration::from_secs(30);
 /// How long a new process counts as starting without an inspection. Many `podman run --rm` have ended by then.
-const MIN_INSPECTED_AGE: Duration = Duration::from_millis(250);
-/// How long a container without a health check is connected before it is worth a run of `podman events`.
-const MIN_SUBSCRIBED_AGE: Duration = Duration::from_secs(10);
+const MIN_AGE_FOR_INSPECTION: Duration = Duration::from_millis(250);
+/// How long a container without a health check must be connected before `podman events` is started for it.
+const MIN_AGE_FOR_EVENTS: Duration = Duration::from_secs(10);
 
-/// A run of `podman events`.
+/// A process `podman events`.
 struct Subscription {
-    /// `None` if the podman keeps no events.
+    /// `None` if this instance of podman logs no events.
     stream: Option<LineStream>,
     started_at: Instant,
 }
@@ -40,10 +47,10 @@ impl Subscription {
     }
 }
 
-/// Whether a container may change before it ends. A short job is left to the surveys.
+/// Whether a container justifies a process `podman events`. For a short job without a health check, polling is enough.
 fn needs_events(container: &Container) -> bool {
-    container.run().is_some_and(|run| run.state.has_health_check())
-        || container.connected_at.elapsed() > MIN_SUBSCRIBED_AGE
+    container.current_run().is_some_and(|run| run.state.has_health_check())
+        || container.connected_at.elapsed() > MIN_AGE_FOR_EVENTS
 }
 
 /// Whether the process of an inspected run still exists.
@@ -53,10 +60,10 @@ fn is_alive(run: &ContainerInfo) -> bool {
 
 pub(super) struct PodmanEngine {
     conmons: Conmons,
-    /// The podman of each container that has had a process.
-    owners: BTreeMap<String, Podman>,
-    /// When podman is asked next about each container that seems to have no process.
-    doubts: BTreeMap<String, Instant>,
+    /// The instance of podman to which each container belongs, by id. It is known once the container has had a process.
+    instances: BTreeMap<String, Podman>,
+    /// When each container without a PID file is inspected next, by id.
+    next_inspection_without_pid: BTreeMap<String, Instant>,
     subscriptions: BTreeMap<Podman, Subscription>,
     sender: Sender<PodmanEvent>,
     events: Receiver<PodmanEvent>,
@@ -67,24 +74,24 @@ impl PodmanEngine {
         let (sender, events) = mpsc::channel();
         Self {
             conmons: Conmons::default(),
-            owners: BTreeMap::new(),
-            doubts: BTreeMap::new(),
+            instances: BTreeMap::new(),
+            next_inspection_without_pid: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             sender,
             events,
         }
     }
 
-    /// Starts `podman events` for each podman whose containers need it, and ends it after their last one.
+    /// Starts `podman events` for each instance whose containers need it, and ends it after the last container.
     fn update_subscriptions(&mut self, containers: &Containers) {
-        self.owners.retain(|id, _| containers.contains_key(id));
-        self.doubts.retain(|id, _| containers.contains_key(id));
-        let podmans = BTreeSet::from_iter(self.owners.values());
+        self.instances.retain(|id, _| containers.contains_key(id));
+        self.next_inspection_without_pid.retain(|id, _| containers.contains_key(id));
+        let instances_in_use = BTreeSet::from_iter(self.instances.values());
         self.subscriptions.retain(|podman, subscription| {
-            podmans.contains(podman)
+            instances_in_use.contains(podman)
                 && (subscription.is_open() || subscription.started_at.elapsed() < SUBSCRIPTION_INTERVAL)
         });
-        for (_, podman) in self.owners.iter().filter(|(id, _)| needs_events(&containers[*id])) {
+        for (_, podman) in self.instances.iter().filter(|(id, _)| needs_events(&containers[*id])) {
             self.subscriptions.entry(podman.clone()).or_insert_with(|| {
                 let sender = self.sender.clone();
                 Subscription {
@@ -95,7 +102,7 @@ impl PodmanEngine {
         }
     }
 
-    /// Returns the health that a container seems to have, or `None` if only podman can tell.
+    /// Reads a container's health from its control group and its log of health checks. `None` if only podman can tell.
     fn estimate_health(&self, run: &ContainerInfo) -> Option<Readiness> {
         if is_frozen(run.state.pid)? {
             return Some(Readiness::Paused);
@@ -103,8 +110,8 @@ impl PodmanEngine {
         if !run.state.has_health_check() {
             return Some(Readiness::Ready);
         }
-        // Without events, nothing would confirm the log.
-        let has_events = self.subscriptions.get(self.owners.get(&run.id)?)?.is_open();
+        // The log is podman's private file, so trust it only while events would reveal a change that it lacks.
+        let has_events = self.subscriptions.get(self.instances.get(&run.id)?)?.is_open();
         if has_events { last_health(self.conmons.get(&run.id)?) } else { None }
     }
 
@@ -115,30 +122,49 @@ impl PodmanEngine {
         Ok(pid.map_err(|error| Error::internal(format!("cannot read a container's PID file: {error}")))?.is_some())
     }
 
-    /// Inspects a container for which no PID file shows a process. podman is asked if the process of the `last_run`
-    /// still exists, and otherwise only seldom, and an error counts as a start that is not finished.
+    /// Whether a container has started so recently that it is not worth an inspection yet.
+    fn has_just_started(&self, id: &str) -> bool {
+        self.conmons.get(id).and_then(Conmon::process_age).is_some_and(|age| age < MIN_AGE_FOR_INSPECTION)
+    }
+
+    /// Whether a container without a conmon is known to be podman's.
+    fn belongs_to_podman(&self, id: &str, container: &Container) -> bool {
+        if self.instances.contains_key(id) {
+            return true;
+        }
+        let instances = BTreeSet::from_iter(self.instances.values());
+        container.attachments.iter().any(|attachment| is_podmans(&attachment.saved, instances.iter().copied()))
+    }
+
+    /// Inspects a container for which no PID file shows a process.
+    ///
+    /// If the process of the `last_run` still exists, the container has only lost its conmon or PID file, and podman is
+    /// asked at once. Otherwise the container is probably starting and locked. Then podman is asked only once in
+    /// [`INSPECTION_INTERVAL_WITHOUT_PID`], and an error means that the start has not finished.
     fn inspect_without_pid(&mut self, id: &str, last_run: Option<&ContainerInfo>) -> Result<ContainerInfo, Error> {
-        let podman = self.owners.get(id).cloned().or_else(|| self.conmons.get(id)?.podman()).unwrap_or_default();
-        let inspect = || podman.inspect(&[id], INSPECTION_TIMEOUT).map(|mut answers| answers.pop());
-        let due = self.doubts.entry(id.to_owned()).or_insert_with(|| Instant::now() + DOUBT_INTERVAL);
-        let answer = if last_run.is_some_and(is_alive) {
+        let podman = self.instances.get(id).cloned().or_else(|| self.conmons.get(id)?.podman()).unwrap_or_default();
+        let inspect = || podman.inspect(&[id], INSPECTION_TIMEOUT).map(|mut inspections| inspections.pop());
+        let after_interval = || Instant::now() + INSPECTION_INTERVAL_WITHOUT_PID;
+        let next_inspection = self.next_inspection_without_pid.entry(id.to_owned()).or_insert_with(after_interval);
+
+        let inspection = if last_run.is_some_and(is_alive) {
             inspect()?
-        } else if Instant::now() > *due {
-            *due = Instant::now() + DOUBT_INTERVAL;
+        } else if Instant::now() > *next_inspection {
+            *next_inspection = after_interval();
             inspect().unwrap_or_default()
         } else {
             None
         };
-        if answer.is_some() {
-            self.owners.insert(id.to_owned(), podman);
+        if inspection.is_some() {
+            self.instances.insert(id.to_owned(), podman);
         }
-        Ok(answer.unwrap_or_else(|| ContainerInfo::without_process(id)))
+        Ok(inspection.unwrap_or_else(|| ContainerInfo::without_process(id)))
     }
 }
 
 impl Engine for PodmanEngine {
     const NAME: &str = "podman";
-    const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
+    const POLL_INTERVAL: Duration = Duration::from_secs(2);
     const INSPECTION_INTERVAL: Duration = Duration::from_secs(60);
     const MAX_INSPECTED: usize = 32;
 
@@ -153,9 +179,9 @@ impl Engine for PodmanEngine {
         let first_event = self.events.recv_timeout(timeout).ok();
         let convert = |event| match event {
             // podman reports every check, and most checks change nothing.
-            PodmanEvent::Checked(id, health) if containers.get(&id)?.run()?.state.health() == health => None,
+            PodmanEvent::Checked(id, health) if containers.get(&id)?.current_run()?.state.health() == health => None,
             // The event is about a start that an inspection has shown already.
-            PodmanEvent::Started(id) if containers.get(&id)?.run().is_some_and(is_alive) => None,
+            PodmanEvent::Started(id) if containers.get(&id)?.current_run().is_some_and(is_alive) => None,
             PodmanEvent::Checked(id, _) | PodmanEvent::Started(id) | PodmanEvent::Changed(id) => {
                 Some(Event::Changed(id))
             }
@@ -163,11 +189,11 @@ impl Engine for PodmanEngine {
         first_event.into_iter().chain(self.events.try_iter()).filter_map(convert).collect()
     }
 
-    fn survey(&mut self, containers: &Containers) -> Result<BTreeMap<String, Summary>, Error> {
+    fn poll(&mut self, containers: &Containers) -> Result<BTreeMap<String, Summary>, Error> {
         self.update_subscriptions(containers);
         let summarise =
             |run: &ContainerInfo| Some((run.id.clone(), Summary { health: self.estimate_health(run)?, name: None }));
-        Ok(containers.values().filter_map(|container| summarise(container.run()?)).collect())
+        Ok(containers.values().filter_map(|container| summarise(container.current_run()?)).collect())
     }
 
     fn inspect(&mut self, containers: &Containers, ids: &[&str]) -> Result<Vec<ContainerInfo>, Error> {
@@ -175,34 +201,32 @@ impl Engine for PodmanEngine {
         let mut inspections = Vec::new();
         let mut running: BTreeMap<Podman, Vec<&str>> = BTreeMap::new();
         for id in ids {
-            // CRI-O's conmon names no podman.
-            let podman = self.conmons.get(id).map(Conmon::podman);
-            let is_owned = match &podman {
-                Some(podman) => podman.is_some(),
-                None if self.owners.contains_key(*id) => true,
-                None => containers[*id]
-                    .attachments
-                    .iter()
-                    .any(|one| is_podmans(&one.saved, BTreeSet::from_iter(self.owners.values()).into_iter())),
-            };
-            match podman.flatten() {
-                Some(podman) if self.has_process(id)? => {
-                    self.doubts.remove(*id);
-                    self.owners.insert((*id).to_owned(), podman.clone());
-                    if self.conmons.get(id).and_then(Conmon::process_age).is_some_and(|age| age < MIN_INSPECTED_AGE) {
-                        inspections.push(ContainerInfo::without_process(id));
-                    } else {
-                        running.entry(podman).or_default().push(id);
-                    }
+            let container = &containers[*id];
+            let Some(conmon) = self.conmons.get(id) else {
+                if self.belongs_to_podman(id, container) {
+                    inspections.push(self.inspect_without_pid(id, container.current_run())?);
                 }
-                _ if is_owned => inspections.push(self.inspect_without_pid(id, containers[*id].run())?),
-                _ => {}
+                continue;
+            };
+            // CRI-O's conmon names no podman.
+            let Some(podman) = conmon.podman() else { continue };
+            if !self.has_process(id)? {
+                inspections.push(self.inspect_without_pid(id, container.current_run())?);
+                continue;
+            }
+
+            self.next_inspection_without_pid.remove(*id);
+            self.instances.insert((*id).to_owned(), podman.clone());
+            if self.has_just_started(id) {
+                inspections.push(ContainerInfo::without_process(id));
+            } else {
+                running.entry(podman).or_default().push(id);
             }
         }
 
         for (podman, ids) in running {
             match podman.inspect(&ids, INSPECTION_TIMEOUT) {
-                Ok(answers) => inspections.extend(answers),
+                Ok(of_instance) => inspections.extend(of_instance),
                 // The inspection fails as a whole if one container was removed. The next one leaves that container out.
                 Err(_) if ids.iter().any(|id| self.has_process(id) == Ok(false)) => {}
                 Err(error) => return Err(error),

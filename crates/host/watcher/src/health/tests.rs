@@ -29,7 +29,7 @@ const NETWORKS: [&str; 2] = ["back", "front"];
 /// The longest delay of an event.
 const MAX_DELAY: Duration = Duration::from_secs(8);
 /// The time without disturbances after which the files must be right. It is shorter than the engines' intervals of
-/// inspections, so the surveys have to find the lost events.
+/// inspections, so the polls have to find the lost events.
 const CALM: Duration = Duration::from_secs(20);
 
 /// A run of a container.
@@ -182,7 +182,7 @@ struct FakeEngine<E>(Rc<RefCell<World>>, std::marker::PhantomData<E>);
 
 impl<E: Engine> Engine for FakeEngine<E> {
     const NAME: &str = E::NAME;
-    const SURVEY_INTERVAL: Duration = E::SURVEY_INTERVAL;
+    const POLL_INTERVAL: Duration = E::POLL_INTERVAL;
     const INSPECTION_INTERVAL: Duration = E::INSPECTION_INTERVAL;
     const MAX_INSPECTED: usize = E::MAX_INSPECTED;
 
@@ -196,7 +196,7 @@ impl<E: Engine> Engine for FakeEngine<E> {
         world.events.extract_if(.., |(arrival, _)| *arrival <= world.elapsed).map(|(_, event)| event).collect()
     }
 
-    fn survey(&mut self, _: &Containers) -> Result<BTreeMap<String, Summary>, Error> {
+    fn poll(&mut self, _: &Containers) -> Result<BTreeMap<String, Summary>, Error> {
         let world = &mut *self.0.borrow_mut();
         world.fail_at_random()?;
         let summarise = |id, run: &Run| Summary {
