@@ -268,7 +268,7 @@ impl Handler {
                 Reply::Forward(forwarding) => return Some(forwarding.response().await),
                 Reply::Refuse(query, rcode, records, _permit) => {
                     for (list, container) in records {
-                        list.record(container, &query.name).await;
+                        list.save_refusal(container, &query.name).await;
                     }
                     return Some(query.response(rcode, &[]));
                 }

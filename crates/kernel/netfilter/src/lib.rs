@@ -26,16 +26,16 @@ pub use iptables::interfaces::ListLinks;
 pub use monitor::host::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use monitor::notifications::{NFTABLES_GROUP, concerns_published_ports};
 pub use nf_tables::wire::cache::cache_lists;
-pub use nftables::features::allow_lists::applied::{
-    ALLOW_LISTS_DIRECTORY, SavedLists, applied_allow_lists, applied_value, has_allow_lists, is_interface_restricted,
-    save_applied_value,
-};
 pub use nftables::features::allow_lists::learned::learned_addresses;
 pub use nftables::features::allow_lists::learner::{Answer, Learner};
 pub use nftables::features::allow_lists::outer_host::{PASTA_HOST, ROOTLESS_ALLOW_FROM};
 pub use nftables::features::allow_lists::parse_allow_list_chain;
+pub use nftables::features::allow_lists::presence::{has_allow_lists, is_interface_restricted};
 pub use nftables::features::allow_lists::refusal_sets::{add_learned_names, read_counted_refusals};
 pub use nftables::features::allow_lists::refusals;
+pub use nftables::features::allow_lists::state_files::{
+    ALLOW_LISTS_DIRECTORY, SavedLists, applied_allow_lists, applied_value, save_applied_value,
+};
 pub use nftables::ingress::hosts::IngressHost;
 pub use nftables::ingress::targets::{IngressPorts, PortTargets};
 pub use nftables::ports::HeldPort;

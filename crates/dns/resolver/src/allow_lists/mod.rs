@@ -1,6 +1,6 @@
 //! Follows the `allowTo` that the plugin `firewall` has saved for each network.
 
-mod pace;
+mod rate_limit;
 mod writer;
 
 use std::cell::RefCell;
@@ -12,7 +12,7 @@ use model::{KernelError, OwnerTag};
 use netfilter::{ALLOW_LISTS_DIRECTORY, SavedLists};
 use system::user_namespace::run_path;
 
-use self::pace::Budget;
+use self::rate_limit::TokenBucket;
 pub(crate) use self::writer::ListWriter;
 use crate::networks::FileVersion;
 
@@ -20,7 +20,7 @@ use crate::networks::FileVersion;
 #[derive(Debug)]
 pub(crate) struct AllowLists {
     directory: PathBuf,
-    host_budget: Rc<Budget>,
+    host_bucket: Rc<TokenBucket>,
     cache: RefCell<Cache>,
 }
 
@@ -35,7 +35,7 @@ impl Default for AllowLists {
     fn default() -> Self {
         Self {
             directory: run_path(ALLOW_LISTS_DIRECTORY),
-            host_budget: Budget::of_host().into(),
+            host_bucket: TokenBucket::for_host().into(),
             cache: RefCell::default(),
         }
     }
@@ -69,7 +69,7 @@ impl AllowLists {
             if !cache.by_path.contains_key(&path)
                 && let Some(saved) = SavedLists::read(&path)?
             {
-                cache.by_path.insert(path.clone(), (version, ListWriter::new(network, saved, &self.host_budget)));
+                cache.by_path.insert(path.clone(), (version, ListWriter::new(network, saved, &self.host_bucket)));
             }
             lists.extend(cache.by_path.get(&path).map(|(_, list)| Rc::clone(list)));
         }

@@ -1,4 +1,8 @@
-//! Writes one network's learned addresses and refused names, in a thread that no other network waits for.
+//! Writes what one network's `allowTo` has made of DNS queries: it opens the addresses of listed names in nftables, and
+//! saves the refused names for `cnm refused`.
+//!
+//! A query waits in a queue until its data is written. A task takes the queue's items in batches, and passes each batch
+//! to the network's own worker thread. So a flood of queries in one network does not delay another network.
 
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
@@ -14,70 +18,73 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::pace::Budget;
+use super::rate_limit::TokenBucket;
 use crate::worker::Worker;
 
-/// How long a query waits for its addresses. Clients wait five seconds.
-const MAX_LEARNING: Duration = Duration::from_secs(4);
-/// How long a query waits for the record of its refusal.
-const MAX_RECORDING: Duration = Duration::from_millis(200);
-/// A turn takes no further answer after this many addresses.
-const ADDRESSES_PER_TURN: usize = 800;
+/// How long a query waits until its addresses are open. Clients wait five seconds.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a query waits until its refusal is saved.
+const SAVE_TIMEOUT: Duration = Duration::from_millis(200);
+/// A batch is full when its answers have at least this many addresses.
+const ADDRESSES_PER_BATCH: usize = 800;
 
-/// Work for which queries wait. Dropping an item's sender tells its query that the work has failed.
+/// Items that wait to be written, each with a channel to its query. A message in the channel means success, and closing
+/// the channel without one means failure.
 #[derive(Debug)]
 struct Queue<T> {
     items: RefCell<Vec<(T, oneshot::Sender<()>)>>,
-    has_task: Cell<bool>,
+    is_task_running: Cell<bool>,
 }
 
 impl<T> Queue<T> {
     fn new() -> Self {
-        Self { items: RefCell::default(), has_task: Cell::default() }
+        Self { items: RefCell::default(), is_task_running: Cell::default() }
     }
 
-    /// Adds an item, and starts the `task` that empties the queue unless one runs.
+    /// Adds an item, and returns its channel. Starts `task`, which must empty the queue, unless such a task is running.
     fn push(&self, item: T, task: impl Future<Output = ()> + 'static) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let mut items = self.items.borrow_mut();
+        // Before the vector grows, drop the items whose queries have timed out.
         if items.len() == items.capacity() {
             items.retain(|(_, query)| !query.is_closed());
         }
         items.push((item, sender));
-        if !self.has_task.replace(true) {
+        if !self.is_task_running.replace(true) {
             spawn_local(task);
         }
         receiver
     }
 
-    /// Whether the task goes on.
-    fn keeps_task(&self) -> bool {
-        self.has_task.set(!self.items.borrow().is_empty());
-        self.has_task.get()
+    /// Returns `false` if the queue is empty. The task must then end, and the next item starts a new one.
+    fn continue_task_unless_empty(&self) -> bool {
+        self.is_task_running.set(!self.items.borrow().is_empty());
+        self.is_task_running.get()
     }
 }
 
-/// A network's saved lists, and what its queries are waiting for.
+/// A network's allow-lists, with the queues of what must be written for them.
 #[derive(Debug)]
 pub(crate) struct ListWriter {
     network: String,
     learner: Arc<Learner>,
     worker: Worker,
-    host_budget: Rc<Budget>,
-    own_budget: Budget,
+    host_bucket: Rc<TokenBucket>,
+    network_bucket: TokenBucket,
+    /// The DNS answers whose addresses are not open yet.
     answers: Queue<Answer>,
     refusals: Queue<Refusal>,
     last_error: RefCell<Option<KernelError>>,
 }
 
 impl ListWriter {
-    pub(super) fn new(network: &str, saved: SavedLists, host_budget: &Rc<Budget>) -> Rc<Self> {
+    pub(super) fn new(network: &str, saved: SavedLists, host_bucket: &Rc<TokenBucket>) -> Rc<Self> {
         Rc::new(Self {
             network: network.to_owned(),
             learner: Learner::new(saved).into(),
             worker: Worker::new("cnm-allow-list"),
-            host_budget: Rc::clone(host_budget),
-            own_budget: Budget::of_network(),
+            host_bucket: Rc::clone(host_bucket),
+            network_bucket: TokenBucket::for_network(),
             answers: Queue::new(),
             refusals: Queue::new(),
             last_error: RefCell::default(),
@@ -89,25 +96,30 @@ impl ListWriter {
     }
 
     /// Waits until the `addresses` of a listed name are open. Returns `false` if that has failed.
-    pub(crate) async fn open(self: &Rc<Self>, name: &str, addresses: &[IpAddr]) -> bool {
+    pub(crate) async fn open_addresses(self: &Rc<Self>, name: &str, addresses: &[IpAddr]) -> bool {
         if self.learner.reuse(name, addresses) {
             return true;
         }
         let answer = Answer { name: name.to_owned(), addresses: addresses.to_vec() };
-        matches!(timeout(MAX_LEARNING, self.answers.push(answer, Rc::clone(self).learn_all())).await, Ok(Ok(())))
+        let opened = self.answers.push(answer, Rc::clone(self).open_queued_addresses());
+        matches!(timeout(OPEN_TIMEOUT, opened).await, Ok(Ok(())))
     }
 
-    async fn learn_all(self: Rc<Self>) {
-        while self.answers.keeps_task() {
-            if !self.host_budget.delay().is_zero() && !self.own_budget.delay().is_zero() {
-                sleep(self.host_budget.delay()).await;
+    async fn open_queued_addresses(self: Rc<Self>) {
+        while self.answers.continue_task_unless_empty() {
+            // A token of either bucket is enough.
+            if !self.host_bucket.delay().is_zero() && !self.network_bucket.delay().is_zero() {
+                sleep(self.host_bucket.delay()).await;
             }
-            let (answers, queries) = self.take_turn();
+
+            let (answers, queries) = self.take_batch();
             let learner = Arc::clone(&self.learner);
             let transactions = self.worker.run(move || learner.learn(&answers)).await;
+
+            // A failed attempt counts as one transaction.
             for _ in 0..transactions.clone().unwrap_or(1) {
-                self.host_budget.spend();
-                self.own_budget.spend();
+                self.host_bucket.take_token();
+                self.network_bucket.take_token();
             }
             match transactions {
                 Ok(_) => queries.into_iter().for_each(|query| _ = query.send(())),
@@ -116,29 +128,31 @@ impl ListWriter {
         }
     }
 
-    /// Takes the answers for one turn. Short ones come first, so that one container's flood does not starve them.
-    fn take_turn(&self) -> (Vec<Answer>, Vec<oneshot::Sender<()>>) {
+    /// Takes the next batch of answers from the queue. Answers with few addresses come first, so that one container's
+    /// flood of large answers does not starve them.
+    fn take_batch(&self) -> (Vec<Answer>, Vec<oneshot::Sender<()>>) {
         let mut items = self.answers.items.borrow_mut();
         items.retain(|(_, query)| !query.is_closed());
         items.sort_by_key(|(answer, _)| answer.addresses.len());
         let mut count = 0;
         let mut addresses = 0;
-        while count < items.len() && addresses < ADDRESSES_PER_TURN {
+        while count < items.len() && addresses < ADDRESSES_PER_BATCH {
             addresses += items[count].0.addresses.len();
             count += 1;
         }
         items.drain(..count).unzip()
     }
 
-    /// Records a refused name. The query waits for that, because the resolver ends with the last container.
-    pub(crate) async fn record(self: &Rc<Self>, container: String, name: &str) {
+    /// Saves a refused name. The query waits for that, because the resolver ends with the last container.
+    pub(crate) async fn save_refusal(self: &Rc<Self>, container: String, name: &str) {
         let refusal =
             Refusal { container, destination: name.to_owned(), names: Vec::new(), count: 1, last: SystemTime::now() };
-        let _ = timeout(MAX_RECORDING, self.refusals.push(refusal, Rc::clone(self).record_all())).await;
+        let saved = self.refusals.push(refusal, Rc::clone(self).save_queued_refusals());
+        let _ = timeout(SAVE_TIMEOUT, saved).await;
     }
 
-    async fn record_all(self: Rc<Self>) {
-        while self.refusals.keeps_task() {
+    async fn save_queued_refusals(self: Rc<Self>) {
+        while self.refusals.continue_task_unless_empty() {
             let start = Instant::now();
             let (refusals, queries): (Vec<_>, Vec<_>) = self.refusals.items.take().into_iter().unzip();
             let learner = Arc::clone(&self.learner);
@@ -146,11 +160,12 @@ impl ListWriter {
                 self.warn_once("`cnm refused` will lack names", error);
             }
             drop(queries);
-            // A flood of refused names gets a fifth of a CPU.
-            sleep((start.elapsed() * 4).min(MAX_RECORDING / 2)).await;
+            // Pause four times as long as the batch took, so that a flood of refused names gets a fifth of a CPU.
+            sleep((start.elapsed() * 4).min(SAVE_TIMEOUT / 2)).await;
         }
     }
 
+    /// Logs an error, unless the previous error had the same errno.
     fn warn_once(&self, consequence: &str, error: KernelError) {
         if self.last_error.replace(Some(error.clone())).is_none_or(|last| last.errno != error.errno) {
             log::warn(format!("network {}: {error}; {consequence}", self.network));

@@ -85,7 +85,7 @@ pub(super) async fn open_addresses(lists: &[Rc<ListWriter>], query: &Query, resp
     let mut addresses: Vec<IpAddr> = if lists.is_empty() { Vec::new() } else { answer_addresses(response) };
     addresses.retain(|address| NamePattern::can_open(*address));
     for list in lists {
-        if !list.open(&query.name, &addresses).await {
+        if !list.open_addresses(&query.name, &addresses).await {
             return false;
         }
     }

@@ -17,9 +17,9 @@ use crate::firewall::host::HostFirewall;
 use crate::foreign::backends::{delete_accepts, forwardings};
 use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
 use crate::nftables::features::allow_lists::chains::{ExistingSources, Release};
-use crate::nftables::features::allow_lists::learned::{Pair, PairFile};
+use crate::nftables::features::allow_lists::learned::{AddressRecord, RecordFile};
 use crate::nftables::features::allow_lists::outer_host::OuterHost;
-use crate::nftables::features::allow_lists::{ALLOWED_LABEL, BASE, ListsId, MARKER, applied, chains, refusal_sets};
+use crate::nftables::features::allow_lists::{ALLOWED_LABEL, BASE, ListsId, MARKER, chains, refusal_sets, state_files};
 use crate::nftables::{RequiredObjects, owners, ruleset};
 
 /// What a name has between the [`ListsId`] and the hash of the lists.
@@ -61,7 +61,7 @@ impl WantedLists {
         let mut requests = vec![Request::Chain(INET, &version)];
         requests.extend(elements.iter().map(Request::Element));
         let mut replies = nft.ask(&requests)?.replies;
-        let is_applied = replies.remove(0).exists() && applied::has_hash(&id, &hash)?;
+        let is_applied = replies.remove(0).exists() && state_files::has_hash(&id, &hash)?;
         let mut device_steps = Vec::new();
         let mut is_device_taken = false;
         for (element, reply) in elements.into_iter().zip(replies) {
@@ -73,14 +73,15 @@ impl WantedLists {
         Ok(Self { id, version, outer_host, sources, is_applied, device_steps, is_device_taken, _lock: lock })
     }
 
-    /// Reads the learned pairs whose names are still listed. Without saved lists, any file is from earlier containers.
-    fn read_pairs(&self, lists: &AllowLists) -> Result<Vec<Pair>, KernelError> {
-        if !lists.has_names() || applied::read(&self.id)?.is_none() {
+    /// Reads the learned records whose names are still listed. If the network has no saved lists, its file of records
+    /// is left from earlier containers, and does not count.
+    fn read_records(&self, lists: &AllowLists) -> Result<Vec<AddressRecord>, KernelError> {
+        if !lists.has_names() || state_files::read_lists(&self.id)?.is_none() {
             return Ok(Vec::new());
         }
-        let mut pairs = PairFile::read(&self.id)?.pairs;
-        pairs.retain(|(name, _)| lists.to.as_ref().is_some_and(|list| list.has_name(name)));
-        Ok(pairs)
+        let mut records = RecordFile::read(&self.id)?.records;
+        records.retain(|(name, _)| lists.to.as_ref().is_some_and(|list| list.has_name(name)));
+        Ok(records)
     }
 
     /// Returns the subnets of the network's containers.
@@ -90,14 +91,14 @@ impl WantedLists {
 
     fn describe(&self, restriction: &Restriction, release: Release) -> Result<PrivateTable, KernelError> {
         let subnets = self.subnets(restriction);
-        let pairs = self.read_pairs(&restriction.lists)?;
+        let records = self.read_records(&restriction.lists)?;
         chains::describe(
             &self.id,
             &self.version,
             &restriction.lists,
             subnets,
             self.outer_host.as_ref(),
-            &pairs,
+            &records,
             release,
         )
     }
@@ -128,8 +129,8 @@ impl WantedLists {
         self.add_device(nft)?;
         // Without their label, the open connections meet the new lists with their next packet.
         Conntrack::open()?.clear_label(ALLOWED_LABEL)?;
-        PairFile::empty(&self.id).replace(self.read_pairs(lists)?)?;
-        applied::write(&self.id, lists, &self.version)?;
+        RecordFile::empty(&self.id).replace(self.read_records(lists)?)?;
+        state_files::write_lists(&self.id, lists, &self.version)?;
 
         let is_outdated = |name: &str| name.starts_with(&any_version) && !name.starts_with(&self.version);
         let mut steps = plan_deletions(nft, INET, is_outdated)?;
@@ -171,7 +172,7 @@ impl HostFirewall {
         let nft = self.nft_for_allow_lists()?;
         let wanted = WantedLists::look_up(nft, &attachment.network, restriction)?;
         if let Some(bypass) = &restriction.bypass
-            && applied::read(&wanted.id)?.is_none()
+            && state_files::read_lists(&wanted.id)?.is_none()
         {
             return Err(KernelError::other("apply the new lists", format!("{bypass}; remove them from the file")));
         }
@@ -195,7 +196,7 @@ impl HostFirewall {
         }
         match new_objects {
             Some(objects) => {
-                let has_running_containers = is_repair || applied::read(&wanted.id)?.is_some();
+                let has_running_containers = is_repair || state_files::read_lists(&wanted.id)?.is_some();
                 wanted.apply(nft, &objects, &restriction.lists)?;
                 if has_running_containers {
                     resets::provoke_packets(&Vec::from_iter(wanted.subnets(restriction)))?;
@@ -221,7 +222,7 @@ impl HostFirewall {
             let (Some(device), Some(nft)) = (unrestricted_device(intents), self.nft()?) else { return Ok(Vec::new()) };
             let mut has_lists = !find_markers(&nft.shared_elements(&CHAIN_OWNERS)?, attachment, device).is_empty();
             for id in possible_ids(attachment, device) {
-                has_lists |= applied::read(&id)?.is_some();
+                has_lists |= state_files::read_lists(&id)?.is_some();
             }
             let difference = "the firewall has allow-lists from another configuration of the network";
             return Ok(if has_lists { vec![difference.into()] } else { Vec::new() });
@@ -261,9 +262,9 @@ impl HostFirewall {
     /// After a flush, running containers have no lists in the kernel, and a repair may need the files. So they stay
     /// while cnm has a link for one of the network's containers. The last DEL of cnm's main plugin deletes them.
     pub(super) fn delete_unused_list_files(&mut self, network: &str) -> Result<(), KernelError> {
-        for id in applied::list_ids(network)? {
+        for id in state_files::list_ids(network)? {
             if !self.has_lists(&id)? && (self.list_links)(network_group(network))?.is_empty() {
-                applied::delete(&id.0)?;
+                state_files::delete(&id.0)?;
             }
         }
         Ok(())
@@ -271,17 +272,17 @@ impl HostFirewall {
 
     /// Deletes the files of an empty network, unless the kernel has its lists for a container that is starting.
     pub(super) fn delete_list_files(&mut self, network: &str) -> Result<(), KernelError> {
-        for id in applied::list_ids(network)? {
+        for id in state_files::list_ids(network)? {
             if self.has_lists(&id)? {
                 return Ok(());
             }
         }
-        applied::delete(&OwnerTag::network_hash(network))
+        state_files::delete(&OwnerTag::network_hash(network))
     }
 
     /// See [`refusal_sets::save`]. Ignores errors, because DEL must work even with a full disk.
     pub(super) fn save_refusals_of(&mut self, network: &str, name_of: &dyn Fn(&str) -> Option<String>) {
-        for id in applied::list_ids(network).unwrap_or_default() {
+        for id in state_files::list_ids(network).unwrap_or_default() {
             let _ = self.required_nft().and_then(|nft| refusal_sets::save(nft, &id, name_of));
         }
     }
@@ -308,7 +309,7 @@ impl HostFirewall {
             let is_marker = |chain_owner: &Element| markers.contains(chain_owner);
             ruleset::delete_owner_elements(self.required_nft()?, &is_marker, &delete_accepts(&attachment.network))?;
         }
-        possible_ids(attachment, device).iter().try_for_each(applied::delete_lists)
+        possible_ids(attachment, device).iter().try_for_each(state_files::delete_lists)
     }
 }
 

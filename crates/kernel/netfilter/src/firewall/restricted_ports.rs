@@ -8,7 +8,7 @@ use model::{AttachmentId, Intent, KernelError, KernelNames, RuleAction};
 use crate::conntrack::Conntrack;
 use crate::firewall::host::HostFirewall;
 use crate::nftables::features::allow_lists::ALLOWED_LABEL;
-use crate::nftables::features::allow_lists::host_ports::{self, PORTS_BASE, PortRules};
+use crate::nftables::features::allow_lists::host_ports::{self, HostPortRules, PORTS_BASE};
 use crate::nftables::{RequiredObjects, ports, ruleset};
 use crate::redirection::Redirection;
 
@@ -27,7 +27,7 @@ impl HostFirewall {
 
         // `portmap` may have other ports than in an earlier ADD, whereas `firewall` has read them from the kernel.
         let may_differ = intents.iter().any(|intent| matches!(intent, Intent::Publish(_)));
-        let is_missing = !rules.exist(nft)?;
+        let is_missing = !rules.is_installed(nft)?;
         if is_missing || may_differ {
             rules.install(nft)?;
         }
@@ -44,7 +44,7 @@ impl HostFirewall {
     ) -> Result<Vec<String>, KernelError> {
         let Some(rules) = self.describe_port_rules(attachment, intents)? else { return Ok(Vec::new()) };
         if self.is_internal(&rules.device)? {
-            self.has_outdated_lists |= rules.has_any(self.required_nft()?)?;
+            self.has_outdated_lists |= rules.has_any_entry(self.required_nft()?)?;
             return Ok(Vec::new());
         }
         let nft = self.required_nft()?;
@@ -52,7 +52,7 @@ impl HostFirewall {
             self.has_outdated_lists = true;
             return Ok(Vec::new());
         }
-        if !rules.exist(nft)? {
+        if !rules.is_installed(nft)? {
             return Ok(vec!["the rules that apply allowFrom to the published ports are missing".into()]);
         }
         ruleset::compare(nft, &RequiredObjects::of_bases(&[&PORTS_BASE]))
@@ -68,7 +68,7 @@ impl HostFirewall {
         &mut self,
         attachment: &AttachmentId,
         intents: &[Intent],
-    ) -> Result<Option<PortRules>, KernelError> {
+    ) -> Result<Option<HostPortRules>, KernelError> {
         let mut device = None;
         let mut redirections = Vec::new();
         for intent in intents {
@@ -89,7 +89,7 @@ impl HostFirewall {
             && let Some(device) = device
             && let Some(nft) = self.nft()?
         {
-            return PortRules::describe(nft, attachment, device, &redirections);
+            return HostPortRules::describe(nft, attachment, device, &redirections);
         }
         Ok(None)
     }

@@ -15,7 +15,7 @@ use nf_tables::definition::INET;
 use nf_tables::private_table::PrivateTable;
 use nf_tables::wire::{Nft, Operator, Request, Rule, Selector, SetOperation, Verdict};
 
-use super::learned::{NameGroup, Pair};
+use super::learned::{AddressRecord, NameGroup};
 use super::outer_host::OuterHost;
 use super::sets::ListSets;
 use super::{ALLOWED_LABEL, FORGED_LABEL, INTERFACES, ListsId, REFUSE_CHAIN, accept_allowed, refusal_sets};
@@ -84,7 +84,7 @@ pub(crate) fn describe(
     lists: &AllowLists,
     subnets: BTreeSet<IpNet>,
     outer_host: Option<&OuterHost>,
-    pairs: &[Pair],
+    records: &[AddressRecord],
     release: Release,
 ) -> Result<PrivateTable, KernelError> {
     let mut sets = ListSets::new(version);
@@ -92,7 +92,7 @@ pub(crate) fn describe(
     if let Some(list) = &lists.to {
         let list = &outer_host.map_or_else(|| list.clone(), |host| host.expand_host_entries(list));
         let not_public = if release == Release::Former { &NOT_PUBLIC[1..] } else { NOT_PUBLIC };
-        sets.add_names(list, pairs);
+        sets.add_names(list, records);
         let internet = internet_rules(&mut sets, list, outer_host, not_public);
         to = [internet.through_router, entry_rules(&mut sets, list)?, internet.tunnels_and_responses].concat();
         to.extend(subnets.iter().copied().map(allow_gateway_pings));

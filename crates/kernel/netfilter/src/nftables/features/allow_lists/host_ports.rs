@@ -1,10 +1,12 @@
-//! Applies a network's `allowFrom` to the host ports that its containers publish, wherever these ports lead.
+//! Applies a network's `allowFrom` to the host ports that its containers publish.
 //!
-//! A runtime publishes a port in each of a container's networks, and only one of them gets the connections. That may be
-//! a network without a list, or of another driver. So a connection is recognised by its original destination.
+//! A runtime publishes a port in each of a container's networks, but DNAT sends the connections to only one of them.
+//! That may be a network without a list, or of another driver, so a client could bypass the list. These rules therefore
+//! recognise a connection by its destination before DNAT, and jump to the list of each network that publishes the port.
 //!
-//! A single port is an element of a map. The rest are rules in [`PORTS_CHAIN`]: ranges, ports at one address, and a
-//! port's second list. Both have their attachment's comment.
+//! Each range of an attachment's ports has one *entry*, with the attachment's comment. For a single port at all
+//! addresses, the entry is an element of a verdict map. It is a rule in [`PORTS_CHAIN`] if the maps cannot hold it: for
+//! several ports, for a port at one address, and for a port whose element belongs to another attachment.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,6 +24,7 @@ use crate::nftables::definition::Base;
 use crate::nftables::port_maps::TO_HOST_LABEL;
 use crate::redirection::Redirection;
 
+/// The chain with the entries that are rules.
 pub(super) const PORTS_CHAIN: &str = "allow-ports";
 
 static TCP_PORTS: Set = map("allow_tcp_ports", &[DataType::Port]);
@@ -31,7 +34,7 @@ static MAPS: [(Protocol, &Set); 2] = [(Protocol::Tcp, &TCP_PORTS), (Protocol::Ud
 /// The most rules in one transaction, which must fit into the socket's buffer.
 const RULES_PER_TRANSACTION: usize = 128;
 
-/// The chains that lead to [`PORTS_CHAIN`].
+/// The base chains, which look up each connection to a published port in the maps and in [`PORTS_CHAIN`].
 pub(crate) static PORTS_BASE: Base = Base {
     sets: &[&INTERFACES, &TCP_PORTS, &UDP_PORTS],
     empty_chains: &[PORTS_CHAIN],
@@ -62,16 +65,18 @@ pub(crate) static PORTS_BASE: Base = Base {
     ..BASE
 };
 
-/// Consecutive host ports at one address, or at all addresses of both families: another network may have IPv6.
-struct PortRange {
+/// Consecutive ports of the host.
+struct HostPortRange {
     protocol: Protocol,
+    /// `None` means all addresses of both families, because another of the container's networks may have IPv6.
     host: Option<IpAddr>,
     first: u16,
     last: u16,
 }
 
-impl PortRange {
-    fn cover(ports: &[Redirection]) -> Vec<Self> {
+impl HostPortRange {
+    /// Merges consecutive ports into ranges. Skips the ports at loopback addresses, which only the host reaches.
+    fn merge(ports: &[Redirection]) -> Vec<Self> {
         let forwarded = ports.iter().filter(|port| !port.host.is_some_and(|host| host.is_loopback()));
         let sorted = BTreeSet::from_iter(forwarded.map(|port| (port.protocol, port.host, port.port)));
         let mut ranges: Vec<Self> = Vec::new();
@@ -86,12 +91,16 @@ impl PortRange {
         ranges
     }
 
-    fn to_key(&self) -> Option<Element> {
+    /// Returns the map element for a single port at all addresses, without a verdict. `None` for any other range.
+    fn to_map_element(&self) -> Option<Element> {
         let (_, map) = MAPS.iter().find(|(protocol, _)| *protocol == self.protocol)?;
-        let is_single = self.first == self.last && self.host.is_none();
-        is_single.then(|| Element { key: self.first.to_be_bytes().into(), ..Element::new(map, Key::default()) })
+        if self.first != self.last || self.host.is_some() {
+            return None;
+        }
+        Some(Element { key: self.first.to_be_bytes().into(), ..Element::new(map, Key::default()) })
     }
 
+    /// Returns a rule that matches the connections to these ports, without a verdict.
     fn to_match(&self) -> Rule {
         let rule = match_range(model::PortRange { protocol: self.protocol, first: self.first, last: self.last });
         match self.host {
@@ -101,18 +110,18 @@ impl PortRange {
     }
 }
 
-/// The rules for one attachment's host ports.
-pub(crate) struct PortRules {
+/// The entries for one attachment's host ports, and the chain to which they jump.
+pub(crate) struct HostPortRules {
     /// The host's interface to the attachment.
     pub(crate) device: String,
     tag: OwnerTag,
     comment: String,
-    ranges: Vec<PortRange>,
-    /// The network's chain that all its ports lead to.
+    ranges: Vec<HostPortRange>,
+    /// The network's chain `allow-ID-ports`, which jumps on to its `allowFrom`.
     chain: Chain,
 }
 
-impl PortRules {
+impl HostPortRules {
     /// Describes the rules for `ports`. Returns `None` unless the kernel has an `allowFrom` for the interface `device`.
     pub(crate) fn describe(
         nft: &mut Nft,
@@ -122,17 +131,21 @@ impl PortRules {
     ) -> Result<Option<Self>, KernelError> {
         let key = Element::new(&CHAINS_BY_OUTPUT, Key::default().ifname(device));
         let Some(jump) = nft.ask(&[Request::Element(&key)])?.replies.remove(0).element() else { return Ok(None) };
+        // The id of the lists depends on whether `device` is a bridge. Take the id whose chain the kernel jumps to.
         let ids = [Some(device), None].map(|bridge| ListsId::new(&attachment.network, bridge));
         let Some(id) = ids.iter().find(|id| id.device_elements(device).contains(&jump)) else { return Ok(None) };
+
         let list = id.name(ALLOW_FROM.name);
-        let ranges = PortRange::cover(ports);
+        let ranges = HostPortRange::merge(ports);
         if ranges.is_empty() || nft.rules(INET, &list)?.is_empty() {
             return Ok(None);
         }
 
-        let elsewhere =
+        // The network's own chains check the connections that enter or leave it.
+        let in_other_network =
             Rule::default().not_in(&[Selector::IIFNAME], id.interfaces()).not_in(&[Selector::OIFNAME], id.interfaces());
-        let check = elsewhere.verdict(Verdict::Jump(list)).comment("check a client that is led to another network");
+        let check =
+            in_other_network.verdict(Verdict::Jump(list)).comment("check a client that is led to another network");
         let chain = Chain { table: INET, name: id.name("ports"), hook: None, rules: vec![check] };
         Ok(Some(Self {
             device: device.to_owned(),
@@ -143,31 +156,33 @@ impl PortRules {
         }))
     }
 
-    /// Whether any of the network's containers has got such rules.
+    /// Whether the network's chain exists. It is created with the first entry of any of its containers.
     pub(crate) fn has_chain(&self, nft: &mut Nft) -> Result<bool, KernelError> {
         Ok(nft.ask(&[Request::Chain(INET, &self.chain.name)])?.replies[0].exists())
     }
 
-    /// Whether the attachment has any such rule or element.
-    pub(crate) fn has_any(&self, nft: &mut Nft) -> Result<bool, KernelError> {
-        Ok(!self.plan_own_deletion(nft)?.is_empty())
+    /// Whether the kernel has any entry of the attachment.
+    pub(crate) fn has_any_entry(&self, nft: &mut Nft) -> Result<bool, KernelError> {
+        Ok(!self.plan_entry_deletion(nft)?.is_empty())
     }
 
-    pub(crate) fn exist(&self, nft: &mut Nft) -> Result<bool, KernelError> {
+    /// Whether the kernel has the expected number of entries, and of rules in the network's chain.
+    pub(crate) fn is_installed(&self, nft: &mut Nft) -> Result<bool, KernelError> {
         Ok(nft.rules(INET, &self.chain.name)?.len() == self.chain.rules.len()
-            && self.plan_own_deletion(nft)?.len() == self.ranges.len())
+            && self.plan_entry_deletion(nft)?.len() == self.ranges.len())
     }
 
-    fn plan_own_deletion(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
+    /// Returns one step for each of the attachment's entries in the kernel.
+    fn plan_entry_deletion(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
         plan_deletion(nft, |comment, _| OwnerTag::read(comment).as_ref() == Some(&self.tag))
     }
 
-    /// Replaces the attachment's rules and elements. [`PORTS_BASE`] must exist.
+    /// Replaces the attachment's entries. [`PORTS_BASE`] must exist.
     pub(crate) fn install(&self, nft: &mut Nft) -> Result<(), KernelError> {
         for (index, ranges) in self.ranges.chunks(RULES_PER_TRANSACTION).enumerate() {
             nft.transact(|nft| {
                 let generation = nft.generation()?;
-                let mut steps = if index == 0 { self.plan_own_deletion(nft)? } else { Vec::new() };
+                let mut steps = if index == 0 { self.plan_entry_deletion(nft)? } else { Vec::new() };
                 if nft.rules(INET, &self.chain.name)?.len() != self.chain.rules.len() {
                     steps.push(Step::EnsureChain(INET, self.chain.name.clone()));
                     steps.extend(self.chain.replace_rules());
@@ -181,9 +196,10 @@ impl PortRules {
         Ok(())
     }
 
-    fn plan_range(&self, nft: &mut Nft, range: &PortRange) -> Result<Step, KernelError> {
+    /// Returns the step that adds the entry for `range`.
+    fn plan_range(&self, nft: &mut Nft, range: &HostPortRange) -> Result<Step, KernelError> {
         let jump = Verdict::Jump(self.chain.name.clone());
-        if let Some(key) = range.to_key() {
+        if let Some(key) = range.to_map_element() {
             let existing = nft.ask(&[Request::Element(&key)])?.replies.remove(0).element();
             if existing.is_none_or(|element| OwnerTag::read(&element.comment).as_ref() == Some(&self.tag)) {
                 return Ok(Step::AddElement(Element { verdict: Some(jump), comment: self.comment.clone(), ..key }));
@@ -193,7 +209,7 @@ impl PortRules {
     }
 }
 
-/// Deletes the rules and elements of the attachments that `select` accepts.
+/// Deletes the entries of the attachments that `select` accepts.
 pub(crate) fn delete(nft: &mut Nft, select: impl Fn(&OwnerTag) -> bool) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let view = nft.ask(&[Request::Chain(INET, PORTS_CHAIN)])?;
@@ -205,7 +221,7 @@ pub(crate) fn delete(nft: &mut Nft, select: impl Fn(&OwnerTag) -> bool) -> Resul
     })
 }
 
-/// Returns the steps that delete rules and elements. `select` gets the comment of each, and the chain that it jumps to.
+/// Returns the steps that delete entries. `select` gets the comment of each, and the chain that it jumps to.
 pub(super) fn plan_deletion(nft: &mut Nft, select: impl Fn(&str, &str) -> bool) -> Result<Vec<Step>, KernelError> {
     let mut elements = nft.elements(&MAPS.map(|(_, map)| map))?;
     elements.retain(|element| select(&element.comment, element.target().unwrap_or_default()));

@@ -1,6 +1,6 @@
 //! The addresses that a network has learned for the names in `allowTo`, and the sets that follow from them.
 //!
-//! Their file has a line `NAME ADDRESS` for each pair. Its writers hold [`system::lock::lock_learned_addresses`].
+//! Their file has a line `NAME ADDRESS` for each record. Its writers hold [`system::lock::lock_learned_addresses`].
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -14,33 +14,37 @@ use nf_tables::definition::set;
 use nf_tables::wire::{DataType, Element, Key, Set, intern};
 use system::file::{self, Access, Durability};
 
-use super::{ListsId, applied};
+use super::{ListsId, state_files};
 
-/// A queried name, and an address that the resolver has given for it.
-pub(crate) type Pair = (String, IpAddr);
+/// An A or AAAA record: a queried name, and an address that the resolver has given for it.
+pub(crate) type AddressRecord = (String, IpAddr);
 
 /// Returns the names that a network has learned, each with an address.
 pub fn learned_addresses(network: &str) -> Result<Vec<(String, IpAddr)>, KernelError> {
-    let mut pairs = Vec::new();
-    for id in applied::list_ids(network)? {
-        pairs.extend(PairFile::read(&id)?.pairs);
+    let mut records = Vec::new();
+    for id in state_files::list_ids(network)? {
+        records.extend(RecordFile::read(&id)?.records);
     }
-    Ok(pairs)
+    Ok(records)
 }
 
 /// The content of a network's file.
 #[derive(Debug)]
-pub(crate) struct PairFile {
+pub(crate) struct RecordFile {
     path: PathBuf,
-    /// The pairs, in the order in which they were learned.
-    pub(crate) pairs: Vec<Pair>,
+    /// The records, in the order in which they were learned.
+    pub(crate) records: Vec<AddressRecord>,
     /// The length of the complete lines. A line that a full disk has cut off could name another address.
     length: u64,
 }
 
-impl PairFile {
+impl RecordFile {
     pub(crate) fn empty(id: &ListsId) -> Self {
-        Self { path: applied::path_of(id).with_file_name(format!("{}.learned", id.0)), pairs: Vec::new(), length: 0 }
+        Self {
+            path: state_files::lists_path(id).with_file_name(format!("{}.learned", id.0)),
+            records: Vec::new(),
+            length: 0,
+        }
     }
 
     pub(crate) fn read(id: &ListsId) -> Result<Self, KernelError> {
@@ -52,8 +56,8 @@ impl PairFile {
         bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1));
         let text = String::from_utf8_lossy(&bytes);
         let fields = text.lines().filter_map(|line| line.split_once(' '));
-        let pairs = fields.filter_map(|(name, address)| Some((name.to_owned(), address.parse().ok()?))).collect();
-        Ok(Self { pairs, length: bytes.len() as u64, ..file })
+        let records = fields.filter_map(|(name, address)| Some((name.to_owned(), address.parse().ok()?))).collect();
+        Ok(Self { records, length: bytes.len() as u64, ..file })
     }
 
     /// Whether the file has another length than when it was read. The plugin only ever shortens it.
@@ -61,8 +65,8 @@ impl PairFile {
         fs::metadata(&self.path).map_or(0, |metadata| metadata.len()) != self.length
     }
 
-    pub(crate) fn append(&mut self, pairs: &[Pair]) -> Result<(), KernelError> {
-        let text = format(pairs);
+    pub(crate) fn append(&mut self, records: &[AddressRecord]) -> Result<(), KernelError> {
+        let text = format(records);
         let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&self.path);
         let written = file.and_then(|file| {
             file.set_len(self.length)?;
@@ -70,21 +74,21 @@ impl PairFile {
         });
         written.map_err(|error| self.write_error(&error))?;
         self.length += text.len() as u64;
-        self.pairs.extend_from_slice(pairs);
+        self.records.extend_from_slice(records);
         Ok(())
     }
 
-    pub(crate) fn replace(&mut self, pairs: Vec<Pair>) -> Result<(), KernelError> {
-        let text = format(&pairs);
+    pub(crate) fn replace(&mut self, records: Vec<AddressRecord>) -> Result<(), KernelError> {
+        let text = format(&records);
         let temporary = self.path.with_extension("learned.new");
-        let written = if pairs.is_empty() {
+        let written = if records.is_empty() {
             file::remove(&self.path)
         } else {
             file::replace(&self.path, &temporary, text.as_bytes(), Access::Private, Durability::Volatile)
         };
         written.map_err(|error| self.write_error(&error))?;
         self.length = text.len() as u64;
-        self.pairs = pairs;
+        self.records = records;
         Ok(())
     }
 
@@ -93,8 +97,8 @@ impl PairFile {
     }
 }
 
-fn format(pairs: &[Pair]) -> String {
-    pairs.iter().map(|(name, address)| format!("{name} {address}\n")).collect()
+fn format(records: &[AddressRecord]) -> String {
+    records.iter().map(|(name, address)| format!("{name} {address}\n")).collect()
 }
 
 /// The names of a list that share a set for each address family.
@@ -123,10 +127,10 @@ impl NameGroup {
     }
 }
 
-/// Returns the elements that `pairs` give the sets of a list, each once.
-pub(crate) fn elements(version: &str, list: &AllowList, pairs: &[Pair]) -> Vec<Element> {
+/// Returns the elements that `records` give the sets of a list, each once.
+pub(crate) fn elements(version: &str, list: &AllowList, records: &[AddressRecord]) -> Vec<Element> {
     let mut members = BTreeSet::new();
-    for (name, address) in pairs {
+    for (name, address) in records {
         members.extend(list.entries_for(name).map(|entry| (NameGroup::of(entry), *address)));
     }
     let to_element = |(group, address): (NameGroup, IpAddr)| {

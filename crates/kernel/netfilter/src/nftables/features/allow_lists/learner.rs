@@ -12,11 +12,11 @@ use nf_tables::private_table::plan_elements;
 use nf_tables::wire::{Nft, Request, Step};
 use system::lock::lock_learned_addresses;
 
-use super::applied::{self, SavedLists};
-use super::learned::{self, NameGroup, Pair, PairFile};
+use super::learned::{self, AddressRecord, NameGroup, RecordFile};
+use super::state_files::{self, SavedLists};
 
-/// The most pairs that a network keeps.
-const MAX_PAIRS: usize = 10_000;
+/// The most records that a network keeps.
+const MAX_RECORDS: usize = 10_000;
 /// The most elements in one transaction, which must fit into the socket's buffer.
 const ELEMENTS_PER_TRANSACTION: usize = 1000;
 
@@ -42,7 +42,7 @@ type AnswerTimes = HashMap<String, HashMap<IpAddr, Instant>>;
 pub struct Learner {
     /// The lists as they were read.
     pub saved: SavedLists,
-    /// The pairs that this process has found open.
+    /// The records that this process has found open.
     open: Mutex<AnswerTimes>,
     files: Mutex<Option<Files>>,
 }
@@ -54,8 +54,8 @@ struct Files {
     content: Vec<u8>,
     version: String,
     list: AllowList,
-    file: PairFile,
-    pairs: HashSet<Pair>,
+    file: RecordFile,
+    records: HashSet<AddressRecord>,
 }
 
 impl Learner {
@@ -73,31 +73,31 @@ impl Learner {
         addresses.iter().all(|address| times.get_mut(address).map(|time| *time = now).is_some())
     }
 
-    /// Saves the answers' new pairs, and adds them to the sets. Returns the number of transactions.
+    /// Saves the answers' new records, and adds them to the sets. Returns the number of transactions.
     pub fn learn(&self, answers: &[Answer]) -> Result<usize, KernelError> {
         let _lock = lock_learned_addresses(self.saved.id.network_hash())?;
         let mut files = lock(&self.files);
         self.refresh(&mut files)?;
         let Some(files) = &mut *files else { return Ok(0) };
 
-        let mut pairs = Vec::new();
+        let mut records = Vec::new();
         for answer in answers.iter().filter(|answer| files.list.has_name(&answer.name)) {
-            pairs.extend(answer.addresses.iter().map(|address| (answer.name.clone(), *address)));
+            records.extend(answer.addresses.iter().map(|address| (answer.name.clone(), *address)));
         }
-        pairs.sort_unstable();
-        pairs.dedup();
-        let new_pairs = Vec::from_iter(pairs.iter().filter(|pair| !files.pairs.contains(pair)).cloned());
-        let transactions = if files.pairs.len() + new_pairs.len() > MAX_PAIRS {
-            self.make_room(files, &pairs)?;
+        records.sort_unstable();
+        records.dedup();
+        let new_records = Vec::from_iter(records.iter().filter(|record| !files.records.contains(record)).cloned());
+        let transactions = if files.records.len() + new_records.len() > MAX_RECORDS {
+            self.make_room(files, &records)?;
             commit(|nft| files.plan_all(nft))?
         } else {
-            files.file.append(&new_pairs)?;
-            files.pairs.extend(new_pairs);
-            commit(|nft| files.plan_missing(nft, &pairs))?
+            files.file.append(&new_records)?;
+            files.records.extend(new_records);
+            commit(|nft| files.plan_missing(nft, &records))?
         };
 
         let mut open = lock(&self.open);
-        for (name, address) in pairs {
+        for (name, address) in records {
             open.entry(name).or_default().insert(address, Instant::now());
         }
         Ok(transactions)
@@ -106,27 +106,27 @@ impl Learner {
     /// Reads the files again if the plugin has changed them while a query was under way.
     fn refresh(&self, files: &mut Option<Files>) -> Result<(), KernelError> {
         let id = &self.saved.id;
-        let content = applied::read(id)?.unwrap_or_default();
+        let content = state_files::read_lists(id)?.unwrap_or_default();
         if files.as_ref().is_some_and(|files| files.content == content && !files.file.has_changed()) {
             return Ok(());
         }
         *files = None;
         lock(&self.open).clear();
-        if let Some(SavedLists { lists, version, .. }) = SavedLists::of(id)? {
-            let file = PairFile::read(id)?;
-            let pairs = file.pairs.iter().cloned().collect();
-            *files = Some(Files { content, version, list: lists.to.unwrap_or_default(), file, pairs });
+        if let Some(SavedLists { lists, version, .. }) = SavedLists::read_by_id(id)? {
+            let file = RecordFile::read(id)?;
+            let records = file.records.iter().cloned().collect();
+            *files = Some(Files { content, version, list: lists.to.unwrap_or_default(), file, records });
         }
         Ok(())
     }
 
-    /// Replaces the file with one that has the sorted `needed` pairs, and only some of the others.
-    fn make_room(&self, files: &mut Files, needed: &[Pair]) -> Result<(), KernelError> {
-        let mut others = files.file.pairs.clone();
-        others.retain(|pair| needed.binary_search(pair).is_err());
-        // Lock for each pair, so that the thread that answers all networks does not wait for the whole sort.
+    /// Replaces the file with one that has the sorted `needed` records, and only some of the others.
+    fn make_room(&self, files: &mut Files, needed: &[AddressRecord]) -> Result<(), KernelError> {
+        let mut others = files.file.records.clone();
+        others.retain(|record| needed.binary_search(record).is_err());
+        // Lock for each record, so that the thread that answers all networks does not wait for the whole sort.
         others.sort_by_cached_key(|(name, address)| lock(&self.open).get(name)?.get(address).copied());
-        let (mut kept, dropped) = evict(&files.list, others, MAX_PAIRS.saturating_sub(needed.len()));
+        let (mut kept, dropped) = evict(&files.list, others, MAX_RECORDS.saturating_sub(needed.len()));
         for (name, address) in dropped {
             let mut open = lock(&self.open);
             if open.get_mut(&name).is_some_and(|times| times.remove(&address).is_some() && times.is_empty()) {
@@ -136,25 +136,25 @@ impl Learner {
 
         kept.extend_from_slice(needed);
         files.file.replace(kept)?;
-        files.pairs = files.file.pairs.iter().cloned().collect();
+        files.records = files.file.records.iter().cloned().collect();
         Ok(())
     }
 }
 
 impl Files {
-    /// Plans the elements of `pairs` that the kernel lacks. Names often share their addresses.
-    fn plan_missing(&self, nft: &mut Nft, pairs: &[Pair]) -> Result<Vec<Step>, KernelError> {
-        let elements = learned::elements(&self.version, &self.list, pairs);
+    /// Plans the elements of `records` that the kernel lacks. Names often share their addresses.
+    fn plan_missing(&self, nft: &mut Nft, records: &[AddressRecord]) -> Result<Vec<Step>, KernelError> {
+        let elements = learned::elements(&self.version, &self.list, records);
         let replies = nft.ask(&Vec::from_iter(elements.iter().map(Request::Element)))?.replies;
         let missing = elements.into_iter().zip(replies).filter(|(_, reply)| !reply.exists());
         Ok(missing.map(|(element, _)| Step::AddElement(element)).collect())
     }
 
-    /// Plans the steps that give the sets exactly the file's pairs.
+    /// Plans the steps that give the sets exactly the file's records.
     fn plan_all(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
         let groups = NameGroup::all(&self.list).into_iter();
         let sets = Vec::from_iter(groups.flat_map(|group| Family::BOTH.map(|family| group.set(&self.version, family))));
-        Ok(plan_elements(nft.elements(&sets)?, &learned::elements(&self.version, &self.list, &self.file.pairs)))
+        Ok(plan_elements(nft.elements(&sets)?, &learned::elements(&self.version, &self.list, &self.file.records)))
     }
 }
 
@@ -179,19 +179,20 @@ fn commit(plan: impl FnOnce(&mut Nft) -> Result<Vec<Step>, KernelError>) -> Resu
     Ok(steps.len().div_ceil(ELEMENTS_PER_TRANSACTION))
 }
 
-/// Splits `pairs`, whose oldest come first, into at most `limit` that stay, and the rest. The entry with the most pairs
-/// loses its older half, so that an object store does not push out a quiet name.
-fn evict(list: &AllowList, pairs: Vec<Pair>, limit: usize) -> (Vec<Pair>, Vec<Pair>) {
-    let excess = pairs.len().saturating_sub(limit);
-    let mut by_entry = BTreeMap::<_, Vec<Pair>>::new();
-    for pair in pairs {
-        let entry = list.entries_for(&pair.0).next();
-        by_entry.entry(entry).or_default().push(pair);
+/// Splits `records`, whose oldest come first, into at most `limit` that stay, and the rest. The list's entry with the
+/// most records loses the older half of them. So an object store with thousands of addresses does not push out a name
+/// that is seldom queried.
+fn evict(list: &AllowList, records: Vec<AddressRecord>, limit: usize) -> (Vec<AddressRecord>, Vec<AddressRecord>) {
+    let excess = records.len().saturating_sub(limit);
+    let mut by_entry = BTreeMap::<_, Vec<AddressRecord>>::new();
+    for record in records {
+        let entry = list.entries_for(&record.0).next();
+        by_entry.entry(entry).or_default().push(record);
     }
 
     let mut dropped = by_entry.remove(&None).unwrap_or_default();
     while dropped.len() < excess
-        && let Some(largest) = by_entry.values_mut().max_by_key(|pairs| pairs.len())
+        && let Some(largest) = by_entry.values_mut().max_by_key(|records| records.len())
     {
         dropped.extend(largest.drain(..largest.len().div_ceil(2)));
     }
@@ -207,11 +208,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_entry_with_the_most_pairs_loses_its_older_half() {
+    fn the_entry_with_the_most_records_loses_its_older_half() {
         let list = AllowList::parse_option("allowTo", "quiet.store.example,*.store.example").unwrap();
-        let pair = |label: &str| (format!("{label}.store.example"), IpAddr::from([203, 0, 113, 1]));
-        let (kept, dropped) = evict(&list, ["quiet", "a", "b", "c", "d"].map(pair).into(), 4);
-        assert_eq!(kept, ["quiet", "c", "d"].map(pair));
-        assert_eq!(dropped, ["a", "b"].map(pair));
+        let record = |label: &str| (format!("{label}.store.example"), IpAddr::from([203, 0, 113, 1]));
+        let (kept, dropped) = evict(&list, ["quiet", "a", "b", "c", "d"].map(record).into(), 4);
+        assert_eq!(kept, ["quiet", "c", "d"].map(record));
+        assert_eq!(dropped, ["a", "b"].map(record));
     }
 }

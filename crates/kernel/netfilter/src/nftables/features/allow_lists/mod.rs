@@ -6,16 +6,17 @@
 //! - An empty [`MARKER`] chain for each interface has the owners. The other objects are deleted with their last marker,
 //!   and the base chains with the host's last marker.
 
-pub(crate) mod applied;
 pub(crate) mod chains;
 pub(crate) mod deletion;
 pub(crate) mod host_ports;
 pub(crate) mod learned;
 pub(crate) mod learner;
 pub(crate) mod outer_host;
+pub(crate) mod presence;
 pub(crate) mod refusal_sets;
 pub mod refusals;
 pub(crate) mod sets;
+pub(crate) mod state_files;
 
 use model::{ALLOW_LIST_KEYS, AllowedPeer, Family, OwnerTag, Protocol, Restriction};
 use nf_tables::definition::{Chain, INET, map, set};

@@ -12,9 +12,9 @@ use nf_tables::wire::DataType::{self, Ipv4, Ipv6, Port};
 use nf_tables::wire::{CountedElement, Element, Expression, Nft, Rule, Selector, Set, Step, Value, intern};
 
 use super::ListsId;
-use super::applied::{self, SavedLists};
-use super::learned::PairFile;
+use super::learned::RecordFile;
 use super::refusals::{self, MAX_RECORDS, Refusal, RefusalKind};
+use super::state_files::{self, SavedLists};
 
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -46,7 +46,7 @@ pub(super) fn rules(id: &ListsId, family: Family) -> [Rule; 3] {
 /// Reads what the kernel has counted for a network. Each `container` is an address.
 pub fn read_counted_refusals(network: &str) -> Result<Vec<Refusal>, KernelError> {
     let mut refusals = Vec::new();
-    for id in applied::list_ids(network)? {
+    for id in state_files::list_ids(network)? {
         let (mut nft, _) = Nft::open(&[])?;
         refusals.extend(read(&mut nft, &id)?.into_iter().map(|(_, refusal)| refusal));
     }
@@ -55,7 +55,7 @@ pub fn read_counted_refusals(network: &str) -> Result<Vec<Refusal>, KernelError>
 
 /// Gives the `refusals` of addresses the names that a network has learned for them since.
 pub fn add_learned_names(network: &str, refusals: &mut [Refusal]) -> Result<(), KernelError> {
-    for id in applied::list_ids(network)? {
+    for id in state_files::list_ids(network)? {
         let names = read_names(&id)?;
         for refusal in refusals.iter_mut().filter(|refusal| refusal.names.is_empty()) {
             let entries = AllowList::parse_option(ALLOW_TO.name, &refusal.destination).unwrap_or_default().0;
@@ -111,13 +111,13 @@ fn read(nft: &mut Nft, id: &ListsId) -> Result<Vec<(Element, Refusal)>, KernelEr
 fn read_names(id: &ListsId) -> Result<HashMap<IpAddr, Vec<String>>, KernelError> {
     const MAX_NAMES: usize = 4;
     let mut all = HashMap::new();
-    if !SavedLists::of(id)?.is_some_and(|saved| saved.lists.has_names()) {
+    if !SavedLists::read_by_id(id)?.is_some_and(|saved| saved.lists.has_names()) {
         return Ok(all);
     }
     // The network's own names come last, and so replace the others.
-    for source in applied::list_ids_by_hash("")?.iter().filter(|other| *other != id).chain([id]) {
+    for source in state_files::list_ids_by_hash("")?.iter().filter(|other| *other != id).chain([id]) {
         let mut by_address = HashMap::<_, Vec<String>>::new();
-        for (name, address) in PairFile::read(source)?.pairs.into_iter().rev() {
+        for (name, address) in RecordFile::read(source)?.records.into_iter().rev() {
             let names = by_address.entry(address).or_default();
             if names.len() < MAX_NAMES {
                 names.push(name);

@@ -8,7 +8,7 @@ use nf_tables::definition::set;
 use nf_tables::wire::DataType::{self, Ipv4, Ipv6, Port};
 use nf_tables::wire::{Element, Key, Operator, Rule, Selector, Set, Value, intern, octets};
 
-use super::learned::{self, NameGroup, Pair};
+use super::learned::{self, AddressRecord, NameGroup};
 
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 /// The most elements that a set of addresses with ports gets. Overlapping entries can multiply each other.
@@ -58,12 +58,12 @@ impl ListSets {
         sets
     }
 
-    /// Adds the sets for the names of `list`, with the addresses of `pairs`.
-    pub(super) fn add_names(&mut self, list: &AllowList, pairs: &[Pair]) {
+    /// Adds the sets for the names of `list`, with the addresses of `records`.
+    pub(super) fn add_names(&mut self, list: &AllowList, records: &[AddressRecord]) {
         for group in NameGroup::all(list) {
             self.sets.extend(Family::BOTH.map(|family| group.set(&self.prefix, family)));
         }
-        self.elements.extend(learned::elements(&self.prefix, list, pairs));
+        self.elements.extend(learned::elements(&self.prefix, list, records));
     }
 
     /// Returns a rule that matches the ports and the learned addresses of a `group`.

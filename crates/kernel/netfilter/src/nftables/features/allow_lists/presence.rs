@@ -1,0 +1,36 @@
+//! Finds out whether allow-lists are in force for a network or an interface.
+
+use model::KernelError;
+use nf_tables::definition::INET;
+use nf_tables::wire::{Element, Key, Nft, Request};
+use system::user_namespace::run_path;
+
+use super::state_files::{self, ALLOW_LISTS_DIRECTORY};
+use super::{INTERFACES, ListsId};
+use crate::errors::NO_NFTABLES_ERRORS;
+
+/// Whether a network has a file or rules for allow-lists.
+pub fn has_allow_lists(network: &str, bridge: Option<&str>) -> Result<bool, KernelError> {
+    // A host that has never had lists may not use nftables at all.
+    if !run_path(ALLOW_LISTS_DIRECTORY).exists() {
+        return Ok(false);
+    }
+    let id = ListsId::new(network, bridge);
+    if state_files::read_lists(&id)?.is_some() {
+        return Ok(true);
+    }
+    match exists_in_kernel(Request::Chain(INET, &id.name("sources"))) {
+        Err(error) if NO_NFTABLES_ERRORS.contains(&error.errno) => Ok(false),
+        exists => exists,
+    }
+}
+
+/// Whether the kernel applies any allow-lists to the host's interface `name`.
+pub fn is_interface_restricted(name: &str) -> Result<bool, KernelError> {
+    exists_in_kernel(Request::Element(&Element::new(&INTERFACES, Key::default().ifname(name))))
+}
+
+fn exists_in_kernel(request: Request<'_>) -> Result<bool, KernelError> {
+    let (_, view) = Nft::open(&[request])?;
+    Ok(view.replies[0].exists())
+}
