@@ -100,7 +100,7 @@ fn containers_in_a_vlan_reach_the_outside() {
     }
 }
 
-/// Hosts with Docker or Kubernetes enable `bridge-nf-call-iptables`. `docs/reference/firewall-rules.md` has nftables
+/// Hosts with Docker or Kubernetes enable `bridge-nf-call-iptables`. `docs/reference/firewalls.md` has nftables
 /// rules for them, which this test applies. If the first part of the test fails, the rules are no longer necessary.
 #[test]
 fn with_bridge_nf_call_iptables_the_documented_rules_masquerade_vlans() {
@@ -115,7 +115,7 @@ fn with_bridge_nf_call_iptables_the_documented_rules_masquerade_vlans() {
     for server in OUTSIDE {
         assert_eq!(one.query_tcp((server, echo.port())), None, "not masqueraded");
     }
-    let documentation = include_str!("../../../../docs/reference/firewall-rules.md");
+    let documentation = include_str!("../../../../docs/reference/firewalls.md");
     let rules = documentation.split("```").find(|part| part.contains("chain bridged {")).expect("the documented rules");
     host.write_file("/run/bridged.nft", rules);
     host.run("nft -f /run/bridged.nft");

@@ -6,7 +6,7 @@ declare_keys! {
     /// How the rules are written.
     BACKEND: Text = key("backend").words(&["nftables", "iptables", "firewalld"])
         .default(Described("`nftables` if the kernel supports it, else `iptables`"));
-    /// Whether cnm opens [published ports](#published-ports) in [another firewall](../../security.md#other-firewalls),
+    /// Whether cnm opens [published ports](#published-ports) in [another firewall](../../firewalls.md),
     /// such as ufw, that would drop the connections.
     ACCEPT_PUBLISHED_PORTS: Flag = key("acceptPublishedPorts").live().only_cnm().safety(Restricts).option(Host)
         .default(Described("the host's setting, else `true` unless ufw is active"));
