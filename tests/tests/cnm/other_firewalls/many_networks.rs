@@ -146,11 +146,13 @@ fn the_map_of_the_marking_rules_is_repaired_and_goes_with_the_last_network() {
     let containers = create_networks(&host, 1..=9, "--disable-dns", &|line| drop(host.cnm(line)));
     let table = host.run("nft list table inet cnm");
     let chain = table.split_whitespace().find(|word| word.starts_with("mark-responses4-")).unwrap();
+    let intact = host.ruleset();
     let flush_own_chain = format!("flush chain inet cnm {}", chain.trim_end_matches(','));
     for damage in ["flush chain inet cnm mark-responses", "flush map inet cnm mark_responses6", &flush_own_chain] {
         host.run(&format!("nft {damage}"));
+        assert_ne!(host.ruleset(), intact, "{damage}");
         host.cnm("repair");
-        assert_eq!(host.run("nft list table inet cnm").len(), table.len(), "{damage}");
+        assert_eq!(host.ruleset(), intact, "{damage}");
     }
 
     host.run("iptables -P FORWARD DROP");
