@@ -54,3 +54,19 @@ fn each_link_leads_to_a_file_and_a_heading() {
     assert!(links > 100, "only {links} links were found");
     assert_eq!(broken, Vec::<String>::new());
 }
+
+#[test]
+fn each_page_is_in_an_index() {
+    for (directory, index, prefix) in [
+        ("docs", "docs/README.md", ""),
+        ("docs/reference", "docs/README.md", "reference/"),
+        ("docs/reference/plugins", "docs/reference/plugins/README.md", ""),
+        ("docs/design", "ARCHITECTURE.md", "docs/design/"),
+    ] {
+        let text = read(index);
+        for page in pages(&project().join(directory), false) {
+            let name = page.file_name().expect("a file name").to_string_lossy();
+            assert!(name == "README.md" || text.contains(&format!("]({prefix}{name})")), "{index} lacks {name}");
+        }
+    }
+}
