@@ -50,8 +50,8 @@ pub const ALTERNATIVE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
 /// The transaction id of the queries of `cnm trace`, which `cnm refused` does not count.
 pub const PROBE_QUERY_ID: u16 = 0xc4e7;
 
-/// Returns an address of the resolver that belongs to the attachment `tag` alone. A podman container gets it in a network
-/// whose gateway is not on the host.
+/// Returns an address of the resolver that belongs to the attachment `tag` alone. A podman container gets it in a
+/// network whose gateway is not on the host.
 ///
 /// When a container leaves one network, podman deletes all of that network's servers from `resolv.conf`. That includes
 /// [`RESOLVER_ADDRESS`], although the other networks have named it, too.

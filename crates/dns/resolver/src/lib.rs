@@ -6,8 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `control` | handles the plugins' requests; ends the process when no container is left |
-//! | `sandboxes` | opens and closes the sockets in the sandboxes |
-//! | `redirection` | redirects a container's queries from port 53 to the ports of the resolver's sockets |
+//! | `sandboxes` | opens and closes the sockets in the sandboxes, and redirects port 53 to them |
 //! | `gateways` | opens additional sockets on the networks' gateway addresses, for clients such as the host itself |
 //! | `listener` | receives queries, by UDP and TCP |
 //! | `handler` | answers or forwards the queries of one sandbox or gateway |
@@ -17,7 +16,6 @@
 //! | `services` | gives containers the virtual addresses that they ask for, and keeps their rules up to date |
 //! | `docker` | passes queries on to Docker's own DNS server |
 //! | `podman` | finds the networks of podman's own driver that a container is in, and asks their DNS server |
-//! | `foreign_addresses` | lists a container's addresses in other programs' networks |
 //! | `network` | indexes the containers of one network by name and address |
 //! | `networks` | caches each network's data, which it reads from files that plugins and `overlay-agent` write |
 //! | `upstream` | sends a query to one upstream server, and receives the response |
@@ -31,7 +29,6 @@
 mod allow_lists;
 mod control;
 mod docker;
-mod foreign_addresses;
 mod forward;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -44,7 +41,6 @@ mod network;
 mod networks;
 mod podman;
 mod privileges;
-mod redirection;
 mod sandboxes;
 mod services;
 #[cfg(test)]

@@ -11,6 +11,8 @@
 //! Queries do not depend on inotify, because each user may have only a few inotify instances. While inotify watches a
 //! network for its virtual addresses, it names the changed file, which saves the check of all the others.
 
+pub(crate) mod foreign_addresses;
+
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};

@@ -14,6 +14,7 @@ mod check;
 mod deleted;
 mod netns_path;
 mod podman;
+pub(crate) mod redirection;
 mod served;
 
 use std::collections::{BTreeSet, HashMap};
@@ -26,12 +27,12 @@ use resolver_client::{Directory, ResolvConf, SandboxFile};
 use system::log;
 use tokio::sync::mpsc::UnboundedSender;
 
+use self::redirection::{Redirection, detect_foreign_resolver, in_sandbox};
 use crate::gateways::Gateways;
 use crate::handler::{Handler, SocketLocation};
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
 use crate::networks::{FileVersion, Networks};
-use crate::redirection::{Redirection, detect_foreign_resolver, in_sandbox};
 use crate::services::{SandboxServices, ServiceAttachment, Services};
 use crate::upstream::Upstream;
 use netns_path::find_netns_path;

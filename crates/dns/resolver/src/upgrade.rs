@@ -24,7 +24,7 @@ use tokio::time::sleep;
 use crate::handler::Handler;
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Sockets;
-use crate::redirection::delete_rules;
+use crate::sandboxes::redirection::delete_rules;
 use crate::upstream::DNS_PORT;
 
 /// How long to wait for the running resolver's response to the request `version`.

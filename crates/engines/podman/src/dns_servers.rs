@@ -1,5 +1,5 @@
 //! Finds a container's own DNS servers, which netavark does not pass to a driver. They are `dns_servers` of
-//! `containers.conf`, followed by those of `podman run --dns`.
+//! `containers.conf`, followed by the values of `podman run --dns`.
 //!
 //! Only an inspection shows `--dns`, and podman keeps the container locked until it has started. So `setup` leaves the
 //! inspection to a background process. Meanwhile, the resolver holds the container's queries for external names.

@@ -7,7 +7,6 @@
 //! the kernel.
 
 mod address;
-mod address_monitor;
 mod change;
 mod dhcp_socket;
 mod kernel;
@@ -29,11 +28,10 @@ mod sysctl;
 mod tc;
 
 pub use address::{prefer_stable_source, stable_source};
-pub use address_monitor::open_address_monitor;
 pub use dhcp_socket::DhcpSocket;
 pub use kernel::Linux;
 pub use link::{Injector, add_alternative_name, set_tunnel_address};
-pub use monitor::{HostChange, HostMonitor};
+pub use monitor::{HostChange, HostMonitor, open_address_monitor};
 pub use netns::{
     Sandbox, SandboxError, netns_cookie, netns_of_socket, netns_paths_of_processes, run_in_netns, run_in_netns_of,
 };

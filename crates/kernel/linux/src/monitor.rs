@@ -1,8 +1,8 @@
 //! Watches the host's links, addresses, routing rules and forwarding for changes that may cut off containers, so that
-//! `cnm repair --watch` can react to them.
+//! `cnm repair --watch` can react to them. The resolver watches only the addresses of a container.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use model::Link;
 use netlink::{Message, Netlink, read_u32};
@@ -149,4 +149,14 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
         }
         _ => None,
     }
+}
+
+/// Opens a non-blocking socket that receives a datagram whenever an address is added or deleted, in the network
+/// namespace of the calling thread. The socket keeps that namespace alive.
+pub fn open_address_monitor() -> io::Result<OwnedFd> {
+    let mut netlink = Netlink::open(netlink::ROUTE)?;
+    netlink.join(RTNLGRP_IPV4_IFADDR)?;
+    netlink.socket().add_membership(RTNLGRP_IPV6_IFADDR)?;
+    netlink.socket().set_non_blocking(true)?;
+    netlink.socket().as_fd().try_clone_to_owned()
 }

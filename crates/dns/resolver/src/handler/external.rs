@@ -10,9 +10,9 @@ use super::forwarding::Forwarding;
 use super::lookup::Sender;
 use super::permission::Permission;
 use super::{Handler, Reply, own_servers};
-use crate::foreign_addresses;
 use crate::message::{HTTPS, Query, Rcode, SVCB};
 use crate::network::NetworkIndex;
+use crate::networks::foreign_addresses;
 use crate::podman::Aardvark;
 
 /// What is known about such a query.
@@ -73,8 +73,8 @@ impl Handler {
 
     /// Returns the response code if no server gets the query.
     ///
-    /// Only after NXDOMAIN does musl stop waiting, and try its next search domain. But only after SERVFAIL does a client
-    /// ask the DNS server of another program's network.
+    /// Only after NXDOMAIN does musl stop waiting, and try its next search domain. But only after SERVFAIL does a
+    /// client ask the DNS server of another program's network.
     fn refusal_code(&self, permission: &Permission<'_>, external: &ExternalQuery<'_>) -> Rcode {
         let is_final = permission.open.is_empty()
             && (permission.is_unlisted || !permission.closed.is_empty() && self.is_only_server(external));

@@ -19,7 +19,7 @@ use crate::upstream::{Origin, Upstream};
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Replaces `TIMEOUT` while aardvark-dns is silent. A host's firewall often drops its queries.
 const SILENT_TIMEOUT: Duration = Duration::from_millis(100);
-/// After this time, a query for a container's name waits for the whole `TIMEOUT` again, in case the server is only slow.
+/// After this time, a query for a container's name waits for the whole `TIMEOUT` again. The server may only be slow.
 const SILENT_PERIOD: Duration = Duration::from_secs(10);
 
 /// aardvark-dns, as one container sees it.

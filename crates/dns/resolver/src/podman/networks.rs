@@ -8,7 +8,7 @@ use linux::Linux;
 use model::{Kernel, KernelError, LinkName, Netns};
 use resolver_client::read_podman_directories;
 
-use crate::foreign_addresses::ForeignAddress;
+use crate::networks::foreign_addresses::ForeignAddress;
 
 /// The networks with container DNS. Most containers have none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::path::Path;
 use resolver_client::SandboxFile;
 use system::file::file_names;
 
-use crate::redirection::in_sandbox;
+use super::redirection::in_sandbox;
 
 /// Returns a path that opens the network namespace that `file` describes, or `None` if the namespace is deleted. Tries,
 /// in this order:

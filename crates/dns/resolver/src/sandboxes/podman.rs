@@ -16,10 +16,10 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
 use super::Sandboxes;
-use crate::foreign_addresses;
+use super::redirection::{Redirection, in_sandbox};
 use crate::network::NetworkIndex;
+use crate::networks::foreign_addresses;
 use crate::podman::PodmanNetworks;
-use crate::redirection::{Redirection, in_sandbox};
 use crate::services::ServiceAttachment;
 
 /// The pause after a report, so that a container which keeps changing its addresses cannot occupy the resolver.
@@ -99,7 +99,7 @@ impl Sandboxes {
         }
     }
 
-    /// Redirects the gateways of those of podman's networks that the sandbox with this `inode` is in.
+    /// Redirects the gateways of podman's networks, if the sandbox with this `inode` is in them.
     pub(crate) fn follow_podman(&mut self, inode: u64) {
         if let Err(error) = self.update_podman_networks(inode) {
             let attachments = self.attachments.iter().filter(|(_, file)| file.inode == inode);

@@ -9,10 +9,10 @@ use model::KernelError;
 use resolver_client::SandboxFile;
 
 use super::podman::AddressFollower;
+use super::redirection::{Installed, Redirection};
 use crate::handler::Handler;
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
-use crate::redirection::{Installed, Redirection};
 use crate::services::{SandboxServices, ServiceAttachment};
 
 /// A sandbox in which queries are answered.

@@ -1,5 +1,5 @@
 //! The test packets (probes) of `cnm status`, `cnm check` and `cnm upgrade`: one connection from each network to the
-//! outside, and one from outside to each published port. On a Kubernetes node, `cnm status` also probes the pods' needs.
+//! outside, and one from outside to each published port. On a Kubernetes node, status also probes the pods' needs.
 //!
 //! The probes show whether the host's routes and firewalls let such connections pass. Each probe is injected at one of
 //! the host's links, and dropped after the last firewall rule, so no container or other machine receives it.

@@ -1,5 +1,5 @@
 //! Chooses the commands that let a dropped packet through ufw and firewalld. For a traced connection, they admit only
-//! its client, server and port. For a Kubernetes pod, whose address soon belongs to another, they name the pods' subnet.
+//! its client, server and port. A Kubernetes pod's address soon belongs to another pod, so they name the pods' subnet.
 
 use ipnet::IpNet;
 use model::{Family, Protocol, ingress_addresses, is_endpoint_group, is_shared_group};

@@ -25,7 +25,7 @@ use crate::trace::target::Target;
 /// How long to wait for a DNS server before the way to it is traced.
 pub(super) const USUAL_WAIT: Duration = Duration::from_secs(1);
 /// How long to wait for a DNS server if the way to it is open. This is the embedded DNS servers' own timeout.
-pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(5);
+const LONGEST_WAIT: Duration = Duration::from_secs(5);
 
 /// The lookup of the server's name.
 pub(crate) struct Lookup<'a> {
@@ -102,7 +102,7 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
     }
     if is_embedded
         && !answer.is_final()
-        && let Some(cause) = aardvark::explain_silence(lookup, client, server)
+        && let Some(cause) = aardvark::explain_silence(lookup.prober, client, lookup.namespace, server)
     {
         return Ok(cause);
     }

@@ -1,6 +1,6 @@
 //! Everything that cnm infers from podman's command line, conmon and private files. podman promises none of it.
 //!
-//! The assumptions are tested with podman 5.4 and 6.1. Those of `conmon`, `netns`, `health_log` and `storage` are also
+//! The assumptions are tested with podman 5.4 and 6.1. `conmon`, `netns`, `health_log` and `storage` are also
 //! tested with podman 4.3, which runs the CNI plugins.
 //!
 //! | module | assumption | if it is false |

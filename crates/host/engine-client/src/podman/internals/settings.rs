@@ -101,7 +101,7 @@ fn base_directories() -> Vec<PathBuf> {
     bases
 }
 
-/// Reads those of the `files` that exist.
+/// Reads the `files` that exist.
 fn read_files(files: &[PathBuf]) -> Result<Vec<String>, Error> {
     let mut texts = Vec::new();
     for file in files {

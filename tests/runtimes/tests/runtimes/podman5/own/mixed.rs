@@ -203,7 +203,7 @@ fn a_trace_names_podmans_server_if_it_is_silent() {
     assert_eq!(app.resolve_in_order(RESOLVER, "edge"), Ok(vec![EDGE]));
 }
 
-/// With equal metrics, the kernel would alternate between the gateways, and the list would refuse every other connection.
+/// With equal metrics, the kernel would alternate between the gateways, and the list would refuse connections.
 #[test]
 fn podmans_bridge_is_the_gateway_beside_a_list_in_both_orders() {
     let site = Site::new(Engine::root(), "", &format!("{BRIDGE} -o allowTo=none"));
