@@ -1,5 +1,6 @@
 //! The arguments of `cnm trace`, and what it prints for people.
 
+use cnm_tests::trace::Shell;
 use cnm_tests::trace::site::{INBOUND, OUTBOUND, PEER, PEER6};
 use cnm_tests::{Host, eventually};
 
@@ -145,4 +146,19 @@ fn a_conmon_selects_podmans_storage_but_no_program() {
     let expected = "/usr/local/sbin/podman --root /run/store --transient-store=false \
                     --storage-opt overlay.imagestore=/run/images ps --all --quiet --no-trunc\n";
     assert_eq!(host.read_file("/run/calls").as_deref(), Some(expected));
+}
+
+#[test]
+fn status_ends_with_no_problems_only_without_warnings_and_dropped_probes() {
+    let host = Host::new();
+    let shell = Shell::new(&host);
+    let last_line = || shell.run("cnm status").lines().last().unwrap().to_owned();
+    assert_eq!(last_line(), "no problems");
+
+    host.write_file("/etc/cni/net.d/zz-broken.conflist", "{");
+    assert_eq!(last_line(), "1 warning, see above");
+
+    let _site = bridge_site(&host);
+    shell.run(&nft("inet", "forward", "tcp dport 80 drop"));
+    assert!(last_line().ends_with(" and 2 dropped probes, see above"), "{}", last_line());
 }

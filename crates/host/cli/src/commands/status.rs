@@ -56,13 +56,28 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
         ));
     }
 
-    let has_problems = !report.findings.problems.is_empty();
     let mut text =
         tables.join("\n") + "\n" + &scope_text(&report.findings, style) + &findings_text(&report.findings, style);
-    if !has_problems {
-        text += &format!("\n{}\n", style.green("no problems"));
+    if report.findings.problems.is_empty() {
+        text += &format!("\n{}\n", summarize(&report.findings, &report.probes, style));
     }
     Ok(Output::new(text, json!(report)).with_problems(&report.findings.problems))
+}
+
+/// Returns the last line for a host without a `problem:`. It says "no problems" only if nothing above contradicts it.
+fn summarize(findings: &Findings, probes: &Probes, style: Style) -> String {
+    let all_probes = probes.outbound.iter().chain(&probes.pods).chain(&probes.ports);
+    let closed = all_probes.filter(|probe| probe.is_closed()).count();
+
+    let mut parts = Vec::new();
+    for (count, noun) in [(findings.warnings.len(), "warning"), (closed, "dropped probe")] {
+        match count {
+            0 => {}
+            1 => parts.push(format!("1 {noun}")),
+            _ => parts.push(format!("{count} {noun}s")),
+        }
+    }
+    if parts.is_empty() { style.green("no problems") } else { style.bold(&(parts.join(" and ") + ", see above")) }
 }
 
 /// Says which allow-lists are in force in a network. Empty if it has none.

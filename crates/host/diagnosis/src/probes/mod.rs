@@ -151,6 +151,12 @@ impl ProbedConnection {
         };
         Self { network: network.map(str::to_owned), from, to, protocol: protocol.to_string(), state, cause }
     }
+
+    /// Whether the probe was dropped.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.cause.as_ref().is_some_and(|cause| cause.verdict() == Verdict::Dropped)
+    }
 }
 
 /// Converts the error of one probe to the result `unknown`, so that the remaining probes still run. A probe can fail,

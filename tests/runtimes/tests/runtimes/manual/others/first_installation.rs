@@ -240,7 +240,9 @@ mod main_path {
             assert_says(&printed, text);
         }
         assert!(lan.station.query_tcp(PUBLISHED).is_some());
-        assert_says(&host.type_line("cnm status"), "no problems");
+        let status = host.type_line("cnm status");
+        assert_says(&status, "warning: podman runs the plugins in");
+        assert_says(&status, "1 warning, see above");
         host.run("podman rm --force --time 0 web");
         eventually("no rule of the port is left", || match host.run("nft list ruleset") {
             rules if rules.contains("8080") => Err(rules),
