@@ -1,11 +1,28 @@
-//! Lists the problems that `overlay-agent` reports, and the unreachable hosts, for `cnm status` and `cnm trace`.
+//! Finds what is wrong between this host and the cluster's other hosts, for `cnm cluster join`, `cnm status` and
+//! `cnm trace`.
+
+use std::net::IpAddr;
 
 use agent_protocol::Vni;
 use agent_protocol::status::{Host, Status, ignores_allow_lists};
 use cni_runtime::configuration::NetworkConfig;
 use model::{Problem, Severity};
-
 use networks::cluster::definitions;
+use packet_trace::Namespace;
+
+use crate::probes::cluster_ports::{self, ClusterPorts};
+use crate::probes::sender::Sender;
+
+/// What is wrong in the cluster, as seen from this host. Each problem is labelled with its overlay, if it has one.
+#[derive(Debug, Default)]
+pub struct ClusterFindings {
+    /// The ports that this host's own firewall closes.
+    pub own_ports: ClusterPorts,
+    /// What `overlay-agent` reports, and what its tests of the paths have shown.
+    pub of_agent: Vec<Problem>,
+    /// The other hosts that are unreachable, or that ignore allow-lists.
+    pub of_hosts: Vec<Problem>,
+}
 
 /// Which of the cluster's problems are reported.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -21,9 +38,35 @@ pub(crate) fn list_overlays(networks: &[NetworkConfig]) -> Vec<(Vni, &String)> {
     networks.iter().filter_map(|network| Some((definitions::definition(network)?.vni, &network.name))).collect()
 }
 
-/// Returns the problems and unreachable hosts in the agent's `status`. Each problem is labelled with the overlay in
-/// `networks` that it concerns, if any.
-pub(crate) fn list_problems(status: &Status, networks: &[NetworkConfig], coverage: Coverage) -> Vec<Problem> {
+/// Examines the whole host. `status` is the agent's, and `seeds` are hosts that the agent may not have reached yet.
+#[must_use]
+pub fn examine(status: Option<&Status>, seeds: &[IpAddr], networks: &[NetworkConfig]) -> ClusterFindings {
+    examine_with(&mut Sender::new(&Namespace::host()), status, seeds, networks, Coverage::WholeHost)
+}
+
+/// Like [`examine`], for a caller that sends further probes.
+pub(crate) fn examine_with(
+    sender: &mut Sender<'_>,
+    status: Option<&Status>,
+    seeds: &[IpAddr],
+    networks: &[NetworkConfig],
+    coverage: Coverage,
+) -> ClusterFindings {
+    let own_ports = cluster_ports::probe(sender, status, seeds, networks);
+    let Some(status) = status else { return ClusterFindings { own_ports, ..ClusterFindings::default() } };
+    let mut of_agent = list_reported_problems(status, networks, coverage);
+    of_agent.extend(list_unused_closed_paths(status, networks, coverage));
+    ClusterFindings { own_ports, of_agent, of_hosts: list_host_problems(status, networks, coverage) }
+}
+
+/// Whether a problem concerns this other host. The agent may append the host's address to its name.
+pub(crate) fn is_about(problem: &Problem, host: &Host) -> bool {
+    let address = host.address.ip();
+    let names = [host.name.clone(), format!("{} ({address})", host.name), address.to_string()];
+    problem.host.as_ref().is_some_and(|name| names.contains(name))
+}
+
+fn list_reported_problems(status: &Status, networks: &[NetworkConfig], coverage: Coverage) -> Vec<Problem> {
     let overlays = list_overlays(networks);
     let mut problems = Vec::new();
     for problem in &status.problems {
@@ -33,7 +76,39 @@ pub(crate) fn list_problems(status: &Status, networks: &[NetworkConfig], coverag
             problems.push(Problem { network, ..problem.clone() });
         }
     }
+    problems
+}
 
+/// Returns a warning for each closed VXLAN port that the agent has tested, but does not report. It reports only the
+/// ports of overlays that both hosts use at present.
+pub(crate) fn list_unused_closed_paths(
+    status: &Status,
+    networks: &[NetworkConfig],
+    coverage: Coverage,
+) -> Vec<Problem> {
+    let is_joined = |vni: Vni| status.networks.iter().any(|network| network.vni == vni);
+    let is_examined = |port: u16| {
+        let mut overlays = networks.iter().filter_map(definitions::definition);
+        coverage == Coverage::WholeHost || overlays.any(|overlay| overlay.port == port && !overlay.encrypted)
+    };
+
+    let mut warnings = Vec::new();
+    for host in &status.hosts {
+        let Some(port) = host.ports.iter().find(|port| !port.open).map(|port| port.address.port()) else { continue };
+        let is_reported =
+            status.problems.iter().any(|problem| is_about(problem, host) && problem.vni.is_none_or(is_joined));
+        if is_examined(port) && !is_reported {
+            let msg = format!("VXLAN packets do not pass between this host and {}", host.name);
+            let advice = format!("open UDP port {port} in the firewalls of both hosts and between them");
+            warnings.push(Problem { host: Some(host.name.clone()), ..Problem::warning(msg, advice) });
+        }
+    }
+    warnings
+}
+
+fn list_host_problems(status: &Status, networks: &[NetworkConfig], coverage: Coverage) -> Vec<Problem> {
+    let overlays = list_overlays(networks);
+    let mut problems = Vec::new();
     let restricted = Vec::from_iter(networks.iter().filter(|network| network.has_allow_lists()).cloned());
     for host in status.hosts.iter().filter(|host| ignores_allow_lists(host.version.as_deref())) {
         for (_, name) in list_overlays(&restricted).iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)) {

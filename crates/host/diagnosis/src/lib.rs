@@ -4,7 +4,7 @@
 
 #![warn(clippy::print_stderr)]
 
-mod cluster;
+pub mod cluster;
 pub mod drain;
 pub mod probes;
 pub mod refused;

@@ -10,9 +10,8 @@ use agent_protocol::token::Token;
 use agent_protocol::{CONFIG_FILE, ProblemJson, VXLAN_PORT};
 use cni_protocol::{Code, Error};
 use cni_runtime::runtime::Runtime;
-use diagnosis::probes::cluster_ports;
+use diagnosis::cluster::{self, ClusterFindings};
 use ipnet::IpNet;
-use model::Problem;
 use networks::cluster::agent;
 use networks::cluster::membership::{self, Removed, Started};
 use networks::store;
@@ -57,18 +56,25 @@ fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Outp
     Ok(Output::new(text, json!({"token": token.to_string(), "running": started == Started::Running})))
 }
 
-/// Warns of each port that this host's firewall closes to the cluster of `token`.
+/// Warns of each port that this host's firewall closes to the cluster of `token`, before any host has answered.
 fn warn_of_closed_ports(runtime: &Runtime, token: &Token) {
     // Without systemd, the agent does not run yet.
     let status = agent::status().unwrap_or_else(|_| {
         let address = membership::token().ok().map(|own| (own.seeds[0], own.port).into());
         Status { address, ..Status::default() }
     });
+    examine_and_warn(runtime, token, &status);
+}
+
+/// Returns what `cnm status` finds about the cluster, and warns of the ports that this host's firewall closes.
+fn examine_and_warn(runtime: &Runtime, token: &Token, status: &Status) -> ClusterFindings {
     let networks = store::read_networks(runtime).map(|stored| stored.networks).unwrap_or_default();
-    for port in cluster_ports::probe(Some(&status), &token.seeds, &networks).closed {
+    let findings = cluster::examine(Some(status), &token.seeds, &networks);
+    for port in &findings.own_ports.closed {
         let problem = port.to_problem();
         runtime.warn(format!("{}; remedy: {}", problem.msg, problem.details));
     }
+    findings
 }
 
 fn start_advice(program: &Path) -> String {
@@ -111,29 +117,21 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
         return Ok(Output::new(text, json!({"running": false, "hosts": [], "problems": []})));
     }
 
-    let contact = membership::wait_for_contact(token);
-    warn_of_closed_ports(runtime, token);
-    let mut status = contact?;
-    for host in &status.hosts {
-        // Report a failed test of a VXLAN port as a problem, unless the agent has already reported a problem with this
-        // host.
-        let is_reported = status.problems.iter().any(|problem| problem.host.as_ref() == Some(&host.name));
-        if let Some(closed) = host.ports.iter().find(|port| !port.open && !is_reported) {
-            let msg = format!("VXLAN packets do not pass between this host and {}", host.name);
-            let port = closed.address.port();
-            let advice = format!("open UDP port {port} in the firewalls of both hosts and between them");
-            status.problems.push(Problem { host: Some(host.name.clone()), ..Problem::error(msg, advice) });
-        }
-    }
+    let status = membership::wait_for_contact(token).inspect_err(|_| warn_of_closed_ports(runtime, token))?;
+    let ClusterFindings { of_agent, of_hosts, .. } = examine_and_warn(runtime, token, &status);
 
     let mut text =
         format!("{}\n\n{}", style.green("this host is a member of the cluster"), port_test_table(&status.hosts, style));
-    for problem in &status.problems {
+    // The state of another host does not make this host's join fail.
+    for warning in &of_hosts {
+        text += &style.warning(&warning.msg, &warning.details);
+    }
+    for problem in &of_agent {
         text += &style.problem(&problem.msg, &problem.details);
     }
-    let problems: Vec<_> = status.problems.iter().map(ProblemJson::from).collect();
+    let problems = Vec::from_iter(of_agent.iter().map(ProblemJson::from));
     let json = json!({"running": true, "hosts": status.hosts, "problems": problems});
-    Ok(Output::new(text, json).with_problems(&status.problems))
+    Ok(Output::new(text, json).with_problems(&of_agent))
 }
 
 /// Lists the cluster's hosts, each with its host subnets.

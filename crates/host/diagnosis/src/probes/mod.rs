@@ -11,6 +11,7 @@ mod outside_addresses;
 mod pods;
 mod ports;
 pub mod routed;
+pub(crate) mod sender;
 mod way_out;
 
 use std::net::{IpAddr, SocketAddr};
@@ -26,6 +27,7 @@ use packet_trace::{Cause, CauseKind, HostProbes, Namespace, Protocol, Verdict};
 use serde::Serialize;
 
 use self::cut_off::CutOff;
+use self::sender::Sender;
 
 /// Which published ports are probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,14 +83,19 @@ pub struct ProbedConnection {
 
 /// Sends test packets from the `networks` to the outside, and from outside to the published `ports`. If that is not
 /// possible, the result's `not_probed` says why.
-pub fn run(networks: &[NetworkConfig], saved_results: &[SavedResult], ports: ProbedPorts) -> Probes {
+pub(crate) fn run(
+    sender: Sender<'_>,
+    networks: &[NetworkConfig],
+    saved_results: &[SavedResult],
+    ports: ProbedPorts,
+) -> Probes {
     let mut results = Probes::default();
     // Send no test packets in rootless podman's namespace: a user-space proxy carries its connections to the outside.
     if is_rootless_podman() {
         return results;
     }
-    let probed = Namespace::host().and_then(|host| {
-        let mut prober = Prober { host: &host, sender: None, saved_results, results: &mut results };
+    let probed = sender.host().and_then(|host| {
+        let mut prober = Prober { host, sender, saved_results, results: &mut results };
         for network in networks.iter().filter(|network| !network.driver_conf().is_internal()) {
             prober.probe_network(network)?;
             // `cnm check` and `cnm upgrade` probe no ports, and examine only the way out.
@@ -108,7 +115,8 @@ pub fn run(networks: &[NetworkConfig], saved_results: &[SavedResult], ports: Pro
 /// Fails if a chain's policy or catch-all rule drops the packets of an attachment. If a more specific rule drops them,
 /// the administrator is assumed to want that.
 pub fn check_attachment(runtime: &Runtime, network: &NetworkConfig, saved: &SavedResult) -> Result<(), Error> {
-    let probes = run(slice::from_ref(network), slice::from_ref(saved), ProbedPorts::None);
+    let probes =
+        run(Sender::new(&Namespace::host()), slice::from_ref(network), slice::from_ref(saved), ProbedPorts::None);
     if let Some(error) = &probes.failure {
         runtime.note(format!("connections through the firewall were not tested: {error}"));
     }
@@ -117,7 +125,9 @@ pub fn check_attachment(runtime: &Runtime, network: &NetworkConfig, saved: &Save
 
 /// Returns a message with advice for each of the host's networks whose outgoing packets the host drops.
 pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
-    let mut cut_off = run(&all_networks(runtime)?, &runtime.saved_results()?, ProbedPorts::None).cut_off;
+    let networks = all_networks(runtime)?;
+    let saved_results = runtime.saved_results()?;
+    let mut cut_off = run(Sender::new(&Namespace::host()), &networks, &saved_results, ProbedPorts::None).cut_off;
     // Report a network only once if both address families are cut off.
     cut_off.dedup_by(|ipv6, ipv4| ipv6.network == ipv4.network);
     let describe =
@@ -128,17 +138,14 @@ pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
 /// The state of one run of the probes.
 struct Prober<'a> {
     host: &'a Namespace,
-    /// Sends and traces the test packets. Tracing adds temporary nftables chains, so this is `None` until the first
-    /// packet must be sent.
-    sender: Option<HostProbes<'a>>,
+    sender: Sender<'a>,
     saved_results: &'a [SavedResult],
     results: &'a mut Probes,
 }
 
 impl<'a> Prober<'a> {
     fn sender(&mut self) -> Result<&mut HostProbes<'a>, Error> {
-        let sender = self.sender.take().map_or_else(|| HostProbes::start(self.host), Ok)?;
-        Ok(self.sender.insert(sender))
+        self.sender.start()
     }
 }
 

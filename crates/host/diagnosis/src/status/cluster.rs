@@ -1,26 +1,45 @@
-//! Adds the problems of the cluster to `cnm status`.
+//! Adds the findings about the cluster to `cnm status`, and sends all probes.
 
 use agent_protocol::status::{Host, Status};
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
+use packet_trace::Namespace;
 
 use super::findings::Findings;
-use crate::cluster::{Coverage, list_overlays, list_problems};
-use crate::probes::cluster_ports;
+use crate::cluster::{self, ClusterFindings, Coverage, list_overlays};
+use crate::probes::sender::Sender;
+use crate::probes::{self, ProbedPorts, Probes};
 
-/// Adds the ports that this host's firewall closes to the other hosts.
-pub(super) fn examine_own_ports(findings: &mut Findings, status: Option<&Status>, networks: &[NetworkConfig]) {
-    let ports = cluster_ports::probe(status, &[], networks);
-    ports.closed.iter().for_each(|port| findings.add(port.to_problem()));
-    findings.not_examined.extend(ports.not_examined);
-    if ports.has_results {
+/// Adds the cluster's problems to `findings`, and returns the probes of the `networks`. Both need probes, which share
+/// one temporary link. `status` is the agent's.
+pub(super) fn examine_and_probe(
+    findings: &mut Findings,
+    status: Option<&Status>,
+    networks: &[NetworkConfig],
+    saved_results: &[SavedResult],
+    coverage: Coverage,
+) -> Probes {
+    let host = Namespace::host();
+    let mut sender = Sender::new(&host);
+    let ClusterFindings { own_ports, of_agent, of_hosts } =
+        cluster::examine_with(&mut sender, status, &[], networks, coverage);
+
+    own_ports.closed.iter().for_each(|port| findings.add(port.to_problem()));
+    of_agent.into_iter().chain(of_hosts).for_each(|problem| findings.add(problem));
+    findings.not_examined.extend(own_ports.not_examined);
+    if own_ports.has_results {
         findings.record_check("this host's ports for other hosts", Ok(()));
     }
+    if let Some(status) = status {
+        record_tested_paths(findings, status, networks);
+    }
+
+    let ports = if coverage == Coverage::WholeHost { ProbedPorts::All } else { ProbedPorts::OfNetworks };
+    probes::run(sender, networks, saved_results, ports)
 }
 
-/// Adds the problems that `overlay-agent` reports in `status` to `findings`, and which paths it has tested.
-pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[NetworkConfig], coverage: Coverage) {
-    list_problems(status, networks, coverage).into_iter().for_each(|problem| findings.add(problem));
-
+/// Records which paths `overlay-agent` has tested.
+fn record_tested_paths(findings: &mut Findings, status: &Status, networks: &[NetworkConfig]) {
     // `host.ports` holds a host's test results, and is empty if the host was not tested.
     if status.hosts.iter().any(|host| !host.ports.is_empty()) {
         findings.record_check("the paths to other hosts", Ok(()));

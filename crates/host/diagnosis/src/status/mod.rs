@@ -39,7 +39,7 @@ pub use self::daemons::Daemon;
 pub use self::findings::Findings;
 use self::findings::network_problem;
 use crate::cluster::Coverage;
-use crate::probes::{self, ProbedPorts, Probes};
+use crate::probes::Probes;
 use networks::cluster::{agent, definitions};
 use networks::create::remote_overlays;
 use networks::default_drop::{ChainPorts, default_drop_chains};
@@ -122,7 +122,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         report.findings.add(Problem::new(severity, msg, format!("correct the error, or delete {}", file.display())));
     }
 
-    let is_agent_down = report.add_cluster(&networks);
+    let is_agent_down = report.add_cluster_and_probes(&networks, &saved_results);
     let findings = &mut report.findings;
     if !is_agent_down {
         for network in remote_overlays::networks_hiding_overlays(&networks) {
@@ -168,7 +168,6 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
 
     plans::examine(findings, runtime, &saved_results, None);
 
-    report.probes = probes::run(&networks, &saved_results, ProbedPorts::All);
     findings.add_probes(&report.probes);
     for network in &mut report.networks {
         network.ready &= !findings.has_problem_in(&network.name);
@@ -320,12 +319,13 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
         pod_network::examine(&mut findings, std::slice::from_ref(&network));
     }
     let status = definitions::is_agent_overlay(&network).then(agent::examine_hosts).transpose()?;
-    cluster::examine_own_ports(&mut findings, status.as_ref(), std::slice::from_ref(&network));
-    if let Some(status) = status {
-        cluster::examine(&mut findings, &status, std::slice::from_ref(&network), Coverage::OnlyNetworks);
-    }
-
-    let probes = probes::run(std::slice::from_ref(&network), &saved_results, ProbedPorts::OfNetworks);
+    let probes = cluster::examine_and_probe(
+        &mut findings,
+        status.as_ref(),
+        std::slice::from_ref(&network),
+        &saved_results,
+        Coverage::OnlyNetworks,
+    );
     // COMPAT(0.3.0): if a firewall's policy or catch-all rule drops the network's packets, fail with
     // `Code::LimitedConnectivity` instead of returning a report. 0.3.0 does that, and scripts may rely on it.
     if findings.problems.is_empty()
@@ -364,9 +364,9 @@ impl Report {
         Ok(())
     }
 
-    /// Adds the state of `overlay-agent` and of the other hosts. Returns true if this host needs the agent, but the
-    /// agent does not answer.
-    fn add_cluster(&mut self, networks: &[NetworkConfig]) -> bool {
+    /// Adds the state of `overlay-agent` and of the other hosts, and the probes. Returns true if this host needs the
+    /// agent, but the agent does not answer.
+    fn add_cluster_and_probes(&mut self, networks: &[NetworkConfig], saved_results: &[SavedResult]) -> bool {
         if is_rootless_podman() {
             self.daemons.push(Daemon { name: agent::PROGRAM, state: "unknown" });
             return false;
@@ -375,15 +375,12 @@ impl Report {
             || networks.iter().any(definitions::is_agent_overlay)
             || agent::is_running();
         let status = is_needed.then(agent::examine_hosts);
-        cluster::examine_own_ports(
-            &mut self.findings,
-            status.as_ref().and_then(|status| status.as_ref().ok()),
-            networks,
-        );
+        let response = status.as_ref().and_then(|status| status.as_ref().ok());
+        self.probes =
+            cluster::examine_and_probe(&mut self.findings, response, networks, saved_results, Coverage::WholeHost);
         let state = match status {
             None => "not needed",
             Some(Ok(status)) => {
-                cluster::examine(&mut self.findings, &status, networks, Coverage::WholeHost);
                 self.hosts = status.hosts;
                 "running"
             }

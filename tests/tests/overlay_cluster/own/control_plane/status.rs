@@ -131,3 +131,42 @@ fn the_advice_gives_the_built_in_bridge_another_subnet() {
     host.cnm("network rm --force bridge");
     assert!(host.cnm("network ls").contains("10.90.0.0/16"));
 }
+
+#[test]
+fn both_hosts_warn_of_a_closed_vxlan_port_that_no_container_uses_yet() {
+    let (first, second, lan) = two_members();
+    first.cnm("network create -d overlay --disable-dns --subnet 10.94.0.0/16 shop");
+    let _web = first.connect("shop", "web");
+    lan.switch.run("nft add table bridge lan ; add chain bridge lan gate { type filter hook forward priority 0 ; }");
+    lan.switch.run("nft add rule bridge lan gate udp dport 4789 drop");
+
+    for (host, command, other) in [(&first, "status", "h2"), (&first, "status shop", "h2"), (&second, "status", "h1")] {
+        let warning = format!("warning: VXLAN packets do not pass between this host and {other}\n  open UDP port 4789");
+        eventually(&warning, || match host.cnm(command) {
+            text if text.contains(&warning) && !text.contains("no problems") => Ok(()),
+            text => Err(text),
+        });
+    }
+}
+
+#[test]
+fn a_run_of_status_makes_one_temporary_link() {
+    let (first, _second, _lan) = two_members();
+    first.cnm("network create -d overlay --disable-dns --subnet 10.94.0.0/16 shop");
+    let _web = first.connect("shop", "web");
+    // The kernel numbers the links of a network namespace in the order of their creation.
+    let next_index = || {
+        first.run("ip link add counter type bridge");
+        let index = first.json("ip -j link show counter")[0]["ifindex"].as_u64().expect("an index");
+        first.run("ip link delete counter");
+        index
+    };
+
+    for command in ["status", "status shop"] {
+        let before = next_index();
+        let report = first.cnm_json(command);
+        assert_eq!(report["probes"]["outbound"][0]["state"], "open", "{report}");
+        assert!(report["examined"].to_string().contains("this host's ports for other hosts"), "{report}");
+        assert_eq!(next_index() - before - 1, 1, "{command}");
+    }
+}

@@ -19,6 +19,7 @@ pub use self::closed::ClosedPort;
 use self::closed::{Direction, Refusal};
 use self::needs::{Need, Overlay, Traffic, Urgency};
 use super::outside_addresses::{find_lan_address, find_outside_addresses};
+use super::sender::Sender;
 
 /// How many of the addresses in a firewall's rules are tried as other hosts.
 const MAX_TRIED_ADDRESSES: usize = 64;
@@ -36,15 +37,20 @@ pub struct ClusterPorts {
 
 /// Probes the ports of the agent with this `status`, and of the overlays among `networks`. `seeds` are hosts that the
 /// agent may not have reached yet.
-pub fn probe(status: Option<&Status>, seeds: &[IpAddr], networks: &[NetworkConfig]) -> ClusterPorts {
+pub(crate) fn probe(
+    sender: &mut Sender<'_>,
+    status: Option<&Status>,
+    seeds: &[IpAddr],
+    networks: &[NetworkConfig],
+) -> ClusterPorts {
     let mut results = ClusterPorts::default();
     if is_rootless_podman() || status.is_none() && networks.iter().all(|network| network.overlay().is_none()) {
         return results;
     }
-    let probed = Namespace::host().and_then(|host| {
-        let needs = needs::list(status, seeds, &read_overlays(&host, networks)?);
+    let probed = sender.host().and_then(|host| {
+        let needs = needs::list(status, seeds, &read_overlays(host, networks)?);
         if !needs.is_empty() {
-            PortProber { host: &host, sender: HostProbes::start(&host)?, results: &mut results }.probe_all(&needs);
+            PortProber { host, sender: sender.start()?, results: &mut results }.probe_all(&needs);
         }
         Ok(())
     });
@@ -80,13 +86,13 @@ fn read_overlays(host: &Namespace, networks: &[NetworkConfig]) -> Result<Vec<Ove
     Ok(overlays)
 }
 
-struct PortProber<'a> {
-    host: &'a Namespace,
-    sender: HostProbes<'a>,
+struct PortProber<'a, 'host> {
+    host: &'host Namespace,
+    sender: &'a mut HostProbes<'host>,
     results: &'a mut ClusterPorts,
 }
 
-impl PortProber<'_> {
+impl PortProber<'_, '_> {
     fn probe_all(&mut self, needs: &[Need]) {
         let mut refusals = Vec::new();
         for &need in needs {

@@ -7,6 +7,7 @@ use model::Problem;
 use packet_trace::{Cause, CauseKind, Fault, Report, Source, StepKind};
 
 use super::Failure;
+use crate::cluster::is_about;
 use crate::probes::cluster_ports::ClosedPort;
 use crate::probes::cluster_ports::needs::{Traffic, Urgency};
 use crate::trace::connection::Connection;
@@ -151,11 +152,11 @@ pub(crate) fn explain_idle_overlay(facts: &ClusterFacts, overlay: &KnownOverlay)
         let tunnel = (host.tunnel_addresses[&overlay.vni], overlay.port).into();
         host.ports.iter().any(|port| port.address == tunnel && !port.open)
     };
-    if let Some(Host { name, .. }) = members.first()
+    if let Some(host) = members.first()
         && members.iter().all(is_cut_off)
+        && let Some(problem) = problems_of(facts, host).min_by_key(|problem| problem.vni)
     {
-        let cause = Cause::new(CauseKind::Firewall, format!("VXLAN packets do not pass between this host and {name}"));
-        return Some(cause.with_advice(format!("run `cnm status` on {name}, and open UDP port {}", overlay.port)));
+        return Some(to_cause(CauseKind::Firewall, problem.clone()));
     }
     find_missing_host_in(facts, overlay).map(|problem| to_cause(CauseKind::Unknown, problem))
 }
@@ -218,11 +219,9 @@ pub(crate) fn list_hints(connection: &Connection<'_>, report: &Report) -> Vec<St
     problems.iter().map(|problem| format!("{}; {}", problem.msg, problem.details)).collect()
 }
 
-/// Lists the problems with one host. The agent may append the host's address to its name.
-fn problems_of<'a>(facts: &'a ClusterFacts, host: &Host) -> impl Iterator<Item = &'a Problem> + use<'a> {
-    let address = host.address.ip();
-    let names = [host.name.clone(), format!("{} ({address})", host.name), address.to_string()];
-    facts.problems.iter().filter(move |problem| problem.host.as_ref().is_some_and(|name| names.contains(name)))
+/// Lists the problems with one host.
+fn problems_of<'a>(facts: &'a ClusterFacts, host: &'a Host) -> impl Iterator<Item = &'a Problem> {
+    facts.problems.iter().filter(|problem| is_about(problem, host))
 }
 
 /// Returns why gossip with a host does not pass in both directions.

@@ -13,8 +13,8 @@ use model::Problem;
 use networks::cluster::{agent, definitions};
 use networks::create::remote_overlays;
 
-use crate::cluster::{Coverage, list_problems};
-use crate::probes::cluster_ports::{self, ClusterPorts};
+use crate::cluster::{self, ClusterFindings};
+use crate::probes::cluster_ports::ClusterPorts;
 
 /// An overlay of this host or of another one.
 #[derive(Debug, Clone, Default)]
@@ -58,12 +58,14 @@ impl ClusterFacts {
             }
             None => {}
         }
-        facts.own_ports = cluster_ports::probe(facts.status.as_ref(), &[], networks);
+
+        let ClusterFindings { own_ports, of_agent, of_hosts } = cluster::examine(facts.status.as_ref(), &[], networks);
+        facts.own_ports = own_ports;
+        facts.problems = [of_agent, of_hosts, facts.problems].concat();
         facts
     }
 
     fn add_cluster(&mut self, runtime: &Runtime, networks: &[NetworkConfig], status: Status) {
-        self.problems = list_problems(&status, networks, Coverage::WholeHost);
         for network in remote_overlays::networks_hiding_overlays(networks) {
             let Error { msg, details, .. } = remote_overlays::hidden_overlay_error(network);
             let problem = Problem::error(format!("network {}: {msg}", network.name), details);

@@ -7,6 +7,7 @@ use model::Problem;
 use serde_json::json;
 
 use super::*;
+use crate::cluster::{Coverage, list_unused_closed_paths};
 use crate::probes::cluster_ports::closed::{Direction, Refusal, group};
 use crate::probes::cluster_ports::needs::{Need, Traffic, Urgency};
 use crate::trace::causes::cluster::{examine_arrival, explain_idle_overlay};
@@ -246,7 +247,9 @@ fn closed_ports_are_named_for_an_overlay_without_a_container_here() {
     assert!(explain_idle_overlay(&cluster, &overlay).is_none());
 
     cluster.second_host().ports[0].open = false;
-    assert_says(explain_idle_overlay(&cluster, &overlay), "VXLAN", "run `cnm status` on two, and open UDP port 4789");
+    cluster.problems = list_unused_closed_paths(cluster.status.as_ref().unwrap(), &[], Coverage::WholeHost);
+    let remedy = "open UDP port 4789 in the firewalls of both hosts and between them";
+    assert_says(explain_idle_overlay(&cluster, &overlay), "VXLAN", remedy);
     cluster.own_ports.closed = group(vec![refusal(Traffic::Vxlan, Some("192.0.2.2"), Urgency::Later)]);
     assert_says(
         explain_idle_overlay(&cluster, &overlay),
