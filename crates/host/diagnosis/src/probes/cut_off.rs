@@ -14,7 +14,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_kind::PluginKind;
 use ipnet::IpNet;
 use model::Family;
-use netfilter::commands::accept_in_nftables;
+use netfilter::commands::{accept_in_nftables, to_remedy};
 use netfilter::settings::{FILE, FirewallSettings};
 use packet_trace::{Cause, CauseKind, DroppingRule};
 
@@ -206,6 +206,6 @@ fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &Dr
             format!("{inbound_match} ct status dnat"),
         ]
     };
-    let command = accept_in_nftables(table, chain, &rules);
-    format!("to let the containers bypass that chain, run this (it lasts until the firewall is reloaded): {command}")
+    let command = to_remedy(&[accept_in_nftables(table, chain, &rules)]);
+    format!("to let the containers bypass that chain, run: {command}")
 }

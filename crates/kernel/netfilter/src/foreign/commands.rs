@@ -21,6 +21,35 @@ pub struct Admitted {
     pub protocol: Protocol,
 }
 
+/// A shell command that changes a firewall. [`to_remedy`] prints it.
+#[derive(Debug, Clone)]
+pub struct FirewallCommand {
+    text: String,
+    /// The usual files from which the firewall's rules are loaded. `None` if the command saves its rule.
+    rule_files: Option<&'static str>,
+}
+
+impl FirewallCommand {
+    /// Returns a command that saves its rule, as ufw and firewalld do.
+    #[must_use]
+    pub const fn lasting(text: String) -> Self {
+        Self { text, rule_files: None }
+    }
+}
+
+/// Joins `commands` to one line. If their rules would not last, a second line says where to save them. It is a
+/// comment, so that a shell can run the whole remedy.
+#[must_use]
+pub fn to_remedy(commands: &[FirewallCommand]) -> String {
+    let line = Vec::from_iter(commands.iter().map(|command| command.text.as_str())).join(" && ");
+    match commands.iter().find_map(|command| command.rule_files) {
+        Some(files) => {
+            format!("{line}\n  # to survive a reload or reboot, also save this in the rule file, usually {files}")
+        }
+        None => line,
+    }
+}
+
 impl Admitted {
     /// Returns the packets of one client to one port of a server.
     #[must_use]
@@ -64,8 +93,13 @@ impl Admitted {
 
     /// Returns the commands that insert a rule into a chain of iptables: for the packets, and for their replies.
     #[must_use]
-    pub fn in_iptables(&self, chain: &str) -> [String; 2] {
-        let insert = format!("{} -I {chain}", if self.is_ipv6() { "ip6tables" } else { "iptables" });
+    pub fn in_iptables(&self, chain: &str) -> [FirewallCommand; 2] {
+        let (program, rule_files) = if self.is_ipv6() {
+            ("ip6tables", "/etc/iptables/rules.v6 or /etc/sysconfig/ip6tables")
+        } else {
+            ("iptables", "/etc/iptables/rules.v4 or /etc/sysconfig/iptables")
+        };
+        let insert = format!("{program} -I {chain}");
         let addresses = |source, destination| argument("-s", source) + &argument("-d", destination);
         let protocol = self.protocol;
         let ports = self.ports(':');
@@ -73,11 +107,12 @@ impl Admitted {
             format!("{insert} {}-p {protocol} --dport {ports} -j ACCEPT", addresses(self.client, self.server)),
             format!("{insert} {}-m conntrack --ctstate ESTABLISHED -j ACCEPT", addresses(self.server, self.client)),
         ]
+        .map(|text| FirewallCommand { text, rule_files: Some(rule_files) })
     }
 
     /// Like [`Self::in_iptables`], for a chain of nftables.
     #[must_use]
-    pub fn in_nftables(&self, table: &str, chain: &str) -> [String; 2] {
+    pub fn in_nftables(&self, table: &str, chain: &str) -> [FirewallCommand; 2] {
         let ip = if self.is_ipv6() { "ip6" } else { "ip" };
         let addresses = |source, destination| {
             argument(&format!("{ip} saddr"), source) + &argument(&format!("{ip} daddr"), destination)
@@ -92,10 +127,11 @@ impl Admitted {
 
 /// Returns the command that inserts an accept rule for each of the `conditions` into a chain of nftables.
 #[must_use]
-pub fn accept_in_nftables(table: &str, chain: &str, conditions: &[String]) -> String {
+pub fn accept_in_nftables(table: &str, chain: &str, conditions: &[String]) -> FirewallCommand {
     let rules =
         Vec::from_iter(conditions.iter().map(|condition| format!("insert rule {table} {chain} {condition} accept")));
-    format!("nft {}", quote(&rules.join("; ")))
+    let text = format!("nft {}", quote(&rules.join("; ")));
+    FirewallCommand { text, rule_files: Some("/etc/nftables.conf or /etc/sysconfig/nftables.conf") }
 }
 
 /// Returns the commands that let firewalld accept all packets from a subnet, also after a reboot.

@@ -3,7 +3,7 @@
 
 use ipnet::IpNet;
 use model::{Family, Protocol, ingress_addresses, is_endpoint_group, is_shared_group};
-use netfilter::commands::{Admitted, trust_in_firewalld};
+use netfilter::commands::{Admitted, FirewallCommand, trust_in_firewalld};
 
 use super::Diagnosis;
 use crate::path::Hop;
@@ -117,16 +117,16 @@ impl Headers {
 impl DroppingRule {
     /// Returns the command that lets `packets` to or from the host itself pass this rule. `None` if the rule has to go.
     #[must_use]
-    pub fn admit(&self, packets: &Admitted) -> Option<String> {
+    pub fn admit(&self, packets: &Admitted) -> Option<FirewallCommand> {
         let base_chain = self.callers.last().map_or(&self.chain, |caller| &caller.chain);
         match self.program {
             Some("ufw") if !self.chain.contains("-before-") => {
                 let position = if is_ufw_user_chain(&self.chain) { "prepend " } else { "" };
                 let direction = if self.hook == HookPoint::Output { " out" } else { "" };
-                Some(packets.in_ufw(&format!("{position}allow{direction}")))
+                Some(FirewallCommand::lasting(packets.in_ufw(&format!("{position}allow{direction}"))))
             }
             Some("firewalld") if !is_before_firewalld_accepts(&self.chain) => {
-                Some(packets.in_firewalld(self.zone.as_ref()?))
+                Some(FirewallCommand::lasting(packets.in_firewalld(self.zone.as_ref()?)))
             }
             Some(_) => None,
             None => {

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use model::{Problem, Protocol, Severity};
-use netfilter::commands::Admitted;
+use netfilter::commands::{Admitted, to_remedy};
 use packet_trace::Cause;
 use system::message::short_list;
 
@@ -94,7 +94,7 @@ impl ClosedPort {
             })
         });
         match commands.collect::<Option<Vec<_>>>() {
-            Some(commands) => commands.join(" && "),
+            Some(commands) => to_remedy(&commands),
             None => format!("open UDP port {} in that firewall", need.port),
         }
     }

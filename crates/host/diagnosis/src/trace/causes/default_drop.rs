@@ -1,5 +1,6 @@
 //! Advises how one connection passes a firewall chain that drops by default, if no program manages that chain.
 
+use netfilter::commands::to_remedy;
 use packet_trace::Cause;
 
 use super::Failure;
@@ -22,6 +23,6 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
         ("ip filter" | "ip6 filter", chain @ ("INPUT" | "FORWARD" | "OUTPUT")) => connection.in_iptables(chain),
         (table, chain) => connection.in_nftables(table, chain),
     };
-    let advice = if cause.is_in_forward_hook { format!("{request} && {reply}") } else { request };
+    let advice = if cause.is_in_forward_hook { to_remedy(&[request, reply]) } else { to_remedy(&[request]) };
     Some(cause.clone().with_advice(advice))
 }

@@ -60,6 +60,7 @@ fn init_and_join_warn_unless_the_firewall_admits_the_other_host() {
     }
     let output = first.run("cnm cluster init 2>&1");
     assert_eq!(output.matches("table inet guard: policy drop; remedy: nft").count(), 2, "{output}");
+    assert_eq!(output.matches("/etc/nftables.conf").count(), 2, "{output}");
 
     let join = format!("cnm cluster join {} 2>&1", first.run("cnm cluster token").trim());
     let output = second.run(&join);
