@@ -40,10 +40,17 @@ pub(crate) fn run(runtime: &Runtime, command: ClusterCommand, style: Style) -> R
 /// Creates a cluster, and prints its join token. The token's first seed is this host.
 fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Output, Error> {
     let (token, started) = membership::init(runtime, address)?;
+    let own_address = token.seeds[0];
+    if address.is_none() && model::is_public_subnet(own_address.into()) {
+        runtime.note(format!(
+            "the other hosts will connect to the public address {own_address}. If they share a private network with \
+             this host, use that instead of opening ports: cnm cluster leave && cnm cluster init --address ADDRESS"
+        ));
+    }
     warn_of_closed_ports(runtime, &token);
     let mut text = format!(
         "{}\n",
-        style.green(&format!("this host ({}) has started a new cluster that other hosts can join", token.seeds[0]))
+        style.green(&format!("this host ({own_address}) has started a new cluster that other hosts can join"))
     );
     if let Started::ByUser(program) = &started {
         text += &start_advice(program);

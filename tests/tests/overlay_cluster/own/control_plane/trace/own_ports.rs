@@ -1,8 +1,8 @@
 //! A host finds the rules with which it closes the cluster's ports, and its remedies open them.
 
 use cnm_tests::cluster::{Cluster, Plan};
-use cnm_tests::eventually;
 use cnm_tests::trace::Shell;
+use cnm_tests::{Host, eventually};
 use serde_json::Value;
 
 use super::with_hosts;
@@ -70,5 +70,24 @@ fn init_and_join_warn_unless_the_firewall_admits_the_other_host() {
     for command in [join.as_str(), "cnm cluster leave; cnm cluster init 2>&1"] {
         let output = second.run(command);
         assert!(!output.contains("warning"), "{output}");
+    }
+}
+
+#[test]
+fn init_names_its_option_before_it_advises_opening_a_public_address() {
+    let host = Host::new();
+    let _outside = host.outside();
+    let shell = Shell::new(&host);
+    shell.run("rm -f /etc/overlay-agent.toml; iptables -P INPUT DROP");
+    let output = shell.run("cnm cluster init 2>&1");
+    let (before_remedy, _) = output.split_once("remedy: iptables").expect("a remedy");
+    assert!(before_remedy.contains("public address 198.51.100.1") && before_remedy.contains("--address"), "{output}");
+
+    for script in [
+        "cnm cluster init --address 198.51.100.1",
+        "ip address add 10.1.2.3/24 dev eth0; ip route replace default via 10.1.2.1; cnm cluster init",
+    ] {
+        let output = shell.run(&format!("cnm cluster leave; {script} 2>&1"));
+        assert!(output.contains("has started a new cluster") && !output.contains("public"), "{output}");
     }
 }
