@@ -230,7 +230,7 @@ impl Client<'_> {
         }
         session.blind_spots.extend(self.blind_spots(namespaces));
         Ok(Report {
-            caveat: None,
+            caveats: Vec::new(),
             steps: steps.into_steps(),
             cause: diagnosis.find_cause()?,
             blind: session.blind_spots,

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::tracer::{Headers, HookPoint, MatchedRule};
 
@@ -17,9 +17,10 @@ pub struct Report {
     pub blind: Vec<String>,
     /// Observations that do not stop the probe, but may disturb a real connection.
     pub hints: Vec<String>,
-    /// Why the real connection may fail although the probe has got through.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub caveat: Option<String>,
+    /// Why the real connection may fail although the probe has got through: a part of its path that was not seen, or a
+    /// fault that the probe has missed.
+    #[serde(rename = "caveat", serialize_with = "join_caveats", skip_serializing_if = "Vec::is_empty")]
+    pub caveats: Vec<String>,
     /// Whether the client has got a TCP reset, after which most programs try the server's next address.
     #[serde(skip)]
     pub is_reset: bool,
@@ -38,6 +39,10 @@ pub struct Report {
     /// How large the connection's packets can be.
     #[serde(skip)]
     pub packet_sizes: Option<PacketSizes>,
+}
+
+fn join_caveats<S: Serializer>(caveats: &[String], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&caveats.join("\n"))
 }
 
 impl Report {

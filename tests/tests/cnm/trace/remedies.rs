@@ -188,3 +188,17 @@ fn a_name_that_only_containers_resolve_comes_with_the_published_port() {
     site.shell.run("echo 10.80.0.3 server >>/etc/hosts");
     assert_eq!(last_line("host server:80"), "REACHED");
 }
+
+#[test]
+fn the_trace_of_another_machine_says_that_it_has_not_seen_the_way_from_there() {
+    let host = Host::new();
+    let site = bridge_site(&host);
+    assert_eq!(site.assert_works(PEER).get("caveat"), None);
+
+    site.outside.run("iptables -A OUTPUT -p tcp --dport 8080 -j DROP");
+    let connection = site.connection(INBOUND);
+    assert!(connection.open().is_err());
+    let report = site.shell.trace(&connection.command);
+    assert_eq!(report["verdict"], "reached", "{report}");
+    assert!(report["caveat"].to_string().contains("tcpdump -ni any host 198.51.100.2"), "{report}");
+}

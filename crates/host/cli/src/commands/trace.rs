@@ -64,7 +64,7 @@ fn format_report(report: &Report, detail: Detail, style: Style) -> String {
         text += &format!("hint: {}\n", escape_control_characters(hint));
     }
     text += &report.cause.as_ref().map_or_else(|| style.green("REACHED") + "\n", |cause| format_cause(cause, style));
-    if let Some(caveat) = &report.caveat {
+    for caveat in &report.caveats {
         text += &format!("but: {}\n", escape_control_characters(caveat));
     }
     text

@@ -3,11 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 
 use model::Family;
-use packet_trace::{Cause, CauseKind, Forwarder, Source};
+use packet_trace::{Cause, CauseKind, Forwarder, Protocol, Source};
 use system::message::quote;
 
 use super::inventory::{Inventory, KnownContainer, PublishedPort};
-use super::target::Target;
+use super::target::{Target, format_target};
 
 /// The command line of `cnm trace`.
 #[derive(Debug, Clone)]
@@ -76,5 +76,12 @@ impl<'a> Connection<'a> {
     /// Returns the beginning of a `cnm trace` command with the same client.
     pub(super) fn command_prefix(&self) -> String {
         format!("cnm trace {}", quote(&self.options.from))
+    }
+
+    /// Returns the `cnm trace` command with the same client, port and protocol, for the name or address `server`.
+    pub(super) fn command_for(&self, server: &str) -> String {
+        let Target { port, protocol, .. } = self.options.to;
+        let suffix = if protocol == Protocol::Udp { "/udp" } else { "" };
+        format!("{} {}", self.command_prefix(), quote(&(format_target(server, port) + suffix)))
     }
 }

@@ -49,7 +49,10 @@ pub fn trace(runtime: &Runtime, options: &TraceOptions) -> Result<(Report, Optio
     let (source, client) = client::find(&inventory, options)?;
     let prober =
         Prober { connection: Connection { inventory: &inventory, options, source, client }, runtime, host: &host };
-    let report = trace_any_client(&prober)?;
+    let mut report = trace_any_client(&prober)?;
+    if report.cause.is_some() {
+        report.caveats.clear();
+    }
     let continuation = continuation::find(&prober, &report);
     Ok((report, continuation))
 }
@@ -101,11 +104,24 @@ fn trace_running_client(prober: &Prober<'_>) -> Result<Report, Error> {
         report.cause = lost_netns;
     }
     if report.cause.is_none() {
-        report.caveat = report.caveat.or(server.caveat);
-        causes::cluster::examine_arrival(prober, &mut report);
+        examine_start(prober, &mut report);
+        report.caveats.extend(server.caveat);
     }
     report.hints.extend(server.hints);
     Ok(report)
+}
+
+/// Completes the report of a probe that has got through, if it has not begun where the real connection begins.
+fn examine_start(prober: &Prober<'_>, report: &mut Report) {
+    if prober.inventory.host.is_rootless && !matches!(prober.source, Source::Container(..)) {
+        report.caveats.push(format!(
+            "the probe has begun in rootless podman's namespace, so this trace has not seen the real host's firewall; \
+             to see it, run as root: {}",
+            prober.command_for(&prober.options.to.name)
+        ));
+    } else {
+        causes::cluster::examine_arrival(prober, report);
+    }
 }
 
 /// Returns the report for a name that does not resolve, with `name_cause` as its verdict. If a container of this host

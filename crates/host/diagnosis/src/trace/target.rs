@@ -1,6 +1,6 @@
 //! Parses the destination argument of `cnm trace`: `TO[:PORT][/PROTOCOL]`.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use cni_protocol::Error;
 use packet_trace::Protocol;
@@ -61,6 +61,15 @@ fn split_protocol(argument: &str) -> (&str, Option<Protocol>) {
         }
     }
     (argument, None)
+}
+
+/// Formats a name or address with a port, as in the argument `TO`. The port 0 stands for a ping.
+pub(super) fn format_target(name: &str, port: u16) -> String {
+    match name.parse() {
+        _ if port == 0 => name.to_owned(),
+        Ok(address) => SocketAddr::new(address, port).to_string(),
+        Err(_) => format!("{name}:{port}"),
+    }
 }
 
 /// Returns `address` if it can be traced: it must be a unicast address, and not an IPv6 link-local address.

@@ -172,10 +172,14 @@ fn find_remote_sender(connection: &Connection<'_>) -> Option<IpAddr> {
     Some(connection.options.forwarder.map_or(address, |forwarder| forwarder.gateway))
 }
 
-/// Completes the report of a probe that has reached its server, if it has only imitated a container of another host.
+/// Completes the report of a probe that has reached its server, if it has only imitated another machine or a container
+/// of another host.
 pub(crate) fn examine_arrival(connection: &Connection<'_>, report: &mut Report) {
     let Some(address) = find_remote_sender(connection) else { return };
-    let Some(path) = Path::to(&connection.inventory.cluster, address, None) else { return };
+    let Some(path) = Path::to(&connection.inventory.cluster, address, None) else {
+        report.caveats.push(describe_unseen_arrival(address));
+        return;
+    };
     report.cause = path.find_fault(connection.options.size.unwrap_or(SMALL_PROBE).into());
     // Without a forwarding entry for the sender, the probe has begun at the server, and has missed the way back.
     if report.cause.is_none()
@@ -186,20 +190,39 @@ pub(crate) fn examine_arrival(connection: &Connection<'_>, report: &mut Report) 
         let cause = Cause::new(CauseKind::Neighbour, format!("this host does not know where {address} is"));
         report.cause = Some(add_problem(&cause, problem));
     }
-    if let (None, Some(host)) = (&report.cause, path.host) {
-        report.caveat = Some(match find_contact_problem(path.facts, host) {
-            Some(problem) => format!("{}; {}", problem.msg, problem.details),
-            None => format!(
-                "the probe has begun on this host, so this trace has seen neither {0} nor the way from there; if a \
-                 trace on {0} has ended at its uplink, the packets are lost between the hosts",
-                host.name
-            ),
-        });
+    if report.cause.is_some() {
+        return;
     }
+
+    let Some(host) = path.host else {
+        report.caveats.push(describe_unseen_arrival(address));
+        return;
+    };
+    report.caveats.push(match find_contact_problem(path.facts, host) {
+        Some(problem) => describe_problem(&problem),
+        None => format!(
+            "the probe has begun on this host, so this trace has seen neither {0} nor the way from there; if a trace \
+             on {0} has ended at its uplink, the packets are lost between the hosts",
+            host.name
+        ),
+    });
+    let problems = problems_of(path.facts, host).filter(|problem| problem.vni == Some(path.overlay.vni));
+    report.caveats.extend(problems.map(describe_problem));
+}
+
+fn describe_unseen_arrival(client: IpAddr) -> String {
+    format!(
+        "the probe has begun on this host, so this trace has not seen routers and firewalls on the way from {client}; \
+         to see whether its packets arrive, run: tcpdump -ni any host {client}"
+    )
+}
+
+fn describe_problem(problem: &Problem) -> String {
+    format!("{}; {}", problem.msg, problem.details)
 }
 
 /// Returns the overlay's problems with the host to which a probe has gone, unless the report has them already.
-pub(crate) fn list_hints(connection: &Connection<'_>, report: &Report) -> Vec<String> {
+pub(crate) fn list_path_problems(connection: &Connection<'_>, report: &Report) -> Vec<String> {
     let Some(departure) = report.departure.filter(|departure| departure.tunnel_peer.is_some()) else {
         return Vec::new();
     };
@@ -216,7 +239,7 @@ pub(crate) fn list_hints(connection: &Connection<'_>, report: &Report) -> Vec<St
             .as_ref()
             .is_none_or(|cause| cause.kind == CauseKind::Unknown && cause.advice.as_ref() != Some(&problem.details))
     });
-    problems.iter().map(|problem| format!("{}; {}", problem.msg, problem.details)).collect()
+    problems.into_iter().map(describe_problem).collect()
 }
 
 /// Lists the problems with one host.

@@ -30,6 +30,7 @@ use super::connection::Connection;
 use super::inventory::KnownContainer;
 use super::inventory::host::HostRoute;
 use super::remedy;
+pub(super) use super::target::format_target;
 
 /// A probe that did not get through.
 #[derive(Clone, Copy)]
@@ -130,15 +131,6 @@ pub(super) fn explain_lost_netns(container: &KnownContainer) -> Option<Cause> {
     let text =
         format!("{} has lost its network, because {} has been restarted", container.name, container.owner_name());
     Some(Cause { advice: remedy::engine_command(container, "restart"), ..Cause::new(CauseKind::Link, text) })
-}
-
-/// Formats a name or address with a port, as in the argument `TO`. The port 0 stands for a ping.
-pub(super) fn format_target(name: &str, port: u16) -> String {
-    match name.parse() {
-        _ if port == 0 => name.to_owned(),
-        Ok(address) => SocketAddr::new(address, port).to_string(),
-        Err(_) => format!("{name}:{port}"),
-    }
 }
 
 /// Says in which networks two containers are that have none in common.

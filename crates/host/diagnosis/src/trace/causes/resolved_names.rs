@@ -37,6 +37,8 @@ pub(crate) fn check_addresses(connection: &Connection<'_>, source: &str, address
     {
         let advice = format!("create {} again without `--add-host` for {name}", client.name);
         report.cause = Some(Cause { kind: CauseKind::Name, ..cause.restate(text).with_advice(advice) });
+    } else if is_meant && report.cause.is_none() {
+        report.caveats.push(text);
     } else {
         report.hints.push(text);
     }
@@ -89,7 +91,7 @@ pub(crate) fn check_projects(connection: &Connection<'_>, addresses: &[IpAddr], 
         servers[0].name
     );
     if report.cause.is_none() {
-        report.caveat = Some(text);
+        report.caveats.push(text);
     } else {
         report.hints.push(text);
     }

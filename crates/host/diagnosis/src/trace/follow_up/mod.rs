@@ -36,7 +36,9 @@ fn explain(prober: &Prober<'_>, destination: SocketAddr, report: &mut Report) ->
     if report.cause.is_none() {
         report.hints.extend(mtu::find_hint(prober, destination, report));
         report.hints.extend(proxy::find_http_proxy_hint(prober));
+        report.caveats.extend(cluster::list_path_problems(prober, report));
+    } else {
+        report.hints.extend(cluster::list_path_problems(prober, report));
     }
-    report.hints.extend(cluster::list_hints(prober, report));
     Ok(())
 }

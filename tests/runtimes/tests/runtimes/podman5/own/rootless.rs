@@ -105,6 +105,10 @@ fn a_user_traces_the_containers_of_podmans_own_networks() {
     let text = trace("host web:80").text();
     assert!(text.ends_with("remedy: connect to the host's port 8080\n"), "{text}");
 
+    let text = trace("198.51.100.2 host:8080").expect_success();
+    let (_, caveat) = text.split_once("REACHED\nbut: ").unwrap_or_else(|| panic!("{text}"));
+    assert!(caveat.ends_with("run as root: cnm trace 198.51.100.2 host:8080\n"), "{text}");
+
     podman.command("run -d --name alone --network pasta local/busybox sleep 1000");
     let text = trace("alone 198.51.100.1:5000").text();
     assert!(text.ends_with("remedy: connect to host.containers.internal:5000\n"), "{text}");

@@ -241,6 +241,7 @@ fn a_path_that_loses_large_packets_gets_a_hint() {
     with_hosts(|hosts| {
         hosts.second.run("iptables -t raw -A PREROUTING -p udp -m length --length 1401:65535 -j DROP");
         let report = hosts.overlay.assert_works(&hosts.first);
+        assert!(report["caveat"].to_string().contains("are limited to"), "{report}");
         let (_, command) = report["hints"][0].as_str().and_then(|hint| hint.split_once("run: ")).expect("a command");
         let report = hosts.first.trace(command);
         assert_eq!(report["cause"]["kind"], "mtu", "{report}");

@@ -270,6 +270,6 @@ fn another_hosts_project_shows_in_its_containers_name() {
         host.connect("app", "web", |connection| {
             check_projects(connection, &[ip("10.1.0.3"), ip("10.1.2.2")], &mut report)
         });
-        assert_eq!(report.caveat.is_some(), has_caveat, "{remote}");
+        assert_eq!(report.caveats.len(), usize::from(has_caveat), "{remote}");
     }
 }

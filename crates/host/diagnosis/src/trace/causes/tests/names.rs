@@ -117,7 +117,7 @@ fn a_name_that_leads_into_another_project_gets_a_caveat() {
     let caveat = |name, addresses: &[IpAddr]| {
         let mut report = Report::default();
         host.connect("app", name, |connection| check_projects(connection, addresses, &mut report));
-        report.caveat.unwrap_or_default()
+        report.caveats.concat()
     };
     assert!(caveat("redis", &[ip("10.1.0.3"), ip("10.1.0.4")]).contains("leads to photos-redis-1, papers-redis-1;"));
     assert!(caveat("redis", &[ip("10.1.0.4")]).ends_with("such as photos-redis-1"));
