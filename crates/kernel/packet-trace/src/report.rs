@@ -52,6 +52,17 @@ impl Report {
         Self { cause: Some(cause), ..Self::default() }
     }
 
+    /// Adds the caveats of a probe to a `further` address of the same server.
+    #[must_use]
+    pub fn with_caveats_of(mut self, further: Self) -> Self {
+        for caveat in further.caveats {
+            if !self.caveats.contains(&caveat) {
+                self.caveats.push(caveat);
+            }
+        }
+        self
+    }
+
     /// Says whether the probe got through.
     #[must_use]
     pub fn verdict(&self) -> Verdict {

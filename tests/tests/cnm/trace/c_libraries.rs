@@ -94,7 +94,17 @@ fn the_report_counts_all_addresses_of_a_name_that_were_not_probed() {
 
     let report = site.shell.trace("cnm trace client many.lan:443");
     assert_eq!(report["verdict"], "reached", "{report}");
-    assert!(report.to_string().contains("198.51.100.18 and 3 more, which a client may try first"), "{report}");
+    assert!(report["blind"].to_string().contains("198.51.100.19 and 2 more, which a client may try first"), "{report}");
+    for command in ["which fails; see: cnm trace client 198.51.100.3:443", "run: cnm trace client 198.51.100.4:443"] {
+        assert!(report["caveat"].to_string().contains(command), "{report}");
+    }
+
+    site.shell.run("for last in $(seq 3 21); do ip -n outside address add 198.51.100.$last/24 dev eth0; done");
+    let report = site.shell.trace("cnm trace client many.lan:443");
+    assert!(report["caveat"].to_string().ends_with("run: cnm trace client 198.51.100.18:443\""), "{report}");
+
+    host.write_file("/etc/netns/client/hosts", hosts[..16].concat());
+    assert_eq!(site.shell.trace("cnm trace client many.lan:443").get("caveat"), None);
 }
 
 #[test]

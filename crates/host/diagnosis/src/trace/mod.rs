@@ -3,10 +3,11 @@
 //! 1. `inventory` records the facts about the host, its containers and networks, and its cluster.
 //! 2. `client` and `server` resolve the two arguments. `service` finds the replicas behind a name or a virtual
 //!    address.
-//! 3. The crate `packet_trace` sends a probe, and says where the kernel has lost it.
+//! 3. `addresses` has the crate `packet_trace` send a probe to each address, which says where the kernel has lost it.
 //! 4. `causes` explains that loss by the user's networks, containers and published ports, with a `remedy`.
 //! 5. `follow_up` sends further probes to DNS servers, to replicas and behind proxies.
 
+mod addresses;
 mod causes;
 mod client;
 mod connection;
@@ -20,24 +21,19 @@ mod server;
 mod service;
 mod target;
 
-use std::net::SocketAddr;
-
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
-use packet_trace::{Cause, CauseKind, Namespace, Protocol, Report, Source, Step, StepKind};
-use system::message::short_list;
+use packet_trace::{Cause, CauseKind, Namespace, Report, Source, Step, StepKind};
 
+use self::addresses::probe_server;
 use self::connection::Connection;
 pub use self::connection::TraceOptions;
 pub use self::continuation::Continuation;
 use self::inventory::{Inventory, State};
 use self::prober::Prober;
 use self::server::{Resolved, Server};
-use self::service::{AddressUse, TracedService};
+use self::service::AddressUse;
 pub use self::target::Target;
-
-/// The maximum number of a name's addresses that are probed.
-const MAX_PROBED_ADDRESSES: usize = 16;
 
 /// Traces a connection from the client to the server that `options` names.
 ///
@@ -154,62 +150,6 @@ fn probe_real_addresses(prober: &Prober<'_>, server: &Server) -> Result<Report, 
     causes::resolved_names::check_projects(prober, &server.addresses, &mut report);
     if let Some(service) = service::find_by_response(prober, &prober.options.to.name, *address)? {
         causes::readiness::describe(prober, &service, &server.addresses, &mut report);
-    }
-    Ok(report)
-}
-
-/// Probes the server's addresses as far as a client program could use them:
-///
-/// - A name's replicas on this host are all probed, because the client may get any of them first.
-/// - If an address refuses a TCP connection, the client tries the next one, also of the other family.
-/// - A local server's other family only yields a hint, for the clients that try nothing else.
-///
-/// `service` is the service whose virtual address the server's addresses are. It counts as a local server.
-fn probe_server(prober: &Prober<'_>, server: &Server, service: Option<&TracedService>) -> Result<Report, Error> {
-    let mut addresses = server::rank_addresses(prober, server)?;
-    let is_elsewhere = matches!(prober.source, Source::Elsewhere { .. });
-    if server.name_source.is_none() || is_elsewhere {
-        addresses.truncate(1);
-    }
-    let beyond_limit = addresses.split_off(addresses.len().min(MAX_PROBED_ADDRESSES));
-
-    let mut reached: Option<Report> = None;
-    let mut refusals = Vec::new();
-    let mut skipped = Vec::new();
-    let mut probed_containers = Vec::new();
-    for address in addresses {
-        let container = prober.inventory.with_address(address).map(|container| container.inode);
-        let is_local = container.is_some() || service.is_some() || prober.is_host_address(address);
-        let is_other_replica = container.is_some_and(|container| !probed_containers.contains(&container));
-        if reached.is_some() && !is_other_replica && !(is_local && prober.options.to.protocol == Protocol::Tcp) {
-            skipped.push(address);
-            continue;
-        }
-        probed_containers.extend(container);
-        let report = match service {
-            Some(service) => follow_up::virtual_address::probe(prober, service, address)?,
-            None => follow_up::probe(prober, SocketAddr::new(address, prober.options.to.port))?,
-        };
-        match &report.cause {
-            None => reached = reached.or(Some(report)),
-            Some(_) if report.is_reset || reached.is_some() && !is_other_replica => refusals.push((address, report)),
-            Some(_) if reached.is_some() || refusals.is_empty() => return Ok(report),
-            Some(_) => break,
-        }
-    }
-
-    let Some(mut report) = reached else { return Ok(refusals.swap_remove(0).1) };
-    for (address, refusal) in refusals {
-        report
-            .hints
-            .extend(refusal.cause.map(|cause| format!("a client that tries only {address} fails: {}", cause.text)));
-    }
-    skipped.extend(beyond_limit);
-    if !skipped.is_empty() {
-        report.blind.push(format!("{}, which a client may try first", short_list(skipped, MAX_PROBED_ADDRESSES)));
-    }
-    if report.departure.is_some_and(|departure| departure.tunnel_peer.is_some()) {
-        report.blind.push("the server's host, whose kernel also answers for a paused container".into());
     }
     Ok(report)
 }

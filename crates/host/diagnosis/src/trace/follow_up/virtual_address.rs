@@ -129,15 +129,23 @@ fn probe_other_replicas(
         if report.cause.as_ref().is_some_and(|cause| working.is_some() || !is_at_server(cause)) {
             break;
         }
-        // A UDP server on another host need not answer.
-        if count >= MAX_PROBED_REPLICAS || !replica.is_local && prober.options.to.protocol == Protocol::Udp {
-            skipped.push(replica);
+        if count >= MAX_PROBED_REPLICAS {
+            skipped.push((replica, address));
+            continue;
+        }
+        // A UDP server on another host need not answer, so only a known fault of the path counts.
+        if !replica.is_local
+            && prober.options.to.protocol == Protocol::Udp
+            && cluster::explain_path(&prober.inventory.cluster, address).is_none()
+        {
+            skipped.push((replica, address));
             continue;
         }
 
         let mut other = super::probe(prober, SocketAddr::new(address, target.port()))?;
         if other.cause.is_none() {
             working = Some(replica);
+            report = report.with_caveats_of(other);
         } else if failed.is_none() {
             let text = format!("the replica {chosen} answers, but other connections go to {replica}");
             other.steps.insert(0, Step::new(StepKind::Name, text));
@@ -153,8 +161,11 @@ fn probe_other_replicas(
         if cause.advice.is_none() && target.port() != 0 {
             cause.advice = Some(format!("let {} accept connections on port {}", failed.name, target.port()));
         }
-    } else if failed.is_none() && !skipped.is_empty() {
-        report.blind.push(format!("the replicas {}, which also get connections", short_list(skipped, MAX_LISTED)));
+    } else if let (None, Some((_, address))) = (failed, skipped.first()) {
+        let command = prober.command_for(&address.to_string());
+        report.caveats.push(format!("not all replicas were probed; for the next one, run: {command}"));
+        let replicas = short_list(skipped.iter().map(|(replica, _)| replica), MAX_LISTED);
+        report.blind.push(format!("the replicas {replicas}, which also get connections"));
     }
     Ok(report)
 }

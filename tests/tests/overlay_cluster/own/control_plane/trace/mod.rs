@@ -4,6 +4,7 @@ mod own_ports;
 mod slow;
 
 use cnm_tests::cluster::{Agents, Cluster, Family, Plan};
+use cnm_tests::connectivity::NamedServer;
 use cnm_tests::trace::Probe::{Out4, Tcp4, Udp4};
 use cnm_tests::trace::{Connection, Outage, Shell};
 use cnm_tests::{Sandbox, eventually};
@@ -276,5 +277,35 @@ fn a_replica_on_another_host_is_listed_and_traced() {
 
         let elsewhere = Outage::default().cause("unknown", &["run the trace on its host"]);
         elsewhere.assert_named_in(&second.trace("cnm trace client api.vip.internal:80"));
+    });
+}
+
+#[test]
+fn a_name_is_not_reached_while_its_replica_on_another_host_is_cut_off() {
+    with_hosts(|hosts| {
+        let Hosts { first, second, .. } = hosts;
+        let local = first.host.sandbox("local");
+        let _listener = NamedServer::start(&local, 80, "local");
+        first.run("cnm connect shop local --alias api");
+        second.run("cnm disconnect shop server; cnm connect shop server --alias api");
+        eventually("both replicas are reached", || match first.trace("cnm trace client api:80") {
+            report if report["verdict"] == "reached" && report["steps"][0].to_string().contains(", 10.94.") => Ok(()),
+            report => Err(report.to_string()),
+        });
+        assert_eq!(first.trace("cnm trace client api:80").get("caveat"), None);
+
+        // The resolver changes the order of the addresses.
+        hosts.server.run("iptables -A INPUT -p tcp -j DROP");
+        for _ in 0..2 {
+            let report = first.trace("cnm trace client api:80");
+            hosts.assert_continuation_finds(&report, &Outage::default().cause("firewall", &["in server"]));
+        }
+
+        hosts.server.run("iptables -F INPUT");
+        second.run("iptables -A INPUT -p udp --dport 4789 -j DROP");
+        for to in ["api:80", "api:80", "api:80/udp", "api.vip.internal:80/udp"] {
+            let report = first.trace(&format!("cnm trace client {to}"));
+            Outage::default().cause("firewall", &["4789"]).assert_named_in(&report);
+        }
     });
 }
