@@ -87,6 +87,11 @@ impl<'a> IpamConf<'a> {
         &self.0
     }
 
+    /// Whether containers get routes from the key `routes`.
+    pub fn has_routes(&self) -> bool {
+        host_local::ROUTES.read(&self.0).is_ok_and(|routes| !routes.is_empty())
+    }
+
     /// `type`: the name of the IPAM plugin's executable.
     pub fn name(&self) -> Option<&'a str> {
         self.0.text("type").ok()?

@@ -77,7 +77,6 @@ impl Inventory {
         let of_containers = inventory.netns_owners().flat_map(|container| container.addresses.clone());
         inventory.host = HostFacts::read(host, of_containers.chain(named.map(|address| address.to_canonical())))?;
 
-        store::results::add_networks(runtime, &mut inventory.configurations, &inventory.saved_results);
         let runtime = runtime.clone();
         let networks = inventory.configurations.clone();
         inventory.cluster = LazyCell::new(Box::new(move || ClusterFacts::read(&runtime, &networks)));
@@ -101,6 +100,7 @@ impl Inventory {
             }
             Err(error) => runtime.warn(format!("networks without containers are not examined: {error}")),
         }
+        store::results::add_networks(runtime, &mut inventory.configurations, &inventory.saved_results);
 
         let conmons = Conmons::list();
         // `podman inspect` fails as a whole if one container is removed just before it.
@@ -123,7 +123,8 @@ impl Inventory {
     }
 
     fn add_engine(&mut self, engine: Engine, inspection: Inspection) {
-        let networks = Vec::from_iter(inspection.networks.into_iter().map(Rc::new));
+        let correct = |network| Rc::new(saved::correct_by_file(network, &self.configurations));
+        let networks = Vec::from_iter(inspection.networks.into_iter().map(correct));
         let describe = |container| inspection::describe_container(engine, container, &networks);
         let mut containers = Vec::from_iter(inspection.containers.iter().map(describe));
 

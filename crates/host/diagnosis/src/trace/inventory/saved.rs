@@ -43,6 +43,28 @@ pub(super) fn describe_network(network: &NetworkConfig) -> KnownNetwork {
     }
 }
 
+/// Corrects an engine's description of a network by the network's file, if cnm has one among `configurations`.
+pub(super) fn correct_by_file(mut network: KnownNetwork, configurations: &[NetworkConfig]) -> KnownNetwork {
+    let mut files = configurations.iter().map(|file| (file, describe_network(file)));
+    let Some((file, described)) = files.find(|(_, described)| described.is_same_as(&network)) else { return network };
+
+    // podman 4 has no key for `--internal`, and calls each bridge without `isGateway` internal.
+    let has_routes = file.ipam().is_some_and(|ipam| ipam.has_routes());
+    let has_way_out = file.driver_conf().is_gateway() || has_routes;
+    if described.is_internal || network.engine == Engine::Podman && network.is_internal && has_way_out {
+        network.is_internal = described.is_internal;
+        network.masquerades = described.masquerades;
+        network.can_publish_ports = described.can_publish_ports;
+    }
+    network.isolates_containers |= described.isolates_containers;
+    // `cnm network update` changes the lists only in the file.
+    for key in model::ALLOW_LIST_KEYS {
+        network.options.remove(key);
+        network.options.extend(described.options.get(key).map(|list| (key.to_owned(), list.clone())));
+    }
+    network
+}
+
 /// Returns one container for each existing network namespace of the `saved_results`.
 pub(super) fn list_containers(runtime: &Runtime, saved_results: &[SavedResult]) -> Vec<KnownContainer> {
     let locator = Locator::default();
@@ -96,5 +118,41 @@ fn add_attachment(container: &mut KnownContainer, saved: &SavedResult, network: 
             container_port: mapping.container_port,
             protocol,
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// Returns whether the network that podman calls internal is so, if `bridge` has these keys.
+    fn stays_internal(subnet: &str, mut bridge: Value) -> bool {
+        bridge["type"] = "bridge".into();
+        bridge["ipam"]["type"] = "host-local".into();
+        bridge["ipam"]["subnet"] = subnet.into();
+        let list = json!({"cniVersion": "1.0.0", "name": "shop", "plugins": [bridge]}).to_string();
+        let file = NetworkConfig::from_list(list.as_bytes(), Path::new("/shop.conflist")).unwrap();
+        let summary = KnownNetwork {
+            name: "shop".into(),
+            engine: Engine::Podman,
+            subnets: vec!["10.22.0.0/24".parse().unwrap()],
+            is_internal: true,
+            ..KnownNetwork::default()
+        };
+        correct_by_file(summary, &[file]).is_internal
+    }
+
+    #[test]
+    fn a_network_whose_file_has_a_way_out_is_not_internal() {
+        assert!(!stays_internal("10.22.0.0/24", json!({"isDefaultGateway": true})));
+        assert!(!stays_internal("10.22.0.0/24", json!({"ipam": {"routes": [{"dst": "0.0.0.0/0"}]}})));
+        assert!(stays_internal("10.22.0.0/24", json!({"isGateway": false})));
+        assert!(stays_internal("10.22.0.0/24", json!({"isGateway": true, "internal": true})));
+        // The file of another network with the same name.
+        assert!(stays_internal("10.23.0.0/24", json!({"isDefaultGateway": true})));
     }
 }
