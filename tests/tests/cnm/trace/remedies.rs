@@ -202,3 +202,21 @@ fn the_trace_of_another_machine_says_that_it_has_not_seen_the_way_from_there() {
     assert_eq!(report["verdict"], "reached", "{report}");
     assert!(report["caveat"].to_string().contains("tcpdump -ni any host 198.51.100.2"), "{report}");
 }
+
+#[test]
+fn a_port_in_an_internal_network_is_to_move_to_the_containers_other_network() {
+    let host = Host::new();
+    let site = bridge_site(&host);
+    site.shell.run(
+        "cnm disconnect web server; cnm connect web server
+         cnm network create --internal back; cnm connect back server -p 8080:80",
+    );
+    let outage = Outage::default().cause("option", &["back, which is internal", "port in the network web instead"]);
+    outage.assert_traced(&site.shell, &site.connection(INBOUND));
+
+    site.shell.run(
+        "cnm disconnect back server; cnm connect back server
+         cnm disconnect web server; cnm connect web server -p 8080:80",
+    );
+    site.assert_works(INBOUND);
+}

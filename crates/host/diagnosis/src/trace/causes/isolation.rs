@@ -55,7 +55,8 @@ fn is_dropped_in_forwarding(cause: &Cause) -> bool {
 
 /// Explains why a published port that leads into an internal network is closed, whatever has dropped the probe first.
 fn explain_internal_publisher(failure: &Failure<'_>) -> Option<Cause> {
-    if !is_dropped_in_forwarding(failure.cause) {
+    let is_dropped_by_option = failure.cause.kind == CauseKind::Option && !failure.cause.is_for_reply;
+    if !is_dropped_by_option && !is_dropped_in_forwarding(failure.cause) {
         return None;
     }
     let target = failure.report.redirection?.ip();
@@ -65,7 +66,10 @@ fn explain_internal_publisher(failure: &Failure<'_>) -> Option<Cause> {
         return None;
     }
     let text = format!("the port leads to {} in the network {}, which is internal", server.name, network.name);
-    let advice = format!("start {} in a network that is not internal, too, and publish the port there", server.name);
+    let advice = match server.networks().find(|other| !other.is_internal && other.can_publish_ports) {
+        Some(other) => format!("publish the port in the network {} instead, which is not internal", other.name),
+        None => format!("start {} in a network that is not internal, too, and publish the port there", server.name),
+    };
     Some(Cause { kind: CauseKind::Option, ..failure.restate(text).with_advice(advice) })
 }
 
