@@ -381,3 +381,19 @@ fn a_first_installation_suggests_the_runtimes_command_and_mentions_no_containers
     assert!(text.contains("with docker: docker network create") && text.contains("cnm cluster init"), "{text}");
     assert!(!text.contains("connections") && !text.contains("FORWARD"), "{text}");
 }
+
+#[test]
+fn uninstall_asks_on_a_terminal_unless_it_is_forced() {
+    let host = host_with_other_plugins();
+    host.run(&format!("{CNM} install"));
+    host.run("/usr/local/bin/cnm network create shop");
+    let refuse_on_terminal = |options: &str| {
+        let script = format!("echo n | script -qec '/usr/local/bin/cnm uninstall {options}' /dev/null");
+        host.start("sh", &["-c", &script]).finish().text()
+    };
+
+    let text = refuse_on_terminal("");
+    assert!(text.contains("Uninstall cnm?") && text.contains("cancelled"), "{text}");
+    let text = refuse_on_terminal("--force");
+    assert!(!text.contains("Uninstall cnm?") && text.contains("removed the network shop"), "{text}");
+}

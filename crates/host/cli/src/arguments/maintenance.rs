@@ -101,6 +101,9 @@ pub(crate) struct UninstallArguments {
     /// while containers are running
     #[arg(long, conflicts_with = "root")]
     pub(crate) restore_plugins: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(crate) force: bool,
     /// Remove only the files below this directory, like DESTDIR, and leave the running system unchanged
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) root: Option<PathBuf>,

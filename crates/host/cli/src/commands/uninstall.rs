@@ -34,7 +34,7 @@ use crate::output::{Output, confirm};
 /// # Errors
 /// If cnm is in use, or something cannot be removed. The command can then be repeated.
 pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Result<Output, Error> {
-    let UninstallArguments { bin_dir, root, restore_plugins } = arguments;
+    let UninstallArguments { bin_dir, root, restore_plugins, .. } = arguments;
     if root.is_none() {
         require_root()?;
     }
@@ -56,7 +56,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
         return restore_replaced_plugins(&runtime, &mut installation);
     }
 
-    let cleared = if root.is_none() { clear_host(&runtime, &mut installation)? } else { Cleared::default() };
+    let cleared = if root.is_none() { clear_host(&runtime, arguments, &mut installation)? } else { Cleared::default() };
     let restored = installation.remove()?;
     // Let systemd forget the unit files that were just deleted.
     if root.is_none() && has_systemd() {
@@ -221,9 +221,9 @@ fn describe_networks(DependentNetworks { to_change, with_own_plugins }: &Depende
     text
 }
 
-/// Lists what will be deleted. If stdin is a terminal, also asks for confirmation. `plan` describes the expected
-/// outcome; nothing has been removed yet.
-fn confirm_plan(plan: &Cleared) -> Result<(), Error> {
+/// Lists what will be deleted. On a terminal and without `--force`, also asks for confirmation. `plan` describes the
+/// expected outcome; nothing has been removed yet.
+fn confirm_plan(arguments: &UninstallArguments, plan: &Cleared) -> Result<(), Error> {
     if !plan.networks.is_empty() {
         // stderr has no buffer. Write the line in one piece, so that the echo of an early answer cannot split it.
         let line = format!("These networks will be deleted: {}\n", plan.networks.join(", "));
@@ -232,7 +232,8 @@ fn confirm_plan(plan: &Cleared) -> Result<(), Error> {
     if plan.has_left_cluster {
         eprintln!("This host will leave its cluster.");
     }
-    let must_ask = io::stdin().is_terminal() && (plan.has_left_cluster || !plan.networks.is_empty());
+    let must_ask =
+        !arguments.force && io::stdin().is_terminal() && (plan.has_left_cluster || !plan.networks.is_empty());
     if must_ask && !confirm("Uninstall cnm?")? {
         return Err(Error::config("uninstall cancelled; nothing was changed"));
     }
@@ -241,9 +242,13 @@ fn confirm_plan(plan: &Cleared) -> Result<(), Error> {
 
 /// Stops cnm's services, leaves the cluster, and removes cnm's networks, firewall rules and state. The installed files,
 /// such as the binaries, stay for the caller to delete.
-fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Cleared, Error> {
+fn clear_host(
+    runtime: &Runtime,
+    arguments: &UninstallArguments,
+    installation: &mut Installation,
+) -> Result<Cleared, Error> {
     uninstall::check_unused(runtime)?;
-    confirm_plan(&uninstall::plan(runtime)?)?;
+    confirm_plan(arguments, &uninstall::plan(runtime)?)?;
 
     // Stop cnm's systemd units first. One of them runs `cnm repair --watch`, which would restore what the next steps
     // remove.
