@@ -68,6 +68,8 @@ The exit status is 1 if the command has failed, and 2 if the command line is wro
 #[derive(Debug, Parser)]
 #[command(name = "cnm", override_usage = "cnm [OPTIONS] <COMMAND>", after_help = MAIN_HELP)]
 #[command(max_term_width = HELP_WIDTH, disable_version_flag = true, arg_required_else_help = true)]
+// `cnm update` reads like `cnm upgrade`, so the help shows only `cnm network update`.
+#[command(mut_subcommand("update", |update| update.hide(true)))]
 struct Arguments {
     /// Print the result, or the error, as JSON
     #[arg(long, global = true, display_order = 100)]
@@ -84,7 +86,7 @@ struct Arguments {
 pub(crate) enum Command {
     #[command(flatten)]
     Network(NetworkCommand),
-    /// Manage networks: `cnm network ls` is the same as `cnm ls`
+    /// Manage networks. `cnm network update` changes the allow-lists or peers of a network
     #[command(name = "network", subcommand)]
     NetworkGroup(NetworkCommand),
     /// Manage sandboxes. They are the named network namespaces of `ip netns`
@@ -246,7 +248,7 @@ pub(crate) enum NetworkCommand {
     /// or a route in a container. Containers stay connected, and connections that work are not interrupted.
     Repair(RepairArguments),
     /// Change the allow-lists or peers of a network, while its containers run
-    #[command(after_help = update::UPDATE_HELP)]
+    #[command(override_usage = "cnm network update [OPTIONS] <NETWORK>", after_help = update::UPDATE_HELP)]
     Update(UpdateArguments),
     /// Explain how to restore the firewall rules of a container
     #[command(hide = true)]
@@ -405,7 +407,9 @@ pub(crate) fn complete() {
 
 /// Returns the file name and the roff source of each command's manual page.
 pub(crate) fn manual_pages() -> Vec<(String, String)> {
-    let mut root = command_with_all_help().disable_help_subcommand(true);
+    // COMPAT(0.7.0): `man cnm-update` keeps working.
+    let root = command_with_all_help().mut_subcommand("update", |update| update.hide(false));
+    let mut root = root.disable_help_subcommand(true);
     root.build();
 
     let mut commands = vec![root];

@@ -203,3 +203,12 @@ fn commands_of_docker_point_to_the_right_command() {
     }
     assert!(error("cluster ps").contains("unrecognized subcommand"));
 }
+
+#[test]
+fn the_help_shows_update_only_as_a_command_of_network() {
+    let help = error("--help");
+    assert!(help.contains("`cnm network update`") && !help.contains("\n  update "), "{help}");
+    assert!(error("network --help").contains("\n  update "));
+    assert!(error("update --help").contains("Usage: cnm network update "));
+    assert_eq!(network_command("update a --unset allowTo"), network_command("network update a --unset allowTo"));
+}
