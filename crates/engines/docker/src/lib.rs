@@ -95,8 +95,10 @@ fn serve() -> Result<(), Error> {
 ///
 /// Docker's protocol has no warnings, so an error is the only message from the driver that the user sees.
 fn add_cluster_advice(call: &str, error: Error) -> Error {
+    // With these codes, the plugin says what the host lacks. If that is the agent, it gives the same advice.
+    let is_about_host = matches!(error.code, Code::NotAvailable | Code::LimitedConnectivity | Code::TryAgain);
     if matches!(call, "IpamDriver.RequestPool" | "NetworkDriver.CreateNetwork")
-        && !error.msg.contains("cnm cluster init")
+        && !is_about_host
         && let Some(advice) = missing_cluster_advice()
     {
         return Error::new(error.code, format!("{error} (also, {advice})"));
