@@ -242,7 +242,7 @@ impl Round<'_> {
             let network = &saved.id.network;
             let name = describe(saved);
             let has_failed_before = self.failures.contains(&target);
-            let is_expected = |error: &Error| self.is_expected(error) || is_interface_away(saved, error);
+            let is_expected = |error: &Error| self.is_expected(error) || is_interface_away(error);
             match outcome {
                 // Schedule a retry, and log the failure only if the retry fails, too. `Failures::add` does not log an
                 // empty message.
@@ -258,7 +258,7 @@ impl Round<'_> {
                 }
                 Outcome::Repaired(differences) | Outcome::ForeignDifferences(differences) => {
                     self.failures.remove(&target);
-                    if let Some(difference) = differences.into_iter().find(|one| !is_interface_away(saved, one)) {
+                    if let Some(difference) = differences.into_iter().find(|one| !is_interface_away(one)) {
                         repaired.push(RepairedAttachment { network: network.clone(), difference });
                     }
                 }
@@ -389,8 +389,8 @@ impl Round<'_> {
 
 /// Whether a plugin's error says that the container's interface is not in its sandbox. That is normal for a moment
 /// while Docker connects or disconnects a container, because the interface passes through the host.
-fn is_interface_away(saved: &SavedResult, error: &Error) -> bool {
-    error.is_missing_interface(&saved.id.ifname)
+fn is_interface_away(error: &Error) -> bool {
+    error.code == Code::MissingInterface
 }
 
 /// Describes an attachment for the log, like `web (eth0) in network shop`.

@@ -29,6 +29,9 @@ pub enum Code {
     /// 51, from STATUS only: containers may have limited connectivity. In the specification, this code also means that
     /// ADD would fail. When one of cnm's plugins returns it, however, ADD usually still succeeds.
     LimitedConnectivity,
+    /// 100, like [`Code::DRIFT`]: the container's interface is not in its sandbox. The JSON object tells the two apart
+    /// by its key `reason`.
+    MissingInterface,
     /// 999: any other failure.
     Internal,
     /// Any other error code, as returned by another plugin or defined by a single plugin.
@@ -39,6 +42,12 @@ impl Code {
     /// The error code for a difference that CHECK has found. The CNI spec lets plugins define their own codes from 100
     /// upwards. Runtimes do not interpret such a code, and read only the message.
     pub const DRIFT: Self = Self::Other(100);
+
+    /// Whether CHECK has found a difference.
+    #[must_use]
+    pub const fn is_drift(self) -> bool {
+        self.number() == Self::DRIFT.number()
+    }
 
     /// Returns the numeric `code` of the JSON error object.
     #[must_use]
@@ -55,6 +64,7 @@ impl Code {
             Self::TryAgain => 11,
             Self::NotAvailable => 50,
             Self::LimitedConnectivity => 51,
+            Self::MissingInterface => 100,
             Self::Internal => 999,
             Self::Other(number) => number,
         }
@@ -103,14 +113,7 @@ impl Error {
     /// Creates the error with which CHECK reports that the container's interface is not in its sandbox.
     #[must_use]
     pub fn missing_interface(ifname: &str) -> Self {
-        Self::new(Code::DRIFT, format!("interface {ifname} in the sandbox is missing"))
-    }
-
-    /// Whether a plugin has returned [`Error::missing_interface`]. Only the code and the message get from a plugin to
-    /// its caller, which may put the plugin's name before the message.
-    #[must_use]
-    pub fn is_missing_interface(&self, ifname: &str) -> bool {
-        self.msg.contains(&Self::missing_interface(ifname).msg)
+        Self::new(Code::MissingInterface, format!("interface {ifname} in the sandbox is missing"))
     }
 
     /// Creates an error with `Code::InvalidConfig`.

@@ -6,6 +6,9 @@ use crate::json::{Json, Node};
 use crate::quote::quote;
 use crate::{Code, Error, Version};
 
+/// The value of the key `reason` for [`Code::MissingInterface`]. Runtimes ignore that key.
+const MISSING_INTERFACE: &str = "missingInterface";
+
 impl Error {
     /// Returns the error as the JSON object that a plugin prints on stdout. The JSON is indented by 4 spaces, and has
     /// no newline at the end.
@@ -22,6 +25,9 @@ impl Error {
         members.push(("msg".to_owned(), self.msg.as_str().into()));
         if !self.details.is_empty() {
             members.push(("details".to_owned(), self.details.as_str().into()));
+        }
+        if self.code == Code::MissingInterface {
+            members.push(("reason".to_owned(), MISSING_INTERFACE.into()));
         }
         Json::Object(members).pretty()
     }
@@ -56,9 +62,11 @@ impl Error {
 }
 
 fn parse_error(node: &Node<'_>) -> Result<Error, Error> {
-    let code = node.number("code", 0..=u32::MAX)?.unwrap_or_default();
+    let code = Code::from(node.number("code", 0..=u32::MAX)?.unwrap_or_default());
+    // Another project's plugin may use the key with any type.
+    let is_missing_interface = code.is_drift() && node.string("reason") == Ok(Some(MISSING_INTERFACE));
     Ok(Error {
-        code: Code::from(code),
+        code: if is_missing_interface { Code::MissingInterface } else { code },
         msg: node.string("msg")?.unwrap_or_default().to_owned(),
         details: node.string("details")?.unwrap_or_default().to_owned(),
     })
@@ -69,6 +77,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_missing_interface_keeps_the_code_100_and_is_recognised_without_its_message() {
+        let printed = Error { msg: "other words".into(), ..Error::missing_interface("eth0") }.print(None);
+        assert!(printed.contains(r#""code": 100"#), "{printed}");
+        assert_eq!(Error::from_delegate(printed.as_bytes(), b"", "x").code, Code::MissingInterface);
+        assert_eq!(Error::from_delegate(br#"{"code":100,"msg":"a","reason":1}"#, b"", "x").code, Code::DRIFT);
+    }
 
     fn parse(stdout: &str, stderr: &str) -> (u32, String) {
         let error = Error::from_delegate(stdout.as_bytes(), stderr.as_bytes(), "exit status 1");

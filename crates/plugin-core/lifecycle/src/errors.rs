@@ -25,7 +25,7 @@ pub(crate) fn missing(object: impl Display) -> Error {
 pub(crate) fn is_different(checked: Result<(), Error>) -> Result<bool, Error> {
     match checked {
         Ok(()) => Ok(false),
-        Err(error) if error.code == Code::DRIFT => Ok(true),
+        Err(error) if error.code.is_drift() => Ok(true),
         Err(error) => Err(error),
     }
 }
