@@ -62,6 +62,10 @@ impl DaemonClient<'_> {
                 }
                 Ok(response) => return parse_response(&response),
                 Err(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => {}
+                Err(error) if error.kind() == ErrorKind::TimedOut => {
+                    let text = format!("it has not responded within {} seconds", RESPONSE_TIMEOUT.as_secs());
+                    return Err(failed(io::Error::other(text)));
+                }
                 Err(error) => return Err(failed(error)),
             }
         }

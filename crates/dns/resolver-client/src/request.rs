@@ -55,6 +55,10 @@ pub(crate) fn ask(directory: &Directory, request: &str) -> Result<Option<String>
         {
             Ok(None)
         }
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+            let message = format!("it has not responded within {} seconds", RESPONSE_TIMEOUT.as_secs());
+            Err(KernelError::new(format!("ask {PROGRAM}"), model::errno::ETIMEDOUT, message))
+        }
         Err(error) => Err(KernelError::io(format!("ask {PROGRAM}"), &error)),
     }
 }

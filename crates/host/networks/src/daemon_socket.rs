@@ -122,8 +122,8 @@ impl OnDemandDaemon {
     /// Sends a ping. A daemon whose main thread uses CPU time gets longer to answer: on an overloaded host, its
     /// successor would only begin the same work again.
     fn hangs(&self, mut stream: &UnixStream, timeout: Duration, mut cpu_time: impl FnMut() -> Option<u64>) -> bool {
-        // A socket reports a timeout as `WouldBlock`.
-        let is_timeout = |error: io::Error| error.kind() == ErrorKind::WouldBlock;
+        // A plain read reports a timeout as `WouldBlock`.
+        let is_timeout = |error: io::Error| matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock);
         let (request, framing) = self.ping;
 
         let mut before = cpu_time();

@@ -26,8 +26,14 @@ pub enum Framing {
 /// responding.
 ///
 /// # Errors
-/// If the connection breaks, or the daemon does not respond within the timeout.
-pub fn ask(mut stream: &UnixStream, request: &str, framing: Framing, timeout: Duration) -> io::Result<String> {
+/// If the connection breaks. [`ErrorKind::TimedOut`] if the daemon does not respond within the timeout.
+pub fn ask(stream: &UnixStream, request: &str, framing: Framing, timeout: Duration) -> io::Result<String> {
+    // A socket reports a timeout as EAGAIN, "Resource temporarily unavailable", which would mislead the user.
+    exchange(stream, request, framing, timeout)
+        .map_err(|error| if error.kind() == ErrorKind::WouldBlock { ErrorKind::TimedOut.into() } else { error })
+}
+
+fn exchange(mut stream: &UnixStream, request: &str, framing: Framing, timeout: Duration) -> io::Result<String> {
     stream.set_read_timeout(Some(timeout))?;
     let mut response = String::new();
     match framing {
@@ -116,6 +122,13 @@ mod tests {
         // A closed listener could live on in a child that another test has forked.
         nix::sys::stat::mknod(&path, nix::sys::stat::SFlag::S_IFSOCK, nix::sys::stat::Mode::S_IRWXU, 0).unwrap();
         listen(&path, Replace::IfStale).unwrap();
+    }
+
+    #[test]
+    fn a_daemon_that_does_not_respond_times_out() {
+        let (client, _server) = UnixStream::pair().unwrap();
+        let error = ask(&client, "ping", Framing::Line, Duration::from_millis(1)).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::TimedOut);
     }
 
     #[test]

@@ -83,8 +83,6 @@ pub fn ask_overlay_agent(request: &str) -> io::Result<String> {
         .or_else(|error| UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).map_err(|_| error))?;
     match socket::ask(&stream, request, Framing::Line, OVERLAY_AGENT_TIMEOUT) {
         Ok(response) if response.is_empty() => Err(io::ErrorKind::UnexpectedEof.into()),
-        // A socket reports a timeout as "Resource temporarily unavailable", which would mislead the user.
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(io::ErrorKind::TimedOut.into()),
         outcome => outcome,
     }
 }
