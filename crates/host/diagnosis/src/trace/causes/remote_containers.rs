@@ -13,7 +13,7 @@ use crate::trace::inventory::KnownContainer;
 use crate::trace::remedy;
 
 /// Explains a probe to an address of an overlay that the client is not in.
-pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
+pub(crate) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, destination, cause, .. } = *failure;
     let inventory = connection.inventory;
     let address = destination.ip();
@@ -43,7 +43,7 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
         ),
         None => format!("{address} is in the network {network} of the host {}", host.name),
     };
-    let Some(client) = connection.isolated_client() else {
+    let Some(client) = connection.client_with_networks() else {
         let cause = failure.restate(format!("{subject}, and this host has no container in that network"));
         let advice = format!("publish the port, and connect to {}", host.address.ip());
         return (!facts.is_joined(overlay)).then(|| Cause { kind: CauseKind::Routing, ..cause.with_advice(advice) });

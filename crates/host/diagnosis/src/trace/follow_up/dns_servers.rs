@@ -111,10 +111,8 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
     let is_in_network = |address: &IpAddr| client.networks().any(|network| network.subnet_with(*address).is_some());
     let reaches_upstream =
         if is_embedded { servers.any(is_in_network) } else { is_in_network(&server) || answer.is_final() };
-    if !reaches_upstream && let Some(network) = client.internal_network() {
-        let advice = remedy::add_outside_network(lookup.prober.inventory, client).into_text();
-        let reason = format!("the network {} is internal, so only its containers' names resolve", network.name);
-        return Ok(lookup.failure(reason).with_advice(advice));
+    if !reaches_upstream && let Some(cause) = explain_internal_network(lookup.prober, client) {
+        return Ok(cause);
     }
     let lists = Vec::from_iter(client.networks().filter_map(KnownNetwork::allow_to));
     if is_embedded
@@ -130,6 +128,14 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
         return Ok(explain_upstream(lookup, &upstream, &Outcome::of(lookup, &upstream, answer.clone())?));
     }
     explain_forwarding(lookup, client, server, plain)
+}
+
+/// Explains that a client gets no response from upstream servers, if all its networks are internal.
+pub(super) fn explain_internal_network(connection: &Connection<'_>, client: &KnownContainer) -> Option<Cause> {
+    let network = client.internal_network()?;
+    let advice = remedy::add_outside_network(connection.inventory, client).into_text();
+    let reason = format!("the network {} is internal, so only its containers' names resolve", network.name);
+    Some(connection.name_failure(reason).with_advice(advice))
 }
 
 /// Explains why an embedded `server` that works has not resolved the name. `plain` says only what it has answered.

@@ -5,15 +5,16 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use cni_protocol::{Code, Error};
 use packet_trace::{Cause, CauseKind, Report, Source, Step, StepKind};
 
+use super::ended_lookup::{self, Expected};
 use super::proxy;
-use crate::trace::causes::resolvers::FailedLookup;
-use crate::trace::causes::{Failure, LossFacts, allow_lists, cluster, isolation, names, ports};
-use crate::trace::inventory::cluster::KnownOverlay;
+use crate::trace::causes::{Failure, LossFacts, cluster, isolation, ports, remote_containers, resolved_names};
+use crate::trace::inventory::KnownContainer;
 use crate::trace::inventory::known::Isolation;
-use crate::trace::inventory::{Engine, KnownContainer, State};
 use crate::trace::prober::Prober;
 use crate::trace::remedy;
-use crate::trace::target::HOST;
+
+/// The maximum number of a name's containers that are examined.
+const MAX_EXAMINED_SERVERS: usize = 16;
 
 /// Returns what would stop the connection if the client ran.
 ///
@@ -39,57 +40,30 @@ fn compare(prober: &Prober<'_>, client: &KnownContainer) -> Result<Report, Error
     let name = &prober.options.to.name;
     let address =
         if name.eq_ignore_ascii_case("localhost") { Some(Ipv4Addr::LOCALHOST.into()) } else { name.parse().ok() };
-    if let Some(address) = address {
-        return match explain_address(prober, client, address) {
-            None => examine_server(prober, address),
-            cause => Ok(without_probe(cause)),
+    let addresses = match address {
+        Some(address) => vec![address],
+        None => match ended_lookup::look_up(prober, client)? {
+            Expected::Addresses(addresses) => addresses,
+            Expected::Failure(cause) => return Ok(Report::without_probe(cause)),
+        },
+    };
+
+    for &address in addresses.iter().take(MAX_EXAMINED_SERVERS) {
+        let report = match explain_address(prober, client, address) {
+            None => examine_server(prober, address)?,
+            cause => without_probe(cause),
         };
-    }
-    let is_given_by_podman = client.engine == Engine::Podman && name.ends_with(".internal");
-    if is_given_by_podman || name == HOST || client.extra_hosts.iter().any(|host| host.eq_ignore_ascii_case(name)) {
-        return Ok(Report::default());
-    }
-
-    let local = names::find_container(prober, client);
-    let is_usable = |server: &KnownContainer| {
-        server.state != State::Stopped && client.networks_shared_with(server).next().is_some()
-    };
-    if !local.is_some_and(is_usable)
-        && let Some(report) = examine_overlays(prober, client)?
-    {
-        return Ok(report);
-    }
-    if let Some(cause) = names::explain(&FailedLookup::without_queries(prober), client) {
-        return Ok(Report::without_probe(cause));
-    }
-    match local.into_iter().flat_map(|server| &server.addresses).min_by_key(|address| address.is_ipv6()) {
-        Some(address) => examine_server(prober, *address),
-        None if name.contains('.') && !name.ends_with(".internal") => {
-            Ok(without_probe(allow_lists::explain_name(prober, client)))
+        if report.cause.is_some() {
+            return Ok(report);
         }
-        None => Ok(Report::default()),
-    }
-}
-
-/// Examines a server that is, or may be, on another host of the client's overlays. `None` if it is on none of them.
-fn examine_overlays(prober: &Prober<'_>, client: &KnownContainer) -> Result<Option<Report>, Error> {
-    let facts = &*prober.inventory.cluster;
-    let name = &prober.options.to.name;
-    let mut servers = facts.containers_called(name).into_iter().filter(|server| client.is_in_overlay(server.network));
-    if let Some(address) = servers.find_map(|server| server.endpoint.addresses.first()) {
-        return examine_server(prober, *address).map(Some);
     }
 
-    let is_unknown = |overlay: &&KnownOverlay| {
-        client.is_in_overlay(&overlay.name) && !facts.is_joined(overlay) && facts.has_other_host(overlay)
-    };
-    let (Some(overlay), false) = (facts.overlays.iter().find(is_unknown), name.contains('.')) else { return Ok(None) };
-    let cause = cluster::explain_idle_overlay(facts, overlay).unwrap_or_else(|| {
-        let text = format!("this host knows the names of {} only while it has a container there", overlay.name);
-        Cause::new(CauseKind::Unknown, text)
-            .with_advice("start a container in that network that keeps running, and trace again")
-    });
-    Ok(Some(Report::without_probe(cause)))
+    // A client that has connected to another project's server may have crashed for that reason.
+    let mut report = Report::default();
+    if address.is_none() {
+        resolved_names::check_projects(prober, &addresses, &mut report);
+    }
+    Ok(without_probe(report.caveats.pop().map(|caveat| Cause::new(CauseKind::Unknown, caveat))))
 }
 
 /// Explains an address that the client's networks do not lead to.
@@ -109,12 +83,15 @@ fn explain_address(prober: &Prober<'_>, client: &KnownContainer, address: IpAddr
         return Some(ports::explain_localhost(&failure, client));
     }
     let Some(server) = prober.inventory.with_address(address) else {
+        if let Some(cause) = remote_containers::explain(&failure) {
+            return Some(cause);
+        }
         client.internal_network()?;
         let is_inside = client.networks().any(|network| network.subnet_with(address).is_some());
         return if is_inside { None } else { isolation::explain_way_out(&failure, client) };
     };
     let network = &server.attachment_with(address)?.network;
-    if network.isolation() != Isolation::Closed {
+    if network.isolation() != Isolation::Closed && !network.isolates_containers {
         return None;
     }
     isolation::explain_containers(&failure, client, server, network)

@@ -12,7 +12,7 @@ use super::virtual_address;
 use crate::trace::causes::describe_networks;
 use crate::trace::causes::names::{self, explain_missing_host, is_near};
 use crate::trace::causes::resolvers::{FailedLookup, Interception, explain_unused_resolver};
-use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork};
+use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork, State};
 use crate::trace::prober::Prober;
 use crate::trace::{remedy, service};
 
@@ -25,14 +25,21 @@ pub(crate) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
     }
 }
 
+/// Returns the facts about a lookup that need no query.
+pub(super) fn record_name<'a>(prober: &'a Prober<'a>) -> Result<FailedLookup<'a>, Error> {
+    let mut facts = FailedLookup::without_queries(prober);
+    let networks = prober.client.into_iter().flat_map(KnownContainer::networks);
+    for overlay in networks.filter(|network| network.driver == "overlay") {
+        facts.short_name = service::strip_domain(&facts.short_name, &overlay.name)?;
+    }
+    Ok(facts)
+}
+
 fn record<'a>(lookup: &Lookup<'a>, answer: &Answer) -> Result<FailedLookup<'a>, Error> {
-    let mut facts = FailedLookup::without_queries(lookup.prober);
+    let mut facts = record_name(lookup.prober)?;
     facts.first_server = lookup.resolver.servers().first().copied();
     let (Some(client), Some(server)) = (lookup.prober.client, facts.first_server) else { return Ok(facts) };
 
-    for overlay in client.networks().filter(|network| network.driver == "overlay") {
-        facts.short_name = service::strip_domain(&facts.short_name, &overlay.name)?;
-    }
     facts.is_denied = answer.is_final();
     facts.needs_dot = !answer.is_final() && lookup.needs_dot(lookup.namespace, server);
     facts.resolves_containers =
@@ -56,7 +63,7 @@ fn read_interception(prober: &Prober<'_>, client: &KnownContainer) -> Result<Int
 }
 
 /// Explains a name like `api.vip.internal` or `vip.api`. `None` if it may be a public name, or if it should resolve.
-fn explain_virtual_name(prober: &Prober<'_>, lookup: &FailedLookup<'_>) -> Result<Option<Cause>, Error> {
+pub(super) fn explain_virtual_name(prober: &Prober<'_>, lookup: &FailedLookup<'_>) -> Result<Option<Cause>, Error> {
     let full_name = lookup.name.to_ascii_lowercase();
     let internal_name = service_of_virtual_name(full_name.trim_end_matches('.'));
     let Some(name) = internal_name.or(full_name.strip_prefix(VIRTUAL_PREFIX)) else { return Ok(None) };
@@ -64,7 +71,7 @@ fn explain_virtual_name(prober: &Prober<'_>, lookup: &FailedLookup<'_>) -> Resul
         return Ok(None);
     }
     let traced = service::find_by_name(prober, name)?;
-    let Some(client) = prober.isolated_client() else {
+    let Some(client) = prober.client_with_networks() else {
         return Ok(traced.map(|traced| virtual_address::explain_unresolved(prober, &traced)));
     };
     if let Some(traced) = traced {
@@ -77,10 +84,14 @@ fn explain_virtual_name(prober: &Prober<'_>, lookup: &FailedLookup<'_>) -> Resul
         return Ok(Some(lookup.failure(reason).with_advice(advice)));
     }
 
-    let is_cnms = |network: &&KnownNetwork| client.saved_results.iter().any(|saved| saved.id.network == network.name);
+    let has_ended = client.state == State::Stopped;
+    let is_cnms = |network: &&KnownNetwork| {
+        client.saved_results.iter().any(|saved| saved.id.network == network.name)
+            || has_ended && prober.inventory.configurations.iter().any(|file| file.name == network.name)
+    };
     for network in client.networks().filter(is_cnms).filter(|network| network.has_dns) {
         // Such a name resolves even without a replica.
-        if internal_name.is_some() {
+        if internal_name.is_some() && !has_ended {
             return Ok(explain_unused_resolver(lookup, client, "does not know virtual addresses"));
         }
         let name = service::strip_domain(name, &network.name)?;

@@ -3,6 +3,7 @@
 mod aardvark;
 pub(super) mod dns_servers;
 pub(super) mod ended_client;
+mod ended_lookup;
 pub(super) mod lookup;
 mod proxy;
 pub(super) mod virtual_address;
