@@ -4,7 +4,9 @@ mod connection;
 mod outage;
 mod shell;
 pub mod site;
+mod verdicts;
 
 pub use connection::Connection;
 pub use outage::Outage;
 pub use shell::{Probe, Shell, Status};
+pub use verdicts::check_fault_is_shown;

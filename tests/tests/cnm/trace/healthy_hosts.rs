@@ -1,6 +1,7 @@
 //! Unusual hosts on which connections work: `cnm status` and `cnm check` raise no false alarm.
 
 use cnm_tests::Host;
+use cnm_tests::trace::check_fault_is_shown;
 use cnm_tests::trace::site::{INBOUND, OUTBOUND};
 
 use super::{bridge_site, nft};
@@ -69,4 +70,16 @@ fn a_firewall_for_some_servers_passes_check_and_needs_the_probes_address_for_sta
     let status = site.shell.status();
     assert!(status.problems.to_string().contains("also allow the probe to 203.0.113.213:443"), "{status}");
     site.shell.run("iptables -I EGRESS -d 203.0.113.213 -j RETURN; cnm status");
+}
+
+#[test]
+fn the_comparison_of_verdicts_fails_if_neither_command_shows_a_fault() {
+    let host = Host::new();
+    let site = bridge_site(&host);
+    let check = |to: &str| {
+        let trace = site.shell.try_run(&format!("cnm trace client {to}"));
+        check_fault_is_shown(&trace, || site.shell.try_run("cnm status"), || false)
+    };
+    assert!(check("10.80.0.3:80").is_err());
+    assert_eq!(check("10.80.0.3:81"), Ok(()));
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::site::{INTERNET, Setup, Site};
 use crate::services::client::RESOLVER;
 
-const PUBLISHED: ([u8; 4], u16) = ([10, 1, 2, 10], 8080);
+pub(super) const PUBLISHED: ([u8; 4], u16) = ([10, 1, 2, 10], 8080);
 
 /// The number of requests in a check. They miss one of two replicas once in half a million checks.
 const REQUESTS: usize = 20;

@@ -3,6 +3,7 @@
 use cnm_runtime_tests::Systemd;
 use cnm_tests::eventually;
 
+use super::outages::compare_verdicts_with_outages;
 use super::site::{Setup, Site};
 use crate::services::client::RESOLVER;
 
@@ -24,6 +25,7 @@ pub(super) fn assert_works_through_its_life(setup: Setup) {
     site.up();
     site.check("down and up");
 
+    compare_verdicts_with_outages(&site);
     visit_further_networks(&site);
     if setup != Setup::Docker {
         reload_networks(&site);

@@ -5,6 +5,7 @@ mod checks;
 mod life;
 mod moving;
 pub(crate) mod nginx;
+mod outages;
 mod site;
 
 mod slow {

@@ -5,6 +5,7 @@
 
 mod checks;
 mod steps;
+mod verdicts;
 mod world;
 
 use cnm_tests::Random;
@@ -13,7 +14,8 @@ use world::World;
 
 const STEPS: usize = 40;
 
-fn run(offset: u64) {
+/// Runs a sequence, and calls `after_step` after each of its steps.
+fn run(offset: u64, after_step: fn(&World)) {
     let first = std::env::var("CNM_SEED").map_or(1, |text| text.parse().expect("CNM_SEED is a number"));
     let seed: u64 = first + offset;
     eprintln!("seed {seed}");
@@ -22,7 +24,10 @@ fn run(offset: u64) {
 
     let mut world = World::new(3 + random.below(2));
     steps::begin(&mut world, &mut random);
-    (0..STEPS).for_each(|_| steps::perform_any(&mut world, &mut random));
+    for _ in 0..STEPS {
+        steps::perform_any(&mut world, &mut random);
+        after_step(&world);
+    }
     steps::end_faults(&mut world);
 
     checks::settle("definitions", || {
@@ -39,6 +44,7 @@ fn run(offset: u64) {
     world.lan.run("nft add table bridge closed ; add chain bridge closed c { type filter hook forward priority 0 ; }");
     world.lan.run("nft add rule bridge closed c udp dport 4789 drop");
     assert_eq!(checks::statuses_in_isolation(&world), [""; 0]);
+    after_step(&world);
     world.lan.run("nft delete table bridge closed");
 
     steps::remove_everything(&mut world);
@@ -48,16 +54,22 @@ fn run(offset: u64) {
 mod slow {
     #[test]
     fn the_cluster_recovers_from_the_first_sequence() {
-        super::run(0);
+        super::run(0, |_| {});
     }
 
     #[test]
     fn the_cluster_recovers_from_the_second_sequence() {
-        super::run(1);
+        super::run(1, |_| {});
     }
 
     #[test]
     fn the_cluster_recovers_from_the_third_sequence() {
-        super::run(2);
+        super::run(2, |_| {});
+    }
+
+    /// The comparison lets the cluster settle between the steps, so the other sequences go without it.
+    #[test]
+    fn no_step_breaks_a_connection_that_trace_and_status_call_sound() {
+        super::run(0, super::verdicts::compare);
     }
 }
