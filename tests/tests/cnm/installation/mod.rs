@@ -1,7 +1,7 @@
 //! Installing and uninstalling cnm, also on hosts that have the reference plugins.
 
 mod faults;
-mod install;
+pub(crate) mod install;
 mod plugin_choice;
 mod restore_plugins;
 mod runtimes;

@@ -1,17 +1,38 @@
 //! What scripts read: exit statuses, JSON, templates, metrics, options and keys.
 //!
-//! `golden/VERSION.json` has what the binaries of a release print for `commands.txt`. A later version may add keys to
-//! JSON objects and lines to lists, and may change nothing else. At a release, this creates its file:
-//! `UPDATE_GOLDEN=1 CNM_TEST_BIN=$PWD/bin make test T='test(/^scripts::/)'`
+//! `golden/VERSION.json` has what the binaries of a release print for `commands.txt`, and `golden-two-hosts` has that
+//! for `two_hosts.txt`. A later version may add keys to JSON objects and lines to lists, and may change nothing else.
+//! At a release, this creates its files: `UPDATE_GOLDEN=1 CNM_TEST_BIN=$PWD/bin make test T='test(/^scripts::/)'`
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 
 use cnm_tests::cluster::AGENT_KEY;
-use cnm_tests::{Host, eventually};
+use cnm_tests::{Host, Lan, eventually};
 use regex_lite::Regex;
 use serde_json::{Value, json};
+
+use crate::installation::install::isolate_installation;
+
+/// The keys whose values are texts for people, or lists of such texts. The test compares `examined` line by line.
+const TEXTS: [&str; 12] = [
+    "advice",
+    "blind",
+    "caveat",
+    "detail",
+    "details",
+    "examined",
+    "hints",
+    "msg",
+    "notExamined",
+    "notProbed",
+    "script",
+    "text",
+];
+
+/// The keys whose values differ from run to run, or from release to release.
+const MEASUREMENTS: [&str; 4] = ["roundTripSeconds", "silenceSeconds", "token", "version"];
 
 /// What differs from run to run, and its replacement. MAC addresses that follow from an IP address begin with 02:42.
 const RANDOM: [(&str, &str); 3] = [
@@ -30,33 +51,7 @@ mod smoke {
         #[test]
         fn what_scripts_read_from_a_release_is_unchanged() {
             let host = Host::new();
-            let outputs = run_commands(&host);
-            let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cnm/scripts/golden");
-            if std::env::var_os("UPDATE_GOLDEN").is_some() {
-                let version = run(&host, "cnm version --json")["stdout"]["version"].as_str().unwrap().to_owned();
-                let mut file = File::create_new(directory.join(format!("{version}.json")))
-                    .expect("a version that is not released");
-                let lines: Vec<String> = outputs.iter().map(Value::to_string).collect();
-                writeln!(file, "[\n{}\n]", lines.join(",\n")).unwrap();
-            }
-
-            let mut differences = Vec::new();
-            let releases: Vec<_> = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
-            assert!(!releases.is_empty());
-            for release in releases {
-                let mut golden: Vec<Value> = serde_json::from_slice(&fs::read(&release).unwrap()).unwrap();
-                append_portmap_to_built_in_bridge(&mut golden);
-                assert!(golden.len() <= outputs.len(), "a command was removed from commands.txt");
-                for (old, new) in golden.iter().zip(&outputs) {
-                    compare(
-                        &format!("{}: {}", release.file_stem().unwrap().display(), old["command"]),
-                        old,
-                        new,
-                        &mut differences,
-                    );
-                }
-            }
-            assert!(differences.is_empty(), "{}", differences.join("\n"));
+            assert_unchanged(&host, "golden", &run_commands(&host));
         }
     }
 
@@ -71,6 +66,94 @@ mod smoke {
         assert_eq!(count_differences(json!({"a": null}), json!({})), 1);
         assert_eq!(count_differences(json!({"a": "1"}), json!({"a": 1})), 1);
         assert_eq!(count_differences(json!([1]), json!([1, 2])), 1);
+    }
+}
+
+#[test]
+fn what_scripts_read_on_two_hosts_is_unchanged() {
+    let hosts = [Host::new(), Host::new()];
+    let lan = Lan::new(&hosts[0]);
+    lan.connect(&hosts[1], 11);
+    hosts[1].run("ip route add default via 10.1.2.1");
+    for host in &hosts {
+        isolate_installation(host);
+        host.run("rm -f /etc/overlay-agent.toml");
+        host.write_file("/etc/resolv.conf", "nameserver 127.0.0.1\n");
+        link_programs(host);
+    }
+
+    let mut outputs = Vec::new();
+    for line in list_lines(include_str!("two_hosts.txt")) {
+        let mut script = line.replacen("2: ", "", 1);
+        let host = if script == line { &hosts[0] } else { &hosts[1] };
+        if script.contains("$TOKEN") {
+            script = script.replace("$TOKEN", run(&hosts[0], "cnm cluster token")["stdout"][0].as_str().unwrap());
+        }
+        let mut output = run(host, &script);
+        output["command"] = line.into();
+        replace_by_types(&mut output["stdout"]);
+        outputs.push(output);
+    }
+    assert_unchanged(&hosts[0], "golden-two-hosts", &outputs);
+}
+
+/// Compares the `outputs` with each release's file in `directory`.
+#[track_caller]
+fn assert_unchanged(host: &Host, directory: &str, outputs: &[Value]) {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cnm/scripts").join(directory);
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        let version = run(host, "cnm version --json")["stdout"]["version"].as_str().unwrap().to_owned();
+        let mut file =
+            File::create_new(directory.join(format!("{version}.json"))).expect("a version that is not released");
+        let lines: Vec<String> = outputs.iter().map(Value::to_string).collect();
+        writeln!(file, "[\n{}\n]", lines.join(",\n")).unwrap();
+    }
+
+    let mut differences = Vec::new();
+    let releases: Vec<_> = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert!(!releases.is_empty());
+    for release in releases {
+        let mut golden: Vec<Value> = serde_json::from_slice(&fs::read(&release).unwrap()).unwrap();
+        append_portmap_to_built_in_bridge(&mut golden);
+        assert!(golden.len() <= outputs.len(), "a command was removed from the list");
+        for (old, new) in golden.iter().zip(outputs) {
+            let path = format!("{}: {}", release.file_stem().unwrap().display(), old["command"]);
+            compare(&path, old, new, &mut differences);
+        }
+    }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+/// Replaces the values of [`TEXTS`] and [`MEASUREMENTS`] by the names of their types.
+fn replace_by_types(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(replace_by_types),
+        Value::Object(members) => {
+            for (key, value) in members {
+                let is_compared_by_type = TEXTS.contains(&key.as_str()) || MEASUREMENTS.contains(&key.as_str());
+                match value {
+                    Value::String(_) if is_compared_by_type => *value = "STRING".into(),
+                    Value::Number(_) if is_compared_by_type => *value = "NUMBER".into(),
+                    Value::Array(items) if is_compared_by_type && items.iter().all(Value::is_string) => {
+                        *value = "STRINGS".into();
+                    }
+                    _ => replace_by_types(value),
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+fn list_lines(file: &str) -> impl Iterator<Item = &str> {
+    file.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
+}
+
+/// Makes the binaries under test available in `/run/bin`.
+fn link_programs(host: &Host) {
+    host.run("mkdir /run/bin");
+    for program in ["cnm", "overlay-agent"] {
+        host.run(&format!("ln -s {} /run/bin", host.plugins().program(program).display()));
     }
 }
 
@@ -96,10 +179,7 @@ fn run_commands(host: &Host) -> Vec<Value> {
     host.write_file("/run/agent.toml", format!("{settings}\nkey = \"{AGENT_KEY}\"\n"));
     host.write_file("/run/other.toml", "");
     host.run("chmod 600 /run/agent.toml /run/other.toml");
-    host.run("mkdir /run/bin");
-    for program in ["cnm", "overlay-agent"] {
-        host.run(&format!("ln -s {} /run/bin", host.plugins().program(program).display()));
-    }
+    link_programs(host);
     let _agent = host.start("/run/bin/overlay-agent", &["--config", "/run/agent.toml"]);
     // The agents of 0.1.0 and 0.2.0, which write their golden files here, do not signal that they are ready.
     eventually("the agent answers", || match run(host, "? cnm overlay") {
@@ -107,7 +187,7 @@ fn run_commands(host: &Host) -> Vec<Value> {
         output => Err(output.to_string()),
     });
 
-    let lines = include_str!("commands.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines = list_lines(include_str!("commands.txt"));
     let mut outputs: Vec<Value> = lines.map(|line| run(host, line)).collect();
     for version in outputs.iter_mut().filter_map(|output| output.pointer_mut("/stdout/version")) {
         *version = "VERSION".into();

@@ -212,3 +212,30 @@ fn the_help_shows_update_only_as_a_command_of_network() {
     assert!(error("update --help").contains("Usage: cnm network update "));
     assert_eq!(network_command("update a --unset allowTo"), network_command("network update a --unset allowTo"));
 }
+
+/// Lists the commands below `parent`, hidden ones too, like `cluster init`. `cnm network X` counts as `cnm X`.
+fn list_commands(parent: &clap::Command) -> Vec<String> {
+    let mut commands = Vec::new();
+    for command in parent.get_subcommands().filter(|command| command.get_name() != "network") {
+        let name = command.get_name();
+        if command.has_subcommands() {
+            commands.extend(list_commands(command).iter().map(|subcommand| format!("{name} {subcommand}")));
+        } else {
+            commands.push(name.to_owned());
+        }
+    }
+    commands
+}
+
+#[test]
+fn the_json_of_every_command_is_compared_with_the_releases() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/tests/cnm/scripts");
+    let lists = ["commands.txt", "two_hosts.txt"].map(|name| fs::read_to_string(directory.join(name)).unwrap());
+    let mut lines = Vec::from_iter(lists.iter().flat_map(|list| list.lines()));
+    lines.retain(|line| line.contains("--json") && !line.starts_with(['#', '?']));
+
+    let mut commands = list_commands(&Arguments::command());
+    assert!(commands.contains(&"cluster init".to_owned()), "{commands:?}");
+    commands.retain(|command| !lines.iter().any(|line| line.contains(&format!("cnm {command} "))));
+    assert!(commands.is_empty(), "add a line with --json to a list in {}: {commands:?}", directory.display());
+}
