@@ -4,6 +4,7 @@
 //! for `two_hosts.txt`. A later version may add keys to JSON objects and lines to lists, and may change nothing else.
 //! At a release, this creates its files: `UPDATE_GOLDEN=1 CNM_TEST_BIN=$PWD/bin make test T='test(/^scripts::/)'`
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
@@ -14,6 +15,20 @@ use regex_lite::Regex;
 use serde_json::{Value, json};
 
 use crate::installation::install::isolate_installation;
+
+/// The keys of objects whose own keys are data, such as names or VNIs.
+const MAPS: [&str; 10] = [
+    "AuxiliaryAddresses",
+    "Containers",
+    "Labels",
+    "Options",
+    "labels",
+    "linked",
+    "networksToChange",
+    "networksWithCnmPlugins",
+    "options",
+    "tunnelAddresses",
+];
 
 /// The keys whose values are texts for people, or lists of such texts. The test compares `examined` line by line.
 const TEXTS: [&str; 12] = [
@@ -83,7 +98,7 @@ fn what_scripts_read_on_two_hosts_is_unchanged() {
     }
 
     let mut outputs = Vec::new();
-    for line in list_lines(include_str!("two_hosts.txt")) {
+    for line in list_lines(&read("tests/cnm/scripts/two_hosts.txt")) {
         let mut script = line.replacen("2: ", "", 1);
         let host = if script == line { &hosts[0] } else { &hosts[1] };
         if script.contains("$TOKEN") {
@@ -122,6 +137,30 @@ fn assert_unchanged(host: &Host, directory: &str, outputs: &[Value]) {
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
+
+    let mut keys = BTreeSet::new();
+    let prints_json = |line: &str| line.contains("--json") && !line.starts_with('+');
+    for output in outputs.iter().filter(|output| output["command"].as_str().is_some_and(prints_json)) {
+        collect_keys(&output["stdout"], &mut keys);
+    }
+    assert!(keys.contains("network"), "{keys:?}");
+    let page = read("../docs/reference/json.md");
+    keys.retain(|key| !page.contains(&format!("`{key}`")));
+    assert!(keys.is_empty(), "docs/reference/json.md lacks the keys {keys:?}");
+}
+
+/// Adds the keys of all objects in `value` to `keys`, except those that are data.
+fn collect_keys(value: &Value, keys: &mut BTreeSet<String>) {
+    value.as_array().into_iter().flatten().for_each(|item| collect_keys(item, keys));
+    for (key, member) in value.as_object().into_iter().flatten() {
+        keys.insert(key.clone());
+        match member {
+            Value::Object(map) if MAPS.contains(&key.as_str()) => map.values().for_each(|one| collect_keys(one, keys)),
+            // The plugins have their own reference pages.
+            _ if key == "Plugins" => {}
+            _ => collect_keys(member, keys),
+        }
+    }
 }
 
 /// Replaces the values of [`TEXTS`] and [`MEASUREMENTS`] by the names of their types.
@@ -143,6 +182,11 @@ fn replace_by_types(value: &mut Value) {
         }
         _ => {}
     }
+}
+
+fn read(path: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+    fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 fn list_lines(file: &str) -> impl Iterator<Item = &str> {
