@@ -14,8 +14,9 @@ fn list_summaries(host: &TestHost, command: &str) -> BTreeMap<String, String> {
     let names = list.filter(|line| !line.starts_with("   ")).filter_map(|line| line.split_whitespace().next());
 
     let mut summaries = BTreeMap::new();
-    // The commands of `cnm network` are also commands of `cnm`.
-    for name in names.filter(|name| !["help", "network"].contains(name)) {
+    for name in names.filter(|name| *name != "help") {
+        // The help shows the other commands of `cnm network` as commands of `cnm`.
+        let name = if name == "network" { "network update" } else { name };
         summaries.extend(list_summaries(host, &format!("{command} {name}")));
     }
     if summaries.is_empty() {
