@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_test_without_its_features_fails_and_names_the_options() {
-        for file in ["tests/bridge/vm.rs", "tests/bridge/vm/keys.rs", "tests/bridge/own/vm.rs"] {
+        for file in ["tests/bridge/vm.rs", "tests/bridge/vm/keys.rs", "tests/bridge/cnm_only/vm.rs"] {
             assert_eq!(objection(Path::new(file), &[]), None);
             let why = objection(Path::new(file), &[Feature::Dummy, Feature::Netem]).expect("an objection");
             assert!(why.contains("CONFIG_DUMMY, CONFIG_NET_SCH_NETEM") && why.contains("make test-vm"), "{why}");

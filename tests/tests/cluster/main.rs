@@ -1,9 +1,9 @@
 //! Tests of the harness `cnm_tests::cluster`.
 
 mod clean_up;
+mod cnm_only;
 mod command;
 mod faults;
-mod own;
 mod underlay;
 
 use std::fs::{self, File};

@@ -6,7 +6,7 @@ use cnm_tests::{Finished, Host};
 const TESTS: &str = "\
 /t/bridge-0a /w/tests vm::keys
 /t/bridge-0a /w/tests keys::mtu
-/t/simple-0b /w/tests own::vm::keys
+/t/simple-0b /w/tests cnm_only::vm::keys
 ";
 
 const LOG: &str = "\
@@ -15,7 +15,7 @@ running 2 tests
 test keys::mtu ... ok
 test vm::keys ... ok
 program /t/simple-0b
-test own::vm::keys ... ok
+test cnm_only::vm::keys ... ok
 ";
 
 fn check_results(tests: &str, log: &str) -> Finished {
@@ -48,7 +48,7 @@ fn the_script_names_tests_that_failed_or_did_not_run() {
         ("test vm::keys ... ok", "test vm::keys ... ignored", "bridge vm::keys"),
         ("test keys::mtu ... ok", "test keys::mtu ... test other ... ok", "bridge keys::mtu"),
         // The test has passed in another executable.
-        ("program /t/simple-0b\n", "", "simple own::vm::keys"),
+        ("program /t/simple-0b\n", "", "simple cnm_only::vm::keys"),
     ] {
         let done = check_results(TESTS, &LOG.replace(from, to));
         assert!(!done.status.success(), "{from} -> {to}");

@@ -35,7 +35,7 @@ fn test_vm(stubs: &Stubs) -> Finished {
         host.run(&format!("chmod 755 {path}"));
     };
     let [selected, omitted] = ["matches", "mismatch"].map(|status| json!({"filter-match": {"status": status}}));
-    let tests = json!({"vm::a": selected, "own::vm::b": selected, "own::c": omitted});
+    let tests = json!({"vm::a": selected, "cnm_only::vm::b": selected, "cnm_only::c": omitted});
     let program = json!({"binary-path": format!("{DIRECTORY}/exe-0a"), "cwd": DIRECTORY, "testcases": tests});
     let list = if stubs.lists_json { json!({"rust-suites": {"exe": program}}).to_string() } else { "{".to_owned() };
     stub("stub/cargo-nextest", &format!("echo '{list}'\nexit {}", stubs.nextest_status));
@@ -86,7 +86,7 @@ fn every_problem_is_a_failure_with_a_message() {
             Stubs { qemu: Some("report ''; test $test != vm::a || { report ok; echo 0 >$job/exit-status; }"), ..GOOD },
             &[
                 "ended without an exit status",
-                "did not pass in the virtual machine: exe own::vm::b",
+                "did not pass in the virtual machine: exe cnm_only::vm::b",
                 "1 of 2",
                 "did not finish",
             ],
@@ -98,7 +98,12 @@ fn every_problem_is_a_failure_with_a_message() {
                 ),
                 ..GOOD
             },
-            &["why it failed", "did not pass in the virtual machine: exe own::vm::b", "1 of 2", "to run a single test"],
+            &[
+                "why it failed",
+                "did not pass in the virtual machine: exe cnm_only::vm::b",
+                "1 of 2",
+                "to run a single test",
+            ],
         ),
         // All tests print "ok", but the status of one machine is 1.
         (Stubs { qemu: Some("report ok; test $test = vm::a; echo $? >$job/exit-status"), ..GOOD }, &["2 of 2"]),

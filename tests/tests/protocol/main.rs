@@ -1,11 +1,11 @@
 //! Tests of the CNI protocol: commands, versions, environment, standard input and output.
 //!
-//! The tests in `own` are about features that the reference plugins do not have. All other tests also pass with the
-//! reference plugins.
+//! The tests in `cnm_only` are about features that the reference plugins do not have. All other tests also pass with
+//! the reference plugins.
 
+mod cnm_only;
 mod containers;
 mod environment;
-mod own;
 mod streams;
 mod versions;
 

@@ -39,7 +39,7 @@ fn reference_keys(kind: &str) -> Vec<String> {
 }
 
 /// The reference plugins do not list their keys.
-mod own {
+mod cnm_only {
     use super::*;
 
     #[test]

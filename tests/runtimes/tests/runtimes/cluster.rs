@@ -1,7 +1,7 @@
 //! From two hosts with systemd to containers that talk by name, in six commands and without an edited file.
 
 /// Modules with this name belong to `make test-slow`.
-pub(crate) mod others {
+pub(crate) mod real_programs {
     use std::collections::BTreeSet;
 
     use cnm_runtime_tests::{Machine, Systemd};

@@ -250,7 +250,7 @@ fn networks_of_installers_work() {
     }
 }
 
-mod own {
+mod cnm_only {
     use cnm_tests::connectivity::allow_lists::{ALLOW_FROM, ALLOW_TO, Surroundings};
 
     use super::*;

@@ -85,7 +85,7 @@ fn assert_pods_are_checked(version: &str) {
     host.assert_unchanged(&before);
 }
 
-mod own {
+mod cnm_only {
     use super::*;
 
     /// With a deleted namespace, the reference plugin leaves rules for masquerading.

@@ -59,7 +59,7 @@ fn a_container_in_the_background_reaches_the_outside() {
     containerd.assert_no_processes(&["containerd --config"]);
 }
 
-mod own {
+mod cnm_only {
     use super::*;
 
     #[test]

@@ -3,8 +3,8 @@
 //! `make test-podman6` runs the same tests with podman 6. `deb` and `dist` test the files of a release. `scenarios`
 //! runs Nomad, containerd 2 and Apptainer on Debian sid.
 //!
-//! The tests in `own` are about features that the reference plugins do not have. All other tests also pass with the
-//! reference plugins.
+//! The tests in `cnm_only`, `docker`, `kubernetes` and `podman5` are about features that the reference plugins do not
+//! have. All other tests also pass with the reference plugins.
 
 mod application;
 mod cluster;

@@ -2,7 +2,7 @@
 //! systemd.
 
 /// Modules with this name belong to `make test-slow`.
-mod others {
+mod real_programs {
     mod cnitool;
     mod first_installation;
 
@@ -10,7 +10,7 @@ mod others {
     use cnm_tests::{Host, Lan, Root};
 
     use crate::application::nginx;
-    use crate::cluster::others::start_with_engines;
+    use crate::cluster::real_programs::start_with_engines;
     use crate::dist::VERSION;
 
     const README: &str = include_str!("../../../../README.md");

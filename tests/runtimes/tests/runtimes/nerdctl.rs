@@ -83,7 +83,7 @@ fn prepare_networks(host: &Host, chains: &[&Chain]) {
     sandbox.delete();
 }
 
-mod own {
+mod cnm_only {
     //! nerdctl calls DEL without a namespace. Then the reference plugins leave rules for masquerading and the
     //! container's interface.
 

@@ -1,6 +1,6 @@
 //! Plugins in a systemd unit, whose remaining processes are killed when its command ends.
 
-mod own {
+mod cnm_only {
     /// These tests need the root file system of Debian 13.
     mod slow {
         use cnm_runtime_tests::{Machine, Systemd};

@@ -9,7 +9,7 @@ use cnm_tests::connectivity::{Connection, NamedServer, ask_patiently, watch_conn
 use cnm_tests::daemons::list_daemons;
 use cnm_tests::{Finished, Host, Lan, Namespace, Plugins, Root, Sandbox, eventually};
 
-use crate::cluster::others::start_with_engines;
+use crate::cluster::real_programs::start_with_engines;
 
 /// The systemd units of 0.1.0 that the test needs. That release's `cnm install` writes none.
 const UNITS: [(&str, &str); 3] = [

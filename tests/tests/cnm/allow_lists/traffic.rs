@@ -45,7 +45,7 @@ fn the_lists_hold_where_iptables_drops_and_filters_bridges_as_with_docker() {
     assert_lists_hold(&site);
 }
 
-mod others {
+mod real_programs {
     use super::*;
 
     #[test]

@@ -311,7 +311,7 @@ mod slow {
     }
 }
 
-mod others {
+mod real_programs {
     use super::*;
 
     #[test]

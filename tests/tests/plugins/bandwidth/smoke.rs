@@ -59,7 +59,7 @@ fn a_limit_of_one_direction_does_not_affect_the_other() {
     assert_not_limited(&host, &one, attached.addresses()[0].addr(), false);
 }
 
-mod own {
+mod cnm_only {
     use super::*;
 
     /// containerd and CRI-O send the maximum burst if none is configured. The reference plugin then does not limit the

@@ -1,14 +1,14 @@
 //! Tests of the plugin `bridge`.
 //!
-//! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
-//! reference plugin.
+//! The tests in `cnm_only` are about features that the reference plugin does not have. All other tests also pass with
+//! the reference plugin.
 
 mod check;
+mod cnm_only;
 mod detach;
 mod gateway;
 mod keys;
 mod mac;
-mod own;
 mod parallel;
 mod second_network;
 mod smoke;

@@ -1,7 +1,7 @@
 //! Tests of the IPAM plugin `dhcp`: containers on the LAN of the host get their addresses from a DHCP server on the
 //! router.
 
-mod own;
+mod cnm_only;
 mod server;
 
 use cnm_tests::{Conf, Host, Lan, Running};

@@ -1,10 +1,10 @@
 //! Tests of the plugin `firewall` on hosts that drop forwarded packets. As in a runtime, it is called after the plugin
 //! `bridge`.
 //!
-//! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
-//! reference plugin.
+//! The tests in `cnm_only` are about features that the reference plugin does not have. All other tests also pass with
+//! the reference plugin.
 
-mod own;
+mod cnm_only;
 mod policy;
 mod requests;
 mod smoke;

@@ -1,9 +1,9 @@
 //! Tests of the IPAM plugin `host-local`.
 //!
-//! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
-//! reference plugin.
+//! The tests in `cnm_only` are about features that the reference plugin does not have. All other tests also pass with
+//! the reference plugin.
 
-mod own;
+mod cnm_only;
 mod requests;
 mod smoke;
 mod store;

@@ -1,12 +1,12 @@
 //! Tests of the plugin `macvlan`.
 //!
-//! The tests in `own` are about features that the reference plugin does not have. All other tests also pass with the
-//! reference plugin.
+//! The tests in `cnm_only` are about features that the reference plugin does not have. All other tests also pass with
+//! the reference plugin.
 
 mod check;
+mod cnm_only;
 mod detach;
 mod keys;
-mod own;
 mod smoke;
 
 use cnm_tests::Conf;

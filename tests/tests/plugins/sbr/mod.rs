@@ -1,6 +1,6 @@
 //! Tests of the plugin `sbr`. As in a runtime, it is called after the plugin `bridge`.
 
-mod own;
+mod cnm_only;
 mod smoke;
 
 use cnm_tests::{Conf, Host, Sandbox};

@@ -1,6 +1,6 @@
 //! Tests of the IPAM plugin `static`, with the plugin `bridge`.
 
-mod own;
+mod cnm_only;
 mod smoke;
 
 use cnm_tests::Conf;

@@ -1,6 +1,6 @@
 //! Tests of the plugin `tap`, which Debian 12's reference plugins do not have.
 
-mod own;
+mod cnm_only;
 
 use cnm_tests::Conf;
 

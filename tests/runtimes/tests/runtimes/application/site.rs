@@ -4,7 +4,7 @@ use cnm_runtime_tests::{Machine, Systemd};
 use cnm_tests::{DnsReply, EchoServer, FakeDnsServer, Finished, Host, Lan, Plugins, Root};
 
 use super::nginx;
-use crate::cluster::others::start_with_engines;
+use crate::cluster::real_programs::start_with_engines;
 
 const PAGE: &str = include_str!("../../../../../docs/application.md");
 

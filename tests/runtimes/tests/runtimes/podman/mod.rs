@@ -1,7 +1,7 @@
 //! podman 4 with its CNI backend.
 
+mod cnm_only;
 mod networks;
-mod own;
 mod ports;
 
 use cnm_runtime_tests::Podman;

@@ -68,7 +68,7 @@ impl Site<'_> {
     }
 }
 
-mod own {
+mod cnm_only {
     use super::*;
 
     #[test]

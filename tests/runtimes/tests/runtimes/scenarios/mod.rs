@@ -3,7 +3,7 @@
 
 mod live_keys;
 
-mod own {
+mod cnm_only {
     /// Modules with this name belong to `make test-slow`.
     mod slow {
         mod apptainer;

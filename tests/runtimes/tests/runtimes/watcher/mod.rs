@@ -224,7 +224,7 @@ fn compare<E: Engine>(plugins: &Plugins) {
     }
 }
 
-mod own {
+mod cnm_only {
     mod slow {
         use cnm_runtime_tests::Podman;
 

@@ -1,4 +1,4 @@
 //! All tests of these plugins are short.
 
+mod cnm_only;
 mod loopback;
-mod own;

@@ -1,0 +1,259 @@
+//! A user with Debian's containerd or podman follows the README's installation and what it prints, and goes back.
+
+use std::process::Command;
+
+use cnm_runtime_tests::{Containerd, Machine, Systemd};
+use cnm_tests::{Host, Lan, Root, Sandbox, eventually};
+
+use super::README;
+use crate::cluster::real_programs::start_with_engines;
+
+/// A server outside of the LAN.
+const INTERNET: &str = "198.51.100.2";
+/// The host's address in the LAN, and a published port.
+const PUBLISHED: (&str, u16) = ("10.1.2.10", 8080);
+/// Lists what an installation changes.
+const LIST_FILES: &str = "find /opt /usr/local /usr/lib/cni | sort; dpkg --verify containernetworking-plugins";
+
+/// A host with a root shell in a built checkout.
+trait Terminal {
+    /// Runs a line, which must succeed, and returns all that it prints.
+    fn type_line(&self, line: &str) -> String;
+
+    /// Runs the commands of a make target that the README names. The host has no make.
+    fn make(&self, target: &str) -> String {
+        assert!(README.contains(&format!("sudo make {target}")));
+        #[expect(clippy::disallowed_methods, reason = "make only prints the commands")]
+        let mut make = Command::new("make");
+        make.args(["--dry-run", "--no-print-directory", "-C", concat!(env!("CARGO_MANIFEST_DIR"), "/../.."), target]);
+        self.type_line(&String::from_utf8(make.output().expect("make runs").stdout).expect("UTF-8"))
+    }
+
+    /// Runs the command in the line that begins with `start`.
+    fn follow(&self, printed: &str, start: &str) -> String {
+        let line = printed.lines().find(|line| line.starts_with(start));
+        let (_, command) = line.and_then(|line| line.split_once("run: ")).unwrap_or_else(|| panic!("{printed}"));
+        self.type_line(command)
+    }
+}
+
+impl Terminal for Machine {
+    fn type_line(&self, line: &str) -> String {
+        self.shell(&format!("cd /root; exec 2>&1; {line}"))
+    }
+}
+
+impl Terminal for Systemd {
+    fn type_line(&self, line: &str) -> String {
+        self.machine().write_file("/root/line", format!("cd /root; exec 2>&1; {line}"));
+        self.run("sh -e /root/line")
+    }
+}
+
+#[track_caller]
+fn assert_says(printed: &str, text: &str) {
+    assert!(printed.contains(text), "{text:?} is not in:\n{printed}");
+}
+
+/// Creates a host with the binaries in `/root/bin`, and the network file of podman's package.
+fn create_host(root: &Root) -> (Host, Lan) {
+    let host = Host::with_root(root);
+    let lan = Lan::new(&host);
+    host.plugins().copy_to(&host, "/root/bin");
+    host.write_file("/etc/resolv.conf", "nameserver 127.0.0.1\n");
+    let network = include_str!("../../../../../../conf-examples/87-podman-bridge.conflist");
+    host.write_file("/etc/cni/net.d/87-podman-bridge.conflist", network);
+    (host, lan)
+}
+
+fn count_endpoints_of_cnm(host: &Host) -> usize {
+    host.run("ip link show type veth").matches("alias cnm").count()
+}
+
+fn assert_containerd_uses_cnm_and_goes_back(root: &Root) {
+    let (host, _lan) = create_host(root);
+    let host = Containerd::as_packaged(Box::new(host));
+    let files = host.type_line(LIST_FILES);
+
+    let printed = host.make("install");
+    let old = host.run_pod(&host.pod_config("old"));
+    assert_eq!(count_endpoints_of_cnm(&host), 0);
+    old.delete();
+
+    assert_says(&host.follow(&printed, "containerd does not use"), "containerd uses cnm's plugins in /usr/lib/cni");
+    let pod = host.run_pod(&host.pod_config("web"));
+    assert_eq!(count_endpoints_of_cnm(&host), 1);
+    pod.sandbox().assert_reaches(INTERNET);
+    assert_says(&host.type_line("cnm status"), "no problems");
+
+    assert_says(&host.type_line("cnm uninstall --restore-plugins"), "handed over");
+    pod.sandbox().assert_reaches(INTERNET);
+    assert_says(&host.type_line("cnm status"), "no problems");
+    pod.delete();
+    let later = host.run_pod(&host.pod_config("later"));
+    assert_eq!(count_endpoints_of_cnm(&host), 0);
+    assert!(!host.make("uninstall").contains("warning"));
+    later.sandbox().assert_reaches(INTERNET);
+    later.delete();
+    assert_eq!(host.type_line(LIST_FILES), files);
+}
+
+#[test]
+fn containerd_on_debian_12() {
+    assert_containerd_uses_cnm_and_goes_back(&Root::debian_12());
+}
+
+/// Boots a host whose podman has an image.
+fn boot(host: Host) -> Systemd {
+    let host = start_with_engines(host, "h1");
+    import_image(&host);
+    host
+}
+
+fn import_image(host: &Systemd) {
+    host.run(&format!("podman import {} busybox", host.image()));
+}
+
+/// Boots Debian 12 without the recommended package netavark, so that podman uses CNI.
+fn boot_with_cni() -> (Systemd, Lan) {
+    let (host, lan) = create_host(&Root::debian_12());
+    host.run("dpkg --remove aardvark-dns netavark golang-github-containernetworking-plugin-dnsname");
+    (boot(host), lan)
+}
+
+fn run_container(host: &Systemd, name: &str, options: &str) -> Sandbox {
+    host.run(&format!("podman run -d --pull never --name {name} {options} busybox sleep 600"));
+    let pid = host.run(&format!("podman inspect --format {{{{.State.Pid}}}} {name}"));
+    host.sandbox_of_process(name, pid.trim().parse().expect("a process id"))
+}
+
+/// Creates two networks as the installer has `printed`, and checks that only the one without a list has a way out.
+fn assert_podman_obeys_a_list(host: &Systemd, printed: &str) {
+    let (_, advice) = printed.split_once("with podman: ").unwrap_or_else(|| panic!("{printed}"));
+    let (create, _) = advice.split_once("NAME").expect("a command");
+    let created = host.type_line(&format!("{create} open; {create} -o allowTo=none closed"));
+    assert!(!created.contains("warning"), "{created}");
+
+    run_container(host, "one", "--network open").assert_reaches(INTERNET);
+    run_container(host, "two", "--network closed").assert_cannot_reach(INTERNET);
+    assert_eq!(count_endpoints_of_cnm(host.machine()), 2);
+    assert_says(&host.type_line("cnm status"), "lists in force for closed: allowTo=none");
+    host.run("podman rm --force --time 0 one two");
+}
+
+#[test]
+fn podman_with_netavark_on_debian_12() {
+    let (host, _lan) = create_host(&Root::debian_12());
+    let host = start_with_engines(host, "h1");
+    let files = host.type_line(LIST_FILES);
+
+    // podman runs for the first time after the switch, so it never saves its choice of netavark.
+    let printed = host.make("install");
+    host.follow(&printed, "podman does not use");
+    import_image(&host);
+    assert_podman_obeys_a_list(&host, &printed);
+
+    host.follow(&host.make("uninstall"), "to switch podman back");
+    assert_eq!(host.run("podman info --format {{.Host.NetworkBackend}}").trim(), "netavark");
+    run_container(&host, "later", "").assert_reaches(INTERNET);
+    assert_eq!(host.type_line(LIST_FILES), files);
+}
+
+#[test]
+fn podman_on_debian_13() {
+    let (host, _lan) = create_host(&Root::debian_13());
+    let host = boot(host);
+    let files = host.type_line(LIST_FILES);
+
+    let printed = host.make("install");
+    assert_says(&printed, "podman uses cnm for networks with the driver cnm-bridge");
+    assert_podman_obeys_a_list(&host, &printed);
+
+    host.run("podman network rm open closed");
+    assert!(!host.make("uninstall").contains("warning"));
+    run_container(&host, "later", "").assert_reaches(INTERNET);
+    assert_eq!(host.type_line(LIST_FILES), files);
+}
+
+#[test]
+fn podmans_driver_keeps_working_when_containerd_goes_back() {
+    let (host, lan) = create_host(&Root::debian_13());
+    let host = boot(host);
+    // Debian 13's containerd has /usr/lib/cni as its built-in default, too.
+    host.run("rm /etc/containerd/config.toml");
+    host.follow(&host.make("install"), "containerd does not use");
+    host.run("podman network create -d cnm-bridge web");
+    let web = run_container(&host, "web", "--network web -p 8080:80");
+    let _server = web.echo_on(80);
+
+    let printed = host.type_line("cnm uninstall --restore-plugins");
+    assert_says(&printed, "the network web still needs cnm's bridge");
+    assert!(!printed.contains("reference plugin"), "{printed}");
+    assert!(lan.station.query_tcp(PUBLISHED).is_some());
+    host.run("podman rm --force --time 0 web");
+    assert!(!host.run("nft list ruleset").contains("8080"));
+    run_container(&host, "later", "--network web").assert_reaches(INTERNET);
+}
+
+#[test]
+fn an_unused_installation_is_reported_and_removed_beside_a_running_container() {
+    let (host, _lan) = boot_with_cni();
+    let files = host.type_line(LIST_FILES);
+    host.make("install");
+    let web = run_container(&host, "web", "");
+
+    assert_says(
+        &host.type_line("cnm network create -o allowTo=none closed"),
+        "podman runs the plugins in /usr/lib/cni",
+    );
+    assert_says(&host.type_line("cnm status"), "lists for closed, which podman would ignore");
+
+    // podman finds `dnsname` only in cnm's directory, and adds it to new networks.
+    host.run("podman network create named");
+    assert_says(&host.make("uninstall"), "named.conflist needs plugins that were uninstalled with cnm: dnsname");
+    web.assert_reaches(INTERNET);
+    assert_eq!(host.type_line(LIST_FILES), files);
+}
+
+mod main_path {
+    use super::*;
+
+    #[test]
+    fn containerd_on_debian_13() {
+        assert_containerd_uses_cnm_and_goes_back(&Root::debian_13());
+    }
+
+    #[test]
+    fn podman_with_cni_on_debian_12() {
+        let (host, lan) = boot_with_cni();
+        let files = host.type_line(LIST_FILES);
+
+        let printed = host.follow(&host.make("install"), "podman does not use");
+        assert_says(&printed, "podman uses cnm's plugins");
+        assert!(!printed.contains("warning") && !printed.contains("CNI_PATH"), "{printed}");
+        assert_podman_obeys_a_list(&host, &printed);
+        let web = run_container(&host, "web", "-p 8080:80");
+        let _server = web.echo_on(80);
+
+        let printed = host.type_line("cnm uninstall --restore-plugins");
+        for text in ["handed over web", "the network open still needs cnm's dnsname", "firewall ignores allowTo"] {
+            assert_says(&printed, text);
+        }
+        assert!(lan.station.query_tcp(PUBLISHED).is_some());
+        let status = host.type_line("cnm status");
+        assert_says(&status, "warning: podman runs the plugins in");
+        assert_says(&status, "1 warning, see above");
+        host.run("podman rm --force --time 0 web");
+        eventually("no rule of the port is left", || match host.run("nft list ruleset") {
+            rules if rules.contains("8080") => Err(rules),
+            _ => Ok(()),
+        });
+
+        let later = run_container(&host, "later", "-p 8080:80");
+        let _server = later.echo_on(80);
+        assert_eq!(count_endpoints_of_cnm(host.machine()), 0);
+        host.make("uninstall");
+        assert!(lan.station.query_tcp(PUBLISHED).is_some());
+        assert_eq!(host.type_line(LIST_FILES), files);
+    }
+}
