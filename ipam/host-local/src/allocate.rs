@@ -186,13 +186,13 @@ fn reserve_requested<F: FileSystem>(
         return Err(Error::Unassignable { address: address.to_string(), purpose });
     }
 
-    let taken = |holder| Error::Taken { address: address.to_string(), set: set.to_string(), holder };
+    let taken = |holder, is_own| Error::Taken { address: address.to_string(), set: set.to_string(), holder, is_own };
     // The host and its router have no reservation files for their addresses, so check these separately.
     if let Some(lan_user) = store.find_lan_user(address)? {
-        return Err(taken(lan_user.to_owned()));
+        return Err(taken(lan_user.to_owned(), false));
     }
     if !store.reserve(address, attachment)? {
-        return Err(taken(store.describe_reservation(address)));
+        return Err(taken(store.describe_reservation(address), store.is_reserved_for(address, &attachment.container)));
     }
     Ok((range, address))
 }

@@ -29,7 +29,7 @@ pub(crate) enum Error {
     #[error("failed to allocate all requested IPs: {address}: {reason}")]
     OutsideSubnets { address: String, reason: String },
     #[error("requested IP address {address} is not available in range set {set}: {holder} has it")]
-    Taken { address: String, set: String, holder: String },
+    Taken { address: String, set: String, holder: String, is_own: bool },
     /// host-local could not ask the kernel whether an address is in use on the host.
     #[error("{0}")]
     Kernel(#[from] cni_protocol::Error),
@@ -71,7 +71,8 @@ impl Error {
             // A retry can succeed, because addresses become free when other containers are deleted.
             Self::Exhausted { .. } => Code::TryAgain,
             Self::Unassignable { .. } | Self::OutsideSubnets { .. } => OUT_OF_RANGE,
-            Self::Taken { .. } => OCCUPIED,
+            Self::Taken { is_own: true, .. } => OCCUPIED,
+            Self::Taken { is_own: false, .. } => Code::AddressOfOther,
             Self::Kernel(error) => error.code,
             Self::Io { .. } => Code::Io,
             Self::Broken { .. } => BROKEN_STORE,

@@ -177,6 +177,12 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         }
     }
 
+    /// Whether the reservation of an address is known to name this container.
+    pub(crate) fn is_reserved_for(&self, address: Address, container: &str) -> bool {
+        let content = self.store.read(address).ok().flatten().unwrap_or_default();
+        matches!(Reservation::parse(&content), Reservation::Container { id, .. } if id == container)
+    }
+
     /// Reserves an address. Returns false if it is already reserved.
     pub(crate) fn reserve(&mut self, address: Address, attachment: &AttachmentId) -> Result<bool, Error> {
         // A missing, empty or half-written file parses as `Incomplete`. An unreadable file counts as reserved.

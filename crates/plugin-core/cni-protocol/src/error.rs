@@ -32,6 +32,9 @@ pub enum Code {
     /// 100, like [`Code::DRIFT`]: the container's interface is not in its sandbox. The JSON object tells the two apart
     /// by its key `reason`.
     MissingInterface,
+    /// 102, as `host-local` returns for any requested address that is taken: the holder is not the container itself.
+    /// The JSON object has a key `reason`, too.
+    AddressOfOther,
     /// 999: any other failure.
     Internal,
     /// Any other error code, as returned by another plugin or defined by a single plugin.
@@ -65,6 +68,7 @@ impl Code {
             Self::NotAvailable => 50,
             Self::LimitedConnectivity => 51,
             Self::MissingInterface => 100,
+            Self::AddressOfOther => 102,
             Self::Internal => 999,
             Self::Other(number) => number,
         }

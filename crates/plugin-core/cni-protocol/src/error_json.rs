@@ -6,8 +6,9 @@ use crate::json::{Json, Node};
 use crate::quote::quote;
 use crate::{Code, Error, Version};
 
-/// The value of the key `reason` for [`Code::MissingInterface`]. Runtimes ignore that key.
-const MISSING_INTERFACE: &str = "missingInterface";
+/// The codes that share their number with another, each with its value of the key `reason`. Runtimes ignore that key.
+const REASONS: [(Code, &str); 2] =
+    [(Code::MissingInterface, "missingInterface"), (Code::AddressOfOther, "addressOfOther")];
 
 impl Error {
     /// Returns the error as the JSON object that a plugin prints on stdout. The JSON is indented by 4 spaces, and has
@@ -26,8 +27,8 @@ impl Error {
         if !self.details.is_empty() {
             members.push(("details".to_owned(), self.details.as_str().into()));
         }
-        if self.code == Code::MissingInterface {
-            members.push(("reason".to_owned(), MISSING_INTERFACE.into()));
+        if let Some((_, reason)) = REASONS.into_iter().find(|(code, _)| *code == self.code) {
+            members.push(("reason".to_owned(), reason.into()));
         }
         Json::Object(members).pretty()
     }
@@ -62,11 +63,12 @@ impl Error {
 }
 
 fn parse_error(node: &Node<'_>) -> Result<Error, Error> {
-    let code = Code::from(node.number("code", 0..=u32::MAX)?.unwrap_or_default());
+    let number = node.number("code", 0..=u32::MAX)?.unwrap_or_default();
     // Another project's plugin may use the key with any type.
-    let is_missing_interface = code.is_drift() && node.string("reason") == Ok(Some(MISSING_INTERFACE));
+    let reason = node.string("reason").ok().flatten();
+    let with_reason = REASONS.into_iter().find(|(code, name)| code.number() == number && reason == Some(name));
     Ok(Error {
-        code: if is_missing_interface { Code::MissingInterface } else { code },
+        code: with_reason.map_or(Code::from(number), |(code, _)| code),
         msg: node.string("msg")?.unwrap_or_default().to_owned(),
         details: node.string("details")?.unwrap_or_default().to_owned(),
     })

@@ -115,7 +115,7 @@ fn addresses_can_be_requested() {
             "10.7.0.5",
             "failed to allocate for range 0: requested IP address 10.7.0.5 is not available in range set \
              10.7.0.1-10.7.0.6: container a has it",
-            OCCUPIED,
+            Code::AddressOfOther,
         ),
         ("10.7.0.1", "failed to allocate for range 0: requested ip 10.7.0.1 is subnet's gateway", OUT_OF_RANGE),
         (
@@ -132,7 +132,7 @@ fn addresses_can_be_requested() {
             "10.7.0.2\",\"10.7.0.5",
             "failed to allocate for range 0: requested IP address 10.7.0.5 is not available in range set \
              10.7.0.1-10.7.0.6: container a has it",
-            OCCUPIED,
+            Code::AddressOfOther,
         ),
     ] {
         let rest = format!(r#","runtimeConfig":{{"ips":["{requested}"]}}"#);

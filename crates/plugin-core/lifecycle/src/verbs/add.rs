@@ -40,7 +40,7 @@ impl<D: Driver> Verbs<'_, D> {
                 Ok(result) => return Ok(result),
                 Err(cause) => cause,
             };
-            let Some(address) = returning::earlier_address(&cause, attachment) else {
+            let Some(address) = returning::earlier_address(&cause) else {
                 return Err(after_cleanup(cause, del::undo(driver, kernel, ipam, attachment, link)));
             };
 

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use cni_protocol::Error;
+use cni_protocol::{Code, Error};
 use model::{AttachmentId, Cleanup, Kernel, KernelNames, Link, OwnerTag, PluginRules};
 
 use crate::connected::connected_endpoints;
@@ -14,18 +14,16 @@ use crate::connected::connected_endpoints;
 pub(super) const CHAINED_CLEANUPS: [Cleanup; 4] =
     [Cleanup::Dns, Cleanup::Firewall(PluginRules::Portmap), Cleanup::Firewall(PluginRules::Firewall), Cleanup::Shaping];
 
-/// Returns the address that `error` names, if `host-local` has refused ADD because `attachment` may still have that
+/// Returns the address that `error` names, if `host-local` has refused ADD because the container may still have that
 /// address.
 ///
-/// The message decides, because the reference `host-local` has one code for all errors. If a requested address is
-/// taken, only cnm's `host-local` names the holder.
-pub(super) fn earlier_address(error: &Error, attachment: &AttachmentId) -> Option<IpAddr> {
+/// The reference plugin's wording decides, because it has one code for all errors. Only cnm's `host-local` says that a
+/// requested address has another holder.
+pub(super) fn earlier_address(error: &Error) -> Option<IpAddr> {
     let message = &error.msg;
     let is_duplicate = message.contains("duplicate allocation is not allowed");
     let is_taken = message.contains("is not available in range set");
-    let names_other_holder =
-        message.ends_with(" has it") && !message.ends_with(&format!(": container {} has it", attachment.container));
-    if is_duplicate || (is_taken && !names_other_holder) {
+    if is_duplicate || (is_taken && error.code != Code::AddressOfOther) {
         message.split(' ').find_map(|word| word.parse().ok())
     } else {
         None
