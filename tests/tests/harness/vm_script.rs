@@ -10,7 +10,7 @@ const DIRECTORY: &str = "/var/lib/cni";
 /// The beginning of each stub of QEMU. `test` is the one test that the virtual machine has got, and `report RESULT`
 /// writes its log.
 const QEMU: &str = r#"job=$(echo "$*" | sed 's/.*cnm.job=\([^ ]*\).*/\1/')
-test=$(sed -n 's/^ *\([a-z:]*vm::[ab]\).*/\1/p' "$job/command")
+test=$(sed -n 's/^ *\([a-z_:]*vm::[ab]\).*/\1/p' "$job/command")
 report() { printf 'program /var/lib/cni/exe-0a\ntest %s ... %b\n' "$test" "$1" >"$job/log"; }"#;
 
 /// The stub of QEMU for a virtual machine whose test has passed.
