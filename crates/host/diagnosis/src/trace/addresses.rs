@@ -32,6 +32,8 @@ enum Owner<'a> {
 struct Results {
     reached: Vec<(IpAddr, Report)>,
     failed: Vec<(IpAddr, Report)>,
+    /// The failed addresses that a client tries before any that works.
+    failed_first: Vec<IpAddr>,
     not_probed: Vec<IpAddr>,
 }
 
@@ -47,7 +49,7 @@ pub(super) fn probe_server(
     server: &Server,
     service: Option<&TracedService>,
 ) -> Result<Report, Error> {
-    let Results { reached, mut failed, not_probed } = probe_all(prober, server, service)?;
+    let Results { reached, mut failed, failed_first, not_probed } = probe_all(prober, server, service)?;
     let working = Vec::from_iter(reached.iter().map(|(address, _)| *address));
     let Some(mut report) = reached.into_iter().map(|(_, report)| report).reduce(Report::with_caveats_of) else {
         return Ok(failed.swap_remove(0).1);
@@ -67,8 +69,10 @@ pub(super) fn probe_server(
 
         let outcome = if cause.kind == CauseKind::Unknown { "may fail" } else { "fails" };
         report.hints.push(format!("a client that tries only {address} {outcome}: {}", cause.text));
-        // Many servers listen in one address family, and clients go on to the other at once.
-        if !(is_same_server && is_refusal(cause)) {
+        // Many servers work in only one address family. That matters if the client tries the other one first.
+        let is_other_family = is_same_server && is_refusal(cause)
+            || owner == Owner::Machine(address) && working.iter().all(|other| other.is_ipv4() != address.is_ipv4());
+        if !is_other_family || failed_first.contains(&address) {
             let command = prober.command_for(&address.to_string());
             report.caveats.push(format!("{name} also has the address {address}, which {outcome}; see: {command}"));
         }
@@ -116,6 +120,9 @@ fn probe_all(prober: &Prober<'_>, server: &Server, service: Option<&TracedServic
         };
         // Without a TCP reset, a client does not go on from its first address.
         has_lost_probe = if results.reached.is_empty() { !report.is_reset } else { !is_refusal(cause) };
+        if results.reached.is_empty() {
+            results.failed_first.push(address);
+        }
         results.failed.push((address, report));
     }
     Ok(results)
