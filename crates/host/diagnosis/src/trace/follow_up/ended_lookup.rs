@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use cni_protocol::Error;
+use engine_client::podman::internals::configured_dns_servers;
 use model::{VIRTUAL_PREFIX, service_of_virtual_name};
 use packet_trace::{Cause, CauseKind, Resolution, RootDirectory, StubResolver};
 use resolver_client::ALTERNATIVE_ADDRESS;
@@ -35,7 +36,7 @@ pub(super) fn look_up(prober: &Prober<'_>, client: &KnownContainer) -> Result<Ex
         return Ok(Expected::Addresses(Vec::new()));
     }
 
-    let name = service.unwrap_or(&facts.short_name);
+    let name = service.or(facts.short_name.strip_prefix("tasks.")).unwrap_or(&facts.short_name);
     let local = list_local_replicas(prober, client, name);
     let remote = list_remote_replicas(prober, client, name);
     let has_replica = !local.is_empty() || !remote.is_empty();
@@ -50,7 +51,7 @@ pub(super) fn look_up(prober: &Prober<'_>, client: &KnownContainer) -> Result<Ex
     }
 
     // A container of this host may have the name only in another network.
-    if service.is_none()
+    if name == facts.short_name
         && remote.is_empty()
         && let Some(cause) = names::explain(&facts, client)
     {
@@ -97,6 +98,14 @@ fn explain_idle_overlay(prober: &Prober<'_>, client: &KnownContainer, name: &str
     }))
 }
 
+/// Whether the client may have other upstream servers or search domains than the host.
+fn may_resolve_unlike_host(client: &KnownContainer) -> bool {
+    client.has_search_domains
+        || client.dns_servers.iter().any(|server| *server != ALTERNATIVE_ADDRESS)
+        || client.networks().any(|network| !network.dns_servers.is_empty())
+        || client.engine == Engine::Podman && !configured_dns_servers(&[]).is_ok_and(|servers| servers.is_empty())
+}
+
 /// Resolves a name that no container in the client's networks has. The client's DNS server would forward it to the
 /// host's servers, so these are asked, unless the client has others or no way to them.
 fn ask_upstream<'a>(
@@ -106,16 +115,15 @@ fn ask_upstream<'a>(
 ) -> Result<Expected, Error> {
     let resolver = StubResolver::new(prober.host, RootDirectory::Host);
     let lookup = Lookup { prober, namespace: prober.host, resolver: &resolver, name: facts.name };
-    let has_own_servers = client.dns_servers.iter().any(|server| *server != ALTERNATIVE_ADDRESS)
-        || client.networks().any(|network| !network.dns_servers.is_empty());
+    let has_own_settings = may_resolve_unlike_host(client);
     // podman copies the host's /etc/hosts into its containers.
     facts.is_known_to_host = !resolver.find_in_hosts(facts.name).is_empty();
-    let refusal = if has_own_servers || facts.is_known_to_host {
+    let refusal = if has_own_settings || facts.is_known_to_host {
         None
     } else {
         dns_servers::explain_internal_network(prober, client).or_else(|| allow_lists::explain_name(prober, client))
     };
-    let resolution = if has_own_servers || refusal.is_some() {
+    let resolution = if has_own_settings || refusal.is_some() {
         None
     } else {
         Some(resolver.resolve(facts.name, prober.options.family))

@@ -165,6 +165,7 @@ pub(super) fn describe_container(
         service: service.map(|(project, name)| ComposeService { project, name }),
         attachments: attachments.collect(),
         ports,
+        has_search_domains: !container.host_config.dns_search.is_empty(),
         dns_servers: container.host_config.dns.iter().filter_map(|server| server.parse().ok()).collect(),
         ..KnownContainer::default()
     }

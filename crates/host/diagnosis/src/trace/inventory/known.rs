@@ -187,6 +187,8 @@ pub(crate) struct KnownContainer {
     pub(crate) ports: Vec<PublishedPort>,
     /// The DNS servers of the option `--dns`.
     pub(crate) dns_servers: Vec<IpAddr>,
+    /// Whether it has the option `--dns-search`.
+    pub(crate) has_search_domains: bool,
     /// The names that `--add-host` and `--link` put into `/etc/hosts`.
     pub(crate) extra_hosts: Vec<String>,
     /// Whether a systemd unit creates the container anew for each start.
