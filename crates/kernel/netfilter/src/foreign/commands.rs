@@ -44,7 +44,7 @@ pub fn to_remedy(commands: &[FirewallCommand]) -> String {
     let line = Vec::from_iter(commands.iter().map(|command| command.text.as_str())).join(" && ");
     match commands.iter().find_map(|command| command.rule_files) {
         Some(files) => {
-            format!("{line}\n  # to survive a reload or reboot, also save this in the rule file, usually {files}")
+            format!("{line}\n  # to survive a reload or reboot, add the same rule to the rule file, usually {files}")
         }
         None => line,
     }

@@ -186,7 +186,7 @@ fn each_firewall_gets_its_own_command_for_each_host() {
         });
         let remedy = group(refusals.into())[0].to_problem().details;
         assert!(remedy.contains(command) && remedy.contains("192.0.2.2"), "{remedy}");
-        assert_eq!(remedy.matches("also save this").count(), usize::from(program.is_none()), "{remedy}");
+        assert_eq!(remedy.matches("add the same rule").count(), usize::from(program.is_none()), "{remedy}");
     }
 }
 

@@ -64,7 +64,7 @@ fn only_a_default_drop_gets_an_accept_rule() {
 
     host.facts.is_unconditional_rule = true;
     let remedy = "iptables -I INPUT -s 10.1.0.2 -d 10.1.0.1 -p tcp --dport 5000 -j ACCEPT\n  # to survive a reload \
-                  or reboot, also save this in the rule file, usually /etc/iptables/rules.v4 or \
+                  or reboot, add the same rule to the rule file, usually /etc/iptables/rules.v4 or \
                   /etc/sysconfig/iptables";
     assert_says(host.explain("app", "10.1.0.1:5000", &report), "chain INPUT", remedy);
 }
