@@ -20,6 +20,8 @@ pub struct ClusterFindings {
     pub own_ports: ClusterPorts,
     /// What `overlay-agent` reports, and what its tests of the paths have shown.
     pub of_agent: Vec<Problem>,
+    /// Warnings of closed paths that no container uses yet.
+    pub of_idle_paths: Vec<Problem>,
     /// The other hosts that are unreachable, or that ignore allow-lists.
     pub of_hosts: Vec<Problem>,
 }
@@ -54,9 +56,12 @@ pub(crate) fn examine_with(
 ) -> ClusterFindings {
     let own_ports = cluster_ports::probe(sender, status, seeds, networks);
     let Some(status) = status else { return ClusterFindings { own_ports, ..ClusterFindings::default() } };
-    let mut of_agent = list_reported_problems(status, networks, coverage);
-    of_agent.extend(list_unused_closed_paths(status, networks, coverage));
-    ClusterFindings { own_ports, of_agent, of_hosts: list_host_problems(status, networks, coverage) }
+    ClusterFindings {
+        own_ports,
+        of_agent: list_reported_problems(status, networks, coverage),
+        of_idle_paths: list_unused_closed_paths(status, networks, coverage),
+        of_hosts: list_host_problems(status, networks, coverage),
+    }
 }
 
 /// Whether a problem concerns this other host. The agent may append the host's address to its name.
@@ -87,9 +92,11 @@ pub(crate) fn list_unused_closed_paths(
     coverage: Coverage,
 ) -> Vec<Problem> {
     let is_joined = |vni: Vni| status.networks.iter().any(|network| network.vni == vni);
+    let overlays = Vec::from_iter(networks.iter().filter_map(definitions::definition));
     let is_examined = |port: u16| {
-        let mut overlays = networks.iter().filter_map(definitions::definition);
-        coverage == Coverage::WholeHost || overlays.any(|overlay| overlay.port == port && !overlay.encrypted)
+        // A host without an overlay will probably need the default port.
+        overlays.is_empty() && coverage == Coverage::WholeHost
+            || overlays.iter().any(|overlay| overlay.port == port && !overlay.encrypted)
     };
 
     let mut warnings = Vec::new();

@@ -12,6 +12,7 @@ use cni_protocol::{Code, Error};
 use cni_runtime::runtime::Runtime;
 use diagnosis::cluster::{self, ClusterFindings};
 use ipnet::IpNet;
+use model::{Problem, Severity};
 use networks::cluster::agent;
 use networks::cluster::membership::{self, Removed, Started};
 use networks::store;
@@ -125,7 +126,9 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
     }
 
     let status = membership::wait_for_contact(token).inspect_err(|_| warn_of_closed_ports(runtime, token))?;
-    let ClusterFindings { of_agent, of_hosts, .. } = examine_and_warn(runtime, token, &status);
+    let ClusterFindings { mut of_agent, of_idle_paths, of_hosts, .. } = examine_and_warn(runtime, token, &status);
+    // The join is the test of these paths, so it fails for them.
+    of_agent.extend(of_idle_paths.into_iter().map(|warning| Problem { severity: Severity::Error, ..warning }));
 
     let mut text =
         format!("{}\n\n{}", style.green("this host is a member of the cluster"), port_test_table(&status.hosts, style));

@@ -21,11 +21,11 @@ pub(super) fn examine_and_probe(
 ) -> Probes {
     let host = Namespace::host();
     let mut sender = Sender::new(&host);
-    let ClusterFindings { own_ports, of_agent, of_hosts } =
+    let ClusterFindings { own_ports, of_agent, of_idle_paths, of_hosts } =
         cluster::examine_with(&mut sender, status, &[], networks, coverage);
 
     own_ports.closed.iter().for_each(|port| findings.add(port.to_problem()));
-    of_agent.into_iter().chain(of_hosts).for_each(|problem| findings.add(problem));
+    of_agent.into_iter().chain(of_idle_paths).chain(of_hosts).for_each(|problem| findings.add(problem));
     findings.not_examined.extend(own_ports.not_examined);
     if own_ports.has_results {
         findings.record_check("this host's ports for other hosts", Ok(()));

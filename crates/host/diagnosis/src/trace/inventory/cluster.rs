@@ -59,9 +59,10 @@ impl ClusterFacts {
             None => {}
         }
 
-        let ClusterFindings { own_ports, of_agent, of_hosts } = cluster::examine(facts.status.as_ref(), &[], networks);
+        let ClusterFindings { own_ports, of_agent, of_idle_paths, of_hosts } =
+            cluster::examine(facts.status.as_ref(), &[], networks);
         facts.own_ports = own_ports;
-        facts.problems = [of_agent, of_hosts, facts.problems].concat();
+        facts.problems = [of_agent, of_idle_paths, of_hosts, facts.problems].concat();
         facts
     }
 
