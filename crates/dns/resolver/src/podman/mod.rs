@@ -1,8 +1,8 @@
 //! Containers that are also in networks of podman's own driver `bridge`.
 //!
 //! podman writes the servers of all networks into `resolv.conf`, in any order, and a client accepts the first response.
-//! So the resolver also takes the queries for these networks' gateways, and asks podman's server, aardvark-dns, for the
-//! names that it lacks.
+//! So queries to the gateways of podman's bridges are redirected to cnm's resolver, too. If no network of cnm has a
+//! name, the resolver asks podman's DNS server, aardvark-dns.
 //!
 //! Every query for aardvark-dns is sent from the container's network namespace. So a container that only pretends to be
 //! in such a network gains nothing.

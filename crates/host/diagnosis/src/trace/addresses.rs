@@ -14,7 +14,7 @@ use super::service::TracedService;
 /// The maximum number of a name's addresses that are probed.
 const MAX_PROBED_ADDRESSES: usize = 16;
 
-/// Who has an address.
+/// The service, host or container to which an address belongs. Two addresses with one owner lead to the same server.
 #[derive(PartialEq, Eq)]
 enum Owner<'a> {
     /// The service whose virtual address it is.
