@@ -54,6 +54,11 @@ fn containers_of_0_7_0_stay_connected() {
 }
 
 #[test]
+fn containers_of_0_8_0_stay_connected() {
+    assert_upgrade(&Plugins::released("0.8.0"), &all_networks(), &[]);
+}
+
+#[test]
 fn install_replaces_the_daemons_of_0_2_0() {
     super::daemons::assert_daemons_are_replaced(&Plugins::released("0.2.0"));
 }
@@ -84,6 +89,11 @@ fn install_replaces_the_daemons_of_0_7_0() {
 }
 
 #[test]
+fn install_replaces_the_daemons_of_0_8_0() {
+    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.8.0"));
+}
+
+#[test]
 fn installing_0_2_0_downgrades_the_daemons() {
     super::daemons::assert_goes_back_to(&Plugins::released("0.2.0"));
 }
@@ -111,6 +121,11 @@ fn installing_0_6_0_downgrades_the_daemons() {
 #[test]
 fn installing_0_7_0_downgrades_the_daemons() {
     super::daemons::assert_goes_back_to(&Plugins::released("0.7.0"));
+}
+
+#[test]
+fn installing_0_8_0_downgrades_the_daemons() {
+    super::daemons::assert_goes_back_to(&Plugins::released("0.8.0"));
 }
 
 #[test]
@@ -179,6 +194,11 @@ fn overlays_of_0_6_0_work_before_and_after_the_agent_is_restarted() {
 #[test]
 fn overlays_of_0_7_0_work_before_and_after_the_agent_is_restarted() {
     assert_overlays_work("0.7.0");
+}
+
+#[test]
+fn overlays_of_0_8_0_work_before_and_after_the_agent_is_restarted() {
+    assert_overlays_work("0.8.0");
 }
 
 fn assert_overlays_work(version: &str) {

@@ -17,6 +17,11 @@ fn the_lists_of_0_7_0_hold_after_the_upgrade_and_end_with_their_containers() {
     assert_lists_hold_after_the_upgrade("0.7.0");
 }
 
+#[test]
+fn the_lists_of_0_8_0_hold_after_the_upgrade_and_end_with_their_containers() {
+    assert_lists_hold_after_the_upgrade("0.8.0");
+}
+
 fn assert_lists_hold_after_the_upgrade(version: &str) {
     let released = Plugins::released(version);
     let old_cnm = format!("env NETCONFPATH=/run/conf CNI_PATH={0} {0}/cnm", released.directory());

@@ -298,7 +298,7 @@ mod released {
 
     #[test]
     fn files_that_older_versions_have_saved_are_replaced_too() {
-        for version in ["0.1.0-beta", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"] {
+        for version in ["0.1.0-beta", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"] {
             let (host, outside) = new_host("nftables");
             let (plugins, _old) = (Plugins::released(version), host.sandbox("old"));
             let ports = [8080, 18080].map(|port| json!({"hostPort": port, "containerPort": 80, "protocol": "tcp"}));

@@ -61,6 +61,11 @@ fn an_agent_of_0_7_0_shares_ports_with_a_new_one() {
     assert_ports_are_shared("0.7.0");
 }
 
+#[test]
+fn an_agent_of_0_8_0_shares_ports_with_a_new_one() {
+    assert_ports_are_shared("0.8.0");
+}
+
 fn assert_ports_are_shared(version: &str) {
     let mut service = Service::with_hosts(2);
     service.start(1, "new");
@@ -81,9 +86,11 @@ fn assert_ports_are_shared(version: &str) {
 
 #[test]
 fn thousands_of_aliases_hide_no_container_from_released_agents() {
-    let mut fabric = Fabric::<Agents>::with_hosts(10);
+    let mut fabric = Fabric::<Agents>::with_hosts(11);
     let containers = fabric.attach_everywhere();
-    for (host, version) in (3..).zip(["0.1.0", "0.1.0-beta", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"]) {
+    for (host, version) in
+        (3..).zip(["0.1.0", "0.1.0-beta", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"])
+    {
         fabric.plane.restart_with(fabric.cluster.host(host), &Plugins::released(version));
     }
     assert_aliases_hide_no_container(&fabric, &containers[0]);

@@ -37,7 +37,7 @@ fn an_encrypted_overlay_survives_the_upgrade_from_0_4_0_and_0_5_0() {
 
 #[test]
 fn an_encrypted_overlay_survives_the_upgrade_from_later_releases() {
-    assert_connections_stay_and_are_encrypted(["0.6.0", "0.7.0"]);
+    assert_connections_stay_and_are_encrypted(["0.6.0", "0.7.0", "0.8.0"]);
 }
 
 /// Upgrades one host with each version. With more than three emulated hosts, the agents miss their timeouts.

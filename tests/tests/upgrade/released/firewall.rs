@@ -84,6 +84,11 @@ fn a_repair_of_0_7_0_takes_over_the_standby_rules_and_its_del_leaves_none() {
     assert_release_takes_over_the_standby_rules("0.7.0");
 }
 
+#[test]
+fn a_repair_of_0_8_0_takes_over_the_standby_rules_and_its_del_leaves_none() {
+    assert_release_takes_over_the_standby_rules("0.8.0");
+}
+
 fn assert_release_takes_over_the_standby_rules(version: &str) {
     let released = Plugins::released(version);
     let host = Host::new();

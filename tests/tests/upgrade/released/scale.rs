@@ -16,7 +16,8 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
     let seed = std::env::var("OVERLAY_SEED").map_or(1, |text| text.parse().expect("OVERLAY_SEED is a number"));
     eprintln!("OVERLAY_SEED={seed}");
     let mut random = Random(seed);
-    let releases = ["0.1.0-beta", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"].map(Plugins::released);
+    let releases =
+        ["0.1.0-beta", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"].map(Plugins::released);
     let new = Plugins::under_test();
     let cluster = Cluster::build_with_plugins(Plan::hosts(MOST_HOSTS).switched(), new.clone());
     let mut agents = Agents::configure(&cluster);

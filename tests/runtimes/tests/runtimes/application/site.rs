@@ -9,7 +9,7 @@ use crate::cluster::real_programs::start_with_engines;
 const PAGE: &str = include_str!("../../../../../docs/application.md");
 
 /// The release with which the application's life begins.
-const LAST_RELEASE: &str = "0.7.0";
+const LAST_RELEASE: &str = "0.8.0";
 
 /// The address of every external name. The LAN's router has it.
 pub(super) const INTERNET: [u8; 4] = [198, 51, 100, 2];

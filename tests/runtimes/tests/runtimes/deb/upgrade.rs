@@ -41,6 +41,11 @@ fn an_upgrade_from_0_7_0_replaces_the_daemons_under_systemd() {
     assert_daemons_are_replaced("0.7.0");
 }
 
+#[test]
+fn an_upgrade_from_0_8_0_replaces_the_daemons_under_systemd() {
+    assert_daemons_are_replaced("0.8.0");
+}
+
 fn assert_daemons_are_replaced(version: &str) {
     const UNIT: &str = "/usr/lib/systemd/system/overlay-agent.service";
     let host = hosts_with_package().last().expect("Debian 13");

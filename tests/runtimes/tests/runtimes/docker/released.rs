@@ -43,6 +43,11 @@ fn containers_of_0_7_0_stay_connected() {
     assert_containers_survive_the_upgrade(Engine::Docker, "0.7.0");
 }
 
+#[test]
+fn containers_of_0_8_0_stay_connected() {
+    assert_containers_survive_the_upgrade(Engine::Docker, "0.8.0");
+}
+
 /// Copies binaries to `/root/NAME` on the host.
 fn unpack(host: &Host, plugins: &Plugins, name: &str) {
     plugins.copy_to(host, &format!("/root/{name}"));

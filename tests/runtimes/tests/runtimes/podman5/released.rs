@@ -41,6 +41,11 @@ fn containers_of_0_7_0_stay_connected() {
 }
 
 #[test]
+fn containers_of_0_8_0_stay_connected() {
+    assert_containers_survive_the_upgrade(Engine::Podman, "0.8.0");
+}
+
+#[test]
 fn a_rootless_network_of_0_5_0_trusts_pasta_when_its_containers_have_stopped() {
     let podman = RootlessPodman::new();
     let _outside = podman.outside();

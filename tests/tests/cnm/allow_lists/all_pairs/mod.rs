@@ -43,6 +43,11 @@ mod released {
         run_sample(Start::Upgraded("0.7.0"), 8);
     }
 
+    #[test]
+    fn a_sample_follows_the_rules_after_the_upgrade_from_0_8_0() {
+        run_sample(Start::Upgraded("0.8.0"), 8);
+    }
+
     mod main_path {
         #[test]
         fn a_sample_follows_the_rules_after_the_upgrade_from_0_6_0() {
@@ -62,7 +67,7 @@ mod slow {
                 #[test]
                 fn $name() {
                     let part = NAMES.iter().position(|name| *name == stringify!($name)).unwrap();
-                    let starts = [Start::Current, Start::Upgraded("0.6.0"), Start::Upgraded("0.7.0")];
+                    let starts = [Start::Current, Start::Upgraded("0.6.0"), Start::Upgraded("0.7.0"), Start::Upgraded("0.8.0")];
                     starts.into_iter().flat_map(list_cases).skip(part).step_by(NAMES.len()).for_each(Case::run);
                 }
             )*

@@ -42,6 +42,11 @@ fn a_lease_of_0_7_0_is_renewed_and_follows_a_new_address() {
     assert_lease_is_taken_over("0.7.0");
 }
 
+#[test]
+fn a_lease_of_0_8_0_is_renewed_and_follows_a_new_address() {
+    assert_lease_is_taken_over("0.8.0");
+}
+
 fn assert_lease_is_taken_over(version: &str) {
     let site = Scripted::new();
     site.server.change(|server| server.set_seconds(T1, 5));

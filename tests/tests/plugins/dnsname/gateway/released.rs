@@ -10,7 +10,7 @@ use super::{Container, Network, assert_finds, query, start_dnsmasq};
 
 #[test]
 fn containers_of_released_versions_keep_their_names_and_port_53_becomes_free() {
-    for version in ["0.1.0-beta", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"] {
+    for version in ["0.1.0-beta", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"] {
         let (host, web, released) = (Host::new(), Network::new("web", 1), Plugins::released(version));
         let sandbox = host.sandbox("old");
         let attached = host.call("ADD", &web.bridge, &sandbox).with_plugins(&released).run().result();

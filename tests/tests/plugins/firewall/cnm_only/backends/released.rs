@@ -46,6 +46,11 @@ fn containers_of_0_7_0_pass_check_and_either_version_deletes_the_others() {
     assert_either_version_deletes_the_others_containers("0.7.0");
 }
 
+#[test]
+fn containers_of_0_8_0_pass_check_and_either_version_deletes_the_others() {
+    assert_either_version_deletes_the_others_containers("0.8.0");
+}
+
 fn assert_either_version_deletes_the_others_containers(version: &str) {
     let [earlier, current] = [Plugins::released(version), Plugins::under_test()];
     for backends in [NFTABLES, IPTABLES] {
