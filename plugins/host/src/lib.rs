@@ -16,6 +16,7 @@ impl Driver for Host {
     const HELP: &'static str = "\
 host: the container uses the host's network. The plugin changes nothing; it only reports the host's
 interfaces and addresses. It has no configuration keys of its own.";
+    const HAS_SETTINGS: bool = false;
     const ISOLATION: Isolation = Isolation::Host;
 
     fn parse(_request: &Request, _context: &Context<'_>) -> Result<Self, Error> {

@@ -16,6 +16,7 @@ impl Driver for Loopback {
     const HELP: &'static str = "\
 loopback: brings up the interface lo of the container. CNI_IFNAME is ignored.
 It has no keys of its own.";
+    const HAS_SETTINGS: bool = false;
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
         Ok(Self { previous: request.prev_result()? })

@@ -14,6 +14,7 @@ impl Driver for NoNetwork {
     const HELP: &'static str = "\
 none: gives the container no network, only the loopback interface lo. CNI CHECK fails if any other
 interface is up. It has no keys of its own.";
+    const HAS_SETTINGS: bool = false;
 
     fn parse(_request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
         Ok(Self)

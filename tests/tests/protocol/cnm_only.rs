@@ -47,8 +47,10 @@ fn a_whole_network_file_is_refused_with_a_command_that_selects_an_entry() {
     };
     let before = host.snapshot();
 
+    // These plugins miss no key: they have none, or their entries have none.
+    let without_settings = ["none", "host", "loopback", "firewall", "portmap"];
     let mut error = json!(null);
-    for kind in PLUGINS {
+    for kind in PLUGINS.iter().filter(|kind| !without_settings.contains(kind)) {
         for command in ["ADD", "CHECK", "DEL"] {
             let refused = run("cat /run/file", command, kind);
             error = serde_json::from_str(&refused.text()).unwrap();
@@ -61,6 +63,32 @@ fn a_whole_network_file_is_refused_with_a_command_that_selects_an_entry() {
     let (_, remedy) = error["details"].as_str().unwrap().rsplit_once(": ").unwrap();
     let _ = run(&remedy.replace("FILE", "/run/file"), "ADD", "bridge").expect_success();
     one.assert_reaches("10.90.0.1");
+}
+
+#[test]
+fn a_plugin_that_misses_no_key_takes_a_whole_network_file() {
+    let host = Host::new();
+    let one = host.sandbox("one");
+    let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
+    let bridge = Conf::bridge("web").subnet("10.1.2.0/24");
+    let entry: serde_json::Value = serde_json::from_slice(&bridge.bytes()).unwrap();
+    let file = json!({"cniVersion": "1.0.0", "name": "web", "plugins": [entry, portmap]});
+    let run = |command: &str, kind: &str, file: &serde_json::Value| {
+        host.call_plugin(kind, command).sandbox(&one).stdin(file.to_string()).run()
+    };
+
+    for kind in ["none", "loopback"] {
+        one.run("ip link set lo down");
+        run("ADD", kind, &file).succeeds();
+        one.assert_reaches("127.0.0.1");
+        run("DEL", kind, &file).succeeds_silently();
+    }
+
+    let mut chained = file.clone();
+    chained["prevResult"] = host.add(&bridge, &one).succeeds();
+    chained["runtimeConfig"] = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}]});
+    run("ADD", "portmap", &chained).succeeds();
+    assert!(host.run("nft list ruleset").contains("8080"));
 }
 
 #[test]

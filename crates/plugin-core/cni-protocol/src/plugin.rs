@@ -113,6 +113,11 @@ pub trait Plugin {
     /// Returns the introduction of `--help`: what the plugin does.
     fn help(&self) -> &'static str;
 
+    /// Whether the plugin has keys of its own, or calls an IPAM plugin.
+    fn has_settings(&self) -> bool {
+        true
+    }
+
     /// ADD: attaches a container to the network.
     ///
     /// # Errors

@@ -130,6 +130,9 @@ fn handle(
     }
 
     let request = Request { is_repair, ..read_request(environment, stdin)? };
+    if plugin.has_settings() {
+        refuse_plugin_list(&Node::root(&request.conf), plugin.name())?;
+    }
     let outcome = if is_repair { plugin.repair(&request).map(|()| String::new()) } else { run(plugin, &request) };
     Ok(outcome.map_or_else(|error| Reply::failure(&error, Some(request.version)), Reply::success))
 }
@@ -160,7 +163,6 @@ fn read_request(environment: Environment, stdin: &mut dyn FnMut() -> io::Result<
         command.map_err(|name| Error::new(Code::InvalidEnvironment, format!("unknown CNI_COMMAND: {name}")))?;
     let version = root.string("cniVersion").map_err(|error| error.context("decoding version from network config"))?;
     let version = check_version(command, version.unwrap_or_default())?;
-    refuse_plugin_list(&root)?;
     Ok(Request {
         command,
         container_id,
@@ -177,10 +179,17 @@ fn read_request(environment: Environment, stdin: &mut dyn FnMut() -> io::Result<
     })
 }
 
-/// Fails if the configuration is a whole `.conflist`. The plugin would find none of its keys, and use their defaults.
-fn refuse_plugin_list(conf: &Node<'_>) -> Result<(), Error> {
+/// Fails if the configuration is a whole `.conflist`, whose keys the plugin `name` would miss. It misses none if its
+/// entry has only the keys that are meant for the runtime.
+fn refuse_plugin_list(conf: &Node<'_>, name: &str) -> Result<(), Error> {
     if conf.get("type")?.is_some() || conf.get("plugins")?.is_none() {
         return Ok(());
+    }
+    for entry in conf.list("plugins")? {
+        let has_settings = entry.entries()?.iter().any(|(key, _)| !matches!(*key, "type" | "capabilities"));
+        if entry.string("type")? == Some(name) && !has_settings {
+            return Ok(());
+        }
     }
     let msg = "stdin has a whole network file (.conflist), but a plugin expects one entry of its list `plugins`";
     Err(Error::config(msg).with_details(

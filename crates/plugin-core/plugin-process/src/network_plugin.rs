@@ -95,6 +95,10 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         D::HELP
     }
 
+    fn has_settings(&self) -> bool {
+        D::HAS_SETTINGS
+    }
+
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
         let sandbox = call::open_sandbox(request, D::ISOLATION, D::TYPE)?;
         let (mut linux, driver) = open::<D>(request, sandbox)?;

@@ -192,6 +192,9 @@ pub trait Driver: Sized {
     /// Which network namespaces the driver accepts as sandbox.
     const ISOLATION: Isolation = Isolation::Private;
 
+    /// Whether the driver has keys of its own, or calls an IPAM plugin.
+    const HAS_SETTINGS: bool = true;
+
     /// Reads and checks a configuration, and fills in defaults.
     ///
     /// # Errors
