@@ -7,7 +7,7 @@ use std::io;
 use std::net::Ipv6Addr;
 use std::time::{Duration, Instant};
 
-use model::{AddressState, KernelError, Netns};
+use model::{AddressState, KernelError, LinkName, Netns};
 use netlink::{Batch, Message};
 use nix::errno::Errno;
 use nix::libc::{
@@ -15,9 +15,9 @@ use nix::libc::{
 };
 
 use super::{HEADER, header};
-use crate::route;
 use crate::rtnetlink::family;
 use crate::sockets::{Sockets, open_rtnetlink, wait_readable};
+use crate::{link, route};
 
 /// As long as the CNI reference plugins wait. Duplicate address detection takes one to two seconds.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,6 +31,11 @@ pub(crate) fn wait_for(
 ) -> Result<AddressState, KernelError> {
     if let Some(state) = final_state(sockets, netns, link, ip)? {
         return Ok(state);
+    }
+    // The detection begins only with a carrier. A bridge with the spanning tree protocol gets it long after the timeout.
+    if netns == Netns::Host && link::get(sockets, netns, &LinkName::Index(link))?.is_some_and(|link| !link.has_carrier)
+    {
+        return Ok(AddressState::Pending);
     }
 
     let failed = |error: io::Error| KernelError::io(format!("wait for the address {ip} {netns}"), &error);

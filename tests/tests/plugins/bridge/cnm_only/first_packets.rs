@@ -86,3 +86,17 @@ fn add_fails_if_the_detection_finds_a_duplicate() {
     one.run("ip address add fd00:1:2::3/64 dev eth0 nodad");
     host.assert_add_fails(&conf, 999, &["another machine", "fd00:1:2::3", "ranges"]);
 }
+
+#[test]
+fn add_does_not_wait_for_the_address_of_a_bridge_with_the_spanning_tree_protocol() {
+    let host = Host::new();
+    host.ip_batch(&["link add br-web up type bridge stp_state 1", "address add fd00:1:2::1/64 dev br-web"]);
+    let one = host.sandbox("one");
+
+    let add = host.call("ADD", &dual_stack_network().with("isGateway", true), &one);
+    add.with_wrapper("strace -o /run/waits -e trace=poll,ppoll").run().succeeds();
+
+    assert!(host.run("ip -6 address show dev br-web tentative").contains("fd00:1:2::1"));
+    let waits = host.read_file("/run/waits").expect("the output of strace");
+    assert!(!waits.contains("Timeout"), "{waits}");
+}
