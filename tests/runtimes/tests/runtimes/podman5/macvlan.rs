@@ -47,3 +47,27 @@ fn a_subnet_of_another_interface_needs_a_parent() {
         assert!(!status().contains("parent"), "{options}: {}", status());
     }
 }
+
+#[test]
+fn an_address_that_is_in_no_other_lan_needs_no_parent() {
+    let podman = Engine::root();
+    let _lan = Lan::new(&podman);
+    let create = "network create -d cnm-macvlan --subnet 10.1.3.0/24 --label com.docker.compose.network=iot iot";
+    podman.run("ip link add eth1 up type veth peer name switch");
+    podman.run("ip link add shim link eth0 up type macvlan mode bridge");
+    podman.run("ip link add other-shim link eth1 up type macvlan mode bridge");
+    podman.run("ip tuntap add vpn mode tun");
+
+    for address in ["10.1.3.250/32 dev shim", "10.1.3.250/24 dev shim", "10.1.3.250/32 dev lo", "10.9.0.1/8 dev vpn"] {
+        podman.run(&format!("ip address add {address}"));
+        podman.command(create);
+        let status = podman.try_cnm(&[], "status").text();
+        assert!(!status.contains("parent"), "{address}: {status}");
+        podman.command("network rm iot");
+        podman.run(&format!("ip address delete {address}"));
+    }
+
+    podman.run("ip address add 10.1.3.250/32 dev other-shim");
+    let refusal = podman.try_command(create).error_text();
+    assert!(refusal.contains("cnm.parent: eth1"), "{refusal}");
+}
