@@ -131,6 +131,13 @@ impl NetworkConfig {
         self.plugin(kind).is_some()
     }
 
+    /// Removes the plugins of a kind, also from the configuration that is saved with an attachment.
+    pub fn remove_plugin(&mut self, kind: PluginKind) -> Result<(), Error> {
+        self.plugins.retain(|plugin| plugin.kind() != kind);
+        self.bytes = with_all_plugins(&parse_file(&self.bytes)?, &self.plugins);
+        Ok(())
+    }
+
     /// Reads the configuration of a single plugin (`.conf` or `.json`).
     ///
     /// # Errors

@@ -107,6 +107,23 @@ fn the_general_examples_and_the_built_in_bridge_publish_ports() {
     }
 }
 
+#[test]
+fn the_built_in_bridge_needs_portmap_only_for_a_port() {
+    let host = TestHost::new().with_variable("CNI_PATH", "/run/few");
+    host.run("mkdir /run/few");
+    for plugin in ["bridge", "host-local", "firewall", "host", "none"] {
+        host.run(&format!("cp {} /run/few", host.plugins().program(plugin).display()));
+    }
+    let web = host.sandbox("web");
+
+    host.assert_refuses("connect bridge web -p 8080:80", "`portmap` is missing");
+    host.cnm("connect bridge web");
+    web.assert_reaches("10.90.0.1");
+    for line in ["check bridge web", "status", "status bridge", "repair", "disconnect bridge web", "prune"] {
+        host.cnm(line);
+    }
+}
+
 /// CRI-O calls GC for every file, and Multus passes a result of the highest offered version on to containerd 1.6.
 #[test]
 fn the_examples_are_safe_beside_cri_o_and_multus() {

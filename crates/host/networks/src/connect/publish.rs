@@ -13,6 +13,8 @@ use model::{Kernel, Netns};
 
 use crate::connect::host_ports::check_host_ports;
 
+use crate::cni_status::default_bridge::is_built_in_bridge;
+
 /// The range from which the kernel chooses a port, like `32768 60999`.
 const PORT_RANGE_SYSCTL: &str = "net/ipv4/ip_local_port_range";
 /// The ports that the kernel never chooses, like `8080,40000-40099`. Both sysctls apply to IPv6, too.
@@ -134,8 +136,14 @@ pub(super) fn add_ports(
         return Ok(());
     }
     if !network.accepts_port_mappings() {
-        return Err(Error::config(format!("--publish: network {} cannot publish ports", network.name))
-            .with_details("use a network with the plugin `portmap`, for example one from `cnm network create NAME`"));
+        let advice = if is_built_in_bridge(network) {
+            "the plugin `portmap` is missing in CNI_PATH; run `cnm install`, which installs cnm's plugins"
+        } else {
+            "use a network with the plugin `portmap`, for example one from `cnm network create NAME`"
+        };
+        return Err(
+            Error::config(format!("--publish: network {} cannot publish ports", network.name)).with_details(advice)
+        );
     }
 
     let all_results = other_results.iter().chain([&*saved]);

@@ -23,6 +23,7 @@ use cni_runtime::configuration::{
 };
 use cni_runtime::id::{SHORT_ID_LENGTH, is_prefix_of, network_id};
 use cni_runtime::metadata::Origin;
+use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use linux::named_netns;
 use system::process::is_root;
@@ -51,6 +52,13 @@ pub fn read_networks(runtime: &Runtime) -> Result<Directory, Error> {
 /// same name.
 pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<NetworkConfig>), Error> {
     let mut stored = read_directory(&runtime.config_dir)?;
+    // The built-in `bridge` needs `portmap` only to publish ports.
+    if let Some(bridge) = stored.networks.iter_mut().find(|network| network.name == "bridge" && network.is_built_in())
+        && !runtime.has_plugin("portmap")
+        && runtime.has_plugin("bridge")
+    {
+        bridge.remove_plugin(PluginKind::Portmap)?;
+    }
     let cni_network_count = stored.networks.len();
     podman::add_networks(&mut stored, &runtime.config_dir)?;
     docker::add_networks(&mut stored, &runtime.config_dir)?;
