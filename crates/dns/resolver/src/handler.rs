@@ -9,7 +9,7 @@ pub(crate) mod lookup;
 mod own_servers;
 mod permission;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{OnceCell, RefCell};
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 
@@ -30,7 +30,7 @@ use crate::forward::Attempt;
 use crate::message::{Invalid, Query, Rcode, Transport};
 use crate::network::NetworkIndex;
 use crate::networks::Networks;
-use crate::podman::{Aardvark, PodmanNetworks};
+use crate::podman::{Aardvark, ContainerResolvConf, PodmanNetworks};
 use crate::services::SandboxServices;
 use crate::upstream::{HealthByServer, Origin, Upstream};
 
@@ -81,7 +81,8 @@ pub(crate) struct Handler {
     /// For queries from the host's namespace, `upstream.health` has this information.
     health: HealthByServer,
     docker: Rc<DockerServer>,
-    pub(crate) is_podmans: Cell<bool>,
+    /// Set only for podman's containers.
+    pub(crate) resolv_conf: OnceCell<ContainerResolvConf>,
     /// The DNS server of the container's networks with podman's own driver.
     aardvark: RefCell<Option<Rc<Aardvark>>>,
     forwarded: Limit,
@@ -130,7 +131,7 @@ impl Handler {
             upstream: Rc::clone(upstream),
             health: HealthByServer::default(),
             docker: DockerServer::new(upstream),
-            is_podmans: Cell::new(false),
+            resolv_conf: OnceCell::new(),
             aardvark: RefCell::default(),
             forwarded: Limit::new(MAX_FORWARDED),
             passed: Limit::new(MAX_FORWARDED),

@@ -33,6 +33,7 @@ use crate::handler::{Handler, SocketLocation};
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
 use crate::networks::{FileVersion, Networks};
+use crate::podman::ContainerResolvConf;
 use crate::services::{SandboxServices, ServiceAttachment, Services};
 use crate::upstream::Upstream;
 use netns_path::find_netns_path;
@@ -346,7 +347,9 @@ impl Sandboxes {
             let services = self.services.new_sandbox();
             let location = SocketLocation::Sandbox(Rc::clone(&services));
             let handler = Handler::new(location, networks, &self.networks, &self.upstream);
-            handler.is_podmans.set(podman::is_podmans(file));
+            if podman::is_podmans(file) {
+                handler.resolv_conf.get_or_init(|| ContainerResolvConf::new(file.inode));
+            }
             let sandbox = ServedSandbox::new(file, &path, redirection, handler, services, &mut self.inherited)?;
             self.served.insert(file.inode, ServedSandbox { address_follower, ..sandbox });
         }

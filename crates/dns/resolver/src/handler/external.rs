@@ -3,9 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::rc::{Rc, Weak};
 
-use resolver_client::OwnServers;
+use resolver_client::{OwnServers, RESOLVER_ADDRESS, attachment_address};
 use tokio::net::UdpSocket;
 
+use super::attempts::is_out_of_reach;
 use super::forwarding::Forwarding;
 use super::lookup::Sender;
 use super::permission::Permission;
@@ -13,7 +14,7 @@ use super::{Handler, Reply, own_servers};
 use crate::message::{HTTPS, Query, Rcode, SVCB};
 use crate::network::NetworkIndex;
 use crate::networks::foreign_addresses;
-use crate::podman::Aardvark;
+use crate::podman::{Aardvark, ContainerResolvConf};
 
 pub(super) struct ExternalQuery<'a> {
     /// Whether a container has the name, though without the requested record type.
@@ -29,9 +30,8 @@ pub(super) struct ExternalQuery<'a> {
 impl Handler {
     pub(super) fn reply_for_external_name(&self, query: Query, external: &ExternalQuery<'_>) -> Reply {
         let ExternalQuery { name_exists, networks, sender, peer, socket, .. } = *external;
-        let tags = if let Sender::Sandbox(services) = sender { services.tags() } else { Vec::new() };
         let failure = || Reply::Response(query.response(Rcode::SERVFAIL, &[]));
-        let own_servers = match own_servers::read(&tags) {
+        let own_servers = match own_servers::read(&sender.tags()) {
             Ok(OwnServers::Known(servers)) => servers,
             Ok(OwnServers::Pending) => return self.waiting.acquire(None).map_or_else(failure, Reply::Hold),
             Err(_) => return failure(),
@@ -73,20 +73,38 @@ impl Handler {
     /// Returns the response code if no server gets the query.
     ///
     /// Only after NXDOMAIN does musl stop waiting, and try its next search domain. But only after SERVFAIL does a
-    /// client ask the DNS server of another program's network.
+    /// client ask its next server.
     fn refusal_code(&self, permission: &Permission<'_>, external: &ExternalQuery<'_>) -> Rcode {
         let is_final = permission.forwarding.is_empty()
-            && (permission.is_unlisted || !permission.isolated.is_empty() && self.is_only_server(external));
+            && (permission.is_unlisted || !permission.isolated.is_empty() && self.is_only_server(permission, external));
         if is_final { Rcode::NXDOMAIN } else { Rcode::SERVFAIL }
     }
 
-    /// Whether the client is known to be a container whose networks have no other DNS server.
-    fn is_only_server(&self, external: &ExternalQuery<'_>) -> bool {
+    /// Whether the client is known to be a container that reaches no other DNS server.
+    fn is_only_server(&self, permission: &Permission<'_>, external: &ExternalQuery<'_>) -> bool {
+        if !self.location.is_sandbox() {
+            return false;
+        }
+        // The queries to podman's DNS server are redirected to this resolver.
+        let aardvark_networks = external.aardvark.as_ref().map(|aardvark| &aardvark.networks);
+
+        if let Some(servers) = self.resolv_conf.get().and_then(ContainerResolvConf::read_servers) {
+            let tags = external.sender.tags();
+            return servers.into_iter().all(|server| {
+                server == RESOLVER_ADDRESS
+                    || tags.iter().any(|tag| server == attachment_address(tag))
+                    || external.networks.iter().any(|network| network.gateways.contains(&server))
+                    || aardvark_networks.is_some_and(|networks| networks.servers().any(|own| own == server))
+                    || is_out_of_reach(server, &permission.isolated, external.socket)
+            });
+        }
+
+        // The servers are unknown. Any other network may lead to one, even a network without container DNS.
         let Some(socket) = external.socket.upgrade() else { return false };
-        // podman's bridges have either no DNS server, or one whose queries this resolver takes.
-        self.location.is_sandbox()
-            && foreign_addresses::list_at(&socket, external.networks)
-                .is_ok_and(|addresses| addresses.iter().all(|foreign| foreign.is_on_veth && self.is_podmans.get()))
+        let Ok(addresses) = foreign_addresses::list_at(&socket, external.networks) else { return false };
+        addresses
+            .iter()
+            .all(|foreign| aardvark_networks.is_some_and(|networks| networks.contains(foreign.address.addr())))
     }
 }
 

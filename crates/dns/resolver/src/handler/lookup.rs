@@ -39,6 +39,16 @@ pub(crate) enum Sender<'a> {
 }
 
 impl Sender<'_> {
+    /// Returns the tags of the sender's attachments. They are unknown at a gateway.
+    pub(super) fn tags(self) -> Vec<String> {
+        match self {
+            Self::Sandbox(services) => services.tags(),
+            Self::AtGateway(_) => Vec::new(),
+        }
+    }
+}
+
+impl Sender<'_> {
     /// Whether the sender was connected to `network` with the option `preferLocal`. The option belongs to the
     /// attachment, because Docker and podman may share an overlay and differ in it.
     fn prefers_local(self, network: &NetworkIndex) -> bool {

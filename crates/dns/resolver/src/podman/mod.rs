@@ -9,6 +9,8 @@
 
 mod aardvark;
 mod networks;
+mod resolv_conf;
 
 pub(crate) use aardvark::Aardvark;
 pub(crate) use networks::PodmanNetworks;
+pub(crate) use resolv_conf::ContainerResolvConf;

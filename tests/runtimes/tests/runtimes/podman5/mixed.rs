@@ -164,6 +164,40 @@ fn external_names_resolve_if_either_network_allows_them() {
     }
 }
 
+/// podman keeps the host's server in `resolv.conf` only if the container has started without container DNS.
+fn assert_closed_network_leaves_the_hosts_server(podman: Engine, option: &str) {
+    let site = Site::new(podman, "--disable-dns", &format!("{BRIDGE} {option}"));
+    let options = format!("--dns-search lan {LOOKUP_VOLUME}");
+    let _later = site.podman.start_container("later", &format!("--network shared {options}"));
+    site.podman.command("network connect project later");
+    let _at_once = site.podman.start_container("at-once", &format!("--network shared,project {options}"));
+
+    let look_up = |container: &str, library: &str, name: &str| {
+        site.podman.command(&format!("exec {container} /lookup/{library} {name}")).trim().to_owned()
+    };
+    for library in C_LIBRARIES {
+        assert_eq!(look_up("later", library, "www.example"), "www.example=192.0.2.1", "{library}");
+        assert_eq!(look_up("at-once", library, "db"), format!("db={}", site.db), "{library}");
+    }
+    site.podman.command("network disconnect shared later");
+    assert_eq!(look_up("later", "musl", "www.example"), "www.example=unknown");
+}
+
+#[test]
+fn an_internal_network_leaves_the_hosts_server() {
+    assert_closed_network_leaves_the_hosts_server(Engine::root(), "--internal");
+}
+
+#[test]
+fn an_internal_network_leaves_the_hosts_server_without_root() {
+    assert_closed_network_leaves_the_hosts_server(Engine::rootless(), "--internal");
+}
+
+#[test]
+fn a_network_that_allows_nothing_leaves_the_hosts_server() {
+    assert_closed_network_leaves_the_hosts_server(Engine::root(), "-o allowTo=none");
+}
+
 #[test]
 fn an_address_from_podmans_subnet_gains_a_container_nothing() {
     let site = Site::new(Engine::root(), "", &format!("{BRIDGE} -o allowTo=none"));

@@ -5,15 +5,16 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::os::unix::fs::DirEntryExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
 use model::errno::is_temporary;
+use serde_json::Value;
 use system::file::is_same_file;
 use system::programs;
 use system::running::is_process_named;
-use system::user_namespace::is_rootless_podman;
+use system::user_namespace::is_in_user_namespace;
 
 use crate::podman::command::Podman;
 
@@ -142,6 +143,17 @@ impl Conmon {
         Ok(fs::exists(format!("/proc/{pid}"))?.then_some(pid))
     }
 
+    /// Returns the host's file that is mounted at `/etc/resolv.conf` in the container, from the container's OCI
+    /// configuration. `None` if there is none, or it is unknown.
+    #[must_use]
+    pub fn resolv_conf(&self) -> Option<PathBuf> {
+        let bundle = Path::new(self.values("-b").next()?);
+        let configuration: Value = serde_json::from_slice(&fs::read(bundle.join("config.json")).ok()?).ok()?;
+        let mount =
+            configuration["mounts"].as_array()?.iter().rfind(|mount| mount["destination"] == "/etc/resolv.conf")?;
+        Some(mount["source"].as_str()?.into())
+    }
+
     /// Returns how long ago the container's process was created. `None` if that is unknown.
     #[must_use]
     pub fn process_age(&self) -> Option<Duration> {
@@ -190,8 +202,8 @@ fn is_hosts_conmon(process: &str) -> bool {
     let user_ids = status.lines().find_map(|line| line.strip_prefix("Uid:"));
     let program = fs::read_link(format!("{process}/exe")).unwrap_or_default();
     // Rootless podman's networks are in another network namespace than its conmons.
-    let is_users =
-        is_rootless_podman() && is_same_file(Path::new(&format!("{process}/ns/user")), Path::new("/proc/self/ns/user"));
+    let is_users = is_in_user_namespace()
+        && is_same_file(Path::new(&format!("{process}/ns/user")), Path::new("/proc/self/ns/user"));
     (is_users || is_process_named(process, "conmon"))
         && user_ids.is_some_and(|ids| ids.split_whitespace().all(|id| id == "0"))
         && program.file_name().is_some_and(|name| name.to_string_lossy().starts_with("conmon"))

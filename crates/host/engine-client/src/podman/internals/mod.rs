@@ -9,6 +9,7 @@
 //! | `caller` | For a driver, `podman run` without `--dns` and `--pod` gives a container no servers of its own. | The container gets the servers of `containers.conf`, or its network's. |
 //! | `conmon` | Each container has a process `conmon`, whose options have the container's id, name and PID file. | Health checks are followed late, and a driver does not find `--dns`. |
 //! | `conmon` | conmon's exit command has the options that select podman's storage. | Only containers in the default storage are inspected. |
+//! | `conmon` | conmon's option `-b` names the container's OCI bundle. | Beside a network without container DNS, an internal network's unknown names get SERVFAIL. |
 //! | `netns` | A container's network namespace is called `netns-…`. | Its health checks and DNS servers are ignored, and it resolves either cnm's names or podman's. |
 //! | `netns` | A build step's network namespace is `/proc/PID/fd/NUMBER`. | The step resolves either cnm's names or podman's. |
 //! | `settings` | podman reads `containers.conf` and `storage.conf` from the places in containers.conf(5). | cnm uses the defaults. |
