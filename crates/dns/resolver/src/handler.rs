@@ -16,13 +16,13 @@ use std::rc::{Rc, Weak};
 use model::VIRTUAL_PREFIX;
 use resolver_client::MAX_SERVICES;
 use tokio::net::UdpSocket;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use self::external::ExternalQuery;
 use self::forwarding::{Forwarding, OwnResponse};
 use self::limit::{Client, Limit, Permit};
 use self::lookup::{Lookup, Sender, is_in_virtual_domain, look_up};
-use self::own_servers::{MAX_HOLD, POLL_INTERVAL};
+use self::own_servers::{OwnServersReader, POLL_INTERVAL};
 use self::permission::Permission;
 use crate::allow_lists::ListWriter;
 use crate::docker::DockerServer;
@@ -80,6 +80,7 @@ pub(crate) struct Handler {
     /// How each upstream server has responded to earlier queries that were sent from the container's network namespace.
     /// For queries from the host's namespace, `upstream.health` has this information.
     health: HealthByServer,
+    own_servers: OwnServersReader,
     docker: Rc<DockerServer>,
     /// Set only for podman's containers.
     pub(crate) resolv_conf: OnceCell<ContainerResolvConf>,
@@ -130,6 +131,7 @@ impl Handler {
             networks: Rc::clone(networks),
             upstream: Rc::clone(upstream),
             health: HealthByServer::default(),
+            own_servers: OwnServersReader::default(),
             docker: DockerServer::new(upstream),
             resolv_conf: OnceCell::new(),
             aardvark: RefCell::default(),
@@ -259,7 +261,6 @@ impl Handler {
         peer: SocketAddr,
         arrival: &Arrival,
     ) -> Option<Vec<u8>> {
-        let start = Instant::now();
         let mut podman_name = PodmanName::NotAsked;
         loop {
             match reply {
@@ -277,7 +278,6 @@ impl Handler {
                     None => podman_name = PodmanName::Absent,
                 },
                 Reply::Wait(services, _permit) => services.wait_for_turn().await,
-                Reply::Hold(_) if start.elapsed() > MAX_HOLD => return None,
                 Reply::Hold(_permit) => sleep(POLL_INTERVAL).await,
             }
             reply = self.decide(message, transport, peer, arrival, podman_name);

@@ -2,11 +2,11 @@
 //! `containers.conf`, followed by the values of `podman run --dns`.
 //!
 //! Only an inspection shows `--dns`, and podman keeps the container locked until it has started. So `setup` leaves the
-//! inspection to a background process. Meanwhile, the resolver holds the container's queries for external names.
+//! inspection to a background process. Meanwhile, the resolver holds the container's queries for external names. If
+//! podman stays locked, the resolver assumes the servers that are known without an inspection.
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::lock;
 use engine_client::podman::internals::{Caller, Conmon, Conmons, configured_dns_servers, is_container_netns};
 use model::KernelNames;
-use resolver_client::{ALTERNATIVE_ADDRESS, Directory, OwnServers, PENDING_TIMEOUT, RESOLVER_ADDRESS};
+use resolver_client::{ALTERNATIVE_ADDRESS, Directory, OwnServers, RESOLVER_ADDRESS};
 use system::daemon::start_in_background;
 use system::log;
 use system::process::own_path;
@@ -53,7 +53,8 @@ pub(crate) fn request(saved: &SavedResult, other_results: &[SavedResult]) -> Res
         return if servers.is_empty() { Ok(()) } else { Ok(OwnServers::Known(servers).write(&saved.id)?) };
     };
 
-    OwnServers::Pending.write(&saved.id)?;
+    let assumed = [configured.clone(), caller.dns_servers()].concat();
+    OwnServers::Pending(parse_servers(&assumed)).write(&saved.id)?;
     let mut arguments = vec![INSPECT, &saved.netns, &saved.id.container, &caller.pid];
     arguments.extend(configured.iter().map(String::as_str));
     start_in_background("cnm", program, &arguments, &Directory::unlocked().log())
@@ -78,13 +79,7 @@ pub(crate) struct Inspection<'a> {
 impl Inspection<'_> {
     /// Inspects the container, and saves its servers after the `configured` ones.
     pub(crate) fn run(&self, configured: &[&str]) -> Result<(), Error> {
-        let inspected = thread::scope(|scope| {
-            let (_running, end) = channel();
-            thread::Builder::new()
-                .spawn_scoped(scope, move || self.keep_pending(&end))
-                .map_err(|error| Error::internal(format!("cannot start a thread: {error}")))?;
-            self.ask_podman()
-        });
+        let inspected = self.ask_podman();
         if self.attachments()?.is_empty() {
             return Ok(());
         }
@@ -97,14 +92,6 @@ impl Inspection<'_> {
         let _lock = lock(self.netns)?;
         let servers = OwnServers::Known(parse_servers(&servers));
         Ok(self.attachments()?.iter().try_for_each(|saved| servers.write(&saved.id))?)
-    }
-
-    /// Keeps the resolver waiting until the sender of `end` is dropped.
-    fn keep_pending(&self, end: &Receiver<()>) {
-        while end.recv_timeout(PENDING_TIMEOUT / 4) == Err(RecvTimeoutError::Timeout) {
-            // Ignore a failed read: the next attempt comes before `PENDING_TIMEOUT`.
-            self.attachments().iter().flatten().for_each(|saved| OwnServers::keep_pending(&saved.id));
-        }
     }
 
     fn attachments(&self) -> Result<Vec<SavedResult>, Error> {

@@ -3,14 +3,14 @@
 use std::net::{IpAddr, SocketAddr};
 use std::rc::{Rc, Weak};
 
-use resolver_client::{OwnServers, RESOLVER_ADDRESS, attachment_address};
+use resolver_client::{RESOLVER_ADDRESS, attachment_address};
 use tokio::net::UdpSocket;
 
 use super::attempts::is_out_of_reach;
 use super::forwarding::Forwarding;
 use super::lookup::Sender;
 use super::permission::Permission;
-use super::{Handler, Reply, own_servers};
+use super::{Handler, Reply};
 use crate::message::{HTTPS, Query, Rcode, SVCB};
 use crate::network::NetworkIndex;
 use crate::networks::foreign_addresses;
@@ -31,9 +31,9 @@ impl Handler {
     pub(super) fn reply_for_external_name(&self, query: Query, external: &ExternalQuery<'_>) -> Reply {
         let ExternalQuery { name_exists, networks, sender, peer, socket, .. } = *external;
         let failure = || Reply::Response(query.response(Rcode::SERVFAIL, &[]));
-        let own_servers = match own_servers::read(&sender.tags()) {
-            Ok(OwnServers::Known(servers)) => servers,
-            Ok(OwnServers::Pending) => return self.waiting.acquire(None).map_or_else(failure, Reply::Hold),
+        let own_servers = match self.own_servers.read(&sender.tags()) {
+            Ok(Some(servers)) => servers,
+            Ok(None) => return self.waiting.acquire(None).map_or_else(failure, Reply::Hold),
             Err(_) => return failure(),
         };
 

@@ -1,6 +1,8 @@
 //! The upstream servers that a container has asked its engine for.
 
-use std::time::Duration;
+use std::cell::Cell;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
 use model::KernelError;
 use resolver_client::OwnServers;
@@ -8,15 +10,29 @@ use resolver_client::OwnServers;
 /// How often a held query looks for the engine's answer.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long a query is held. Its client has then repeated it, or has given up.
-pub(super) const MAX_HOLD: Duration = Duration::from_secs(10);
+/// How long a container's queries are held, from the first one on. Clients give up after five seconds.
+const MAX_HOLD: Duration = Duration::from_secs(3);
 
-/// Returns the servers of the container whose attachments have these `tags`.
-pub(super) fn read(tags: &[String]) -> Result<OwnServers, KernelError> {
-    for tag in tags {
-        if let Some(servers) = OwnServers::read(tag)? {
-            return Ok(servers);
+/// Reads one container's servers, and limits how long its queries wait for them.
+#[derive(Debug, Default)]
+pub(super) struct OwnServersReader {
+    held_since: Cell<Option<Instant>>,
+}
+
+impl OwnServersReader {
+    /// Returns the servers of the container whose attachments have these `tags`, or `None` if the query must wait.
+    pub(super) fn read(&self, tags: &[String]) -> Result<Option<Vec<IpAddr>>, KernelError> {
+        for tag in tags {
+            match OwnServers::read(tag)? {
+                Some(OwnServers::Known(servers)) => return Ok(Some(servers)),
+                Some(OwnServers::Pending(assumed)) => {
+                    let held_since = self.held_since.get().unwrap_or_else(Instant::now);
+                    self.held_since.set(Some(held_since));
+                    return Ok((held_since.elapsed() >= MAX_HOLD).then_some(assumed));
+                }
+                None => {}
+            }
         }
+        Ok(Some(Vec::new()))
     }
-    Ok(OwnServers::Known(Vec::new()))
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use cnm_runtime_tests::{LOOKUP_VOLUME, Machine, Podman, RootlessPodman, install_lookup_programs};
-use cnm_tests::{Host, Lan, Root};
+use cnm_tests::{Host, Lan, Root, eventually};
 
 use super::engine::Engine;
 
@@ -117,4 +117,35 @@ fn the_server_holds_after_a_slow_start() {
     let options = format!("{} {LOOKUP_VOLUME} --network front --dns 10.1.2.20", podman.control_group_option());
     let line = format!("--hooks-dir /srv/hooks run --name app {options} local/busybox /lookup/glibc www.example");
     assert_eq!(podman.command(&line), "www.example=192.0.2.20\n");
+}
+
+/// A script holds the inspection back, as the lock of podman's storage does during a long `podman commit`.
+#[test]
+fn external_names_resolve_while_podman_is_locked_and_the_containers_server_follows() {
+    const LOCKED_PODMAN: &str = r#"#!/bin/sh
+case "$*" in *inspect*) for i in $(seq 1200); do test -e /srv/lock || break; sleep 0.1; done ;; esac
+exec /opt/podman "$@""#;
+    let podman = Engine::root();
+    install_lookup_programs(&podman);
+    let lan = Lan::new(&podman);
+    let _of_network = lan.router.start_dns_server(Ipv4Addr::new(192, 0, 2, 1));
+    let _of_container = lan.station.start_dns_server(Ipv4Addr::new(192, 0, 2, 20));
+    podman.command("network create -d cnm-bridge --dns 10.1.2.1 front");
+    podman.run("cp /usr/bin/podman /opt");
+    podman.write_file("/usr/bin/podman", LOCKED_PODMAN);
+    podman.write_file("/srv/lock", "");
+
+    let options = format!("{} {LOOKUP_VOLUME} --network front --dns 10.1.2.20", podman.control_group_option());
+    podman.command(&format!("run -d --name run {options} local/busybox sleep 1000"));
+    podman.command(&format!("create --name started {options} local/busybox sleep 1000"));
+    podman.command("start started");
+    let look_up = |container: &str| podman.command(&format!("exec {container} /lookup/musl www.example"));
+    assert_eq!(look_up("run"), "www.example=192.0.2.20\n");
+    assert_eq!(look_up("started"), "www.example=192.0.2.1\n");
+
+    podman.run("rm /srv/lock");
+    eventually("the container's server answers", || match look_up("started") {
+        found if found == "www.example=192.0.2.20\n" => Ok(()),
+        found => Err(found),
+    });
 }

@@ -44,6 +44,11 @@ impl Caller {
             && ["--dns", "--pod", "--pod-id-file"].iter().all(|name| self.flag(name).is_none())
     }
 
+    /// Returns the values of `--dns`. They may also be arguments of the container's command.
+    pub fn dns_servers(&self) -> Vec<String> {
+        self.flags("--dns").flat_map(|list| list.split(',')).map(str::to_owned).collect()
+    }
+
     /// Returns the values of `--module`, which name further files of `containers.conf`.
     pub fn modules(&self) -> Vec<&str> {
         self.flags("--module").collect()
