@@ -131,63 +131,6 @@ fn a_port_follows_the_default_route_with_each_backend_and_after_the_watchers_rep
 }
 
 #[test]
-fn check_finds_damaged_routes_for_responses_and_a_repair_restores_them() {
-    let site = Site::new();
-    let app = site.connect("other", "app", "");
-    site.cnm("connect box app -p 8080:80/udp");
-    let _server = app.echo_on(80);
-    let rules = app.run("ip rule");
-    let table = rules.lines().find(|line| line.contains("10.94.0.2")).unwrap().split_whitespace().nth(6).unwrap();
-    for damage in [
-        "ip rule delete from 10.94.0.2",
-        &format!("ip route delete default table {table}"),
-        "nft delete table inet cnm-responses",
-    ] {
-        app.run(damage);
-        site.assert_refuses("check box app", "can leave by another network");
-        site.cnm("repair");
-        site.cnm("check box app");
-        assert!(site.around.lan.station.query_udp(PORTS[1]).is_some(), "{damage}");
-    }
-}
-
-#[test]
-fn the_routes_for_responses_leave_the_containers_own_routes_in_force() {
-    let site = Site::new();
-    site.cnm("create -d macvlan -o parent=eth0 --subnet 10.1.2.0/24 --gateway 10.1.2.1 --ip-range 10.1.2.128/25 lan");
-    let app = site.connect("other", "app", "-p 8080:80");
-    site.cnm("connect lan app");
-    let sidecar = site.connect("other", "sidecar", "");
-    sidecar.run("ip address add 10.77.0.1 dev lo");
-    let _servers = [app.echo_on(80), sidecar.echo_on(80)];
-
-    app.run("ip route add 10.77.0.0/24 via 10.95.0.3");
-    assert_open(&app, &["10.77.0.1:80"]);
-    site.cnm("check other app");
-
-    sidecar.run("ip address add 198.51.100.2 dev lo");
-    app.run("ip route replace default via 10.95.0.3");
-    assert_eq!(app.query_tcp("198.51.100.2:80"), Some([10, 95, 0, 2].into()));
-    assert_open(&site.around.lan.station, &[PORTS[1]]);
-}
-
-#[test]
-fn a_container_with_a_user_namespace_gets_what_its_kernel_allows() {
-    let site = Site::new();
-    let container = site.start("unshare", &["--user", "--map-root-user", "--net", "sleep", "600"]);
-    let netns = format!("/proc/{}/ns/net", container.pid());
-    eventually("the namespace exists", || match site.run(&format!("cat /proc/{}/comm", container.pid())) {
-        name if name.trim() == "sleep" => Ok(()),
-        name => Err(name),
-    });
-    site.cnm(&format!("connect other {netns}"));
-    site.cnm(&format!("connect box {netns} -p 8080:80 -p 8080:80/udp"));
-    site.cnm(&format!("check box {netns}"));
-    site.cnm("network update box -o allowTo=none");
-    assert!(site.cnm("repair").contains("intact"));
-}
-
-#[test]
 fn status_is_content_with_a_restricted_network_beside_a_closed_internal_one() {
     let site = Site::new();
     site.cnm("create --internal inner");

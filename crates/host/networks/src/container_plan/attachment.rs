@@ -27,6 +27,8 @@ pub(super) struct Attachment {
     pub(super) is_internal: bool,
     /// Whether the interface is in a LAN, whose machines it reaches without the host's routing.
     pub(super) is_in_lan: bool,
+    /// The link group of the container's interface. It is 0 for a veth.
+    pub(super) link_group: u32,
     /// The container's first address of each family, with its subnet's prefix length.
     pub(super) addresses: Vec<IpNet>,
     /// The destinations of the network's routes, other than its subnets and the default route.
@@ -86,6 +88,7 @@ impl Attachment {
             has_random_order: network.metadata.origin == Origin::Podman,
             is_internal: network.driver_conf().is_internal(),
             is_in_lan: is_in_lan(network, &default_routes),
+            link_group: 0,
             routes,
             ports: read_ports(saved, network, &addresses),
             addresses,

@@ -83,7 +83,7 @@ impl<'a> Container<'a> {
         for (saved, attachment) in described {
             if let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(saved.id.ifname.clone()))? {
                 endpoints.push((saved, link.index));
-                attachments.push(attachment);
+                attachments.push(Attachment { link_group: link.group, ..attachment });
             }
         }
 
@@ -132,7 +132,7 @@ impl<'a> Container<'a> {
             return Ok(Comparison::Different(Error::new(Code::DRIFT, msg)));
         }
 
-        let wanted = self.to_routed_addresses(&(&existing | &plan.response_routes));
+        let wanted = self.to_routed_addresses(&plan, &(&existing | &plan.response_routes));
         if response_routes::are_intact(&mut self.kernel, &wanted)? {
             return Ok(Comparison::Intact);
         }
@@ -140,6 +140,10 @@ impl<'a> Container<'a> {
             // Only the rules of a network that the container has left remain, and match no packet.
             return Ok(Comparison::Intact);
         };
+        if response_routes::ignore_own_routes(&mut self.kernel)? {
+            let msg = format!("the responses of the ports in {} ignore the container's own routes", self.name(index));
+            return Ok(Comparison::Incomplete(Error::new(Code::DRIFT, msg)));
+        }
         let msg = format!("the responses of the ports in {} can leave by another network", self.name(index));
         let difference = Error::new(Code::DRIFT, msg);
         let is_incomplete = plan.response_routes.is_disjoint(&existing) && !plan.response_routes.is_empty();
@@ -163,7 +167,7 @@ impl<'a> Container<'a> {
                 routed.insert((*target, port.family));
             }
         }
-        let routed = self.to_routed_addresses(&routed);
+        let routed = self.to_routed_addresses(&plan, &routed);
         match response_routes::restore(&mut self.kernel, &routed) {
             Err(error) if matches!(error.errno, EOPNOTSUPP | EAFNOSUPPORT) => self
                 .runtime
@@ -258,7 +262,7 @@ impl<'a> Container<'a> {
             for family in Family::BOTH {
                 if !self.attachments[index].ports.is_empty()
                     && plan.may_respond_elsewhere(&self.attachments, index, family)
-                    && let Some(address) = self.to_routed_address(index, family)
+                    && let Some(address) = self.to_routed_address(plan, index, family)
                     && address.exists(&mut self.kernel)?
                 {
                     existing.insert((index, family));
@@ -268,11 +272,11 @@ impl<'a> Container<'a> {
         Ok(existing)
     }
 
-    fn to_routed_addresses(&self, ends: &BTreeSet<(usize, Family)>) -> Vec<RoutedAddress> {
-        ends.iter().filter_map(|&(index, family)| self.to_routed_address(index, family)).collect()
+    fn to_routed_addresses(&self, plan: &Plan, ends: &BTreeSet<(usize, Family)>) -> Vec<RoutedAddress> {
+        ends.iter().filter_map(|&(index, family)| self.to_routed_address(plan, index, family)).collect()
     }
 
-    fn to_routed_address(&self, index: usize, family: Family) -> Option<RoutedAddress> {
+    fn to_routed_address(&self, plan: &Plan, index: usize, family: Family) -> Option<RoutedAddress> {
         let attachment = &self.attachments[index];
         let (saved, link) = self.endpoints[index];
         let public_ports =
@@ -284,7 +288,8 @@ impl<'a> Container<'a> {
             ports: udp_ports.map(|port| port.container_port).collect(),
         };
         let ports = public_ports().map(|port| port.container_port).collect();
-        Some(RoutedAddress { link, source, ports, routes: attachment.routes.clone() })
+        let (suppression, detours) = plan.other_networks_routes(&self.attachments, index, family);
+        Some(RoutedAddress { link, source, ports, routes: attachment.routes.clone(), suppression, detours })
     }
 
     fn find_misdirected_ports(&self, plan: &Plan) -> Result<Vec<MisdirectedPort>, Error> {

@@ -1,0 +1,192 @@
+//! The routes for a published port's responses, in a container whose other network would take them.
+
+use cnm_tests::connectivity::allow_lists::assert_open;
+use cnm_tests::{Namespace, Plugins, Sandbox, eventually};
+
+use super::Site;
+
+const PORT: &str = "10.1.2.10:8080";
+const PUBLISH: &str = "-p 8080:80 -p 8080:80/udp";
+const MACVLAN: &str = "-d macvlan -o parent=eth0 --subnet 10.1.2.0/24 --gateway 10.1.2.1 --ip-range 10.1.2.128/25";
+
+/// The kinds of networks beside the port's network, and whether they are connected first, and so are the gateway.
+const NEIGHBOURS: [(&str, bool); 4] = [
+    (MACVLAN, false),
+    (MACVLAN, true),
+    ("--subnet 10.96.0.0/24", true),
+    ("--subnet 10.96.0.0/24 --route 10.1.0.0/16,10.96.0.1 --route 10.64.0.0/10,10.96.0.1", false),
+];
+
+#[track_caller]
+fn assert_answers(client: &Namespace, server: &str, case: &str) {
+    assert!(client.query_tcp(server).is_some(), "{case}: TCP from {} to {server}", client.label());
+    assert!(client.query_udp(server).is_some(), "{case}: UDP from {} to {server}", client.label());
+}
+
+/// Connects `app` with the address 10.95.0.9. `cnm` runs a command line.
+fn connect_app(site: &Site, (neighbour, is_first): (&str, bool), cnm: impl Fn(&str)) -> Sandbox {
+    site.cnm(&format!("create {neighbour} neighbour"));
+    let app = site.sandbox("app");
+    let mut lines = [format!("connect other app --ip 10.95.0.9 {PUBLISH}"), "connect neighbour app".to_owned()];
+    if is_first {
+        lines.reverse();
+    }
+    lines.iter().for_each(|line| cnm(line));
+    app
+}
+
+/// Returns a client with the address 10.SUBNET.0.2, whose tunnel ends in `gateway`. A veth pair stands for the tunnel.
+fn add_vpn_client(site: &Site, gateway: &Sandbox, subnet: u8) -> Sandbox {
+    let client = site.sandbox(&format!("client{subnet}"));
+    gateway.set_sysctl("net/ipv4/ip_forward", "1");
+    gateway.ip_batch(&[
+        format!("link add wg{subnet} up type veth peer name wg0 netns {}", client.name()),
+        format!("address add 10.{subnet}.0.1/24 dev wg{subnet}"),
+    ]);
+    client.ip_batch(&[
+        "link set wg0 up".to_owned(),
+        format!("address add 10.{subnet}.0.2/24 dev wg0"),
+        format!("route add default via 10.{subnet}.0.1"),
+    ]);
+    client
+}
+
+/// Returns the clients that `app` reaches by its own routes: through another container, through its own tunnel, and by
+/// a routing table of its own.
+fn add_vpn_clients(site: &Site, app: &Sandbox) -> Vec<Sandbox> {
+    let vpn = site.connect("other", "vpn", "--ip 10.95.0.5");
+    let clients =
+        vec![add_vpn_client(site, &vpn, 8), add_vpn_client(site, app, 9), add_vpn_client(site, &vpn, 10), vpn];
+    app.ip_batch(&[
+        "route add 10.8.0.0/24 via 10.95.0.5",
+        "route add 10.10.0.0/24 via 10.95.0.5 table 52",
+        "rule add priority 5270 lookup 52",
+    ]);
+    clients
+}
+
+fn assert_all_clients_get_answers(site: &Site, vpn_clients: &[Sandbox], case: &str) {
+    for client in vpn_clients {
+        assert_answers(client, "10.95.0.9:80", case);
+    }
+    assert_answers(&site.around.lan.station, PORT, case);
+    site.around.lan.router.run("ip route replace 203.0.113.10 via 10.1.2.10 src 198.51.100.2");
+    assert_answers(&site.around.lan.router, "203.0.113.10:8080", case);
+    site.cnm("check other app");
+}
+
+#[test]
+fn the_containers_own_routes_stay_in_force() {
+    for neighbour in NEIGHBOURS {
+        let site = Site::new();
+        let app = connect_app(&site, neighbour, |line| drop(site.cnm(line)));
+        let _server = app.echo_on(80);
+        app.set_sysctl("net/ipv4/conf/all/rp_filter", "1");
+        assert_all_clients_get_answers(&site, &add_vpn_clients(&site, &app), &format!("{neighbour:?}"));
+
+        site.cnm("disconnect neighbour app");
+        let state = app.run("ip rule") + &app.run("ip route show table all");
+        assert!(!state.contains("sport") && !state.contains("table 101"), "{state}");
+    }
+}
+
+#[test]
+fn a_default_route_through_a_vpn_container_stays_in_force() {
+    let site = Site::new();
+    let app = connect_app(&site, (MACVLAN, false), |line| drop(site.cnm(line)));
+    let vpn = site.connect("other", "vpn", "--ip 10.95.0.5");
+    let client = add_vpn_client(&site, &vpn, 8);
+    let _servers = [app.echo_on(80), client.echo_on(80)];
+
+    app.run("ip route replace default via 10.95.0.5");
+
+    assert_eq!(app.query_tcp("10.8.0.2:80"), Some([10, 95, 0, 9].into()));
+    assert_answers(&client, "10.95.0.9:80", "the VPN");
+    assert_answers(&site.around.lan.station, PORT, "the LAN");
+}
+
+#[test]
+fn a_route_of_the_container_through_its_macvlan_takes_no_response() {
+    let site = Site::new();
+    let app = connect_app(&site, (MACVLAN, false), |line| drop(site.cnm(line)));
+    let _server = app.echo_on(80);
+    app.run("ip route add 198.51.100.0/24 via 10.1.2.1");
+    assert_all_clients_get_answers(&site, &[], "the macvlan's router");
+}
+
+#[test]
+fn check_finds_damaged_routes_and_a_repair_restores_them() {
+    let site = Site::new();
+    let app = site.connect("other", "app", "");
+    site.cnm("connect box app -p 8080:80/udp");
+    let _server = app.echo_on(80);
+    let rules = app.run("ip rule");
+    let tables =
+        rules.lines().filter(|line| line.contains("10.94.0.2")).filter_map(|line| line.split_whitespace().nth(6));
+    let [detours, "main", network] = Vec::from_iter(tables)[..] else { panic!("{rules}") };
+    for damage in [
+        format!("ip rule delete from 10.94.0.2 lookup {detours}"),
+        "ip rule delete from 10.94.0.2 lookup main".to_owned(),
+        format!("ip rule delete from 10.94.0.2 lookup {network}"),
+        format!("ip route flush table {detours}"),
+        format!("ip route delete default table {network}"),
+        "nft delete table inet cnm-responses".to_owned(),
+    ] {
+        app.run(&damage);
+        site.assert_refuses("check box app", "can leave by another network");
+        site.cnm("repair");
+        site.cnm("check box app");
+        assert_eq!(app.run("ip rule"), rules, "{damage}");
+        assert!(site.around.lan.station.query_udp(PORT).is_some(), "{damage}");
+    }
+}
+
+#[test]
+fn a_container_with_a_user_namespace_gets_what_its_kernel_allows() {
+    let site = Site::new();
+    let container = site.start("unshare", &["--user", "--map-root-user", "--net", "sleep", "600"]);
+    let netns = format!("/proc/{}/ns/net", container.pid());
+    eventually("the namespace exists", || match site.run(&format!("cat /proc/{}/comm", container.pid())) {
+        name if name.trim() == "sleep" => Ok(()),
+        name => Err(name),
+    });
+    site.cnm(&format!("connect other {netns}"));
+    site.cnm(&format!("connect box {netns} {PUBLISH}"));
+    site.cnm(&format!("check box {netns}"));
+    site.cnm("network update box -o allowTo=none");
+    assert!(site.cnm("repair").contains("intact"));
+}
+
+mod released {
+    use super::*;
+
+    fn assert_own_routes_are_in_force_after_the_upgrade(version: &str) {
+        let released = Plugins::released(version);
+        for neighbour in NEIGHBOURS {
+            let site = Site::new();
+            let old_cnm = |line: &str| drop(site.run_released_cnm(&released, line));
+            let app = connect_app(&site, neighbour, old_cnm);
+            let _server = app.echo_on(80);
+            let vpn_clients = add_vpn_clients(&site, &app);
+            site.cnm("check other app");
+
+            for _ in 0..2 {
+                site.cnm("upgrade");
+                assert_all_clients_get_answers(&site, &vpn_clients, &format!("{neighbour:?}"));
+                old_cnm("upgrade");
+                old_cnm("check other app");
+                assert_open(&site.around.lan.station, &[PORT]);
+            }
+        }
+    }
+
+    #[test]
+    fn the_containers_own_routes_are_in_force_after_the_upgrade_from_0_7_0() {
+        assert_own_routes_are_in_force_after_the_upgrade("0.7.0");
+    }
+
+    #[test]
+    fn the_containers_own_routes_are_in_force_after_the_upgrade_from_0_8_0() {
+        assert_own_routes_are_in_force_after_the_upgrade("0.8.0");
+    }
+}
