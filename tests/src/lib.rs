@@ -33,6 +33,7 @@ mod process;
 mod random;
 mod services;
 mod state;
+mod tool;
 mod topology;
 pub mod trace;
 
@@ -59,6 +60,7 @@ pub use state::links::Link;
 pub use state::normalized::{NormalizedState, RandomNames};
 pub use state::routes::{Address, Route};
 pub use state::snapshot::Snapshot;
+pub use tool::find_tool;
 pub use topology::host::{Host, OUTSIDE, UPLINK};
 pub use topology::lan::Lan;
 pub use topology::namespace::Namespace;

@@ -18,7 +18,6 @@ mod nomad;
 mod podman;
 mod rootless;
 mod systemd;
-mod tool;
 
 pub use apptainer::Apptainer;
 pub use compose::Compose;
@@ -31,4 +30,3 @@ pub use nomad::{Allocation, Nomad};
 pub use podman::Podman;
 pub use rootless::RootlessPodman;
 pub use systemd::Systemd;
-pub use tool::find_tool;

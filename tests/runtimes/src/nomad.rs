@@ -4,11 +4,10 @@ use std::fs;
 use std::net::IpAddr;
 use std::ops::Deref;
 
-use cnm_tests::{Finished, Host, Sandbox, eventually};
+use cnm_tests::{Finished, Host, Sandbox, eventually, find_tool};
 use serde_json::Value;
 
 use crate::Machine;
-use crate::tool::find_tool;
 
 /// The configuration that keeps Nomad's server and client from looking for updates and for Consul.
 const OFFLINE: &str = r#"

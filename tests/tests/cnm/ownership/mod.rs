@@ -4,6 +4,7 @@
 mod handed_over;
 mod identity;
 mod other_programs;
+mod ports;
 
 use cnm_tests::{Sandbox, eventually};
 use serde_json::{Value, json};

@@ -45,7 +45,7 @@ fn find_warnings(
     let name = name_or_sandbox(saved);
     let mut warnings = container.find_unusable_entries(&name)?;
     if let Comparison::Incomplete(error) = container.compare(Ranking::Unchanged)? {
-        let advice = "some clients get no answer; `cnm repair` adds the routes, until the container restarts";
+        let advice = "some clients may get no answer; `cnm repair` adds the routes, until the container restarts";
         warnings.push((saved.id.network.clone(), error.context(name).with_details(advice)));
     }
     Ok(warnings)

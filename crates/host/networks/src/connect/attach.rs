@@ -12,7 +12,7 @@ use cni_runtime::runtime::{Runtime, lock_network};
 use cni_runtime::sandbox::{self, Sandbox};
 use model::{Kernel, Link, LockMode, Netns};
 
-use crate::container_plan::{Container, Ranking};
+use crate::container_plan::{Container, MisdirectedPorts, Ranking};
 
 /// Connects a container to a network, while it holds the locks of the network and of the sandbox. As long as a
 /// `Connector` exists, no other cnm process removes the network, or connects or disconnects the container.
@@ -105,7 +105,7 @@ impl<'a> Connector<'a> {
 /// include the container's other saved results.
 pub fn apply_plan(runtime: &Runtime, saved: &SavedResult, host_results: &[SavedResult]) -> Result<(), Error> {
     let container = Container::read(runtime, &attachments_of(saved, host_results))?;
-    container.map_or(Ok(()), |container| container.apply(Ranking::Best))
+    container.map_or(Ok(()), |container| container.apply(Ranking::Best, MisdirectedPorts::Move))
 }
 
 /// Applies the plan for the other networks of a container that has left the network of `saved`. A failure is only a
@@ -118,8 +118,9 @@ pub fn follow_disconnection(runtime: &Runtime, saved: &SavedResult, host_results
     if endpoint.link_state != LinkState::Marked || endpoint.netns != other.netns {
         return;
     }
-    let applied = Container::read_remaining(runtime, others)
-        .and_then(|container| container.map_or(Ok(()), |container| container.apply(Ranking::Unchanged)));
+    let applied = Container::read_remaining(runtime, others).and_then(|container| {
+        container.map_or(Ok(()), |container| container.apply(Ranking::Unchanged, MisdirectedPorts::Move))
+    });
     if let Err(error) = applied {
         runtime.warn(format!("the container's ports may not answer in its other networks: {error}; run `cnm repair`"));
     }

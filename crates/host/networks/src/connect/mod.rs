@@ -19,7 +19,7 @@ use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::{self, POD_NAME};
-use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
 use cni_runtime::plugin_chain::{PluginChain, detach, network_of};
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::port_mapping::PORT_MAPPINGS;
@@ -436,8 +436,10 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     }
     let located = saved.with_netns(&Locator::default().path(&saved));
     let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;
+    // Like a repair, leave the containers of other projects' plugins to their runtime.
     if is_checked
         && located.netns == saved.netns
+        && Locator::default().try_locate(&saved)?.link_state == LinkState::Marked
         && let Some(mut container) = Container::read(runtime, &attachments_of(&saved, &saved_results))?
         && let Comparison::Different(difference) = container.compare(Ranking::BestIfNothingIsLost)?
     {

@@ -34,10 +34,19 @@ pub enum Comparison {
     /// The container is as planned.
     Intact,
     /// A published port has never had its response routes (policy routing for its responses), because another runtime
-    /// or an earlier release has connected the container. That is no drift, and the port may answer some clients.
+    /// or an earlier release has connected the container. That is no drift, and the port may answer.
     Incomplete(Error),
     /// Something has changed.
     Different(Error),
+}
+
+/// What happens to a published port that leads to another network than planned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MisdirectedPorts {
+    /// The port moves to the planned network.
+    Move,
+    /// The port stays if it can answer there. Its server may listen only at that network's address.
+    KeepIfUsable,
 }
 
 /// A running container whose networks need a plan. The caller holds its sandbox's lock.
@@ -122,21 +131,21 @@ impl<'a> Container<'a> {
             return Ok(Comparison::Different(difference));
         }
 
-        let existing = self.find_response_routes(&plan)?;
-        // With response routes, a port also works in an unplanned network.
         let misdirected = self.find_misdirected_ports(&plan)?;
-        if let Some(wrong) = misdirected.iter().find(|wrong| !existing.contains(&(wrong.target, wrong.port.family))) {
+        if let Some(wrong) = misdirected.iter().find(|wrong| !self.is_usable(&plan, wrong)) {
             let [actual, planned] = [wrong.target, plan.ports[&wrong.port].target()].map(|index| self.name(index));
             let HostPort { number, protocol, .. } = wrong.port;
             let msg = format!("port {number}/{protocol} leads to the network {actual}, but must lead to {planned}");
             return Ok(Comparison::Different(Error::new(Code::DRIFT, msg)));
         }
 
-        let wanted = self.to_routed_addresses(&plan, &(&existing | &plan.response_routes));
+        let existing = self.find_response_routes(&plan)?;
+        let needed = self.list_needed_response_routes(&plan, &misdirected);
+        let wanted = self.to_routed_addresses(&plan, &(&existing | &needed));
         if response_routes::are_intact(&mut self.kernel, &wanted)? {
             return Ok(Comparison::Intact);
         }
-        let Some(&(index, _)) = plan.response_routes.first().or(existing.first()) else {
+        let Some(&(index, _)) = needed.first().or(existing.first()) else {
             // Only the rules of a network that the container has left remain, and match no packet.
             return Ok(Comparison::Intact);
         };
@@ -146,7 +155,7 @@ impl<'a> Container<'a> {
         }
         let msg = format!("the responses of the ports in {} can leave by another network", self.name(index));
         let difference = Error::new(Code::DRIFT, msg);
-        let is_incomplete = plan.response_routes.is_disjoint(&existing) && !plan.response_routes.is_empty();
+        let is_incomplete = needed.is_disjoint(&existing) && !needed.is_empty();
         Ok(if is_incomplete { Comparison::Incomplete(difference) } else { Comparison::Different(difference) })
     }
 
@@ -155,18 +164,23 @@ impl<'a> Container<'a> {
         Ok(!self.find_misdirected_ports(&plan(&self.attachments, &self.routes, Ranking::Unchanged))?.is_empty())
     }
 
-    /// Gives the container its planned default routes, and leads its ports to their planned networks.
-    pub fn apply(mut self, ranking: Ranking) -> Result<(), Error> {
+    /// Whether the plan changes the order of the default routes.
+    pub fn has_wrong_gateway(&self, ranking: Ranking) -> bool {
+        self.compare_gateways(&plan(&self.attachments, &self.routes, ranking)).is_some()
+    }
+
+    /// Whether cnm has created one of the container's networks. Otherwise, a runtime has probably connected the
+    /// container without a plan.
+    pub fn has_network_of_cnm(&self) -> bool {
+        self.attachments.iter().any(|attachment| attachment.is_created_by_cnm)
+    }
+
+    /// Gives the container its planned default routes, and makes its ports answer.
+    pub fn apply(mut self, ranking: Ranking, ports: MisdirectedPorts) -> Result<(), Error> {
         let plan = plan(&self.attachments, &self.routes, ranking);
         let misdirected = self.find_misdirected_ports(&plan)?;
 
-        // If a port moves, its former network needs response routes for the open connections.
-        let mut routed = &self.find_response_routes(&plan)? | &plan.response_routes;
-        for MisdirectedPort { port, target } in &misdirected {
-            if port.is_public() && plan.may_respond_elsewhere(&self.attachments, *target, port.family) {
-                routed.insert((*target, port.family));
-            }
-        }
+        let routed = &self.find_response_routes(&plan)? | &self.list_needed_response_routes(&plan, &misdirected);
         let routed = self.to_routed_addresses(&plan, &routed);
         match response_routes::restore(&mut self.kernel, &routed) {
             Err(error) if matches!(error.errno, EOPNOTSUPP | EAFNOSUPPORT) => self
@@ -176,7 +190,8 @@ impl<'a> Container<'a> {
         }
 
         self.set_metrics(&plan)?;
-        if misdirected.is_empty() {
+        let can_stay = |port| ports == MisdirectedPorts::KeepIfUsable && self.is_usable(&plan, port);
+        if misdirected.iter().all(can_stay) {
             return Ok(());
         }
         // The first network to publish a port gets its connections. Republishing moves the others to the end.
@@ -186,6 +201,23 @@ impl<'a> Container<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Whether a port can answer in the network that it leads to, if necessary with response routes.
+    fn is_usable(&self, plan: &Plan, MisdirectedPort { port, target }: &MisdirectedPort) -> bool {
+        !port.is_public() || !self.attachments[*target].is_internal && plan.has_default_route(*target, port.family)
+    }
+
+    /// Returns the attachments and families that need response routes. A misdirected port needs them even if it moves,
+    /// for its open connections.
+    fn list_needed_response_routes(&self, plan: &Plan, misdirected: &[MisdirectedPort]) -> BTreeSet<(usize, Family)> {
+        let mut needed = plan.response_routes.clone();
+        for MisdirectedPort { port, target } in misdirected {
+            if port.is_public() && plan.may_respond_elsewhere(&self.attachments, *target, port.family) {
+                needed.insert((*target, port.family));
+            }
+        }
+        needed
     }
 
     fn name(&self, index: usize) -> &str {

@@ -18,6 +18,6 @@ mod response_routes;
 mod tests;
 mod unusable_entries;
 
-pub use container::{Comparison, Container, group_by_container};
+pub use container::{Comparison, Container, MisdirectedPorts, group_by_container};
 pub use plan::Ranking;
 pub use unusable_entries::check_internal_network;

@@ -10,7 +10,7 @@ use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{lock, without_var};
 
 use super::Outcome;
-use crate::container_plan::{Comparison, Container, Ranking, group_by_container};
+use crate::container_plan::{Comparison, Container, MisdirectedPorts, Ranking, group_by_container};
 
 /// The containers of a repair that need a plan.
 pub(super) struct Plans<'a> {
@@ -24,8 +24,22 @@ struct PlannedContainer<'a> {
     saved_results: Vec<&'a SavedResult>,
     /// The indexes of its attachments that are being repaired.
     repaired: Vec<usize>,
-    /// The number of its default routes before the repair.
-    route_count: Option<usize>,
+    /// `None` if the container was not read before the repair.
+    before: Option<StateBefore>,
+}
+
+/// What the plugins' repair can change in a container's plan.
+#[derive(Clone, Copy)]
+struct StateBefore {
+    default_route_count: usize,
+    has_misdirected_port: bool,
+}
+
+impl StateBefore {
+    fn read(container: &Container<'_>) -> Result<Self, Error> {
+        let default_route_count = container.count_default_routes();
+        Ok(Self { default_route_count, has_misdirected_port: container.has_misdirected_port()? })
+    }
 }
 
 impl<'a> Plans<'a> {
@@ -44,18 +58,20 @@ impl<'a> Plans<'a> {
         let mut containers = Vec::new();
         for (netns, saved_results) in group_by_container(host_results) {
             let Some(repaired) = indexes.remove(netns) else { continue };
-            let route_count = match mode {
+            let has_ports = saved_results.iter().any(|saved| !saved.port_mappings().is_empty());
+            let before = match mode {
                 // These modes restore no default route.
                 RepairMode::DryRun | RepairMode::HostOnly if saved_results.len() == 1 => continue,
-                RepairMode::DryRun | RepairMode::HostOnly => None,
-                RepairMode::Differences | RepairMode::Everything => match Container::read(runtime, &saved_results) {
+                RepairMode::DryRun => None,
+                RepairMode::HostOnly if !has_ports => None,
+                _ => match Container::read(runtime, &saved_results) {
                     Ok(None) => continue,
-                    Ok(Some(container)) => Some(container.count_default_routes()),
-                    // `repair_container` reads the container again, and reports the error.
+                    // `repair_container` reads the container again, and reports an error.
+                    Ok(Some(container)) => StateBefore::read(&container).ok(),
                     Err(_) => None,
                 },
             };
-            containers.push(PlannedContainer { saved_results, repaired, route_count });
+            containers.push(PlannedContainer { saved_results, repaired, before });
         }
         Self { runtime, mode, containers }
     }
@@ -93,8 +109,15 @@ impl<'a> Plans<'a> {
         }
         let Some(mut container) = Container::read(runtime, &listed.saved_results)? else { return Ok(None) };
         // A restored default route may be at the wrong rank.
-        let has_restored_route = listed.route_count.is_some_and(|before| container.count_default_routes() > before);
-        let needs_new_plan = has_restored_route || has_damage && container.has_misdirected_port()?;
+        let route_count = container.count_default_routes();
+        let has_restored_route = mode != RepairMode::HostOnly
+            && listed.before.is_some_and(|before| route_count > before.default_route_count);
+        // The plugins restore ports in the order of their ADD, which is where a runtime without a plan had them.
+        let has_displaced_port = has_damage
+            && container.has_network_of_cnm()
+            && listed.before.is_some_and(|before| !before.has_misdirected_port)
+            && container.has_misdirected_port()?;
+        let needs_new_plan = has_restored_route || has_displaced_port;
         if !needs_new_plan && self.compare(&mut container)?.is_none() {
             return Ok(None);
         }
@@ -107,7 +130,15 @@ impl<'a> Plans<'a> {
         let Some(mut container) = Container::read(runtime, &saved_results)? else { return Ok(None) };
         let difference = self.compare(&mut container)?;
         if mode != RepairMode::DryRun && (needs_new_plan || difference.is_some()) {
-            container.apply(if has_restored_route { Ranking::Best } else { self.ranking() })?;
+            let ranking = if has_restored_route { Ranking::Best } else { self.ranking() };
+            // The ports follow a new gateway only in a repair that the user has asked for.
+            let follows_gateway = mode == RepairMode::Differences && container.has_wrong_gateway(ranking);
+            let ports = if has_displaced_port || follows_gateway {
+                MisdirectedPorts::Move
+            } else {
+                MisdirectedPorts::KeepIfUsable
+            };
+            container.apply(ranking, ports)?;
         }
         Ok(difference)
     }
@@ -115,8 +146,12 @@ impl<'a> Plans<'a> {
     fn compare(&self, container: &mut Container<'_>) -> Result<Option<Error>, Error> {
         Ok(match container.compare(self.ranking())? {
             Comparison::Intact => None,
-            // `cnm status` has its own warning, and the watcher adds nothing that never existed.
-            Comparison::Incomplete(_) if matches!(self.mode, RepairMode::DryRun | RepairMode::HostOnly) => None,
+            // `cnm status` has its own warning.
+            Comparison::Incomplete(_) if self.mode == RepairMode::DryRun => None,
+            // The watcher adds response routes only in place of moving a port.
+            Comparison::Incomplete(_) if self.mode == RepairMode::HostOnly && !container.has_misdirected_port()? => {
+                None
+            }
             Comparison::Incomplete(difference) | Comparison::Different(difference) => Some(difference),
         })
     }

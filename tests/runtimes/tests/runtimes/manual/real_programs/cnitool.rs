@@ -4,8 +4,7 @@
 use std::fs;
 use std::net::IpAddr;
 
-use cnm_runtime_tests::find_tool;
-use cnm_tests::{Finished, Host, Lan, Namespace, Root, Sandbox};
+use cnm_tests::{Finished, Host, Lan, Namespace, Root, Sandbox, find_tool};
 use serde_json::Value;
 
 use super::{GETTING_STARTED, README, is_shown};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::{env, fs};
 
-use cnm_tests::target_directory;
+use crate::target_directory;
 
 /// Returns the binary of this name in `PATH`, or else the one that `scripts/tool` has installed.
 ///

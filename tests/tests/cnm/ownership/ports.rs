@@ -1,0 +1,69 @@
+//! A port that another runtime has published in two networks, of which the second one has the default route.
+
+use std::net::{TcpListener, TcpStream};
+
+use cnm_tests::{Lan, Sandbox, Watcher, eventually, find_tool};
+use serde_json::json;
+
+use crate::test_host::TestHost;
+
+const PORT: &str = "10.1.2.10:8080";
+
+/// Calls the plugins with cnitool, which saves the results like a runtime.
+fn connect_without_plan(host: &TestHost) -> Sandbox {
+    let web = host.sandbox("web");
+    let mappings = json!({"portMappings": [
+        {"hostPort": 8080, "containerPort": 80, "protocol": "tcp"},
+        {"hostPort": 8080, "containerPort": 81, "protocol": "udp"},
+    ]});
+    for number in [1, 2] {
+        let routes = json!([{"dst": "0.0.0.0/0", "gw": format!("10.7.{number}.1")}]);
+        let ipam = json!({"type": "host-local", "subnet": format!("10.7.{number}.0/24"), "routes": routes});
+        let bridge =
+            json!({"type": "bridge", "bridge": format!("b{number}"), "isGateway": true, "ipMasq": true, "ipam": ipam});
+        let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
+        host.add_network(&format!("n{number}"), "1.0.0", json!([bridge, portmap]));
+
+        let variables = format!("NETCONFPATH=/run/conf CNI_PATH={} CNI_IFNAME=eth{number}", host.plugins().directory());
+        let cnitool = find_tool("cnitool");
+        host.run(&format!("env {variables} CAP_ARGS={mappings} {} add n{number} {}", cnitool.display(), web.path()));
+    }
+    web
+}
+
+/// Modules with this name belong to `make test-slow`, which installs cnitool.
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_port_stays_in_its_network_through_upgrades_and_repairs_and_answers_there() {
+        let host = TestHost::new();
+        let lan = Lan::new(&host);
+        let web = connect_without_plan(&host);
+        // This server listens only in the first network.
+        let _listener = web.enter(|| TcpListener::bind("10.7.1.2:80")).unwrap();
+        let _udp_server = web.echo_on(81);
+        let connect = || {
+            let connection = lan.station.enter(|| TcpStream::connect(PORT));
+            connection.map(drop).map_err(|error| error.to_string())
+        };
+        host.cnm("check n1 web -i eth1");
+        assert!(host.cnm("status").contains("`cnm repair` adds the routes"));
+
+        let watcher = Watcher::with_path(&host, "/run/conf", host.plugins().directory());
+        eventually("UDP gets its responses", || lan.station.query_udp(PORT).ok_or_else(String::new));
+        assert_eq!(connect(), Ok(()));
+        host.run("nft flush ruleset");
+        eventually("the watcher restores the port", connect);
+        drop(watcher);
+
+        for (damage, command) in
+            [("true", "upgrade"), ("ip address flush dev b2", "repair"), ("nft flush ruleset", "repair")]
+        {
+            host.run(damage);
+            host.cnm(command);
+            assert_eq!(connect(), Ok(()), "{damage}, {command}");
+        }
+        assert!(host.cnm("status").contains("no problems"));
+    }
+}
