@@ -11,7 +11,7 @@ use cni_runtime::runtime::Runtime;
 use diagnosis::probes::find_cut_off_networks;
 use networks::default_drop::default_drop_chains;
 use networks::repair::mark_endpoints::mark_endpoints;
-use networks::upgrade::{FirewallUpgrade, take_over_live_keys};
+use networks::upgrade::{FirewallUpgrade, describe_opened_ports, is_before, take_over_live_keys};
 use serde_json::json;
 use system::file::is_failed_read;
 
@@ -120,7 +120,26 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
         text.extend(cut_off_messages.iter().map(|sentence| format!("{sentence}\n")));
         json["cutOff"] = json!(cut_off_messages);
     }
+    let opened_ports = find_opened_ports(runtime, previous_version);
+    if !opened_ports.is_empty() {
+        text.extend(opened_ports.iter().map(|message| format!("{message}\n")));
+        json["openedPorts"] = json!(opened_ports);
+    }
     Ok(Output::new(text, json))
+}
+
+/// COMPAT(0.8.0): the upgrade to that release has opened these ports without naming them.
+fn find_opened_ports(runtime: &Runtime, previous_version: Option<&str>) -> Vec<String> {
+    if previous_version.is_some_and(|version| !is_before(version, 9)) {
+        return Vec::new();
+    }
+    describe_opened_ports(runtime).unwrap_or_else(|error| {
+        eprintln!(
+            "warning: cannot check whether the upgrade has opened published ports: {error}; correct that error, and run \
+             `cnm upgrade`"
+        );
+        Vec::new()
+    })
 }
 
 /// Returns the cnm version of the `firewall` plugin in `plugin_dir`, or `None` if the plugin is missing or not cnm's.

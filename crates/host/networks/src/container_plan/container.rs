@@ -18,6 +18,7 @@ use super::attachment::{Attachment, HostPort, Reach};
 use super::plan::{DefaultRoute, Plan, Ranking, plan};
 use super::response_routes::{self, RoutedAddress};
 use super::unusable_entries::{self, KnownAddresses};
+use super::upgrade;
 
 /// Returns the saved results of each container, by the path of its network namespace.
 pub fn group_by_container(saved_results: &[SavedResult]) -> HashMap<&str, Vec<&SavedResult>> {
@@ -78,9 +79,9 @@ impl<'a> Container<'a> {
         Self::open(runtime, described)
     }
 
-    /// Like [`Container::read`], for a container that has just left a network. It may have routes that it does not need
-    /// any more. Returns `None` if it has no network left.
-    pub fn read_remaining(runtime: &'a Runtime, saved_results: &[&'a SavedResult]) -> Result<Option<Self>, Error> {
+    /// Like [`Container::read`], but returns `None` only if the container has no network. A container that has just left
+    /// a network may have routes that it does not need any more.
+    pub fn read_always(runtime: &'a Runtime, saved_results: &[&'a SavedResult]) -> Result<Option<Self>, Error> {
         Self::open(runtime, describe(runtime, saved_results)?)
     }
 
@@ -122,6 +123,16 @@ impl<'a> Container<'a> {
         }
         let plan = plan(&self.attachments, &self.routes, Ranking::Unchanged);
         Ok(unusable_entries::find(&self.attachments, &plan, &known, name))
+    }
+
+    /// COMPAT(0.7.0): returns a message for the ports that an internal network's `allowFrom` keeps closed in that
+    /// release. `name` is the container's name.
+    pub fn describe_opened_ports(&self, name: &str) -> Vec<String> {
+        upgrade::describe_opened_ports(
+            &self.attachments,
+            &plan(&self.attachments, &self.routes, Ranking::Unchanged),
+            name,
+        )
     }
 
     /// Compares the kernel with the container's plan.

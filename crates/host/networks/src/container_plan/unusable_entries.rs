@@ -27,7 +27,7 @@ pub(super) struct KnownAddresses {
 
 impl KnownAddresses {
     /// Whether `list` allows all that `entry` does.
-    fn covers(&self, list: &AllowList, entry: &AllowEntry) -> bool {
+    pub(super) fn covers(&self, list: &AllowList, entry: &AllowEntry) -> bool {
         let has_peer = |own: &AllowEntry| match (&own.peer, &entry.peer) {
             (AllowedPeer::Subnet(own), AllowedPeer::Subnet(subnet)) => own.contains(subnet),
             (AllowedPeer::Subnet(own), _) if own.prefix_len() == 0 => true,

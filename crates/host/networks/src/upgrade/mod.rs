@@ -13,10 +13,12 @@
 //! - With a source restriction, the upgrade does not write the setting, which would admit all clients. Instead, it
 //!   prints ufw commands with which the administrator can open the ports.
 
+mod internal_lists;
 mod live_keys;
 mod stop_signals;
 pub mod ufw_rules;
 
+pub use internal_lists::describe_opened_ports;
 pub use live_keys::take_over_live_keys;
 pub use stop_signals::save_stop_signals;
 
