@@ -1,6 +1,8 @@
 //! systemd as the first process of a PID namespace.
 
-use cnm_tests::{Finished, Running, Sandbox, eventually};
+use std::sync::{Mutex, PoisonError};
+
+use cnm_tests::{Finished, Host, Running, Sandbox, eventually};
 
 use crate::{Machine, image};
 
@@ -48,12 +50,28 @@ export container=test
 exec /lib/systemd/systemd --unit=sysinit.target
 "#;
 
+/// Deletes what does not survive a reboot. A [`Lan`](cnm_tests::Lan) stays.
+const POWER_OFF: &str = r"
+for type in bridge vxlan; do
+    for link in $(ip -brief link show type $type | cut -d ' ' -f 1); do ip link delete $link; done
+done
+nft flush ruleset
+for family in -4 -6; do
+    for priority in $(ip $family rule | cut -d : -f 1 | grep -vx '0\|3276[67]'); do
+        ip $family rule delete priority $priority
+    done
+done
+for sysctl in /proc/sys/net/ipv[46]/conf/*/forwarding; do echo 0 >$sysctl; done
+find /run -xdev -mindepth 1 -regextype egrep ! -regex '/run/netns(/(switch|router|station))?' -delete
+";
+
 /// A [`Machine`] on which systemd runs.
 #[derive(Debug)]
 pub struct Systemd {
     /// Must be the first field: dropping the machine ends systemd.
     machine: Machine,
-    process: Running,
+    /// The mutex lets threads share the machine.
+    process: Mutex<Running>,
 }
 
 impl Systemd {
@@ -67,11 +85,35 @@ impl Systemd {
         let shared = std::env::temp_dir().display().to_string();
         let arguments = ["-ec", ENTER, "sh", &machine.control_group(), BOOT];
         let process = machine.start_with_env(&[("SHARED", &shared)], "sh", &arguments);
-        let systemd = Self { machine, process };
+        let systemd = Self { machine, process: Mutex::new(process) };
         eventually("systemd starts", || {
             let state = systemd.try_run("systemctl is-active sysinit.target");
             if state.status.success() { Ok(()) } else { Err(state.text() + &state.error_text()) }
         });
+        systemd
+    }
+
+    /// Starts systemd on a host on which podman and Docker can run containers.
+    #[must_use]
+    #[track_caller]
+    pub fn with_engines(host: Host, name: &str) -> Self {
+        host.write_file("/etc/resolv.conf", "nameserver 127.0.0.1\n");
+        // The engines cannot use overlayfs on overlayfs.
+        host.write_file(
+            "/etc/docker/daemon.json",
+            r#"{"storage-driver": "vfs", "exec-opts": ["native.cgroupdriver=cgroupfs"]}"#,
+        );
+        host.write_file(
+            "/etc/containers/storage.conf",
+            "[storage]\ndriver='vfs'\ngraphroot='/var/lib/containers/s'\nrunroot='/run/containers/s'\n",
+        );
+        host.write_file(
+            "/etc/containers/containers.conf",
+            "[containers]\npids_limit=0\ndefault_ulimits=[]\n[engine]\ncgroup_manager='cgroupfs'\nruntime='runc'\n",
+        );
+        host.write_file("/etc/containers/policy.json", r#"{"default": [{"type": "insecureAcceptAnything"}]}"#);
+        let systemd = Self::start(Machine::new(Box::new(host), &[]));
+        systemd.run(&format!("hostname {name}"));
         systemd
     }
 
@@ -90,7 +132,7 @@ impl Systemd {
     pub fn shut_down(self) -> Machine {
         // Ignore the result: the shutdown may kill `systemctl` before it exits.
         let _ = self.try_run("systemctl exit");
-        let _ = self.process.finish();
+        let _ = self.process.into_inner().unwrap_or_else(PoisonError::into_inner).finish();
         self.machine
     }
 
@@ -99,8 +141,17 @@ impl Systemd {
     #[track_caller]
     pub fn lose_power(self) -> Machine {
         self.machine.shell(&format!("kill -KILL $(cat {PID_FILE})"));
-        let _ = self.process.finish();
+        let _ = self.process.into_inner().unwrap_or_else(PoisonError::into_inner).finish();
         self.machine
+    }
+
+    /// Switches the host off with `power_off`, and boots it to `sysinit.target`.
+    #[must_use]
+    #[track_caller]
+    pub fn reboot(self, power_off: fn(Self) -> Machine) -> Self {
+        let machine = power_off(self);
+        machine.shell(POWER_OFF);
+        Self::start(machine)
     }
 
     /// Writes the root file system of a container with busybox, and returns the path of its archive.
@@ -128,10 +179,20 @@ impl Systemd {
     /// Runs a command line in the namespaces of systemd, which may fail. The line is split at white space.
     #[track_caller]
     pub fn try_run(&self, line: &str) -> Finished {
+        self.enter(&Vec::from_iter(line.split_whitespace()))
+    }
+
+    /// Runs a shell script in the namespaces of systemd, which may fail. It ends at the first command that fails.
+    #[track_caller]
+    pub fn try_shell(&self, script: &str) -> Finished {
+        self.enter(&["sh", "-ec", script])
+    }
+
+    #[track_caller]
+    fn enter(&self, command: &[&str]) -> Finished {
         let target = format!("--target={}", self.machine.read_file(PID_FILE).unwrap_or_default().trim());
-        let mut words = vec![target.as_str(), "--cgroup", "--ipc", "--uts", "--mount", "--pid", "--"];
-        words.extend(line.split_whitespace());
-        self.machine.run_with_env(&[], "nsenter", &words)
+        let options = [target.as_str(), "--cgroup", "--ipc", "--uts", "--mount", "--pid", "--"];
+        self.machine.run_with_env(&[], "nsenter", &[&options, command].concat())
     }
 
     /// Runs a command line in the namespaces of systemd, which must succeed, and returns its standard output.

@@ -1,40 +1,18 @@
 //! From two hosts with systemd to containers that talk by name, in six commands and without an edited file.
 
 /// Modules with this name belong to `make test-slow`.
-pub(crate) mod real_programs {
+mod real_programs {
     use std::collections::BTreeSet;
 
-    use cnm_runtime_tests::{Machine, Systemd};
+    use cnm_runtime_tests::Systemd;
     use cnm_tests::connectivity::ask;
     use cnm_tests::{Host, Lan, Root, eventually};
 
     /// Starts systemd on a host, and installs cnm.
     fn boot(host: Host, name: &str) -> Systemd {
         host.plugins().copy_to(&host, "/root/cnm");
-        let systemd = start_with_engines(host, name);
+        let systemd = Systemd::with_engines(host, name);
         systemd.run("/root/cnm/cnm install");
-        systemd
-    }
-
-    /// Starts systemd on a host on which podman and Docker can run containers.
-    pub(crate) fn start_with_engines(host: Host, name: &str) -> Systemd {
-        host.write_file("/etc/resolv.conf", "nameserver 127.0.0.1\n");
-        // The engines cannot use overlayfs on overlayfs.
-        host.write_file(
-            "/etc/docker/daemon.json",
-            r#"{"storage-driver": "vfs", "exec-opts": ["native.cgroupdriver=cgroupfs"]}"#,
-        );
-        host.write_file(
-            "/etc/containers/storage.conf",
-            "[storage]\ndriver='vfs'\ngraphroot='/var/lib/containers/s'\nrunroot='/run/containers/s'\n",
-        );
-        host.write_file(
-            "/etc/containers/containers.conf",
-            "[containers]\npids_limit=0\ndefault_ulimits=[]\n[engine]\ncgroup_manager='cgroupfs'\nruntime='runc'\n",
-        );
-        host.write_file("/etc/containers/policy.json", r#"{"default": [{"type": "insecureAcceptAnything"}]}"#);
-        let systemd = Systemd::start(Machine::new(Box::new(host), &[]));
-        systemd.run(&format!("hostname {name}"));
         systemd
     }
 

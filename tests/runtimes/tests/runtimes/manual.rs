@@ -10,7 +10,6 @@ mod real_programs {
     use cnm_tests::{Host, Lan, Root};
 
     use crate::application::nginx;
-    use crate::cluster::real_programs::start_with_engines;
     use crate::dist::VERSION;
 
     const README: &str = include_str!("../../../../README.md");
@@ -78,7 +77,7 @@ mod real_programs {
         let hosts = [(first, "host1", engines[0]), (second, "host2", engines[1])].map(|(host, name, engine)| {
             host.plugins().copy_to(&host, &format!("/root/cnm-{VERSION}"));
             host.run(&format!("tar -C /root --remove-files -cf /root/cnm-{VERSION}-linux-amd64.tar.gz cnm-{VERSION}"));
-            let host = start_with_engines(host, name);
+            let host = Systemd::with_engines(host, name);
             if engine == "docker" {
                 host.run("systemctl start docker");
             }

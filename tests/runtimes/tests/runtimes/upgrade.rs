@@ -9,8 +9,6 @@ use cnm_tests::connectivity::{Connection, NamedServer, ask_patiently, watch_conn
 use cnm_tests::daemons::list_daemons;
 use cnm_tests::{Finished, Host, Lan, Namespace, Plugins, Root, Sandbox, eventually};
 
-use crate::cluster::real_programs::start_with_engines;
-
 /// The systemd units of 0.1.0 that the test needs. That release's `cnm install` writes none.
 const UNITS: [(&str, &str); 3] = [
     ("overlay-agent.service", "[Service]\nExecStart=overlay-agent\nStateDirectory=cni/overlay-agent\n"),
@@ -60,7 +58,7 @@ impl EngineHost {
                 host.write_file(&format!("/usr/local/lib/systemd/system/{name}"), content);
             }
         }
-        let systemd = start_with_engines(host, &format!("h{number}"));
+        let systemd = Systemd::with_engines(host, &format!("h{number}"));
         systemd.run("/root/old/cnm install");
         systemd.run("systemctl start overlay-agent");
         eventually("the agent answers", || match systemd.try_run("cnm overlay") {

@@ -4,12 +4,8 @@ use cnm_runtime_tests::{Machine, Systemd};
 use cnm_tests::{DnsReply, EchoServer, FakeDnsServer, Finished, Host, Lan, Plugins, Root};
 
 use super::nginx;
-use crate::cluster::real_programs::start_with_engines;
 
 const PAGE: &str = include_str!("../../../../../docs/application.md");
-
-/// The release with which the application's life begins.
-const LAST_RELEASE: &str = "0.8.0";
 
 /// The address of every external name. The LAN's router has it.
 pub(super) const INTERNET: [u8; 4] = [198, 51, 100, 2];
@@ -29,16 +25,6 @@ const IMAGE_FILES: [(&str, &str); 5] = [
     ("www/health", ""),
     ("www/row", "row"),
 ];
-
-/// Deletes what does not survive a reboot. The LAN stays.
-const POWER_OFF: &str = r"
-for type in bridge vxlan; do
-    for link in $(ip -brief link show type $type | cut -d ' ' -f 1); do ip link delete $link; done
-done
-nft flush ruleset
-for sysctl in /proc/sys/net/ipv[46]/conf/*/forwarding; do echo 0 >$sysctl; done
-find /run -xdev -mindepth 1 -regextype egrep ! -regex '/run/netns(/(switch|router|station))?' -delete
-";
 
 /// How the application is run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +50,7 @@ pub(super) fn code_blocks(page: &'static str, language: &str) -> Vec<&'static st
 impl Site {
     /// Boots a host with the last release. Today's binaries wait in `/root/new`.
     pub(super) fn with_last_release(setup: Setup) -> Self {
-        Self::new(setup, Some(LAST_RELEASE))
+        Self::new(setup, Some(Plugins::LAST_RELEASE))
     }
 
     /// Boots a host with today's binaries.
@@ -85,7 +71,7 @@ impl Site {
         // The strict mode drops a response that leaves by another network than its request has entered.
         host.set_sysctl("net/ipv4/conf/all/rp_filter", "1");
 
-        let host = start_with_engines(host, "h1");
+        let host = Systemd::with_engines(host, "h1");
         let site = Self { setup, _servers: (dns_server, lan.router.echo_on(443)), lan, host };
         site.write("/etc/resolv.conf", "nameserver 10.1.2.1\n");
         site.write_files();
@@ -171,9 +157,7 @@ impl Site {
 
     /// Switches the host off with `power_off`, and boots it.
     pub(super) fn reboot(self, power_off: fn(Systemd) -> Machine) -> Self {
-        let machine = power_off(self.host);
-        machine.shell(POWER_OFF);
-        let site = Self { host: Systemd::start(machine), ..self };
+        let site = Self { host: self.host.reboot(power_off), ..self };
         site.start_services();
         if site.setup == Setup::Quadlets {
             site.up();

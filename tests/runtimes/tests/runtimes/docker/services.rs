@@ -1,8 +1,8 @@
 //! Readiness and virtual addresses with Docker's health checks.
 
+use cnm_runtime_tests::Systemd;
 use cnm_tests::{Host, Root, eventually};
 
-use crate::cluster::real_programs::start_with_engines;
 use crate::services::client::RESOLVER;
 use crate::services::deployment;
 use crate::services::host::{DNS_FILE, ServiceHost};
@@ -169,7 +169,7 @@ fn the_watcher_does_not_start_a_stopped_docker() {
     let _outside = host.outside();
     host.plugins().copy_to(&host, "/root/cnm");
     host.write_file("/etc/default/docker", "DOCKER_OPTS=--live-restore\n");
-    let host = start_with_engines(host, "h1");
+    let host = Systemd::with_engines(host, "h1");
     host.run("/root/cnm/cnm install");
     host.run("systemctl start docker cnm-repair");
     host.run(&format!("docker import {} busybox", host.image()));

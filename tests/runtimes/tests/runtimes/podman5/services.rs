@@ -1,9 +1,8 @@
 //! Readiness and virtual addresses with podman's health checks.
 
-use cnm_runtime_tests::RootlessPodman;
+use cnm_runtime_tests::{RootlessPodman, Systemd};
 use cnm_tests::{Host, Root, eventually};
 
-use crate::cluster::real_programs::start_with_engines;
 use crate::services::client::RESOLVER;
 use crate::services::deployment;
 use crate::services::host::{DNS_FILE, ServiceHost};
@@ -35,7 +34,7 @@ fn a_bridge_network_follows_the_health_without_events() {
 fn the_watcher_follows_the_checks_that_systemd_runs() {
     let host = Host::with_root(&Root::with_podman());
     host.plugins().copy_to(&host, "/root/cnm");
-    let host = start_with_engines(host, "h1");
+    let host = Systemd::with_engines(host, "h1");
     host.run("/root/cnm/cnm install");
     host.run("systemctl start cnm-repair");
     host.run(&format!("podman import {} busybox", host.image()));
@@ -64,7 +63,7 @@ fn a_shutdown_marks_all_containers_as_stopping_before_it_stops_one() {
     let host = Host::with_root(&Root::with_podman());
     host.plugins().copy_to(&host, "/root/cnm");
     host.write_file("/root/api/serve", "trap 'cp /dns/networks/shop /srv/at-signal; exit' TERM\nsleep 600 &\nwait\n");
-    let host = start_with_engines(host, "h1");
+    let host = Systemd::with_engines(host, "h1");
     host.run("/root/cnm/cnm install");
     host.run("systemctl start cnm-repair cnm-shutdown podman-restart");
     host.run(&format!("podman import {} busybox", host.image()));

@@ -3,8 +3,6 @@
 use cnm_runtime_tests::Systemd;
 use cnm_tests::{Host, Root, Sandbox, UPLINK, eventually};
 
-use crate::cluster::real_programs::start_with_engines;
-
 /// The options of an overlay with the VXLAN device `vx94`.
 const INGRESS: &str = "-o ingress -o vni=94 --subnet 10.94.0.0/16";
 /// The options that add IPv6 to the overlay.
@@ -39,7 +37,7 @@ impl Site {
         // Docker 26 needs these options to have rules for IPv6.
         host.write_file("/etc/default/docker", "DOCKER_OPTS=--experimental --ip6tables\n");
 
-        let host = start_with_engines(host, "h1");
+        let host = Systemd::with_engines(host, "h1");
         host.run("systemctl start docker");
         host.run(&format!("docker import {} busybox", host.image()));
         host.run("docker network create --subnet 172.30.0.0/24 --ipv6 --subnet fd00:30::/64 private");

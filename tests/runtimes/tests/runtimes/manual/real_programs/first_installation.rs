@@ -6,7 +6,6 @@ use cnm_runtime_tests::{Containerd, Machine, Systemd};
 use cnm_tests::{Host, Lan, Root, Sandbox, eventually};
 
 use super::README;
-use crate::cluster::real_programs::start_with_engines;
 
 /// A server outside of the LAN.
 const INTERNET: &str = "198.51.100.2";
@@ -105,7 +104,7 @@ fn containerd_on_debian_12() {
 
 /// Boots a host whose podman has an image.
 fn boot(host: Host) -> Systemd {
-    let host = start_with_engines(host, "h1");
+    let host = Systemd::with_engines(host, "h1");
     import_image(&host);
     host
 }
@@ -144,7 +143,7 @@ fn assert_podman_obeys_a_list(host: &Systemd, printed: &str) {
 #[test]
 fn podman_with_netavark_on_debian_12() {
     let (host, _lan) = create_host(&Root::debian_12());
-    let host = start_with_engines(host, "h1");
+    let host = Systemd::with_engines(host, "h1");
     let files = host.type_line(LIST_FILES);
 
     // podman runs for the first time after the switch, so it never saves its choice of netavark.
