@@ -79,8 +79,8 @@ impl<'a> Container<'a> {
         Self::open(runtime, described)
     }
 
-    /// Like [`Container::read`], but returns `None` only if the container has no network. A container that has just left
-    /// a network may have routes that it does not need any more.
+    /// Like [`Container::read`], but returns `None` only if the container has no network. A container that has just
+    /// left a network may have routes that it does not need any more.
     pub fn read_always(runtime: &'a Runtime, saved_results: &[&'a SavedResult]) -> Result<Option<Self>, Error> {
         Self::open(runtime, describe(runtime, saved_results)?)
     }

@@ -32,7 +32,7 @@ pub(crate) fn wait_for(
     if let Some(state) = final_state(sockets, netns, link, ip)? {
         return Ok(state);
     }
-    // The detection begins only with a carrier. A bridge with the spanning tree protocol gets it long after the timeout.
+    // The detection begins only with a carrier. With the spanning tree protocol, that is long after the timeout.
     if netns == Netns::Host && link::get(sockets, netns, &LinkName::Index(link))?.is_some_and(|link| !link.has_carrier)
     {
         return Ok(AddressState::Pending);

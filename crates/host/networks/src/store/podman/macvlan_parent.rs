@@ -54,8 +54,8 @@ pub fn find_wrong_parent(network: &NetworkConfig) -> Result<Option<Error>, Error
     ))))
 }
 
-/// Returns the parent of a macvlan or ipvlan, such as the shim by which a host reaches its containers. Returns any other
-/// link unchanged.
+/// Returns the parent of a macvlan or ipvlan, such as the shim by which a host reaches its containers. Returns any
+/// other link unchanged.
 fn to_lan_link(host: &mut Linux, link: Link) -> Result<Link, Error> {
     if !matches!(link.kind, LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. }) || link.parent_netns.is_some() {
         return Ok(link);
