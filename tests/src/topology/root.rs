@@ -85,6 +85,12 @@ impl Root {
         Self { directory }
     }
 
+    /// Returns the directory on the machine.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
     /// Makes this directory the root file system of the calling thread's new mount namespace.
     ///
     /// # Errors
