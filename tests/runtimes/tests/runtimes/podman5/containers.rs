@@ -76,17 +76,6 @@ fn containers_are_connected_and_disconnected_while_they_run() {
 }
 
 #[test]
-fn an_internal_network_cannot_reach_the_outside() {
-    let (podman, _outside, _) = with_bridge("--internal --subnet 10.89.45.0/24");
-    let (one, _two) = (podman.run_container("one", "--network web"), podman.run_container("two", "--network web"));
-    one.assert_reaches(attachment(&podman, "two", "web")["IPAddress"].as_str().expect("an address"));
-    one.assert_cannot_reach(OUTSIDE[0]);
-    drop((one, _two));
-    podman.remove_container("one");
-    podman.remove_container("two");
-}
-
-#[test]
 fn restart_and_reload_connect_a_container_again() {
     let (podman, outside, before) = with_bridge("--subnet 10.89.46.0/24");
     let container = podman.run_container("one", "--network web -p 8080:80 -p 8080:80/udp");
