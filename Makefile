@@ -21,6 +21,10 @@ export T
 # The cluster of `make test-kubernetes`, and optionally its groups: see tests/kubernetes/run. By default, all run.
 SETUP   ?=
 
+# The settings of `make soak`: see tests/README.md. Without SEED, each run has other steps.
+MINUTES ?= 10
+SEED    ?= $(shell date +%s)
+
 # The architectures of `make dist`.
 ARCHS   ?= amd64 arm64
 
@@ -58,7 +62,7 @@ ALL_TESTS := $(LOCKED) --workspace --features privileged
 .DEFAULT_GOAL := all
 .PHONY: all demo demo-overlay demo-evpn demo-docker cluster quick test test-more test-without-root test-files test-slow test-released test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
 	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb dist test-arm64 install uninstall clean help
-.PHONY: cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes bench-rules test-main-paths test-vm-main-paths needs-cargo needs-namespaces needs-root
+.PHONY: soak cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes bench-rules test-main-paths test-vm-main-paths needs-cargo needs-namespaces needs-root
 
 # These prerequisites come first, so that a target fails before it installs or builds anything.
 
@@ -179,6 +183,15 @@ test-released: needs-root all
 	CNM_TEST_BIN="$${CNM_TEST_BIN:-bin}" scripts/test-released
 
 test-all: needs-root test test-more test-without-root test-slow test-released test-docker28 test-kubernetes test-vm ## all tests, for about 150 minutes (root)
+
+soak: needs-root all ## random steps beside the last release, for MINUTES=10 (root)
+	@scripts/install-packages engines
+	scripts/debian-root 13
+	scripts/debian-root sid
+	@scripts/tool --install cnitool
+	$(WITH_RELEASE) CNM_SOAK_SEED='$(SEED)' CNM_SOAK_MINUTES='$(MINUTES)' CNM_SOAK_LENGTH='$(LENGTH)' \
+		CNM_SOAK_STEPS='$(abspath $(STEPS))' CNM_SOAK_SHORTEN="$${SHORTEN-}" CNM_SOAK_RELEASE='$(RELEASE)' \
+		$(CARGO) test --quiet $(ALL_TESTS) --test soak -- --nocapture main_path::
 
 # Run the tests with podman 5 on Debian 13.
 test-podman5: needs-root all
