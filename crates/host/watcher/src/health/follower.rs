@@ -43,9 +43,10 @@ pub(super) struct Follower<E, H> {
 }
 
 impl<E: Engine, H: Host> Follower<E, H> {
+    /// Reads the containers that exist already.
     pub(super) fn new(engine: E, host: H) -> Self {
         let now = host.now();
-        Self {
+        let mut follower = Self {
             engine,
             host,
             containers: Containers::new(),
@@ -54,7 +55,9 @@ impl<E: Engine, H: Host> Follower<E, H> {
             poll_at: now,
             poll_failure: None,
             compare_at: now,
-        }
+        };
+        follower.read_attachments();
+        follower
     }
 
     /// Waits a moment for events, and does what is due. Makes at most one inspection, so that signals do not wait long.

@@ -40,9 +40,8 @@ pub(super) fn start(runtime: &Runtime) -> io::Result<()> {
 }
 
 fn start_follower<E: Engine + Send + 'static>(runtime: &Runtime, engine: E) -> io::Result<()> {
-    let host = RealHost::new(runtime, E::NAME);
+    let mut follower = Follower::new(engine, RealHost::new(runtime, E::NAME));
     let follow = move || {
-        let mut follower = Follower::new(engine, host);
         loop {
             follower.step();
         }
