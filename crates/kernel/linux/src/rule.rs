@@ -9,7 +9,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use model::{KernelError, Netns, RoutingRule, RuleAction, SourceRule, Suppression};
+use model::{KernelError, Netns, RoutingRule, RuleAction, SourceRule};
 use netlink::{Batch, Message, flags, read_ip, read_text, read_u32};
 use nix::errno::Errno;
 use nix::libc::{RTM_DELRULE, RTM_GETRULE, RTM_NEWRULE, RTPROT_KERNEL};
@@ -24,16 +24,12 @@ const FRA_SRC: u16 = 2;
 pub(crate) const FRA_IIFNAME: u16 = 3;
 pub(crate) const FRA_PRIORITY: u16 = 6;
 pub(crate) const FRA_FWMARK: u16 = 10;
-const FRA_SUPPRESS_IFGROUP: u16 = 13;
-const FRA_SUPPRESS_PREFIXLEN: u16 = 14;
 const FRA_TABLE: u16 = 15;
 pub(crate) const FRA_FWMASK: u16 = 16;
 const FRA_PROTOCOL: u16 = 21;
 const FRA_SPORT_RANGE: u16 = 23;
 pub(crate) const FR_ACT_TO_TBL: u8 = 1;
 const FR_ACT_PROHIBIT: u8 = 8;
-/// The last priority before the rule for the table `main`. Rules with one priority are tried in the order of creation.
-const BEFORE_MAIN: u32 = 32765;
 
 /// Adds a rule. The kernel refuses it with `EEXIST` if an identical rule exists.
 pub(crate) fn add(batch: &mut Batch, rule: &RoutingRule) {
@@ -109,13 +105,10 @@ pub(crate) fn parse(message: &Message<'_>) -> Option<RoutingRule> {
     })
 }
 
-/// Adds a rule for packets from one address. The kernel puts it before the container's other rules. A rule with ports
-/// comes after those instead, directly before the rule for the table `main`.
+/// Adds a rule for packets from one address. The kernel chooses a priority that puts it before the rule for the table
+/// `main`.
 pub(crate) fn add_for_source(batch: &mut Batch, rule: &SourceRule) {
     source_message(batch, RTM_NEWRULE, flags::CREATE | flags::EXCL, rule);
-    if rule.ports.is_some() {
-        batch.u32(FRA_PRIORITY, BEFORE_MAIN);
-    }
     // Label the rule as `proto kernel`. Otherwise a systemd-networkd in the container deletes it as a foreign rule.
     batch.u8(FRA_PROTOCOL, RTPROT_KERNEL);
 }
@@ -134,17 +127,14 @@ fn source_message(batch: &mut Batch, kind: u16, flags: u16, rule: &SourceRule) {
     if let Some((first, last)) = rule.ports {
         batch.attribute(FRA_SPORT_RANGE, [first.to_ne_bytes(), last.to_ne_bytes()].as_flattened());
     }
+    if rule.skipped_marks != 0 {
+        batch.u32(FRA_FWMASK, rule.skipped_marks);
+    }
     batch.u32(FRA_TABLE, rule.table);
-    if let Some(prefix_len) = rule.suppression.prefix_len {
-        batch.u32(FRA_SUPPRESS_PREFIXLEN, prefix_len);
-    }
-    if let Some(group) = rule.suppression.link_group {
-        batch.u32(FRA_SUPPRESS_IFGROUP, group);
-    }
 }
 
 /// Lists the sandbox's IPv4 and IPv6 rules of the form `from ADDRESS lookup TABLE`, whichever program has added them.
-/// Omits rules that match a whole source subnet, and other programs' rules that match ports.
+/// Omits rules that match a whole source subnet.
 pub(crate) fn list_for_sources(sockets: &mut Sockets) -> Result<Vec<SourceRule>, KernelError> {
     let request = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
     match sockets.dump(Netns::Sandbox, "list routing rules", request, parse_for_source) {
@@ -163,13 +153,7 @@ fn parse_for_source(message: &Message<'_>) -> Option<SourceRule> {
     let ports = attributes
         .find(FRA_SPORT_RANGE)
         .and_then(|range| Some((u16::from_ne_bytes(*range.first_chunk()?), u16::from_ne_bytes(*range.last_chunk()?))));
-    if !is_single || ports.is_some() && attributes.find(FRA_PROTOCOL) != Some(&[RTPROT_KERNEL]) {
-        return None;
-    }
-
-    // The kernel reports -1 for a value that is not set.
-    let read_optional = |kind| attributes.find(kind).map(read_u32).filter(|value| *value != u32::MAX);
-    let prefix_len = read_optional(FRA_SUPPRESS_PREFIXLEN);
-    let link_group = read_optional(FRA_SUPPRESS_IFGROUP);
-    Some(SourceRule { source, ports, table, suppression: Suppression { prefix_len, link_group } })
+    // A mask without a mark matches the packets that have none of its bits.
+    let mask = attributes.find(FRA_FWMASK).filter(|_| attributes.find(FRA_FWMARK).is_none());
+    is_single.then_some(SourceRule { source, ports, skipped_marks: mask.map_or(0, read_u32), table })
 }

@@ -12,7 +12,7 @@ mod iptables;
 mod monitor;
 mod nftables;
 mod redirection;
-pub mod response_sources;
+pub mod response_table;
 #[cfg(test)]
 mod testing;
 mod upgrade;

@@ -85,7 +85,7 @@ pub use overlay_agent::{
 pub use problem::{Problem, Severity};
 pub use routing::route::{Address, Route};
 pub use routing::rule::{RoutingRule, RuleAction};
-pub use routing::sandbox::{KeptRoutes, Source, SourceRouting, SourceRule, Suppression, VrfPort};
+pub use routing::sandbox::{KeptRoutes, Source, SourceRouting, SourceRule, VrfPort};
 pub use shaping::{
     Classification, HtbClass, IngressQdisc, LIMITED_CLASS, LimitedTraffic, PacketAddress, QdiscChange, Qdiscs,
     RateLimit, RootQdisc, Shaping, SubnetFilter, TokenBucket, UNLIMITED_CLASS, UNLIMITED_RATE,

@@ -81,7 +81,6 @@ fn the_containers_own_routes_stay_in_force() {
         let site = Site::new();
         let app = connect_app(&site, neighbour, |line| drop(site.cnm(line)));
         let _server = app.echo_on(80);
-        app.set_sysctl("net/ipv4/conf/all/rp_filter", "1");
         assert_all_clients_get_answers(&site, &add_vpn_clients(&site, &app), &format!("{neighbour:?}"));
 
         site.cnm("disconnect neighbour app");
@@ -92,26 +91,50 @@ fn the_containers_own_routes_stay_in_force() {
 
 #[test]
 fn a_default_route_through_a_vpn_container_stays_in_force() {
-    let site = Site::new();
-    let app = connect_app(&site, (MACVLAN, false), |line| drop(site.cnm(line)));
-    let vpn = site.connect("other", "vpn", "--ip 10.95.0.5");
-    let client = add_vpn_client(&site, &vpn, 8);
-    let _servers = [app.echo_on(80), client.echo_on(80)];
+    for neighbour in NEIGHBOURS {
+        let site = Site::new();
+        let app = connect_app(&site, neighbour, |line| drop(site.cnm(line)));
+        let vpn = site.connect("other", "vpn", "--ip 10.95.0.5");
+        let client = add_vpn_client(&site, &vpn, 8);
+        let _servers = [app.echo_on(80), client.echo_on(80)];
+        app.set_sysctl("net/ipv4/conf/all/rp_filter", "1");
 
-    app.run("ip route replace default via 10.95.0.5");
+        app.run("ip route replace default via 10.95.0.5");
 
-    assert_eq!(app.query_tcp("10.8.0.2:80"), Some([10, 95, 0, 9].into()));
-    assert_answers(&client, "10.95.0.9:80", "the VPN");
-    assert_answers(&site.around.lan.station, PORT, "the LAN");
+        assert_eq!(app.query_tcp("10.8.0.2:80"), Some([10, 95, 0, 9].into()));
+        assert_answers(&client, "10.95.0.9:80", &format!("{neighbour:?}"));
+        assert_answers(&site.around.lan.station, PORT, &format!("{neighbour:?}"));
+    }
 }
 
 #[test]
-fn a_route_of_the_container_through_its_macvlan_takes_no_response() {
+fn no_route_of_the_container_takes_a_response_to_a_client_of_the_host() {
+    let openvpn = ["route add 0.0.0.0/1 via 10.9.0.2", "route add 128.0.0.0/1 via 10.9.0.2"];
+    let wg_quick = ["route add default dev wg9 table 51820", "rule add priority 32765 not fwmark 51820 lookup 51820"];
+    let split_tunnel = ["route add 10.1.2.0/25 via 10.9.0.2", "route add 198.51.100.0/24 via 10.9.0.2"];
+    for (neighbour, routes) in [(NEIGHBOURS[0], openvpn), (NEIGHBOURS[1], wg_quick), (NEIGHBOURS[2], split_tunnel)] {
+        let site = Site::new();
+        let app = connect_app(&site, neighbour, |line| drop(site.cnm(line)));
+        let _server = app.echo_on(80);
+        let client = add_vpn_client(&site, &app, 9);
+        app.ip_batch(&routes);
+        assert_all_clients_get_answers(&site, &[client], routes[0]);
+    }
+}
+
+#[test]
+fn a_client_may_change_between_the_vpn_and_the_host() {
     let site = Site::new();
     let app = connect_app(&site, (MACVLAN, false), |line| drop(site.cnm(line)));
     let _server = app.echo_on(80);
-    app.run("ip route add 198.51.100.0/24 via 10.1.2.1");
-    assert_all_clients_get_answers(&site, &[], "the macvlan's router");
+    let client = add_vpn_client(&site, &app, 9);
+    site.around.lan.router.run("ip address add 10.9.0.2 dev lo");
+    site.around.lan.router.run("ip route add 10.1.2.10 dev eth0 src 10.9.0.2");
+    site.run("ip route add 10.9.0.2 via 10.1.2.1");
+    for _ in 0..2 {
+        assert_answers(&client, "10.95.0.9:80", "the VPN");
+        assert_answers(&site.around.lan.router, PORT, "the host");
+    }
 }
 
 #[test]
@@ -121,18 +144,15 @@ fn check_finds_damaged_routes_and_a_repair_restores_them() {
     site.cnm("connect box app -p 8080:80/udp");
     let _server = app.echo_on(80);
     let rules = app.run("ip rule");
-    let tables =
-        rules.lines().filter(|line| line.contains("10.94.0.2")).filter_map(|line| line.split_whitespace().nth(6));
-    let [detours, "main", network] = Vec::from_iter(tables)[..] else { panic!("{rules}") };
+    let rule = rules.lines().find(|line| line.contains("10.94.0.2")).unwrap();
+    let table = rule.split_whitespace().skip_while(|word| *word != "lookup").nth(1).unwrap();
     for damage in [
-        format!("ip rule delete from 10.94.0.2 lookup {detours}"),
-        "ip rule delete from 10.94.0.2 lookup main".to_owned(),
-        format!("ip rule delete from 10.94.0.2 lookup {network}"),
-        format!("ip route flush table {detours}"),
-        format!("ip route delete default table {network}"),
-        "nft delete table inet cnm-responses".to_owned(),
+        "ip rule delete from 10.94.0.2",
+        &format!("ip route delete default table {table}"),
+        "nft flush chain inet cnm-responses responses",
+        "nft delete table inet cnm-responses",
     ] {
-        app.run(&damage);
+        app.run(damage);
         site.assert_refuses("check box app", "can leave by another network");
         site.cnm("repair");
         site.cnm("check box app");

@@ -29,8 +29,6 @@ pub(super) struct Attachment {
     pub(super) is_internal: bool,
     /// Whether the interface is in a LAN, whose machines it reaches without the host's routing.
     pub(super) is_in_lan: bool,
-    /// The link group of the container's interface. It is 0 for a veth.
-    pub(super) link_group: u32,
     /// The container's first address of each family, with its subnet's prefix length.
     pub(super) addresses: Vec<IpNet>,
     /// The destinations of the network's routes, other than its subnets and the default route.
@@ -91,7 +89,6 @@ impl Attachment {
             is_created_by_cnm: network.metadata.origin != Origin::Other,
             is_internal: network.driver_conf().is_internal(),
             is_in_lan: is_in_lan(network, &default_routes),
-            link_group: 0,
             routes,
             ports: read_ports(saved, network, &addresses),
             addresses,
@@ -101,7 +98,11 @@ impl Attachment {
     }
 
     pub(super) fn address(&self, family: Family) -> Option<IpAddr> {
-        self.addresses.iter().map(IpNet::addr).find(|address| Family::of(*address) == family)
+        self.address_in_subnet(family).map(|address| address.addr())
+    }
+
+    pub(super) fn address_in_subnet(&self, family: Family) -> Option<IpNet> {
+        self.addresses.iter().copied().find(|address| Family::of(address.addr()) == family)
     }
 
     /// Returns the reach by which default routes are ranked.

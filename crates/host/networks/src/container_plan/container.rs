@@ -10,9 +10,9 @@ use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{Sandbox, without_var};
 use linux::Linux;
 use model::errno::{EAFNOSUPPORT, EOPNOTSUPP};
-use model::{Change, Family, Kernel, LinkName, Netns, Protocol, Route};
+use model::{Change, Family, Kernel, LinkName, Mac, Netns, Protocol, Route};
 use netfilter::HostFirewall;
-use netfilter::response_sources::ResponseSource;
+use netfilter::response_table::ResponseSource;
 
 use super::attachment::{Attachment, HostPort, Reach};
 use super::plan::{DefaultRoute, Plan, Ranking, plan};
@@ -93,7 +93,7 @@ impl<'a> Container<'a> {
         for (saved, attachment) in described {
             if let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(saved.id.ifname.clone()))? {
                 endpoints.push((saved, link.index));
-                attachments.push(Attachment { link_group: link.group, ..attachment });
+                attachments.push(attachment);
             }
         }
 
@@ -152,7 +152,7 @@ impl<'a> Container<'a> {
 
         let existing = self.find_response_routes(&plan)?;
         let needed = self.list_needed_response_routes(&plan, &misdirected);
-        let wanted = self.to_routed_addresses(&plan, &(&existing | &needed));
+        let wanted = self.read_routed_addresses(&(&existing | &needed))?;
         if response_routes::are_intact(&mut self.kernel, &wanted)? {
             return Ok(Comparison::Intact);
         }
@@ -160,7 +160,7 @@ impl<'a> Container<'a> {
             // Only the rules of a network that the container has left remain, and match no packet.
             return Ok(Comparison::Intact);
         };
-        if response_routes::ignore_own_routes(&mut self.kernel)? {
+        if response_routes::have_old_rules(&mut self.kernel)? {
             let msg = format!("the responses of the ports in {} ignore the container's own routes", self.name(index));
             return Ok(Comparison::Incomplete(Error::new(Code::DRIFT, msg)));
         }
@@ -192,7 +192,7 @@ impl<'a> Container<'a> {
         let misdirected = self.find_misdirected_ports(&plan)?;
 
         let routed = &self.find_response_routes(&plan)? | &self.list_needed_response_routes(&plan, &misdirected);
-        let routed = self.to_routed_addresses(&plan, &routed);
+        let routed = self.read_routed_addresses(&routed)?;
         match response_routes::restore(&mut self.kernel, &routed) {
             Err(error) if matches!(error.errno, EOPNOTSUPP | EAFNOSUPPORT) => self
                 .runtime
@@ -305,7 +305,7 @@ impl<'a> Container<'a> {
             for family in Family::BOTH {
                 if !self.attachments[index].ports.is_empty()
                     && plan.may_respond_elsewhere(&self.attachments, index, family)
-                    && let Some(address) = self.to_routed_address(plan, index, family)
+                    && let Some(address) = self.to_routed_address(index, family, None)
                     && address.exists(&mut self.kernel)?
                 {
                     existing.insert((index, family));
@@ -315,24 +315,31 @@ impl<'a> Container<'a> {
         Ok(existing)
     }
 
-    fn to_routed_addresses(&self, plan: &Plan, ends: &BTreeSet<(usize, Family)>) -> Vec<RoutedAddress> {
-        ends.iter().filter_map(|&(index, family)| self.to_routed_address(plan, index, family)).collect()
+    fn read_routed_addresses(&mut self, ends: &BTreeSet<(usize, Family)>) -> Result<Vec<RoutedAddress>, Error> {
+        let mut addresses = Vec::new();
+        for &(index, family) in ends {
+            let gateway_mac = response_routes::find_gateway_mac(&mut self.kernel, self.endpoints[index].1, family)?;
+            addresses.extend(self.to_routed_address(index, family, gateway_mac));
+        }
+        Ok(addresses)
     }
 
-    fn to_routed_address(&self, plan: &Plan, index: usize, family: Family) -> Option<RoutedAddress> {
+    fn to_routed_address(&self, index: usize, family: Family, gateway_mac: Option<Mac>) -> Option<RoutedAddress> {
         let attachment = &self.attachments[index];
         let (saved, link) = self.endpoints[index];
+        let address = attachment.address_in_subnet(family)?;
         let public_ports =
             || attachment.ports.iter().filter(|port| port.host_port.family == family && port.host_port.is_public());
         let udp_ports = public_ports().filter(|port| port.host_port.protocol == Protocol::Udp);
         let source = ResponseSource {
             link: saved.id.ifname.clone(),
-            address: attachment.address(family)?,
-            ports: udp_ports.map(|port| port.container_port).collect(),
+            address: address.addr(),
+            subnet: address.trunc(),
+            gateway_mac,
+            ports: public_ports().map(|port| port.container_port).collect(),
+            udp_ports: udp_ports.map(|port| port.container_port).collect(),
         };
-        let ports = public_ports().map(|port| port.container_port).collect();
-        let (suppression, detours) = plan.other_networks_routes(&self.attachments, index, family);
-        Some(RoutedAddress { link, source, ports, routes: attachment.routes.clone(), suppression, detours })
+        Some(RoutedAddress { link, source, routes: attachment.routes.clone() })
     }
 
     fn find_misdirected_ports(&self, plan: &Plan) -> Result<Vec<MisdirectedPort>, Error> {

@@ -5,8 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ipnet::IpNet;
-use model::{Family, Suppression};
+use model::Family;
 
 use super::attachment::{Attachment, HostPort, Reach};
 use crate::store::podman::BRIDGE_METRIC;
@@ -170,36 +169,6 @@ impl Plan {
 
     pub(super) fn has_default_route(&self, index: usize, family: Family) -> bool {
         self.routes.iter().any(|route| route.family == family && route.attachment == Some(index))
-    }
-
-    /// Describes the routes by which a packet from the attachment `index` would leave through another network: those
-    /// that a routing rule can suppress, and the destinations of the rest.
-    pub(super) fn other_networks_routes(
-        &self,
-        attachments: &[Attachment],
-        index: usize,
-        family: Family,
-    ) -> (Suppression, BTreeSet<IpNet>) {
-        let mut suppression = Suppression::default();
-        let mut destinations = BTreeSet::new();
-        for (other_index, other) in attachments.iter().enumerate() {
-            // No client of an internal network comes through the host.
-            if other_index == index || other.is_internal && !other.is_in_lan || other.address(family).is_none() {
-                continue;
-            }
-            // A rule can name only one group.
-            if other.link_group != 0 && suppression.link_group.is_none() {
-                suppression.link_group = Some(other.link_group);
-                continue;
-            }
-            if self.has_default_route(other_index, family) {
-                // A VPN may replace the default route by its two halves.
-                suppression.prefix_len = Some(1);
-            }
-            let routes = other.addresses.iter().chain(&other.routes).map(IpNet::trunc);
-            destinations.extend(routes.filter(|route| Family::of(route.addr()) == family));
-        }
-        (suppression, destinations)
     }
 
     /// Whether a packet from the attachment `index` may leave by another network, although that attachment has a

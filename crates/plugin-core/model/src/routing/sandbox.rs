@@ -53,19 +53,10 @@ pub struct SourceRule {
     pub source: IpAddr,
     /// The first and the last source port that the rule matches. `None` matches all packets.
     pub ports: Option<(u16, u16)>,
+    /// The rule skips the packets whose mark has one of these bits.
+    pub skipped_marks: u32,
     /// The routing table in which matching packets are looked up.
     pub table: u32,
-    /// The routes of the table that the rule does not accept.
-    pub suppression: Suppression,
-}
-
-/// Selects the routes that a rule ignores. If a packet's best route is one of them, the kernel tries the next rule.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Suppression {
-    /// `suppress_prefixlength`: the routes with at most this prefix length.
-    pub prefix_len: Option<u32>,
-    /// `suppress_ifgroup`: the routes through a link of this group.
-    pub link_group: Option<u32>,
 }
 
 impl fmt::Display for SourceRule {

@@ -15,7 +15,6 @@ use ipnet::IpNet;
 use model::errno::{ENOENT, ESRCH};
 use model::{
     ALL_LINKS, AttachmentId, Change, KeptRoutes, Kernel, LinkName, Netns, Route, Source, SourceRouting, SourceRule,
-    Suppression,
 };
 
 use crate::errors::{apply_all, missing};
@@ -69,7 +68,7 @@ pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Resu
 
 /// Queues the routing rule `from SOURCE lookup TABLE`, unless it is among the existing `rules`.
 fn add_rule(session: &mut Session<'_>, rules: &[SourceRule], source: &Source, table: u32) {
-    let rule = SourceRule { source: source.address.addr(), ports: None, table, suppression: Suppression::default() };
+    let rule = SourceRule { source: source.address.addr(), ports: None, skipped_marks: 0, table };
     if !rules.contains(&rule) {
         session.queue(Netns::Sandbox, Change::AddSourceRule(rule));
     }
