@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
-use cnm_tests::{Finished, Host, Sandbox};
+use cnm_tests::{Finished, Host, Plugins, Sandbox};
 use serde_json::{Value, json};
 
 /// A fake plugin. It writes its stdin to the file `/run/calls/<number>-<type>-<command>`, and its variables to `….env`.
@@ -166,6 +166,13 @@ impl TestHost {
     #[track_caller]
     pub(crate) fn cnm(&self, line: &str) -> String {
         self.run_cnm(line).expect_success()
+    }
+
+    /// Runs the `cnm` of a release with its plugins, and returns what it prints.
+    #[track_caller]
+    pub(crate) fn run_released_cnm(&self, release: &Plugins, line: &str) -> String {
+        let directory = release.directory();
+        self.run(&format!("env NETCONFPATH=/run/conf CNI_PATH={directory} {directory}/cnm {line}"))
     }
 
     /// Runs `cnm … --json`, which must succeed. Returns the JSON.

@@ -15,8 +15,8 @@ mod update;
 
 use std::ops::Deref;
 
+use cnm_tests::Sandbox;
 use cnm_tests::connectivity::allow_lists::{ALLOW_FROM, ALLOW_TO, Surroundings};
-use cnm_tests::{Plugins, Sandbox};
 use serde_json::{Value, json};
 
 use crate::test_host::TestHost;
@@ -64,13 +64,6 @@ impl Site {
     #[track_caller]
     fn app(&self) -> Sandbox {
         self.connect("box", "app", "-p 8080:80")
-    }
-
-    /// Runs `cnm` of an earlier release, with its plugins.
-    #[track_caller]
-    fn run_released_cnm(&self, release: &Plugins, line: &str) -> String {
-        let directory = release.directory();
-        self.run(&format!("env NETCONFPATH=/run/conf CNI_PATH={directory} {directory}/cnm {line}"))
     }
 
     /// Changes the configuration of one of the plugins of `box`.

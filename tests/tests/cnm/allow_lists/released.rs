@@ -143,3 +143,28 @@ fn the_upgrade_from_0_7_0_names_each_port_that_it_opens_and_a_command_that_close
         assert!(!site.cnm("upgrade").contains("admin"));
     }
 }
+
+#[test]
+fn the_upgrade_from_0_7_0_prints_one_command_for_the_containers_of_a_network() {
+    const PORTS: [&str; 2] = ["10.1.2.10:8080", "10.1.2.10:8081"];
+    let site = Site::new();
+    let old_cnm = |line: &str| site.run_released_cnm(&Plugins::released("0.7.0"), line);
+    old_cnm("create front");
+    let containers = ["one", "two", "public"].map(|name| site.sandbox(name));
+    let _servers = containers.each_ref().map(|container| container.echo_on(80));
+    for (name, list, port) in [("one", "10.1.2.20", 8080), ("two", "10.1.2.16/28", 8081)] {
+        old_cnm(&format!("create --internal -o allowFrom={list} back-{name}"));
+        old_cnm(&format!("connect front {name} -p {port}:80"));
+        old_cnm(&format!("connect back-{name} {name} -p {port}:80"));
+    }
+    old_cnm("connect front public -p 8082:80");
+
+    let printed = site.cnm("upgrade --from 0.7.0");
+
+    assert!(printed.contains("also restricts the ports of public."), "{printed}");
+    let commands = Vec::from_iter(printed.lines().filter_map(|line| line.strip_prefix("  cnm ")));
+    let [command] = commands[..] else { panic!("{printed}") };
+    site.cnm(&command.replace('\'', ""));
+    assert_refused(&site.around.lan.router, &PORTS);
+    assert_open(&site.around.lan.station, &PORTS);
+}

@@ -103,7 +103,8 @@ fn a_default_route_through_a_vpn_container_stays_in_force() {
 
         assert_eq!(app.query_tcp("10.8.0.2:80"), Some([10, 95, 0, 9].into()));
         assert_answers(&client, "10.95.0.9:80", &format!("{neighbour:?}"));
-        assert_answers(&site.around.lan.station, PORT, &format!("{neighbour:?}"));
+        // A UDP response that has the right source already is not routed again, as in a container with one network.
+        assert_open(&site.around.lan.station, &[PORT]);
     }
 }
 

@@ -1,13 +1,31 @@
-//! A port that another runtime has published in two networks, of which the second one has the default route.
+//! A port that is published in two networks, of which the second one has the default route.
 
 use std::net::{TcpListener, TcpStream};
 
-use cnm_tests::{Lan, Sandbox, Watcher, eventually, find_tool};
+use cnm_tests::{Lan, Plugins, Sandbox, Watcher, eventually, find_tool};
 use serde_json::json;
 
 use crate::test_host::TestHost;
 
 const PORT: &str = "10.1.2.10:8080";
+
+fn write_network_files(host: &TestHost) {
+    for number in [1, 2] {
+        let routes = json!([{"dst": "0.0.0.0/0", "gw": format!("10.7.{number}.1")}]);
+        let ipam = json!({"type": "host-local", "subnet": format!("10.7.{number}.0/24"), "routes": routes});
+        let bridge =
+            json!({"type": "bridge", "bridge": format!("b{number}"), "isGateway": true, "ipMasq": true, "ipam": ipam});
+        let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
+        host.add_network(&format!("n{number}"), "1.0.0", json!([bridge, portmap]));
+    }
+}
+
+fn create_networks(host: &TestHost) {
+    for number in [1, 2] {
+        let route = format!("--route 0.0.0.0/0,10.7.{number}.1");
+        host.cnm(&format!("network create --subnet 10.7.{number}.0/24 {route} -o bridge=b{number} n{number}"));
+    }
+}
 
 /// Calls the plugins with cnitool, which saves the results like a runtime.
 fn connect_without_plan(host: &TestHost) -> Sandbox {
@@ -17,18 +35,44 @@ fn connect_without_plan(host: &TestHost) -> Sandbox {
         {"hostPort": 8080, "containerPort": 81, "protocol": "udp"},
     ]});
     for number in [1, 2] {
-        let routes = json!([{"dst": "0.0.0.0/0", "gw": format!("10.7.{number}.1")}]);
-        let ipam = json!({"type": "host-local", "subnet": format!("10.7.{number}.0/24"), "routes": routes});
-        let bridge =
-            json!({"type": "bridge", "bridge": format!("b{number}"), "isGateway": true, "ipMasq": true, "ipam": ipam});
-        let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
-        host.add_network(&format!("n{number}"), "1.0.0", json!([bridge, portmap]));
-
         let variables = format!("NETCONFPATH=/run/conf CNI_PATH={} CNI_IFNAME=eth{number}", host.plugins().directory());
         let cnitool = find_tool("cnitool");
         host.run(&format!("env {variables} CAP_ARGS={mappings} {} add n{number} {}", cnitool.display(), web.path()));
     }
     web
+}
+
+/// `connect` runs a command line of cnm, which moves the port to the second network.
+fn assert_moved_port_stays(connect: impl Fn(&TestHost, &str), first_command: &str) {
+    let host = TestHost::new();
+    let lan = Lan::new(&host);
+    write_network_files(&host);
+    let web = host.sandbox("web");
+    connect(&host, "connect n1 web -p 8080:80");
+    connect(&host, "connect n2 web -p 8080:80 --gw-priority 1");
+    let _listener = web.enter(|| TcpListener::bind("10.7.2.2:80")).unwrap();
+    host.cnm(first_command);
+
+    for command in ["repair", "upgrade"] {
+        host.run("nft flush ruleset");
+        host.cnm(command);
+        lan.station.enter(|| TcpStream::connect(PORT)).expect(command);
+    }
+}
+
+#[test]
+fn a_port_that_cnm_has_moved_stays_there_after_a_flush() {
+    assert_moved_port_stays(|host, line| drop(host.cnm(line)), "ls");
+}
+
+mod released {
+    use super::*;
+
+    #[test]
+    fn a_port_that_0_8_0_has_moved_stays_there_after_the_upgrade_and_a_flush() {
+        let released = Plugins::released("0.8.0");
+        assert_moved_port_stays(|host, line| drop(host.run_released_cnm(&released, line)), "upgrade");
+    }
 }
 
 /// Modules with this name belong to `make test-slow`, which installs cnitool.
@@ -37,7 +81,13 @@ mod slow {
 
     #[test]
     fn the_port_stays_in_its_network_through_upgrades_and_repairs_and_answers_there() {
+        assert_port_stays(write_network_files);
+        assert_port_stays(create_networks);
+    }
+
+    fn assert_port_stays(add_networks: fn(&TestHost)) {
         let host = TestHost::new();
+        add_networks(&host);
         let lan = Lan::new(&host);
         let web = connect_without_plan(&host);
         // This server listens only in the first network.

@@ -128,7 +128,7 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     Ok(Output::new(text, json))
 }
 
-/// COMPAT(0.8.0): the upgrade to that release has opened these ports without naming them.
+/// COMPAT(0.8.0): an upgrade from 0.7.0 opens these ports, and the upgrade to 0.8.0 has not named them.
 fn find_opened_ports(runtime: &Runtime, previous_version: Option<&str>) -> Vec<String> {
     if previous_version.is_some_and(|version| !is_before(version, 9)) {
         return Vec::new();

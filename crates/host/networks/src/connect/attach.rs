@@ -118,7 +118,7 @@ pub fn follow_disconnection(runtime: &Runtime, saved: &SavedResult, host_results
     if endpoint.link_state != LinkState::Marked || endpoint.netns != other.netns {
         return;
     }
-    let applied = Container::read_always(runtime, others).and_then(|container| {
+    let applied = Container::read_even_if_trivial(runtime, others).and_then(|container| {
         container.map_or(Ok(()), |container| container.apply(Ranking::Unchanged, MisdirectedPorts::Move))
     });
     if let Err(error) = applied {

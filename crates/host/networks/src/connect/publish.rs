@@ -11,9 +11,8 @@ use cni_runtime::port_mapping::PortMapping;
 use linux::Linux;
 use model::{Kernel, Netns};
 
-use crate::connect::host_ports::check_host_ports;
-
 use crate::cni_status::default_bridge::is_built_in_bridge;
+use crate::connect::host_ports::check_host_ports;
 
 /// The range from which the kernel chooses a port, like `32768 60999`.
 const PORT_RANGE_SYSCTL: &str = "net/ipv4/ip_local_port_range";

@@ -24,8 +24,6 @@ pub(super) struct Attachment {
     pub(super) has_explicit_metric: bool,
     /// Whether the runtime connects its networks in an order that changes from start to start, as podman does.
     pub(super) has_random_order: bool,
-    /// Whether `cnm network create` or one of cnm's drivers has created the network.
-    pub(super) is_created_by_cnm: bool,
     pub(super) is_internal: bool,
     /// Whether the interface is in a LAN, whose machines it reaches without the host's routing.
     pub(super) is_in_lan: bool,
@@ -86,7 +84,6 @@ impl Attachment {
             lists,
             has_explicit_metric: has_explicit_metric(network),
             has_random_order: network.metadata.origin == Origin::Podman,
-            is_created_by_cnm: network.metadata.origin != Origin::Other,
             is_internal: network.driver_conf().is_internal(),
             is_in_lan: is_in_lan(network, &default_routes),
             routes,

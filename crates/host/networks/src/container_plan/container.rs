@@ -12,13 +12,13 @@ use linux::Linux;
 use model::errno::{EAFNOSUPPORT, EOPNOTSUPP};
 use model::{Change, Family, Kernel, LinkName, Mac, Netns, Protocol, Route};
 use netfilter::HostFirewall;
-use netfilter::response_table::ResponseSource;
+use netfilter::response_table::{ResponseSource, can_rewrite_sources};
 
 use super::attachment::{Attachment, HostPort, Reach};
 use super::plan::{DefaultRoute, Plan, Ranking, plan};
 use super::response_routes::{self, RoutedAddress};
 use super::unusable_entries::{self, KnownAddresses};
-use super::upgrade;
+use super::upgrade::{self, OpenedPort};
 
 /// Returns the saved results of each container, by the path of its network namespace.
 pub fn group_by_container(saved_results: &[SavedResult]) -> HashMap<&str, Vec<&SavedResult>> {
@@ -60,8 +60,8 @@ pub struct Container<'a> {
     routes: Vec<DefaultRoute>,
 }
 
-/// A published port whose DNAT leads to another network than planned.
-struct MisdirectedPort {
+/// A port that several networks publish, and the attachment to which its DNAT leads.
+struct SharedPort {
     port: HostPort,
     target: usize,
 }
@@ -81,7 +81,10 @@ impl<'a> Container<'a> {
 
     /// Like [`Container::read`], but returns `None` only if the container has no network. A container that has just
     /// left a network may have routes that it does not need any more.
-    pub fn read_always(runtime: &'a Runtime, saved_results: &[&'a SavedResult]) -> Result<Option<Self>, Error> {
+    pub fn read_even_if_trivial(
+        runtime: &'a Runtime,
+        saved_results: &[&'a SavedResult],
+    ) -> Result<Option<Self>, Error> {
         Self::open(runtime, describe(runtime, saved_results)?)
     }
 
@@ -125,14 +128,9 @@ impl<'a> Container<'a> {
         Ok(unusable_entries::find(&self.attachments, &plan, &known, name))
     }
 
-    /// COMPAT(0.7.0): returns a message for the ports that an internal network's `allowFrom` keeps closed in that
-    /// release. `name` is the container's name.
-    pub fn describe_opened_ports(&self, name: &str) -> Vec<String> {
-        upgrade::describe_opened_ports(
-            &self.attachments,
-            &plan(&self.attachments, &self.routes, Ranking::Unchanged),
-            name,
-        )
+    /// COMPAT(0.7.0): returns the ports that only an internal network's `allowFrom` keeps closed in 0.7.0.
+    pub fn find_opened_ports(&self) -> Vec<OpenedPort> {
+        upgrade::find_opened_ports(&self.attachments, &plan(&self.attachments, &self.routes, Ranking::Unchanged))
     }
 
     /// Compares the kernel with the container's plan.
@@ -143,7 +141,7 @@ impl<'a> Container<'a> {
         }
 
         let misdirected = self.find_misdirected_ports(&plan)?;
-        if let Some(wrong) = misdirected.iter().find(|wrong| !self.is_usable(&plan, wrong)) {
+        if let Some(wrong) = self.find_unusable(&plan, &misdirected)? {
             let [actual, planned] = [wrong.target, plan.ports[&wrong.port].target()].map(|index| self.name(index));
             let HostPort { number, protocol, .. } = wrong.port;
             let msg = format!("port {number}/{protocol} leads to the network {actual}, but must lead to {planned}");
@@ -180,10 +178,29 @@ impl<'a> Container<'a> {
         self.compare_gateways(&plan(&self.attachments, &self.routes, ranking)).is_some()
     }
 
-    /// Whether cnm has created one of the container's networks. Otherwise, a runtime has probably connected the
-    /// container without a plan.
-    pub fn has_network_of_cnm(&self) -> bool {
-        self.attachments.iter().any(|attachment| attachment.is_created_by_cnm)
+    /// Whether a port has left its planned network, although [`Container::save_port_order`] has seen it there.
+    pub fn has_displaced_port(&self) -> Result<bool, Error> {
+        let plan = plan(&self.attachments, &self.routes, Ranking::Unchanged);
+        let saved_at = |index: usize| self.runtime.cache.saved_at(self.endpoints[index].0);
+        let is_displaced = |wrong: &SharedPort| saved_at(plan.ports[&wrong.port].target()) < saved_at(wrong.target);
+        Ok(self.find_misdirected_ports(&plan)?.iter().any(is_displaced))
+    }
+
+    /// Makes the saved result of a shared port's network the container's oldest. A repair publishes that one first.
+    pub fn save_port_order(&self) -> Result<(), Error> {
+        let ports = self.read_shared_ports(&plan(&self.attachments, &self.routes, Ranking::Unchanged))?;
+        if ports.is_empty() {
+            return Ok(());
+        }
+        let mut publishers = Vec::new();
+        for (index, &(saved, _)) in self.endpoints.iter().enumerate() {
+            if !self.attachments[index].ports.is_empty() {
+                let gets_no_port = ports.iter().all(|port| port.target != index);
+                publishers.push((gets_no_port, self.runtime.cache.try_saved_at(saved)?, saved));
+            }
+        }
+        publishers.sort_by_key(|&(gets_no_port, saved_at, _)| (gets_no_port, saved_at));
+        self.runtime.cache.order_by_age(&Vec::from_iter(publishers.into_iter().map(|(.., saved)| saved)))
     }
 
     /// Gives the container its planned default routes, and makes its ports answer.
@@ -201,8 +218,8 @@ impl<'a> Container<'a> {
         }
 
         self.set_metrics(&plan)?;
-        let can_stay = |port| ports == MisdirectedPorts::KeepIfUsable && self.is_usable(&plan, port);
-        if misdirected.iter().all(can_stay) {
+        let can_stay = ports == MisdirectedPorts::KeepIfUsable && self.find_unusable(&plan, &misdirected)?.is_none();
+        if misdirected.is_empty() || can_stay {
             return Ok(());
         }
         // The first network to publish a port gets its connections. Republishing moves the others to the end.
@@ -211,19 +228,28 @@ impl<'a> Container<'a> {
                 publish_again(self.runtime, self.endpoints[index].0)?;
             }
         }
-        Ok(())
+        self.save_port_order()
     }
 
-    /// Whether a port can answer in the network that it leads to, if necessary with response routes.
-    fn is_usable(&self, plan: &Plan, MisdirectedPort { port, target }: &MisdirectedPort) -> bool {
-        !port.is_public() || !self.attachments[*target].is_internal && plan.has_default_route(*target, port.family)
+    /// Returns the first of `ports` that cannot answer in the network that it leads to, even with response routes.
+    fn find_unusable<'p>(&mut self, plan: &Plan, ports: &'p [SharedPort]) -> Result<Option<&'p SharedPort>, Error> {
+        for shared in ports.iter().filter(|shared| shared.port.is_public()) {
+            let SharedPort { port, target } = *shared;
+            if self.attachments[target].is_internal
+                || !plan.has_default_route(target, port.family)
+                || port.protocol == Protocol::Udp && !self.kernel.run_in_sandbox(can_rewrite_sources)??
+            {
+                return Ok(Some(shared));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the attachments and families that need response routes. A misdirected port needs them even if it moves,
     /// for its open connections.
-    fn list_needed_response_routes(&self, plan: &Plan, misdirected: &[MisdirectedPort]) -> BTreeSet<(usize, Family)> {
+    fn list_needed_response_routes(&self, plan: &Plan, misdirected: &[SharedPort]) -> BTreeSet<(usize, Family)> {
         let mut needed = plan.response_routes.clone();
-        for MisdirectedPort { port, target } in misdirected {
+        for SharedPort { port, target } in misdirected {
             if port.is_public() && plan.may_respond_elsewhere(&self.attachments, *target, port.family) {
                 needed.insert((*target, port.family));
             }
@@ -342,7 +368,13 @@ impl<'a> Container<'a> {
         Some(RoutedAddress { link, source, routes: attachment.routes.clone() })
     }
 
-    fn find_misdirected_ports(&self, plan: &Plan) -> Result<Vec<MisdirectedPort>, Error> {
+    fn find_misdirected_ports(&self, plan: &Plan) -> Result<Vec<SharedPort>, Error> {
+        let mut ports = self.read_shared_ports(plan)?;
+        ports.retain(|shared| shared.target != plan.ports[&shared.port].target());
+        Ok(ports)
+    }
+
+    fn read_shared_ports(&self, plan: &Plan) -> Result<Vec<SharedPort>, Error> {
         // Without a default route, no network is better than another.
         let has_choice = |port: &&HostPort| {
             let port_plan = &plan.ports[port];
@@ -356,7 +388,7 @@ impl<'a> Container<'a> {
         let ids = Vec::from_iter(self.endpoints.iter().map(|(saved, _)| saved.id.clone()));
         let numbers = Vec::from_iter(shared_ports.iter().map(|port| (port.family, port.protocol, port.number)));
         let mut unseen = BTreeSet::from_iter(shared_ports);
-        let mut misdirected = Vec::new();
+        let mut published = Vec::new();
         for redirection in HostFirewall::new(linux::is_own_address).port_targets(&ids, &numbers)? {
             let family = Family::of(redirection.target.ip());
             let port = HostPort {
@@ -368,12 +400,11 @@ impl<'a> Container<'a> {
             let has_address = |attachment: &Attachment| attachment.address(family) == Some(redirection.target.ip());
             if let Some(target) = self.attachments.iter().position(has_address)
                 && unseen.remove(&port)
-                && target != plan.ports[&port].target()
             {
-                misdirected.push(MisdirectedPort { port, target });
+                published.push(SharedPort { port, target });
             }
         }
-        Ok(misdirected)
+        Ok(published)
     }
 }
 

@@ -23,3 +23,4 @@ mod upgrade;
 pub use container::{Comparison, Container, MisdirectedPorts, group_by_container};
 pub use plan::Ranking;
 pub use unusable_entries::check_internal_network;
+pub use upgrade::{OpenedPort, intersect};

@@ -103,6 +103,8 @@ pub fn repair_attachments(
     // Find these networks before repairing anything. Once one container is repaired, its whole network looks converted.
     let outdated = if mode == RepairMode::Differences { outdated_networks(saved_results) } else { HashSet::new() };
 
+    let plans = Plans::find(runtime, saved_results, host_results, mode);
+
     // If several containers ask for the same host port, only one of them gets the port's connections. That must be the
     // oldest container, so it has to be repaired first. The newer ones (`later_publishers`) are left out of `order`,
     // and are repaired at the end, one at a time.
@@ -116,7 +118,6 @@ pub fn repair_attachments(
     let mut seen_networks = HashSet::new();
     order.sort_by_cached_key(|&index| !seen_networks.insert(&saved_results[index].id.network));
 
-    let plans = Plans::find(runtime, saved_results, host_results, mode);
     let restored =
         if mode == RepairMode::DryRun { HashMap::new() } else { lists_first::restore(runtime, saved_results, mode) };
 

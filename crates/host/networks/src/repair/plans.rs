@@ -24,22 +24,8 @@ struct PlannedContainer<'a> {
     saved_results: Vec<&'a SavedResult>,
     /// The indexes of its attachments that are being repaired.
     repaired: Vec<usize>,
-    /// `None` if the container was not read before the repair.
-    before: Option<StateBefore>,
-}
-
-/// What the plugins' repair can change in a container's plan.
-#[derive(Clone, Copy)]
-struct StateBefore {
-    default_route_count: usize,
-    has_misdirected_port: bool,
-}
-
-impl StateBefore {
-    fn read(container: &Container<'_>) -> Result<Self, Error> {
-        let default_route_count = container.count_default_routes();
-        Ok(Self { default_route_count, has_misdirected_port: container.has_misdirected_port()? })
-    }
+    /// The number of its default routes before the repair.
+    route_count: Option<usize>,
 }
 
 impl<'a> Plans<'a> {
@@ -58,20 +44,24 @@ impl<'a> Plans<'a> {
         let mut containers = Vec::new();
         for (netns, saved_results) in group_by_container(host_results) {
             let Some(repaired) = indexes.remove(netns) else { continue };
-            let has_ports = saved_results.iter().any(|saved| !saved.port_mappings().is_empty());
-            let before = match mode {
+            let route_count = match mode {
                 // These modes restore no default route.
                 RepairMode::DryRun | RepairMode::HostOnly if saved_results.len() == 1 => continue,
-                RepairMode::DryRun => None,
-                RepairMode::HostOnly if !has_ports => None,
-                _ => match Container::read(runtime, &saved_results) {
+                RepairMode::DryRun | RepairMode::HostOnly => None,
+                RepairMode::Differences | RepairMode::Everything => match Container::read(runtime, &saved_results) {
                     Ok(None) => continue,
-                    // `repair_container` reads the container again, and reports an error.
-                    Ok(Some(container)) => StateBefore::read(&container).ok(),
+                    Ok(Some(container)) => {
+                        // COMPAT(0.8.0): that release moves ports without saving their order.
+                        if mode == RepairMode::Everything {
+                            container.save_port_order().unwrap_or_else(|error| runtime.warn(error));
+                        }
+                        Some(container.count_default_routes())
+                    }
+                    // `repair_container` reads the container again, and reports the error.
                     Err(_) => None,
                 },
             };
-            containers.push(PlannedContainer { saved_results, repaired, before });
+            containers.push(PlannedContainer { saved_results, repaired, route_count });
         }
         Self { runtime, mode, containers }
     }
@@ -109,14 +99,9 @@ impl<'a> Plans<'a> {
         }
         let Some(mut container) = Container::read(runtime, &listed.saved_results)? else { return Ok(None) };
         // A restored default route may be at the wrong rank.
-        let route_count = container.count_default_routes();
-        let has_restored_route = mode != RepairMode::HostOnly
-            && listed.before.is_some_and(|before| route_count > before.default_route_count);
-        // The plugins restore ports in the order of their ADD, which is where a runtime without a plan had them.
-        let has_displaced_port = has_damage
-            && container.has_network_of_cnm()
-            && listed.before.is_some_and(|before| !before.has_misdirected_port)
-            && container.has_misdirected_port()?;
+        let has_restored_route = listed.route_count.is_some_and(|before| container.count_default_routes() > before);
+        // A port that is restored in only one network goes to the end of the firewall's order.
+        let has_displaced_port = has_damage && container.has_displaced_port()?;
         let needs_new_plan = has_restored_route || has_displaced_port;
         if !needs_new_plan && self.compare(&mut container)?.is_none() {
             return Ok(None);

@@ -208,7 +208,8 @@ fn list_upstreams(lookup: &Lookup<'_>, client: &KnownContainer, server: IpAddr) 
     let uses_cnm = client.dns_servers.contains(&ALTERNATIVE_ADDRESS.into()) && !client.saved_results.is_empty()
         || !is_docker && !client.saved_results.is_empty();
     let read_own_servers = |saved: &SavedResult| OwnServers::read(&saved.id.tag().to_string()).ok().flatten();
-    if let Some(OwnServers::Known(servers)) = client.saved_results.iter().find_map(read_own_servers)
+    if let Some(OwnServers::Known(servers) | OwnServers::Pending(servers)) =
+        client.saved_results.iter().find_map(read_own_servers)
         && !servers.is_empty()
     {
         let own = |address| upstream(address, lookup.prober.is_host_address(address), Setting::Container);
