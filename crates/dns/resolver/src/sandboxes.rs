@@ -348,7 +348,7 @@ impl Sandboxes {
             let location = SocketLocation::Sandbox(Rc::clone(&services));
             let handler = Handler::new(location, networks, &self.networks, &self.upstream);
             if podman::is_podmans(file) {
-                handler.resolv_conf.get_or_init(|| ContainerResolvConf::new(file.inode));
+                handler.resolv_conf.get_or_init(|| ContainerResolvConf::new(file));
             }
             let sandbox = ServedSandbox::new(file, &path, redirection, handler, services, &mut self.inherited)?;
             self.served.insert(file.inode, ServedSandbox { address_follower, ..sandbox });

@@ -46,9 +46,7 @@ impl Sender<'_> {
             Self::AtGateway(_) => Vec::new(),
         }
     }
-}
 
-impl Sender<'_> {
     /// Whether the sender was connected to `network` with the option `preferLocal`. The option belongs to the
     /// attachment, because Docker and podman may share an overlay and differ in it.
     fn prefers_local(self, network: &NetworkIndex) -> bool {

@@ -11,7 +11,7 @@ use resolver_client::OwnServers;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a container's queries are held, from the first one on. Clients give up after five seconds.
-const MAX_HOLD: Duration = Duration::from_secs(3);
+const MAX_HOLD: Duration = Duration::from_secs(4);
 
 /// Reads one container's servers, and limits how long its queries wait for them.
 #[derive(Debug, Default)]
@@ -24,7 +24,10 @@ impl OwnServersReader {
     pub(super) fn read(&self, tags: &[String]) -> Result<Option<Vec<IpAddr>>, KernelError> {
         for tag in tags {
             match OwnServers::read(tag)? {
-                Some(OwnServers::Known(servers)) => return Ok(Some(servers)),
+                Some(OwnServers::Known(servers)) => {
+                    self.held_since.set(None);
+                    return Ok(Some(servers));
+                }
                 Some(OwnServers::Pending(assumed)) => {
                     let held_since = self.held_since.get().unwrap_or_else(Instant::now);
                     self.held_since.set(Some(held_since));
@@ -33,6 +36,7 @@ impl OwnServersReader {
                 None => {}
             }
         }
+        self.held_since.set(None);
         Ok(Some(Vec::new()))
     }
 }

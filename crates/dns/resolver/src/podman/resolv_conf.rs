@@ -10,9 +10,9 @@ use std::net::IpAddr;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
 
-use engine_client::podman::internals::{Conmon, Conmons};
+use engine_client::podman::internals::{Conmon, Conmons, is_build_netns};
 use nix::libc::O_NONBLOCK;
-use resolver_client::ResolvConf;
+use resolver_client::{ResolvConf, SandboxFile};
 
 /// The most bytes that are read. The container can write to the file.
 const MAX_LENGTH: u64 = 16 << 10;
@@ -22,17 +22,22 @@ const MAX_LENGTH: u64 = 16 << 10;
 pub(crate) struct ContainerResolvConf {
     /// The inode of the container's network namespace.
     netns: u64,
+    is_build_step: bool,
     /// The file on the host. The search for it reads all processes, so it runs only once.
     path: OnceCell<Option<PathBuf>>,
 }
 
 impl ContainerResolvConf {
-    pub(crate) const fn new(netns: u64) -> Self {
-        Self { netns, path: OnceCell::new() }
+    pub(crate) fn new(sandbox: &SandboxFile) -> Self {
+        Self { netns: sandbox.inode, is_build_step: is_build_netns(&sandbox.path), path: OnceCell::new() }
     }
 
     /// Returns the servers in the file, or `None` if they are unknown.
     pub(crate) fn read_servers(&self) -> Option<Vec<IpAddr>> {
+        // A build step has no conmon, and gets only the servers of its networks.
+        if self.is_build_step {
+            return Some(Vec::new());
+        }
         let path = self.path.get_or_init(|| self.find_path()).as_ref()?;
         let file = File::options().read(true).custom_flags(O_NONBLOCK).open(path).ok()?;
         let mut text = String::new();
