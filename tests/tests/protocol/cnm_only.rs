@@ -69,7 +69,7 @@ fn a_whole_network_file_is_refused_with_a_command_that_selects_an_entry() {
 fn a_plugin_that_misses_no_key_takes_a_whole_network_file() {
     let host = Host::new();
     let one = host.sandbox("one");
-    let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
+    let portmap = json!({"type": "portmap", "cniVersion": "1.0.0", "capabilities": {"portMappings": true}});
     let bridge = Conf::bridge("web").subnet("10.1.2.0/24");
     let entry: serde_json::Value = serde_json::from_slice(&bridge.bytes()).unwrap();
     let file = json!({"cniVersion": "1.0.0", "name": "web", "plugins": [entry, portmap]});

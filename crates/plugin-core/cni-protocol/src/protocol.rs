@@ -182,14 +182,20 @@ fn read_request(environment: Environment, stdin: &mut dyn FnMut() -> io::Result<
 /// Fails if the configuration is a whole `.conflist`, whose keys the plugin `name` would miss. It misses none if its
 /// entry has only the keys that are meant for the runtime.
 fn refuse_plugin_list(conf: &Node<'_>, name: &str) -> Result<(), Error> {
+    const RUNTIME_KEYS: [&str; 4] = ["type", "capabilities", "name", "cniVersion"];
     if conf.get("type")?.is_some() || conf.get("plugins")?.is_none() {
         return Ok(());
     }
+    let mut is_listed = false;
+    let mut has_settings = false;
     for entry in conf.list("plugins")? {
-        let has_settings = entry.entries()?.iter().any(|(key, _)| !matches!(*key, "type" | "capabilities"));
-        if entry.string("type")? == Some(name) && !has_settings {
-            return Ok(());
+        if entry.string("type")? == Some(name) {
+            is_listed = true;
+            has_settings |= entry.entries()?.iter().any(|(key, _)| !RUNTIME_KEYS.contains(key));
         }
+    }
+    if is_listed && !has_settings {
+        return Ok(());
     }
     let msg = "stdin has a whole network file (.conflist), but a plugin expects one entry of its list `plugins`";
     Err(Error::config(msg).with_details(
