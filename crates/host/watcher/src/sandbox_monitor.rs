@@ -2,8 +2,8 @@
 //!
 //! cnm has four kinds of rules in a sandbox. The `dns_redirection` rules redirect the container's DNS queries, the
 //! `service_table` translates virtual addresses, the `ingress_target` rules let the container serve an ingress port,
-//! and the `response_table` let a UDP port answer. A container deletes them by accident if it runs
-//! `nft flush ruleset` for its own firewall.
+//! and the `response_sources` and `client_marks` route a port's responses. A container deletes them by accident if it
+//! runs `nft flush ruleset` for its own firewall.
 //!
 //! One netlink socket on the host receives the nftables notifications of all sandboxes that have a netns ID.
 
@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd};
 
 use dns_tables::SANDBOX_TABLES;
-use netfilter::{NFTABLES_GROUP, ingress_target, response_table};
+use netfilter::{NFTABLES_GROUP, client_marks, ingress_target, response_sources};
 use netlink::Netlink;
 use nf_tables::wire::{Event, Notification};
 use nix::libc::ENOBUFS;
@@ -86,7 +86,8 @@ impl SandboxMonitor {
                 | Event::ElementsDeleted { .. }
                     if SANDBOX_TABLES.contains(&table.as_str())
                         || table.starts_with(ingress_target::TABLE_PREFIX)
-                        || table == response_table::TABLE.name =>
+                        || table == response_sources::TABLE.name
+                        || table == client_marks::TABLE.name =>
                 {
                     damaged.insert(netns_id);
                 }

@@ -3,6 +3,7 @@
 //! Callers pass intents (`model::Intent`). This crate turns them into rules, and never reads a network's configuration.
 //! `docs/reference/firewall-rules.md` describes the rules.
 
+pub mod client_marks;
 mod conntrack;
 mod errors;
 mod firewall;
@@ -12,7 +13,7 @@ mod iptables;
 mod monitor;
 mod nftables;
 mod redirection;
-pub mod response_table;
+pub mod response_sources;
 #[cfg(test)]
 mod testing;
 mod upgrade;

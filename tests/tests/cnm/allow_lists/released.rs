@@ -161,6 +161,7 @@ fn the_upgrade_from_0_7_0_prints_one_command_for_the_containers_of_a_network() {
 
     let printed = site.cnm("upgrade --from 0.7.0");
 
+    assert!(printed.contains("had different lists"), "{printed}");
     assert!(printed.contains("also restricts the ports of public."), "{printed}");
     let commands = Vec::from_iter(printed.lines().filter_map(|line| line.strip_prefix("  cnm ")));
     let [command] = commands[..] else { panic!("{printed}") };

@@ -43,7 +43,7 @@ fn connect_without_plan(host: &TestHost) -> Sandbox {
 }
 
 /// `connect` runs a command line of cnm, which moves the port to the second network.
-fn assert_moved_port_stays(connect: impl Fn(&TestHost, &str), first_command: &str) {
+fn assert_moved_port_stays(connect: impl Fn(&TestHost, &str), damage: &str, first_command: &str) {
     let host = TestHost::new();
     let lan = Lan::new(&host);
     write_network_files(&host);
@@ -51,6 +51,7 @@ fn assert_moved_port_stays(connect: impl Fn(&TestHost, &str), first_command: &st
     connect(&host, "connect n1 web -p 8080:80");
     connect(&host, "connect n2 web -p 8080:80 --gw-priority 1");
     let _listener = web.enter(|| TcpListener::bind("10.7.2.2:80")).unwrap();
+    host.run(damage);
     host.cnm(first_command);
 
     for command in ["repair", "upgrade"] {
@@ -62,7 +63,22 @@ fn assert_moved_port_stays(connect: impl Fn(&TestHost, &str), first_command: &st
 
 #[test]
 fn a_port_that_cnm_has_moved_stays_there_after_a_flush() {
-    assert_moved_port_stays(|host, line| drop(host.cnm(line)), "ls");
+    assert_moved_port_stays(|host, line| drop(host.cnm(line)), "true", "ls");
+}
+
+#[test]
+fn a_port_stays_at_the_ipv4_gateway_if_ipv6_has_another_one() {
+    let host = TestHost::new();
+    let lan = Lan::new(&host);
+    let web = host.sandbox("web");
+    for (number, creation, connection) in [(1, "--ipv6", ""), (2, "--ipv6", ""), (3, "", "--gw-priority 1")] {
+        host.cnm(&format!("network create --subnet 10.7.{number}.0/24 {creation} n{number}"));
+        host.cnm(&format!("connect n{number} web -p 8080:80 {connection}"));
+    }
+    let _listener = web.enter(|| TcpListener::bind("10.7.3.2:80")).unwrap();
+    host.run("nft flush ruleset");
+    host.cnm("repair");
+    lan.station.enter(|| TcpStream::connect(PORT)).unwrap();
 }
 
 mod released {
@@ -71,7 +87,9 @@ mod released {
     #[test]
     fn a_port_that_0_8_0_has_moved_stays_there_after_the_upgrade_and_a_flush() {
         let released = Plugins::released("0.8.0");
-        assert_moved_port_stays(|host, line| drop(host.run_released_cnm(&released, line)), "upgrade");
+        for damage in ["true", "nft flush ruleset"] {
+            assert_moved_port_stays(|host, line| drop(host.run_released_cnm(&released, line)), damage, "upgrade");
+        }
     }
 }
 

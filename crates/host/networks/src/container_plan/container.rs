@@ -11,8 +11,8 @@ use cni_runtime::sandbox::{Sandbox, without_var};
 use linux::Linux;
 use model::errno::{EAFNOSUPPORT, EOPNOTSUPP};
 use model::{Change, Family, Kernel, LinkName, Mac, Netns, Protocol, Route};
-use netfilter::HostFirewall;
-use netfilter::response_table::{ResponseSource, can_rewrite_sources};
+use netfilter::client_marks::Server;
+use netfilter::{HostFirewall, response_sources};
 
 use super::attachment::{Attachment, HostPort, Reach};
 use super::plan::{DefaultRoute, Plan, Ranking, plan};
@@ -37,6 +37,8 @@ pub enum Comparison {
     /// A published port has never had its response routes (policy routing for its responses), because another runtime
     /// or an earlier release has connected the container. That is no drift, and the port may answer.
     Incomplete(Error),
+    /// The response routes lack the marks of their clients. Most clients get an answer.
+    Unmarked(Error),
     /// Something has changed.
     Different(Error),
 }
@@ -151,16 +153,17 @@ impl<'a> Container<'a> {
         let existing = self.find_response_routes(&plan)?;
         let needed = self.list_needed_response_routes(&plan, &misdirected);
         let wanted = self.read_routed_addresses(&(&existing | &needed))?;
-        if response_routes::are_intact(&mut self.kernel, &wanted)? {
+        let are_routes_intact = response_routes::are_intact(&mut self.kernel, &wanted)?;
+        if are_routes_intact && response_routes::are_marks_intact(&mut self.kernel, &wanted)? {
             return Ok(Comparison::Intact);
         }
         let Some(&(index, _)) = needed.first().or(existing.first()) else {
             // Only the rules of a network that the container has left remain, and match no packet.
             return Ok(Comparison::Intact);
         };
-        if response_routes::have_old_rules(&mut self.kernel)? {
+        if are_routes_intact || response_routes::have_old_rules(&mut self.kernel)? {
             let msg = format!("the responses of the ports in {} ignore the container's own routes", self.name(index));
-            return Ok(Comparison::Incomplete(Error::new(Code::DRIFT, msg)));
+            return Ok(Comparison::Unmarked(Error::new(Code::DRIFT, msg)));
         }
         let msg = format!("the responses of the ports in {} can leave by another network", self.name(index));
         let difference = Error::new(Code::DRIFT, msg);
@@ -178,29 +181,33 @@ impl<'a> Container<'a> {
         self.compare_gateways(&plan(&self.attachments, &self.routes, ranking)).is_some()
     }
 
-    /// Whether a port has left its planned network, although [`Container::save_port_order`] has seen it there.
+    /// Whether a port has left its planned network, whose saved result is the older one.
     pub fn has_displaced_port(&self) -> Result<bool, Error> {
         let plan = plan(&self.attachments, &self.routes, Ranking::Unchanged);
-        let saved_at = |index: usize| self.runtime.cache.saved_at(self.endpoints[index].0);
-        let is_displaced = |wrong: &SharedPort| saved_at(plan.ports[&wrong.port].target()) < saved_at(wrong.target);
-        Ok(self.find_misdirected_ports(&plan)?.iter().any(is_displaced))
-    }
-
-    /// Makes the saved result of a shared port's network the container's oldest. A repair publishes that one first.
-    pub fn save_port_order(&self) -> Result<(), Error> {
-        let ports = self.read_shared_ports(&plan(&self.attachments, &self.routes, Ranking::Unchanged))?;
-        if ports.is_empty() {
-            return Ok(());
-        }
-        let mut publishers = Vec::new();
-        for (index, &(saved, _)) in self.endpoints.iter().enumerate() {
-            if !self.attachments[index].ports.is_empty() {
-                let gets_no_port = ports.iter().all(|port| port.target != index);
-                publishers.push((gets_no_port, self.runtime.cache.try_saved_at(saved)?, saved));
+        let saved_at = |index: usize| self.runtime.cache.try_saved_at(self.endpoints[index].0);
+        for SharedPort { port, target } in self.find_misdirected_ports(&plan)? {
+            if saved_at(plan.ports[&port].target())? < saved_at(target)? {
+                return Ok(true);
             }
         }
-        publishers.sort_by_key(|&(gets_no_port, saved_at, _)| (gets_no_port, saved_at));
-        self.runtime.cache.order_by_age(&Vec::from_iter(publishers.into_iter().map(|(.., saved)| saved)))
+        Ok(false)
+    }
+
+    /// COMPAT(0.8.0): saves the order of the ports if that release may have moved them.
+    pub fn take_over_port_order(&mut self) -> Result<(), Error> {
+        let plan = plan(&self.attachments, &self.routes, Ranking::Unchanged);
+        // After a flush, only the response routes show that the container has had a plan.
+        let is_known = !self.read_shared_ports(&plan)?.is_empty() || response_routes::have_old_rules(&mut self.kernel)?;
+        if is_known && self.find_misdirected_ports(&plan)?.is_empty() { self.save_port_order(&plan) } else { Ok(()) }
+    }
+
+    /// Orders the ages of the saved results like the plan's ports. A repair publishes the oldest one first.
+    fn save_port_order(&self, plan: &Plan) -> Result<(), Error> {
+        let shares_port = |index: &&usize| {
+            plan.ports.values().any(|port| port.publishers.len() > 1 && port.publishers.contains(index))
+        };
+        let publishers = plan.port_order.iter().filter(shares_port).map(|&index| self.endpoints[index].0);
+        self.runtime.cache.order_by_age(&Vec::from_iter(publishers))
     }
 
     /// Gives the container its planned default routes, and makes its ports answer.
@@ -214,7 +221,10 @@ impl<'a> Container<'a> {
             Err(error) if matches!(error.errno, EOPNOTSUPP | EAFNOSUPPORT) => self
                 .runtime
                 .warn(format!("published ports may not answer, because this kernel lacks policy routing: {error}")),
-            restored => restored?,
+            Err(error) => return Err(error.into()),
+            Ok(()) => response_routes::restore_marks(&mut self.kernel, &routed).unwrap_or_else(|error| {
+                self.runtime.warn(format!("published ports may not answer clients behind a VPN: {error}"));
+            }),
         }
 
         self.set_metrics(&plan)?;
@@ -228,7 +238,7 @@ impl<'a> Container<'a> {
                 publish_again(self.runtime, self.endpoints[index].0)?;
             }
         }
-        self.save_port_order()
+        self.save_port_order(&plan)
     }
 
     /// Returns the first of `ports` that cannot answer in the network that it leads to, even with response routes.
@@ -237,7 +247,7 @@ impl<'a> Container<'a> {
             let SharedPort { port, target } = *shared;
             if self.attachments[target].is_internal
                 || !plan.has_default_route(target, port.family)
-                || port.protocol == Protocol::Udp && !self.kernel.run_in_sandbox(can_rewrite_sources)??
+                || port.protocol == Protocol::Udp && !self.kernel.run_in_sandbox(response_sources::is_supported)??
             {
                 return Ok(Some(shared));
             }
@@ -357,15 +367,15 @@ impl<'a> Container<'a> {
         let public_ports =
             || attachment.ports.iter().filter(|port| port.host_port.family == family && port.host_port.is_public());
         let udp_ports = public_ports().filter(|port| port.host_port.protocol == Protocol::Udp);
-        let source = ResponseSource {
+        let server = Server {
             link: saved.id.ifname.clone(),
-            address: address.addr(),
-            subnet: address.trunc(),
-            gateway_mac,
+            address,
             ports: public_ports().map(|port| port.container_port).collect(),
-            udp_ports: udp_ports.map(|port| port.container_port).collect(),
+            gateway_mac,
+            host_mark: response_routes::table_of(link),
         };
-        Some(RoutedAddress { link, source, routes: attachment.routes.clone() })
+        let udp_ports = udp_ports.map(|port| port.container_port).collect();
+        Some(RoutedAddress { link, server, udp_ports, routes: attachment.routes.clone() })
     }
 
     fn find_misdirected_ports(&self, plan: &Plan) -> Result<Vec<SharedPort>, Error> {

@@ -3,7 +3,7 @@
 //!
 //! Each range of ports gets a rule like `from 10.89.0.2 sport 80 lookup TABLE`, and the table gets a copy of the
 //! network's routes. The container's own connections have other ports, and so follow the routes that it may have set
-//! for a VPN. So do the responses that [`response_table`] marks, because their client has not come through the host.
+//! for a VPN. So do the responses that [`client_marks`] marks, because their client has not come through the host.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,7 +11,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use linux::Linux;
 use model::{Change, Family, Kernel, KernelError, LinkName, Mac, Netns, Route, SourceRule};
-use netfilter::response_table::{self, DIRECT_CLIENT_MARK, ResponseSource};
+use netfilter::client_marks::{self, DIRECT_CLIENT_MARK, Server};
+use netfilter::response_sources::{self, ResponseSource};
 
 /// The upper bits of a table's number, by which cnm recognises its rules. The lower bits are the interface's index.
 const TABLE_BASE: u32 = 0x3C90_0000;
@@ -23,12 +24,17 @@ pub(super) const TABLE_MAIN: u32 = 254;
 pub(super) struct RoutedAddress {
     /// The interface's index.
     pub(super) link: u32,
-    pub(super) source: ResponseSource,
+    pub(super) server: Server,
+    pub(super) udp_ports: BTreeSet<u16>,
     /// The destinations of the network's routes, other than its subnets and the default route.
     pub(super) routes: Vec<IpNet>,
 }
 
 impl RoutedAddress {
+    fn ip(&self) -> IpAddr {
+        self.server.address.addr()
+    }
+
     const fn table(&self) -> u32 {
         table_of(self.link)
     }
@@ -36,14 +42,14 @@ impl RoutedAddress {
     /// Returns a rule for each range of consecutive ports. The kernel rejects ranges that include port 65535.
     fn rules(&self) -> Vec<SourceRule> {
         let mut ranges: Vec<(u16, u16)> = Vec::new();
-        for &port in self.source.ports.range(1..u16::MAX) {
+        for &port in self.server.ports.range(1..u16::MAX) {
             match ranges.last_mut() {
                 Some((_, last)) if *last + 1 == port => *last = port,
                 _ => ranges.push((port, port)),
             }
         }
         let rule = |ports| SourceRule {
-            source: self.source.address,
+            source: self.ip(),
             ports: Some(ports),
             skipped_marks: DIRECT_CLIENT_MARK,
             table: self.table(),
@@ -55,16 +61,16 @@ impl RoutedAddress {
     pub(super) fn exists(&self, kernel: &mut Linux) -> Result<bool, KernelError> {
         let has_rule = kernel.port_rules()?.iter().any(|rule| self.is_for(rule));
         let routes = kernel.routes(Netns::Sandbox, self.link)?;
-        Ok(has_rule || routes.iter().any(|route| is_in_table(route, self.table(), self.source.address)))
+        Ok(has_rule || routes.iter().any(|route| is_in_table(route, self.table(), self.ip())))
     }
 
     fn is_for(&self, rule: &SourceRule) -> bool {
-        rule.source == self.source.address && rule.table == self.table()
+        rule.source == self.ip() && rule.table == self.table()
     }
 
     /// Returns the network's routes that the table lacks. The container's own routes are not copied.
     fn list_missing_routes(&self, kernel: &mut Linux) -> Result<Vec<Route>, KernelError> {
-        let address = self.source.address;
+        let address = self.ip();
         let routes = kernel.routes(Netns::Sandbox, self.link)?;
         let originals = Vec::from_iter(routes.iter().filter(|route| is_in_table(route, TABLE_MAIN, address)));
         let gateway = originals.iter().find(|route| route.dst.prefix_len() == 0).and_then(|route| route.gateway);
@@ -85,7 +91,7 @@ impl RoutedAddress {
     }
 }
 
-const fn table_of(link: u32) -> u32 {
+pub(super) const fn table_of(link: u32) -> u32 {
     TABLE_BASE | link & INDEX_MASK
 }
 
@@ -104,7 +110,8 @@ pub(super) fn find_gateway_mac(kernel: &mut Linux, link: u32, family: Family) ->
     let gateway = copy.or(original).and_then(|route| route.gateway);
 
     let mut owners = kernel.all_addresses(Netns::Host)?;
-    owners.retain(|(_, address)| Some(address.addr()) == gateway);
+    // With `ptp`, the gateway is a single address on each container's veth, which has no other sender.
+    owners.retain(|(_, address)| Some(address.addr()) == gateway && address.prefix_len() < address.max_prefix_len());
     let [(owner, _)] = owners[..] else { return Ok(None) };
     Ok(kernel.link(Netns::Host, &LinkName::Index(owner))?.and_then(|link| link.mac))
 }
@@ -113,7 +120,7 @@ pub(super) fn find_gateway_mac(kernel: &mut Linux, link: u32, family: Family) ->
 pub(super) fn are_intact(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<bool, KernelError> {
     let sources = list_sources(addresses);
     Ok(plan_changes(kernel, addresses)?.is_empty()
-        && kernel.run_in_sandbox(|| response_table::is_intact(&sources))??)
+        && kernel.run_in_sandbox(|| response_sources::are_intact(&sources))??)
 }
 
 /// COMPAT(0.8.0): whether the container has the rules of that release, which also take the responses to direct clients.
@@ -126,11 +133,49 @@ pub(super) fn restore(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result
     let changes = plan_changes(kernel, addresses)?;
     kernel.apply(Netns::Sandbox, &changes).into_iter().collect::<Result<(), _>>()?;
     let sources = list_sources(addresses);
-    kernel.run_in_sandbox(|| response_table::restore(&sources))?
+    kernel.run_in_sandbox(|| response_sources::restore(&sources))?
 }
 
 fn list_sources(addresses: &[RoutedAddress]) -> Vec<ResponseSource> {
-    addresses.iter().map(|address| address.source.clone()).filter(|source| !source.ports.is_empty()).collect()
+    let to_source = |address: &RoutedAddress| ResponseSource {
+        link: address.server.link.clone(),
+        address: address.ip(),
+        ports: address.udp_ports.clone(),
+    };
+    addresses.iter().filter(|address| !address.udp_ports.is_empty()).map(to_source).collect()
+}
+
+/// Whether [`restore_marks`] would change nothing.
+pub(super) fn are_marks_intact(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<bool, KernelError> {
+    let servers = list_servers(addresses);
+    Ok(list_mark_rules(kernel)? == list_host_marks(&servers)
+        && kernel.run_in_sandbox(|| client_marks::are_intact(&servers))??)
+}
+
+/// Restores the rules that mark the clients of `addresses`, and that route by these marks.
+pub(super) fn restore_marks(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<(), KernelError> {
+    let servers = list_servers(addresses);
+    let existing = list_mark_rules(kernel)?;
+    let wanted = list_host_marks(&servers);
+    existing.difference(&wanted).try_for_each(|&table| kernel.delete_mark_rule(table))?;
+    wanted.difference(&existing).try_for_each(|&table| kernel.add_mark_rule(table))?;
+    kernel.run_in_sandbox(|| client_marks::restore(&servers))??;
+    if !wanted.is_empty() {
+        kernel.set_sysctl(Netns::Sandbox, "net/ipv4/tcp_fwmark_accept", "1")?;
+    }
+    Ok(())
+}
+
+fn list_servers(addresses: &[RoutedAddress]) -> Vec<Server> {
+    addresses.iter().map(|address| address.server.clone()).filter(|server| !server.ports.is_empty()).collect()
+}
+
+fn list_host_marks(servers: &[Server]) -> BTreeSet<u32> {
+    servers.iter().filter(|server| server.address.addr().is_ipv4()).map(|server| server.host_mark).collect()
+}
+
+fn list_mark_rules(kernel: &mut Linux) -> Result<BTreeSet<u32>, KernelError> {
+    Ok(kernel.mark_rules()?.into_iter().filter(|table| table & !INDEX_MASK == TABLE_BASE).collect())
 }
 
 /// Lists cnm's rules for ports.
@@ -144,7 +189,7 @@ fn plan_changes(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<Vec<C
     let mut changes = Vec::new();
     for address in addresses {
         // `ingress`, or the container itself, already routes all packets of this address.
-        if kernel.source_rules()?.iter().any(|other| other.source == address.source.address) {
+        if kernel.source_rules()?.iter().any(|other| other.source == address.ip()) {
             unwanted.retain(|rule| !address.is_for(rule));
             continue;
         }

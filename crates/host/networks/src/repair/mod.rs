@@ -103,7 +103,7 @@ pub fn repair_attachments(
     // Find these networks before repairing anything. Once one container is repaired, its whole network looks converted.
     let outdated = if mode == RepairMode::Differences { outdated_networks(saved_results) } else { HashSet::new() };
 
-    let plans = Plans::find(runtime, saved_results, host_results, mode);
+    let plans = Plans::prepare(runtime, saved_results, host_results, mode);
 
     // If several containers ask for the same host port, only one of them gets the port's connections. That must be the
     // oldest container, so it has to be repaired first. The newer ones (`later_publishers`) are left out of `order`,

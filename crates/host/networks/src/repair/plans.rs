@@ -30,7 +30,8 @@ struct PlannedContainer<'a> {
 
 impl<'a> Plans<'a> {
     /// Finds the containers of `saved_results`, before they are repaired. `host_results` has their other attachments.
-    pub(super) fn find(
+    /// In an upgrade, also saves the order of their ports.
+    pub(super) fn prepare(
         runtime: &'a Runtime,
         saved_results: &[SavedResult],
         host_results: &'a [SavedResult],
@@ -50,10 +51,9 @@ impl<'a> Plans<'a> {
                 RepairMode::DryRun | RepairMode::HostOnly => None,
                 RepairMode::Differences | RepairMode::Everything => match Container::read(runtime, &saved_results) {
                     Ok(None) => continue,
-                    Ok(Some(container)) => {
-                        // COMPAT(0.8.0): that release moves ports without saving their order.
+                    Ok(Some(mut container)) => {
                         if mode == RepairMode::Everything {
-                            container.save_port_order().unwrap_or_else(|error| runtime.warn(error));
+                            container.take_over_port_order().unwrap_or_else(|error| runtime.warn(error));
                         }
                         Some(container.count_default_routes())
                     }
@@ -132,12 +132,14 @@ impl<'a> Plans<'a> {
         Ok(match container.compare(self.ranking())? {
             Comparison::Intact => None,
             // `cnm status` has its own warning.
-            Comparison::Incomplete(_) if self.mode == RepairMode::DryRun => None,
+            Comparison::Incomplete(_) | Comparison::Unmarked(_) if self.mode == RepairMode::DryRun => None,
             // The watcher adds response routes only in place of moving a port.
             Comparison::Incomplete(_) if self.mode == RepairMode::HostOnly && !container.has_misdirected_port()? => {
                 None
             }
-            Comparison::Incomplete(difference) | Comparison::Different(difference) => Some(difference),
+            Comparison::Incomplete(difference)
+            | Comparison::Unmarked(difference)
+            | Comparison::Different(difference) => Some(difference),
         })
     }
 

@@ -65,7 +65,15 @@ fn advise_update(network: &str, containers: &PortsByContainer, saved_results: &[
     if !others.is_empty() {
         lines.push(format!("The following command also restricts the ports of {}.", others.join(", ")));
     }
-    let option = format_option(containers.values().flatten());
+    let ports = Vec::from_iter(containers.values().flatten());
+    if ports.iter().any(|port| port.former_list != ports[0].former_list) {
+        lines.push(
+            "These ports had different lists, and the command admits only the clients that are in all of them. To keep \
+             the others, give each container a network of its own."
+                .to_owned(),
+        );
+    }
+    let option = format_option(ports.into_iter());
     lines.push(format!("To close them for all containers of {network}:\n  cnm network update {network} -o {option}"));
     lines.join("\n")
 }

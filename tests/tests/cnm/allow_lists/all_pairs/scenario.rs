@@ -81,7 +81,9 @@ impl Case {
             ["ip rule", "ip -6 rule", "ip route show table all", "nft list tables"].map(|line| scenario.app.run(line));
         // The numbers of cnm's routing tables begin with 101.
         assert!(
-            ["lookup 101", "table 101", "cnm-responses"].iter().all(|word| !state.concat().contains(word)),
+            ["lookup 101", "table 101", "cnm-responses", "cnm-clients"]
+                .iter()
+                .all(|word| !state.concat().contains(word)),
             "{state:#?}"
         );
     }
