@@ -95,7 +95,7 @@ impl Request {
     pub fn requested_addresses(&self) -> Result<Vec<IpAddr>, Error> {
         let mut addresses = Vec::new();
         let arguments = self.cni_args(&["IP"])?;
-        if let Some(text) = arguments.get("IP") {
+        if let Some(text) = arguments.get("IP").filter(|text| !text.is_empty()) {
             addresses.push(parse_ip_or_cidr(text).ok_or_else(|| {
                 let msg = format!("ARGS: error parsing value of pair \"IP={text}\": invalid IP address {text}");
                 Error::new(Code::InvalidEnvironment, msg)

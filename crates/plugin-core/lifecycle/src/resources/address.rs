@@ -213,7 +213,8 @@ fn check_prefix_route(session: &mut Session<'_>, name: &str, index: u32, net: Ip
     Err(missing(format!("route {} on {name} on the host", net.trunc())))
 }
 
-fn is_link_local(net: IpNet) -> bool {
+/// Whether `net` is one of the addresses that `Kernel::addresses` omits.
+pub(crate) fn is_link_local(net: IpNet) -> bool {
     matches!(net.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 

@@ -9,10 +9,10 @@ use std::collections::HashSet;
 use std::fmt::Display;
 
 use cni_protocol::{Code, Error};
-use model::errno::ENOENT;
+use model::errno::{EACCES, ENOENT};
 use model::{
     AttachmentId, Attributes, Kernel, KernelError, KernelNames, Link, LinkName, Netns, OwnerTag, SavedAttributes,
-    Tuning,
+    Tuning, is_same_sysctl_value,
 };
 
 use crate::errors::Failures;
@@ -127,9 +127,12 @@ pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
         ))
     };
     for (key, wanted) in &tuning.variables {
-        let actual = kernel.sysctl(Netns::Sandbox, key)?.unwrap_or_else(|| "missing".into());
-        // Compare word by word: the kernel prints a sysctl's values with tabs, even if they were written with spaces.
-        if !actual.split_whitespace().eq(wanted.split_whitespace()) {
+        let actual = match kernel.sysctl(Netns::Sandbox, key) {
+            // Some sysctls, like `route/flush`, can only be written.
+            Err(error) if error.errno == EACCES => continue,
+            read => read?.unwrap_or_else(|| "missing".into()),
+        };
+        if !is_same_sysctl_value(wanted, &actual) {
             return differs(format!("configured value of /proc/sys/{key}"), wanted, &actual);
         }
     }

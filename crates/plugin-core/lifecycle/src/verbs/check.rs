@@ -122,7 +122,7 @@ impl<D: Driver> Verbs<'_, D> {
 
 fn check_addresses(session: &mut Session<'_>, attachment: &AttachmentId, previous: &AddResult) -> Result<(), Error> {
     let mut ips = addresses_of(previous, &attachment.ifname);
-    ips.retain(|ip| ip.interface.is_some());
+    ips.retain(|ip| ip.interface.is_some() && !resources::address::is_link_local(ip.address));
     if ips.is_empty() {
         return Ok(());
     }
