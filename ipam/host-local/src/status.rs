@@ -4,7 +4,9 @@
 use std::io;
 use std::path::Path;
 
+use model::LockMode;
 use nix::unistd::{AccessFlags, access};
+use system::lock::try_lock_file;
 
 use crate::allocate::next_free;
 use crate::error::Error;
@@ -23,7 +25,7 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
 
     let Store { files, paths, boot, find_lan_user } = store;
     // Read the index only if the network's lock is free. A process that holds the lock may be writing the index.
-    let lock = files.open(&paths.lock).ok().filter(|lock| lock.try_lock_shared().is_ok());
+    let lock = files.open(&paths.lock).ok().filter(|lock| matches!(try_lock_file(lock, LockMode::Shared), Ok(true)));
     let directory = if lock.is_some() { files.stat(&paths.directory).ok() } else { None };
     let mut index = match directory.and_then(|directory| Index::open(files, &paths.index, &directory, boot)) {
         Some(index) => index,

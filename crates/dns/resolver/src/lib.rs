@@ -49,13 +49,15 @@ mod upgrade;
 mod upstream;
 mod worker;
 
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use model::LockMode;
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use resolver_client::Directory;
+use system::lock::try_lock_file;
 use system::log;
 use system::wait::{try_wait_until, wait_until};
 use tokio::runtime::Builder;
@@ -121,11 +123,7 @@ fn retry<T>(what: &str, mut step: impl FnMut() -> io::Result<T>) -> io::Result<T
 /// Takes the lock that keeps a second resolver from running. Returns `false` if another resolver holds the lock, and
 /// does not exit in time.
 fn take_lock(file: &File) -> io::Result<bool> {
-    try_wait_until(END_TIMEOUT, LOCK_INTERVAL, || match file.try_lock() {
-        Ok(()) => Ok(true),
-        Err(TryLockError::WouldBlock) => Ok(false),
-        Err(TryLockError::Error(error)) => Err(error),
-    })
+    try_wait_until(END_TIMEOUT, LOCK_INTERVAL, || try_lock_file(file, LockMode::Exclusive))
 }
 
 fn run() -> io::Result<()> {

@@ -16,6 +16,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use fs2::FileExt;
 use model::{AttachmentId, KernelError, KernelNames, LockMode, OwnerTag, network_group};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
@@ -71,8 +72,8 @@ impl Lock {
     /// Takes the lock if it is free, or fails with `WouldBlock`.
     fn try_take(self, file: &File) -> io::Result<()> {
         match self {
-            Self::File(LockMode::Shared) => Ok(file.try_lock_shared()?),
-            Self::File(LockMode::Exclusive) => Ok(file.try_lock()?),
+            Self::File(LockMode::Shared) => FileExt::try_lock_shared(file),
+            Self::File(LockMode::Exclusive) => FileExt::try_lock_exclusive(file),
             Self::Byte(offset, mode) => lock_byte(file, offset, mode, IfHeld::Fail),
         }
     }
@@ -80,8 +81,8 @@ impl Lock {
     /// Waits for the lock. Fails with `Interrupted` if a signal arrives.
     fn wait(self, file: &File) -> io::Result<()> {
         match self {
-            Self::File(LockMode::Shared) => file.lock_shared(),
-            Self::File(LockMode::Exclusive) => file.lock(),
+            Self::File(LockMode::Shared) => FileExt::lock_shared(file),
+            Self::File(LockMode::Exclusive) => FileExt::lock_exclusive(file),
             Self::Byte(offset, mode) => lock_byte(file, offset, mode, IfHeld::Wait),
         }
     }
@@ -276,6 +277,15 @@ pub fn lock_file(file: &File) -> io::Result<()> {
     acquire(file, Lock::File(LockMode::Exclusive), timeout())
 }
 
+/// Takes an flock(2) on a file without waiting. Returns `false` if a conflicting lock is held.
+pub fn try_lock_file(file: &File, mode: LockMode) -> io::Result<bool> {
+    match Lock::File(mode).try_take(file) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 /// Locks a file that another program locks with fcntl(2), until the returned file is closed. Creates it if it is
 /// missing.
 pub fn lock_foreign_file(path: &std::path::Path) -> io::Result<File> {
@@ -392,6 +402,8 @@ fn describe_locking_process(file: &File) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use nix::fcntl::{Flock, FlockArg};
+
     use super::*;
 
     /// `overlay-agent` runs for months, and needs the lock of the DNS server again and again.
@@ -406,6 +418,18 @@ mod tests {
 
     fn create(path: &std::path::Path) -> File {
         File::options().read(true).write(true).create(true).truncate(false).open(path).unwrap()
+    }
+
+    /// Released binaries and the reference plugins call flock(2), which ignores the locks of fcntl(2).
+    #[test]
+    fn whole_file_locks_conflict_with_flock() {
+        let path = tempfile::NamedTempFile::new().unwrap();
+        let _held = Flock::lock(create(path.path()), FlockArg::LockShared).unwrap();
+        let file = create(path.path());
+        assert!(!try_lock_file(&file, LockMode::Exclusive).unwrap());
+        let error = acquire(&file, Lock::File(LockMode::Exclusive), Duration::from_millis(20)).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert!(try_lock_file(&file, LockMode::Shared).unwrap());
     }
 
     #[test]

@@ -3,13 +3,15 @@
 //! A connection carries one request and one response, each a line of JSON. Each connection has its own task, which
 //! passes the request through a [`Client`] to the [`Server`]. The agent's main loop takes the requests from there.
 
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use agent_protocol::{Request, Response};
 use anyhow::{Context, bail};
+use model::LockMode;
+use system::lock::try_lock_file;
 use system::socket::{Replace, listen};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -101,13 +103,10 @@ impl Server {
 /// Locks the file `path`. Dropping the result releases the lock.
 fn lock(path: &Path) -> anyhow::Result<File> {
     let file = File::create(path).with_context(|| format!("create {}", path.display()))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => {
-            bail!("overlay-agent is already running on this host; stop it first: systemctl stop overlay-agent")
-        }
-        Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("lock {}", path.display())),
+    if !try_lock_file(&file, LockMode::Exclusive).with_context(|| format!("lock {}", path.display()))? {
+        bail!("overlay-agent is already running on this host; stop it first: systemctl stop overlay-agent");
     }
+    Ok(file)
 }
 
 /// Creates the socket. Only root can connect to it.
