@@ -173,3 +173,6 @@ fn encode(batch: &mut Batch, change: &Change, index: u32) {
         Change::DeleteInOtherNetns(netns_id, index) => link::delete_in_other_netns(batch, *netns_id, *index),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -29,3 +29,6 @@ pub(crate) const fn family(address: IpAddr) -> u8 {
         IpAddr::V6(_) => AF_INET6,
     }
 }
+
+#[cfg(test)]
+pub(crate) mod testing;

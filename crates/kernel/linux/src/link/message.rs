@@ -285,3 +285,6 @@ fn parse_info(link: &mut Link, info: &[u8]) {
         });
     }
 }
+
+#[cfg(test)]
+mod tests;
