@@ -4,10 +4,16 @@ use std::net::IpAddr;
 
 use cnm_tests::{Conf, Host, OUTSIDE, Plugins, Sandbox, UPLINK, Watcher};
 use nix::sys::signal::Signal;
+use serde_json::json;
 
 use crate::test_host::TestHost;
 
 const CONTAINER: [&str; 2] = ["10.1.2.2", "fd00:1:2::2"];
+
+fn bridge() -> Conf {
+    let bridge = Conf::bridge("web").version("1.0.0").subnet("10.1.2.0/24").subnet("fd00:1:2::/64");
+    bridge.with("isDefaultGateway", true).with("ipMasq", true).with("hairpinMode", true)
+}
 
 /// A host with a container, and a machine that has routes to the container's subnets.
 struct Site<'a> {
@@ -28,10 +34,8 @@ impl<'a> Site<'a> {
         let outside = host.outside();
         outside.run(&format!("ip route add 10.1.2.0/24 via {}", UPLINK[0]));
         outside.run(&format!("ip route add fd00:1:2::/64 via {}", UPLINK[1]));
-        let bridge = Conf::bridge("web").version("1.0.0").subnet("10.1.2.0/24").subnet("fd00:1:2::/64");
-        let bridge = bridge.with("isDefaultGateway", true).with("ipMasq", true);
         let container = host.sandbox("one");
-        let result = host.call("ADD", &bridge, &container).with_plugins(plugins).run().result();
+        let result = host.call("ADD", &bridge(), &container).with_plugins(plugins).run().result();
         let firewall = Conf::new("firewall", "web").version("1.0.0").prev_result(&result);
         host.call("ADD", &firewall, &container).with_plugins(plugins).run().succeeds();
         Self { host, outside, container, firewall }
@@ -55,6 +59,29 @@ impl<'a> Site<'a> {
     fn mark_incoming_packets(&self, mark: &str) {
         self.host.run("nft add table inet own; add chain inet own early { type filter hook prerouting priority 0; }");
         self.host.run(&format!("nft add rule inet own early iifname eth0 meta mark set {mark}"));
+    }
+
+    /// Connects another container to the bridge, and publishes its port 80 as 8080.
+    fn connect_neighbour(&self) -> Sandbox {
+        let (neighbour, result) = self.host.attach(&bridge(), "neighbour");
+        let ports = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}]});
+        let portmap = Conf::new("portmap", "web").with("runtimeConfig", ports);
+        for conf in [portmap, Conf::new("firewall", "web")] {
+            self.host.add(&conf.version("1.0.0").prev_result(&result), &neighbour).succeeds();
+        }
+        neighbour
+    }
+
+    /// Sets whether bridged frames pass the forward hook.
+    fn set_bridge_netfilter(&self, value: &str) {
+        self.host.set_sysctl("net/bridge/bridge-nf-call-iptables", value);
+        self.host.set_sysctl("net/bridge/bridge-nf-call-ip6tables", value);
+    }
+
+    /// Drops the packets between containers if they have a mark.
+    fn drop_marked_bridged_packets(&self) {
+        self.host.run("nft add table inet own; add chain inet own late { type filter hook forward priority 1; }");
+        self.host.run("nft add rule inet own late iifname br-web oifname br-web meta mark != 0 drop");
     }
 
     fn iptables_rules(&self) -> String {
@@ -162,6 +189,64 @@ fn a_bridged_frame_with_the_highest_ttl_is_no_response() {
 
     site.start_firewall();
     neighbour.assert_cannot_reach(CONTAINER[0]);
+}
+
+#[test]
+fn packets_between_containers_pass_without_a_mark() {
+    for bridge_netfilter in ["0", "1"] {
+        let host = Host::new();
+        let site = Site::new(&host);
+        site.set_bridge_netfilter(bridge_netfilter);
+        let neighbour = site.connect_neighbour();
+        let _server = neighbour.echo_on(80);
+        site.drop_marked_bridged_packets();
+        assert!(site.outside.query_tcp((UPLINK[0], 8080)).is_some());
+
+        site.start_firewall();
+        site.assert_only_outgoing_passes();
+        for (container, uplink) in CONTAINER.into_iter().zip(UPLINK) {
+            neighbour.assert_reaches(container);
+            for client in [&site.container, &neighbour] {
+                assert!(client.query_tcp((uplink, 8080)).is_some(), "{uplink}, {bridge_netfilter}");
+            }
+        }
+    }
+}
+
+/// A container that routes for other machines, as a VPN gateway does, sends responses from their addresses.
+#[test]
+fn a_bridged_response_from_another_subnet_passes() {
+    let host = Host::new();
+    let site = Site::new(&host);
+    site.set_bridge_netfilter("1");
+    let router = site.connect_neighbour();
+    router.run("ip addr add 10.7.0.1/32 dev lo");
+    site.container.run("ip route add 10.7.0.1 via 10.1.2.3");
+
+    site.start_firewall();
+    site.container.assert_reaches("10.7.0.1");
+}
+
+#[test]
+fn a_response_from_an_address_of_the_subnet_on_another_interface_passes() {
+    let host = Host::new();
+    let site = Site::new(&host);
+    site.outside.run("ip addr add 10.1.2.200/32 dev lo");
+    host.run(&format!("ip route add 10.1.2.200 via {}", OUTSIDE[0]));
+    site.container.run("ip route add 10.1.2.200 via 10.1.2.1");
+
+    site.start_firewall();
+    site.container.assert_reaches("10.1.2.200");
+}
+
+#[test]
+fn check_reports_a_single_missing_marking_rule() {
+    let host = Host::new();
+    let site = Site::new(&host);
+    let rules = host.run("nft --handle list chain inet cnm mark-responses");
+    let (_, handle) = rules.lines().find(|rule| rule.contains("mark set")).unwrap().rsplit_once(' ').unwrap();
+    let damage = format!("nft delete rule inet cnm mark-responses handle {handle}");
+    host.assert_check_fails_after(&damage, &site.firewall, &site.container, &["mark-responses"]);
 }
 
 #[test]
@@ -288,6 +373,39 @@ mod released {
         site.mark_incoming_packets("1");
         site.start_firewall();
         site.assert_only_outgoing_passes();
+    }
+
+    #[test]
+    fn the_upgrade_stops_marking_between_containers_and_0_8_0_takes_over_again() {
+        let released = Plugins::released("0.8.0");
+        let host = TestHost::new();
+        let site = Site::with_plugins(&host, &released);
+        site.set_bridge_netfilter("1");
+        host.check(&site.firewall, &site.container).succeeds_silently();
+        let (neighbour, result) = host.attach(&bridge(), "neighbour");
+        site.drop_marked_bridged_packets();
+        neighbour.assert_cannot_reach(CONTAINER[0]);
+
+        host.cnm("upgrade");
+        let list_rules = || host.run("nft --handle list chain inet cnm mark-responses");
+        let upgraded = list_rules();
+        host.cnm("upgrade");
+        let firewall = Conf::new("firewall", "web").version("1.0.0").prev_result(&result);
+        host.call("ADD", &firewall, &neighbour).with_plugins(&released).run().succeeds();
+        host.call("CHECK", &site.firewall, &site.container).with_plugins(&released).run().succeeds_silently();
+        assert_eq!(list_rules(), upgraded);
+
+        site.start_firewall();
+        site.assert_only_outgoing_passes();
+        CONTAINER.into_iter().for_each(|address| neighbour.assert_reaches(address));
+
+        for (firewall, container) in [(&firewall, &neighbour), (&site.firewall, &site.container)] {
+            for conf in [firewall, &bridge()] {
+                host.call("DEL", conf, container).with_plugins(&released).run().succeeds_silently();
+            }
+        }
+        host.run("nft delete table inet own");
+        assert_eq!(host.ruleset().mentions("br-web"), [""; 0]);
     }
 
     #[test]

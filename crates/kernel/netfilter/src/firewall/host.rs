@@ -26,7 +26,7 @@ use crate::nftables::ruleset::InstallFindings;
 use crate::nftables::{RequiredObjects, ruleset, upgrade};
 use crate::upgrade::accepts::upgrade_accepts;
 use crate::upgrade::deferral;
-use crate::upgrade::standby::{add_deferred_rules, complete_standby_rules, convert_to_standby};
+use crate::upgrade::standby::{add_deferred_rules, add_skip_rules, complete_standby_rules, convert_to_standby};
 use crate::upgrade::subnet_lookup::convert_to_lookups;
 
 /// Returns the host's policy routing rules.
@@ -160,11 +160,12 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// COMPAT(0.6.0): converts the accept rules of 0.5.0 and 0.6.0, which [`Self::upgrade`] does not notice.
+    /// COMPAT(0.8.0): converts the accept rules of 0.5.0 to 0.8.0, which [`Self::upgrade`] does not notice.
     pub fn upgrade_accept_rules(&mut self) -> Result<(), KernelError> {
         let Some(nft) = self.nft()? else { return Ok(()) };
         complete_standby_rules(nft)?;
-        convert_to_lookups(nft)
+        convert_to_lookups(nft)?;
+        add_skip_rules(nft)
     }
 
     /// COMPAT(0.5.0): whether [`Self::add_deferred_rules`] would add rules.

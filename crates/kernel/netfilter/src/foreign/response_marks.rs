@@ -61,6 +61,26 @@ fn element_of(accept: &ForwardAccept) -> Option<Element> {
     Some(Element { verdict, ..Element::new(chains_by_output(accept.family()), key) })
 }
 
+/// Returns all rules of a subnet.
+fn subnet_rules(accept: &ForwardAccept, responses: Responses) -> Vec<Rule> {
+    skip_rule(accept).into_iter().chain(marking_rules(accept, responses)).collect()
+}
+
+/// Returns the rule that leaves the packets between a subnet's containers unmarked, because a mark turns off VXLAN's
+/// route cache. `None` if the subnet has no interface.
+///
+/// The rule compares both the source and the input interface, like the first rule of the subnet's chain in iptables,
+/// which accepts these packets. Any other response needs its mark, even one that stays inside the bridge.
+fn skip_rule(accept: &ForwardAccept) -> Option<Rule> {
+    let may_be_to_subnet = Rule::default().address_word(Selector::daddr(accept.family()), accept.subnet);
+    let from_subnet = may_be_to_subnet.saddr(accept.subnet).iifname(accept.device.as_ref()?);
+    Some(from_subnet.verdict(Verdict::Return).comment(&accept.comment))
+}
+
+fn is_skip_rule(rule: &ListedRule) -> bool {
+    rule.verdict == Some(Verdict::Return)
+}
+
 fn marking_rules(accept: &ForwardAccept, responses: Responses) -> Vec<Rule> {
     let may_be_to_subnet = Rule::default().address_word(Selector::daddr(accept.family()), accept.subnet);
     let match_responses = |rule: Rule| {
@@ -96,18 +116,27 @@ fn has_lookup_rule(nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
     Ok(!find_in_shared_chain(nft, &lookup_rule(family).comment)?.is_empty())
 }
 
-/// Whether a subnet has the rules that its chain in iptables relies on, and packets reach them.
+/// Whether a subnet has the rules that its chain in iptables relies on, and packets reach them. The [`skip_rule`] only
+/// saves time, and may be missing.
 pub(crate) fn are_complete(nft: &mut Nft, accept: &ForwardAccept, responses: Responses) -> Result<bool, KernelError> {
     let count = marking_rules(accept, responses).len();
-    if find_in_shared_chain(nft, &accept.comment)?.len() >= count {
+    let is_marking = |rule: &&ListedRule| rule.comment == accept.comment && !is_skip_rule(rule);
+    if nft.shared_rules(INET, MARK_CHAIN)?.iter().filter(is_marking).count() >= count {
         return Ok(true);
     }
 
     let Some(element) = element_of(accept) else { return Ok(false) };
     let rules = nft.rules(INET, &chain_of(accept))?;
-    Ok(rules.iter().filter(|rule| rule.comment == accept.comment).count() >= count
+    Ok(rules.iter().filter(is_marking).count() >= count
         && exists(nft, Request::Element(&element))?
         && has_lookup_rule(nft, accept.family())?)
+}
+
+/// COMPAT(0.8.0): whether a subnet has marking rules without the [`skip_rule`], as that release writes them.
+pub(crate) fn lacks_skip_rule(nft: &mut Nft, accept: &ForwardAccept) -> Result<bool, KernelError> {
+    let mut rules = find_in_shared_chain(nft, &accept.comment)?;
+    rules.extend(nft.rules(INET, &chain_of(accept))?.into_iter().filter(|rule| rule.comment == accept.comment));
+    Ok(accept.device.is_some() && !rules.is_empty() && !rules.iter().any(is_skip_rule))
 }
 
 /// Returns the steps that replace the rules of these subnets. If the list gets too long, its subnets move to the map.
@@ -128,7 +157,7 @@ pub(crate) fn plan_replacement(
     }
 
     let mut steps = plan_rule_deletion(nft, accepts)?;
-    let rules = accepts.iter().flat_map(|accept| marking_rules(accept, responses));
+    let rules = accepts.iter().flat_map(|accept| subnet_rules(accept, responses));
     steps.extend(rules.map(|rule| Step::AddRule(INET, MARK_CHAIN.into(), rule)));
     Ok(steps)
 }
@@ -161,7 +190,7 @@ fn plan_with_map(
             steps.push(Step::EnsureChain(INET, chain.clone()));
             steps.push(Step::AddElement(element));
         }
-        let rules = marking_rules(accept, responses);
+        let rules = subnet_rules(accept, responses);
         steps.extend(rules.into_iter().map(|rule| Step::AddRule(INET, chain.clone(), rule)));
     }
     Ok(steps)

@@ -13,7 +13,7 @@ use crate::foreign::forward_accept::{
 use crate::foreign::iptables_accept::{self, Depth};
 use crate::foreign::iptables_standby::standby_responses;
 use crate::foreign::marker_chains::accepts_with_subnet_chain;
-use crate::foreign::subnet_chain;
+use crate::foreign::{response_marks, subnet_chain};
 use crate::iptables::change::ListedRule;
 use crate::iptables::nf_tables_variant::{Encoding, nft_table, to_nft};
 use crate::iptables::tables::{FILTER, Tables};
@@ -40,6 +40,25 @@ pub(crate) fn complete_standby_rules(nft: &mut Nft) -> Result<(), KernelError> {
         let subnets = accepts_with_subnet_chain(nft, family)?;
         let old = iptables_accept::with_old_standby_rules(nft, &subnets)?;
         create_rules(nft, family, &old)?;
+    }
+    Ok(())
+}
+
+/// Replaces the marking rules of cnm 0.8.0 and earlier, which also mark the packets between a subnet's containers.
+pub(crate) fn add_skip_rules(nft: &mut Nft) -> Result<(), KernelError> {
+    for family in Family::BOTH {
+        for accepts in accepts_with_subnet_chain(nft, family)?.chunks(SUBNETS_PER_TRANSACTION) {
+            nft.transact(|nft| {
+                let generation = nft.generation()?;
+                let mut old = Vec::new();
+                for accept in accepts {
+                    if response_marks::lacks_skip_rule(nft, accept)? {
+                        old.push(accept);
+                    }
+                }
+                Ok((Some(generation), response_marks::plan_replacement(nft, family, &old, standby_responses())?))
+            })?;
+        }
     }
     Ok(())
 }
