@@ -6,11 +6,11 @@ use std::net::IpAddr;
 
 use cni_protocol::json::Node;
 use cni_protocol::{Code, Dns, Error, Request};
-use model::configuration::{MAX_LINK_NAME, MacSource, is_deleting, link_name, masquerade_backend, mtu, wanted_mac};
+use model::configuration::{MAX_LINK_NAME, MacSource, any_link_name, is_deleting, masquerade_backend, mtu, wanted_mac};
 use model::interface::Dad;
 use model::keys::types::{Address, Text};
 use model::keys::{Key, bridge as keys};
-use model::{Backend, Context, Family, Inbound, Mac, VlanRange};
+use model::{Backend, Context, Family, Host, Inbound, LinkName, Mac, VlanRange};
 
 /// Where a request can specify the container's MAC address. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] = &[MacSource::Arguments, MacSource::ArgsCni, MacSource::RuntimeConfig];
@@ -132,8 +132,12 @@ impl Bridge {
             mac => mac?,
         };
 
+        let bridge = any_link_name(&conf, &keys::BRIDGE)?.unwrap_or(default_bridge);
+        let trusted = keys::TRUSTED_INTERFACES.read_strings(&conf)?;
+        let trusted = trusted.iter().map(|name| resolve_long_name(context.host, name)).collect::<Result<_, _>>()?;
+
         let network = Self {
-            bridge: link_name(&conf, &keys::BRIDGE)?.unwrap_or(default_bridge).to_owned(),
+            bridge: resolve_long_name(context.host, bridge)?,
             unmanaged: keys::UNMANAGED.read(&conf)?,
             is_gateway: default_route || keys::IS_GATEWAY.read(&conf)?,
             default_route,
@@ -144,8 +148,8 @@ impl Bridge {
                 parse_outbound_address(&conf, &keys::OUTBOUND_ADDRESS_IPV4, Family::V4)?,
                 parse_outbound_address(&conf, &keys::OUTBOUND_ADDRESS_IPV6, Family::V6)?,
             ],
-            trusted: keys::TRUSTED_INTERFACES.read_strings(&conf)?,
-            vrf: link_name(&conf, &keys::VRF)?.map(str::to_owned),
+            trusted,
+            vrf: any_link_name(&conf, &keys::VRF)?.map(str::to_owned),
             mtu: mtu(&conf, &keys::MTU)?,
             hairpin: keys::HAIRPIN_MODE.read(&conf)?,
             promisc: keys::PROMISC_MODE.read(&conf)?,
@@ -214,7 +218,14 @@ impl Bridge {
         if let Some(name) = self.trusted.iter().find(|name| cni_protocol::validate_ifname(name).is_err()) {
             return Err(conf
                 .key_error(keys::TRUSTED_INTERFACES.name, format!("no interface can have the name {name:?}"))
-                .with_details("a name has 1 to 15 bytes, without / : % and white space"));
+                .with_details(
+                    "a name has 1 to 15 bytes, without / : % and white space; a longer one must be an existing \
+                     interface's alternative name",
+                ));
+        }
+        if self.bridge.len() > MAX_LINK_NAME {
+            let expected = "expected an interface name of at most 15 bytes, or an existing bridge's alternative name";
+            return Err(conf.invalid_value(keys::BRIDGE.name, expected));
         }
         if self.gateway_device().len() > MAX_LINK_NAME {
             let what = format!(
@@ -251,6 +262,13 @@ impl Bridge {
     pub(crate) fn gateway_device(&self) -> String {
         if self.vlan == 0 { self.bridge.clone() } else { format!("{}.{}", self.bridge, self.vlan) }
     }
+}
+
+/// Replaces an alternative name of more than 15 bytes with the host link's primary name, because sysctls, routing rules
+/// and firewall rules cannot hold a long name. Returns `name` unchanged if it is short, or if no link has it.
+fn resolve_long_name(host: &dyn Host, name: &str) -> Result<String, Error> {
+    let link = if name.len() > MAX_LINK_NAME { host.link(&LinkName::Name(name.to_owned()))? } else { None };
+    Ok(link.map_or_else(|| name.to_owned(), |link| link.name))
 }
 
 fn parse_gateway_mode(conf: &Node<'_>, key: &Key<Text>) -> Result<Option<GatewayMode>, Error> {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cni_protocol::{Error, Request};
-use model::configuration::link_name;
+use model::configuration::any_link_name;
 use model::keys::host_device as keys;
 use model::{Host, Mac};
 
@@ -53,7 +53,7 @@ impl Device {
 
         let mac = keys::HWADDR.get(&conf)?;
         let directory = keys::KERNEL_PATH.get(&conf)?;
-        if let Some(name) = link_name(&conf, &keys::DEVICE)? {
+        if let Some(name) = any_link_name(&conf, &keys::DEVICE)? {
             return Ok(Self::Name(name.to_owned()));
         }
         if let Some(text) = mac {

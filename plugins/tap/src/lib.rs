@@ -4,7 +4,7 @@
 #![forbid(unsafe_code)]
 
 use cni_protocol::{AddResult, Dns, Error, Interface, Request};
-use model::configuration::{MacSource, ignore_error_on_delete, link_name, mtu, wanted_mac};
+use model::configuration::{MacSource, any_link_name, ignore_error_on_delete, mtu, wanted_mac};
 use model::interface::{announced_link_resources, assign_interface};
 use model::keys::tap as keys;
 use model::{
@@ -45,7 +45,7 @@ It also reads the common keys ipam and dns.";
                 group: ignore_error_on_delete(command, keys::GROUP.get_in(&conf, 0..=u32::MAX))?,
                 selinux_context: keys::SELINUX_CONTEXT.get(&conf)?.map(str::to_owned),
             },
-            bridge: ignore_error_on_delete(command, link_name(&conf, &keys::BRIDGE))?.map(str::to_owned),
+            bridge: ignore_error_on_delete(command, any_link_name(&conf, &keys::BRIDGE))?.map(str::to_owned),
             mac: ignore_error_on_delete(command, wanted_mac(request, MAC_SOURCES))?,
             mtu: ignore_error_on_delete(command, mtu(&conf, &keys::MTU))?,
             ipam: request.ipam_type()?.map(str::to_owned),

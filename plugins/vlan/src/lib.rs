@@ -5,7 +5,7 @@
 #![forbid(unsafe_code)]
 
 use cni_protocol::{AddResult, Dns, Error, Interface, Request};
-use model::configuration::{ignore_error_on_delete, is_deleting, link_name, mtu};
+use model::configuration::{any_link_name, ignore_error_on_delete, is_deleting, mtu};
 use model::interface::{announced_link_resources, assign_interface};
 use model::keys::vlan as keys;
 use model::{
@@ -35,7 +35,7 @@ same MAC address. Only one container per host can join each VLAN; for more, use 
         let conf = request.conf();
         let command = request.command;
         let netns = if keys::LINK_IN_CONTAINER.read(&conf)? { Netns::Sandbox } else { Netns::Host };
-        let master = ignore_error_on_delete(command, link_name(&conf, &keys::MASTER))?;
+        let master = ignore_error_on_delete(command, any_link_name(&conf, &keys::MASTER))?;
         if master.is_none() && !is_deleting(command) {
             let msg = "\"master\" field is required. It specifies the host interface name to create the VLAN for";
             return Err(Error::config(msg).with_details("set it to the name of an interface, see: ip link show"));

@@ -4,7 +4,7 @@
 #![forbid(unsafe_code)]
 
 use cni_protocol::{AddResult, Error, Request};
-use model::configuration::{ignore_error_on_delete, is_deleting, link_name};
+use model::configuration::{any_link_name, ignore_error_on_delete, is_deleting};
 use model::interface::{Dad, addresses_of, link_resources};
 use model::keys::vrf as keys;
 use model::{Adjustment, AttachmentId, Chained, Cleanup, Context, Host, KernelFeature, Need, Resource, VrfPort};
@@ -28,7 +28,7 @@ vrf: puts a container's interface into a VRF. List it after the plugin that crea
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
         let command = request.command;
-        let name = ignore_error_on_delete(command, link_name(&conf, &keys::VRF_NAME))?.map(str::to_owned);
+        let name = ignore_error_on_delete(command, any_link_name(&conf, &keys::VRF_NAME))?.map(str::to_owned);
         if name.is_none() && !is_deleting(command) {
             return Err(Error::config("configuration is expected to have a valid vrf name")
                 .with_details("set vrfname, for example to \"blue\""));

@@ -1,6 +1,6 @@
 //! `cnm status` fails exactly when a container is affected, and says what it has examined.
 
-use cnm_tests::{Conf, OUTSIDE, Sandbox, UPLINK};
+use cnm_tests::{Conf, Lan, OUTSIDE, Sandbox, UPLINK};
 use serde_json::{Value, json};
 
 use crate::repair::connect;
@@ -245,5 +245,33 @@ fn status_says_what_it_has_not_examined() {
     let text = host.cnm("status");
     for words in ["the host's routes to and from containers", "not examined: network other: 1 container has no saved"] {
         assert!(text.contains(words), "{text}");
+    }
+}
+
+#[test]
+fn networks_that_name_their_links_by_alternative_names_have_no_problem() {
+    for name in ["short", "enp130s0f0np0v11"] {
+        let host = TestHost::new();
+        let _lan = Lan::new(&host);
+        let _sandboxes = ["one", "two"].map(|name| host.sandbox(name));
+        host.run("ip link add br0 up type bridge");
+        host.run(&format!("ip link property add dev eth0 altname {name}"));
+        host.run(&format!("ip link property add dev br0 altname br-{name}"));
+        host.cnm(&format!("network create -d macvlan -o parent={name} --subnet 10.80.0.0/24 lan"));
+        let create = format!("network create --interface-name br-{name} -o allowTo=192.0.2.1");
+        host.cnm(&format!("{create} --subnet 10.81.0.0/24 web"));
+        assert!(host.cnm_error(&format!("{create} --subnet 10.82.0.0/24 again")).contains("has the bridge"));
+        host.cnm("connect lan one");
+        host.cnm("connect web two -p 8080:80");
+
+        host.cnm("network update web --add allowTo=192.0.2.2");
+        assert_no_problem(&host);
+        let status = host.cnm("status web");
+        assert!(status.contains("lists in force for web: allowTo=192.0.2.1,192.0.2.2"), "{name}: {status}");
+        assert!(host.cnm("repair").contains("2 connections are intact"));
+        host.cnm("disconnect lan one");
+        host.cnm("disconnect web two");
+        host.cnm("network rm lan web");
+        assert!(host.has_link("br0"));
     }
 }

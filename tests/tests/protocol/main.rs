@@ -6,6 +6,7 @@
 mod cnm_only;
 mod containers;
 mod environment;
+mod several_plugins;
 mod streams;
 mod versions;
 

@@ -45,7 +45,7 @@ pub fn list(
     let host = Namespace::host()?;
     let mut by_network = Vec::new();
     for network in networks {
-        let applied = netfilter::applied_allow_lists(&network.name, network.bridge_name().as_deref())?;
+        let applied = netfilter::applied_allow_lists(&network.name, network.primary_bridge_name().as_deref())?;
         let list = match applied.map_or_else(|| runtime.allow_lists(&network), Ok) {
             Ok(lists) => lists.to,
             // An invalid list counts as empty, so that all refusals are shown.

@@ -79,5 +79,5 @@ pub fn forwarding_device(network: &NetworkConfig) -> Option<String> {
         return Some("veth".into());
     }
     let conf = network.driver_conf();
-    if conf.is_gateway() && !conf.is_internal() { network.bridge_name() } else { None }
+    if conf.is_gateway() && !conf.is_internal() { network.primary_bridge_name() } else { None }
 }

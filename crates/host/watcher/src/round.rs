@@ -359,7 +359,7 @@ impl Round<'_> {
     /// The rules are compared first, because `ingress::join` connects a temporary network namespace. That is too costly
     /// to do every minute.
     fn restore_legacy_rules(&self, network: &NetworkConfig) -> Result<(), Error> {
-        let Some(bridge) = network.bridge_name() else { return Ok(()) };
+        let Some(bridge) = network.primary_bridge_name() else { return Ok(()) };
         let mut firewall = HostFirewall::new(linux::is_own_address);
         let differences = firewall.compare_legacy_accepts(&bridge)?;
         let Some(difference) = differences.first() else { return Ok(()) };

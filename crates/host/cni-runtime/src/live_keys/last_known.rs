@@ -10,7 +10,7 @@ use crate::runtime::Runtime;
 
 /// Returns the last known value of a plugin's key. `network` is the configuration of a container's ADD.
 pub(super) fn read(runtime: &Runtime, network: &NetworkConfig, plugin: &str, key: &str) -> Result<Option<Json>, Error> {
-    let bridge = network.bridge_name();
+    let bridge = network.primary_bridge_name();
     if ALLOW_LIST_KEYS.contains(&key) {
         let applied = netfilter::applied_allow_lists(&network.name, bridge.as_deref())?;
         return match applied.map_or_else(|| runtime.allow_lists(network), Ok) {
@@ -39,7 +39,7 @@ pub(crate) fn save_applied(at_add: &NetworkConfig, applied: &NetworkConfig) {
             // Ignore errors: the repair must continue even if /run is full or read-only.
             let _ = netfilter::save_applied_value(
                 &applied.name,
-                applied.bridge_name().as_deref(),
+                applied.primary_bridge_name().as_deref(),
                 key.name,
                 value.as_ref(),
             );

@@ -95,7 +95,7 @@ impl Runtime {
         let concerns_lists = ALLOW_LIST_KEYS.into_iter().any(|key| value_of(key).is_some())
             || network.has_allow_lists()
             || (!network.has_plugin(PluginKind::Firewall)
-                && netfilter::has_allow_lists(&network.name, network.bridge_name().as_deref())?);
+                && netfilter::has_allow_lists(&network.name, network.primary_bridge_name().as_deref())?);
         let mut kinds = Vec::new();
         for plugin in &network.plugins {
             kinds.push(if concerns_lists && self.is_firewall(plugin)? { PluginKind::Firewall } else { plugin.kind() });

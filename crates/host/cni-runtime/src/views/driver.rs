@@ -4,8 +4,9 @@ use std::net::IpAddr;
 
 use cni_protocol::Error;
 use cni_protocol::json::Node;
-use model::Family;
+use linux::Linux;
 use model::keys::{bridge, vxlan_overlay};
+use model::{Family, Kernel, LinkName, Netns};
 
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::plugin_kind::PluginKind;
@@ -52,6 +53,14 @@ impl NetworkConfig {
             _ => return None,
         };
         Some(conf.bridge().map_or(default, str::to_owned))
+    }
+
+    /// Returns the name that the network's bridge has in firewall rules and their state files. It differs from
+    /// [`Self::bridge_name`] if that is an alternative name, and the bridge can be looked up.
+    pub fn primary_bridge_name(&self) -> Option<String> {
+        let name = self.bridge_name()?;
+        let link = Linux::open(None).and_then(|mut host| host.link(Netns::Host, &LinkName::Name(name.clone())));
+        Some(link.ok().flatten().map_or(name, |link| link.name))
     }
 }
 

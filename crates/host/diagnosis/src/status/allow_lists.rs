@@ -81,11 +81,12 @@ pub(super) fn in_force(
     let locator = Locator::default();
     let running =
         attached_to(saved_results, &network.name).find(|saved| locator.netns_state(saved) != NetnsState::Deleted);
-    let lists = match (running, netfilter::applied_allow_lists(&network.name, network.bridge_name().as_deref())?) {
-        (None, _) => runtime.allow_lists(network)?,
-        (Some(saved), Some(applied)) if !lacks_rules(saved)? => applied,
-        (Some(_), _) => AllowLists::default(),
-    };
+    let lists =
+        match (running, netfilter::applied_allow_lists(&network.name, network.primary_bridge_name().as_deref())?) {
+            (None, _) => runtime.allow_lists(network)?,
+            (Some(saved), Some(applied)) if !lacks_rules(saved)? => applied,
+            (Some(_), _) => AllowLists::default(),
+        };
     Ok(lists.by_key().into_iter().map(|(key, list)| (key, list.map(AllowList::to_strings))).collect())
 }
 

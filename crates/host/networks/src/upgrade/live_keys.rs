@@ -49,7 +49,7 @@ pub fn take_over_live_keys(runtime: &Runtime) -> Result<(), Error> {
 
 /// `network` is the configuration in `newest`, the network's last saved result.
 fn take_over_network(runtime: &Runtime, network: &NetworkConfig, newest: &SavedResult) -> Result<(), Error> {
-    let bridge = network.bridge_name();
+    let bridge = network.primary_bridge_name();
     for (plugin, key) in keys::live().filter(|(_, key)| !ALLOW_LIST_KEYS.contains(&key.name)) {
         if !network.has_plugin(PluginKind::from_name(plugin)) {
             continue;

@@ -4,7 +4,7 @@
 use cni_protocol::Error;
 use cni_protocol::json::Node;
 
-use crate::configuration::link_name;
+use crate::configuration::{MAX_LINK_NAME, any_link_name};
 use crate::keys::macvlan::{MASTER, PARENT};
 use crate::{Host, LinkKind, LinkSpec, Netns, Parent, SharedResource};
 
@@ -15,7 +15,7 @@ impl Parent {
     /// # Errors
     /// When the two keys name different interfaces, or a value is not a valid interface name.
     pub fn of_conf(conf: &Node<'_>, netns: Netns) -> Result<Option<Self>, Error> {
-        let name = match (link_name(conf, &MASTER)?, link_name(conf, &PARENT)?) {
+        let name = match (any_link_name(conf, &MASTER)?, any_link_name(conf, &PARENT)?) {
             (Some(master), Some(parent)) if master != parent => {
                 let what = format!(
                     "this key is a synonym of `master`, but master is {master:?} and parent is \
@@ -43,13 +43,13 @@ impl Parent {
     /// Returns the VLAN interface that ADD creates if the parent does not exist. For example, the name `eth0.10` means
     /// VLAN 10 on the trunk `eth0`.
     ///
-    /// Returns `None` if the name does not have the form `TRUNK.VLAN_ID`, or if the configuration places the parent in
-    /// the container's network namespace (`linkInContainer`).
+    /// Returns `None` if the name does not have the form `TRUNK.VLAN_ID` or is too long for a new link, or if the
+    /// configuration places the parent in the container's network namespace (`linkInContainer`).
     #[must_use]
     pub fn as_vlan(&self) -> Option<LinkSpec> {
         let (trunk, digits) = self.name.rsplit_once('.').filter(|(trunk, _)| !trunk.is_empty())?;
         let id: u16 = digits.parse().ok().filter(|id| (1..=4094).contains(id))?;
-        if self.netns != Netns::Host || id.to_string() != digits {
+        if self.netns != Netns::Host || id.to_string() != digits || self.name.len() > MAX_LINK_NAME {
             return None;
         }
         let parent = Some(Self { name: trunk.to_owned(), netns: Netns::Host });

@@ -100,7 +100,7 @@ fn add_attachment(container: &mut KnownContainer, saved: &SavedResult, network: 
     let aliases = dns_file.local_containers().remove(address).map(|container| container.names).unwrap_or_default();
     let mut known_network = KnownNetwork { dns_servers: dns_file.upstream_servers, ..describe_network(network) };
     // The lists may have changed since the container has started.
-    if let Ok(applied) = netfilter::applied_allow_lists(&network.name, network.bridge_name().as_deref()) {
+    if let Ok(applied) = netfilter::applied_allow_lists(&network.name, network.primary_bridge_name().as_deref()) {
         for (key, list) in applied.unwrap_or_default().by_key() {
             known_network.options.remove(key);
             known_network.options.extend(list.map(|list| (key.to_owned(), list.to_strings().join(","))));

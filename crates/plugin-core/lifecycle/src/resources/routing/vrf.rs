@@ -9,6 +9,7 @@ use std::net::IpAddr;
 
 use cni_protocol::Error;
 use ipnet::IpNet;
+use model::configuration::MAX_LINK_NAME;
 use model::errno::{EEXIST, EINVAL, ENODEV, ESRCH};
 use model::{
     ALL_LINKS, Address, AddressState, AttachmentId, Change, Kernel, Link, LinkKind, LinkName, LinkSpec, Netns, Route,
@@ -118,6 +119,10 @@ fn delete_outdated_vrf(session: &mut Session<'_>, config: &VrfPort) -> Result<bo
 fn ensure(session: &mut Session<'_>, config: &VrfPort) -> Result<Vrf, Error> {
     let name = &config.vrf;
     if session.link(Netns::Sandbox, name)?.is_none() {
+        if name.len() > MAX_LINK_NAME {
+            return Err(Error::config(format!("vrfname: the container has no VRF {name}"))
+                .with_details("the name of a new VRF has at most 15 bytes: choose a shorter vrfname"));
+        }
         let table = match config.table {
             Some(table) => table,
             None => unused_table(session.kernel)?,

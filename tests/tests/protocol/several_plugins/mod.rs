@@ -1,0 +1,3 @@
+//! Tests of what several plugins have in common.
+
+mod cnm_only;
