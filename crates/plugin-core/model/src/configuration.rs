@@ -155,7 +155,9 @@ pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
     let entries =
         request.ipam().ok().flatten().and_then(|ipam| host_local::ROUTES.read(&ipam).ok()).unwrap_or_default();
     let mut configured = entries.iter().filter_map(|entry| cni_protocol::Route::parse(entry).ok());
-    route.gateway.is_some() && configured.any(|entry| entry.dst.prefix_len() == 0 && entry.gw == route.gateway)
+    // For a route without a gateway, the user names 0.0.0.0 or ::, which is also a default route's destination.
+    let gateway = route.gateway.unwrap_or_else(|| route.dst.network());
+    configured.any(|entry| entry.dst.prefix_len() == 0 && entry.gw == Some(gateway))
 }
 
 /// Returns the requested MAC address of the container. If several `sources` specify an address, the last source wins.

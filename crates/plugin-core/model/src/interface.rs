@@ -157,7 +157,10 @@ pub fn remove_external_routes(AddResult { routes, ips, .. }: &mut AddResult) {
 /// Converts a route from an IPAM result to the route that is sent to the kernel.
 fn kernel_route(route: &cni_protocol::Route, ips: &[Ip]) -> Route {
     let cni_protocol::Route { dst, priority, table, scope, mtu, advmss, .. } = *route;
-    Route { priority, table, scope, mtu, advmss, ..Route::new(dst, next_hop(route, ips)) }
+    // The address 0.0.0.0 or :: asks for a route without a gateway. The kernel lists such an IPv4 route without one,
+    // and refuses :: as a gateway.
+    let gateway = next_hop(route, ips).filter(|hop| !hop.is_unspecified());
+    Route { priority, table, scope, mtu, advmss, ..Route::new(dst, gateway) }
 }
 
 #[cfg(test)]

@@ -133,7 +133,8 @@ fn result_text(style: Style, heading: &str, sandbox: &str, result: &AddResult) -
         // Routes without a gateway use the first gateway of their address family.
         let is_same_family = |gateway: &std::net::IpAddr| gateway.is_ipv4() == route.dst.addr().is_ipv4();
         let default = result.ips.iter().filter_map(|ip| ip.gateway).find(is_same_family);
-        let remark = route.gw.or(default).map_or_else(String::new, |gateway| format!("via {gateway}"));
+        let gateway = route.gw.or(default).filter(|gateway| !gateway.is_unspecified());
+        let remark = gateway.map_or_else(String::new, |gateway| format!("via {gateway}"));
         add("route", &route.dst.to_string(), &remark);
     }
 

@@ -17,6 +17,7 @@ declare_keys! {
     /// Addresses of other machines, such as `{"printer": "10.1.2.9"}`. No container gets them, not even on request.
     AUXILIARY_ADDRESSES: Object = key("auxiliaryAddresses").only_cnm();
     /// Copied to the result: `dst`, `gw`, `mtu`, `advmss`, `priority`, `table`, `scope`.
+    /// With the `gw` `0.0.0.0` or `::`, the route has no gateway.
     ROUTES: List = key("routes");
     /// A file like `/etc/resolv.conf`, whose settings are copied to the result.
     RESOLV_CONF: Text = key("resolvConf");
