@@ -75,13 +75,16 @@ impl RoutedAddress {
         let originals = Vec::from_iter(routes.iter().filter(|route| is_in_table(route, TABLE_MAIN, address)));
         let gateway = originals.iter().find(|route| route.dst.prefix_len() == 0).and_then(|route| route.gateway);
 
+        let configured = BTreeSet::from_iter(&self.routes);
+        let copies = routes.iter().filter(|copy| is_in_table(copy, self.table(), address));
+        let mut copied = BTreeSet::from_iter(copies.map(|copy| copy.dst));
         let mut missing: Vec<Route> = Vec::new();
         for route in originals {
             let leads_to_subnet = route.dst.contains(&address) || gateway.is_some_and(|ip| route.dst.contains(&ip));
             let is_networks = leads_to_subnet && (route.gateway.is_none() || route.dst.prefix_len() == 0)
-                || self.routes.contains(&route.dst);
-            let copies = routes.iter().filter(|copy| is_in_table(copy, self.table(), address));
-            if is_networks && copies.chain(&missing).all(|copy| copy.dst != route.dst) {
+                || configured.contains(&route.dst);
+            if is_networks && !copied.contains(&route.dst) {
+                copied.insert(route.dst);
                 missing.push(Route { table: Some(self.table()), ..route.clone() });
             }
         }

@@ -31,6 +31,7 @@ use crate::errors::is_different;
 use crate::session::Session;
 use address::OnConflict;
 use bridge::{fdb, neighbours, port, vlans};
+use routing::route::RouteCache;
 use routing::{ip_forwarding, route, rule, source_routing, unreachable, vrf};
 
 /// Creates the resources of an endpoint, in order. Skips the firewall rules, which [`firewall::install`] installs all
@@ -106,34 +107,38 @@ pub(crate) fn ensure_all(
 /// Checks that an endpoint's resources exist in the kernel with the wanted settings. Skips the firewall rules, which
 /// [`firewall::check`] checks all at once.
 pub(crate) fn check_all(session: &mut Session<'_>, resources: &[Resource]) -> Result<(), Error> {
-    for resource in resources {
-        match resource {
-            Resource::IsolatedPort { link } => port::check_isolated(session, link)?,
-            Resource::Port { link, flags } => port::check(session, link, *flags)?,
-            Resource::Vlans { link, vlans, keep_default } => vlans::check(session, link, vlans, *keep_default)?,
-            Resource::Address { netns, link, address } => address::check(session, *netns, link, *address)?,
-            Resource::Up { netns, link } => up::check(session, *netns, link)?,
-            Resource::Route { netns, link, route } => route::check(session, *netns, link, route)?,
-            Resource::Unreachable(route) => unreachable::check(session, Netns::Sandbox, route)?,
-            Resource::Tuning(tuning) => tuning::check(session, tuning)?,
-            Resource::Shaping(shaping) => shaping::check(session.kernel, shaping)?,
-            Resource::SourceRouting(routing) => source_routing::check(session, routing)?,
-            Resource::IngressTarget(target) => ingress_target::check(session, target)?,
-            Resource::VrfPort(port) => vrf::check(session, port)?,
-            Resource::Dns(entry) => dns::check(session, entry)?,
-            Resource::BridgeEntries(entries) => bridge::entries::check(session, entries)?,
-            Resource::OnlyLoopbackLink => loopback::check_only_loopback(session)?,
-            // Do not check sysctls: the container is allowed to change its own.
-            Resource::Sysctl(_) | Resource::ArpNotify { .. } | Resource::Ipv6 { .. } => {}
-            // `OnlyLoopbackAddresses` is a condition only for ADD.
-            Resource::Firewall(_) | Resource::OnlyLoopbackAddresses => {}
-        }
+    let routes = &mut RouteCache::default();
+    resources.iter().try_for_each(|resource| check(session, routes, resource))
+}
+
+fn check(session: &mut Session<'_>, routes: &mut RouteCache, resource: &Resource) -> Result<(), Error> {
+    match resource {
+        Resource::IsolatedPort { link } => port::check_isolated(session, link)?,
+        Resource::Port { link, flags } => port::check(session, link, *flags)?,
+        Resource::Vlans { link, vlans, keep_default } => vlans::check(session, link, vlans, *keep_default)?,
+        Resource::Address { netns, link, address } => address::check(session, *netns, link, *address)?,
+        Resource::Up { netns, link } => up::check(session, *netns, link)?,
+        Resource::Route { netns, link, route } => route::check(session, routes, *netns, link, route)?,
+        Resource::Unreachable(route) => unreachable::check(session, routes, Netns::Sandbox, route)?,
+        Resource::Tuning(tuning) => tuning::check(session, tuning)?,
+        Resource::Shaping(shaping) => shaping::check(session.kernel, shaping)?,
+        Resource::SourceRouting(routing) => source_routing::check(session, routing)?,
+        Resource::IngressTarget(target) => ingress_target::check(session, target)?,
+        Resource::VrfPort(port) => vrf::check(session, port)?,
+        Resource::Dns(entry) => dns::check(session, entry)?,
+        Resource::BridgeEntries(entries) => bridge::entries::check(session, entries)?,
+        Resource::OnlyLoopbackLink => loopback::check_only_loopback(session)?,
+        // Do not check sysctls: the container is allowed to change its own.
+        Resource::Sysctl(_) | Resource::ArpNotify { .. } | Resource::Ipv6 { .. } => {}
+        // `OnlyLoopbackAddresses` is a condition only for ADD.
+        Resource::Firewall(_) | Resource::OnlyLoopbackAddresses => {}
     }
     Ok(())
 }
 
 /// Checks that a network's shared resources, such as its bridge, exist in the kernel with the wanted settings.
 pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedResource]) -> Result<(), Error> {
+    let routes = &mut RouteCache::default();
     for resource in resources {
         match resource {
             SharedResource::Link(spec) => link::check(session, spec)?,
@@ -148,7 +153,7 @@ pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedRes
             SharedResource::Sysctl(sysctl) => sysctl::check(session, sysctl)?,
             SharedResource::IpForwarding { family } => sysctl::check(session, &ip_forwarding::sysctl(*family))?,
             SharedResource::Rule(rule) => rule::check(session, rule)?,
-            SharedResource::Unreachable(route) => unreachable::check(session, Netns::Host, route)?,
+            SharedResource::Unreachable(route) => unreachable::check(session, routes, Netns::Host, route)?,
             SharedResource::Fdb { link, entries, floods_only_to_listed } => {
                 fdb::check(session, link, entries, *floods_only_to_listed)?
             }
@@ -161,18 +166,22 @@ pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedRes
 /// Checks an endpoint's resources, such as its addresses and routes, one after the other. Restores each resource that
 /// is missing or wrong, and leaves the intact ones alone.
 pub(crate) fn repair_all(session: &mut Session<'_>, resources: &[Resource]) -> Result<(), Error> {
+    let mut routes = RouteCache::default();
     for resource in resources {
-        let single = slice::from_ref(resource);
         // Clear the link cache: repairing the previous resource may have changed links.
         session.clear_cache();
-        if !is_different(check_all(session, single))? {
+        if !is_different(check(session, &mut routes, resource))? {
             continue;
         }
 
         session.clear_cache();
         match resource {
             Resource::Address { netns, link, address } => address::repair(session, *netns, link, *address)?,
-            _ => create_all(session, single)?,
+            _ => create_all(session, slice::from_ref(resource))?,
+        }
+        // A new route leaves the other routes as they are. Any other repair, such as a new address, may change them.
+        if !matches!(resource, Resource::Route { .. } | Resource::Unreachable(_)) {
+            routes = RouteCache::default();
         }
     }
     Ok(())

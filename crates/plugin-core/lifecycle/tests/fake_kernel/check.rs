@@ -7,7 +7,7 @@ use model::{
     MacvlanMode, Netns, Peer, PortFlags, Resource, Route, RoutingRule, SharedResource, VlanRange, Vxlan,
 };
 
-use crate::described::{Described, SANDBOX, bridge, eth0, interface, refuse};
+use crate::described::{Described, SANDBOX, bridge, calls, eth0, interface, refuse};
 use crate::{add_card, change, change_in, name, parent};
 
 /// A host with an endpoint on a bridge, and the result of its ADD.
@@ -353,4 +353,32 @@ fn a_vlan_gateway_that_the_reference_plugin_created_is_used() {
     memory.create(&LinkSpec::veth("cni0.100", peer)).unwrap();
     let error = driver.add(&mut memory).unwrap_err();
     assert!(error.msg.contains("\"cni0.100\" already exists but is not an end of a veth pair"), "{error}");
+}
+
+#[test]
+fn check_and_repair_do_not_list_the_routes_once_for_each_route() {
+    let count_dumps = |routes: u8| {
+        let mut driver = Described::bridge();
+        for number in 0..routes {
+            let route = Route::new(format!("10.9.{number}.0/24").parse().unwrap(), None);
+            let unreachable = Route::unreachable("web", route.dst);
+            driver.join.endpoint.push(Resource::Route { netns: Netns::Sandbox, link: "eth0".into(), route });
+            driver.join.endpoint.push(Resource::Unreachable(unreachable));
+        }
+        let (mut memory, result) = attached(&driver);
+        let link = memory.link(Netns::Sandbox, &name("eth0")).unwrap().unwrap().index;
+        let existing = memory.routes(Netns::Sandbox, link).unwrap();
+        for route in existing.into_iter().filter(|route| route.dst.addr().is_ipv4()).step_by(2) {
+            change_in(&mut memory, Netns::Sandbox, Change::DeleteRoute(route));
+        }
+        driver.check(&memory, Some(&result)).unwrap_err();
+
+        let verbs = lifecycle::Verbs::new(&driver, Some(&driver));
+        let ((), calls) = calls(&mut memory, |kernel| {
+            verbs.repair(kernel, &eth0(), SANDBOX, Some(&result)).unwrap();
+            verbs.check(kernel, &eth0(), SANDBOX, Some(&result)).unwrap();
+        });
+        calls.iter().filter(|call| call.contains("list routes")).count()
+    };
+    assert_eq!(count_dumps(100), count_dumps(2));
 }

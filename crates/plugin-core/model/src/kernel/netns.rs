@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// One of the two network namespaces that a call of a plugin works with.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Netns {
     /// The host's network namespace, in which the plugin was started.
     #[default]

@@ -4,15 +4,47 @@
 //! route with the lowest metric. Normally the network that was connected first keeps the traffic, because later
 //! networks get higher metrics. As in netlink, the metric is called `priority` in the code.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
 use cni_protocol::{Error, Request};
+use ipnet::IpNet;
 use model::configuration::may_replace_gateway;
-use model::{Change, DefaultRoute, Family, Netns, Resource, Route};
+use model::{Change, DefaultRoute, Family, Kernel, Netns, Resource, Route};
 
 use crate::errors::{is_different, missing};
 use crate::session::Session;
 
 /// Index of the first link that a sandbox gets. Index 1 is `lo`.
 const FIRST_LINK: u32 = 2;
+
+/// The routes that a series of checks has read from the kernel. Each link's routes are listed only once, because a dump
+/// for each route would make CHECK quadratic.
+#[derive(Default)]
+pub(crate) struct RouteCache(BTreeMap<(Netns, u32), Vec<Route>>);
+
+impl RouteCache {
+    /// Returns the routes to `dst` through the link with the index `link`.
+    pub(super) fn routes_to(
+        &mut self,
+        kernel: &mut dyn Kernel,
+        netns: Netns,
+        link: u32,
+        dst: IpNet,
+    ) -> Result<&[Route], Error> {
+        let routes = match self.0.entry((netns, link)) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let mut routes = kernel.routes(netns, link)?;
+                routes.sort_unstable_by_key(|route| route.dst.trunc());
+                entry.insert(routes)
+            }
+        };
+        let start = routes.partition_point(|route| route.dst.trunc() < dst.trunc());
+        let end = routes.partition_point(|route| route.dst.trunc() <= dst.trunc());
+        Ok(&routes[start..end])
+    }
+}
 
 pub(crate) fn add(session: &mut Session<'_>, netns: Netns, link: &str, route: &Route) -> Result<(), Error> {
     let link = session.index(netns, link)?;
@@ -39,8 +71,9 @@ pub(crate) fn set_missing_default_metrics(
     request: Option<&Request>,
     resources: &mut [Resource],
 ) -> Result<(), Error> {
+    let cache = &mut RouteCache::default();
     for (name, route) in default_routes(resources) {
-        if !is_different(check(session, Netns::Sandbox, name, route))? {
+        if !is_different(check(session, cache, Netns::Sandbox, name, route))? {
             continue;
         }
         route.link = session.index(Netns::Sandbox, name)?;
@@ -147,7 +180,13 @@ fn free_metric(routes: &[DefaultRoute], first: u32) -> u32 {
 /// - The metric is compared only if one is configured, and must then be equal. A default route may also have a higher
 ///   metric, because ADD may have raised it to avoid a tie with another network's default route.
 /// - The table is compared only if one is configured, because the plugin `vrf` or `sbr` may have moved the route.
-pub(crate) fn check(session: &mut Session<'_>, netns: Netns, name: &str, want: &Route) -> Result<(), Error> {
+pub(crate) fn check(
+    session: &mut Session<'_>,
+    cache: &mut RouteCache,
+    netns: Netns,
+    name: &str,
+    want: &Route,
+) -> Result<(), Error> {
     let via = want.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
     let object = || format!("route {}{via} on {name} {netns}", want.dst.trunc());
     let link = session.link(netns, name)?.ok_or_else(|| missing(object()))?;
@@ -156,7 +195,8 @@ pub(crate) fn check(session: &mut Session<'_>, netns: Netns, name: &str, want: &
         let is_ranked_later = is_default(want) && route.priority > want.priority;
         let has_metric = want.priority == 0 || route.priority == want.priority || is_ranked_later;
         let has_table = want.table.is_none_or(|table| table == 0 || route.table == Some(table));
-        route.dst.trunc() == want.dst.trunc() && route.gateway == want.gateway && has_metric && has_table
+        route.gateway == want.gateway && has_metric && has_table
     };
-    if session.kernel.routes(netns, link.index)?.iter().any(is_wanted) { Ok(()) } else { Err(missing(object())) }
+    let routes = cache.routes_to(session.kernel, netns, link.index, want.dst)?;
+    if routes.iter().any(is_wanted) { Ok(()) } else { Err(missing(object())) }
 }

@@ -9,6 +9,7 @@ use cni_protocol::Error;
 use model::errno::ESRCH;
 use model::{AttachmentId, Change, Kernel, KernelNames, Netns, Route};
 
+use super::route::RouteCache;
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
@@ -16,9 +17,14 @@ use crate::session::Session;
 const NO_LINK: u32 = 0;
 
 /// Checks that `netns` has an `unreachable` route with the destination and metric of `route`.
-pub(crate) fn check(session: &mut Session<'_>, netns: Netns, route: &Route) -> Result<(), Error> {
-    let is_wanted = |other: &Route| (other.dst, other.priority) == (route.dst, route.priority);
-    if session.kernel.routes(netns, NO_LINK)?.iter().any(is_wanted) {
+pub(crate) fn check(
+    session: &mut Session<'_>,
+    cache: &mut RouteCache,
+    netns: Netns,
+    route: &Route,
+) -> Result<(), Error> {
+    let routes = cache.routes_to(session.kernel, netns, NO_LINK, route.dst)?;
+    if routes.iter().any(|other| other.priority == route.priority) {
         return Ok(());
     }
     Err(missing(format!("route unreachable {} {netns}", route.dst)))
