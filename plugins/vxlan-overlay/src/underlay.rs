@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 use agent_protocol::LocalSource;
 use cni_protocol::json::Node;
-use cni_protocol::{Command, Error, Request};
+use cni_protocol::{Code, Command, Error, Request};
 use ipnet::IpNet;
 use model::keys::vxlan_overlay::{CONTROL_PLANE, ENCRYPTED, FDB, GROUP, LOCAL, NEIGHBOURS, PEERS, UNDERLAY};
 use model::{Context, ENCRYPTED_UNDERLAY, Family, Host, KernelFeature, Link, LinkKind, LinkName, Netns};
@@ -266,7 +266,8 @@ fn find_encrypted_underlay(request: &Request, context: &Context<'_>) -> Result<L
     }
     if !host.has_feature(KernelFeature::Wireguard).map_err(kernel_error)? {
         let msg = format!("encrypted: the kernel lacks {}", KernelFeature::Wireguard);
-        return Err(Error::config(msg)
+        let code = if request.command == Command::Status { Code::NotAvailable } else { Code::InvalidConfig };
+        return Err(Error::new(code, msg)
             .with_details("install the module, or create the network without encryption on all hosts"));
     }
     // The kernel may lack WireGuard even though the check above has passed, because `has_feature` returns true when it

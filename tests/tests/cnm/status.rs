@@ -1,6 +1,6 @@
 //! `cnm status` fails exactly when a container is affected, and says what it has examined.
 
-use cnm_tests::{Conf, Lan, OUTSIDE, Sandbox, UPLINK};
+use cnm_tests::{Conf, Feature, Lan, OUTSIDE, Sandbox, UPLINK};
 use serde_json::{Value, json};
 
 use crate::repair::connect;
@@ -246,6 +246,19 @@ fn status_says_what_it_has_not_examined() {
     for words in ["the host's routes to and from containers", "not examined: network other: 1 container has no saved"] {
         assert!(text.contains(words), "{text}");
     }
+}
+
+#[test]
+fn a_network_whose_kind_of_link_the_kernel_can_never_have_is_not_ready() {
+    let host = TestHost::new();
+    if Feature::Ipvlan.is_available() || host.read_file("/proc/modules").is_some() {
+        return;
+    }
+    let _lan = Lan::new(&host);
+    assert_no_problem(&host);
+    let warnings = host.cnm_warnings("network create -d ipvlan -o parent=eth0 --subnet 10.80.0.0/24 lan");
+    assert!(warnings.contains("CONFIG_IPVLAN"), "{warnings}");
+    assert_problem(&host, "lan", "CONFIG_IPVLAN");
 }
 
 #[test]

@@ -10,7 +10,11 @@
 //!   `/sys/module`, and then by a dry run of modprobe(8).
 //!
 //! If the host has no `modules.dep`, modprobe(8) cannot look modules up. Every module is then assumed to be available.
+//!
+//! A kernel that cannot load modules has only the kinds of links that it knows already. Whether the ingress qdisc and
+//! u32 are built into such a kernel is unknown, because `/sys/module` lists only some built-in modules.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
@@ -24,6 +28,10 @@ use crate::{link, tc};
 
 /// The sysctl with the path of the program that the kernel runs to load a module; empty if automatic loading is off.
 const MODPROBE_SYSCTL: &str = "/proc/sys/kernel/modprobe";
+/// The sysctl that forbids loading modules until the next boot. Only a kernel with `CONFIG_MODULES` has it.
+const MODULES_DISABLED_SYSCTL: &str = "/proc/sys/kernel/modules_disabled";
+/// A sysctl that every Linux kernel has.
+const OSTYPE_SYSCTL: &str = "/proc/sys/kernel/ostype";
 const MODPROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether the kernel has an optional feature, or would load its module.
@@ -40,8 +48,10 @@ pub(crate) fn is_available(sockets: &mut Sockets, feature: KernelFeature) -> Res
     }
     let is_loadable = |name: &str| modprobe_would_load(name) || !has_module_list();
     match feature.link_kind() {
+        Some(kind) if link::is_known_kind(sockets, kind)? => Ok(true),
+        Some(_) if never_loads_modules() => Ok(false),
         // For a kind of link that it does not know yet, the kernel requests a module by the alias `rtnl-link-<kind>`.
-        Some(kind) => Ok(link::is_known_kind(sockets, kind)? || is_loadable(&format!("rtnl-link-{kind}"))),
+        Some(kind) => Ok(is_loadable(&format!("rtnl-link-{kind}"))),
         None => Ok(is_loadable(module)),
     }
 }
@@ -67,6 +77,15 @@ fn has_kind(sockets: &mut Sockets, what: &str, request: impl FnOnce(&mut Batch))
             "the kernel has unexpectedly accepted an invalid test request; please report this as a bug in cnm, \
              with the output of `uname -r`",
         )),
+    }
+}
+
+/// Whether it is certain that the running kernel cannot load any module.
+fn never_loads_modules() -> bool {
+    match std::fs::read_to_string(MODULES_DISABLED_SYSCTL) {
+        Ok(value) => value.trim() == "1",
+        // A missing sysctl proves nothing if all of `/proc/sys` is hidden, as by systemd's `ProcSubset=pid`.
+        Err(error) => error.kind() == ErrorKind::NotFound && Path::new(OSTYPE_SYSCTL).exists(),
     }
 }
 

@@ -208,3 +208,27 @@ fn a_killed_add_leaves_no_dummy_interface_after_del_or_gc() {
     require_features(&[Feature::VlanDevices, Feature::Dummy]);
     assert_clean_up_after_killed_add(internal_network());
 }
+
+#[test]
+fn status_of_a_vlan_needs_its_parent_interface() {
+    require_features(&[Feature::VlanDevices]);
+    let host = Host::new();
+    let _lan = Lan::new(&host);
+    let conf = network().with("master", "eth0.10");
+    host.status(&conf).succeeds_silently();
+    host.run("ip link set eth0 down");
+    host.status(&conf).fails_with(50, &["eth0 is down"]);
+    host.status(&network().with("master", "eth7.10")).fails_with(50, &["eth7 is missing"]);
+}
+
+#[test]
+fn status_of_an_internal_network_needs_only_free_addresses() {
+    require_features(&[Feature::Dummy]);
+    let host = Host::new();
+    let conf = network().without("master").with("internal", true);
+    host.status(&conf).succeeds_silently();
+    let full = serde_json::json!([{ "subnet": "10.1.3.0/30", "rangeStart": "10.1.3.2", "rangeEnd": "10.1.3.2" }]);
+    let conf = conf.without("ipam").range_set(full);
+    host.write_file("/var/lib/cni/networks/lan/10.1.3.2", "other\r\neth0");
+    let _ = host.status_of_containers(&conf).fails();
+}

@@ -1,6 +1,7 @@
 //! What the reference plugins do not do, or cannot CHECK.
 
 mod alternative_names;
+mod link_kinds;
 mod on_link_routes;
 
 use cnm_tests::{Conf, Host, Sandbox, eventually};
