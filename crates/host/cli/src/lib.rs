@@ -2,6 +2,7 @@
 
 mod arguments;
 mod commands;
+mod container_names;
 mod filter;
 mod graph;
 mod hosts;

@@ -6,7 +6,7 @@ use cni_protocol::{Code, Error};
 use model::configuration::NAME_KEYS;
 
 use crate::cache::SavedResult;
-use crate::endpoint::{Locator, NetnsState};
+use crate::endpoint::{Locator, NetnsState, is_path_of_process};
 use crate::id::{is_prefix_of, short_id};
 use crate::sandbox::short_name;
 
@@ -41,8 +41,19 @@ pub fn engine_id(saved: &SavedResult) -> Option<&str> {
 
 /// Returns the name of an attachment's container. If the container has no name, returns the name or path of its
 /// sandbox.
+///
+/// Scripts read this value in JSON output. Output for people prefers [`name_in_id`].
 pub fn name_or_sandbox(saved: &SavedResult) -> String {
     unique_name(saved).unwrap_or_else(|| short_name(&saved.netns).to_owned())
+}
+
+/// Returns the id of a container for which [`name_or_sandbox`] has only a path like `/proc/PID/ns/net`. `ctr` passes
+/// the container's name only in the id, as in `default-web`.
+pub fn name_in_id(saved: &SavedResult) -> Option<&str> {
+    let id = saved.id.container.as_str();
+    // cnitool and `cnm connect` derive such an id from the path, which the user has typed and knows better.
+    let is_hash_of_path = id.starts_with("cnitool-");
+    (name(saved).is_none() && is_path_of_process(&saved.netns) && !is_hash_of_path).then_some(id)
 }
 
 /// Describes an attachment for a message by its container and interface, like `web (eth0)`.

@@ -110,3 +110,24 @@ fn an_allocation_without_the_names_of_nomad_is_no_problem() {
     host.run(&format!("sed -i s/OTHER/NOMAD_JOB_ID/ {}", path.trim()));
     host.cnm("status");
 }
+
+#[test]
+fn a_container_of_ctr_has_its_name_in_text_and_its_path_in_json() {
+    let host = TestHost::new();
+    host.cnm("network create --subnet 10.80.0.0/24 net");
+    let [web, other] = ["a", "b"].map(|name| host.sandbox(name).start("sleep", &["100"]));
+    let [path, other_path] = [&web, &other].map(|process| format!("/proc/{}/ns/net", process.pid()));
+    host.cnm(&format!("connect net {path} --id default-web"));
+
+    for command in ["graph net", "graph --svg net", "inspect --pretty net", "trace web 10.80.0.1"] {
+        let text = host.cnm(command);
+        assert!(text.contains("default-web") && !text.contains(&path), "{command}: {text}");
+    }
+    assert_eq!(host.cnm_json("graph net")[0]["containers"][0]["name"], path);
+    assert_eq!(host.cnm_json("inspect net")[0]["Containers"]["default-web"]["Name"], path);
+    assert!(host.cnm_json("trace web 10.80.0.1").to_string().contains(&path));
+
+    // Without `--id`, the id is only a hash of the path.
+    host.cnm(&format!("connect net {other_path}"));
+    assert!(host.cnm("graph net").contains(&other_path));
+}

@@ -70,13 +70,15 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
         runtime.note("there is nothing to draw: no network was created, and no container is connected");
     }
 
+    let json = json!(networks);
+    networks.iter_mut().for_each(GraphNetwork::use_display_names);
     let length = if arguments.no_trunc { Length::Full } else { Length::Short };
     let text = if arguments.svg {
         svg::draw(&cluster::hosts(&networks, &status, length), &networks, length)
     } else {
         text::draw(&networks, length, style)
     };
-    Ok(Output::new(text, json!(networks)))
+    Ok(Output::new(text, json))
 }
 
 /// Returns the names of the networks to draw. If the command line names none, these are the user-defined networks, and
@@ -224,6 +226,7 @@ fn describe_container(runtime: &Runtime, locator: &Locator, saved: &SavedResult)
     let without_prefix_length = |address: &str| address.split('/').next().unwrap_or_default().to_owned();
     Container {
         name: container::name_or_sandbox(saved),
+        display_name: container::name_in_id(saved).map(str::to_owned),
         ifname: saved.id.ifname.clone(),
         addresses: saved.addresses().into_iter().map(without_prefix_length).collect(),
         ports: published_ports(runtime, saved),

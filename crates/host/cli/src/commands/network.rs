@@ -9,6 +9,7 @@
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::{NetworkConfig, find_exact_network, find_network};
+use cni_runtime::container::name_in_id;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::id::short_id;
 use cni_runtime::metadata::Origin;
@@ -326,13 +327,17 @@ fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&SavedResult>>, style: 
     }
 
     if let Some(mut endpoints) = endpoints.filter(|endpoints| !endpoints.is_empty()) {
-        endpoints.sort_by_cached_key(|endpoint| sort_key(short_name(&endpoint.netns)));
+        endpoints.sort_by_cached_key(|endpoint| sort_key(sandbox_name(endpoint)));
         let locator = Locator::default();
         let rows: Vec<[String; 5]> = endpoints.into_iter().map(|endpoint| endpoint_row(&locator, endpoint)).collect();
         text.push('\n');
         text.push_str(&style.table(["SANDBOX", "INTERFACE", "ADDRESSES", "STATE", "CONTAINER"], &rows));
     }
     text
+}
+
+fn sandbox_name(saved: &SavedResult) -> &str {
+    name_in_id(saved).unwrap_or_else(|| short_name(&saved.netns))
 }
 
 fn endpoint_row(locator: &Locator, saved: &SavedResult) -> [String; 5] {
@@ -343,5 +348,5 @@ fn endpoint_row(locator: &Locator, saved: &SavedResult) -> [String; 5] {
     };
     let id = short_id(&saved.id.container).to_owned();
     let addresses = saved.addresses().join(", ");
-    [short_name(&saved.netns).to_owned(), saved.id.ifname.clone(), addresses, state.to_owned(), id]
+    [sandbox_name(saved).to_owned(), saved.id.ifname.clone(), addresses, state.to_owned(), id]
 }

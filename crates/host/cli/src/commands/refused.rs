@@ -1,5 +1,6 @@
 //! `cnm refused`: prints the destinations that `allowTo` has refused.
 
+use std::collections::HashMap;
 use std::time::SystemTime;
 
 use cni_protocol::Error;
@@ -7,6 +8,7 @@ use cni_runtime::runtime::Runtime;
 use diagnosis::refused::{self, Refusal};
 use serde_json::json;
 
+use crate::container_names::insert_names;
 use crate::hosts::last_contact;
 use crate::output::{Output, Style, cell};
 
@@ -19,10 +21,12 @@ pub(crate) fn refused(
     let networks = refused::list(runtime, network, since)?;
     let mut rows = Vec::new();
     let mut objects = Vec::new();
+    let mut names = HashMap::new();
     for (network, refusals) in &networks {
         for Refusal { container, destination, count, last, .. } in refusals {
             let age = last_contact(last.elapsed().unwrap_or_default().as_secs_f64());
-            rows.push([network.clone(), cell(container), destination.clone(), count.to_string(), age]);
+            let name = names.entry(container).or_insert_with(|| insert_names(runtime, container));
+            rows.push([network.clone(), cell(name), destination.clone(), count.to_string(), age]);
             let last = humantime::format_rfc3339_seconds(*last).to_string();
             objects.push(json!({"network": network, "container": container, "destination": destination,
                 "count": count, "last": last}));

@@ -143,7 +143,8 @@ fn describe_outcomes(runtime: &Runtime, outcomes: &[(SavedResult, Outcome)], mod
             }
         };
         let AttachmentId { network, ifname, .. } = &saved.id;
-        let name = escape_control_characters(&container::name_or_sandbox(saved));
+        let name = container::name_in_id(saved).map_or_else(|| container::name_or_sandbox(saved), str::to_owned);
+        let name = escape_control_characters(&name);
         text.push_str(&format!("{}: {ifname} of {name} {state}\n", style.bold(network)));
         reasons.iter().for_each(|reason| text.push_str(&format!("  {}\n", escape_control_characters(reason))));
     }

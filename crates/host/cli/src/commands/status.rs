@@ -12,6 +12,7 @@ use networks::default_drop;
 use serde_json::json;
 use system::process::is_root;
 
+use crate::container_names::insert_names;
 use crate::hosts::port_test_table;
 use crate::output::{Output, Style, escape_control_characters, sort_key};
 
@@ -56,8 +57,10 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
         ));
     }
 
-    let mut text =
-        tables.join("\n") + "\n" + &scope_text(&report.findings, style) + &findings_text(&report.findings, style);
+    let mut text = tables.join("\n")
+        + "\n"
+        + &scope_text(&report.findings, style)
+        + &findings_text(runtime, &report.findings, style);
     if report.findings.problems.is_empty() {
         text += &format!("\n{}\n", summarize(&report.findings, &report.probes, style));
     }
@@ -141,7 +144,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
             network.version
         );
     }
-    text += &format!("\n{}{}", scope_text(&findings, style), findings_text(&findings, style));
+    text += &format!("\n{}{}", scope_text(&findings, style), findings_text(runtime, &findings, style));
     text += &lists_line(&network.name, allow_lists.as_ref(), &findings);
     text += &probes_text(&probes, style);
     if is_root() {
@@ -194,7 +197,16 @@ fn scope_text(findings: &Findings, style: Style) -> String {
     text
 }
 
-fn findings_text(findings: &Findings, style: Style) -> String {
-    let warnings = findings.warnings.iter().map(|warning| style.warning(&warning.msg, &warning.details));
-    warnings.chain(findings.problems.iter().map(|problem| style.problem(&problem.msg, &problem.details))).collect()
+fn findings_text(runtime: &Runtime, findings: &Findings, style: Style) -> String {
+    // The details keep the paths: a command there may reconnect a container, whose name is unknown in between.
+    let warnings =
+        findings.warnings.iter().map(|warning| style.warning(&insert_names(runtime, &warning.msg), &warning.details));
+    warnings
+        .chain(
+            findings
+                .problems
+                .iter()
+                .map(|problem| style.problem(&insert_names(runtime, &problem.msg), &problem.details)),
+        )
+        .collect()
 }

@@ -8,6 +8,7 @@ use packet_trace::{Cause, Protocol, Report, StepKind, Verdict};
 use serde_json::json;
 
 use crate::arguments::TraceArguments;
+use crate::container_names::insert_names;
 use crate::output::{Output, Style, escape_control_characters};
 
 pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) -> Result<Output, Error> {
@@ -21,7 +22,8 @@ pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) 
 
     let (report, continuation) = trace::trace(runtime, &options)?;
 
-    let mut text = format_report(&report, if verbose { Detail::Verbose } else { Detail::Summary }, style);
+    let detail = if verbose { Detail::Verbose } else { Detail::Summary };
+    let mut text = insert_names(runtime, &format_report(&report, detail, style));
     if let Some(Continuation { host, command }) = &continuation {
         text += &format!("continue on {}: {command}\n", escape_control_characters(host));
     }

@@ -37,6 +37,9 @@ pub(crate) struct GraphNetwork {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Container {
     pub(crate) name: String,
+    /// The name for people, if `name` is only the path of a network namespace.
+    #[serde(skip)]
+    pub(crate) display_name: Option<String>,
     pub(crate) ifname: String,
     /// The interface's IP addresses, without prefix lengths.
     pub(crate) addresses: Vec<String>,
@@ -69,6 +72,19 @@ pub(crate) struct BrokenPath {
 impl GraphNetwork {
     pub(crate) fn sort(&mut self) {
         self.containers.sort_by_cached_key(|container| (sort_key(&container.name), container.ifname.clone()));
+    }
+
+    /// Replaces the containers' names for scripts with their names for people.
+    pub(crate) fn use_display_names(&mut self) {
+        for container in &mut self.containers {
+            if let Some(name) = container.display_name.take() {
+                container.name = name;
+            }
+        }
+        // A truncated list keeps its order, which has the containers with problems first.
+        if self.more_containers == 0 {
+            self.sort();
+        }
     }
 
     /// Truncates a long container list. Containers with problems are kept in preference to healthy ones.

@@ -16,7 +16,7 @@ fn texts(list: &[&str]) -> Vec<String> {
 
 fn container(name: &str, addresses: &[&str], ports: &[&str], problems: &[&str]) -> Container {
     let (addresses, ports, problems) = (texts(addresses), texts(ports), texts(problems));
-    Container { name: name.into(), ifname: "eth0".into(), addresses, ports, problems }
+    Container { name: name.into(), display_name: None, ifname: "eth0".into(), addresses, ports, problems }
 }
 
 /// Returns the services of containers that are given as lines of the DNS files.
