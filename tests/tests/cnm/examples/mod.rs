@@ -208,3 +208,14 @@ fn every_example_is_listed_and_its_keys_are_in_the_reference() {
         }
     }
 }
+
+/// podman 4 calls a bridge network without `isGateway` internal, even if it has `isDefaultGateway`.
+#[test]
+fn an_example_with_a_gateway_bridge_has_is_gateway() {
+    for file in examples() {
+        let plugin = &parse(&file)["plugins"][0];
+        if plugin["type"] == "bridge" && plugin["isDefaultGateway"] == true {
+            assert_eq!(plugin["isGateway"], true, "{}", file.display());
+        }
+    }
+}

@@ -11,7 +11,8 @@ declare_keys! {
         .option(Host).option_names(&["com.docker.network.bridge.name", "bridge"]).drivers(Drivers::WithVeth);
     /// The bridge gets the gateway address, and the host forwards packets.
     IS_GATEWAY: Flag = key("isGateway").default(Off);
-    /// Implies `isGateway`, and gives containers default routes through the bridge's address.
+    /// Implies `isGateway`, and gives containers default routes through the bridge's address. Set `isGateway`
+    /// too, or podman 4 calls the network internal.
     IS_DEFAULT_GATEWAY: Flag = key("isDefaultGateway").default(Off);
     /// What ADD does if the bridge needs the gateway address, but already has a different one. With `true`, it replaces
     /// that address; with `false`, it fails.
