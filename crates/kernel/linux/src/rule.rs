@@ -161,7 +161,7 @@ fn parse_for_source(message: &Message<'_>) -> Option<SourceRule> {
         .find(FRA_SPORT_RANGE)
         .and_then(|range| Some((u16::from_ne_bytes(*range.first_chunk()?), u16::from_ne_bytes(*range.last_chunk()?))));
     // A mask without a mark matches the packets that have none of its bits.
-    let mask = attributes.find(FRA_FWMASK).filter(|_| attributes.find(FRA_FWMARK).is_none());
+    let mask = if attributes.find(FRA_FWMARK).is_none() { attributes.find(FRA_FWMASK) } else { None };
     is_single.then_some(SourceRule { source, ports, skipped_marks: mask.map_or(0, read_u32), table })
 }
 

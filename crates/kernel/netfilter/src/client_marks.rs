@@ -1,8 +1,8 @@
 //! Marks the packets of a published port by the way that their client has come. The rules are in the container's own
 //! network namespace.
 //!
-//! A *direct client* does not come through the host, but for example through a VPN container. The rules remember it, and
-//! give its responses [`DIRECT_CLIENT_MARK`]. The kernel then routes them again.
+//! A *direct client* does not come through the host, but for example through a VPN container. The rules remember it,
+//! and give its responses [`DIRECT_CLIENT_MARK`]. The kernel then routes them again.
 //!
 //! TCP requests over IPv4 get a mark, too, which their socket inherits. The kernel stores a path MTU at the route that
 //! it finds without the socket's ports, so only the mark leads it to the route that the socket uses.

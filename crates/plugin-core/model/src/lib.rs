@@ -24,7 +24,6 @@ pub mod pod_policy;
 mod problem;
 mod routing;
 mod shaping;
-mod sysctl_value;
 mod tuning;
 mod upgrade;
 
@@ -91,5 +90,5 @@ pub use shaping::{
     Classification, HtbClass, IngressQdisc, LIMITED_CLASS, LimitedTraffic, PacketAddress, QdiscChange, Qdiscs,
     RateLimit, RootQdisc, Shaping, SubnetFilter, TokenBucket, UNLIMITED_CLASS, UNLIMITED_RATE,
 };
-pub use sysctl_value::is_same_sysctl_value;
+pub use tuning::sysctl_value::is_same_sysctl_value;
 pub use tuning::{Attributes, SavedAttributes, Tuning};

@@ -3,6 +3,8 @@
 //! Each attachment has its own file of previous attributes. The file has the format of the reference plugin, with one
 //! more key, `cnm`, from which GC learns to which network the file belongs. The reference plugin ignores that key.
 
+pub(crate) mod sysctl_value;
+
 use cni_protocol::Error;
 use cni_protocol::json::{Json, Node};
 

@@ -219,6 +219,18 @@ proptest! {
     }
 
     #[test]
+    fn a_mark_rule_is_decoded(table in numbers()) {
+        let mut expected = RuleMessage::default();
+        expected.header.family = AddressFamily::Inet;
+        expected.header.action = Action::ToTable;
+        expected.attributes = vec![RuleAttribute::FwMark(table), RuleAttribute::Table(table)];
+        assert_encodes(|batch| rule::delete_for_mark(batch, table), 0, DelRule(expected.clone()));
+
+        expected.attributes.push(RuleAttribute::Protocol(RouteProtocol::Kernel));
+        assert_encodes(|batch| rule::add_for_mark(batch, table), NLM_F_CREATE | NLM_F_EXCL, NewRule(expected));
+    }
+
+    #[test]
     fn a_neighbour_is_decoded([ip] in addresses(), mac in macs()) {
         let mut expected = neighbour_message(family_of(ip), vec![
             NeighbourAttribute::LinkLayerAddress(mac.0.into()),

@@ -17,6 +17,8 @@ use crate::session::Session;
 
 /// Index of the first link that a sandbox gets. Index 1 is `lo`.
 const FIRST_LINK: u32 = 2;
+/// The number of the routing table `local` (`RT_TABLE_LOCAL`).
+const TABLE_LOCAL: u32 = 255;
 
 /// The routes that a series of checks has read from the kernel. Each link's routes are listed only once, because a dump
 /// for each route would make CHECK quadratic.
@@ -190,6 +192,10 @@ pub(crate) fn check(
     let via = want.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
     let object = || format!("route {}{via} on {name} {netns}", want.dst.trunc());
     let link = session.link(netns, name)?.ok_or_else(|| missing(object()))?;
+    if want.table == Some(TABLE_LOCAL) {
+        // This route cannot be checked: `Kernel::routes` omits the table.
+        return Ok(());
+    }
     // A metric (`priority`) or table of 0 means that none is configured.
     let is_wanted = |route: &Route| {
         let is_ranked_later = is_default(want) && route.priority > want.priority;
