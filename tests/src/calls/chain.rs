@@ -150,6 +150,17 @@ impl Chain {
             .try_for_each(|plugin| expect_silent_success(self.call(host, "CHECK", plugin, at, Some(result))))
     }
 
+    /// Runs cnm's verb REPAIR of all plugins until one fails.
+    ///
+    /// # Errors
+    /// Returns the outcome of the plugin that failed.
+    #[track_caller]
+    pub fn repair(&self, host: &Host, at: &RuntimeArguments, result: &Value) -> Result<(), Outcome> {
+        self.plugins()
+            .iter()
+            .try_for_each(|plugin| expect_silent_success(self.call(host, "REPAIR", plugin, at, Some(result))))
+    }
+
     /// Runs DEL of all plugins in reverse order until one fails. `result` is `None` after a failed ADD.
     ///
     /// # Errors

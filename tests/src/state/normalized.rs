@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::{Host, Outcome, Sandbox};
+use crate::{Host, Outcome, Sandbox, Snapshot};
 
 /// Results and host state, flattened to pairs of key and value, e.g. `added: result.ips[0].address` and `10.1.2.2/24`.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -15,7 +15,12 @@ impl NormalizedState {
     pub fn add_outcome(&mut self, title: &str, outcome: &Outcome, names: &RandomNames) {
         self.0.insert(format!("{title}: exit"), format!("{:?}", outcome.status.code()));
         let document: Value = serde_json::from_str(&outcome.stdout).unwrap_or(Value::String(outcome.stdout.clone()));
-        flatten(&format!("{title}: result"), &document, &mut |key, value| {
+        self.add_document(title, &document, names);
+    }
+
+    /// Adds a result or an error. All keys begin with `title`.
+    pub fn add_document(&mut self, title: &str, document: &Value, names: &RandomNames) {
+        flatten(&format!("{title}: result"), document, &mut |key, value| {
             self.0.insert(key, names.replace(&value));
         });
     }
@@ -23,7 +28,12 @@ impl NormalizedState {
     /// Adds the state of a host and its sandboxes. Objects of nftables are omitted, because cnm's rules differ from the
     /// reference plugins' rules.
     pub fn add_state(&mut self, title: &str, host: &Host, names: &RandomNames) {
-        for (key, value) in host.snapshot().entries() {
+        self.add_snapshot(title, &host.snapshot(), names);
+    }
+
+    /// Like [`NormalizedState::add_state`], for a snapshot that exists already.
+    pub fn add_snapshot(&mut self, title: &str, snapshot: &Snapshot, names: &RandomNames) {
+        for (key, value) in snapshot.entries() {
             if key.contains(" firewall ") {
                 continue;
             }

@@ -334,6 +334,13 @@ impl Host {
         Snapshot::take(&[&self.namespace])
     }
 
+    /// Like [`Host::snapshot`], with only one of the sandboxes.
+    #[must_use]
+    #[track_caller]
+    pub fn snapshot_with(&self, sandbox: &Sandbox) -> Snapshot {
+        Snapshot::take(&[&self.namespace, sandbox])
+    }
+
     /// Checks that the state equals `before` within 30 seconds. The kernel completes some changes after the plugin has
     /// ended.
     ///

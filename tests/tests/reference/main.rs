@@ -3,6 +3,7 @@
 
 mod cases;
 mod differences;
+mod generated;
 mod keys;
 mod macvlan;
 mod newest;

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::cases::{self, Case, dual_stack, ipv4};
 use crate::differences::{DIFFERENCES, Difference, difference};
-use crate::{compare, keys, sbr, second_network};
+use crate::{compare, generated, keys, sbr, second_network};
 
 /// Accepted differences that only the newest plugins show.
 static NEWEST_DIFFERENCES: &[Difference] = &[
@@ -41,6 +41,16 @@ fn results_and_state_of_the_new_plugins_are_equal() {
             .flatten()
             .collect();
     compare(&Plugins::newest_reference(), &cases, &[DIFFERENCES], &[NEWEST_DIFFERENCES]);
+}
+
+#[test]
+fn each_generated_change_keeps_both_properties() {
+    generated::compare_each_change(Plugins::newest_reference(), NEWEST_DIFFERENCES);
+}
+
+#[test]
+fn generated_combinations_keep_both_properties() {
+    generated::compare_combinations(Plugins::newest_reference(), NEWEST_DIFFERENCES);
 }
 
 fn taps() -> Vec<Case> {

@@ -105,3 +105,12 @@ fn vrfs_match_the_reference_plugin() {
     ];
     compare(&Plugins::reference(), &cases, &[DIFFERENCES, OLDER_DIFFERENCES], &[VRF_DIFFERENCES]);
 }
+
+/// Debian 12's plugins lack some of these keys.
+static OLDER_KEY_DIFFERENCES: &[Difference] = &[];
+
+#[test]
+fn generated_inputs_keep_both_properties() {
+    require_features(&[Feature::VlanFiltering, Feature::Ipvlan]);
+    crate::generated::compare_vlans_and_ipvlan(Plugins::reference(), OLDER_KEY_DIFFERENCES);
+}
