@@ -119,6 +119,7 @@ fn link_of(change: &Change) -> Option<&LinkName> {
         | Change::Qdisc(link, _)
         | Change::DeleteLink(link) => Some(link),
         Change::AddRoute(_)
+        | Change::AddRouteWithLockedMtu(_)
         | Change::DeleteRoute(_)
         | Change::AddRule(_)
         | Change::DeleteRule(_)
@@ -157,6 +158,7 @@ fn encode(batch: &mut Batch, change: &Change, index: u32) {
         Change::AddAddress(_, address) => address::add(batch, index, address),
         Change::DeleteAddress(_, address) => address::delete(batch, index, address),
         Change::AddRoute(route) => route::add(batch, route),
+        Change::AddRouteWithLockedMtu(route) => route::add_with_locked_mtu(batch, route),
         Change::DeleteRoute(route) => route::delete(batch, route),
         // `Origin::Local` omits the flag `extern_learn`, which marks the entries of daemons like `overlay-agent`.
         Change::SetFdb(_, entry) => neighbour::set(batch, index, entry.into(), Origin::Local),

@@ -61,25 +61,6 @@ impl Linux {
         Ok(rules)
     }
 
-    /// Returns the tables of the sandbox's IPv4 rules of the form `fwmark TABLE lookup TABLE`.
-    pub fn mark_rules(&mut self) -> Result<Vec<u32>, KernelError> {
-        rule::list_in_sandbox(&mut self.sockets, rule::parse_for_mark)
-    }
-
-    /// Adds one of the [`Linux::mark_rules`].
-    pub fn add_mark_rule(&mut self, table: u32) -> Result<(), KernelError> {
-        let what = "create a routing rule in the sandbox";
-        let reply = self.sockets.send(Netns::Sandbox, what, |batch| rule::add_for_mark(batch, table))?;
-        reply.map_err(|refusal| netlink::refused(what, refusal))
-    }
-
-    /// Deletes one of the [`Linux::mark_rules`].
-    pub fn delete_mark_rule(&mut self, table: u32) -> Result<(), KernelError> {
-        let what = "delete a routing rule in the sandbox";
-        let reply = self.sockets.send(Netns::Sandbox, what, |batch| rule::delete_for_mark(batch, table))?;
-        reply.map_err(|refusal| netlink::refused(what, refusal))
-    }
-
     /// Runs `work` in the sandbox's network namespace.
     pub fn run_in_sandbox<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, KernelError> {
         self.sockets.run_in(Netns::Sandbox, work)

@@ -25,6 +25,7 @@ const NEXT_HOP_HEADER: usize = 8;
 /// Makes a route lookup return the matching table entry. The crate libc lacks this flag for musl.
 pub(crate) const RTM_F_FIB_MATCH: u32 = 0x2000;
 const RTNH_F_ONLINK: u8 = 4;
+const RTAX_LOCK: u16 = 1;
 const RTAX_MTU: u16 = 2;
 const RTAX_ADVMSS: u16 = 8;
 
@@ -40,6 +41,15 @@ pub const fn outside_address(family: Family) -> IpAddr {
 }
 
 pub(crate) fn add(batch: &mut Batch, route: &Route) {
+    add_with_locks(batch, route, 0);
+}
+
+pub(crate) fn add_with_locked_mtu(batch: &mut Batch, route: &Route) {
+    add_with_locks(batch, route, 1 << RTAX_MTU);
+}
+
+/// `locks` has a bit for each metric that the kernel must not change.
+fn add_with_locks(batch: &mut Batch, route: &Route, locks: u32) {
     route_message(batch, RTM_NEWROUTE, flags::CREATE, route);
     if let Some(source) = route.source {
         batch.ip(RTA_PREFSRC, source);
@@ -48,6 +58,7 @@ pub(crate) fn add(batch: &mut Batch, route: &Route) {
         batch.nest(RTA_METRICS, |metrics| {
             metrics.nonzero_u32(RTAX_MTU, route.mtu);
             metrics.nonzero_u32(RTAX_ADVMSS, route.advmss);
+            metrics.nonzero_u32(RTAX_LOCK, locks);
         });
     }
 }

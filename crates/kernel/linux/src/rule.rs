@@ -1,11 +1,10 @@
 //! Adds, deletes and lists policy routing rules (`ip rule`) through rtnetlink. The constants are from
 //! `linux/fib_rules.h`.
 //!
-//! There are three kinds of rules:
+//! There are two kinds of rules:
 //!
 //! - A `RoutingRule` is in the host's network namespace. It matches the input interface and the destination.
 //! - A `SourceRule` is in the sandbox. It matches one source address, as in `ip rule add from 10.1.2.3 lookup 100`.
-//! - A mark rule is in the sandbox, too. Its mark is its table's number, as in `ip -4 rule add fwmark 100 lookup 100`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -137,14 +136,8 @@ fn source_message(batch: &mut Batch, kind: u16, flags: u16, rule: &SourceRule) {
 /// Lists the sandbox's IPv4 and IPv6 rules of the form `from ADDRESS lookup TABLE`, whichever program has added them.
 /// Omits rules that match a whole source subnet.
 pub(crate) fn list_for_sources(sockets: &mut Sockets) -> Result<Vec<SourceRule>, KernelError> {
-    list_in_sandbox(sockets, parse_for_source)
-}
-
-pub(crate) fn list_in_sandbox<T: PartialEq>(
-    sockets: &mut Sockets,
-    parse: fn(&Message<'_>) -> Option<T>,
-) -> Result<Vec<T>, KernelError> {
-    match sockets.dump(Netns::Sandbox, "list routing rules", |batch| batch.list(RTM_GETRULE, &[0; HEADER]), parse) {
+    let request = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
+    match sockets.dump(Netns::Sandbox, "list routing rules", request, parse_for_source) {
         // The kernel was built without policy routing.
         Err(error) if error.errno == Errno::EOPNOTSUPP as i32 => Ok(Vec::new()),
         other => other,
@@ -163,29 +156,4 @@ fn parse_for_source(message: &Message<'_>) -> Option<SourceRule> {
     // A mask without a mark matches the packets that have none of its bits.
     let mask = if attributes.find(FRA_FWMARK).is_none() { attributes.find(FRA_FWMASK) } else { None };
     is_single.then_some(SourceRule { source, ports, skipped_marks: mask.map_or(0, read_u32), table })
-}
-
-pub(crate) fn add_for_mark(batch: &mut Batch, table: u32) {
-    mark_message(batch, RTM_NEWRULE, flags::CREATE | flags::EXCL, table);
-    batch.u8(FRA_PROTOCOL, RTPROT_KERNEL);
-}
-
-pub(crate) fn delete_for_mark(batch: &mut Batch, table: u32) {
-    mark_message(batch, RTM_DELRULE, 0, table);
-}
-
-fn mark_message(batch: &mut Batch, kind: u16, flags: u16, table: u32) {
-    let mut header = [0; HEADER];
-    header[offset::FAMILY] = AF_INET;
-    header[offset::ACTION] = FR_ACT_TO_TBL;
-    batch.message(kind, flags::ACK | flags, &header);
-    batch.u32(FRA_FWMARK, table);
-    batch.u32(FRA_TABLE, table);
-}
-
-/// Returns the table of a mark rule, or `None` for another rule.
-pub(crate) fn parse_for_mark(message: &Message<'_>) -> Option<u32> {
-    let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
-    let table = read_u32(attributes.find(FRA_TABLE)?);
-    (header[offset::FAMILY] == AF_INET && read_u32(attributes.find(FRA_FWMARK)?) == table).then_some(table)
 }

@@ -1,17 +1,14 @@
-//! Marks the packets of a published port by the way that their client has come. The rules are in the container's own
-//! network namespace.
+//! Marks the responses of a published port to its *direct clients*, which do not come through the host, but for example
+//! through a VPN container. The rules are in the container's own network namespace.
 //!
-//! A *direct client* does not come through the host, but for example through a VPN container. The rules remember it,
-//! and give its responses [`DIRECT_CLIENT_MARK`]. The kernel then routes them again.
-//!
-//! TCP requests over IPv4 get a mark, too, which their socket inherits. The kernel stores a path MTU at the route that
-//! it finds without the socket's ports, so only the mark leads it to the route that the socket uses.
+//! They remember these clients, and give their responses [`DIRECT_CLIENT_MARK`]. The kernel then routes a response
+//! again.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use model::{Family, KernelError, Mac, Protocol};
+use model::{Family, KernelError, Mac};
 use nf_tables::definition::{Chain, set};
 use nf_tables::private_table::{PrivateTable, Rewrite};
 use nf_tables::wire::DataType::{self, Ipv4, Ipv6, Port};
@@ -43,8 +40,6 @@ pub struct Server {
     pub ports: BTreeSet<u16>,
     /// The sender of the frames that the host forwards. With `None`, no client on `link` counts as direct.
     pub gateway_mac: Option<Mac>,
-    /// The mark of the TCP connections that come through the host.
-    pub host_mark: u32,
 }
 
 /// Creates or restores the table in the calling thread's network namespace. Without `servers`, deletes it. Does nothing
@@ -92,7 +87,7 @@ fn describe(servers: &[Server]) -> PrivateTable {
     }
 }
 
-fn describe_requests(server: &Server, ports: &'static Set, clients: &'static Set) -> Vec<Rule> {
+fn describe_requests(server: &Server, ports: &'static Set, clients: &'static Set) -> [Rule; 2] {
     let address = server.address.addr();
     let family = Family::of(address);
     let saddr = Selector::saddr(family);
@@ -106,23 +101,15 @@ fn describe_requests(server: &Server, ports: &'static Set, clients: &'static Set
         sender = mac.to_string();
     }
 
-    let mut rules = Vec::new();
-    if family == Family::V4 {
-        let mark = set_mark(from_host.clone().l4proto(Protocol::Tcp.number()), server.host_mark);
-        rules.push(mark.comment(&format!("mark a connection to {address} from the host with {:#x}", server.host_mark)));
-    }
     let forget = from_host.change_set(SetOperation::Delete, &[saddr], clients).verdict(Verdict::Accept);
-    rules.push(forget.comment(&format!("forget a client of {address} that comes from {sender}")));
 
     // Both routing tables have the same route to a neighbour.
-    let remember = request.clone().address(saddr, server.address.trunc(), Operator::NotEqual).by_reverse_path();
+    let remember = request.address(saddr, server.address.trunc(), Operator::NotEqual).by_reverse_path();
     let remember = remember.change_set(SetOperation::Update, &[saddr], clients);
-    rules.push(remember.comment(&format!("remember a direct client of {address}")));
-    if family == Family::V4 {
-        let mark = set_mark(request.l4proto(Protocol::Tcp.number()).lookup(&[saddr], clients), DIRECT_CLIENT_MARK);
-        rules.push(mark.comment(&format!("mark a connection to {address} from a direct client")));
-    }
-    rules
+    [
+        forget.comment(&format!("forget a client of {address} that comes from {sender}")),
+        remember.comment(&format!("remember a direct client of {address}")),
+    ]
 }
 
 fn describe_responses(address: IpAddr, ports: &'static Set, clients: &'static Set) -> Rule {
@@ -130,13 +117,9 @@ fn describe_responses(address: IpAddr, ports: &'static Set, clients: &'static Se
     let receiver = [Selector::daddr(family)];
     let response = Rule::default().family(family).address(Selector::saddr(family), address.into(), Operator::Equal);
     let response = response.lookup(&[Selector::SPORT], ports).lookup(&receiver, clients);
-    let mark = set_mark(response.change_set(SetOperation::Update, &receiver, clients), DIRECT_CLIENT_MARK);
+    let response = response.change_set(SetOperation::Update, &receiver, clients).is(Selector::MARK, [0; 4]);
+    let mark = response.then([Expression::Immediate(DIRECT_CLIENT_MARK.to_ne_bytes().into()), Expression::SetMark]);
     mark.comment(&format!("mark a response of {address} to a direct client"))
-}
-
-/// Sets the mark of a packet that has none.
-fn set_mark(rule: Rule, mark: u32) -> Rule {
-    rule.is(Selector::MARK, [0; 4]).then([Expression::Immediate(mark.to_ne_bytes().into()), Expression::SetMark])
 }
 
 /// Returns the sets with a server's ports, and with its direct clients.

@@ -68,7 +68,9 @@ impl FakeKernel {
             Change::DeleteAddress(name, address) => {
                 self.change_namespace(ns, |namespace| namespace.delete_address(name, address))
             }
-            Change::AddRoute(route) => self.change_namespace(ns, |namespace| namespace.add_route(route)),
+            Change::AddRoute(route) | Change::AddRouteWithLockedMtu(route) => {
+                self.change_namespace(ns, |namespace| namespace.add_route(route))
+            }
             Change::DeleteRoute(route) => self.change_namespace(ns, |namespace| namespace.delete_route(route)),
             Change::AddRule(rule) => self.change_namespace(ns, |namespace| namespace.add_rule(rule)),
             Change::DeleteRule(rule) => self.change_namespace(ns, |namespace| namespace.delete_rule(rule)),

@@ -372,7 +372,6 @@ impl<'a> Container<'a> {
             address,
             ports: public_ports().map(|port| port.container_port).collect(),
             gateway_mac,
-            host_mark: response_routes::table_of(link),
         };
         let udp_ports = udp_ports.map(|port| port.container_port).collect();
         Some(RoutedAddress { link, server, udp_ports, routes: attachment.routes.clone() })

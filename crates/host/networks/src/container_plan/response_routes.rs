@@ -68,8 +68,8 @@ impl RoutedAddress {
         rule.source == self.ip() && rule.table == self.table()
     }
 
-    /// Returns the network's routes that the table lacks. The container's own routes are not copied.
-    fn list_missing_routes(&self, kernel: &mut Linux) -> Result<Vec<Route>, KernelError> {
+    /// Returns the changes that copy the network's routes into the table. The container's own routes are not copied.
+    fn plan_routes(&self, kernel: &mut Linux) -> Result<Vec<Change>, KernelError> {
         let address = self.ip();
         let routes = kernel.routes(Netns::Sandbox, self.link)?;
         let originals = Vec::from_iter(routes.iter().filter(|route| is_in_table(route, TABLE_MAIN, address)));
@@ -77,7 +77,7 @@ impl RoutedAddress {
 
         let configured = BTreeSet::from_iter(&self.routes);
         let copies = routes.iter().filter(|copy| is_in_table(copy, self.table(), address));
-        let mut copied = BTreeSet::from_iter(copies.map(|copy| copy.dst));
+        let mut copied = BTreeSet::from_iter(copies.clone().map(|copy| copy.dst));
         let mut missing: Vec<Route> = Vec::new();
         for route in originals {
             let leads_to_subnet = route.dst.contains(&address) || gateway.is_some_and(|ip| route.dst.contains(&ip));
@@ -90,11 +90,30 @@ impl RoutedAddress {
         }
         // The kernel accepts a route via a gateway only if the gateway is reachable.
         missing.sort_by_key(|route| route.gateway.is_some());
-        Ok(missing)
+
+        // COMPAT(0.8.0): the copies of that release have no MTU.
+        let unlocked = Vec::from_iter(copies.filter(|copy| needs_locked_mtu(copy) && copy.mtu == 0).cloned());
+        let mut changes = Vec::from_iter(unlocked.iter().cloned().map(Change::DeleteRoute));
+        let link_mtu = kernel.link(Netns::Sandbox, &LinkName::Index(self.link))?.unwrap_or_default().mtu;
+        for route in missing.into_iter().chain(unlocked) {
+            changes.push(if needs_locked_mtu(&route) {
+                let mtu = if route.mtu == 0 { link_mtu } else { route.mtu };
+                Change::AddRouteWithLockedMtu(Route { mtu, ..route })
+            } else {
+                Change::AddRoute(route)
+            });
+        }
+        Ok(changes)
     }
 }
 
-pub(super) const fn table_of(link: u32) -> u32 {
+/// Whether path MTU discovery cannot work for a copy. The kernel stores an IPv4 path MTU at the route that it finds
+/// without the connection's ports, so never in the table. Large responses would hang behind a smaller MTU.
+fn needs_locked_mtu(copy: &Route) -> bool {
+    copy.gateway.is_some_and(|gateway| gateway.is_ipv4())
+}
+
+const fn table_of(link: u32) -> u32 {
     TABLE_BASE | link & INDEX_MASK
 }
 
@@ -151,34 +170,17 @@ fn list_sources(addresses: &[RoutedAddress]) -> Vec<ResponseSource> {
 /// Whether [`restore_marks`] would change nothing.
 pub(super) fn are_marks_intact(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<bool, KernelError> {
     let servers = list_servers(addresses);
-    Ok(list_mark_rules(kernel)? == list_host_marks(&servers)
-        && kernel.run_in_sandbox(|| client_marks::are_intact(&servers))??)
+    kernel.run_in_sandbox(|| client_marks::are_intact(&servers))?
 }
 
-/// Restores the rules that mark the clients of `addresses`, and that route by these marks.
+/// Restores the rules that mark the responses to the direct clients of `addresses`.
 pub(super) fn restore_marks(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<(), KernelError> {
     let servers = list_servers(addresses);
-    let existing = list_mark_rules(kernel)?;
-    let wanted = list_host_marks(&servers);
-    existing.difference(&wanted).try_for_each(|&table| kernel.delete_mark_rule(table))?;
-    wanted.difference(&existing).try_for_each(|&table| kernel.add_mark_rule(table))?;
-    kernel.run_in_sandbox(|| client_marks::restore(&servers))??;
-    if !wanted.is_empty() {
-        kernel.set_sysctl(Netns::Sandbox, "net/ipv4/tcp_fwmark_accept", "1")?;
-    }
-    Ok(())
+    kernel.run_in_sandbox(|| client_marks::restore(&servers))?
 }
 
 fn list_servers(addresses: &[RoutedAddress]) -> Vec<Server> {
     addresses.iter().map(|address| address.server.clone()).filter(|server| !server.ports.is_empty()).collect()
-}
-
-fn list_host_marks(servers: &[Server]) -> BTreeSet<u32> {
-    servers.iter().filter(|server| server.address.addr().is_ipv4()).map(|server| server.host_mark).collect()
-}
-
-fn list_mark_rules(kernel: &mut Linux) -> Result<BTreeSet<u32>, KernelError> {
-    Ok(kernel.mark_rules()?.into_iter().filter(|table| table & !INDEX_MASK == TABLE_BASE).collect())
 }
 
 /// Lists cnm's rules for ports.
@@ -196,7 +198,7 @@ fn plan_changes(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<Vec<C
             unwanted.retain(|rule| !address.is_for(rule));
             continue;
         }
-        changes.extend(address.list_missing_routes(kernel)?.into_iter().map(Change::AddRoute));
+        changes.extend(address.plan_routes(kernel)?);
         for rule in address.rules() {
             match unwanted.iter().position(|existing| *existing == rule) {
                 Some(position) => _ = unwanted.remove(position),

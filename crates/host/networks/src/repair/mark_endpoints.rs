@@ -93,8 +93,8 @@ fn predates_replacement(
         .entry(main_plugin.name.clone())
         .or_insert_with_key(|name| time_of_replacement(runtime, name))
         .clone()?;
-    // The runtime saves the result of ADD, so the time of that file shows when the container was connected. cnm
-    // exchanges these times only among the results of a container whose link it has marked.
+    // The runtime saves the result of ADD, so the time of that file shows when the container was connected.
+    // When cnm moves a port, it exchanges the times of one container's files.
     Ok(runtime.cache.try_saved_at(saved)?.zip(replaced_at).is_some_and(|(saved_at, time)| saved_at <= time))
 }
 

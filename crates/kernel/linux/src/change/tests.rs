@@ -14,7 +14,7 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMe
 use rtnetlink::packet_route::link::{InfoBridgePort, LinkAttribute, LinkFlags};
 use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState};
 use rtnetlink::packet_route::route::{
-    RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric, RouteProtocol, RouteType,
+    RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric, RouteMetricLock, RouteProtocol, RouteType,
 };
 use rtnetlink::packet_route::rule::{RuleAction as Action, RuleAttribute, RuleMessage, RulePortRange};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
@@ -161,9 +161,15 @@ proptest! {
             nonzero(route.advmss).map(RouteMetric::AdvMss),
         ]);
         if !metrics.is_empty() {
-            expected.attributes.push(RouteAttribute::Metrics(metrics));
+            expected.attributes.push(RouteAttribute::Metrics(metrics.clone()));
         }
-        assert_change(Change::AddRoute(route), NLM_F_CREATE, NewRoute(expected));
+        assert_change(Change::AddRoute(route.clone()), NLM_F_CREATE, NewRoute(expected.clone()));
+
+        if route.mtu != 0 {
+            expected.attributes.pop();
+            expected.attributes.push(RouteAttribute::Metrics([metrics, vec![RouteMetric::Lock(RouteMetricLock::Mtu)]].concat()));
+            assert_change(Change::AddRouteWithLockedMtu(route), NLM_F_CREATE, NewRoute(expected));
+        }
     }
 
     #[test]
@@ -216,18 +222,6 @@ proptest! {
 
         expected.attributes.push(RuleAttribute::Protocol(RouteProtocol::Kernel));
         assert_change(Change::AddSourceRule(rule), NLM_F_CREATE | NLM_F_EXCL, NewRule(expected));
-    }
-
-    #[test]
-    fn a_mark_rule_is_decoded(table in numbers()) {
-        let mut expected = RuleMessage::default();
-        expected.header.family = AddressFamily::Inet;
-        expected.header.action = Action::ToTable;
-        expected.attributes = vec![RuleAttribute::FwMark(table), RuleAttribute::Table(table)];
-        assert_encodes(|batch| rule::delete_for_mark(batch, table), 0, DelRule(expected.clone()));
-
-        expected.attributes.push(RuleAttribute::Protocol(RouteProtocol::Kernel));
-        assert_encodes(|batch| rule::add_for_mark(batch, table), NLM_F_CREATE | NLM_F_EXCL, NewRule(expected));
     }
 
     #[test]

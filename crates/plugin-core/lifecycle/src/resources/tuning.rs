@@ -132,7 +132,8 @@ pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
             Err(error) if error.errno == EACCES => continue,
             read => read?.unwrap_or_else(|| "missing".into()),
         };
-        if !is_same_sysctl_value(wanted, &actual) {
+        // Writing an empty value changes nothing.
+        if !wanted.is_empty() && !is_same_sysctl_value(wanted, &actual) {
             return differs(format!("configured value of /proc/sys/{key}"), wanted, &actual);
         }
     }

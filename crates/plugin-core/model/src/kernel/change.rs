@@ -55,6 +55,8 @@ pub enum Change {
     /// Adds a route. If an identical one exists, the error is `EEXIST`. A route to the same destination by another
     /// gateway is no conflict.
     AddRoute(crate::Route),
+    /// Adds a route with `mtu lock`, which turns off path MTU discovery: routers may fragment its packets.
+    AddRouteWithLockedMtu(crate::Route),
     /// Sets a static FDB entry, replacing any entry for the same MAC address. A flood entry (all-zero MAC address) is
     /// appended instead.
     SetFdb(LinkName, FdbEntry),
@@ -113,7 +115,7 @@ impl fmt::Display for Change {
             Self::DeleteVlan(name, range) => write!(f, "delete VLAN {}-{} of {name}", range.first, range.last),
             Self::AddAddress(name, address) => write!(f, "create address {} on {name}", address.net),
             Self::DeleteAddress(name, address) => write!(f, "delete address {} from {name}", address.net),
-            Self::AddRoute(route) => match route.gateway {
+            Self::AddRoute(route) | Self::AddRouteWithLockedMtu(route) => match route.gateway {
                 Some(gateway) => write!(f, "create route {} via {gateway}", route.dst),
                 None if route.link == 0 => write!(f, "create route unreachable {}", route.dst),
                 None => write!(f, "create route {}", route.dst),

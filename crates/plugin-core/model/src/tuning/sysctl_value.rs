@@ -11,7 +11,9 @@ pub fn is_same_sysctl_value(written: &str, printed: &str) -> bool {
     }
     if let (Some(written), Some(printed)) = (parse_numbers(written), parse_numbers(printed)) {
         // A shorter list leaves the remaining numbers unchanged.
-        return !printed.is_empty() && written.iter().zip(&printed).all(|(one, other)| one == other);
+        return !written.is_empty()
+            && !printed.is_empty()
+            && written.iter().zip(&printed).all(|(one, other)| one == other);
     }
     parse_ports(written).is_some_and(|ports| Some(ports) == parse_ports(printed))
 }
