@@ -125,6 +125,7 @@ fn compare_ports(input: &Input, site: &Site<'_>, other_site: &Site<'_>) -> Vec<S
 
 /// Tries the `inputs`, or those whose description contains `CNM_INPUT`.
 #[track_caller]
+#[expect(clippy::print_stdout, reason = "a long run shows each fault at once")]
 fn assert_properties(inputs: &[Input], reference: Option<&Reference<'_>>) {
     let filter = env::var("CNM_INPUT").unwrap_or_default();
     let next = Mutex::new(inputs.iter().filter(|input| input.to_string().contains(&filter)));
