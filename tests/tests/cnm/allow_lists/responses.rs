@@ -172,23 +172,25 @@ fn large_responses_pass_a_hop_with_a_smaller_mtu() {
 }
 
 #[test]
-fn the_port_answers_without_current_marks_and_a_repair_restores_them() {
+fn the_port_answers_with_outdated_routes_and_a_repair_restores_them() {
     let site = Site::new();
     site.cnm(&format!("create {MACVLAN} lan"));
     site.cnm("create -o bridge=br-front front");
     let app = site.connect("front", "app", "-p 8080:80");
     site.cnm("connect lan app");
     let _server = app.echo_on(80);
-    for damage in
-        ["ip netns exec app nft delete table inet cnm-clients", "ip link set br-front address 02:00:00:00:00:07"]
-    {
+    for damage in [
+        "ip netns exec app nft delete table inet cnm-clients",
+        "ip link set br-front address 02:00:00:00:00:07",
+        "ip -n app link set eth0 mtu 1300",
+    ] {
         site.run(damage);
         app.run("ip neighbour flush all");
         assert_open(&site.around.lan.station, &[PORT]);
         site.cnm("check front app");
-        assert!(site.cnm("status").contains("ignore the container's own routes"), "{damage}");
+        assert!(site.cnm("status").contains("are outdated"), "{damage}");
         site.cnm("repair");
-        assert!(!site.cnm("status").contains("own routes"), "{damage}");
+        assert!(!site.cnm("status").contains("are outdated"), "{damage}");
     }
 }
 

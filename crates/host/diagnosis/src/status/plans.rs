@@ -44,7 +44,7 @@ fn find_warnings(
     let Some(mut container) = Container::read(runtime, attachments)? else { return Ok(Vec::new()) };
     let name = name_or_sandbox(saved);
     let mut warnings = container.find_unusable_entries(&name)?;
-    if let Comparison::Incomplete(error) | Comparison::Unmarked(error) = container.compare(Ranking::Unchanged)? {
+    if let Comparison::Incomplete(error) | Comparison::Outdated(error) = container.compare(Ranking::Unchanged)? {
         let advice = "some clients may get no answer; `cnm repair` adds the routes, until the container restarts";
         warnings.push((saved.id.network.clone(), error.context(name).with_details(advice)));
     }

@@ -37,8 +37,8 @@ pub enum Comparison {
     /// A published port has never had its response routes (policy routing for its responses), because another runtime
     /// or an earlier release has connected the container. That is no drift, and the port may answer.
     Incomplete(Error),
-    /// The response routes lack the marks of their clients. Most clients get an answer.
-    Unmarked(Error),
+    /// The response routes lack the marks for direct clients, or the interface's MTU. Most clients get an answer.
+    Outdated(Error),
     /// Something has changed.
     Different(Error),
 }
@@ -154,7 +154,7 @@ impl<'a> Container<'a> {
         let needed = self.list_needed_response_routes(&plan, &misdirected);
         let wanted = self.read_routed_addresses(&(&existing | &needed))?;
         let are_routes_intact = response_routes::are_intact(&mut self.kernel, &wanted)?;
-        if are_routes_intact && response_routes::are_marks_intact(&mut self.kernel, &wanted)? {
+        if are_routes_intact && response_routes::are_current(&mut self.kernel, &wanted)? {
             return Ok(Comparison::Intact);
         }
         let Some(&(index, _)) = needed.first().or(existing.first()) else {
@@ -162,8 +162,8 @@ impl<'a> Container<'a> {
             return Ok(Comparison::Intact);
         };
         if are_routes_intact || response_routes::have_old_rules(&mut self.kernel)? {
-            let msg = format!("the responses of the ports in {} ignore the container's own routes", self.name(index));
-            return Ok(Comparison::Unmarked(Error::new(Code::DRIFT, msg)));
+            let msg = format!("the routes for the responses of the ports in {} are outdated", self.name(index));
+            return Ok(Comparison::Outdated(Error::new(Code::DRIFT, msg)));
         }
         let msg = format!("the responses of the ports in {} can leave by another network", self.name(index));
         let difference = Error::new(Code::DRIFT, msg);

@@ -77,7 +77,7 @@ impl RoutedAddress {
 
         let configured = BTreeSet::from_iter(&self.routes);
         let copies = routes.iter().filter(|copy| is_in_table(copy, self.table(), address));
-        let mut copied = BTreeSet::from_iter(copies.clone().map(|copy| copy.dst));
+        let mut copied = BTreeSet::from_iter(copies.map(|copy| copy.dst));
         let mut missing: Vec<Route> = Vec::new();
         for route in originals {
             let leads_to_subnet = route.dst.contains(&address) || gateway.is_some_and(|ip| route.dst.contains(&ip));
@@ -90,21 +90,32 @@ impl RoutedAddress {
         }
         // The kernel accepts a route via a gateway only if the gateway is reachable.
         missing.sort_by_key(|route| route.gateway.is_some());
-
-        // COMPAT(0.8.0): the copies of that release have no MTU.
-        let unlocked = Vec::from_iter(copies.filter(|copy| needs_locked_mtu(copy) && copy.mtu == 0).cloned());
-        let mut changes = Vec::from_iter(unlocked.iter().cloned().map(Change::DeleteRoute));
-        let link_mtu = kernel.link(Netns::Sandbox, &LinkName::Index(self.link))?.unwrap_or_default().mtu;
-        for route in missing.into_iter().chain(unlocked) {
-            changes.push(if needs_locked_mtu(&route) {
-                let mtu = if route.mtu == 0 { link_mtu } else { route.mtu };
-                Change::AddRouteWithLockedMtu(Route { mtu, ..route })
-            } else {
-                Change::AddRoute(route)
-            });
-        }
-        Ok(changes)
+        let link_mtu = self.read_link_mtu(kernel)?;
+        Ok(missing.into_iter().map(|copy| plan_copy(copy, link_mtu)).collect())
     }
+
+    /// Returns the changes that replace the copies whose MTU is too large for the interface.
+    fn plan_mtu_update(&self, kernel: &mut Linux) -> Result<Vec<Change>, KernelError> {
+        let link_mtu = self.read_link_mtu(kernel)?;
+        // COMPAT(0.8.0): the copies of that release have no locked MTU.
+        let has_old_rule = list_rules(kernel)?.iter().any(|rule| self.is_for(rule) && rule.skipped_marks == 0);
+        let mut copies = kernel.routes(Netns::Sandbox, self.link)?;
+        copies.retain(|copy| is_in_table(copy, self.table(), self.ip()) && needs_locked_mtu(copy));
+        copies.retain(|copy| has_old_rule || copy.mtu == 0 || copy.mtu > link_mtu);
+        Ok(copies.into_iter().flat_map(|copy| [Change::DeleteRoute(copy.clone()), plan_copy(copy, link_mtu)]).collect())
+    }
+
+    fn read_link_mtu(&self, kernel: &mut Linux) -> Result<u32, KernelError> {
+        Ok(kernel.link(Netns::Sandbox, &LinkName::Index(self.link))?.unwrap_or_default().mtu)
+    }
+}
+
+fn plan_copy(copy: Route, link_mtu: u32) -> Change {
+    if !needs_locked_mtu(&copy) {
+        return Change::AddRoute(copy);
+    }
+    let mtu = if copy.mtu == 0 { link_mtu } else { copy.mtu.min(link_mtu) };
+    Change::AddRouteWithLockedMtu(Route { mtu, ..copy })
 }
 
 /// Whether path MTU discovery cannot work for a copy. The kernel stores an IPv4 path MTU at the route that it finds
@@ -152,7 +163,7 @@ pub(super) fn have_old_rules(kernel: &mut Linux) -> Result<bool, KernelError> {
 
 /// Creates the missing rules and routes for `addresses`, and deletes the rules of all other addresses.
 pub(super) fn restore(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<(), KernelError> {
-    let changes = plan_changes(kernel, addresses)?;
+    let changes = [plan_mtu_updates(kernel, addresses)?, plan_changes(kernel, addresses)?].concat();
     kernel.apply(Netns::Sandbox, &changes).into_iter().collect::<Result<(), _>>()?;
     let sources = list_sources(addresses);
     kernel.run_in_sandbox(|| response_sources::restore(&sources))?
@@ -167,10 +178,19 @@ fn list_sources(addresses: &[RoutedAddress]) -> Vec<ResponseSource> {
     addresses.iter().filter(|address| !address.udp_ports.is_empty()).map(to_source).collect()
 }
 
-/// Whether [`restore_marks`] would change nothing.
-pub(super) fn are_marks_intact(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<bool, KernelError> {
+/// Whether the marks and the routes' MTU are up to date, on which only some clients depend.
+pub(super) fn are_current(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<bool, KernelError> {
     let servers = list_servers(addresses);
-    kernel.run_in_sandbox(|| client_marks::are_intact(&servers))?
+    Ok(plan_mtu_updates(kernel, addresses)?.is_empty()
+        && kernel.run_in_sandbox(|| client_marks::are_intact(&servers))??)
+}
+
+fn plan_mtu_updates(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<Vec<Change>, KernelError> {
+    let mut changes = Vec::new();
+    for address in addresses {
+        changes.extend(address.plan_mtu_update(kernel)?);
+    }
+    Ok(changes)
 }
 
 /// Restores the rules that mark the responses to the direct clients of `addresses`.

@@ -132,13 +132,13 @@ impl<'a> Plans<'a> {
         Ok(match container.compare(self.ranking())? {
             Comparison::Intact => None,
             // `cnm status` has its own warning.
-            Comparison::Incomplete(_) | Comparison::Unmarked(_) if self.mode == RepairMode::DryRun => None,
+            Comparison::Incomplete(_) | Comparison::Outdated(_) if self.mode == RepairMode::DryRun => None,
             // The watcher adds response routes only in place of moving a port.
             Comparison::Incomplete(_) if self.mode == RepairMode::HostOnly && !container.has_misdirected_port()? => {
                 None
             }
             Comparison::Incomplete(difference)
-            | Comparison::Unmarked(difference)
+            | Comparison::Outdated(difference)
             | Comparison::Different(difference) => Some(difference),
         })
     }
