@@ -174,11 +174,11 @@ fn routes_of_address(ip: &Ip) -> Option<[Route; 2]> {
     ])
 }
 
-/// Returns whether a next hop is in one of the container's subnets, but is not a gateway. The kernel accepts a route
-/// via such a hop only with the flag `onlink`.
+/// Returns whether a next hop is in one of the container's subnets, but is neither a gateway nor the container itself.
+/// The kernel accepts a route via such a hop only with the flag `onlink`.
 fn needs_onlink(hop: IpAddr, ipam_result: &AddResult) -> bool {
     ipam_result.ips.iter().any(|ip| ip.address.contains(&hop))
-        && ipam_result.ips.iter().all(|ip| ip.gateway != Some(hop))
+        && ipam_result.ips.iter().all(|ip| ip.gateway != Some(hop) && ip.address.addr() != hop)
 }
 
 /// Returns the resources of the host's end of the veth pair: the gateway address, and a route to the container.

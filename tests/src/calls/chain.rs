@@ -10,6 +10,8 @@ pub struct Chain {
     list: Value,
     /// The plugins to call instead of the host's plugins.
     plugins: Option<Plugins>,
+    /// The command that starts each plugin, if any.
+    wrapper: &'static str,
 }
 
 /// What a runtime passes to the plugins for one attachment.
@@ -39,13 +41,19 @@ impl Chain {
     /// Creates the chain from the JSON of a configuration list.
     #[must_use]
     pub fn new(list: Value) -> Self {
-        Self { list, plugins: None }
+        Self { list, plugins: None, wrapper: "" }
     }
 
     /// Returns a copy that calls the plugins of another directory.
     #[must_use]
     pub fn with_plugins(&self, plugins: &Plugins) -> Self {
         Self { plugins: Some(plugins.clone()), ..self.clone() }
+    }
+
+    /// Returns a copy that starts each plugin through a command, such as `timeout 20`.
+    #[must_use]
+    pub fn with_wrapper(&self, wrapper: &'static str) -> Self {
+        Self { wrapper, ..self.clone() }
     }
 
     /// Returns a copy with one more plugin, which is called after the others. `plugin` is its configuration.
@@ -95,7 +103,7 @@ impl Chain {
     }
 
     fn call_plugin<'h>(&self, host: &'h Host, verb: &str, plugin: &Value, extra: &[(&str, Value)]) -> Call<'h> {
-        let call = host.call_plugin(&kind(plugin), verb).stdin(self.input(plugin, extra));
+        let call = host.call_plugin(&kind(plugin), verb).stdin(self.input(plugin, extra)).with_wrapper(self.wrapper);
         self.plugins.iter().fold(call, Call::with_plugins)
     }
 

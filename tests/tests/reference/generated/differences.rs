@@ -20,11 +20,14 @@ pub(super) static GENERATED_DIFFERENCES: &[Difference] = &[
     difference("ipam.routes.0.mtu=*, added: s0 route ", "the reference plugins ignore a route's mtu"),
     difference("ipam.routes.0.advmss=*, added: s0 route ", "the reference plugins ignore a route's advmss"),
     difference(r#"ptp with *, added: s0 route *"gateway":"10.1.2.7""#, "the same route, with the flag onlink"),
+    difference(r#"ptp with *, added: s0 route *"gateway":"10.1.2.8""#, "the same route, with the flag onlink"),
+    difference(r#"ptp with *, added: s0 route *"gateway":"fd00:1:2::7""#, "the same route, with the flag onlink"),
     difference(r#"ingressPolicy="isolated"*.isolated → true / false"#, "works without br_netfilter"),
-    difference(r#"gateway="0.0.0.0"*/route_localnet → 1 / 0"#, "the reference finds no link for this gateway"),
+    difference(r#"gateway="*/route_localnet → 1 / 0"#, "the reference finds no link for this gateway"),
     // Values that cnm refuses.
     difference("only cnm's ADD fails: *RangeStart 10.1.2.255", "the container would get the broadcast address"),
     difference("only cnm's ADD fails: *expected tcp, udp or sctp", "the reference passes any word on to iptables"),
+    difference("macvlan with *only cnm's ADD fails: *for ingress policy", "the policy would isolate nothing"),
     // `tuning` deletes the addresses that the main plugin has created.
     difference("tuning *mtu=68*fails: *address fd00:", "the kernel switches IPv6 off below an MTU of 1280"),
     difference("disable_ipv6*fails: *address fd00:", "this sysctl deletes the IPv6 addresses"),

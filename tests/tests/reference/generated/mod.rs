@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::{env, thread};
 
-use cnm_tests::{Host, NormalizedState, Plugins, Random, UPLINK};
+use cnm_tests::{Host, NormalizedState, Plugins, Random};
 
 use self::differences::GENERATED_DIFFERENCES;
 use self::input::{Input, Ipam, Network};
@@ -113,14 +113,8 @@ fn compare_ports(input: &Input, site: &Site<'_>, other_site: &Site<'_>) -> Vec<S
     if !input.has_plugin("portmap") || !matches!(input.network.plugin, "bridge" | "ptp") {
         return Vec::new();
     }
-    let mut faults = Vec::new();
-    for (family, address) in UPLINK.iter().enumerate() {
-        let is_open = site.has_open_port(family);
-        if is_open != other_site.has_open_port(family) {
-            faults.push(format!("the port at {address} is {} only with cnm", if is_open { "open" } else { "closed" }));
-        }
-    }
-    faults
+    let [open, other_open] = [site, other_site].map(Site::list_open_addresses);
+    if open == other_open { Vec::new() } else { vec![format!("the port is open at → {open:?} / {other_open:?}")] }
 }
 
 /// Tries the `inputs`, or those whose description contains `CNM_INPUT`.

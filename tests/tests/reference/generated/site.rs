@@ -39,7 +39,12 @@ impl<'a> Site<'a> {
             capabilities: Value::Null,
         };
         let daemons = if input.network.ipam == Ipam::Dhcp { start_dhcp(&host, &outside) } else { Vec::new() };
-        Self { _daemons: daemons, input, chain: Chain::new(input.file.clone()), arguments, sandbox, outside, host }
+        let mut chain = Chain::new(input.file.clone());
+        if plugins.directory() != Plugins::under_test().directory() {
+            // The reference's `dhcp` never gives up on some inputs.
+            chain = chain.with_wrapper("timeout 20");
+        }
+        Self { _daemons: daemons, input, chain, arguments, sandbox, outside, host }
     }
 
     pub(super) fn snapshot(&self) -> Snapshot {
@@ -65,10 +70,10 @@ impl<'a> Site<'a> {
         state
     }
 
-    /// Whether another machine gets an answer from the published port, at the host's address of this `family`.
-    pub(super) fn has_open_port(&self, family: usize) -> bool {
+    /// Returns the host's addresses at which another machine gets an answer from the published port.
+    pub(super) fn list_open_addresses(&self) -> Vec<&'static str> {
         let _server = self.sandbox.echo_on(80);
-        self.outside.query_tcp((UPLINK[family], 8080)).is_some()
+        UPLINK.into_iter().filter(|address| self.outside.query_tcp((*address, 8080)).is_some()).collect()
     }
 
     /// Returns what is wrong with CHECK, a repair and DEL after a successful ADD.

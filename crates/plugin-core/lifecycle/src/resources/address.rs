@@ -183,8 +183,8 @@ pub(super) fn repair(session: &mut Session<'_>, netns: Netns, name: &str, addres
 pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, address: Address) -> Result<(), Error> {
     let object = || format!("address {} on {name} {netns}", address.net);
     let index = session.link(netns, name)?.ok_or_else(|| missing(object()))?.index;
-    if is_link_local(address.net) {
-        // Link-local addresses cannot be checked: `Kernel::addresses` omits them.
+    if is_link_local(address.net) || address.net.addr().is_unspecified() {
+        // `Kernel::addresses` omits link-local addresses, and the kernel ignores the gateway address 0.0.0.0.
         return Ok(());
     }
     if !session.kernel.addresses(netns, index)?.contains(&address.net) {

@@ -133,7 +133,7 @@ pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
             read => read?.unwrap_or_else(|| "missing".into()),
         };
         // Writing an empty value changes nothing.
-        if !wanted.is_empty() && !is_same_sysctl_value(wanted, &actual) {
+        if !wanted.trim().is_empty() && !is_same_sysctl_value(wanted, &actual) {
             return differs(format!("configured value of /proc/sys/{key}"), wanted, &actual);
         }
     }
