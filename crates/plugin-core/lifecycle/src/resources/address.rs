@@ -199,7 +199,7 @@ fn check_prefix_route(session: &mut Session<'_>, name: &str, index: u32, net: Ip
     let is_wanted = |route: &Route| route.dst.trunc() == net.trunc() && route.gateway.is_none();
     // A /32 or /128 address needs no subnet route.
     let is_single = net.prefix_len() == net.max_prefix_len();
-    if is_single {
+    if is_single || net.addr().is_unspecified() {
         return Ok(());
     }
     // First ask the kernel how it would route one address of the subnet (`ip route get`). Listing the link's routes is
