@@ -140,7 +140,10 @@ fn a_host_that_is_down_is_named() {
     let shell = Shell::new(cluster.host(1));
     cluster.unplug(2, 0);
     let text = format!("{} is down", cluster.host(2).label());
-    eventually(&text, || shell.status().problems.to_string().contains(&text).then_some(()).ok_or(String::new()));
+    eventually(&text, || {
+        let status = shell.status();
+        if status.problems.to_string().contains(&text) { Ok(()) } else { Err(status.to_string()) }
+    });
 
     for to in [server.addresses("eth0")[0].address.addr().to_string(), "server".to_owned()] {
         let report = shell.trace(&format!("cnm trace client {to}:80"));
