@@ -10,6 +10,8 @@ use cnm_tests::{Namespace, Plugins, Sandbox, eventually};
 use super::Site;
 
 const PORT: &str = "10.1.2.10:8080";
+/// The length of a message that needs many packets.
+const LARGE: usize = 20_000;
 const PUBLISH: &str = "-p 8080:80 -p 8080:80/udp";
 const MACVLAN: &str = "-d macvlan -o parent=eth0 --subnet 10.1.2.0/24 --gateway 10.1.2.1 --ip-range 10.1.2.128/25";
 
@@ -142,14 +144,17 @@ fn a_client_may_change_between_the_vpn_and_the_host() {
     }
 }
 
-/// Whether `client` gets a response from `server` that needs many packets. The container `app` sends it.
+/// Whether `client` gets a large response from `server`. The container `app` sends it.
 fn gets_large_response(app: &Sandbox, client: &Namespace, server: &str) -> bool {
-    const LENGTH: usize = 20_000;
     let listener = app.enter(|| TcpListener::bind("0.0.0.0:80")).unwrap();
-    let mut connection = client.enter(|| TcpStream::connect(server)).unwrap();
-    listener.accept().unwrap().0.write_all(&[0; LENGTH]).unwrap();
+    let connection = client.enter(|| TcpStream::connect(server)).unwrap();
+    listener.accept().unwrap().0.write_all(&[0; LARGE]).unwrap();
+    receives_large_message(connection)
+}
+
+fn receives_large_message(mut connection: TcpStream) -> bool {
     connection.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    connection.read_exact(&mut [0; LENGTH]).is_ok()
+    connection.read_exact(&mut [0; LARGE]).is_ok()
 }
 
 #[test]
@@ -169,6 +174,23 @@ fn large_responses_pass_a_hop_with_a_smaller_mtu() {
         assert!(gets_large_response(&app, &far_client, PORT), "{neighbour:?}");
         assert!(gets_large_response(&app, &vpn_client, "10.95.0.9:80"), "{neighbour:?}");
     }
+}
+
+#[test]
+fn large_requests_and_responses_pass_after_the_container_has_lowered_its_mtu() {
+    let site = Site::new();
+    let app = site.connect("other", "app", "");
+    site.cnm("connect box app -p 8080:80");
+    app.run("ip link set eth1 mtu 1280");
+    let client = &site.around.lan.station;
+    // An interface takes packets of any size that are still to be segmented.
+    client.run("ip link set eth0 gso_max_segs 1");
+    assert!(gets_large_response(&app, client, PORT));
+
+    let listener = app.enter(|| TcpListener::bind("0.0.0.0:80")).unwrap();
+    let mut connection = client.enter(|| TcpStream::connect(PORT)).unwrap();
+    connection.write_all(&[0; LARGE]).unwrap();
+    assert!(receives_large_message(listener.accept().unwrap().0));
 }
 
 #[test]
@@ -236,6 +258,21 @@ fn a_container_with_a_user_namespace_gets_what_its_kernel_allows() {
 
 mod released {
     use super::*;
+
+    #[test]
+    fn a_container_with_a_rule_for_its_address_is_intact_after_the_upgrade() {
+        let released = Plugins::released("0.8.0");
+        let site = Site::new();
+        let app = site.connect("other", "app", "");
+        site.run_released_cnm(&released, "connect box app -p 8080:80");
+        app.run("ip route add default via 10.94.0.1 table 200");
+        app.run("ip rule add from 10.94.0.2 lookup 200");
+        let _server = app.echo_on(80);
+
+        site.cnm("upgrade");
+        assert!(!site.cnm("status").contains("are outdated"));
+        assert_open(&site.around.lan.station, &[PORT]);
+    }
 
     fn assert_own_routes_are_in_force_after_the_upgrade(version: &str) {
         let released = Plugins::released(version);

@@ -18,6 +18,10 @@ use netfilter::response_sources::{self, ResponseSource};
 const TABLE_BASE: u32 = 0x3C90_0000;
 const INDEX_MASK: u32 = 0x000F_FFFF;
 pub(super) const TABLE_MAIN: u32 = 254;
+/// The TCP segment that fits the MTU 1280. A locked MTU does not follow the interface if the container lowers that MTU,
+/// and the interface would drop larger requests.
+const SAFE_MSS: u32 = 1280 - IP_AND_TCP_HEADERS;
+const IP_AND_TCP_HEADERS: u32 = 40;
 
 /// A container address that needs response routes.
 #[derive(Debug, Clone)]
@@ -97,11 +101,10 @@ impl RoutedAddress {
     /// Returns the changes that replace the copies whose MTU is too large for the interface.
     fn plan_mtu_update(&self, kernel: &mut Linux) -> Result<Vec<Change>, KernelError> {
         let link_mtu = self.read_link_mtu(kernel)?;
-        // COMPAT(0.8.0): the copies of that release have no locked MTU.
-        let has_old_rule = list_rules(kernel)?.iter().any(|rule| self.is_for(rule) && rule.skipped_marks == 0);
         let mut copies = kernel.routes(Netns::Sandbox, self.link)?;
         copies.retain(|copy| is_in_table(copy, self.table(), self.ip()) && needs_locked_mtu(copy));
-        copies.retain(|copy| has_old_rule || copy.mtu == 0 || copy.mtu > link_mtu);
+        // COMPAT(0.8.0): the copies of that release have only the values of the network's routes, and no lock.
+        copies.retain(|copy| copy.mtu > link_mtu || copy.mtu == 0 || copy.advmss == 0);
         Ok(copies.into_iter().flat_map(|copy| [Change::DeleteRoute(copy.clone()), plan_copy(copy, link_mtu)]).collect())
     }
 
@@ -115,7 +118,8 @@ fn plan_copy(copy: Route, link_mtu: u32) -> Change {
         return Change::AddRoute(copy);
     }
     let mtu = if copy.mtu == 0 { link_mtu } else { copy.mtu.min(link_mtu) };
-    Change::AddRouteWithLockedMtu(Route { mtu, ..copy })
+    let advmss = if copy.advmss == 0 { SAFE_MSS.min(mtu.saturating_sub(IP_AND_TCP_HEADERS)) } else { copy.advmss };
+    Change::AddRouteWithLockedMtu(Route { mtu, advmss, ..copy })
 }
 
 /// Whether path MTU discovery cannot work for a copy. The kernel stores an IPv4 path MTU at the route that it finds
