@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 
 use cni_protocol::json::Node;
-use cni_protocol::{Code, Dns, Error, Request};
+use cni_protocol::{Code, Command, Dns, Error, Request};
 use model::configuration::{MAX_LINK_NAME, MacSource, any_link_name, is_deleting, masquerade_backend, mtu, wanted_mac};
 use model::interface::Dad;
 use model::keys::types::{Address, Text};
@@ -134,7 +134,12 @@ impl Bridge {
 
         let bridge = any_link_name(&conf, &keys::BRIDGE)?.unwrap_or(default_bridge);
         let trusted = keys::TRUSTED_INTERFACES.read_strings(&conf)?;
-        let trusted = trusted.iter().map(|name| resolve_long_name(context.host, name)).collect::<Result<_, _>>()?;
+        let mut trusted: Vec<String> =
+            trusted.iter().map(|name| resolve_long_name(context.host, name)).collect::<Result<_, _>>()?;
+        if request.command == Command::Check {
+            // A repair must restore the firewall rules even if an interface with a long name is gone.
+            trusted.retain(|name| name.len() <= MAX_LINK_NAME);
+        }
 
         let network = Self {
             bridge: resolve_long_name(context.host, bridge)?,

@@ -8,6 +8,7 @@
 //! the device, such as a bridge, to which a link is enslaved.
 
 use cni_protocol::Error;
+use model::configuration::MAX_LINK_NAME;
 use model::{ALL_LINKS, Change, Kernel, KernelError, Link, LinkInOtherNetns, LinkName, LinkSpec, Netns, SearchResult};
 
 use super::link::{self, is_created_by_cnm};
@@ -42,8 +43,9 @@ pub(super) fn ensure(
             link::create(session, network, spec)?
         }
         (None, None) => {
+            let limit = if name.len() > MAX_LINK_NAME { ", and a new one's name has at most 15 bytes" } else { "" };
             return Err(not_found(name).with_details(format!(
-                "there is no such interface {netns}; set `master` to an interface from `ip link show`"
+                "there is no such interface {netns}{limit}; set `master` to an interface from `ip link show`"
             )));
         }
     };

@@ -50,7 +50,7 @@ fn a_vlan_interface_with_a_long_name_is_not_created() {
     add_names(&host, "eth0");
     let conf = network("macvlan", "master", &format!("{LONG}.10"));
     host.status(&conf).fails_with(50, &[".10 is missing"]);
-    host.add(&conf, &host.sandbox("one")).fails().assert_contains(&["failed to lookup master"]);
+    host.add(&conf, &host.sandbox("one")).fails().assert_contains(&["failed to lookup master", "at most 15 bytes"]);
 }
 
 #[test]
@@ -114,6 +114,22 @@ fn a_trusted_interface_with_a_long_name_is_matched_by_its_primary_name() {
     call_all_commands(&host, &conf.with("trustedInterfaces", json!([LONG])), || {
         assert!(host.run("nft list table inet cnm").contains("iifname \"card\""));
     });
+}
+
+#[test]
+fn a_repair_restores_the_rules_without_a_trusted_interface_that_is_gone() {
+    let host = Host::new();
+    host.run("ip link add card type veth peer name cable");
+    add_names(&host, "card");
+    let conf = network("bridge", "gatewayModeIPv4", "nat").with("isGateway", true);
+    let (one, result) = host.attach(&conf.clone().with("trustedInterfaces", json!([LONG])), "one");
+    host.run("ip link delete card");
+    host.run("nft flush ruleset");
+
+    let trusting = conf.clone().with("trustedInterfaces", json!([LONG]));
+    host.call("REPAIR", &trusting.clone().prev_result(&result), &one).run().succeeds_silently();
+    assert_intact(&host, &trusting, &one, &result);
+    assert_intact(&host, &conf, &one, &result);
 }
 
 #[test]
