@@ -274,6 +274,7 @@ fn networks_that_name_their_links_by_alternative_names_have_no_problem() {
         let create = format!("network create --interface-name br-{name} -o allowTo=192.0.2.1");
         host.cnm(&format!("{create} --subnet 10.81.0.0/24 web"));
         assert!(host.cnm_error(&format!("{create} --subnet 10.82.0.0/24 again")).contains("has the bridge"));
+        host.assert_refuses("network create --interface-name br0 again", "network web has the bridge br0 already");
         host.cnm("connect lan one");
         host.cnm("connect web two -p 8080:80");
 
