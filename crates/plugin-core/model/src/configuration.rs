@@ -1,5 +1,6 @@
 //! Parses the configuration keys and `CNI_ARGS` that several plugins have in common, such as `mtu` and `mac`.
 
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use cni_protocol::json::Node;
@@ -155,9 +156,9 @@ pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
     let entries =
         request.ipam().ok().flatten().and_then(|ipam| host_local::ROUTES.read(&ipam).ok()).unwrap_or_default();
     let mut configured = entries.iter().filter_map(|entry| cni_protocol::Route::parse(entry).ok());
-    // For a route without a gateway, the user names 0.0.0.0 or ::, which is also a default route's destination.
-    let gateway = route.gateway.unwrap_or_else(|| route.dst.network());
-    configured.any(|entry| entry.dst.prefix_len() == 0 && entry.gw == Some(gateway))
+    // For a route without a gateway, the user names 0.0.0.0 or ::.
+    let is_gateway = |named: IpAddr| route.gateway.map_or(named.is_unspecified(), |gateway| gateway == named);
+    configured.any(|entry| entry.dst.trunc() == route.dst.trunc() && entry.gw.is_some_and(is_gateway))
 }
 
 /// Returns the requested MAC address of the container. If several `sources` specify an address, the last source wins.

@@ -132,8 +132,9 @@ pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
             Err(error) if error.errno == EACCES => continue,
             read => read?.unwrap_or_else(|| "missing".into()),
         };
-        // Writing an empty value changes nothing.
-        if !wanted.trim().is_empty() && !is_same_sysctl_value(wanted, &actual) {
+        // Writing a blank value changes nothing, except that a line end clears the reserved ports.
+        let has_no_effect = wanted.is_empty() || wanted.trim().is_empty() && !key.ends_with("reserved_ports");
+        if !has_no_effect && !is_same_sysctl_value(wanted, &actual) {
             return differs(format!("configured value of /proc/sys/{key}"), wanted, &actual);
         }
     }
