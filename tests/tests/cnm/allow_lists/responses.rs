@@ -180,17 +180,24 @@ fn large_responses_pass_a_hop_with_a_smaller_mtu() {
 fn large_requests_and_responses_pass_after_the_container_has_lowered_its_mtu() {
     let site = Site::new();
     let app = site.connect("other", "app", "");
-    site.cnm("connect box app -p 8080:80");
-    app.run("ip link set eth1 mtu 1280");
+    site.cnm("create front");
+    site.cnm("connect front app -p 8080:80");
     let client = &site.around.lan.station;
     // An interface takes packets of any size that are still to be segmented.
     client.run("ip link set eth0 gso_max_segs 1");
-    assert!(gets_large_response(&app, client, PORT));
+    let assert_both_pass = || {
+        assert!(gets_large_response(&app, client, PORT));
+        let listener = app.enter(|| TcpListener::bind("0.0.0.0:80")).unwrap();
+        let mut connection = client.enter(|| TcpStream::connect(PORT)).unwrap();
+        connection.write_all(&[0; LARGE]).unwrap();
+        assert!(receives_large_message(listener.accept().unwrap().0));
+    };
 
-    let listener = app.enter(|| TcpListener::bind("0.0.0.0:80")).unwrap();
-    let mut connection = client.enter(|| TcpStream::connect(PORT)).unwrap();
-    connection.write_all(&[0; LARGE]).unwrap();
-    assert!(receives_large_message(listener.accept().unwrap().0));
+    app.run("ip link set eth1 mtu 1280");
+    assert_both_pass();
+    app.run("ip link set eth1 mtu 1000");
+    site.cnm("repair");
+    assert_both_pass();
 }
 
 #[test]

@@ -118,7 +118,8 @@ fn plan_copy(copy: Route, link_mtu: u32) -> Change {
         return Change::AddRoute(copy);
     }
     let mtu = if copy.mtu == 0 { link_mtu } else { copy.mtu.min(link_mtu) };
-    let advmss = if copy.advmss == 0 { SAFE_MSS.min(mtu.saturating_sub(IP_AND_TCP_HEADERS)) } else { copy.advmss };
+    let advmss = if copy.advmss == 0 { SAFE_MSS } else { copy.advmss };
+    let advmss = advmss.min(mtu.saturating_sub(IP_AND_TCP_HEADERS));
     Change::AddRouteWithLockedMtu(Route { mtu, advmss, ..copy })
 }
 
