@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 
 use cni_protocol::json::Node;
-use cni_protocol::{Code, Command, Dns, Error, Request};
+use cni_protocol::{Code, Dns, Error, Request};
 use model::configuration::{MAX_LINK_NAME, MacSource, any_link_name, is_deleting, masquerade_backend, mtu, wanted_mac};
 use model::interface::Dad;
 use model::keys::types::{Address, Text};
@@ -133,14 +133,6 @@ impl Bridge {
         };
 
         let bridge = any_link_name(&conf, &keys::BRIDGE)?.unwrap_or(default_bridge);
-        let trusted = keys::TRUSTED_INTERFACES.read_strings(&conf)?;
-        let mut trusted: Vec<String> =
-            trusted.iter().map(|name| resolve_long_name(context.host, name)).collect::<Result<_, _>>()?;
-        if request.command == Command::Check {
-            // A repair must restore the firewall rules even if an interface with a long name is gone.
-            trusted.retain(|name| name.len() <= MAX_LINK_NAME);
-        }
-
         let network = Self {
             bridge: resolve_long_name(context.host, bridge)?,
             unmanaged: keys::UNMANAGED.read(&conf)?,
@@ -153,7 +145,7 @@ impl Bridge {
                 parse_outbound_address(&conf, &keys::OUTBOUND_ADDRESS_IPV4, Family::V4)?,
                 parse_outbound_address(&conf, &keys::OUTBOUND_ADDRESS_IPV6, Family::V6)?,
             ],
-            trusted,
+            trusted: keys::TRUSTED_INTERFACES.read_strings(&conf)?,
             vrf: any_link_name(&conf, &keys::VRF)?.map(str::to_owned),
             mtu: mtu(&conf, &keys::MTU)?,
             hairpin: keys::HAIRPIN_MODE.read(&conf)?,
@@ -224,8 +216,8 @@ impl Bridge {
             return Err(conf
                 .key_error(keys::TRUSTED_INTERFACES.name, format!("no interface can have the name {name:?}"))
                 .with_details(
-                    "a name has 1 to 15 bytes, without / : % and white space; a longer one must be an existing \
-                     interface's alternative name",
+                    "a name has 1 to 15 bytes, without / : % and white space; use the interface's primary name, which \
+                     `ip link show` prints first",
                 ));
         }
         if self.bridge.len() > MAX_LINK_NAME {

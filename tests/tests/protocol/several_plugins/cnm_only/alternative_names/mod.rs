@@ -1,6 +1,8 @@
 //! Keys that name an existing link by one of its alternative names (`altname`).
 
-use cnm_tests::{Conf, Feature, Host, Lan, Namespace, require_features};
+mod vm;
+
+use cnm_tests::{Conf, Host, Lan, Namespace};
 use serde_json::json;
 
 use super::assert_intact;
@@ -106,30 +108,12 @@ fn a_bridge_with_a_long_name_is_not_created_and_del_does_not_need_it() {
 }
 
 #[test]
-fn a_trusted_interface_with_a_long_name_is_matched_by_its_primary_name() {
+fn a_trusted_interface_needs_its_primary_name() {
     let host = Host::new();
     host.run("ip link add card type veth peer name cable");
     add_names(&host, "card");
     let conf = network("bridge", "gatewayModeIPv4", "nat").with("isGateway", true);
-    call_all_commands(&host, &conf.with("trustedInterfaces", json!([LONG])), || {
-        assert!(host.run("nft list table inet cnm").contains("iifname \"card\""));
-    });
-}
-
-#[test]
-fn a_repair_restores_the_rules_without_a_trusted_interface_that_is_gone() {
-    let host = Host::new();
-    host.run("ip link add card type veth peer name cable");
-    add_names(&host, "card");
-    let conf = network("bridge", "gatewayModeIPv4", "nat").with("isGateway", true);
-    let (one, result) = host.attach(&conf.clone().with("trustedInterfaces", json!([LONG])), "one");
-    host.run("ip link delete card");
-    host.run("nft flush ruleset");
-
-    let trusting = conf.clone().with("trustedInterfaces", json!([LONG]));
-    host.call("REPAIR", &trusting.clone().prev_result(&result), &one).run().succeeds_silently();
-    assert_intact(&host, &trusting, &one, &result);
-    assert_intact(&host, &conf, &one, &result);
+    host.assert_add_fails(&conf.with("trustedInterfaces", json!([LONG])), 7, &["use the interface's primary name"]);
 }
 
 #[test]
@@ -153,39 +137,4 @@ fn a_vrf_with_a_long_name_is_not_created() {
     let (host, one, result) = Host::with_container(&Conf::bridge("lan").subnet("10.7.0.0/24"));
     let conf = Conf::new("vrf", "lan").with("vrfname", LONG);
     host.add_chained(&conf, &one, &result).fails_with(7, &["has no VRF", "at most 15 bytes"]);
-}
-
-mod vm {
-    use super::*;
-
-    #[test]
-    fn ipvlan_and_vlan_find_their_parent() {
-        require_features(&[Feature::Ipvlan, Feature::VlanDevices]);
-        let host = Host::new();
-        let _lan = Lan::new(&host);
-        add_names(&host, "eth0");
-        for name in NAMES {
-            call_all_commands(&host, &network("ipvlan", "master", name), || ());
-            call_all_commands(&host, &network("vlan", "master", name).with("vlanId", 10), || ());
-        }
-    }
-
-    #[test]
-    fn bridge_and_vrf_find_their_vrf() {
-        require_features(&[Feature::Vrf]);
-        let host = Host::new();
-        let (two, attached) = host.attach(&Conf::bridge("web").subnet("10.8.0.0/24"), "two");
-        for namespace in [&*host, &*two] {
-            namespace.run("ip link add blue up type vrf table 7");
-            add_names(namespace, "blue");
-        }
-        let conf = Conf::new("vrf", "web").with("vrfname", LONG);
-        let result = host.add_chained(&conf, &two, &attached).succeeds();
-        assert_eq!(two.ports("blue"), ["eth0"]);
-        assert_intact(&host, &conf, &two, &result);
-
-        for name in NAMES {
-            call_all_commands(&host, &network("bridge", "vrf", name), || assert_eq!(host.ports("blue"), ["cni0"]));
-        }
-    }
 }
