@@ -258,6 +258,14 @@ fn networks_on_one_bridge_have_different_vlans() {
     host.assert_refuses("network create -o bridge=br0 -o vlan=8 c", "network b has VLAN 8 of the bridge br0 already");
 }
 
+#[test]
+fn the_bridge_of_another_driver_conflicts_only_with_the_same_bridge() {
+    let host = TestHost::new();
+    host.cnm("network create -o bridge=br0 a");
+    host.cnm("network create -d tap -o bridge=br1 b");
+    host.assert_refuses("network create -d tap -o bridge=br0 c", "network a has the bridge br0 already");
+}
+
 /// The plugins check the values of options, so a wrong translation is an error here.
 #[test]
 fn plugins_accept_every_option() {

@@ -54,8 +54,8 @@ fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), E
         return Ok(());
     }
 
-    let primary_name = new.primary_bridge_name();
-    for other in networks.iter().filter(|other| other.primary_bridge_name() == primary_name) {
+    let primary_name = new.primary_bridge_name().unwrap_or_else(|| name.to_owned());
+    for other in networks.iter().filter(|other| other.primary_bridge_name().as_ref() == Some(&primary_name)) {
         let Some(vlan) = conf.vlan() else {
             return Err(Error::config(format!("network {} has the bridge {name} already", other.name))
                 .with_details("choose another name for the bridge, or leave it out"));
