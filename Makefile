@@ -233,7 +233,7 @@ test-arm64: needs-root dist
 	scripts/test-arm64
 
 # CNM_REFERENCE=DIRECTORY compares with the plugins in this directory instead.
-test-reference: export CNM_REFERENCE := $(or $(CNM_REFERENCE),$(abspath $(OUT))/debian-sid/usr/lib/cni)
+test-reference test-vm: export CNM_REFERENCE := $(or $(CNM_REFERENCE),$(abspath $(OUT))/debian-sid/usr/lib/cni)
 # Compare the plugins with the newest reference plugins, which are in Debian sid.
 test-reference: needs-root all
 	@scripts/install-packages test-reference
@@ -243,6 +243,7 @@ test-reference: needs-root all
 # Run the tests that need another kernel, in a virtual machine.
 test-vm: needs-root all
 	@scripts/install-packages test-vm
+	test -e "$$CNM_REFERENCE/bridge" || { scripts/install-packages debian-root && scripts/debian-root sid; }
 	scripts/test-vm vm $(LOCKED)
 
 # Run the tests of test-vm that CI runs.

@@ -2,6 +2,7 @@
 //! no case.
 
 /// An accepted difference.
+#[derive(Clone, Copy)]
 pub(crate) struct Difference {
     /// The parts of a key, in this order, separated by `*`. With `$` at the end, the key must end there.
     pub(crate) key: &'static str,

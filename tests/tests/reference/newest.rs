@@ -8,7 +8,7 @@ use crate::differences::{DIFFERENCES, Difference, difference};
 use crate::{compare, generated, keys, sbr, second_network};
 
 /// Accepted differences that only the newest plugins show.
-static NEWEST_DIFFERENCES: &[Difference] = &[
+pub(crate) static NEWEST_DIFFERENCES: &[Difference] = &[
     difference("tap *: s0 link *.ifalias", "a tap has no link on the host, so its own alias has the attachment"),
     difference("tap *: s0 link *.group$", "a tap has no link on the host, so its own group has the network"),
     difference("tap of a user, ADD of s0: result.interfaces[0].mac", "the reference plugin ignores mac with an owner"),

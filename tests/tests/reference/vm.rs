@@ -6,6 +6,7 @@ use serde_json::json;
 use crate::cases::{Case, dual_stack, ipv4};
 use crate::compare;
 use crate::differences::{DIFFERENCES, Difference, OLDER_DIFFERENCES, difference};
+use crate::newest::NEWEST_DIFFERENCES;
 
 /// Accepted differences that only VLANs show.
 static VLAN_DIFFERENCES: &[Difference] = &[
@@ -106,11 +107,16 @@ fn vrfs_match_the_reference_plugin() {
     compare(&Plugins::reference(), &cases, &[DIFFERENCES, OLDER_DIFFERENCES], &[VRF_DIFFERENCES]);
 }
 
-/// Debian 12's plugins lack some of these keys.
-static OLDER_KEY_DIFFERENCES: &[Difference] = &[];
+/// Accepted differences of the generated inputs.
+static GENERATED_DIFFERENCES: &[Difference] = &[
+    difference("ipvlan *: s0 link eth0.ifalias", "an ipvlan has no link on the host, so its alias has the attachment"),
+    difference("ipvlan *: s0 link eth0.group$", "an ipvlan has no link on the host, so its group has the network"),
+    difference("ipvlan *only cnm's ADD fails: *invalid MTU", "the parent would drop the large packets"),
+];
 
 #[test]
 fn generated_inputs_keep_both_properties() {
     require_features(&[Feature::VlanFiltering, Feature::Ipvlan]);
-    crate::generated::compare_vlans_and_ipvlan(Plugins::reference(), OLDER_KEY_DIFFERENCES);
+    let differences = [GENERATED_DIFFERENCES, VLAN_DIFFERENCES, NEWEST_DIFFERENCES].concat();
+    crate::generated::compare_vlans_and_ipvlan(Plugins::newest_reference(), &differences);
 }

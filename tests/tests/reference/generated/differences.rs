@@ -32,6 +32,8 @@ pub(super) static GENERATED_DIFFERENCES: &[Difference] = &[
     difference("tuning *mtu=68*fails: *address fd00:", "the kernel switches IPv6 off below an MTU of 1280"),
     difference("disable_ipv6*fails: *address fd00:", "this sysctl deletes the IPv6 addresses"),
     // Objects that stay.
+    difference("bridge vlan=*, DEL leaves host *br-web.", "a VLAN's gateway interface stays, like the bridge"),
+    difference("bridge vlan=*, DEL leaves host vlans veth", "the other end of that interface"),
     difference("podNetwork=true*, DEL leaves host link vx", "a pod network outlives its pods"),
     difference("podNetwork=true*, DEL leaves file *.key.peers", "a pod network outlives its pods"),
 ];
