@@ -168,9 +168,11 @@ fn sandbox_resources(link: &str, ipam_result: &AddResult) -> Vec<Resource> {
 fn routes_of_address(ip: &Ip) -> Option<[Route; 2]> {
     let gateway = ip.gateway?;
     let source = Some(ip.address.addr());
+    // The kernel stores a route via 0.0.0.0 without a gateway.
+    let next_hop = Some(gateway).filter(|gateway| !gateway.is_unspecified());
     Some([
         Route { source, scope: Some(Route::SCOPE_LINK), ..Route::new(IpNet::from(gateway), None) },
-        Route { source, ..Route::new(ip.address.trunc(), Some(gateway)) },
+        Route { source, ..Route::new(ip.address.trunc(), next_hop) },
     ])
 }
 
