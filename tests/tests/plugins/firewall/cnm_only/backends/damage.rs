@@ -14,6 +14,14 @@ use super::{NFTABLES, SITUATIONS, Setup};
 /// Selects objects by their descriptions.
 type Selection = fn(&str) -> bool;
 
+/// Whether an object is the rule that leaves a subnet's own packets unmarked. CHECK must pass without it, because 0.8.0
+/// does not write it. Only `cnm repair` and `cnm upgrade` restore it.
+fn only_saves_time(description: &str) -> bool {
+    description.starts_with("inet cnm rule in mark-responses")
+        && description.contains("saddr")
+        && description.ends_with(r#"{"return":null}]"#)
+}
+
 /// Deletes the selected objects that are not in `tested`, one after another. Returns a message for each failure.
 fn delete_each(site: &Site, traffic: &str, selection: Selection, tested: &mut HashSet<(usize, String)>) -> Vec<String> {
     let host = &site.host;
@@ -23,7 +31,9 @@ fn delete_each(site: &Site, traffic: &str, selection: Selection, tested: &mut Ha
     for list in listings {
         // The number of interfaces shows roughly who shares an object.
         let mut is_next = |object: &Object| {
-            selection(&object.description) && tested.insert((site.interface_count(), object.description.clone()))
+            selection(&object.description)
+                && !only_saves_time(&object.description)
+                && tested.insert((site.interface_count(), object.description.clone()))
         };
         // List the objects again each time, because a repair changes their handles.
         let mut objects = list();
