@@ -1,6 +1,6 @@
 //! A container in a network with lists and in one without, in both orders.
 
-use std::net::{TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use cnm_tests::connectivity::allow_lists::{ALLOW_FROM, assert_open, assert_refused};
@@ -208,4 +208,24 @@ fn the_default_route_leaves_a_network_that_an_update_closes() {
     assert_open(&app, &["198.51.100.2:80"]);
     assert_only_the_station_connects(&site);
     site.cnm("status");
+}
+
+#[test]
+fn a_udp_client_that_the_first_network_has_not_answered_follows_the_port() {
+    let site = Site::new();
+    let station = &site.around.lan.station;
+    site.cnm("create -o no_default_route=true inner");
+    let app = site.connect("inner", "app", "-p 8090:80/udp");
+    let _server = app.echo_on(80);
+    let client = station.enter(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
+    client.connect(PORTS[0]).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
+    client.send(b"?").unwrap();
+    client.recv(&mut [0; 64]).expect_err("the container has no route to the client");
+    assert!(site.run("cat /proc/net/nf_conntrack").contains("dport=8090"));
+
+    site.cnm("connect other app -p 8090:80/udp");
+
+    client.send(b"?").unwrap();
+    client.recv(&mut [0; 64]).expect("a response");
 }
