@@ -11,6 +11,7 @@ mod foreign;
 pub mod ingress_target;
 mod iptables;
 mod monitor;
+pub mod netavark;
 mod nftables;
 mod redirection;
 pub mod response_sources;

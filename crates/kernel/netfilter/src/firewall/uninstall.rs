@@ -18,6 +18,7 @@ impl HostFirewall {
     pub fn delete_tables(&mut self) -> Result<bool, KernelError> {
         // The table `inet cnm` has the only list of the subnets that must still leave a firewalld zone.
         self.finish_zone_removals()?;
+        self.remove_isolation_if(&|_| true)?;
         unused::delete_forward_chains(self.nft()?, DEFAULT_ADMIN_CHAIN)?;
         // `None` means that this kernel has no nf_tables, so there are no tables to delete.
         let Some(nft) = self.nft()? else { return Ok(true) };

@@ -24,6 +24,7 @@ use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{Program, candidate_variants};
 use crate::iptables::rule::{Rule, Target, comment, quote};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables, change_all};
+use crate::netavark::ISOLATION_CHAIN;
 use crate::upgrade::outdated_rules::{outdated_address_rule, outdated_address_rules};
 
 /// The chain that lists which attachment has which address.
@@ -43,8 +44,8 @@ pub(crate) fn entry_rules(admin: &str) -> [RequiredRule; 2] {
         // Insert the jump to `CNI-FORWARD` right after the jumps to the `KUBE-…` chains. Those chains must see a packet
         // first, so that kube-proxy can reject connections to a Service without pods, and kube-router can enforce
         // network policies. The end of `FORWARD` would be too late: its last rule may drop all packets.
-        // The chain for `ingressPolicy` must come first, too, because `CNI-FORWARD` accepts what that chain would drop.
-        RequiredRule { place: Place::AfterJumpsTo(&["KUBE-", STAGE_1]), ..jump },
+        // The chains that isolate networks must come first, too, because `CNI-FORWARD` accepts what they would drop.
+        RequiredRule { place: Place::AfterJumpsTo(&["KUBE-", STAGE_1, ISOLATION_CHAIN]), ..jump },
     ]
 }
 

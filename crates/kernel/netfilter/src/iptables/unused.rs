@@ -9,7 +9,7 @@ use nf_tables::wire::{Nft, Step};
 use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD};
 use crate::iptables::change::Change;
 use crate::iptables::nf_tables_variant::nft_table;
-use crate::iptables::programs::Variant;
+use crate::iptables::programs::{Program, Variant};
 use crate::iptables::tables::{FILTER, Tables, change_all, find_iptables_variants};
 
 /// Deletes `CNI-FORWARD` and the administrator's chain `admin` from `iptables-nft` and `iptables-legacy`, if the only
@@ -19,7 +19,11 @@ use crate::iptables::tables::{FILTER, Tables, change_all, find_iptables_variants
 pub(crate) fn delete_forward_chains(mut nft: Option<&mut Nft>, admin: &str) -> Result<(), KernelError> {
     let programs = find_iptables_variants(nft.as_deref_mut(), FILTER, Some(CNI_FORWARD))?;
     change_all(nft.as_deref_mut(), &programs, FILTER, |_, tables| plan_deletion(tables, admin))?;
+    delete_empty_tables(nft, &programs)
+}
 
+/// Deletes each table `filter` of `iptables-nft` among `programs` that filters nothing.
+pub(crate) fn delete_empty_tables(nft: Option<&mut Nft>, programs: &[Program]) -> Result<(), KernelError> {
     let Some(nft) = nft else { return Ok(()) };
     let mut nft_programs = programs.iter().filter(|program| program.variant == Variant::Nft);
     nft_programs.try_for_each(|program| delete_empty_table(nft, program.family))

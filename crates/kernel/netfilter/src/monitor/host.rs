@@ -154,6 +154,8 @@ fn damage_of(
             Some(FirewallDamage::RulesDeleted)
         }
         Event::RuleDeleted(_) if MARKERS.into_iter().any(has_marker) => Some(FirewallDamage::RulesDeleted),
+        // cnm has sets in netavark's table.
+        Event::ElementsDeleted { set } if set.starts_with("cnm_") => Some(FirewallDamage::RulesDeleted),
         // A deletion in firewalld's table may be part of a reload, in which firewalld forgets the subnets that cnm has
         // added to its zones.
         Event::RuleDeleted(_) if table == FIREWALLD.name => Some(FirewallDamage::Possible),
