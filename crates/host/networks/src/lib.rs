@@ -17,6 +17,7 @@
 //! | [`readiness`] | saves the health of containers, and drains them |
 //! | [`cni_status`] | CNI's STATUS: whether containers can be connected to a network |
 //! | [`container_plan`] | the gateway of a container with several networks, and where its ports lead |
+//! | `podman_isolation` | isolates the networks of podman's drivers from podman's own networks |
 //! | [`default_drop`] | which networks and published ports are blocked by firewalls that drop by default |
 //! | [`ingress`] | sets up an overlay's links and rules on a host that has no container in the overlay |
 //! | [`engines`] | the overlay configurations that `cnm`, podman and Docker each store, and Docker's container names |
@@ -42,6 +43,7 @@ pub mod engines;
 pub mod ingress;
 pub mod installed_runtimes;
 pub mod new_network;
+mod podman_isolation;
 pub mod privileges;
 pub mod properties;
 pub mod readable;

@@ -11,8 +11,10 @@ use cni_runtime::runtime::Runtime;
 use diagnosis::probes::find_cut_off_networks;
 use networks::default_drop::default_drop_chains;
 use networks::repair::mark_endpoints::mark_endpoints;
-use networks::upgrade::{FirewallUpgrade, describe_opened_ports, is_before, take_over_live_keys};
-use serde_json::json;
+use networks::upgrade::{
+    FirewallUpgrade, describe_isolated_networks, describe_opened_ports, is_before, take_over_live_keys,
+};
+use serde_json::{Value, json};
 use system::file::is_failed_read;
 
 use super::repair::repair_containers;
@@ -120,26 +122,34 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
         text.extend(cut_off_messages.iter().map(|sentence| format!("{sentence}\n")));
         json["cutOff"] = json!(cut_off_messages);
     }
-    let opened_ports = find_opened_ports(runtime, previous_version);
-    if !opened_ports.is_empty() {
-        text.extend(opened_ports.iter().map(|message| format!("{message}\n")));
-        json["openedPorts"] = json!(opened_ports);
+    if previous_version.is_none_or(|version| is_before(version, 9)) {
+        report_changed_access(runtime, &mut text, &mut json);
     }
     Ok(Output::new(text, json))
 }
 
-/// COMPAT(0.8.0): an upgrade from 0.7.0 opens these ports, and the upgrade to 0.8.0 has not named them.
-fn find_opened_ports(runtime: &Runtime, previous_version: Option<&str>) -> Vec<String> {
-    if previous_version.is_some_and(|version| !is_before(version, 9)) {
-        return Vec::new();
-    }
-    describe_opened_ports(runtime).unwrap_or_else(|error| {
-        eprintln!(
+/// COMPAT(0.8.0): names the networks that the upgrade isolates, and the ports that an upgrade from 0.7.0 opens. The
+/// upgrade to 0.8.0 has not named these ports.
+fn report_changed_access(runtime: &Runtime, text: &mut String, json: &mut Value) {
+    match describe_opened_ports(runtime) {
+        Ok(messages) if messages.is_empty() => {}
+        Ok(messages) => {
+            text.extend(messages.iter().map(|message| format!("{message}\n")));
+            json["openedPorts"] = json!(messages);
+        }
+        Err(error) => eprintln!(
             "warning: cannot check whether the upgrade has opened published ports: {error}; correct that error, and run \
              `cnm upgrade`"
-        );
-        Vec::new()
-    })
+        ),
+    }
+    match describe_isolated_networks(runtime) {
+        Ok((names, _)) if names.is_empty() => {}
+        Ok((names, message)) => {
+            text.push_str(&message);
+            json["isolated"] = json!(names);
+        }
+        Err(error) => warn(error.context("cannot list the networks that the upgrade has isolated from podman's own")),
+    }
 }
 
 /// Returns the cnm version of the `firewall` plugin in `plugin_dir`, or `None` if the plugin is missing or not cnm's.

@@ -68,7 +68,7 @@ pub(super) fn examine(
     }
 
     if let Some((saved, error)) = broken.first() {
-        let msg = format!("{}{} may be cut off: {}", describe(saved), and_more(broken.len() - 1), error.msg);
+        let msg = format!("{}{} may be cut off or exposed: {}", describe(saved), and_more(broken.len() - 1), error.msg);
         let advice =
             format!("restore the network setup with `cnm repair {network}`; `--dry-run` lists all differences");
         findings.add(network_problem(network, Error::config(msg).with_details(advice)));

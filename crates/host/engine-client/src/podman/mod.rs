@@ -3,6 +3,7 @@
 mod command;
 mod control_group;
 pub mod internals;
+pub mod netavark;
 
 pub use command::{PodInfo, Podman, PodmanEvent};
 pub use control_group::is_frozen;

@@ -8,11 +8,13 @@ use cni_runtime::cache::{Object, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{LinkState, Locator};
 use cni_runtime::plugin_chain::{IfnameState, attach, detach};
+use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::{Runtime, lock_network};
 use cni_runtime::sandbox::{self, Sandbox};
 use model::{Kernel, Link, LockMode, Netns};
 
 use crate::container_plan::{Container, MisdirectedPorts, Ranking};
+use crate::podman_isolation;
 
 /// Connects a container to a network, while it holds the locks of the network and of the sandbox. As long as a
 /// `Connector` exists, no other cnm process removes the network, or connects or disconnects the container.
@@ -92,7 +94,9 @@ impl<'a> Connector<'a> {
         let result = attach(self.runtime, network, saved, ifname_state)?;
 
         let saved = SavedResult { result: Some(result.clone()), ..saved.clone() };
-        let finished = apply_plan(self.runtime, &saved, &self.saved_results).and_then(|()| finish(result));
+        let finished = podman_isolation::restore(network, RepairMode::Differences)
+            .and_then(|_| apply_plan(self.runtime, &saved, &self.saved_results))
+            .and_then(|()| finish(result));
         if finished.is_err() {
             detach(self.runtime, &saved)?;
             follow_disconnection(self.runtime, &saved, &self.saved_results);

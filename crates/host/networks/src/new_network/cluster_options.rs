@@ -36,7 +36,7 @@ pub fn cluster_options(options: &BTreeMap<String, String>) -> BTreeMap<String, S
 fn normalize_unless_default(value: &str, default: DefaultValue) -> Option<String> {
     match default {
         DefaultValue::On | DefaultValue::Off => {
-            // Besides `true` and `false`, podman's option `isolate` can be `strict`, which cnm treats as `true`.
+            // Besides `true` and `false`, podman's option `isolate` can be `strict`. That concerns only one host.
             let value = value == "strict" || parse_flag(value).ok()?;
             (value != (default == DefaultValue::On)).then(|| value.to_string())
         }

@@ -89,8 +89,7 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
                     cni_protocol::validate_ifname(&format!("{value}0")).map_err(context)?;
                 }
             }
-            // podman also accepts `isolate=strict`, which additionally blocks networks that are not isolated
-            // themselves. cnm treats it like `true`.
+            // `strict` differs from `true` only in `podman_isolation`.
             Isolate => parsed.isolated = value == "strict" || parse_flag(value).map_err(context)?,
             NoDefaultRoute => parsed.default_route = !parse_flag(value).map_err(context)?,
             Metric => {

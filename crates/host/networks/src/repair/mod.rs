@@ -18,6 +18,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
 use cni_runtime::metadata::Origin;
 use cni_runtime::parallel;
+use cni_runtime::plugin_chain::network_of;
 use cni_runtime::repair::{RepairMode, RepairReport};
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{lock, short_name};
@@ -31,7 +32,7 @@ use crate::cluster::definitions;
 use crate::connect::endpoint_options::saved_options;
 use crate::connect::held_ports;
 use crate::engines::podman_copies;
-use crate::{daemon_socket, ingress, store};
+use crate::{daemon_socket, ingress, podman_isolation, store};
 use system::message::quote;
 
 /// The outcome of checking and repairing one attachment.
@@ -252,6 +253,12 @@ fn repair_attachment(
         None => (saved, None),
     };
     let mut report = cni_runtime::repair::repair(runtime, locator, &saved, mode)?;
+    if endpoint.link_state == LinkState::Marked && !report.is_disconnected {
+        match podman_isolation::restore(&network_of(runtime, &saved)?, mode) {
+            Ok(difference) => report.differences.extend(difference),
+            Err(error) => report.errors.push(error),
+        }
+    }
     // If the DHCP lease has changed, report that as a difference, and write the new lease into the saved result.
     // `cnm repair --watch` (`HostOnly`) skips this step, so CHECK keeps reporting the changed lease until the user runs
     // `cnm repair`.

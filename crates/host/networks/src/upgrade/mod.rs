@@ -14,11 +14,13 @@
 //!   prints ufw commands with which the administrator can open the ports.
 
 mod internal_lists;
+mod isolation;
 mod live_keys;
 mod stop_signals;
 pub mod ufw_rules;
 
 pub use internal_lists::describe_opened_ports;
+pub use isolation::describe_isolated_networks;
 pub use live_keys::take_over_live_keys;
 pub use stop_signals::save_stop_signals;
 

@@ -80,7 +80,7 @@ impl Site {
 }
 
 /// Starts the agent of a cluster of one host. It ends with the machine's PID namespace.
-fn start_agent(podman: &Engine) {
+pub(super) fn start_agent(podman: &Engine) {
     podman.write_file("/run/agent.toml", format!("address = \"10.1.2.10\"\nkey = \"{AGENT_KEY}\"\n"));
     let program = podman.plugins().program("overlay-agent");
     podman.shell(&format!("{} --config /run/agent.toml >/run/agent.log 2>&1 &", program.display()));

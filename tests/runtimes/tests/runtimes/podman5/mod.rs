@@ -12,6 +12,7 @@ mod compose;
 mod containers;
 mod dns_servers;
 mod engine;
+mod isolation;
 mod killed;
 mod listed_names;
 mod macvlan;
