@@ -18,6 +18,7 @@ pub(crate) fn list(model: &Model) -> Vec<Probe> {
         for server in model.running().filter(|server| server.name != container.name) {
             server.networks().for_each(|network| list.add_container(container, server, network));
         }
+        list.add_addresses(container);
         list.add_outbound(container);
         list.add_names(container);
         list.add_external_name(container);
@@ -70,6 +71,8 @@ impl List<'_> {
         }
         let is_unreliable = self.model.is_unreliable(client) || self.model.is_unreliable(server);
         let is_isolating = matches!(network.driver, Driver::Bridge | Driver::Overlay);
+        let gateways = list_gateways(client);
+        let mut kind = "container";
         let expected = if client.is_in(network) {
             if network.is_foreign() && is_unreliable {
                 return;
@@ -77,7 +80,10 @@ impl List<'_> {
             Expected::answer_if(is_local || !self.model.is_cut(), server.name)
         } else if is_isolating {
             Expected::Refusal
-        } else if list_gateways(client).len() <= 1 && server.attachments.len() == 1 && !is_unreliable {
+        } else if !is_unreliable && !gateways.is_empty() && gateways.iter().all(|one| one.is_isolated_from(network)) {
+            kind = "isolation";
+            Expected::Refusal
+        } else if gateways.len() <= 1 && server.attachments.len() == 1 && !is_unreliable {
             Expected::AsRelease
         } else {
             return;
@@ -85,13 +91,20 @@ impl List<'_> {
 
         let families: &[Family] = if network == DUAL_STACK { &[Family::V4, Family::V6] } else { &[Family::V4] };
         for &family in families {
-            let label =
-                format!("container: {} to {} in {} {family:?}", describe(client), describe(server), network.name);
+            let label = format!("{kind}: {} to {} in {} {family:?}", describe(client), describe(server), network.name);
             let target = Server::Container { name: server.name, network, family, port: PRIVATE_PORT };
             let question = Question::Tcp(Client::Container(client.name), target);
             self.add(label, &[client.host, server.host], question, expected.clone());
             let ends = [client, server].map(|end| (end.name, end.attachments.get(&network).map(|one| one.since)));
             self.keep_open(format!("{ends:?} {} {family:?}", network.name));
+        }
+    }
+
+    fn add_addresses(&mut self, container: &Container) {
+        for network in container.networks().filter(|network| network.remembers_addresses()) {
+            let label = format!("address: {} in {}", describe(container), network.name);
+            let question = Question::Addresses(container.name, network);
+            self.add(label, &[container.host], question, Expected::Answer("kept".into()));
         }
     }
 

@@ -37,7 +37,7 @@ use self::run::{Checks, Run};
 use self::step::Step;
 
 /// The seed and the length of the sample that CI runs.
-const SAMPLE_SEED: u64 = 35;
+const SAMPLE_SEED: u64 = 44;
 const SAMPLE_LENGTH: usize = 150;
 
 /// Reads a setting of `make soak`, which passes an empty string for one that is not set.
@@ -128,7 +128,8 @@ mod tests {
                 missing.remove(network.name);
             }
             let probes = expectations::list(&model);
-            for probe in probe::list_lasting(&earlier_probes, &probes).iter().chain(&probes) {
+            let lasting = probe::list_lasting(&earlier_probes, &probes);
+            for probe in lasting.iter().chain(&probes).filter(|probe| !probe.has_host_with_release) {
                 missing.retain(|kind| !probe.label.starts_with(&format!("{kind}:")));
             }
         }

@@ -24,7 +24,7 @@ pub(crate) enum Driver {
     Bridge,
     Overlay,
     Macvlan,
-    /// podman's own driver, with aardvark-dns.
+    /// podman's own driver, with aardvark-dns and `isolate=true`, like a network of Compose.
     Podman,
     /// podman's default network, which has no container DNS.
     PodmanDefault,
@@ -41,7 +41,7 @@ pub(crate) struct Network {
     pub(crate) is_internal: bool,
 }
 
-/// This network has IPv6, too.
+/// This network has IPv6, too, and `isolate=strict`.
 pub(crate) const DUAL_STACK: Network = Network::new("br2", Driver::Bridge);
 /// This network has `allowTo` and `allowFrom`, which the step `update` changes.
 pub(crate) const LISTED: Network = Network::new("list", Driver::Bridge);
@@ -91,6 +91,20 @@ impl Network {
     /// Whether the network's firewall rules are not cnm's, so that nothing restores them.
     pub(crate) const fn is_foreign(self) -> bool {
         matches!(self.driver, Driver::Podman | Driver::PodmanDefault | Driver::Reference)
+    }
+
+    /// Whether one of cnm's drivers for podman assigns the addresses.
+    pub(crate) const fn remembers_addresses(self) -> bool {
+        matches!(self.driver, Driver::Bridge | Driver::Overlay | Driver::Macvlan)
+    }
+
+    /// Whether packets that leave through this network cannot reach `other`, a network of podman's own driver.
+    pub(crate) fn is_isolated_from(self, other: Self) -> bool {
+        match other.driver {
+            Driver::Podman => matches!(self.driver, Driver::Bridge | Driver::Overlay),
+            Driver::PodmanDefault => self == DUAL_STACK,
+            _ => false,
+        }
     }
 
     pub(crate) const fn has_names(self) -> bool {

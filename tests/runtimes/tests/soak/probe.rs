@@ -7,8 +7,19 @@ use crate::network::Network;
 use crate::step::Name;
 
 /// The words with which labels begin.
-pub(crate) const KINDS: [&str; 9] =
-    ["container", "outbound", "name", "external name", "port", "own route", "open connection", "check", "status"];
+pub(crate) const KINDS: [&str; 11] = [
+    "container",
+    "isolation",
+    "address",
+    "outbound",
+    "name",
+    "external name",
+    "port",
+    "own route",
+    "open connection",
+    "check",
+    "status",
+];
 
 /// The port that containers publish, for TCP and UDP.
 pub(crate) const PUBLISHED_PORT: u16 = 80;
@@ -35,6 +46,8 @@ pub(crate) enum Question {
     UdpFlow(Client, Server, u16),
     /// A container resolves a name. The answer lists the containers' networks, like `app0.br1 app3.br1`.
     Resolve(Name, String),
+    /// Has a container kept its addresses in a network, and has no other container got them?
+    Addresses(Name, Network),
     /// Does the open connection with this key carry data?
     Continue(String),
     /// A script on a host. The exit status 0 is the answer `ok`.

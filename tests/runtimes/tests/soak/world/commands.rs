@@ -76,14 +76,14 @@ fn list_options(network: Network, host: usize) -> String {
                 128 + 32 * host
             )
         }
-        Driver::Podman => "-d bridge".to_owned(),
+        Driver::Podman => "-d bridge -o isolate=true".to_owned(),
         _ => "-d cnm-bridge".to_owned(),
     };
     if network.is_internal {
         options += " --internal";
     }
     match network {
-        DUAL_STACK => format!("{options} --ipv6"),
+        DUAL_STACK => format!("{options} --ipv6 -o isolate=strict"),
         LISTED => format!("{options} {}", format_lists(Lists::INITIAL)),
         INTERNAL_LISTED => format!("{options} -o allowFrom={STATION}"),
         _ => options,

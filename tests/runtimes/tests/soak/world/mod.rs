@@ -6,7 +6,7 @@ mod reports;
 mod site;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{TcpListener, TcpStream};
+use std::net::{IpAddr, TcpListener, TcpStream};
 use std::panic::resume_unwind;
 use std::sync::Mutex;
 use std::thread;
@@ -17,7 +17,7 @@ use cnm_tests::{DnsReply, FakeDnsServer, Host, Lan, Plugins, Sandbox};
 pub(crate) use self::observer::Observer;
 use self::site::{Process, Site};
 use crate::model::Model;
-use crate::network::{EXTERNAL_NAME, ROUTER, ROUTER_PORTS};
+use crate::network::{EXTERNAL_NAME, Network, ROUTER, ROUTER_PORTS};
 use crate::server::serve_tcp;
 use crate::step::{Action, Name, Operation, Step};
 
@@ -29,6 +29,8 @@ pub(crate) struct World {
     connections: Mutex<BTreeMap<String, TcpStream>>,
     /// What the runtimes have said about the running containers after the last step.
     processes: BTreeMap<Name, Process>,
+    /// The last addresses that each container has had in each of its networks before the last step.
+    earlier_addresses: BTreeMap<(Name, Network), Vec<IpAddr>>,
     sites: Vec<Site>,
     _dns_server: FakeDnsServer,
     switch: Sandbox,
@@ -72,6 +74,7 @@ impl World {
         Self {
             connections: Mutex::default(),
             processes: BTreeMap::new(),
+            earlier_addresses: BTreeMap::new(),
             sites,
             _dns_server: dns_server,
             switch,
@@ -101,9 +104,20 @@ impl World {
             }
         }
 
+        self.remember_addresses(after);
         let inspected = in_parallel(&self.sites, |site| site.inspect(after));
         self.processes = inspected.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
         Ok(())
+    }
+
+    fn remember_addresses(&mut self, after: &Model) {
+        for (&name, process) in &self.processes {
+            for (&network, addresses) in &process.addresses {
+                self.earlier_addresses.insert((name, network), addresses.clone());
+            }
+        }
+        let is_attached = |name, network| after.containers.get(name).is_some_and(|one| one.is_in(network));
+        self.earlier_addresses.retain(|&(name, network), _| is_attached(name, network));
     }
 
     fn run_action(&self, action: &Action, before: &Model, after: &Model) -> Result<(), String> {

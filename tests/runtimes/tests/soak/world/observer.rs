@@ -13,7 +13,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::World;
 use super::commands::vpn_client_address;
-use crate::network::{Driver, ROUTER};
+use crate::network::{Driver, Network, ROUTER};
 use crate::probe::{Client, Expected, Family, Outcome, Probe, Question, Server};
 use crate::step::Name;
 
@@ -40,6 +40,7 @@ impl<'a> Observer<'a> {
             Question::Udp(client, server) => self.send(*client, *server, 0, timeout),
             Question::UdpFlow(client, server, source_port) => self.send(*client, *server, *source_port, timeout),
             Question::Resolve(container, name) => self.resolve(container, name, timeout),
+            Question::Addresses(container, network) => Ok(self.compare_addresses(container, *network)),
             Question::Continue(key) => {
                 let stream = self.world.connections.lock().expect("no probe has panicked").get(key)?.try_clone();
                 let Expected::Answer(server) = &probe.expected else { return None };
@@ -54,6 +55,23 @@ impl<'a> Observer<'a> {
         let Err(output) = self.world.sites[host].run(script) else { return Outcome::Answer("ok".into()) };
         let causes = output.lines().filter(|line| line.starts_with("problem:") || line.starts_with("error:"));
         Outcome::Failure(Vec::from_iter(causes).join("; "))
+    }
+
+    fn compare_addresses(&self, container: Name, network: Network) -> Outcome {
+        let process = &self.world.processes[container];
+        let addresses = &process.addresses[&network];
+        if let Some(earlier) = self.world.earlier_addresses.get(&(container, network))
+            && earlier != addresses
+        {
+            return Outcome::Failure(format!("{addresses:?} instead of {earlier:?}"));
+        }
+        for (name, other) in self.world.processes.iter().filter(|(name, _)| **name != container) {
+            if (other.host == process.host || network.spans_hosts()) && other.addresses.get(&network) == Some(addresses)
+            {
+                return Outcome::Failure(format!("{name} has {addresses:?}, too"));
+            }
+        }
+        Outcome::Answer("kept".into())
     }
 
     fn namespace_of(&self, client: Client) -> &Namespace {
