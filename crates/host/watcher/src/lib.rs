@@ -17,6 +17,7 @@ mod failures;
 mod foreign_rules;
 mod health;
 mod polled;
+mod repair_log;
 mod round;
 mod sandbox_monitor;
 mod schedule;
@@ -35,6 +36,7 @@ use system::{lock, log, process};
 use events::{CheckScope, Event, EventSummary, Monitors};
 use failures::{Failures, RepairTarget};
 use networks::repair::host;
+use repair_log::RepairLog;
 use round::Round;
 use schedule::{RoundOutcome, Schedule};
 
@@ -95,6 +97,7 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
         if now >= watcher.next_round() {
             watcher.run_round(now, &mut monitors);
         }
+        watcher.log.write_due(&runtime.cache);
     }
 }
 
@@ -116,6 +119,7 @@ struct Watcher<'a> {
     /// What the events since the last check may have broken.
     summary: EventSummary,
     failures: Failures,
+    log: RepairLog,
     /// The saved results as of the last round, by which the next round recognises new and reconnected containers.
     saved_results: Tracker,
     /// The start time of the last round that had to handle a sign of damage, such as a deleted rule or link.
@@ -135,6 +139,7 @@ impl<'a> Watcher<'a> {
             schedule: Schedule::new(Instant::now()),
             summary: EventSummary::default(),
             failures: Failures::default(),
+            log: RepairLog::default(),
             saved_results: Tracker::new(&runtime.cache),
             last_damage: None,
             checks_new_results: false,
@@ -231,8 +236,13 @@ impl<'a> Watcher<'a> {
         // last round. Do not wait for an event that reports their saved ADD results: such events come from polling, and
         // may be late.
         summary.has_new_results = self.checks_new_results;
-        let round =
-            Round { runtime: self.runtime.batched(), network: self.network, summary, failures: &mut self.failures };
+        let round = Round {
+            runtime: self.runtime.batched(),
+            network: self.network,
+            summary,
+            failures: &mut self.failures,
+            log: &mut self.log,
+        };
         let outcome = round.run(&mut self.saved_results);
         self.schedule.end_round(start, Instant::now(), outcome);
     }

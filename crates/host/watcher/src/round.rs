@@ -8,6 +8,7 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::Instant;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::{SavedResult, Tracker};
@@ -24,12 +25,11 @@ use system::log;
 use super::events::{CheckScope, EventSummary, is_link_of_network, needs_link};
 use super::failures::{Failures, RepairTarget, one_line};
 use super::foreign_rules::may_belong_to_other_plugin;
+use super::repair_log::{Entry, LONGEST_DEL, RepairLog, RepairedAttachment};
 use super::schedule::RoundOutcome;
 use networks::cluster::definitions::advertise_live_keys;
 use networks::ingress;
 use networks::repair::{Outcome, follow_podman, host, repair_attachments};
-
-const MAX_NAMES_IN_LOG: usize = 5;
 
 pub(super) struct Round<'a> {
     pub(super) runtime: Runtime,
@@ -38,13 +38,7 @@ pub(super) struct Round<'a> {
     /// What the events since the last round may have broken.
     pub(super) summary: EventSummary,
     pub(super) failures: &'a mut Failures,
-}
-
-/// An attachment that the watcher has repaired, as the log describes it.
-struct RepairedAttachment {
-    network: String,
-    /// The first difference that CHECK found.
-    difference: Error,
+    pub(super) log: &'a mut RepairLog,
 }
 
 impl Round<'_> {
@@ -66,8 +60,14 @@ impl Round<'_> {
         }
         self.failures.record(RepairTarget::Networks, "read the networks", listed);
 
-        self.log_repairs(&repaired);
-        if repaired.is_empty() { RoundOutcome::NothingRepaired } else { RoundOutcome::Repaired }
+        if repaired.is_empty() {
+            return RoundOutcome::NothingRepaired;
+        }
+        let are_rules_deleted = self.summary.scope == CheckScope::All && self.summary.has_firewall_changed;
+        let due = if are_rules_deleted { Instant::now() } else { Instant::now() + LONGEST_DEL };
+        self.log.0.push(Entry { repaired, causes: self.summary.describe_causes(), due });
+        self.log.write_due(&self.runtime.cache);
+        RoundOutcome::Repaired
     }
 
     /// Checks and repairs the containers that may be broken, and returns the repaired attachments.
@@ -259,7 +259,7 @@ impl Round<'_> {
                 Outcome::Repaired(differences) | Outcome::ForeignDifferences(differences) => {
                     self.failures.remove(&target);
                     if let Some(difference) = differences.into_iter().find(|one| !is_interface_away(one)) {
-                        repaired.push(RepairedAttachment { network: network.clone(), difference });
+                        repaired.push(RepairedAttachment { saved: saved.clone(), difference });
                     }
                 }
                 Outcome::Intact => {
@@ -369,21 +369,6 @@ impl Round<'_> {
             log::warn(format!("repaired network {}: {difference}", network.name));
         }
         Ok(())
-    }
-
-    fn log_repairs(&self, repaired: &[RepairedAttachment]) {
-        let Some(first_repair) = repaired.first() else { return };
-        let networks: BTreeSet<&str> = repaired.iter().map(|attachment| attachment.network.as_str()).collect();
-        let mut names = system::message::short_list(&networks, MAX_NAMES_IN_LOG);
-        if networks.len() > MAX_NAMES_IN_LOG {
-            names += " networks";
-        }
-
-        let cause = self.summary.describe_causes().map(|causes| format!(" {causes}")).unwrap_or_default();
-        let count = repaired.len();
-        let difference = one_line(std::slice::from_ref(&first_repair.difference));
-        let connections = if count == 1 { "connection" } else { "connections" };
-        log::warn(format!("repaired {count} {connections} in {names}{cause}: {difference}"));
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod damaged_state;
 mod faults;
+mod log;
 mod podman_files;
 mod saved_rules;
 mod unused_iptables;
