@@ -23,7 +23,7 @@ mod resolv_conf;
 mod status;
 mod store;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -64,6 +64,27 @@ pub fn find_container(network: &str, address: IpAddr) -> Result<Option<String>, 
         Reservation::Container { id, .. } => Some(id.to_owned()),
         Reservation::Incomplete | Reservation::Other => None,
     })
+}
+
+/// Keeps exactly these `addresses` from new containers, because containers of another network have them. Returns those
+/// that a container of this network has reserved already.
+pub fn block_addresses(network: &str, addresses: &BTreeSet<IpAddr>) -> Result<Vec<IpAddr>, Error> {
+    let Some(store) = open_default(network) else { return Ok(Vec::new()) };
+    let store = if addresses.is_empty() { store.lock_existing()? } else { Some(store.lock()?) };
+    let Some(mut store) = store else { return Ok(Vec::new()) };
+
+    let owner = AttachmentId::new(network, "container-of-another-network", "eth0");
+    let blocked = store.owned_by(&owner)?.with_ifname;
+    for &address in blocked.iter().filter(|&&address| !addresses.contains(&address.into())) {
+        store.release(address, &owner);
+    }
+    let mut taken = Vec::new();
+    for &address in addresses.iter().filter(|&&address| !blocked.contains(&address.into())) {
+        if !store.reserve(address.into(), &owner)? {
+            taken.push(address);
+        }
+    }
+    combine(&store.errors).map(|()| taken)
 }
 
 /// Returns the ids of the containers whose reservation in a network is younger than `time`.
