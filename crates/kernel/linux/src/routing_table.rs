@@ -89,6 +89,14 @@ pub struct ChosenRoute {
     kind: u8,
 }
 
+impl ChosenRoute {
+    /// Whether the route is in another table than `main` and `local`, which a policy routing rule has selected.
+    #[must_use]
+    pub fn is_by_rule(&self) -> bool {
+        ![RT_TABLE_MAIN, RT_TABLE_LOCAL].map(u32::from).contains(&self.table)
+    }
+}
+
 /// A policy routing rule, as `ip rule` lists it. Only some of the rule's selectors are parsed; ports, for example, are
 /// not.
 #[derive(Debug, PartialEq)]

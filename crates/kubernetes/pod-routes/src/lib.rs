@@ -27,6 +27,7 @@
 mod accept;
 mod configuration;
 mod device;
+mod diversion;
 mod entries;
 mod node;
 mod obstacles;
@@ -40,6 +41,7 @@ mod wiring;
 
 pub use accept::accepted_subnet;
 pub use configuration::{NETWORK, configuration};
+pub use diversion::{advise_exception, find_diversion};
 pub use entries::routed_pod_cidrs;
 pub use node::{Advertisement, Mode, Node, Nodes, OverlaySettings, TUNNEL_ADDRESS_ANNOTATION};
 pub use peer::{Path, Peer};

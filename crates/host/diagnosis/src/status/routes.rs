@@ -26,7 +26,8 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Sav
         return;
     }
     let examined = Namespace::host().and_then(|host| {
-        let mut routing = HostRouting { host: &host, table: RoutingTable::open()?, lacks_internet_route: false };
+        let mut routing =
+            HostRouting { host: &host, table: RoutingTable::open()?, lacks_internet_route: false, network };
         let mut misrouted = Vec::new();
         for saved in containers {
             misrouted.extend(routing.examine(saved)?.map(|error| (saved, error)));
@@ -51,6 +52,7 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Sav
 struct HostRouting<'a> {
     host: &'a Namespace,
     table: RoutingTable,
+    network: &'a str,
     /// Whether forwarding could not be checked for some container, because the host has no route to the Internet.
     lacks_internet_route: bool,
 }
@@ -106,6 +108,11 @@ impl HostRouting<'_> {
                 msg
             }
         };
+        if self.network == pod_routes::NETWORK
+            && let Ok(advice) = pod_routes::advise_exception(subnet)
+        {
+            return Ok(Some(Error::config(msg).with_details(advice)));
+        }
         let ip = if subnet.addr().is_ipv6() { "ip -6" } else { "ip" };
         Ok(Some(Error::config(msg).with_details(format!(
             "change that route or rule, or configure the program that added it to exclude {subnet}; to \
