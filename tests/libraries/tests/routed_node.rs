@@ -10,7 +10,7 @@ use cnm_kubernetes::policy::Enforcement;
 use cnm_kubernetes::routed::RoutedNode;
 use cnm_kubernetes::settings::Settings;
 use cnm_kubernetes::{files, network_file};
-use cnm_tests::{Host, Lan, eventually};
+use cnm_tests::{Host, Lan, Sandbox, eventually};
 use futures_util::FutureExt;
 use model::{KernelNames, Problem};
 use pod_routes::{Node, Nodes, Update};
@@ -403,4 +403,102 @@ fn a_pod_cidr_inside_a_wider_lan_is_refused_unless_the_node_has_used_it() {
     node.run_round();
     let problems = node.run_round();
     assert!(problems.len() == 1 && problems[0].is_warning() && problems[0].msg.contains("overlaps"), "{problems:?}");
+}
+
+/// Returns the address of a new pod in the network of a configuration file.
+fn connect_pod(node: &TestNode, network: &str, name: &str) -> Result<(Sandbox, String), String> {
+    let pod = node.host.sandbox(name);
+    let directory = node.host.plugins().directory();
+    let output =
+        node.host.try_run(&format!("env CNI_PATH={directory}:/run/plugins {directory}/cnm connect {network} {name}"));
+    if !output.status.success() {
+        return Err(output.error_text());
+    }
+    let address = pod.addresses("eth0")[0].address.addr().to_string();
+    Ok((pod, address))
+}
+
+#[test]
+fn a_new_pod_gets_no_address_of_a_running_pod_of_another_network() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::listed(&lan, 1);
+    let ipam = json!({"type": "host-local", "subnet": "10.244.1.0/24"});
+    let bridge = json!({"type": "bridge", "bridge": "cni0", "isGateway": true, "ipam": ipam});
+    let flannel = json!({"cniVersion": "0.3.1", "name": "cbr0", "plugins": [bridge]});
+    node.host.write_file("/etc/cni/net.d/10-flannel.conflist", flannel.to_string());
+    node.host.run("mkdir -p /var/lib/kubelet/cnm /run/plugins");
+    for name in ["ptp", "host-local", "portmap", "bandwidth"] {
+        node.host.run(&format!("ln -s {}/{name} /run/plugins/cnm-{name}", node.host.plugins().directory()));
+    }
+    let (first, _) = connect_pod(&node, "cbr0", "first").unwrap();
+
+    node.run_round();
+    // The runtime has begun this ADD before it has noticed cnm's file.
+    let (_late, late_address) = connect_pod(&node, "cbr0", "late").unwrap();
+    let refusal = connect_pod(&node, "cluster-pods", "early").unwrap_err();
+    assert!(refusal.contains("confirms-the-podCIDR"), "{refusal}");
+    let problems = node.run_round();
+
+    assert!(
+        matches!(&problems[..], [one] if one.is_warning() && one.msg.ends_with("first (eth0), late (eth0)")),
+        "{problems:?}"
+    );
+    assert_eq!(late_address, "10.244.1.3");
+    let (_new, new_address) = connect_pod(&node, "cluster-pods", "new").unwrap();
+    assert_eq!(new_address, "10.244.1.4");
+
+    // The runtime calls no DEL of the earlier network.
+    first.run("ip link delete eth0");
+    drop(first);
+    eventually("the address is free", || {
+        node.run_round();
+        let files = node.host.list_directory("/var/lib/cni/networks/cluster-pods");
+        let has = |address: &str| files.iter().any(|file| file == address);
+        if has("10.244.1.3") && !has("10.244.1.2") { Ok(()) } else { Err(format!("{files:?}")) }
+    });
+}
+
+#[test]
+fn a_rule_that_takes_the_packets_for_pods_is_named_with_a_remedy_for_all_pods() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut first = TestNode::listed(&lan, 1);
+    let mut second = TestNode::listed(&lan, 2);
+    first.host.ip_batch(&[
+        "link add vpn0 up type veth peer name vpn1",
+        "link set vpn1 up",
+        "route add default dev vpn0 table 52",
+        "route add throw 10.1.2.0/24 table 52",
+        "rule add priority 5270 lookup 52",
+    ]);
+    first.run_round();
+    second.run_round();
+    assert_unready(&first.run_round(), "table 52` (rule 5270 of `ip rule`) takes the packets for this node's pods");
+
+    first.send(second.event());
+    second.send(first.event());
+    second.run_round();
+    let problems = (0..4).map(|_| first.run_round()).last().unwrap();
+
+    assert!(problems.iter().all(|problem| problem.msg.contains("rule 5270")), "{problems:?}");
+    let of_peer = problems.iter().find(|problem| problem.msg.contains("the pods of node node2")).unwrap();
+    first.host.run(of_peer.details.split_once("on this node: ").unwrap().1);
+    eventually("the node is connected", || {
+        let problems = first.run_round();
+        if problems.is_empty() { Ok(()) } else { Err(format!("{problems:?}")) }
+    });
+}
+
+#[test]
+fn a_deleted_directory_of_the_node_ends_the_container() {
+    let host = Host::new();
+    host.run("mkdir -p /run/net.d /etc/cni/net.d");
+    host.run("mount --bind /run/net.d /etc/cni/net.d");
+    host.enter(network_file::check_directories).unwrap();
+
+    host.run("rmdir /run/net.d");
+
+    let error = host.enter(network_file::check_directories).unwrap_err();
+    assert!(error.to_string().starts_with("/etc/cni/net.d was deleted on the node"), "{error}");
 }

@@ -24,7 +24,16 @@ const STAMP_DIRECTORY: &str = "/var/lib/kubelet/cnm";
 
 /// Writes the settings in `wanted` to the node's CNI configuration file. Keeps the keys and plugins that other programs
 /// have added to the file. Does not write the file if nothing changes.
-pub fn install(mut wanted: Value) -> anyhow::Result<()> {
+pub fn install(wanted: Value) -> anyhow::Result<()> {
+    write(wanted, |stamp| files::write(stamp, "", Access::Public))
+}
+
+/// Like [`install`], but new pods wait until that function is called.
+pub fn install_without_stamp(wanted: Value) -> anyhow::Result<()> {
+    write(wanted, files::remove)
+}
+
+fn write(mut wanted: Value, prepare_stamp: fn(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let installed = files::read_installed_conflist()?.unwrap_or_default();
     let resolv_conf = conflist::resolv_conf(&installed);
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
@@ -39,7 +48,7 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     if has_stamp_directory && !has_foreign_resolv_conf && parse_overlay_settings(&wanted).is_none() {
         let name = stamp_name(&conflist::subnets(&wanted).unwrap_or_default());
         let stamp = format!("{STAMP_DIRECTORY}/{name}");
-        files::write(&stamp, "", Access::Public)?;
+        prepare_stamp(&stamp)?;
         remove_stamps_except(&name)?;
         conflist::set_resolv_conf(&mut wanted, &stamp);
     }
@@ -61,14 +70,16 @@ pub fn remove() -> anyhow::Result<()> {
     remove_stamps_except("")
 }
 
-/// Fails if `/var/lib/kubelet/cnm` was deleted on the node, as `kubeadm reset` does. This container's bind mount then
-/// leads to the deleted directory, and only a restart renews the mount.
-pub fn check_stamp_directory() -> anyhow::Result<()> {
-    let is_deleted = Path::new(STAMP_DIRECTORY).metadata().is_ok_and(|directory| directory.nlink() == 0);
-    anyhow::ensure!(
-        !is_deleted,
-        "{STAMP_DIRECTORY} was deleted on the node, so this container must restart; kubelet does that by itself"
-    );
+/// Fails if one of the node's directories was deleted, as `kubeadm reset` does with the stamp's. This container's bind
+/// mount then leads to the deleted directory, and only a restart renews the mount.
+pub fn check_directories() -> anyhow::Result<()> {
+    for path in [STAMP_DIRECTORY, "/etc/cni/net.d", "/var/lib/cni", "/run/cnm"] {
+        let is_deleted = Path::new(path).metadata().is_ok_and(|directory| directory.nlink() == 0);
+        anyhow::ensure!(
+            !is_deleted,
+            "{path} was deleted on the node, so this container must restart; kubelet does that by itself"
+        );
+    }
     Ok(())
 }
 

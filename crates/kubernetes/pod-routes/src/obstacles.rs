@@ -59,7 +59,8 @@ pub(crate) fn overriding_routes(
 
     let msg =
         format!("the route `{}` overrides cnm's route to the pods of node {node}", describe_route(kernel, route)?);
-    let advice = "if the route is left over from an earlier pod network, delete the route or reboot this node";
+    let advice = "if the route is from an earlier pod network, finish the move from that network; if that network is \
+                  uninstalled, delete the route or reboot this node";
     Ok(Some(Problem::critical(with_count(&msg, overriding.count()), advice)))
 }
 

@@ -246,7 +246,13 @@ impl Router {
 
         // The nftables rules drop VXLAN packets from senders that are not nodes. So write the rules before bringing the
         // tunnel up.
-        self.changes += self.table.synchronize(&self.plan_rules(&uplink, &wiring), &entries.elements)?;
+        let mut rules = self.plan_rules(&uplink, &wiring);
+        if let Some(problem) = obstacles::overriding_routes(kernel, &wiring.peers, &main_routes)? {
+            // While a cluster moves, the earlier network's tunnel carries the packets. They must keep their source.
+            rules.unmasqueraded.extend_from_slice(&self.pod_subnets);
+            problems.push(problem);
+        }
+        self.changes += self.table.synchronize(&rules, &entries.elements)?;
         self.changes += device::configure(kernel, &tunnel, mac, mtu, &local.pod_cidrs)?;
         for subnet in &local.pod_cidrs {
             lifecycle::enable_forwarding(kernel, Family::of(subnet.addr()))?;
@@ -364,19 +370,19 @@ impl Router {
         kernel: &mut Linux,
         wiring: &Wiring,
         wanted: &Entries,
-    ) -> anyhow::Result<Vec<Problem>> {
+    ) -> anyhow::Result<Option<Problem>> {
         let main_routes = RoutingTable::open()?.main_routes()?;
-        let mut problems = Vec::from_iter(obstacles::overriding_routes(kernel, &wiring.peers, &main_routes)?);
-
         let existing = Entries::read(kernel, wiring.links, &main_routes)?;
         match existing.replace(kernel, wiring.links.tunnel, wanted) {
-            Ok(count) => self.changes += count,
-            Err(error) => problems.push(Problem::critical(
+            Ok(count) => {
+                self.changes += count;
+                Ok(None)
+            }
+            Err(error) => Ok(Some(Problem::critical(
                 format!("cannot update the routes to other nodes' pods: {error:#}"),
                 "cnm tries again by itself within a minute",
-            )),
+            ))),
         }
-        Ok(problems)
     }
 }
 

@@ -3,6 +3,7 @@
 //!
 //! [`RoutedNode`] runs the periodic reconciliation. It uses the crate `pod_routes` to make the changes in the kernel.
 
+mod earlier_pods;
 mod forwarding;
 pub mod metrics;
 mod ping;

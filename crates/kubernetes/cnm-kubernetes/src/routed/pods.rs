@@ -11,7 +11,7 @@ use cni_runtime::plugin_chain::detach;
 use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
 use linux::{Linux, Sandbox};
-use model::{Change, Kernel, KernelNames, LinkName, Netns, Problem};
+use model::{Change, Kernel, KernelNames, LinkName, Netns, Problem, Severity};
 use pod_routes::NETWORK;
 use system::log;
 
@@ -120,6 +120,19 @@ impl Pods {
             ));
         }
         Ok(problems)
+    }
+
+    /// Returns a problem if a policy routing rule takes the packets for this node's pods.
+    pub(crate) fn find_diversion(&self, pod_cidrs: &[IpNet]) -> anyhow::Result<Option<Problem>> {
+        for &pod_cidr in pod_cidrs {
+            let running = self.running.iter().map(|pod| pod.address).find(|address| pod_cidr.contains(address));
+            let Some(address) = running.or_else(|| pod_cidr.hosts().next_back()) else { continue };
+            let problem = pod_routes::find_diversion(pod_cidr, address, "this node's pods", Severity::Critical)?;
+            if problem.is_some() {
+                return Ok(problem);
+            }
+        }
+        Ok(None)
     }
 }
 

@@ -21,6 +21,11 @@ use crate::files::{self, INSTALLED_CONFLIST};
 
 const COPY_ADVICE: &str = "on this node, restart the pod that writes that file (for example, the Multus pod)";
 
+/// Whether the runtime has a configuration for pods.
+pub(super) fn has_any_file() -> anyhow::Result<bool> {
+    Ok(first_file(&Path::new(INSTALLED_CONFLIST).with_file_name(""))?.is_some())
+}
+
 /// Returns a problem if a file that sorts before cnm's file connects pods to another network, or embeds an outdated
 /// copy of cnm's `configuration`.
 pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> {

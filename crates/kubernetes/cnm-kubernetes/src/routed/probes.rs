@@ -8,7 +8,6 @@
 //! in turn (the *sample*), and also the addresses that have not replied in the previous round.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::IpAddr;
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -64,7 +63,7 @@ impl Probes {
     ///
     /// # Errors
     /// If the process lacks the capability `NET_RAW`.
-    pub(crate) fn run(&mut self, wiring: &Wiring, nodes: &Nodes) -> io::Result<Vec<Problem>> {
+    pub(crate) fn run(&mut self, wiring: &Wiring, nodes: &Nodes) -> anyhow::Result<Vec<Problem>> {
         let sample = self.next_sample(wiring, nodes);
         self.misses.retain(|target, _| targets_of(&target.node, wiring, nodes).contains(target));
         let gateways = BTreeSet::from_iter(sample.iter().chain(self.misses.keys()).map(|target| target.gateway));
@@ -81,7 +80,24 @@ impl Probes {
             self.reachable.extend(replied_to_large.first());
             replied.extend(replied_to_large);
         }
-        Ok(self.evaluate_replies(&sample, &replied, wiring.advertisement.tunnel_port()))
+        let problems = self.evaluate_replies(&sample, &replied, wiring.advertisement.tunnel_port());
+        // If a rule has taken the pings, advice about the network between the nodes would be wrong.
+        let severity = if problems.iter().any(Problem::is_critical) { Severity::Critical } else { Severity::Error };
+        Ok(self.find_diversion(wiring, severity)?.map_or(problems, |problem| vec![problem]))
+    }
+
+    /// Returns a problem if a policy routing rule takes the packets for an unreachable node's pods.
+    fn find_diversion(&self, wiring: &Wiring, severity: Severity) -> anyhow::Result<Option<Problem>> {
+        for ProbeTarget { node, gateway, .. } in self.unreachable_targets() {
+            for &pod_cidr in wiring.pod_cidrs.iter().filter(|subnet| subnet.addr().is_ipv4() == gateway.is_ipv4()) {
+                let pods = format!("the pods of node {node}");
+                let problem = pod_routes::find_diversion(pod_cidr, *gateway, &pods, severity)?;
+                if problem.is_some() {
+                    return Ok(problem);
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the number of nodes that count as unreachable.

@@ -11,6 +11,7 @@ use model::{Family, Problem};
 use pod_routes::{NETWORK, Nodes, PodCidrOverlap, Router, Update, policies};
 use system::log;
 
+use super::earlier_pods::EarlierPods;
 use super::forwarding::Forwarding;
 use super::metrics::Metrics;
 use super::pods::Pods;
@@ -60,6 +61,7 @@ pub struct RoutedNode {
     /// The periodic check and correction of all routes in the kernel.
     route_comparison: PeriodicStep,
     pods: Pods,
+    earlier_pods: EarlierPods,
     /// The periodic check of the pods, the plugin binaries and the firewall.
     pod_visit: PeriodicStep,
     runtime_plugins: RuntimePlugins,
@@ -85,6 +87,7 @@ impl RoutedNode {
             outage: None,
             route_comparison: PeriodicStep::due_now(),
             pods: Pods::default(),
+            earlier_pods: EarlierPods::new(),
             pod_visit: PeriodicStep::due_now(),
             runtime_plugins: RuntimePlugins::new(),
             directory_mismatch: None,
@@ -234,12 +237,19 @@ impl RoutedNode {
         if names == PluginNames::Own {
             use_own_plugin_names(&mut configuration);
         }
-        network_file::install(configuration.clone())?;
+        let of_earlier_pods = self.earlier_pods.reserve_addresses(&wiring.pod_cidrs)?;
+        if installed.is_none() && preceding_file::has_any_file()? {
+            // The other network may be connecting a pod right now. The next round finds it, and then admits new pods.
+            network_file::install_without_stamp(configuration.clone())?;
+        } else {
+            network_file::install(configuration.clone())?;
+        }
         self.has_network = true;
 
         if start >= self.pod_visit.due {
             let mut problems = self.pods.visit(&wiring.pod_cidrs, wiring.mtu, names)?;
             problems.extend(plugins::examine(&configuration, &wiring.advertisement)?);
+            problems.extend(self.pods.find_diversion(&wiring.pod_cidrs)?);
             problems.extend(self.check_forwarding());
             self.pod_visit = PeriodicStep { problems, due: Instant::now() + PODS_INTERVAL };
         }
@@ -248,6 +258,7 @@ impl RoutedNode {
         let of_runtime = self.runtime_plugins.problem(names, self.pods.evidence);
         self.directory_mismatch = if self.runtime_plugins.has_mismatch() { of_runtime.clone() } else { None };
         problems.extend(of_runtime);
+        problems.extend(of_earlier_pods);
         problems.extend_from_slice(&self.route_comparison.problems);
         problems.extend_from_slice(&self.pod_visit.problems);
         Ok(problems)

@@ -69,7 +69,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         }
 
         policies.configure(node_state(&node));
-        network_file::check_stamp_directory()?;
+        network_file::check_directories()?;
         let mut problems = node.run_round(async |patch| api::patch_node(client, &settings.node, patch).await).await;
         if let Some(mismatch) = node.directory_mismatch()
             && !reporter.logged_problems.contains(mismatch)
