@@ -14,7 +14,7 @@ use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::lock;
-use engine_client::podman::internals::{Caller, Conmon, Conmons, configured_dns_servers, is_container_netns};
+use engine_client::podman::internals::{Caller, Conmon, Conmons, Settings, is_container_netns};
 use model::KernelNames;
 use resolver_client::{ALTERNATIVE_ADDRESS, Directory, OwnServers, RESOLVER_ADDRESS};
 use system::daemon::start_in_background;
@@ -45,9 +45,8 @@ pub(crate) fn request(saved: &SavedResult, other_results: &[SavedResult]) -> Res
         }
     }
 
-    let caller = Caller::find();
-    let configured = configured_dns_servers(&caller.as_ref().map(Caller::modules).unwrap_or_default())?;
-    let caller = caller.filter(|caller| !caller.sets_no_dns_servers());
+    let configured = Settings::look_up(Settings::dns_servers)?;
+    let caller = Caller::find().filter(|caller| !caller.sets_no_dns_servers());
     let Some((caller, program)) = caller.zip(own_path()) else {
         let servers = parse_servers(&configured);
         return if servers.is_empty() { Ok(()) } else { Ok(OwnServers::Known(servers).write(&saved.id)?) };

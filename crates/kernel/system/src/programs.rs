@@ -17,6 +17,7 @@ use crate::trace::Trace;
 /// The limits for external programs. They suffice for iptables, which waits up to ten seconds for its lock, and lists
 /// 100,000 rules in a few seconds.
 const LIMITS: Limits = Limits { output: 256 << 20, time: Some(Duration::from_secs(60)) };
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The directories that are searched after `PATH`, which often lacks the `sbin` directories and podman's `libexec`.
 const USUAL_DIRECTORIES: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin:\
@@ -88,6 +89,26 @@ pub fn run_call(call: &Call<'_>) -> Result<String, KernelError> {
     Err(KernelError::other(what(), format!("{}: {message}", output.ending())))
 }
 
+/// Runs a program that only prints something about itself, and returns its stdout.
+pub fn query(program: &Path, arguments: &[&str]) -> Result<String, KernelError> {
+    let limits = Limits { time: Some(QUERY_TIMEOUT), ..Limits::default() };
+    run_call(&Call { arguments, limits, ..Call::new(program) })
+}
+
+/// Returns the major and minor version that `PROGRAM --version` prints.
+pub fn read_version(program: &Path) -> Result<(u32, u32), KernelError> {
+    let text = query(program, &["--version"])?;
+    parse_version(&text)
+        .ok_or_else(|| KernelError::other(format!("run {} --version", program.display()), "it prints no version"))
+}
+
+fn parse_version(text: &str) -> Option<(u32, u32)> {
+    text.split_whitespace().find_map(|word| {
+        let mut numbers = word.trim_start_matches('v').split('.');
+        Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+    })
+}
+
 /// Whether a file is one of cnm's binaries. Searches the file for the string `/run/cnm.lock`, which the binaries of all
 /// releases contain. The file is only read, because an unknown file is not safe to execute.
 pub fn is_own_binary(path: &Path) -> io::Result<bool> {
@@ -123,6 +144,14 @@ mod tests {
         let name = "iptables-restore";
         assert!(search(OsStr::new("/nonexistent"), name).is_some(), "apt-get install iptables");
         assert_eq!(search(OsStr::new("/nonexistent:relative"), "no-such-program"), None);
+    }
+
+    #[test]
+    fn the_version_is_the_first_number_with_a_dot() {
+        assert_eq!(parse_version("podman version 4.3.1"), Some((4, 3)));
+        assert_eq!(parse_version("containerd containerd.io 1.6.20~ds1 1.6.20~ds1-1"), Some((1, 6)));
+        assert_eq!(parse_version("containerd example.org/containerd/v2 v2.1.9+unknown"), Some((2, 1)));
+        assert_eq!(parse_version("containerd"), None);
     }
 
     #[test]

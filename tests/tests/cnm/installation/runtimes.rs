@@ -150,7 +150,9 @@ fn podman_concerns_networks_only_with_its_cni_backend() {
         ("4.3.1", "", Some("netavark"), "none"),
         ("4.3.1", "network_backend = 'netavark'", Some("cni"), "none"),
         ("4.3.1", "network_backend = 'cni'\ncni_plugin_dirs = [\n'/opt/a',\n]", Some("netavark"), "/opt/a"),
-        ("4.9.3", "cni_plugin_dirs = ['/opt/a', {append = true}]", Some("cni"), "unknown"),
+        ("4.3.1", "Network_Backend = 'cni'\nCNI_Plugin_Dirs = ['/opt/a']", Some("netavark"), "/opt/a"),
+        ("4.9.3", "cni_plugin_dirs = ['/opt/a', {append = true}]", Some("cni"), "/usr/lib/cni"),
+        ("4.9.3", "cni_plugin_dirs = [", Some("cni"), "unknown"),
         ("5.4.2", "", None, "none"),
         ("6.1.0", "", Some("cni"), "none"),
     ] {
@@ -160,6 +162,16 @@ fn podman_concerns_networks_only_with_its_cni_backend() {
             host.write_file("/var/lib/containers/storage/defaultNetworkBackend", backend);
         }
         assert_eq!(reported_directory(&host), expected, "{version} {setting} {chosen:?}");
+    }
+}
+
+#[test]
+fn only_podman_5_reads_roots_own_file() {
+    for (version, expected) in [("4.9.3", "/opt/a"), ("5.4.2", "/opt/b")] {
+        let host = host_with_network(&[&format!("podman version {version}")]).with_variable("HOME", "/run/home");
+        host.write_file(PODMAN, "[network]\nnetwork_backend = 'cni'\ncni_plugin_dirs = ['/opt/a']");
+        host.write_file("/run/home/.config/containers/containers.conf", "[network]\ncni_plugin_dirs = ['/opt/b']");
+        assert_eq!(reported_directory(&host), expected, "{version}");
     }
 }
 

@@ -67,6 +67,14 @@ impl Podman {
         self.options.windows(2).find(|pair| pair[0] == "--root").map(|pair| Path::new(&pair[1]))
     }
 
+    /// Returns podman's major version, or `None` if podman is not installed.
+    pub(super) fn major_version(&self) -> Result<Option<u32>, Error> {
+        let Some(program) = self.find_program() else { return Ok(None) };
+        // With this code, callers take what depends on the version as unknown, and not as missing.
+        let version = programs::read_version(&program).map_err(|error| Error::new(Code::Io, error.to_string()))?;
+        Ok(Some(version.0))
+    }
+
     /// Lists the ids of all containers, running or not.
     pub fn container_ids(&self, timeout: Duration) -> Result<Vec<String>, Error> {
         let list = self.run(&["ps", "--all", "--quiet", "--no-trunc"], timeout)?;
@@ -117,19 +125,22 @@ impl Podman {
     /// # Errors
     /// If podman is not in one of the system's directories.
     fn with_call<T>(&self, arguments: &[&str], work: impl FnOnce(Call<'_>) -> T) -> Result<T, Error> {
+        let program = self.find_program().ok_or_else(|| {
+            Error::config("podman is not in /usr/bin or /usr/local/bin; create a symbolic link to it in /usr/local/bin")
+        })?;
+        let arguments = Vec::from_iter(self.options.iter().map(String::as_str).chain(arguments.iter().copied()));
+        Ok(work(Call { arguments: &arguments, ..Call::new(&program) }))
+    }
+
+    fn find_program(&self) -> Option<PathBuf> {
         // Rootless, podman runs with the rights of the user who has set `PATH`.
-        let search = || {
+        self.program.clone().or_else(|| {
             if is_rootless_podman() {
                 programs::find("podman", "podman").ok()
             } else {
                 programs::find_in_system("podman")
             }
-        };
-        let program = self.program.clone().or_else(search).ok_or_else(|| {
-            Error::config("podman is not in /usr/bin or /usr/local/bin; create a symbolic link to it in /usr/local/bin")
-        })?;
-        let arguments = Vec::from_iter(self.options.iter().map(String::as_str).chain(arguments.iter().copied()));
-        Ok(work(Call { arguments: &arguments, ..Call::new(&program) }))
+        })
     }
 }
 

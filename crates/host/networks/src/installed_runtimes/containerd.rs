@@ -9,10 +9,10 @@ use std::{fs, io};
 
 use cni_protocol::Error;
 use system::file::is_same_file;
-use system::programs;
+use system::programs::{self, query, read_version};
 use system::running::{processes_named, start_time};
 
-use super::settings::{Section, flag_value, matching_files, query, read_file, read_version, read_words};
+use super::settings::{Section, flag_value, matching_files, read_file, read_words};
 use super::{CniSettings, NETWORK_DIR, NetworkBackend, UsedFiles};
 
 const PROGRAM: &str = "containerd";

@@ -1,14 +1,14 @@
 //! Reads the network settings of root's podman, as containers.conf(5) describes them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
 use cni_runtime::configuration::read_directory;
-use engine_client::podman::internals::{CONTAINERS_CONF, read_chosen_backend, rootful_storage};
+use engine_client::podman::internals::{Settings, read_chosen_backend, rootful_storage};
 use system::file::file_names;
-use system::programs;
+use system::programs::{self, read_version};
 
-use super::settings::{Section, read_version};
+use super::settings::directories_or_default;
 use super::{CniSettings, NETWORK_DIR, NetworkBackend, UsedFiles};
 use crate::store::podman::DRIVER_PATH;
 
@@ -22,31 +22,37 @@ pub(super) fn find_backend() -> Option<Result<NetworkBackend, Error>> {
 }
 
 fn read_backend(program: &Path) -> Result<NetworkBackend, Error> {
-    let network = Section::read(&CONTAINERS_CONF.paths(None)?, &["network"])?;
     let version = read_version(program)?;
+    let settings = Settings::of_version(version.0)?;
+    settings.check_syntax()?;
+
     let default_dirs = if version < (3, 4) { PLUGIN_DIRS_BEFORE_3_4 } else { PLUGIN_DIRS };
     let cni = CniSettings {
-        plugin_dirs: network.directories("cni_plugin_dirs", default_dirs)?,
-        network_dir: network.get("network_config_dir")?.unwrap_or_else(|| NETWORK_DIR.into()),
+        plugin_dirs: directories(&settings, "cni_plugin_dirs", default_dirs)?,
+        network_dir: settings.string("network", "network_config_dir").as_deref().unwrap_or(NETWORK_DIR).into(),
         used_files: UsedFiles::Any,
     };
 
-    if uses_cni(version.0, &network, &cni.network_dir)? {
+    if uses_cni(version.0, &settings, &cni.network_dir)? {
         return Ok(NetworkBackend::Cni(cni));
     }
     if !supports_drivers(version)? {
         return Ok(NetworkBackend::NetavarkWithoutDrivers(cni));
     }
     let default_dirs = Vec::from_iter(DRIVER_PATH.split(':'));
-    Ok(NetworkBackend::Netavark(network.directories("netavark_plugin_dirs", &default_dirs)?))
+    Ok(NetworkBackend::Netavark(directories(&settings, "netavark_plugin_dirs", &default_dirs)?))
+}
+
+fn directories(settings: &Settings, key: &str, default: &[&str]) -> Result<Vec<PathBuf>, Error> {
+    directories_or_default(key, &settings.list("network", key, default), default)
 }
 
 /// Whether podman uses CNI, or will choose it at its first run. Only some builds of podman 5 have CNI.
-fn uses_cni(major_version: u32, network: &Section, network_dir: &Path) -> Result<bool, Error> {
+fn uses_cni(major_version: u32, settings: &Settings, network_dir: &Path) -> Result<bool, Error> {
     if !(4..=5).contains(&major_version) {
         return Ok(major_version < 4);
     }
-    if let Some(backend) = network.get::<String>("network_backend")? {
+    if let Some(backend) = settings.string("network", "network_backend") {
         return Ok(backend == "cni");
     }
     let storage = &rootful_storage()?;

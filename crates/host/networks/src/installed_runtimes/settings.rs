@@ -1,18 +1,13 @@
-//! Reads a runtime's settings from its TOML files, its command line and its version.
+//! Reads a runtime's settings from its TOML files and its command line.
 
 use std::fmt::Display;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use cni_protocol::Error;
 use serde::de::DeserializeOwned;
-use system::process::{Call, Limits};
-use system::programs;
 use toml::{Table, Value};
-
-const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings in one TOML table, merged from several files.
 #[derive(Default)]
@@ -46,12 +41,20 @@ impl Section {
 
     /// Returns a list of directories, or `default` if it is not set or empty.
     pub(super) fn directories(&self, key: &str, default: &[&str]) -> Result<Vec<PathBuf>, Error> {
-        let directories: Vec<PathBuf> = self.get(key)?.unwrap_or_default();
-        if let Some(relative) = directories.iter().find(|directory| directory.is_relative()) {
-            return Err(Error::config(format!("{key}: {} is not an absolute path", relative.display())));
-        }
-        Ok(if directories.is_empty() { default.iter().map(PathBuf::from).collect() } else { directories })
+        directories_or_default(key, &self.get::<Vec<String>>(key)?.unwrap_or_default(), default)
     }
+}
+
+/// Returns the directories in the setting `key`, or `default` if there are none.
+pub(super) fn directories_or_default(key: &str, list: &[String], default: &[&str]) -> Result<Vec<PathBuf>, Error> {
+    if let Some(relative) = list.iter().find(|directory| Path::new(directory).is_relative()) {
+        return Err(Error::config(format!("{key}: {relative} is not an absolute path")));
+    }
+    Ok(if list.is_empty() {
+        default.iter().map(PathBuf::from).collect()
+    } else {
+        list.iter().map(PathBuf::from).collect()
+    })
 }
 
 /// Reads a whole TOML file. A missing file has no settings.
@@ -92,36 +95,9 @@ pub(super) fn flag_value<'a>(words: &'a [String], names: &[&str]) -> Option<&'a 
     None
 }
 
-/// Executes a runtime, and returns what it prints.
-pub(super) fn query(program: &Path, arguments: &[&str]) -> Result<String, Error> {
-    let limits = Limits { time: Some(QUERY_TIMEOUT), ..Limits::default() };
-    Ok(programs::run_call(&Call { arguments, limits, ..Call::new(program) })?)
-}
-
-/// Returns the major and minor version that `PROGRAM --version` prints.
-pub(super) fn read_version(program: &Path) -> Result<(u32, u32), Error> {
-    let text = query(program, &["--version"])?;
-    parse_version(&text).ok_or_else(|| Error::config(format!("`{} --version` prints no version", program.display())))
-}
-
-fn parse_version(text: &str) -> Option<(u32, u32)> {
-    text.split_whitespace().find_map(|word| {
-        let mut numbers = word.trim_start_matches('v').split('.');
-        Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_version_is_the_first_number_with_a_dot() {
-        assert_eq!(parse_version("podman version 4.3.1"), Some((4, 3)));
-        assert_eq!(parse_version("containerd containerd.io 1.6.20~ds1 1.6.20~ds1-1"), Some((1, 6)));
-        assert_eq!(parse_version("containerd example.org/containerd/v2 v2.1.9+unknown"), Some((2, 1)));
-        assert_eq!(parse_version("containerd"), None);
-    }
 
     #[test]
     fn a_flag_is_found_in_each_spelling() {

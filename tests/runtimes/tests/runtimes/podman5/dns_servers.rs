@@ -95,6 +95,57 @@ fn containers_conf_names_a_rootless_containers_server() {
     assert_containers_conf_names_the_server(&Engine::rootless(), "/etc/containers/containers.conf.d/cnm-test.conf");
 }
 
+/// podman 5 and 6 read different files, in different orders. So podman's own bridge says which server is right.
+fn assert_the_same_files_count_as_for_podmans_bridge(machine: &Machine, home: &str, podman: &dyn Fn(&str) -> String) {
+    let lan = Lan::new(machine);
+    let _first = lan.router.start_dns_server(Ipv4Addr::new(192, 0, 2, 1));
+    let _second = lan.station.start_dns_server(Ipv4Addr::new(192, 0, 2, 20));
+    podman("network create --disable-dns own");
+    podman("network create -d cnm-bridge front");
+    machine.shell("cd /etc/containers; mkdir -p containers.conf.d; mv containers.conf containers.conf.d/00-test.conf");
+    let asks_second = |network: &str| {
+        podman(&format!("run --rm --network {network} local/busybox nslookup -type=a www.example."))
+            .contains("192.0.2.20")
+    };
+
+    let personal = format!("{home}/.config/containers");
+    for (directory, file, setting) in [
+        ("/usr/share/containers", "containers.conf.d/10-vendor.conf", "dns_servers = ['10.1.2.1']"),
+        ("/etc/containers", "containers.conf", "DNS_Servers = ['10.1.2.20']"),
+        ("/etc/containers", "containers.conf.d/10-vendor.conf", ""),
+        (&personal, "containers.conf", "dns_servers = ['10.1.2.1']"),
+        ("/etc/containers", "containers.conf.d/50-system.conf", "dns_servers = ['10.1.2.20']"),
+        (&personal, "containers.conf.d/20-user.conf", "dns_servers = ['10.1.2.1']"),
+        ("/etc/containers", "containers.rootful.conf.d/60-root.conf", "dns_servers = ['10.1.2.1']"),
+        ("/etc/containers", "containers.rootless.conf.d/1000/60-user.conf", "dns_servers = ['10.1.2.1']"),
+        (&personal, "containers.conf.d/70-user.conf", "dns_servers = ['10.1.2.20', {append = true}]"),
+    ] {
+        machine.write_file(&format!("{directory}/{file}"), format!("[containers]\n{setting}\n"));
+        // Without a setting, the host has no server.
+        if !directory.starts_with("/usr") {
+            assert_eq!(asks_second("front"), asks_second("own"), "after {directory}/{file}");
+        }
+    }
+}
+
+/// As in a systemd service, podman has no variable `HOME`.
+#[test]
+fn the_same_files_count_as_for_podmans_bridge() {
+    let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
+    podman.run(&format!("cp {} /etc/containers/containers.conf", podman.file("containers.conf")));
+    let function = podman.shell_function().replace("env CONTAINERS_CONF=", "env -u HOME UNUSED=");
+    let group = format!("--cgroup-parent={} local/busybox", podman.control_group());
+    assert_the_same_files_count_as_for_podmans_bridge(&podman, "/root", &|line| {
+        podman.shell(&format!("{function}; podman {}", line.replace("local/busybox", &group)))
+    });
+}
+
+#[test]
+fn the_same_files_count_as_for_rootless_podmans_bridge() {
+    let podman = RootlessPodman::new();
+    assert_the_same_files_count_as_for_podmans_bridge(&podman, "/home/joe", &|line| podman.command(line));
+}
+
 /// podman runs a hook while it holds the container's lock. The first one delays the container's process, and the second
 /// one only the inspection.
 #[test]

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use cni_protocol::Error;
-use engine_client::podman::internals::configured_dns_servers;
+use engine_client::podman::internals::Settings;
 use model::{VIRTUAL_PREFIX, service_of_virtual_name};
 use packet_trace::{Cause, CauseKind, Resolution, RootDirectory, StubResolver};
 use resolver_client::ALTERNATIVE_ADDRESS;
@@ -103,7 +103,8 @@ fn may_resolve_unlike_host(client: &KnownContainer) -> bool {
     client.has_search_domains
         || client.dns_servers.iter().any(|server| *server != ALTERNATIVE_ADDRESS)
         || client.networks().any(|network| !network.dns_servers.is_empty())
-        || client.engine == Engine::Podman && !configured_dns_servers(&[]).is_ok_and(|servers| servers.is_empty())
+        || client.engine == Engine::Podman
+            && !Settings::look_up(Settings::dns_servers).is_ok_and(|servers| servers.is_empty())
 }
 
 /// Resolves a name that no container in the client's networks has. The client's DNS server would forward it to the

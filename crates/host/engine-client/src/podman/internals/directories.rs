@@ -10,7 +10,8 @@ use system::lock::lock_foreign_file;
 use system::process::is_root;
 
 use super::caller::flag;
-use super::settings::{CONTAINERS_CONF, STORAGE_CONF, rootless_user, variable};
+use super::settings::{Settings, expand_path, storage_paths};
+use super::settings_files::{rootless_user, variable};
 
 /// Where podman with root privileges saves its networks by default.
 pub const ROOTFUL_DIRECTORY: &str = "/etc/containers/networks";
@@ -51,14 +52,15 @@ pub fn own_directory() -> Result<Option<&'static PathBuf>, Error> {
 
 fn find_own_directory(user: Option<&str>) -> Result<Option<PathBuf>, Error> {
     let mut candidates = Vec::from_iter(flag("--network-config-dir"));
-    candidates.extend(CONTAINERS_CONF.values(&["network_config_dir"], user)?.iter().map(PathBuf::from));
+    let configured = Settings::look_up(|settings| settings.string("network", "network_config_dir"))?;
+    candidates.extend(configured.as_deref().map(expand_path));
     if user.is_none() {
-        let configured = candidates.into_iter().find(|directory| directory.is_absolute());
-        return Ok(configured.or_else(|| Some(ROOTFUL_DIRECTORY.into())));
+        let absolute = candidates.into_iter().find(|directory| directory.is_absolute());
+        return Ok(absolute.or_else(|| Some(ROOTFUL_DIRECTORY.into())));
     }
 
     let mut storages = Vec::from_iter(flag("--root"));
-    storages.extend(STORAGE_CONF.values(&["graphroot", "rootless_storage_path"], user)?.iter().map(PathBuf::from));
+    storages.extend(storage_paths(&["graphroot", "rootless_storage_path"])?);
     candidates.extend(storages.iter().map(|storage| storage.join("networks")));
     // podman's versions differ in which of the system's settings apply to a user. The lock shows what podman has used.
     let used = candidates.into_iter().find(|directory| directory.join(LOCK_FILE).exists());

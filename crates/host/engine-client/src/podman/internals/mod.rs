@@ -12,7 +12,8 @@
 //! | `conmon` | conmon's option `-b` names the container's OCI bundle. | Beside a network without container DNS, an internal network's unknown names get SERVFAIL. |
 //! | `netns` | A container's network namespace is called `netns-…`. | Its health checks and DNS servers are ignored, and it resolves either cnm's names or podman's. |
 //! | `netns` | A build step's network namespace is `/proc/PID/fd/NUMBER`. | The step resolves either cnm's names or podman's. |
-//! | `settings` | podman reads `containers.conf` and `storage.conf` from the places in containers.conf(5). | cnm uses the defaults. |
+//! | `settings_files` | podman reads `containers.conf` and `storage.conf` from the places in containers.conf(5). | cnm uses the defaults. |
+//! | `settings` | A driver's podman has the version of the system's podman. | cnm may read the files in another version's order. |
 //! | `directories` | Each network is a file `NAME.json` in `network_config_dir`, in the format of a driver's requests. | `cnm` does not show podman's networks, and cannot update them. |
 //! | `directories` | podman locks `netavark.lock` while it changes a network, or calls a driver. | `cnm network update` can overwrite a concurrent change. |
 //! | `bridges` | The file of a `bridge` network has its bridge, its gateways and `dns_enabled`. | A container resolves either cnm's names or podman's. |
@@ -28,6 +29,7 @@ mod directories;
 mod health_log;
 mod netns;
 mod settings;
+mod settings_files;
 mod storage;
 
 pub use bridges::{AARDVARK_DOMAIN, DnsBridge};
@@ -38,6 +40,6 @@ pub use directories::{
 };
 pub use health_log::last_health;
 pub use netns::{is_build_netns, is_container_netns};
-pub use settings::{CONTAINERS_CONF, Files, configured_dns_servers, rootless_user};
+pub use settings::Settings;
 pub use storage::{has_podman_containers, read_chosen_backend, rootful_storage};
 pub(crate) use storage::{is_in_podman_storage, is_podman_container};

@@ -3,156 +3,169 @@
 //! podman does not pass them to a driver. A driver cannot ask for them either, because podman holds the lock of
 //! its networks while the driver runs.
 
-use std::path::PathBuf;
-use std::{env, fs};
+use std::env;
+use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
-use cni_runtime::runtime::is_rootless_podman;
-use nix::unistd::geteuid;
-use system::file::{file_names, is_failed_read};
-use system::process::is_root;
 use toml::{Table, Value};
 
-use crate::files::read_error;
+use super::caller::Caller;
+use super::settings_files::{CONTAINERS_CONF, FileOrder, Files, STORAGE_CONF, read_if_present, rootless_user};
+use crate::podman::command::Podman;
 
-/// The configuration files of one kind, like `containers.conf` with its drop-in directories.
-pub struct Files {
-    /// The name without `.conf`.
-    stem: &'static str,
-    /// The environment variable that names a file instead of the usual ones.
-    variable: &'static str,
+/// The settings in `containers.conf` or `storage.conf`, with their drop-in files.
+#[derive(Default)]
+pub struct Settings {
+    /// A later assignment overrides the earlier ones.
+    assignments: Vec<Assignment>,
+    /// The error of the first file that is not valid TOML.
+    syntax_error: Option<Error>,
 }
 
-/// podman's main settings.
-pub const CONTAINERS_CONF: Files = Files { stem: "containers", variable: "CONTAINERS_CONF" };
-pub(super) const STORAGE_CONF: Files = Files { stem: "storage", variable: "CONTAINERS_STORAGE_CONF" };
+/// A line `key = value`.
+struct Assignment {
+    file: PathBuf,
+    table: String,
+    key: String,
+    value: Value,
+}
 
-/// Returns the id of rootless podman's user. `None` for root.
-#[must_use]
-pub fn rootless_user() -> Option<String> {
-    if is_rootless_podman() {
-        return std::env::var("_CONTAINERS_ROOTLESS_UID").ok();
+impl Settings {
+    /// Reads `containers.conf` as this version of podman does.
+    pub fn of_version(major_version: u32) -> Result<Self, Error> {
+        Self::read(&CONTAINERS_CONF, FileOrder::of_version(major_version), &[])
     }
-    (!is_root()).then(|| geteuid().to_string())
-}
 
-pub(super) fn variable(name: &str) -> Option<PathBuf> {
-    env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
-}
+    /// Returns what `get` finds in `containers.conf`. In a driver, that includes the files of podman's `--module`.
+    ///
+    /// Starting podman is slow, so it is asked for its version only if the versions would find different values.
+    pub fn look_up<T: PartialEq>(get: impl Fn(&Self) -> T) -> Result<T, Error> {
+        let caller = Caller::find();
+        let modules = caller.as_ref().map(Caller::modules).unwrap_or_default();
+        let value_with = |order| Self::read(&CONTAINERS_CONF, order, &modules).map(|settings| get(&settings));
 
-impl Files {
-    /// Returns the strings that these files have under one of `keys`, beginning with the file that has precedence.
-    /// `user` is the id of rootless podman's user, and `None` for root.
-    pub fn values(&self, keys: &[&str], user: Option<&str>) -> Result<Vec<String>, Error> {
-        let mut all = Vec::new();
-        for text in read_files(&self.paths(user)?)?.iter().rev() {
-            let values = keys.iter().filter_map(|key| string_value(text, key));
-            all.extend(values.map(|value| expand_variables(&value, user.unwrap_or("0"))));
+        let value = value_with(FileOrder::Podman5)?;
+        if value == value_with(FileOrder::Podman4)? && value == value_with(FileOrder::Podman6)? {
+            return Ok(value);
         }
-        Ok(all)
-    }
-
-    /// Lists the files that podman 5 or 6 may read. A later file overrides the earlier ones.
-    pub fn paths(&self, user: Option<&str>) -> Result<Vec<PathBuf>, Error> {
-        self.paths_with_modules(user, &[])
-    }
-
-    fn paths_with_modules(&self, user: Option<&str>, modules: &[&str]) -> Result<Vec<PathBuf>, Error> {
-        let mut files = match variable(self.variable) {
-            Some(file) => vec![file],
-            None => self.usual_paths(user)?,
-        };
-        for module in modules {
-            // `join` leaves an absolute path as it is.
-            let candidates =
-                base_directories().into_iter().map(|base| base.join("containers.conf.modules").join(module));
-            files.extend(candidates.rev().find(|file| file.exists()));
+        match Podman::default().major_version()? {
+            Some(version) => value_with(FileOrder::of_version(version)),
+            None => Ok(value),
         }
-        files.extend(variable(&format!("{}_OVERRIDE", self.variable)));
-        Ok(files)
     }
 
-    fn usual_paths(&self, user: Option<&str>) -> Result<Vec<PathBuf>, Error> {
-        let stem = self.stem;
-        let mode = if user.is_some() { "rootless" } else { "rootful" };
-        let mut files = Vec::new();
-        for base in base_directories() {
-            files.push(base.join(format!("{stem}.conf")));
-            let of_mode = base.join(format!("{stem}.{mode}.conf.d"));
-            for directory in [base.join(format!("{stem}.conf.d")), of_mode.clone(), of_mode.join(user.unwrap_or("0"))] {
-                let names = match file_names(&directory) {
-                    Err(error) if is_failed_read(&error) => return Err(read_error(&directory, &error)),
-                    names => names.unwrap_or_default(),
-                };
-                let paths = names.iter().map(|name| directory.join(name));
-                files.extend(paths.filter(|path| path.extension().is_some_and(|extension| extension == "conf")));
+    fn read(files: &Files, order: FileOrder, modules: &[&str]) -> Result<Self, Error> {
+        let mut settings = Self::default();
+        for file in files.list(order, modules)? {
+            if let Some(text) = read_if_present(&file)? {
+                settings.add_file(&file, &text);
             }
         }
-        Ok(files)
+        Ok(settings)
     }
-}
 
-/// Returns the directories with podman's settings. A later one overrides the earlier ones.
-fn base_directories() -> Vec<PathBuf> {
-    let mut bases = vec![PathBuf::from("/usr/share/containers"), PathBuf::from("/etc/containers")];
-    let personal = variable("XDG_CONFIG_HOME").or_else(|| variable("HOME").map(|home| home.join(".config")));
-    bases.extend(personal.map(|directory| directory.join("containers")));
-    bases
-}
-
-/// Reads the `files` that exist.
-fn read_files(files: &[PathBuf]) -> Result<Vec<String>, Error> {
-    let mut texts = Vec::new();
-    for file in files {
-        match fs::read(file) {
-            Ok(bytes) => texts.push(String::from_utf8_lossy(&bytes).into_owned()),
-            Err(error) if is_failed_read(&error) => return Err(read_error(file, &error)),
-            Err(_) => {}
+    fn add_file(&mut self, file: &Path, text: &str) {
+        match toml::from_str::<Table>(text) {
+            Ok(document) => {
+                for (table, content) in document {
+                    if let Value::Table(content) = content {
+                        self.add_table(file, &table, content);
+                    }
+                }
+            }
+            Err(error) => {
+                let msg = format!("{} is not valid TOML: {}", file.display(), error.message());
+                self.syntax_error.get_or_insert(Error::config(msg));
+                self.add_valid_lines(file, text);
+            }
         }
     }
-    Ok(texts)
-}
 
-/// Returns `dns_servers` of `containers.conf`, which podman gives to every container. `modules` are the values of
-/// podman's flag `--module`.
-pub fn configured_dns_servers(modules: &[&str]) -> Result<Vec<String>, Error> {
-    let files = CONTAINERS_CONF.paths_with_modules(rootless_user().as_deref(), modules)?;
-    Ok(merge_list(&read_files(&files)?, "containers", "dns_servers"))
-}
-
-/// Merges a list of strings from several files. A later list replaces the earlier one, unless it or an earlier list
-/// has the item `{append = true}`.
-fn merge_list(texts: &[String], table: &str, key: &str) -> Vec<String> {
-    let mut merged = Vec::new();
-    let mut appends = false;
-    for text in texts {
-        // podman refuses to run with an invalid file, so it has not read this one.
-        let Ok(document) = toml::from_str::<Table>(text) else { continue };
-        let list = find_key(&document, table).and_then(|table| find_key(table.as_table()?, key)?.as_array());
-        let Some(items) = list else { continue };
-
-        appends = items.iter().find_map(|item| item.get("append")?.as_bool()).unwrap_or(appends);
-        if !appends {
-            merged.clear();
+    /// Adds the lines of an invalid file that are valid alone, so that a mistake does not hide podman's networks.
+    fn add_valid_lines(&mut self, file: &Path, text: &str) {
+        let mut table = "";
+        for line in text.lines() {
+            if let Some(header) = line.trim_start().strip_prefix('[') {
+                table = header.split_once(']').map_or(header, |(name, _)| name).trim();
+            } else if let Ok(content) = toml::from_str(line) {
+                self.add_table(file, table, content);
+            }
         }
-        merged.extend(items.iter().filter_map(Value::as_str).map(str::to_owned));
     }
-    merged
+
+    fn add_table(&mut self, file: &Path, table: &str, content: Table) {
+        for (key, value) in content {
+            self.assignments.push(Assignment { file: file.into(), table: table.into(), key, value });
+        }
+    }
+
+    /// Fails if one of the files is not valid TOML.
+    pub fn check_syntax(&self) -> Result<(), Error> {
+        self.syntax_error.clone().map_or(Ok(()), Err)
+    }
+
+    /// Returns the assignments to a key. podman's names are case-insensitive.
+    fn assignments_to(&self, table: &str, key: &str) -> impl DoubleEndedIterator<Item = &Assignment> {
+        self.assignments.iter().filter(|assignment| {
+            assignment.table.eq_ignore_ascii_case(table) && assignment.key.eq_ignore_ascii_case(key)
+        })
+    }
+
+    /// Returns a string. An empty one counts as not set.
+    #[must_use]
+    pub fn string(&self, table: &str, key: &str) -> Option<String> {
+        let value = self.assignments_to(table, key).next_back()?.value.as_str()?;
+        (!value.is_empty()).then(|| value.to_owned())
+    }
+
+    /// Returns the file whose value of a key counts.
+    #[must_use]
+    pub fn file_of(&self, table: &str, key: &str) -> Option<PathBuf> {
+        Some(self.assignments_to(table, key).next_back()?.file.clone())
+    }
+
+    /// Returns a list of strings. Each file's list replaces the earlier one, or the `default`, unless it or an earlier
+    /// list has the item `{append = true}`.
+    #[must_use]
+    pub fn list(&self, table: &str, key: &str, default: &[&str]) -> Vec<String> {
+        let mut merged = Vec::from_iter(default.iter().map(ToString::to_string));
+        let mut appends = false;
+        for items in self.assignments_to(table, key).filter_map(|assignment| assignment.value.as_array()) {
+            appends = items.iter().rev().find_map(|item| item.get("append")?.as_bool()).unwrap_or(appends);
+            if !appends {
+                merged.clear();
+            }
+            merged.extend(items.iter().filter_map(Value::as_str).map(str::to_owned));
+        }
+        merged
+    }
+
+    /// Returns the DNS servers that podman gives to every container.
+    #[must_use]
+    pub fn dns_servers(&self) -> Vec<String> {
+        self.list("containers", "dns_servers", &[])
+    }
 }
 
-/// Finds a key as podman does, which ignores the case.
-fn find_key<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
-    table.iter().find(|(name, _)| name.eq_ignore_ascii_case(key)).map(|(_, value)| value)
-}
-
-/// Returns the string that a TOML file has under `key`, in any table. It parses only the key's line, so that a mistake
-/// elsewhere in the file does not hide podman's networks.
-fn string_value(text: &str, key: &str) -> Option<String> {
-    let mut lines = text.lines().filter(|line| line.trim_start().starts_with(key));
-    lines.find_map(|line| Some(toml::from_str::<Table>(line).ok()?.get(key)?.as_str()?.to_owned()))
+/// Returns the paths that `storage.conf` has under one of `keys` for any version of podman, the most likely one first.
+pub(super) fn storage_paths(keys: &[&str]) -> Result<Vec<PathBuf>, Error> {
+    let mut paths = Vec::new();
+    for order in [FileOrder::Podman6, FileOrder::Podman5] {
+        let settings = Settings::read(&STORAGE_CONF, order, &[])?;
+        for Assignment { table, key, value, .. } in settings.assignments.iter().rev() {
+            if table.eq_ignore_ascii_case("storage") && keys.iter().any(|wanted| key.eq_ignore_ascii_case(wanted)) {
+                paths.extend(value.as_str().filter(|path| !path.is_empty()).map(expand_path));
+            }
+        }
+    }
+    Ok(paths)
 }
 
 /// Replaces `$UID` and environment variables in a path, as podman does.
+pub(super) fn expand_path(path: &str) -> PathBuf {
+    expand_variables(path, rootless_user().as_deref().unwrap_or("0")).into()
+}
+
 fn expand_variables(path: &str, user: &str) -> String {
     let mut parts = path.split('$');
     let mut expanded = parts.next().unwrap_or_default().to_owned();
@@ -171,10 +184,28 @@ fn expand_variables(path: &str, user: &str) -> String {
 mod tests {
     use super::*;
 
+    fn parse(texts: &[impl AsRef<str>]) -> Settings {
+        let mut settings = Settings::default();
+        for (number, text) in texts.iter().enumerate() {
+            settings.add_file(number.to_string().as_ref(), text.as_ref());
+        }
+        settings
+    }
+
     #[test]
     fn a_value_is_found_beside_comments_and_mistakes() {
         let text = "[storage\r\n# graphroot = \"/a\"\r\ngraphroot_x = \"/b\"\r\n  graphroot='/srv/c' # moved\r\n";
-        assert_eq!(string_value(text, "graphroot").as_deref(), Some("/srv/c"));
+        let settings = parse(&[text]);
+        assert_eq!(settings.string("storage", "graphroot").as_deref(), Some("/srv/c"));
+        assert!(settings.check_syntax().is_err());
+    }
+
+    #[test]
+    fn the_last_string_of_the_table_counts_in_any_letter_case() {
+        let settings = parse(&["[network]\nk = 'a'", "Network.K = 'b'", "[engine]\nk = 'c'"]);
+        assert_eq!(settings.string("network", "k").as_deref(), Some("b"));
+        assert_eq!(settings.file_of("network", "k"), Some("1".into()));
+        assert_eq!(parse(&["[network]\nk = 'a'", "[network]\nk = ''"]).string("network", "k"), None);
     }
 
     #[test]
@@ -182,12 +213,13 @@ mod tests {
         let merge = |lists: &[&str]| {
             let texts =
                 Vec::from_iter(lists.iter().map(|list| format!("[containers]\r\n{list}\r\n[engine]\r\nk = ['x']")));
-            merge_list(&texts, "containers", "k").join(" ")
+            parse(&texts).list("containers", "k", &["default"]).join(" ")
         };
         assert_eq!(merge(&["k = [\r\n  'a', # first\r\n  'b',\r\n]", "# k = ['c']"]), "a b");
         assert_eq!(merge(&["k = ['a']", "K = ['b']"]), "b");
         assert_eq!(merge(&["k = ['a']", "k = []"]), "");
         assert_eq!(merge(&["k = ['a']", "k = ['b', {append=true}]", "k = ['c']"]), "a b c");
+        assert_eq!(merge(&["k = ['a', {append=true}]"]), "default a");
         assert_eq!(merge(&["k = ['a', {append=true}]", "k = ['b', {append=false}]"]), "b");
     }
 

@@ -9,7 +9,7 @@ use cni_runtime::id::is_prefix_of;
 use serde::Deserialize;
 use system::file::file_names;
 
-use super::settings::STORAGE_CONF;
+use super::settings::storage_paths;
 use crate::files::read_json;
 
 /// The directory in which podman has a subdirectory `DRIVER-containers` for each storage driver.
@@ -26,8 +26,7 @@ struct PodmanContainer {
 
 /// Returns the directory of the storage, as `storage.conf` sets it.
 pub fn rootful_storage() -> Result<PathBuf, Error> {
-    let configured = STORAGE_CONF.values(&["graphroot"], None)?.into_iter().find(|path| !path.is_empty());
-    Ok(configured.as_deref().unwrap_or(PODMAN_STORAGE).into())
+    Ok(storage_paths(&["graphroot"])?.into_iter().next().unwrap_or_else(|| PODMAN_STORAGE.into()))
 }
 
 /// Returns `cni` or `netavark`, or `None` before podman's first run with this `storage`.

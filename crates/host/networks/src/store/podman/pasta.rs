@@ -8,7 +8,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use cni_runtime::views::GatewayMode;
-use engine_client::podman::internals::{CONTAINERS_CONF, rootless_user};
+use engine_client::podman::internals::Settings;
 use linux::Linux;
 use model::keys::bridge::TRUSTED_INTERFACES;
 use model::{ALL_LINKS, Family, Kernel, LinkKind, Netns};
@@ -51,8 +51,8 @@ pub fn warn_if_refused(runtime: &Runtime, network: &NetworkConfig) -> Result<(),
     if !is_rootless_podman() || !has_nat || !json!(network.main_plugin().conf)[TRUSTED_INTERFACES.name].is_null() {
         return Ok(());
     }
-    let forwarders = CONTAINERS_CONF.values(&["rootless_port_forwarder"], rootless_user().as_deref())?;
-    if forwarders.first().is_some_and(|forwarder| forwarder == "pasta") {
+    let forwarder = Settings::look_up(|settings| settings.string("network", "rootless_port_forwarder"))?;
+    if forwarder.as_deref() == Some("pasta") {
         runtime.warn(format!(
             "the published ports of network {} do not answer, because an earlier version of cnm has set it up; stop all \
              its containers, and then start them",
