@@ -53,6 +53,28 @@ fn a_container_has_its_own_server() {
 }
 
 #[test]
+fn podman_may_have_another_name() {
+    for creation in ["ln -s", "cp"] {
+        let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
+        podman.run(&format!("{creation} /usr/bin/podman /usr/local/bin/engine"));
+        let function = podman.shell_function().replace(" podman --root", " /usr/local/bin/engine --root");
+        let group = format!("--cgroup-parent={} local/busybox", podman.control_group());
+        assert_first_queries_reach_the_containers_server(&podman, &|line| {
+            podman.shell(&format!("{function}; podman {}", line.replace("local/busybox", &group)))
+        });
+    }
+}
+
+#[test]
+fn rootless_podman_may_have_another_name() {
+    let podman = RootlessPodman::new();
+    podman.run("ln -s /usr/bin/podman /usr/local/bin/docker");
+    assert_first_queries_reach_the_containers_server(&podman, &|line| {
+        podman.try_run_as_user(&format!("/usr/local/bin/docker {line}")).expect_success()
+    });
+}
+
+#[test]
 fn a_rootless_container_has_its_own_server() {
     let podman = RootlessPodman::new();
     assert_first_queries_reach_the_containers_server(&podman, &|line| podman.command(line));

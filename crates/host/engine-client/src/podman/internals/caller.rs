@@ -1,8 +1,8 @@
 //! Reads the command line of the podman that has started a driver. netavark's requests do not say why they are made.
 
-use std::fs;
 use std::os::unix::process::parent_id;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::{fs, iter};
 
 /// How far up podman can be among a driver's ancestors. netavark and the driver's first process are between them.
 const MAX_ANCESTORS: usize = 3;
@@ -14,23 +14,31 @@ const SWITCHES: [&str; 5] = ["--debug", "-D", "--noout", "--syslog", "--transien
 pub struct Caller {
     /// podman's process id.
     pub pid: String,
+    /// The first word of the command line.
+    program: PathBuf,
     arguments: Vec<String>,
 }
 
 impl Caller {
-    /// Finds podman among this process's ancestors.
+    /// Finds podman among this process's ancestors. Under another name, like `docker`, it is netavark's parent.
     pub fn find() -> Option<Self> {
-        let mut process = parent_id().to_string();
-        for _ in 0..MAX_ANCESTORS {
-            let line = fs::read_to_string(format!("/proc/{process}/cmdline")).ok()?;
-            let mut words = line.split('\0');
-            if Path::new(words.next()?).ends_with("podman") {
-                return Some(Self { pid: process, arguments: words.map(str::to_owned).collect() });
-            }
-            let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
-            status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().clone_into(&mut process);
-        }
-        None
+        let parent = Self::of_process(parent_id().to_string());
+        let mut ancestors = Vec::from_iter(iter::successors(parent, Self::parent).take(MAX_ANCESTORS));
+        let position_of = |name: &str| ancestors.iter().position(|process| process.program.ends_with(name));
+        let position = position_of("podman").or_else(|| Some(position_of("netavark")? + 1))?;
+        ancestors.drain(..).nth(position)
+    }
+
+    fn of_process(pid: String) -> Option<Self> {
+        let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let line = String::from_utf8_lossy(&line);
+        let mut words = line.split('\0').map(str::to_owned);
+        Some(Self { pid, program: words.next()?.into(), arguments: words.collect() })
+    }
+
+    fn parent(&self) -> Option<Self> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
+        Self::of_process(status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().to_owned())
     }
 
     /// Whether the command is `podman network reload`.
@@ -90,7 +98,7 @@ mod tests {
     use super::*;
 
     fn caller(line: &str) -> Caller {
-        Caller { pid: "1".into(), arguments: line.split(' ').map(str::to_owned).collect() }
+        Caller { pid: "1".into(), program: "podman".into(), arguments: line.split(' ').map(str::to_owned).collect() }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //!
 //! | module | assumption | if it is false |
 //! |---|---|---|
-//! | `caller` | A driver's podman is one of its three nearest ancestors, and `network reload` are its first operands. | A reload disconnects the container, and connects it again. |
+//! | `caller` | A driver's podman is one of its three nearest ancestors: the one named `podman`, or else netavark's parent. `network reload` are its first operands. | A reload disconnects the container, and connects it again. |
 //! | `caller` | For a driver, `podman run` without `--dns` and `--pod` gives a container no servers of its own. | The container gets the servers of `containers.conf`, or its network's. |
 //! | `conmon` | Each container has a process `conmon`, whose options have the container's id, name and PID file. | Health checks are followed late, and a driver does not find `--dns`. |
 //! | `conmon` | conmon's exit command has the options that select podman's storage. | Only containers in the default storage are inspected. |
