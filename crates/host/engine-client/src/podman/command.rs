@@ -1,6 +1,8 @@
 //! Runs podman's commands.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use cni_protocol::{Code, Error};
@@ -18,6 +20,12 @@ use crate::network::PodmanNetworkInfo;
 
 /// The most bytes that a podman command may print.
 const MAX_OUTPUT: usize = 256 << 20;
+
+/// The names of the options that podman has refused, and that this process leaves out.
+///
+/// A container's conmon keeps the options of the podman that has started it. After an upgrade, podman 5 refuses
+/// `--network-backend cni`, and podman 6 `--db-backend`.
+static REFUSED_OPTIONS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// The system's podman with one storage.
 ///
@@ -117,7 +125,21 @@ impl Podman {
     /// Runs a subcommand, and returns its output.
     fn run(&self, arguments: &[&str], timeout: Duration) -> Result<String, Error> {
         let limits = Limits { output: MAX_OUTPUT, time: Some(timeout) };
-        Ok(self.with_call(arguments, |call| programs::run_call(&Call { limits, ..call }))??)
+        loop {
+            let options = self.accepted_options();
+            let result = self.with_call(arguments, |call| programs::run_call(&Call { limits, ..call }))?;
+            let refused = result.as_ref().err().and_then(|error| find_refused_option(&options, &error.to_string()));
+            let Some(name) = refused else { return Ok(result?) };
+            REFUSED_OPTIONS.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
+        }
+    }
+
+    /// Returns the options without the [`REFUSED_OPTIONS`] and their values.
+    fn accepted_options(&self) -> Vec<&str> {
+        let refused = REFUSED_OPTIONS.lock().unwrap_or_else(PoisonError::into_inner);
+        let options = self.options.chunk_by(|_, next| option_name(next).is_none());
+        let accepted = options.filter(|words| option_name(&words[0]).is_none_or(|name| !refused.contains(name)));
+        accepted.flatten().map(String::as_str).collect()
     }
 
     /// Calls `work` with the call of a subcommand.
@@ -128,7 +150,7 @@ impl Podman {
         let program = self.find_program().ok_or_else(|| {
             Error::config("podman is not in /usr/bin or /usr/local/bin; create a symbolic link to it in /usr/local/bin")
         })?;
-        let arguments = Vec::from_iter(self.options.iter().map(String::as_str).chain(arguments.iter().copied()));
+        let arguments = Vec::from_iter(self.accepted_options().into_iter().chain(arguments.iter().copied()));
         Ok(work(Call { arguments: &arguments, ..Call::new(&program) }))
     }
 
@@ -142,6 +164,22 @@ impl Podman {
             }
         })
     }
+}
+
+/// Returns the name in a word like `--root` or `--transient-store=false`, or `None` for a value.
+fn option_name(word: &str) -> Option<&str> {
+    word.split('=').next().filter(|name| name.starts_with("--"))
+}
+
+/// Returns the name of the option that podman refuses with this `error`.
+fn find_refused_option<'a>(options: &[&'a str], error: &str) -> Option<&'a str> {
+    let refused = match error.split_once("unknown flag: ") {
+        Some((_, rest)) => rest.split(' ').next()?,
+        None if error.contains("unsupported network backend") => "--network-backend",
+        None => return None,
+    };
+    // Without `--root`, podman would report on other containers.
+    options.iter().filter_map(|word| option_name(word)).find(|name| *name == refused && *name != "--root")
 }
 
 fn parse_event(line: &str) -> Option<PodmanEvent> {

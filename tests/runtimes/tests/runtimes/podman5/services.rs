@@ -130,6 +130,38 @@ fn replicas_keep_their_health_while_podman_hangs() {
     readiness::wait_for_warning("podman", false, || host.try_cnm(&[], "status").text());
 }
 
+/// A script stands for the later podman. It refuses options of conmon's exit command in the words of podman 5 and 6.
+#[test]
+fn health_is_followed_after_an_upgrade_to_a_podman_with_fewer_options() {
+    const LATER_PODMAN: &str = r#"#!/bin/sh
+case "$*" in
+*--db-backend*) echo 'Error: unknown flag: --db-backend' >&2; exit 125 ;;
+*--transient-store*) echo 'Error: unknown flag: --transient-store' >&2; exit 125 ;;
+*--network-backend*) echo 'Error: unsupported network backend "cni", only netavark is supported' >&2; exit 125 ;;
+esac
+exec /opt/podman "$@""#;
+    let host = Host::with_root(&Root::with_podman());
+    let host = ServiceHost::with_podman(&host);
+    host.command("network create -d cnm-bridge shop");
+    let observer = Observer::new(&host);
+    host.run_replica("one", "");
+    host.run_replica("two", "");
+    host.write_file("/root/later", LATER_PODMAN);
+    host.shell("chmod +x /root/later; mv /usr/bin/podman /opt; mv /root/later /usr/bin/podman");
+
+    host.start_watcher();
+    host.wait_for_health("one", "healthy");
+    host.wait_for_health("two", "healthy");
+    observer.assert_serving(&[(&host, "one"), (&host, "two")]);
+    host.set_flag("two", "sick");
+    host.wait_for_health("two", "unhealthy");
+    observer.assert_serving(&[(&host, "one")]);
+    eventually("the watcher gets podman's events", || match host.processes() {
+        processes if format!("{processes:?}").contains("events --format json") => Ok(()),
+        processes => Err(format!("{processes:?}")),
+    });
+}
+
 #[test]
 fn endpoint_mode_vip_gives_aliases_their_virtual_address() {
     let host = Host::with_root(&Root::with_podman());
