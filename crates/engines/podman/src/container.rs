@@ -24,7 +24,8 @@ use networks::store::podman::{HAS_FORWARDER, configuration, share_directory_with
 use resolver_client::{RESOLVER_ADDRESS, attachment_address, revive_resolver};
 use serde_json::{Value, json};
 
-use crate::messages::{PortMapping, Request, status_block};
+use crate::messages::{Request, status_block};
+use crate::ports::{Ipv6Loopback, NetworkPorts};
 use crate::rootless::refuse_rootless_overlay;
 use crate::{dns_servers, stale};
 
@@ -109,10 +110,13 @@ pub(crate) fn response(driver: Driver, result: &Object, saved: &SavedResult) -> 
     status_block(&result, &saved.id.ifname)
 }
 
+fn select_ports(request: &Request, loopback: Ipv6Loopback) -> NetworkPorts {
+    NetworkPorts::select(request.port_mappings.as_deref().unwrap_or_default(), &request.network, loopback)
+}
+
 /// Warns of the ports that this network does not publish. Rootless podman forwards them itself.
 fn warn_of_skipped_ports(runtime: &Runtime, request: &Request) {
-    let skipped = request.port_mappings.iter().flatten().find(|ports| !ports.is_for(&request.network));
-    if let Some(PortMapping { host_port, .. }) = skipped
+    if let Some(host_port) = select_ports(request, Ipv6Loopback::Refused).skipped
         && !is_rootless_podman()
     {
         runtime.warn(format!(
@@ -230,10 +234,13 @@ fn delete_unused_links(runtime: &Runtime, saved: &SavedResult) -> Result<(), Err
 /// Converts netavark's `setup` or `teardown` request to a `SavedResult`.
 pub(crate) fn build_saved_result(driver: Driver, netns: &str, request: &Request) -> Result<SavedResult, Error> {
     let saved = build_without_configuration(netns, request)?;
-    Ok(SavedResult { config: configuration(driver, &request.network)?.to_bytes(), ..saved })
+    let conflist = configuration(driver, &request.network)?;
+    let has_forwarder = conflist.has_capability(HAS_FORWARDER);
+    let loopback = if has_forwarder { Ipv6Loopback::Accepted } else { Ipv6Loopback::Refused };
+    Ok(SavedResult { config: conflist.to_bytes(), capabilities: capabilities(request, loopback), ..saved })
 }
 
-/// Like [`build_saved_result`], but leaves the network's configuration empty.
+/// Like [`build_saved_result`], but leaves the network's configuration and the capabilities empty.
 fn build_without_configuration(netns: &str, request: &Request) -> Result<SavedResult, Error> {
     let Request { container_id, container_name, network, network_options: options, .. } = request;
     cni_protocol::validate_container_id(container_id)?;
@@ -244,16 +251,15 @@ fn build_without_configuration(netns: &str, request: &Request) -> Result<SavedRe
         config: Default::default(),
         // Pass the container's name in `CNI_ARGS` as `K8S_POD_NAME`, as podman 4 does when it calls CNI plugins.
         args: vec![("IgnoreUnknown".into(), "1".into()), (POD_NAME.into(), container_name.clone())],
-        capabilities: capabilities(request),
+        capabilities: Object::new(),
         result: None,
     })
 }
 
 /// Returns the container's addresses, ports and aliases as values for the plugins' capabilities.
-fn capabilities(request: &Request) -> Object {
+fn capabilities(request: &Request, loopback: Ipv6Loopback) -> Object {
     let options = &request.network_options;
-    let mappings = request.port_mappings.iter().flatten().filter(|ports| ports.is_for(&request.network));
-    let ports: Vec<Value> = mappings.flat_map(PortMapping::to_capability).collect();
+    let ports = select_ports(request, loopback).entries;
     let mut capabilities = Object::new();
     if let Some(ips) = &options.static_ips
         && !ips.is_empty()

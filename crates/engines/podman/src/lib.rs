@@ -9,6 +9,7 @@ mod create;
 mod dns_servers;
 mod document;
 mod messages;
+mod ports;
 mod reload;
 mod rootless;
 mod second_process;

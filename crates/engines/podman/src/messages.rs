@@ -1,15 +1,15 @@
 //! The JSON messages of netavark's plugin API, through which podman 5 calls cnm's network drivers.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 use cni_protocol::{AddResult, Code, Error};
-use cni_runtime::runtime::is_rootless_podman;
-use networks::new_network::IpamDriver;
 use networks::store::podman::PodmanNetwork;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+
+use crate::ports::PortMapping;
 
 /// Parses a JSON message of netavark's plugin API.
 pub(crate) fn parse<T: DeserializeOwned>(input: &[u8]) -> Result<T, Error> {
@@ -31,19 +31,6 @@ pub(crate) struct Request {
     pub(crate) network_options: NetworkOptions,
 }
 
-/// Consecutive published ports, as in `-p 8080-8082:80-82`. The field `range` is the number of ports.
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-pub(crate) struct PortMapping {
-    #[serde(default)]
-    pub(crate) host_ip: String,
-    pub(crate) host_port: u16,
-    pub(crate) container_port: u16,
-    #[serde(default)]
-    pub(crate) protocol: String,
-    #[serde(default)]
-    pub(crate) range: u16,
-}
-
 /// The options of a container on a network.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub(crate) struct NetworkOptions {
@@ -53,46 +40,6 @@ pub(crate) struct NetworkOptions {
     pub(crate) static_mac: Option<String>,
     /// Further options from `--network NAME:KEY=VALUE`, such as `host_interface_name`.
     pub(crate) options: Option<BTreeMap<String, String>>,
-}
-
-impl PortMapping {
-    /// Whether `network` can publish these ports. podman passes them to each of the container's networks, also to one
-    /// that has no addresses, or lacks the family of the host address.
-    pub(crate) fn is_for(&self, network: &PodmanNetwork) -> bool {
-        if network.ipam_driver() == IpamDriver::NoAddresses {
-            return false;
-        }
-        let subnets = network.subnets.as_deref().unwrap_or_default();
-        match self.host_ip.parse::<IpAddr>() {
-            Ok(host) if !host.is_unspecified() && !subnets.is_empty() => {
-                subnets.iter().any(|entry| entry.subnet.addr().is_ipv4() == host.to_canonical().is_ipv4())
-            }
-            _ => true,
-        }
-    }
-
-    /// Converts these published ports to entries of the CNI capability `portMappings`. CNI has no port ranges, so each
-    /// port gets its own entry.
-    pub(crate) fn to_capability(&self) -> Vec<Value> {
-        let mut entries = Vec::new();
-        for offset in 0..u32::from(self.range.max(1)) {
-            let mut entry = json!({
-                "hostPort": u32::from(self.host_port) + offset,
-                "containerPort": u32::from(self.container_port) + offset,
-                "protocol": if self.protocol.is_empty() { "tcp" } else { &self.protocol },
-            });
-            if !self.host_ip.is_empty() {
-                entry["hostIP"] = json!(self.host_ip);
-            }
-            // podman 5 reserves the port with a listening socket, in which a connection to `::1` would hang.
-            if self.host_ip.parse() == Ok(Ipv6Addr::UNSPECIFIED) && entry["protocol"] == "tcp" && !is_rootless_podman()
-            {
-                entry["closesLoopback"] = json!(true);
-            }
-            entries.push(entry);
-        }
-        entries
-    }
 }
 
 /// Converts a CNI result to the response to `setup` (netavark's `StatusBlock`). The response has the interface for

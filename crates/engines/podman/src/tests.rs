@@ -1,18 +1,48 @@
 use cni_protocol::{AddResult, Interface, Ip};
 
-use super::messages::{PortMapping, status_block};
+use super::messages::status_block;
+use super::ports::{Ipv6Loopback, NetworkPorts, PortMapping};
 use super::*;
+
+/// Returns the ports of a network with these subnets. A mapping is its host address, host port and number of ports.
+fn select_ports(subnets: &[&str], mappings: &[(&str, u16, u16)]) -> NetworkPorts {
+    let subnets = Vec::from_iter(subnets.iter().map(|subnet| json!({"subnet": subnet})));
+    let network = json!({
+        "name": "web", "id": "1", "driver": "cnm-bridge", "subnets": subnets,
+        "ipv6_enabled": false, "internal": false, "dns_enabled": true
+    });
+    let to_mapping = |&(host, port, range): &(&str, u16, u16)| {
+        let mapping = json!({"host_ip": host, "host_port": port, "container_port": port - 8000, "range": range});
+        serde_json::from_value(mapping).unwrap()
+    };
+    let mappings: Vec<PortMapping> = mappings.iter().map(to_mapping).collect();
+    NetworkPorts::select(&mappings, &serde_json::from_value(network).unwrap(), Ipv6Loopback::Refused)
+}
+
+fn entry(port: u16) -> Value {
+    json!({"hostPort": port, "containerPort": port - 8000, "protocol": "tcp", "hostIP": "127.0.0.1"})
+}
 
 #[test]
 fn a_range_of_ports_has_an_entry_for_each_port() {
-    let ports: PortMapping = serde_json::from_value(json!({
-        "host_ip": "127.0.0.1", "host_port": 8080, "container_port": 80, "protocol": "udp", "range": 2
-    }))
-    .unwrap();
-    let entry = |host: u16, container: u16| json!({"hostPort": host, "containerPort": container, "protocol": "udp", "hostIP": "127.0.0.1"});
-    assert_eq!(ports.to_capability(), [entry(8080, 80), entry(8081, 81)]);
-    let single = PortMapping { host_ip: String::new(), protocol: String::new(), range: 0, ..ports };
-    assert_eq!(single.to_capability(), [json!({"hostPort": 8080, "containerPort": 80, "protocol": "tcp"})]);
+    assert_eq!(select_ports(&[], &[("127.0.0.1", 8080, 2)]).entries, [entry(8080), entry(8081)]);
+    let single = select_ports(&[], &[("", 8080, 0)]);
+    assert_eq!(single.entries, [json!({"hostPort": 8080, "containerPort": 80, "protocol": "tcp"})]);
+}
+
+#[test]
+fn the_ipv6_loopback_address_is_closed_only_for_a_port_that_has_another_address() {
+    let both = [("127.0.0.1", 8080, 2), ("::1", 8081, 1)];
+    let mut closing = entry(8081);
+    closing["closesLoopback"] = json!(true);
+    for subnets in [&["10.1.0.0/24"][..], &["10.1.0.0/24", "fd00::/64"]] {
+        let ports = select_ports(subnets, &both);
+        assert_eq!((ports.entries, ports.skipped), (vec![entry(8080), closing.clone()], None));
+    }
+    let ports = select_ports(&["fd00::/64"], &both);
+    assert_eq!((ports.entries.len(), ports.skipped), (0, Some(8080)));
+
+    assert_eq!(select_ports(&["fd00::/64"], &[("::1", 8080, 1)]).entries[0]["hostIP"], "::1");
 }
 
 #[test]

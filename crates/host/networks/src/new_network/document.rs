@@ -174,6 +174,12 @@ impl Conflist {
         }
     }
 
+    /// Whether one of the plugins has a capability.
+    #[must_use]
+    pub fn has_capability(&self, capability: &str) -> bool {
+        self.json["plugins"].as_array().into_iter().flatten().any(|plugin| plugin["capabilities"][capability] == true)
+    }
+
     /// Sets the directory in which `host-local` saves its reservations. Does nothing for other IPAM plugins.
     pub(crate) fn set_reservation_directory(&mut self, directory: &Path) {
         if kind_of(&self.main_plugin()["ipam"]) == PluginKind::HostLocal {
