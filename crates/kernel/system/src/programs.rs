@@ -131,7 +131,8 @@ pub(crate) fn try_is_own_daemon(path: &Path) -> io::Result<bool> {
     contains(path, std::hint::black_box("/run/cnm"))
 }
 
-fn contains(path: &Path, text: &str) -> io::Result<bool> {
+/// Whether a binary has a string.
+pub fn contains(path: &Path, text: &str) -> io::Result<bool> {
     Ok(String::from_utf8_lossy(&std::fs::read(path)?).contains(text))
 }
 

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use agent_protocol::CONFIG_FILE;
 use cni_protocol::{Error, OWN_VERSION};
 use cni_runtime::runtime::Runtime;
-use networks::installed_runtimes::remedy::{install_command, select_backend_command};
+use networks::installed_runtimes::remedy::{
+    describe_missing_cni, install_command, select_backend_command, unset_backend_command,
+};
 use networks::installed_runtimes::{CniSettings, InstalledRuntime, NetworkBackend, RuntimeKind};
 use serde::Serialize;
 use system::message::quote;
@@ -116,6 +118,10 @@ impl Installed<'_> {
                               users' present networks, so stop their containers first. To switch"
                     .into();
                 usage.command = Some(commands.join(" && "));
+            }
+            Ok(NetworkBackend::MissingCni(file)) => {
+                usage.text = format!("{}. To change that", describe_missing_cni(file));
+                usage.command = Some(unset_backend_command(file));
             }
             Ok(NetworkBackend::Disabled) => usage.text = "calls no plugins, because its CRI service is disabled".into(),
             Err(error) => {

@@ -13,6 +13,7 @@ mod health;
 mod ignored_keys;
 mod plans;
 mod pod_network;
+mod podman_backend;
 mod routes;
 mod safety_settings;
 
@@ -132,6 +133,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     report.daemons.extend(daemons::examine(findings, &multi_engine::descriptions(runtime)?));
     pod_network::examine(findings, &networks);
     docker_policy::examine(findings);
+    podman_backend::examine(findings);
     health::examine(findings);
     safety_settings::examine(findings, &networks, Coverage::WholeHost);
     ignored_keys::examine_runtimes(findings, runtime, &networks);

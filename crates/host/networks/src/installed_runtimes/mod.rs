@@ -6,7 +6,7 @@
 pub mod containerd;
 mod crio;
 pub mod ignored_keys;
-mod podman;
+pub mod podman;
 pub mod remedy;
 mod settings;
 
@@ -60,6 +60,8 @@ pub enum NetworkBackend {
     Netavark(Vec<PathBuf>),
     /// podman executes a netavark that is too old for further drivers. The settings apply after a switch to CNI.
     NetavarkWithoutDrivers(CniSettings),
+    /// podman refuses every command, because this file selects CNI, which this podman lacks.
+    MissingCni(PathBuf),
     /// containerd's CRI service is disabled, as in Docker's packages.
     Disabled,
 }

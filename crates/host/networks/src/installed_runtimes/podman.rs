@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
 use cni_runtime::configuration::read_directory;
-use engine_client::podman::internals::{Settings, read_chosen_backend, rootful_storage};
+use engine_client::podman::internals::{Settings, is_built_with_cni, read_chosen_backend, rootful_storage};
 use system::file::file_names;
 use system::programs::{self, read_version};
 
@@ -21,6 +21,17 @@ pub(super) fn find_backend() -> Option<Result<NetworkBackend, Error>> {
     Some(read_backend(&programs::find("podman", "podman").ok()?))
 }
 
+/// Returns the file whose choice of CNI keeps podman from running. Starts podman only if a file has that setting.
+pub fn find_missing_cni() -> Result<Option<PathBuf>, Error> {
+    if Settings::look_up(find_cni_setting)?.is_none() {
+        return Ok(None);
+    }
+    Ok(match find_backend().transpose()? {
+        Some(NetworkBackend::MissingCni(file)) => Some(file),
+        _ => None,
+    })
+}
+
 fn read_backend(program: &Path) -> Result<NetworkBackend, Error> {
     let version = read_version(program)?;
     let settings = Settings::of_version(version.0)?;
@@ -33,8 +44,14 @@ fn read_backend(program: &Path) -> Result<NetworkBackend, Error> {
         used_files: UsedFiles::Any,
     };
 
-    if uses_cni(version.0, &settings, &cni.network_dir)? {
-        return Ok(NetworkBackend::Cni(cni));
+    if selects_cni(version.0, &settings, &cni.network_dir)? {
+        if version.0 < 5 || (version.0 == 5 && is_built_with_cni(program)?) {
+            return Ok(NetworkBackend::Cni(cni));
+        }
+        // Without a setting, podman replaces its saved choice with netavark.
+        if let Some(file) = find_cni_setting(&settings) {
+            return Ok(NetworkBackend::MissingCni(file));
+        }
     }
     if !supports_drivers(version)? {
         return Ok(NetworkBackend::NetavarkWithoutDrivers(cni));
@@ -47,13 +64,22 @@ fn directories(settings: &Settings, key: &str, default: &[&str]) -> Result<Vec<P
     directories_or_default(key, &settings.list("network", key, default), default)
 }
 
-/// Whether podman uses CNI, or will choose it at its first run. Only some builds of podman 5 have CNI.
-fn uses_cni(major_version: u32, settings: &Settings, network_dir: &Path) -> Result<bool, Error> {
-    if !(4..=5).contains(&major_version) {
-        return Ok(major_version < 4);
+/// Returns the file that sets podman's backend to CNI.
+fn find_cni_setting(settings: &Settings) -> Option<PathBuf> {
+    let is_cni = settings.string("network", "network_backend")? == "cni";
+    if is_cni { settings.file_of("network", "network_backend") } else { None }
+}
+
+/// Whether podman's settings or its saved choice select CNI, or podman will choose CNI at its first run.
+fn selects_cni(major_version: u32, settings: &Settings, network_dir: &Path) -> Result<bool, Error> {
+    if major_version < 4 {
+        return Ok(true);
     }
     if let Some(backend) = settings.string("network", "network_backend") {
         return Ok(backend == "cni");
+    }
+    if major_version >= 6 {
+        return Ok(false);
     }
     let storage = &rootful_storage()?;
     if let Some(backend) = read_chosen_backend(storage)? {

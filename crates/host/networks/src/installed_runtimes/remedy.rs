@@ -61,6 +61,19 @@ pub fn select_backend_command(backend: &str) -> String {
     format!(r#"printf '[network]\nnetwork_backend="{backend}"\n' | {sudo}install -Dm644 /dev/stdin {PODMAN_DROP_IN}"#)
 }
 
+/// Says why podman does not run if `file` selects the CNI backend that it lacks. The text has no subject.
+pub fn describe_missing_cni(file: &Path) -> String {
+    format!("does not run: it has no CNI backend, but {} sets network_backend = \"cni\"", file.display())
+}
+
+/// Returns the command that deletes the setting `network_backend` from one of podman's files.
+pub fn unset_backend_command(file: &Path) -> String {
+    let is_only_setting = system::text::read(file).is_ok_and(|text| text == "[network]\nnetwork_backend=\"cni\"\n");
+    let program =
+        if is_only_setting && file == Path::new(PODMAN_DROP_IN) { "rm" } else { "sed -i /network_backend/Id" };
+    format!("{}{program} {}", sudo(), quote(&file.to_string_lossy()))
+}
+
 /// Returns the prefix with which the user runs commands as root.
 fn sudo() -> &'static str {
     if env::var_os("SUDO_USER").is_some() { "sudo " } else { "" }

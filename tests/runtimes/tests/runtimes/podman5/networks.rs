@@ -1,6 +1,6 @@
 //! `podman network create`.
 
-use cnm_runtime_tests::Podman;
+use cnm_runtime_tests::{Podman, Systemd};
 use cnm_tests::{Host, Root};
 use serde_json::{Value, json};
 
@@ -89,6 +89,32 @@ fn cnm_shows_podmans_networks_and_connects_sandboxes_to_them() {
     let _ = podman.try_cnm(&[], "disconnect web two").expect_success();
     let refused = podman.try_cnm(&[], "network rm web");
     assert!(refused.error_text().contains("podman network rm web"), "{}", refused.error_text());
+}
+
+#[test]
+fn a_setting_of_cni_that_stops_podman_is_named_with_its_remedy() {
+    let host = Host::with_root(&Root::with_podman());
+    host.plugins().copy_to(&host, "/root/cnm");
+    let host = Systemd::with_engines(host, "h1");
+    for (file, text) in [
+        ("/etc/containers/containers.conf.d/90-cnm.conf", "[network]\nnetwork_backend=\"cni\"\n"),
+        ("/etc/containers/containers.conf.d/own.conf", "[network]\nNetwork_Backend = 'cni'\ndns_bind_port = 53\n"),
+    ] {
+        host.machine().write_file(file, text);
+        assert!(!host.try_run("podman ps").status.success());
+
+        let status = host.run("/root/cnm/cnm status");
+        assert!(status.contains(&format!("podman does not run: it has no CNI backend, but {file} sets")), "{status}");
+        let installed = host.run("/root/cnm/cnm install /usr/local/libexec/cni");
+        let line = installed.lines().find(|line| line.starts_with("podman does not run")).expect(&installed);
+        let _ = host.try_shell(line.rsplit_once("run: ").expect(line).1).expect_success();
+        host.run("podman ps");
+        assert!(!host.run("cnm status").contains("network_backend"));
+    }
+
+    // podman replaces a choice that only podman 4 has saved.
+    host.machine().write_file("/var/lib/containers/s/defaultNetworkBackend", "cni");
+    assert!(host.run("cnm install").contains("podman uses cnm for networks with the driver cnm-bridge"));
 }
 
 #[test]

@@ -18,10 +18,12 @@
 //! | `directories` | podman locks `netavark.lock` while it changes a network, or calls a driver. | `cnm network update` can overwrite a concurrent change. |
 //! | `bridges` | The file of a `bridge` network has its bridge, its gateways and `dns_enabled`. | A container resolves either cnm's names or podman's. |
 //! | `bridges` | aardvark-dns answers `NAME.dns.podman` at the gateways, and never forwards it. | A container in both kinds of networks lacks podman's names. |
+//! | `binary` | A podman 5 without CNI has an error message that says so. | cnm does not report that `network_backend = "cni"` stops podman. |
 //! | `health_log` | `healthcheck.log` is beside the directory of the PID file. | The watcher inspects the container at each poll. |
 //! | `storage` | `DRIVER-containers` has a directory for each container, and `containers.json` has their names. | Messages advise the wrong command, and a container counts as ready until its conmon runs. |
 //! | `storage` | `defaultNetworkBackend` has podman's choice between CNI and netavark. | `cnm install` assumes the default of podman's version. |
 
+mod binary;
 mod bridges;
 mod caller;
 mod conmon;
@@ -32,6 +34,7 @@ mod settings;
 mod settings_files;
 mod storage;
 
+pub use binary::is_built_with_cni;
 pub use bridges::{AARDVARK_DOMAIN, DnsBridge};
 pub use caller::Caller;
 pub use conmon::{Conmon, Conmons};
