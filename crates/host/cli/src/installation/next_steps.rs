@@ -109,11 +109,11 @@ impl Installed<'_> {
                     Some(format!("{} --driver-dir {directory}", install_command(self.cnm, self.plugin_dir)));
             }
             Ok(NetworkBackend::NetavarkWithoutDrivers(settings)) => {
-                let mut commands = Vec::new();
+                // Switch first: `cnm install` ends by saying whether podman uses cnm.
+                let mut commands = vec![select_backend_command("cni")];
                 if self.find_used_directory(settings).is_err() {
                     commands.push(install_command(self.cnm, &settings.plugin_dirs[0]));
                 }
-                commands.push(select_backend_command("cni"));
                 usage.text = "does not use this cnm: its netavark is too old for drivers. A switch to CNI hides all \
                               users' present networks, so stop their containers first. To switch"
                     .into();

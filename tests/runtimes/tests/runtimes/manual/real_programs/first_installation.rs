@@ -148,7 +148,8 @@ fn podman_with_netavark_on_debian_12() {
 
     // podman runs for the first time after the switch, so it never saves its choice of netavark.
     let printed = host.make("install");
-    host.follow(&printed, "podman does not use");
+    let switched = host.follow(&printed, "podman does not use");
+    assert!(switched.ends_with("podman uses cnm's plugins in /usr/local/libexec/cni\n"), "{switched}");
     import_image(&host);
     assert_podman_obeys_a_list(&host, &printed);
 
