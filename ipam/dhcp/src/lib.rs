@@ -25,6 +25,8 @@ mod settings;
 mod socket;
 mod store;
 
+use std::path::PathBuf;
+
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{AddResult, AttachmentId, Code, Error, Ip, Plugin, Request, Version};
 use ipnet::IpNet;
@@ -45,6 +47,13 @@ pub const PING: &str = r#"{"command":"STATUS"}"#;
 #[must_use]
 pub fn has_leases() -> bool {
     store::may_have_leases(&default_socket())
+}
+
+/// Returns the paths that only cnm's daemon creates beside the default socket.
+#[must_use]
+pub fn own_files() -> [PathBuf; 3] {
+    let socket = default_socket();
+    [socket::log_file(&socket), socket::lock_path(&socket), socket::leases_directory(&socket)]
 }
 
 /// The IPAM plugin `dhcp`.

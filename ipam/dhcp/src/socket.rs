@@ -19,6 +19,10 @@ pub(crate) fn leases_directory(socket: &Path) -> PathBuf {
     beside(socket, ".leases")
 }
 
+pub(crate) fn lock_path(socket: &Path) -> PathBuf {
+    beside(socket, ".lock")
+}
+
 fn beside(socket: &Path, suffix: &str) -> PathBuf {
     let mut name = socket.as_os_str().to_owned();
     name.push(suffix);
@@ -27,7 +31,7 @@ fn beside(socket: &Path, suffix: &str) -> PathBuf {
 
 /// Takes the lock that serializes creating and removing the daemon's socket.
 pub(crate) fn lock(socket: &Path) -> io::Result<File> {
-    let file = File::options().write(true).create(true).truncate(false).open(beside(socket, ".lock"))?;
+    let file = File::options().write(true).create(true).truncate(false).open(lock_path(socket))?;
     lock_file(&file)?;
     Ok(file)
 }

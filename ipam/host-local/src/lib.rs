@@ -56,6 +56,18 @@ pub fn delete_network(data_dir: Option<&str>, network: &str) -> Result<(), Error
     ignore_missing(&paths.directory, fs::remove_dir_all(&paths.directory))
 }
 
+/// Deletes the files of all networks in `data_dir` that the reference plugin does not have, for `cnm uninstall`.
+pub fn delete_own_files(data_dir: Option<&str>) -> Result<(), Error> {
+    let data_dir = Path::new(data_dir.unwrap_or(DATA_DIR));
+    let networks = file_names(data_dir).map_err(|error| Error::io("list", data_dir, error))?;
+    for paths in networks.iter().filter_map(|network| Paths::new(data_dir, network)) {
+        for path in [&paths.index, &paths.holders].into_iter().filter(|path| path.exists()) {
+            fs::remove_file(path).map_err(|error| Error::io("delete", path, error))?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns the id of the container that has reserved `address` in a network, or `None` if the address is free or
 /// reserved by an administrator.
 pub fn find_container(network: &str, address: IpAddr) -> Result<Option<String>, Error> {

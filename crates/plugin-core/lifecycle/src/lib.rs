@@ -42,7 +42,7 @@ pub use ipam::Ipam;
 pub use resources::routing::ip_forwarding::{accept_advertisements, enable_forwarding, uplinks_without_advertisements};
 pub use scope::{ExpectedRules, Scope};
 pub use stale_rules::{delete_selected_stale_rules, delete_stale_rules, find_stale_rules};
-pub use unused::{delete_unused_links, networks_with_links, unused_links};
+pub use unused::{delete_unused_links, disown_links, networks_with_links, unused_links};
 pub use verbs::Verbs;
 pub use verbs::chained::{add_chained, check_chained, clean_up, del_chained, gc_chained, repair_chained};
 pub use verbs::status::{Problems, check_needs};

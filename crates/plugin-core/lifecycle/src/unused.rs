@@ -4,12 +4,14 @@
 //! plugin's DEL or GC can be called any more.
 
 use cni_protocol::Error;
+use model::errno::ENODEV;
 use model::{
-    ALL_LINKS, HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, SearchResult, network_group,
-    network_of_alias,
+    ALL_LINKS, Change, HostLock, Kernel, Link, LinkKind, LinkName, LockMode, LockableKernel, Netns, SearchResult,
+    network_group, network_of_alias,
 };
 
 use crate::deletion::delete_links;
+use crate::errors::apply_all;
 use crate::network::created_for;
 use crate::resources::routing::{rule, unreachable};
 
@@ -72,6 +74,20 @@ pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Re
     drop(lock);
     kernel.firewall().remove_from_zones(network)?;
     Ok(links)
+}
+
+/// Removes cnm's marks from the links of a network that other programs still use, for `cnm uninstall`. The links are
+/// then like the reference plugins' links. Returns their names.
+pub fn disown_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<String>, Error> {
+    let links = kernel.select_links(&created_for(network))?;
+    rule::delete_all(kernel, network)?;
+    unreachable::delete_all(kernel, network)?;
+    for link in &links {
+        // Remove the alias last, because a repeated call finds the network by it.
+        let index = || LinkName::Index(link.index);
+        apply_all(kernel, Netns::Host, &[Change::Group(index(), 0), Change::Alias(index(), String::new())], &[ENODEV])?;
+    }
+    Ok(links.into_iter().map(|link| link.name).collect())
 }
 
 /// Deletes an unused network's links, rules and `unreachable` routes. The caller must hold the host lock.

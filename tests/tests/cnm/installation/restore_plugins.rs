@@ -86,6 +86,8 @@ mod slow {
         assert!(lan.station.query_tcp(("10.1.2.10", 8082)).is_some());
         new.assert_reaches("198.51.100.2");
         host.run("diff -r /run/reference /opt/cni/bin");
+        let links = host.run("ip link");
+        assert!(links.contains("cni0") && !links.contains("cnm"), "{links}");
     }
 
     #[test]
@@ -110,6 +112,10 @@ mod slow {
         assert!(!cnm(&host, "upgrade").contains("replaced"));
         assert_eq!(list_daemons(&host.processes()), [("dhcp daemon", true)]);
         app.assert_reaches("10.1.2.1");
-        host.kill_processes("dhcp daemon");
+
+        host.run(&format!("env CNI_PATH={} /usr/local/bin/cnm disconnect lan app", host.plugins().directory()));
+        cnm(&host, "uninstall");
+        assert_eq!(list_daemons(&host.processes()), []);
+        assert_eq!(host.run("find /run -name dhcp.sock*"), "");
     }
 }

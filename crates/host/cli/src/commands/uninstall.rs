@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::runtime::Runtime;
 use networks::connect::name_files;
 use networks::installed_runtimes;
-use networks::installed_runtimes::remedy::{PODMAN_DROP_IN, is_packaged, packaged_plugin_dir, select_backend_command};
+use networks::installed_runtimes::remedy::{is_packaged, packaged_plugin_dir, switch_back_command};
 use networks::privileges::require_root;
 use networks::remove::dependent_networks::{self, DependentNetworks};
 use networks::remove::revert_to_reference::{RevertReport, revert_to_reference};
@@ -69,6 +69,9 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
     if cleared.has_left_cluster {
         text += "this host has left the cluster\n";
     }
+    for link in &cleared.kept_links {
+        text += &format!("left the link {link} to the programs that use it\n");
+    }
     text += &describe_backups(&installation, &restored);
     let mut json = json!({"networks": cleared.networks, "leftCluster": cleared.has_left_cluster, "restored": restored});
     if root.is_none() && installation.exists() {
@@ -80,9 +83,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
             }
             Err(error) => runtime.warn(format!("cannot list the networks that need cnm's plugins: {error}")),
         }
-        // Deleting the drop-in is not enough: podman 4 chooses CNI again if its storage has an image.
-        if system::text::read(Path::new(PODMAN_DROP_IN)).is_ok_and(|text| text.contains("\"cni\"")) {
-            let command = select_backend_command("netavark");
+        if let Some(command) = switch_back_command() {
             text += &format!("to switch podman back to netavark, stop its containers, and run: {command}\n");
         }
     }

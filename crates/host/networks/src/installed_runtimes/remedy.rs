@@ -3,6 +3,7 @@
 use std::env;
 use std::path::Path;
 
+use engine_client::podman::internals::{read_chosen_backend, rootful_storage};
 use system::file::is_same_file;
 use system::message::quote;
 
@@ -11,7 +12,7 @@ use super::{CniSettings, RuntimeKind};
 /// The plugin directories of the Debian and RPM packages.
 const PACKAGED_PLUGINS: [&str; 2] = ["/usr/lib/cni", "/usr/libexec/cni"];
 /// The file that the user writes with [`select_backend_command`].
-pub const PODMAN_DROP_IN: &str = "/etc/containers/containers.conf.d/90-cnm.conf";
+const PODMAN_DROP_IN: &str = "/etc/containers/containers.conf.d/90-cnm.conf";
 
 /// Returns the plugin directory of cnm's Debian or RPM package, if one is installed.
 pub fn packaged_plugin_dir() -> Option<&'static Path> {
@@ -59,6 +60,25 @@ pub fn install_command(cnm: &Path, plugin_dir: &Path) -> String {
 pub fn select_backend_command(backend: &str) -> String {
     let sudo = sudo();
     format!(r#"printf '[network]\nnetwork_backend="{backend}"\n' | {sudo}install -Dm644 /dev/stdin {PODMAN_DROP_IN}"#)
+}
+
+/// Returns the command that undoes the switch of podman 4 to CNI, or `None` if the user has not switched.
+pub fn switch_back_command() -> Option<String> {
+    let drop_in = Path::new(PODMAN_DROP_IN);
+    if !system::text::read(drop_in).is_ok_and(|text| text.contains("\"cni\"")) {
+        return None;
+    }
+
+    // Without a setting or a saved choice, podman 4 chooses CNI again if its storage has an image.
+    let chosen = rootful_storage().and_then(|storage| read_chosen_backend(&storage));
+    let select = match chosen {
+        Ok(Some(backend)) if backend == "netavark" => unset_backend_command(drop_in),
+        _ => select_backend_command("netavark"),
+    };
+    // The reference plugins never delete a bridge, and its route would hide the route of netavark's bridge. The command
+    // lists the bridges itself, because they can still create one before it runs.
+    let list_bridges = "ip -brief link show type bridge | grep -o '^cni-podman[0-9]* '";
+    Some(format!("{select} && {list_bridges} | xargs -rn1 {}ip link delete", sudo()))
 }
 
 /// Says why podman does not run if `file` selects the CNI backend that it lacks. The text has no subject.

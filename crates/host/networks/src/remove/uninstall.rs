@@ -8,7 +8,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use cni_protocol::Error;
+use cni_protocol::{Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
@@ -17,13 +17,17 @@ use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_choice::PluginOrigin;
 use cni_runtime::runtime::Runtime;
+use dns_tables::GatewayRedirection;
 use linux::Linux;
-use model::{Change, ENCRYPTED_UNDERLAY, Kernel, LinkName, Netns, OVERLAY_AGENT_SOCKET, RoutingRule};
+use model::{Change, ENCRYPTED_UNDERLAY, Kernel, KernelNames, LinkName, Netns, OVERLAY_AGENT_SOCKET, RoutingRule};
 use netfilter::HostFirewall;
 use system::lock::LOCK_FILES;
+use system::programs::is_own_daemon;
+use system::running::Signal;
 
 use crate::cluster::membership;
 use crate::cni_status::default_bridge;
+use crate::daemon_socket::Listener;
 use crate::engines::multi_engine;
 use crate::installed_runtimes::{self, InstalledRuntime};
 use crate::remove::prune::{self, PruneOptions};
@@ -45,9 +49,10 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
 ///
 /// The list omits the lock files in [`LOCK_FILES`]. It also omits the files of the host's cluster membership, which are
 /// deleted when the host leaves the cluster.
-const OWN_STATE: [&str; 12] = [
+const OWN_STATE: [&str; 13] = [
     "/var/lib/cnm",
     "/run/cnm-repaired",
+    "/var/lib/cni/repaired",
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",
     // COMPAT(0.7.0): the values of live keys.
@@ -69,6 +74,8 @@ pub struct Cleared {
     pub networks: Vec<String>,
     /// Whether the host was a member of a cluster.
     pub has_left_cluster: bool,
+    /// The links that cnm has created, and leaves to the containers of other plugins.
+    pub kept_links: Vec<String>,
 }
 
 /// Checks that no container or engine depends on cnm, so that cnm can be uninstalled.
@@ -123,8 +130,8 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether a container keeps working without cnm: it uses none of cnm's plugins or networks, and has no published port
-/// in cnm's nftables tables.
+/// Whether a container keeps working without cnm: it uses none of cnm's plugins or networks, has no published port
+/// in cnm's nftables tables, and does not ask cnm's resolver.
 fn works_without_cnm(
     runtime: &Runtime,
     runtimes: &[InstalledRuntime],
@@ -133,11 +140,16 @@ fn works_without_cnm(
 ) -> bool {
     let is_cnm_network = |network: &NetworkConfig| network.metadata.origin == Origin::Cnm || network.is_built_in();
     let has_ports = HostFirewall::new(linux::is_own_address).has_ports_in_nftables(&saved.id);
+    // After a restart of the container, cnm may still have a file with its earlier sandbox.
+    let has_resolver = resolver_client::Directory::unlocked()
+        .read_sandbox(&saved.id.tag().to_string())
+        .and_then(|sandbox| sandbox.map_or(Ok(false), |sandbox| sandbox.is_at(&saved.netns)));
 
     saved.result.is_some()
         && !networks.iter().any(|network| network.name == saved.id.network && is_cnm_network(network))
         && network_of(runtime, saved).is_ok_and(|network| has_only_foreign_plugins(runtime, runtimes, &network))
         && matches!(has_ports, Ok(false))
+        && matches!(has_resolver, Ok(false))
 }
 
 /// Whether the runtime that has run another project's main plugin for a network needs none of cnm's plugins for it.
@@ -162,7 +174,7 @@ fn has_only_foreign_plugins(runtime: &Runtime, runtimes: &[InstalledRuntime], ne
 pub fn plan(runtime: &Runtime) -> Result<Cleared, Error> {
     let networks =
         store::networks(runtime)?.into_iter().filter(is_created_by_cnm).map(|network| network.name).collect();
-    Ok(Cleared { networks, has_left_cluster: membership::is_member() })
+    Ok(Cleared { networks, has_left_cluster: membership::is_member(), kept_links: Vec::new() })
 }
 
 fn is_created_by_cnm(network: &NetworkConfig) -> bool {
@@ -190,10 +202,66 @@ pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
         );
     }
 
-    let resolver = resolver_client::Directory::unlocked();
-    host_local::delete_all_holders()?;
-    OWN_STATE.iter().chain(&LOCK_FILES).map(Path::new).chain([resolver.path()]).try_for_each(delete_path)?;
-    Ok(Cleared { networks, has_left_cluster })
+    let kept_links = delete_or_disown_links()?;
+    remove_resolver()?;
+    remove_dhcp_daemon(runtime)?;
+    delete_address_files(runtime)?;
+    OWN_STATE.iter().chain(&LOCK_FILES).map(Path::new).try_for_each(delete_path)?;
+    Ok(Cleared { networks, has_left_cluster, kept_links })
+}
+
+/// Deletes the remaining links of networks. Returns those that stay, because other plugins' containers use them.
+fn delete_or_disown_links() -> Result<Vec<String>, Error> {
+    let mut host = Linux::open(None)?;
+    let mut kept = Vec::new();
+    for network in BTreeSet::from_iter(lifecycle::networks_with_links(&mut host)?) {
+        if lifecycle::delete_unused_links(&mut host, &network)?.is_empty() {
+            kept.extend(lifecycle::disown_links(&mut host, &network)?);
+        }
+    }
+    Ok(kept)
+}
+
+/// Ends the resolver, and deletes its table and files. It still runs if another project's `dnsname` has disconnected
+/// one of its containers.
+fn remove_resolver() -> Result<(), Error> {
+    let directory = resolver_client::Directory::unlocked();
+    end_own_daemon(&directory.socket())?;
+    GatewayRedirection::delete()?;
+    delete_path(directory.path())
+}
+
+/// Ends the DHCP daemon, and deletes its files, unless it still has to renew or release a lease.
+fn remove_dhcp_daemon(runtime: &Runtime) -> Result<(), Error> {
+    let socket = dhcp::default_socket();
+    if dhcp::has_leases() && !matches!(Listener::at(&socket), Listener::Absent | Listener::Dead) {
+        runtime.warn("cnm's DHCP daemon still has leases; it exits when their containers have stopped");
+        return Ok(());
+    }
+    end_own_daemon(&socket)?;
+    dhcp::own_files().iter().try_for_each(|path| delete_path(path))
+}
+
+/// Ends the daemon that listens on `socket`, and deletes the socket, if the daemon is cnm's.
+fn end_own_daemon(socket: &Path) -> Result<(), Error> {
+    let Listener::Running(Some(process)) = Listener::at(socket) else { return Ok(()) };
+    if !is_own_daemon(&process.path("exe")) {
+        return Ok(());
+    }
+    process.end(Signal::SIGTERM).map_err(|error| {
+        Error::new(Code::Io, format!("cannot end the daemon at {}: {error}", socket.display()))
+            .with_details("stop that process yourself, and run `cnm uninstall` again")
+    })?;
+    delete_path(socket)
+}
+
+/// Deletes the files that only cnm's `host-local` has. The reference plugin goes on using the reservations.
+fn delete_address_files(runtime: &Runtime) -> Result<(), Error> {
+    let networks = store::networks(runtime)?;
+    let mut data_dirs = BTreeSet::from_iter(networks.iter().map(|network| network.ipam()?.data_dir()));
+    data_dirs.insert(None);
+    data_dirs.into_iter().try_for_each(host_local::delete_own_files)?;
+    host_local::delete_all_holders()
 }
 
 /// Removes the networks that `cnm network create` has created, and returns their names.

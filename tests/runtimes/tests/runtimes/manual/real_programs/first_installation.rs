@@ -159,6 +159,68 @@ fn podman_with_netavark_on_debian_12() {
     assert_eq!(host.type_line(LIST_FILES), files);
 }
 
+/// Lists the links, routes, tables, processes and files that are cnm's, or could be.
+fn describe_host(host: &Systemd) -> String {
+    host.type_line(
+        "ip -brief link | grep -o '^[^ @]*'; ip link | grep -e cnm -e 'group [0-9]' || true
+        ip -4 route; ip -4 rule; ip -6 rule
+        nft list ruleset 2>/dev/null | grep cnm || true
+        grep -h -e cnm -e dhcp /proc/[0-9]*/comm || true
+        find /opt /usr/local /usr/lib/cni /etc/containers /etc/systemd /var/lib/cnm* ! -type d 2>/dev/null | sort
+        find /run /var/lib/cni /etc/cni -name '*cnm*' -o -name '.*.idx' -o -name '.*.ips' | sort",
+    )
+}
+
+/// Switches podman 4 to CNI and back with the printed commands. `with_cnm` runs after the switch, `with_reference`
+/// after `--restore-plugins`, and `without_cnm` after the uninstallation.
+fn assert_the_way_back_is_complete(with_cnm: &str, with_reference: &str, without_cnm: &str) {
+    let (host, lan) = create_host(&Root::debian_12());
+    let host = boot(host);
+    let assert_port_answers = || {
+        let web = run_container(&host, "check", "-p 8080:80");
+        let _server = web.echo_on(80);
+        assert!(lan.station.query_tcp(PUBLISHED).is_some());
+        host.run("podman rm --force --time 0 check");
+    };
+    assert_port_answers();
+    let before = describe_host(&host);
+    let run = |lines: &str| host.type_line(&format!("run() {{ podman run -d \"$@\" busybox sleep 600; }}; {lines}"));
+
+    host.follow(&host.make("install"), "podman does not use");
+    run(with_cnm);
+    host.type_line("cnm uninstall --restore-plugins");
+    run(with_reference);
+    let printed = host.type_line("cnm uninstall");
+    assert!(!printed.contains("warning"), "{printed}");
+    let left = describe_host(&host).replace("/etc/containers/containers.conf.d/90-cnm.conf", "");
+    assert!(!left.contains("cnm") && !left.contains("group"), "{left}");
+
+    run(without_cnm);
+    host.run("podman rm --all --force --time 0");
+    host.follow(&printed, "to switch podman back");
+    assert_eq!(describe_host(&host), before);
+    assert_port_answers();
+}
+
+#[test]
+fn the_way_back_is_complete_after_a_restart_on_cnms_bridge() {
+    assert_the_way_back_is_complete("run --name web -p 8080:80", "podman restart --time 0 web", "true");
+}
+
+#[test]
+fn the_way_back_is_complete_after_the_reference_plugins_have_removed_containers_with_names() {
+    assert_the_way_back_is_complete(
+        "podman network create --ipv6 front; podman network create back; run --name web --network front,back -p 8080:80",
+        "podman rm --force --time 0 web",
+        "true",
+    );
+}
+
+#[test]
+fn the_way_back_is_complete_if_a_container_starts_after_the_uninstallation() {
+    assert_the_way_back_is_complete("true", "true", "run -p 8080:80");
+}
+
 #[test]
 fn podman_on_debian_13() {
     let (host, _lan) = create_host(&Root::debian_13());
