@@ -6,7 +6,7 @@ use cni_protocol::Error;
 use serde_json::Value;
 use system::programs;
 
-use super::internals::{CONTAINERS_CONF, Caller, rootless_user};
+use super::internals::{Caller, Settings};
 
 /// netavark's firewall driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,17 +21,15 @@ pub enum FirewallDriver {
 
 /// Returns the driver of podman's settings, or else netavark's default.
 pub fn read_firewall_driver() -> Result<FirewallDriver, Error> {
-    let mut names = CONTAINERS_CONF.values(&["firewall_driver"], rootless_user().as_deref())?;
-    names.truncate(1);
-    names.extend(env::var("NETAVARK_FW"));
-    if let Some(name) = names.iter().find(|name| !name.is_empty()) {
+    let configured = Settings::look_up(|settings| settings.string("network", "firewall_driver"))?;
+    if let Some(name) = configured.or_else(|| env::var("NETAVARK_FW").ok()) {
         return Ok(FirewallDriver::Named(name.to_lowercase()));
     }
 
     let Some(netavark) = programs::find_in_system("netavark") else {
         return Ok(if Caller::find().is_some() { FirewallDriver::Unknown } else { FirewallDriver::Absent });
     };
-    let Ok(Ok(version)) = programs::run(&netavark, &["version"], "").map(|text| serde_json::from_str::<Value>(&text))
+    let Ok(Ok(version)) = programs::query(&netavark, &["version"]).map(|text| serde_json::from_str::<Value>(&text))
     else {
         return Ok(FirewallDriver::Unknown);
     };
