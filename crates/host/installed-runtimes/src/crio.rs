@@ -9,7 +9,7 @@ use system::running::processes_named;
 use super::settings::{Section, flag_value, matching_files, read_words};
 use super::{CniSettings, NETWORK_DIR, NetworkBackend, UsedFiles};
 
-const PROGRAM: &str = "crio";
+pub(super) const PROGRAM: &str = "crio";
 const CONFIG_FILE: &str = "/etc/crio/crio.conf";
 const PLUGIN_DIR: &str = "/opt/cni/bin";
 const DROP_IN_FILES: &str = "/etc/crio/crio.conf.d/**/*";
@@ -48,5 +48,6 @@ fn read_settings() -> Result<CniSettings, Error> {
         network_dir: network.get("network_dir")?.unwrap_or_else(|| NETWORK_DIR.into()),
         // CRI-O skips the files whose plugins it lacks, and `cni_default_network` can name any file's network.
         used_files: UsedFiles::Any,
+        containerd_syntax: None,
     })
 }

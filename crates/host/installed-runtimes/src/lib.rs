@@ -1,6 +1,6 @@
-//! Finds out where the installed container runtimes look for plugins, from their documented settings and defaults.
+//! Finds out where the installed container runtimes look for plugins, from their settings and defaults.
 //!
-//! A runtime is executed only for its version or its defaults. Other commands change the host: `podman info` creates
+//! A runtime is executed only for its version or its settings. Other commands change the host: `podman info` creates
 //! podman's storage, and fixes its network backend.
 
 pub mod containerd;
@@ -12,11 +12,13 @@ mod settings;
 
 use std::fmt;
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use cni_protocol::Error;
 use cni_runtime::configuration::{NetworkConfig, first_file};
 use cni_runtime::runtime::Runtime;
 use system::file::is_same_file;
+use system::running::{processes_named, start_time};
 
 /// The default directory of network files, in all runtimes.
 const NETWORK_DIR: &str = "/etc/cni/net.d";
@@ -30,6 +32,18 @@ pub enum RuntimeKind {
     Crio,
     /// Root's podman.
     Podman,
+}
+
+impl RuntimeKind {
+    /// Returns when the runtime's newest daemon has started, or `None` if none runs.
+    pub fn find_last_start(self) -> Option<SystemTime> {
+        let name = match self {
+            Self::Containerd => containerd::PROGRAM,
+            Self::Crio => crio::PROGRAM,
+            Self::Podman => return None,
+        };
+        processes_named(name).iter().filter_map(|process| start_time(process).ok()).max()
+    }
 }
 
 impl fmt::Display for RuntimeKind {
@@ -71,8 +85,10 @@ pub enum NetworkBackend {
 pub struct CniSettings {
     /// The plugin directories, in the order of the search. Never empty.
     pub plugin_dirs: Vec<PathBuf>,
-    network_dir: PathBuf,
+    /// The directory of the network files.
+    pub network_dir: PathBuf,
     used_files: UsedFiles,
+    containerd_syntax: Option<containerd::Syntax>,
 }
 
 /// Which files of its network directory a runtime may use.
@@ -116,7 +132,7 @@ impl CniSettings {
     }
 
     /// Whether the runtime may connect containers to a network.
-    pub(crate) fn may_use(&self, network: &NetworkConfig) -> bool {
+    pub fn may_use(&self, network: &NetworkConfig) -> bool {
         let is_in_directory = network.file.parent().is_some_and(|parent| is_same_file(parent, &self.network_dir));
         if network.is_built_in() || network.is_from_cached_result || !is_in_directory {
             return false;

@@ -10,7 +10,10 @@ use system::programs::{self, read_version};
 
 use super::settings::directories_or_default;
 use super::{CniSettings, NETWORK_DIR, NetworkBackend, UsedFiles};
-use crate::store::podman::DRIVER_PATH;
+
+/// podman's default search path for network drivers.
+pub const DRIVER_PATH: &str =
+    "/usr/local/libexec/netavark:/usr/libexec/netavark:/usr/local/lib/netavark:/usr/lib/netavark";
 
 const PLUGIN_DIRS: &[&str] =
     &["/usr/local/libexec/cni", "/usr/libexec/cni", "/usr/local/lib/cni", "/usr/lib/cni", "/opt/cni/bin"];
@@ -42,6 +45,7 @@ fn read_backend(program: &Path) -> Result<NetworkBackend, Error> {
         plugin_dirs: directories(&settings, "cni_plugin_dirs", default_dirs)?,
         network_dir: settings.string("network", "network_config_dir").as_deref().unwrap_or(NETWORK_DIR).into(),
         used_files: UsedFiles::Any,
+        containerd_syntax: None,
     };
 
     if selects_cni(version.0, &settings, &cni.network_dir)? {

@@ -29,7 +29,7 @@ pub(super) fn advise(kind: RuntimeKind, settings: &CniSettings) -> String {
     if is_packaged()
         && let Some(directory) = packaged_plugin_dir()
     {
-        return advise_plugin_dir(kind, directory);
+        return advise_plugin_dir(kind, settings, directory);
     }
 
     let cnm = env::current_exe().unwrap_or_else(|_| "cnm".into());
@@ -37,14 +37,13 @@ pub(super) fn advise(kind: RuntimeKind, settings: &CniSettings) -> String {
 }
 
 /// Returns the change of a runtime's settings after which it finds the plugins in `directory`.
-pub fn advise_plugin_dir(kind: RuntimeKind, directory: &Path) -> String {
-    let directory = directory.display();
-    match kind {
-        RuntimeKind::Containerd => {
-            format!("set containerd's bin_dir or bin_dirs to {directory} in its config.toml, and restart it")
+pub fn advise_plugin_dir(kind: RuntimeKind, settings: &CniSettings, directory: &Path) -> String {
+    match &settings.containerd_syntax {
+        Some(syntax) => syntax.advise_plugin_dir(directory),
+        None if kind == RuntimeKind::Podman => {
+            format!("put {} first in cni_plugin_dirs of containers.conf", directory.display())
         }
-        RuntimeKind::Crio => format!("put {directory} first in plugin_dirs of crio.conf, and restart CRI-O"),
-        RuntimeKind::Podman => format!("put {directory} first in cni_plugin_dirs of containers.conf"),
+        None => format!("put {} first in plugin_dirs of crio.conf, and restart CRI-O", directory.display()),
     }
 }
 

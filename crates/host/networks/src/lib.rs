@@ -22,7 +22,6 @@
 //! | [`ingress`] | sets up an overlay's links and rules on a host that has no container in the overlay |
 //! | [`engines`] | the overlay configurations that `cnm`, podman and Docker each store, and Docker's container names |
 //! | [`cluster`] | requests to `overlay-agent`, cluster membership, and the overlay settings that all hosts share |
-//! | [`installed_runtimes`] | where containerd, CRI-O and podman look for plugins, and which keys they would ignore |
 //! | [`store`] | finds the networks of CNI, podman and Docker, and the subnets in use |
 //! | [`properties`] | the driver, scope and address families of a network |
 //! | [`new_network`] | translates the options of Docker and podman to a CNI configuration, and writes its JSON |
@@ -41,7 +40,6 @@ pub mod daemon_socket;
 pub mod default_drop;
 pub mod engines;
 pub mod ingress;
-pub mod installed_runtimes;
 pub mod new_network;
 mod podman_isolation;
 pub mod privileges;

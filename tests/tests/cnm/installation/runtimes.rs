@@ -6,13 +6,12 @@ use serde_json::{Value, json};
 use super::install::isolate_installation;
 use crate::test_host::TestHost;
 
-const CONTAINERD: &str = "/etc/containerd/config.toml";
-/// What `containerd config default` prints.
+pub(super) const CONTAINERD: &str = "/etc/containerd/config.toml";
+/// What the stand-in for containerd prints without a file.
 const DEFAULTS: &str = "/run/defaults.toml";
 const PODMAN: &str = "/etc/containers/containers.conf";
-/// The tables with containerd's CNI settings in the files of version 2 and 3.
-const CNI_2: &str = "[plugins.'io.containerd.grpc.v1.cri'.cni]";
-const CNI_3: &str = "[plugins.'io.containerd.cri.v1.runtime'.cni]";
+/// The table with containerd's CNI settings in a file of version 2.
+pub(super) const CNI_2: &str = "[plugins.'io.containerd.grpc.v1.cri'.cni]";
 
 /// Creates a host whose only runtimes are `programs`, like `podman 4.3.1`. `/usr/lib/cni` has the reference plugins.
 fn host_with(programs: &[&str]) -> TestHost {
@@ -29,8 +28,9 @@ fn host_with(programs: &[&str]) -> TestHost {
     }
     for line in programs {
         let path = format!("/usr/local/sbin/{}", line.split(' ').next().unwrap());
-        let script =
-            format!("case $* in --version) echo {line} ;; 'config default') cat {DEFAULTS} ;; *) exit 1 ;; esac");
+        let script = format!(
+            "case $* in --version) echo {line} ;; *null*migrate) cat {DEFAULTS} ;; *migrate) cat $2 ;; *) exit 1 ;; esac"
+        );
         host.write_file(&path, format!("#!/bin/sh\n{script}\n"));
         host.run(&format!("chmod +x {path}"));
     }
@@ -38,7 +38,7 @@ fn host_with(programs: &[&str]) -> TestHost {
 }
 
 /// Returns the directory whose plugins would ignore an allow-list according to `cnm status`, `unknown`, or `none`.
-fn reported_directory(host: &TestHost) -> String {
+pub(super) fn reported_directory(host: &TestHost) -> String {
     let status = host.cnm_json("status closed");
     if status["notExamined"].to_string().contains("uses cnm's plugins") {
         return "unknown".into();
@@ -49,7 +49,7 @@ fn reported_directory(host: &TestHost) -> String {
 }
 
 /// Creates a host with a restricted network, and the reference plugins in `/opt/cni/bin`, `/opt/a` and `/opt/b`, too.
-fn host_with_network(programs: &[&str]) -> TestHost {
+pub(super) fn host_with_network(programs: &[&str]) -> TestHost {
     let host = host_with(programs);
     host.run("mkdir /opt/cni");
     for directory in ["/opt/cni/bin", "/opt/a", "/opt/b"] {
@@ -60,42 +60,11 @@ fn host_with_network(programs: &[&str]) -> TestHost {
 }
 
 #[test]
-fn containerds_directory_follows_from_its_version_files_and_imports() {
-    let hosts = [host_with_network(&["containerd 1.7.24"]), host_with_network(&["containerd v2.1.9"])];
-    let importing = format!("version = 2\nimports = ['conf.d/*.toml']\n{CNI_2}\nbin_dir = '/opt/a'");
-    for (main, imported, expected) in [
-        ("", "", ["/opt/cni/bin"; 2]),
-        ("[plugins.cri.cni]\r\nbin_dir = '/opt/a'\r\n", "", ["/opt/a"; 2]),
-        (&format!("{CNI_2}\nbin_dir = '/opt/a'"), "", ["/opt/cni/bin", "/opt/a"]),
-        (&importing, "imports = ['../config.toml']", ["/opt/a"; 2]),
-        (&importing, &format!("{CNI_2}\nbin_dir = '/opt/b'"), ["/opt/b"; 2]),
-        (&importing, &format!("version = 2\n{CNI_2}\nmax_conf_num = 1"), ["/opt/cni/bin", "/opt/a"]),
-        (&format!("version = 3\n{CNI_3}\nbin_dir = ''\nbin_dirs = ['/opt/x', '/opt/b']"), "", ["/opt/b"; 2]),
-        (&format!("version = 3\n{CNI_3}\nbin_dir = '/opt/a'\nbin_dirs = ['/opt/cni/bin']"), "", ["/opt/a"; 2]),
-        (&format!("version = 3\n{CNI_2}\nbin_dir = '/opt/a'"), "", ["/opt/cni/bin"; 2]),
-        (&format!("{importing}\nconf_dir = '/run/conf'"), "", ["none"; 2]),
-        ("disabled_plugins = ['cri']", "", ["none"; 2]),
-        (&importing, "[plugins", ["unknown"; 2]),
-    ] {
-        for (host, expected) in hosts.iter().zip(expected) {
-            host.write_file(CONTAINERD, main);
-            host.write_file("/etc/containerd/conf.d/more.toml", imported);
-            assert_eq!(reported_directory(host), expected, "{main}\n{imported}");
-        }
-    }
-}
-
-#[test]
-fn containerd_is_asked_for_its_default_directory() {
-    let host = host_with_network(&["containerd 1.7.24"]);
-    for (defaults, expected) in [
-        (format!("version = 2\n{CNI_2}\nbin_dir = '/opt/a'"), "/opt/a"),
-        (format!("version = 3\n{CNI_3}\nbin_dir = ''\nbin_dirs = ['/opt/b', '/opt/cni/bin']"), "/opt/b"),
-        (String::new(), "unknown"),
-    ] {
-        host.write_file(DEFAULTS, defaults);
-        assert_eq!(reported_directory(&host), expected);
-    }
+fn containerd_is_unknown_if_it_prints_no_directory() {
+    let host = host_with_network(&["containerd 2.1.9"]);
+    assert_eq!(reported_directory(&host), "/opt/cni/bin");
+    host.write_file(DEFAULTS, "");
+    assert_eq!(reported_directory(&host), "unknown");
     assert!(host.cnm("status").contains("lists for closed, which containerd might ignore"));
 }
 
@@ -103,27 +72,25 @@ fn containerd_is_asked_for_its_default_directory() {
 fn containerd_concerns_only_the_first_file() {
     let host = host_with_network(&["containerd 1.7.24"]);
     assert_eq!(host.cnm_warnings("network create -o allowTo=none later"), "");
-    host.write_file(CONTAINERD, format!("version = 2\n{CNI_2}\nmax_conf_num = 0"));
+    host.write_file(CONTAINERD, format!("version = 2\n{CNI_2}\nbin_dir = '/opt/cni/bin'\nmax_conf_num = 0"));
     assert!(host.cnm("status").contains("lists for later, which containerd would ignore"));
 }
 
 #[test]
-fn a_running_daemons_command_line_counts() {
-    for (name, flag, expected) in [
-        ("containerd", "--config=/run/other.toml", "/opt/b"),
-        // This process is not the installed containerd, so it need not read the usual file.
-        ("containerd", "--log-level=info", "unknown"),
-        ("crio", "--cni-plugin-dir=/opt/b", "unknown"),
-    ] {
+fn a_daemon_that_cannot_be_asked_is_unknown() {
+    // k3s has a containerd in its own binary.
+    for (binary, name, flag) in [("k3s", "containerd", "--log-level=info"), ("crio", "crio", "--cni-plugin-dir=/opt/b")]
+    {
         let host = host_with_network(&[&format!("{name} 1.7.24")]);
-        host.write_file("/run/other.toml", format!("version = 2\n{CNI_2}\nbin_dir = '/opt/b'"));
-        host.run(&format!("cp /usr/bin/perl /run/{name}"));
-        let daemon = host.start(&format!("/run/{name}"), &["-e", "sleep 100", "--", flag]);
+        host.run("mkdir /run/links");
+        host.run(&format!("cp /usr/bin/perl /run/{binary}"));
+        host.run(&format!("ln -s /run/{binary} /run/links/{name}"));
+        let daemon = host.start(&format!("/run/links/{name}"), &["-e", "sleep 100", "--", flag]);
         eventually("the daemon runs", || match host.read_file(&format!("/proc/{}/cmdline", daemon.pid())) {
             Some(line) if line.contains(flag) => Ok(()),
             line => Err(format!("{line:?}")),
         });
-        assert_eq!(reported_directory(&host), expected);
+        assert_eq!(reported_directory(&host), "unknown");
     }
 }
 

@@ -10,9 +10,8 @@ use std::path::PathBuf;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::runtime::Runtime;
+use installed_runtimes::remedy::{is_packaged, packaged_plugin_dir, switch_back_command};
 use networks::connect::name_files;
-use networks::installed_runtimes;
-use networks::installed_runtimes::remedy::{is_packaged, packaged_plugin_dir, switch_back_command};
 use networks::privileges::require_root;
 use networks::remove::dependent_networks::{self, DependentNetworks};
 use networks::remove::revert_to_reference::{RevertReport, revert_to_reference};

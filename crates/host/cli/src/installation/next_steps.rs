@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use agent_protocol::CONFIG_FILE;
 use cni_protocol::{Error, OWN_VERSION};
 use cni_runtime::runtime::Runtime;
-use networks::installed_runtimes::remedy::{
+use installed_runtimes::remedy::{
     describe_missing_cni, install_command, select_backend_command, unset_backend_command,
 };
-use networks::installed_runtimes::{CniSettings, InstalledRuntime, NetworkBackend, RuntimeKind};
+use installed_runtimes::{CniSettings, InstalledRuntime, NetworkBackend, RuntimeKind};
 use serde::Serialize;
 use system::message::quote;
 use system::programs;

@@ -13,9 +13,8 @@ use cni_runtime::own_keys;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_choice::has_foreign_link;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
+use installed_runtimes::ignored_keys::depends_on_runtimes_plugins;
 use model::{Problem, Severity};
-use networks::installed_runtimes;
-use networks::installed_runtimes::ignored_keys::depends_on_runtimes_plugins;
 use system::message::and_more;
 
 use super::findings::{Findings, network_problem};

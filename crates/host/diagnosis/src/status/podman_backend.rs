@@ -1,9 +1,9 @@
 //! Finds a switch to CNI that has outlived podman 4.
 
 use cni_runtime::runtime::is_rootless_podman;
+use installed_runtimes::podman::find_missing_cni;
+use installed_runtimes::remedy::{describe_missing_cni, unset_backend_command};
 use model::Problem;
-use networks::installed_runtimes::podman::find_missing_cni;
-use networks::installed_runtimes::remedy::{describe_missing_cni, unset_backend_command};
 
 use super::findings::Findings;
 

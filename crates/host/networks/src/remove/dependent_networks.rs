@@ -7,10 +7,10 @@ use cni_protocol::Error;
 use cni_protocol::json::Node;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
+use installed_runtimes::{InstalledRuntime, RuntimeKind};
 use serde::Serialize;
 
 use super::successors::{Successor, Successors, describe_own_keys};
-use crate::installed_runtimes::{self, InstalledRuntime, RuntimeKind};
 use crate::store;
 
 /// The networks that depend on cnm, by name.

@@ -12,11 +12,10 @@ use cni_runtime::own_keys;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::version_response::parse_supported_versions;
+use installed_runtimes::InstalledRuntime;
 use plugin_process::delegate;
 use system::file::{is_failed_read, is_same_file};
 use system::programs::is_own_binary;
-
-use crate::installed_runtimes::InstalledRuntime;
 
 /// The successors in one plugin search path.
 pub(super) struct Successors<'a> {

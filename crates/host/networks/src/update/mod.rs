@@ -14,6 +14,7 @@ use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::{Runtime, is_rootless_podman, lock_network};
 use cni_runtime::sandbox::{self, without_var};
 use engine_client::podman::internals::lock_networks;
+use installed_runtimes::ignored_keys;
 use model::LockMode;
 use model::keys::firewall::ALLOW_TO;
 
@@ -25,7 +26,6 @@ use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::connect::attach::apply_plan;
 use crate::container_plan::{check_internal_network, group_by_container};
 use crate::engines::multi_engine;
-use crate::installed_runtimes::ignored_keys;
 use crate::repair::{Outcome, join_ingress_networks, repair_attachments};
 use crate::{ingress, store};
 

@@ -3,6 +3,8 @@
 //! cnm's daemon on each node does this periodically, by calling `Pods::visit`. It finds the pods in the runtime's CNI
 //! cache, which has the configuration and the result of each ADD.
 
+use std::time::SystemTime;
+
 use anyhow::Context;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::container::describe;
@@ -54,7 +56,8 @@ impl Pods {
             let pod = describe(&saved);
             // Only cnm's `ptp` derives the veth's name from the pod.
             if endpoint.is_in_use && saved_veths(&saved).any(|veth| veth == saved.id.host_link()) {
-                self.evidence = Evidence::OwnPod;
+                let connected_at = runtime.cache.saved_at(&saved).unwrap_or(SystemTime::UNIX_EPOCH);
+                self.evidence = self.evidence.max(Evidence::OwnPod(connected_at));
                 if names == PluginNames::Own {
                     match rename_saved_plugins(&runtime, &saved) {
                         Ok(renamed) => saved = renamed,

@@ -1,21 +1,22 @@
-//! Checks that kubelet's container runtime finds the plugins that cnm's pod has installed. Debian's containerd, for
-//! example, searches `/usr/lib/cni` instead of `/opt/cni/bin`.
+//! Checks that kubelet's container runtime finds the plugins and the file that cnm's pod has installed. Debian's
+//! containerd, for example, searches `/usr/lib/cni` instead of `/opt/cni/bin`.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use std::{fs, io, thread};
 
 use anyhow::{Context, anyhow, bail};
+use installed_runtimes::remedy::advise_plugin_dir;
+use installed_runtimes::{CniSettings, NetworkBackend, RuntimeKind, containerd, find_of_kind};
 use model::plugin_kind::POD_PLUGIN_NAMES;
 use model::{Problem, Severity};
-use networks::installed_runtimes::remedy::advise_plugin_dir;
-use networks::installed_runtimes::{NetworkBackend, RuntimeKind, containerd, find_of_kind};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{chdir, chroot};
 use serde_json::Value;
 
 use super::plugins::DIRECTORY;
+use crate::files::INSTALLED_CONFLIST;
 use crate::upgrade::plugin_names::has_standard_names;
 
 /// The node's root directory, if the manifest mounts the node's `/proc/1`.
@@ -41,12 +42,12 @@ impl PluginNames {
 }
 
 /// What the node's pods show about the runtime's plugins.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Evidence {
     #[default]
     None,
-    /// cnm's `ptp` has connected a pod.
-    OwnPod,
+    /// cnm's `ptp` has connected a pod, most recently at this time.
+    OwnPod(SystemTime),
 }
 
 #[derive(Debug)]
@@ -55,11 +56,13 @@ enum Finding {
     OtherRuntime,
     /// The runtime's settings cannot be read, for this reason.
     Unknown(RuntimeKind, String),
-    /// containerd's file has changed since its start, so the file does not show what containerd does.
-    UnreadSettings,
+    /// containerd's files do not show what it does, for this reason.
+    UnreadSettings(String),
     /// The runtime finds the plugins that cnm's pod has installed.
     Match,
     Mismatch(Mismatch),
+    /// The runtime finds the plugins, but reads its network files from this other directory.
+    OtherNetworkDirectory(RuntimeKind, PathBuf),
     /// The plugin with this name was deleted after cnm's pod had installed it.
     Deleted(&'static str),
 }
@@ -72,19 +75,20 @@ struct Mismatch {
     directories: Vec<PathBuf>,
     /// The sets of names, cnm's or the standard ones, under which the runtime finds other plugin binaries.
     usable_names: Vec<PluginNames>,
-    /// Whether the directory that cnm's pod sees at `DIRECTORY` has the same path on the node.
-    has_default_directory: bool,
+    advice: String,
 }
 
 #[derive(Debug)]
 pub(super) struct RuntimePlugins {
     finding: Finding,
+    /// When the runtime has read the settings that the finding is about.
+    runtime_start: Option<SystemTime>,
     due: Instant,
 }
 
 impl RuntimePlugins {
     pub(super) fn new() -> Self {
-        Self { finding: Finding::OtherRuntime, due: Instant::now() }
+        Self { finding: Finding::OtherRuntime, runtime_start: None, due: Instant::now() }
     }
 
     /// Repeats the check if it is due. `runtime` is the runtime's name in the Node object.
@@ -98,13 +102,18 @@ impl RuntimePlugins {
             return;
         }
 
-        let finding = examine(kind).unwrap_or_else(|error| Finding::Unknown(kind, format!("{error:#}")));
-        let is_known = matches!(self.finding, Finding::Match | Finding::Mismatch(_));
-        // containerd rereads its file only at a restart, so the previous finding still holds.
-        if !(is_known && matches!(finding, Finding::UnreadSettings)) {
+        let (finding, runtime_start) =
+            examine(kind).unwrap_or_else(|error| (Finding::Unknown(kind, format!("{error:#}")), None));
+        let is_known = self.has_mismatch() || matches!(self.finding, Finding::Match);
+        // containerd rereads its files only at a restart, so the previous finding still holds until then.
+        if !(is_known
+            && matches!(finding, Finding::UnreadSettings(_))
+            && is_same_start(runtime_start, self.runtime_start))
+        {
             self.finding = finding;
+            self.runtime_start = runtime_start;
         }
-        let has_fault = matches!(self.finding, Finding::Mismatch(_) | Finding::Deleted(_));
+        let has_fault = self.has_mismatch() || matches!(self.finding, Finding::Deleted(_));
         self.due = Instant::now() + if has_fault { FAULT_INTERVAL } else { INTERVAL };
     }
 
@@ -115,9 +124,9 @@ impl RuntimePlugins {
     /// runtime finds no others.
     pub(super) fn choose_names(&self, installed: Option<PluginNames>, evidence: Evidence) -> PluginNames {
         match (&self.finding, installed) {
-            (Finding::Match, _) => PluginNames::Own,
-            (Finding::OtherRuntime | Finding::Unknown(..) | Finding::UnreadSettings, _)
-                if evidence == Evidence::OwnPod =>
+            (Finding::Match | Finding::OtherNetworkDirectory(..), _) => PluginNames::Own,
+            (Finding::OtherRuntime | Finding::Unknown(..) | Finding::UnreadSettings(_), _)
+                if evidence != Evidence::None =>
             {
                 PluginNames::Own
             }
@@ -131,18 +140,35 @@ impl RuntimePlugins {
 
     /// Returns the problem that the last check has found. `names` are in the node's CNI configuration.
     pub(super) fn problem(&self, names: PluginNames, evidence: Evidence) -> Option<Problem> {
+        // A pod that the running runtime has connected with cnm outweighs any inference from its settings.
+        if self.has_mismatch() && self.runtime_start.is_some_and(|start| evidence > Evidence::OwnPod(start)) {
+            return None;
+        }
         match &self.finding {
             Finding::Unknown(kind, reason) if evidence == Evidence::None => Some(Problem::warning(
                 format!("it is unknown whether {kind} finds cnm's plugins: {reason}"),
                 "start a pod on this node; if that fails, set the chart's value directories.plugins to the runtime's \
                  plugin directory",
             )),
-            Finding::UnreadSettings if evidence == Evidence::None => Some(Problem::warning(
-                "it is unknown whether containerd finds cnm's plugins: its config.toml has changed since its start",
+            Finding::UnreadSettings(reason) if evidence == Evidence::None => Some(Problem::warning(
+                format!("it is unknown whether containerd finds cnm's plugins: {reason}"),
                 "restart containerd on this node",
             )),
-            Finding::OtherRuntime | Finding::Unknown(..) | Finding::UnreadSettings | Finding::Match => None,
+            Finding::OtherRuntime | Finding::Unknown(..) | Finding::UnreadSettings(_) | Finding::Match => None,
             Finding::Mismatch(mismatch) => Some(mismatch.describe(names)),
+            Finding::OtherNetworkDirectory(kind, directory) => {
+                let directory = directory.display();
+                let key = if *kind == RuntimeKind::Containerd { "conf_dir" } else { "network_dir" };
+                Some(Problem::critical(
+                    format!(
+                        "{kind} reads network files from {directory} ({key}), where cnm's pod does not write its \
+                         file, so no pod gets cnm's network"
+                    ),
+                    format!(
+                        "set the chart's value directories.networks, or the manifest's volume `networks`, to {directory}"
+                    ),
+                ))
+            }
             Finding::Deleted(name) => Some(Problem::critical(
                 format!("no pod can start, because another program has deleted the plugin {name} on this node"),
                 "delete cnm's pod on this node; the new pod installs the plugins",
@@ -152,8 +178,14 @@ impl RuntimePlugins {
 
     /// Whether the runtime is known to search other directories than cnm's.
     pub(super) const fn has_mismatch(&self) -> bool {
-        matches!(self.finding, Finding::Mismatch(_))
+        matches!(self.finding, Finding::Mismatch(_) | Finding::OtherNetworkDirectory(..))
     }
+}
+
+/// A start time is computed from two clocks, so it varies a little.
+fn is_same_start(one: Option<SystemTime>, other: Option<SystemTime>) -> bool {
+    let (Some(one), Some(other)) = (one, other) else { return false };
+    one.max(other).duration_since(one.min(other)).is_ok_and(|difference| difference < Duration::from_secs(1))
 }
 
 pub(super) fn installed_names(installed: &Value) -> PluginNames {
@@ -170,40 +202,43 @@ impl Mismatch {
             (Severity::Critical, "so no pod can start")
         };
         let msg = format!("{kind} looks for plugins in {directories}, where cnm's pod does not install them, {effect}");
-
-        let advice = if self.has_default_directory {
-            format!("on this node, {}", advise_plugin_dir(kind, DIRECTORY.as_ref()))
-        } else {
-            format!("set the chart's value directories.plugins to {}", self.directories[0].display())
-        };
-        Problem::new(severity, msg, advice)
+        Problem::new(severity, msg, &self.advice)
     }
 }
 
 /// The device and the inode of a file, which are the same in cnm's pod and on the node.
 type FileId = (u64, u64);
 
+/// What cnm's pod has installed, as the pod sees it.
+struct Installed {
+    plugins: Vec<Option<FileId>>,
+    network_dir: Option<FileId>,
+}
+
+fn identify(path: &Path) -> anyhow::Result<Option<FileId>> {
+    match fs::metadata(path) {
+        Ok(file) => Ok(Some((file.dev(), file.ino()))),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("cannot examine {}", path.display())),
+    }
+}
+
 /// Identifies the file that a runtime with these `directories` executes for the plugin `name`.
 fn find_plugin(directories: &[PathBuf], name: &str) -> anyhow::Result<Option<FileId>> {
-    for path in directories.iter().map(|directory| directory.join(name)) {
-        match fs::metadata(&path) {
-            Ok(file) => return Ok(Some((file.dev(), file.ino()))),
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
-            Err(error) => return Err(error).with_context(|| format!("cannot examine {}", path.display())),
-        }
-    }
-    Ok(None)
+    directories.iter().find_map(|directory| identify(&directory.join(name)).transpose()).transpose()
 }
 
 fn find_plugins(directories: &[PathBuf], names: PluginNames) -> anyhow::Result<Vec<Option<FileId>>> {
     names.list().iter().map(|name| find_plugin(directories, name)).collect()
 }
 
-fn examine(kind: RuntimeKind) -> anyhow::Result<Finding> {
-    let installed = find_plugins(&[DIRECTORY.into()], PluginNames::Own)?;
-    if let Some(index) = installed.iter().position(Option::is_none) {
-        return Ok(Finding::Deleted(PluginNames::Own.list()[index]));
+/// Returns the finding, and the start of the runtime.
+fn examine(kind: RuntimeKind) -> anyhow::Result<(Finding, Option<SystemTime>)> {
+    let plugins = find_plugins(&[DIRECTORY.into()], PluginNames::Own)?;
+    if let Some(index) = plugins.iter().position(Option::is_none) {
+        return Ok((Finding::Deleted(PluginNames::Own.list()[index]), None));
     }
+    let installed = Installed { plugins, network_dir: identify(&Path::new(INSTALLED_CONFLIST).with_file_name(""))? };
     if !Path::new(NODE_ROOT).try_exists().with_context(|| format!("cannot examine {NODE_ROOT}"))? {
         bail!("cnm's pod has no access to the node's files");
     }
@@ -214,36 +249,41 @@ fn examine(kind: RuntimeKind) -> anyhow::Result<Finding> {
             .and_then(|()| chroot(NODE_ROOT))
             .and_then(|()| chdir("/"))
             .context("cannot enter the node's root directory (cnm's pod needs the capability SYS_CHROOT)")?;
-        compare_on_node(kind, &installed)
+        Ok((compare_on_node(kind, &installed)?, kind.find_last_start()))
     };
     thread::scope(|scope| scope.spawn(on_node).join()).map_err(|_| anyhow!("the check has panicked"))?
 }
 
-/// Compares the `installed` plugins with the files that the runtime finds. Call it in the node's root directory.
-fn compare_on_node(kind: RuntimeKind, installed: &[Option<FileId>]) -> anyhow::Result<Finding> {
-    if kind == RuntimeKind::Containerd && containerd::has_unread_settings()? {
-        return Ok(Finding::UnreadSettings);
-    }
-
+/// Compares the `installed` files with those that the runtime finds. Call it in the node's root directory.
+fn compare_on_node(kind: RuntimeKind, installed: &Installed) -> anyhow::Result<Finding> {
     // kubelet may use any of several instances, so a mismatch is known only if it applies to all of them.
     let mut mismatch = None;
     let mut failure = None;
     for runtime in find_of_kind(kind) {
         match runtime.backend {
-            Ok(NetworkBackend::Cni(settings))
-                if find_plugins(&settings.plugin_dirs, PluginNames::Own)? == installed =>
-            {
-                return Ok(Finding::Match);
-            }
-            Ok(NetworkBackend::Cni(settings)) => mismatch = Some(settings.plugin_dirs),
+            Ok(NetworkBackend::Cni(settings)) => match compare_settings(kind, &settings, installed)? {
+                Finding::Match => return Ok(Finding::Match),
+                finding => mismatch = Some(finding),
+            },
             Ok(_) => {}
             Err(error) => failure = Some(error),
         }
     }
-    if let Some(error) = failure {
-        bail!("{error}");
+    match failure {
+        Some(error) if error.code == containerd::UNREAD_SETTINGS => Ok(Finding::UnreadSettings(error.msg)),
+        Some(error) => bail!("{error}"),
+        None => mismatch.context("cnm does not find its settings on the node"),
     }
-    let directories = mismatch.context("cnm does not find its settings on the node")?;
+}
+
+fn compare_settings(kind: RuntimeKind, settings: &CniSettings, installed: &Installed) -> anyhow::Result<Finding> {
+    let directories = settings.plugin_dirs.clone();
+    if find_plugins(&directories, PluginNames::Own)? == installed.plugins {
+        if identify(&settings.network_dir)? == installed.network_dir {
+            return Ok(Finding::Match);
+        }
+        return Ok(Finding::OtherNetworkDirectory(kind, settings.network_dir.clone()));
+    }
 
     let mut usable_names = Vec::new();
     for names in [PluginNames::Own, PluginNames::Standard] {
@@ -251,14 +291,21 @@ fn compare_on_node(kind: RuntimeKind, installed: &[Option<FileId>]) -> anyhow::R
             usable_names.push(names);
         }
     }
-    let has_default_directory = find_plugins(&[DIRECTORY.into()], PluginNames::Own)? == installed;
-    Ok(Finding::Mismatch(Mismatch { kind, directories, usable_names, has_default_directory }))
+    // The directory that cnm's pod sees at `DIRECTORY` may have another path on the node.
+    let advice = if find_plugins(&[DIRECTORY.into()], PluginNames::Own)? == installed.plugins {
+        format!("on this node, {}", advise_plugin_dir(kind, settings, DIRECTORY.as_ref()))
+    } else {
+        format!("set the chart's value directories.plugins to {}", directories[0].display())
+    };
+    Ok(Finding::Mismatch(Mismatch { kind, directories, usable_names, advice }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::PluginNames::{Own, Standard};
     use super::*;
+
+    const OWN_POD: Evidence = Evidence::OwnPod(SystemTime::UNIX_EPOCH);
 
     fn after(finding: Finding) -> RuntimePlugins {
         RuntimePlugins { finding, ..RuntimePlugins::new() }
@@ -269,7 +316,7 @@ mod tests {
             kind: RuntimeKind::Containerd,
             directories: vec!["/usr/lib/cni".into()],
             usable_names: usable_names.to_vec(),
-            has_default_directory: true,
+            advice: String::new(),
         }
     }
 
@@ -277,12 +324,9 @@ mod tests {
     fn the_standard_names_stay_until_the_runtime_is_known_to_find_cnms() {
         let unknown = after(Finding::Unknown(RuntimeKind::Crio, String::new()));
         assert_eq!(after(Finding::Match).choose_names(Some(Standard), Evidence::None), Own);
-        assert_eq!(
-            after(Finding::Mismatch(mismatch(&[Standard]))).choose_names(Some(Standard), Evidence::OwnPod),
-            Standard
-        );
+        assert_eq!(after(Finding::Mismatch(mismatch(&[Standard]))).choose_names(Some(Standard), OWN_POD), Standard);
         assert_eq!(unknown.choose_names(Some(Standard), Evidence::None), Standard);
-        assert_eq!(unknown.choose_names(Some(Standard), Evidence::OwnPod), Own);
+        assert_eq!(unknown.choose_names(Some(Standard), OWN_POD), Own);
         assert_eq!(after(Finding::Mismatch(mismatch(&[Standard]))).choose_names(Some(Own), Evidence::None), Own);
     }
 
@@ -303,16 +347,21 @@ mod tests {
     }
 
     #[test]
-    fn the_remedy_names_a_directory_that_is_known() {
-        assert!(mismatch(&[]).describe(Own).details.contains("bin_dirs to /opt/cni/bin"));
-        let moved = Mismatch { has_default_directory: false, ..mismatch(&[]) };
-        assert!(moved.describe(Own).details.ends_with("directories.plugins to /usr/lib/cni"));
+    fn only_a_pod_of_the_running_runtime_outweighs_a_mismatch() {
+        let start = SystemTime::now();
+        let second = Duration::from_secs(1);
+        let other_directory = Finding::OtherNetworkDirectory(RuntimeKind::Containerd, "/other".into());
+        for finding in [Finding::Mismatch(mismatch(&[])), other_directory] {
+            let plugins = RuntimePlugins { runtime_start: Some(start), ..after(finding) };
+            assert!(plugins.problem(Own, Evidence::OwnPod(start - second)).unwrap().is_critical());
+            assert_eq!(plugins.problem(Own, Evidence::OwnPod(start + second)), None);
+        }
     }
 
     #[test]
     fn unknown_settings_are_a_warning_until_a_pod_shows_the_plugins() {
         let unknown = after(Finding::Unknown(RuntimeKind::Crio, String::new()));
         assert!(unknown.problem(Own, Evidence::None).unwrap().is_warning());
-        assert_eq!(unknown.problem(Own, Evidence::OwnPod), None);
+        assert_eq!(unknown.problem(Own, OWN_POD), None);
     }
 }

@@ -24,10 +24,6 @@ const MACVLAN_METRIC: u32 = 99;
 /// The key in podman's `ipam_options` that holds the value of `--ipam-driver`.
 pub const IPAM_DRIVER: &str = "driver";
 
-/// podman's default search path for network drivers.
-pub const DRIVER_PATH: &str =
-    "/usr/local/libexec/netavark:/usr/libexec/netavark:/usr/local/lib/netavark:/usr/lib/netavark";
-
 /// cnm's drivers, each with its name in `podman network create --driver`.
 pub const DRIVERS: [(&str, Driver); 3] =
     [("overlay", Driver::Overlay), ("cnm-bridge", Driver::Bridge), ("cnm-macvlan", Driver::Macvlan)];
