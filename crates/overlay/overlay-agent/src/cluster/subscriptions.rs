@@ -177,7 +177,7 @@ impl Subscriptions {
             local: network.map(|network| &network.local),
             admitted: admitted.filter(|time| time.elapsed() < CONNECT_TIMEOUT).count(),
             cluster: match view.addresses.get(&vni) {
-                Some(index) => ClusterAddresses::Index(index),
+                Some(addresses) => ClusterAddresses::Index { addresses, advertised: members.this.endpoints.get(&vni) },
                 None => ClusterAddresses::Hosts(members.others().filter_map(|host| host.endpoints.get(&vni)).collect()),
             },
         }

@@ -128,6 +128,22 @@ fn after_a_partition_the_later_claim_gets_another_subnet() {
 }
 
 #[test]
+fn a_released_address_is_free_before_the_release_is_advertised() {
+    for hosts in [1, 2] {
+        with_hosts(hosts, async |simulation| {
+            add(simulation, 0).await;
+            let address = add(simulation, 0).await;
+            for pause in [1, 5, 20, 50, 100, 300] {
+                sleep(SECOND * 2).await;
+                simulation.kernels[0].disconnect(VNI, address);
+                sleep(Duration::from_millis(pause)).await;
+                assert_eq!(add(simulation, 0).await, address, "after {pause} ms");
+            }
+        });
+    }
+}
+
+#[test]
 fn a_host_whose_subnet_is_full_gets_another_one() {
     with_hosts(2, async |simulation| {
         let mut addresses = BTreeSet::new();

@@ -20,8 +20,9 @@ pub(in crate::cluster) struct Usage<'a> {
 
 /// The data in which [`Usage`] looks up which IP addresses the containers on other hosts use.
 pub(in crate::cluster) enum ClusterAddresses<'a> {
-    /// The set of all addresses that are in use in the network, including this host's addresses.
-    Index(&'a HashSet<IpAddr>),
+    /// The set of all `addresses` that are advertised in the network, and the endpoints that this host has
+    /// `advertised`. These endpoints can include a container that has just been disconnected.
+    Index { addresses: &'a HashSet<IpAddr>, advertised: Option<&'a Endpoints> },
     /// The endpoints of each other host. Searching them is slow, so this variant is only a fallback for when the agent
     /// has no set of the network's addresses. That happens, for example, while two endpoints have the same address.
     Hosts(Vec<&'a Endpoints>),
@@ -42,23 +43,24 @@ impl Usage<'_> {
 
     /// Returns the addresses in a host subnet that containers on other hosts have.
     pub(in crate::cluster) fn remote_addresses(&self, subnet: IpNet) -> Vec<IpAddr> {
-        let mut addresses: Vec<IpAddr> = match &self.cluster {
-            // `index` holds all used addresses of the network, possibly many thousands. If the host subnet has fewer
-            // addresses than that, it is faster to iterate over the host subnet.
-            ClusterAddresses::Index(index) if capacity(subnet) < index.len() as u128 => {
-                subnet.hosts().filter(|address| index.contains(address)).collect()
-            }
-            ClusterAddresses::Index(index) => {
-                index.iter().copied().filter(|address| subnet.contains(address)).collect()
-            }
+        let (index, advertised) = match &self.cluster {
+            ClusterAddresses::Index { addresses, advertised } => (addresses, advertised),
             ClusterAddresses::Hosts(hosts) => {
-                let announcements = hosts.iter().flat_map(|endpoints| endpoints.values());
-                let addresses = announcements.flat_map(|announcement| announcement.endpoint.addresses.iter().copied());
+                let addresses = hosts.iter().copied().flat_map(addresses_of);
                 return addresses.filter(|address| subnet.contains(address)).collect();
             }
         };
 
-        addresses.retain(|address| !self.local_addresses().any(|local| local == *address));
+        // `index` holds all used addresses of the network, possibly many thousands. If the host subnet has fewer
+        // addresses than that, it is faster to iterate over the host subnet.
+        let mut addresses: Vec<IpAddr> = if capacity(subnet) < index.len() as u128 {
+            subnet.hosts().filter(|address| index.contains(address)).collect()
+        } else {
+            index.iter().copied().filter(|address| subnet.contains(address)).collect()
+        };
+        let own_addresses: HashSet<IpAddr> =
+            advertised.iter().copied().flat_map(addresses_of).chain(self.local_addresses()).collect();
+        addresses.retain(|address| !own_addresses.contains(address));
         addresses
     }
 
@@ -79,6 +81,10 @@ impl Usage<'_> {
         let endpoints = self.local.into_iter().flat_map(|network| network.endpoints.values());
         endpoints.flat_map(|endpoint| endpoint.addresses.iter().copied())
     }
+}
+
+fn addresses_of(endpoints: &Endpoints) -> impl Iterator<Item = IpAddr> {
+    endpoints.values().flat_map(|announcement| announcement.endpoint.addresses.iter().copied())
 }
 
 /// Returns how many addresses of a host subnet the containers and the gateway can have: all but the first and the last.
