@@ -287,6 +287,20 @@ fn is_intercepted(tag: &str) -> bool {
     sandbox.is_some_and(|sandbox| sandbox.runtime_resolver == RuntimeResolver::Second)
 }
 
+/// Removes the names of the attachment `tag`, whose container has ended without DEL. `ended` is the attachment's sandbox
+/// file. Does nothing if the container has been connected again.
+pub fn remove_ended_container(tag: &str, ended: &SandboxFile) -> Result<(), KernelError> {
+    let directory = Directory::lock()?;
+    if let Some(current) = directory.read_sandbox(tag)?
+        && (current != *ended || current.is_at(&current.path)?)
+    {
+        return Ok(());
+    }
+    let Some((_, endpoint_hash)) = tag.split_once('-') else { return Ok(()) };
+    let remove = |file: &mut NetworkFile| file.remove_by_hash(endpoint_hash, &[]);
+    remove_locked(&directory, &ended.network, remove, |_| Ok(vec![tag.to_owned()]))
+}
+
 /// Removes attachments from the network `name`, and notifies the resolver, which exits if no container is left.
 ///
 /// - `remove` deletes the attachments' lines from the network's file of DNS names.
@@ -301,7 +315,16 @@ fn remove_entries(
     if !directory::exists(&Directory::unlocked().networks())? {
         return Ok(());
     }
-    let directory = Directory::lock()?;
+    remove_locked(&Directory::lock()?, name, remove, find_sandboxes)
+}
+
+/// Does the work of [`remove_entries`] in the locked `directory`.
+fn remove_locked(
+    directory: &Directory,
+    name: &str,
+    remove: impl FnOnce(&mut NetworkFile),
+    find_sandboxes: impl FnOnce(&Directory) -> Result<Vec<String>, KernelError>,
+) -> Result<(), KernelError> {
     directory.remove_temporary()?;
     let mut network = directory.read(name)?;
     if let Some(network) = &mut network {
@@ -322,7 +345,7 @@ fn remove_entries(
     }
 
     let mut requests = Vec::new();
-    for tag in find_sandboxes(&directory)? {
+    for tag in find_sandboxes(directory)? {
         directory.remove_sandbox(&tag)?;
         requests.push(format!("update {tag}"));
     }
@@ -330,18 +353,18 @@ fn remove_entries(
     let was_last_container = is_unused && directory.list_networks()?.is_empty();
     if was_last_container {
         // COMPAT(0.1.0-beta): that release's aardvark-dns may still run.
-        upgrade::stop_aardvark(&directory)?;
+        upgrade::stop_aardvark(directory)?;
         directory::remove(&directory.log())?;
         directory::remove(&directory.podman_directories_path())?;
     } else {
         // COMPAT(0.1.0-beta): if that release's aardvark-dns still runs, it must read the changed files.
-        upgrade::reload_aardvark(&directory)?;
+        upgrade::reload_aardvark(directory)?;
     }
     // Even if nothing was removed, make the resolver look for changed files: an earlier DEL may have been killed after
     // it changed the files, but before it notified the resolver.
-    let mut is_running = requests.is_empty() && resolver::catch_up(&directory)?;
+    let mut is_running = requests.is_empty() && resolver::catch_up(directory)?;
     for request in &requests {
-        is_running |= request::ask(&directory, request)?.is_some();
+        is_running |= request::ask(directory, request)?.is_some();
     }
     // nftables rules redirect DNS queries from port 53 of the gateway addresses to the resolver's port. A running
     // resolver deletes these rules itself. A killed resolver cannot, so delete the rules here when the last container

@@ -131,7 +131,11 @@ impl NetworkFile {
     /// Lines that were imported from podman's own `dnsname` plugin do not say which attachment they belong to. Such a
     /// line is removed if it has one of the container's `addresses`.
     pub(crate) fn remove(&mut self, attachment: &AttachmentId, addresses: &[IpAddr]) {
-        let hash = attachment.tag().endpoint;
+        self.remove_by_hash(&attachment.tag().endpoint, addresses);
+    }
+
+    /// Like [`Self::remove`], for the attachment with this endpoint hash.
+    pub(crate) fn remove_by_hash(&mut self, hash: &str, addresses: &[IpAddr]) {
         let has_address = |line: &str| {
             let address_fields = line.split(' ').skip(1).take(2);
             address_fields.filter_map(|ip| ip.parse().ok()).any(|ip| addresses.contains(&ip))

@@ -40,6 +40,8 @@ const MAX_REQUEST: u64 = 1024;
 const MOUNTS_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after accept(2) has failed on the control socket.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// How often to look for ended containers that no change of the resolver's mount table announces.
+const ENDED_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check whether any process still runs in a container's network namespace.
 ///
 /// The resolver normally notices a deleted namespace when its mount disappears. This check covers the namespaces whose
@@ -73,7 +75,8 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
         ));
     }
     spawn_local(close_unmounted(Rc::clone(&sandboxes)));
-    spawn_local(close_abandoned(Rc::clone(&sandboxes)));
+    spawn_local(repeat(ENDED_INTERVAL, Rc::clone(&sandboxes), Sandboxes::close_ended));
+    spawn_local(repeat(PROCESSES_INTERVAL, Rc::clone(&sandboxes), Sandboxes::close_abandoned));
     let (notify, mut upgrades) = mpsc::unbounded_channel();
     watch_binary(move |binary| drop(notify.send(binary)));
 
@@ -222,11 +225,10 @@ async fn watch_mounts(on_change: impl Fn()) -> io::Result<()> {
     poller.join().unwrap_or_else(|_| Err(io::Error::other("the thread has panicked")))
 }
 
-/// Periodically closes the DNS sockets in deleted network namespaces. This covers the namespaces that `close_unmounted`
-/// misses.
-async fn close_abandoned(sandboxes: Rc<RefCell<Sandboxes>>) {
+/// Calls `close` periodically, for the deleted network namespaces that `close_unmounted` misses.
+async fn repeat(interval: Duration, sandboxes: Rc<RefCell<Sandboxes>>, close: fn(&mut Sandboxes)) {
     loop {
-        sleep(PROCESSES_INTERVAL).await;
-        sandboxes.borrow_mut().close_abandoned();
+        sleep(interval).await;
+        close(&mut sandboxes.borrow_mut());
     }
 }

@@ -36,6 +36,7 @@ use crate::networks::{FileVersion, Networks};
 use crate::podman::ContainerResolvConf;
 use crate::services::{SandboxServices, ServiceAttachment, Services};
 use crate::upstream::Upstream;
+use crate::worker::Worker;
 use netns_path::find_netns_path;
 use served::ServedSandbox;
 
@@ -63,6 +64,9 @@ pub(crate) struct Sandboxes {
     outdated: BTreeSet<String>,
     /// The errors that are in the log already, so that a retry does not repeat them there.
     logged: BTreeSet<String>,
+    /// The tags of the attachments whose container has ended without DEL, and whose names `name_remover` removes.
+    ended: BTreeSet<String>,
+    name_remover: Worker,
     /// Gets the inode of a podman container's network namespace when its addresses change.
     address_changes: UnboundedSender<u64>,
 }
@@ -119,6 +123,8 @@ impl Sandboxes {
             needs_retry: false,
             outdated: BTreeSet::new(),
             logged: BTreeSet::new(),
+            ended: BTreeSet::new(),
+            name_remover: Worker::new("cnm-names"),
             address_changes,
         }
     }

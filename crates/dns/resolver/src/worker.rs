@@ -30,6 +30,13 @@ impl Worker {
 
     /// Like [`Self::run`], but does not wait. If there is no thread, and none can be started, does the work at once.
     pub(crate) fn start(&self, work: impl FnOnce() + Send + 'static) {
+        if let Err(work) = self.try_start(work) {
+            work();
+        }
+    }
+
+    /// Like [`Self::start`], but returns the work if there is no thread for it.
+    pub(crate) fn try_start(&self, work: impl FnOnce() + Send + 'static) -> Result<(), Work> {
         let mut slot = self.sender.borrow_mut();
         let sender = slot.get_or_insert_with(|| {
             let (sender, receiver) = mpsc::channel::<Work>();
@@ -39,9 +46,9 @@ impl Worker {
                 .spawn(move || receiver.into_iter().for_each(|work| work()));
             sender
         });
-        if let Err(SendError(work)) = sender.send(Box::new(work)) {
+        sender.send(Box::new(work)).map_err(|SendError(work)| {
             *slot = None;
-            work();
-        }
+            work
+        })
     }
 }

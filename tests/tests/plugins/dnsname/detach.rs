@@ -1,6 +1,6 @@
 //! DEL and GC.
 
-use cnm_tests::Host;
+use cnm_tests::{Host, eventually};
 
 use super::server::assert_no_server;
 use super::{DIRECTORY, Network, RESOLVER};
@@ -17,6 +17,22 @@ fn del_works_after_the_netns_was_deleted_and_can_be_repeated() {
     two.sandbox.assert_resolves(RESOLVER, "one.dns.podman", &[]);
     two.sandbox.assert_resolves(RESOLVER, "two", &two.addresses());
     web.detach(&host, &two);
+}
+
+#[test]
+fn the_names_of_a_deleted_netns_are_removed_without_del() {
+    let (host, web) = (Host::new(), Network::new("web", 1));
+    let (one, two) = (web.attach(&host, "one", &[]), web.attach(&host, "two", &[]));
+    one.sandbox.delete();
+    eventually("the name stays", || {
+        let names = host.read_file(&format!("{DIRECTORY}/web")).unwrap_or_default();
+        if names.contains("one.dns.podman") { Err(names) } else { Ok(()) }
+    });
+    two.sandbox.assert_resolves(RESOLVER, "one.dns.podman", &[]);
+    two.sandbox.assert_resolves(RESOLVER, "two", &two.addresses());
+
+    two.sandbox.delete();
+    assert_no_server(&host);
 }
 
 #[test]

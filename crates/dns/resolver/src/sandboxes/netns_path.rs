@@ -1,9 +1,13 @@
 //! Finds a path through which the resolver can enter a container's network namespace.
 
+use std::collections::HashSet;
+use std::fs;
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
+use model::errno::is_temporary;
 use resolver_client::SandboxFile;
 use system::file::file_names;
 
@@ -33,9 +37,31 @@ pub(super) fn find_netns_path(file: &SandboxFile, plugin_pid: Option<i32>) -> Re
     Ok((!file.has_other_cookie(linux::netns_cookie(socket.as_fd()))).then_some(path))
 }
 
+/// Whether the network namespace that `file` describes may be mounted in the mount namespace of any process. True after
+/// an error.
+pub(super) fn may_be_mounted(file: &SandboxFile) -> bool {
+    let Ok(processes) = list_processes() else { return true };
+    let source = format!(" net:[{}] ", file.inode);
+    let mut mount_namespaces = HashSet::new();
+    let mut has_mount = |process: &String| {
+        let inode = fs::metadata(format!("/proc/{process}/ns/mnt"))?.ino();
+        if mount_namespaces.contains(&inode) {
+            return Ok(false);
+        }
+        let mounts = fs::read(format!("/proc/{process}/mountinfo"))?;
+        mount_namespaces.insert(inode);
+        Ok(String::from_utf8_lossy(&mounts).contains(&source))
+    };
+    // A lasting error means that the process has exited, or belongs to another user.
+    processes.iter().any(|process| has_mount(process).unwrap_or_else(|error| is_temporary(&error)))
+}
+
+fn list_processes() -> Result<Vec<String>, String> {
+    file_names(Path::new("/proc")).map_err(|error| format!("cannot list /proc: {error}"))
+}
+
 fn find_among_processes(file: &SandboxFile) -> Result<Option<String>, String> {
-    let processes = file_names(Path::new("/proc")).map_err(|error| format!("cannot list /proc: {error}"))?;
-    find_among(file, processes.iter().map(|process| format!("/proc/{process}/ns/net")))
+    find_among(file, list_processes()?.iter().map(|process| format!("/proc/{process}/ns/net")))
 }
 
 /// Returns the first of `paths` that has the inode in `file`. Fails if there is none, but some path cannot be examined.

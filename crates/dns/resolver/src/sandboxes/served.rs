@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::rc::Rc;
 
 use dns_tables::DnsMethod;
@@ -15,12 +16,35 @@ use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
 use crate::services::{SandboxServices, ServiceAttachment};
 
+/// What the resolver has found at the path of a network namespace when it opened its sockets there.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum PathView {
+    /// The network namespace.
+    Namespace,
+    /// Only the file on which the runtime has mounted the network namespace. The mount is in another mount namespace,
+    /// as in a systemd unit with `PrivateTmp=yes`.
+    MountPoint {
+        /// `/proc/PID/ns/net` of the process that was last found in the network namespace.
+        process_path: Option<String>,
+    },
+    /// Nothing, or the path could not be examined.
+    Nothing,
+}
+
+impl PathView {
+    fn of(file: &SandboxFile) -> Self {
+        match file.is_at(&file.path) {
+            Ok(true) => Self::Namespace,
+            Ok(false) if Path::new(&file.path).exists() => Self::MountPoint { process_path: None },
+            _ => Self::Nothing,
+        }
+    }
+}
+
 /// A sandbox in which queries are answered.
 pub(super) struct ServedSandbox {
     pub(super) file: SandboxFile,
-    /// Whether the network namespace's path exists in the resolver's mount namespace. It can be missing with rootless
-    /// podman, which runs each plugin call in a separate mount namespace.
-    pub(super) is_visible: bool,
+    pub(super) path_view: PathView,
     /// How many consecutive calls of `Sandboxes::close_abandoned` have found no process in the sandbox.
     pub(super) scans_without_process: u32,
     /// The handler that all sockets of the sandbox share.
@@ -54,8 +78,7 @@ impl ServedSandbox {
         let installed = redirection.install(path, None, inherited)?;
         let mut sandbox = Self {
             file: file.clone(),
-            // After an error, the search for the sandbox's processes decides when to close the sockets.
-            is_visible: file.is_at(&file.path) == Ok(true),
+            path_view: PathView::of(file),
             scans_without_process: 0,
             handler,
             services,
