@@ -21,6 +21,8 @@ use cni_protocol::json::Json;
 use cni_protocol::{AttachmentId, Error, Version};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
 use system::daemon::{NewBinary, watch_binary};
 use system::{file, log};
 
@@ -233,15 +235,17 @@ impl Daemon {
             return;
         }
 
-        let response = self.run(&line).map_or_else(|error| error.print(None), |json| json.to_string());
+        // The process id is 0 if the plugin is in a PID namespace that the daemon cannot see.
+        let plugin_pid = getsockopt(stream, PeerCredentials).ok().map(|peer| peer.pid()).filter(|pid| *pid != 0);
+        let response = self.run(&line, plugin_pid).map_or_else(|error| error.print(None), |json| json.to_string());
         // Ignore errors: the plugin may have been killed.
         let _ = (&*stream).write_all(format!("{}\n", response.replace('\n', " ")).as_bytes());
     }
 
-    fn run(&self, line: &str) -> Result<Json, Error> {
+    fn run(&self, line: &str, plugin_pid: Option<i32>) -> Result<Json, Error> {
         let with_address = |address: Ipv4Addr| Json::Object(vec![("address".into(), address.to_string().into())]);
         match DaemonRequest::parse(line)? {
-            DaemonRequest::Add(request) => return self.leases.add(&request)?.to_json(Version::V1_1_0),
+            DaemonRequest::Add(request) => return self.leases.add(&request, plugin_pid)?.to_json(Version::V1_1_0),
             DaemonRequest::Check(attachment) => return self.leases.check(&attachment).map(with_address),
             DaemonRequest::Repair(request) => return self.leases.repair(&request).map(with_address),
             DaemonRequest::Del(attachment) => self.leases.release(&attachment),

@@ -26,6 +26,8 @@ struct LeaseFile {
     ifname: String,
     netns: String,
     inode: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    private_mount: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     link: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -97,6 +99,7 @@ impl Lease {
             ifname: lease.attachment.ifname,
             netns: lease.netns,
             inode: lease.inode,
+            private_mount: lease.has_private_mount,
             link: lease.link.map(|link| link.index),
             mac: lease.link.map(|link| link.mac.to_string()),
             priority: lease.priority,
@@ -128,6 +131,7 @@ impl Lease {
             attachment: AttachmentId::new(file.network, file.container, file.ifname),
             netns: file.netns,
             inode: file.inode,
+            has_private_mount: file.private_mount,
             link: file.link.zip(mac).map(|(index, mac)| LinkIdentity { index, mac }),
             priority: file.priority,
             sent: file.sent,

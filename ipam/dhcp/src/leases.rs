@@ -58,6 +58,7 @@ struct LeaseTarget<'a> {
     request: &'a LeaseRequest,
     netns: File,
     inode: u64,
+    has_private_mount: bool,
     sent: Options,
 }
 
@@ -135,8 +136,8 @@ impl Leases {
     }
 
     /// ADD: gets an address from a server.
-    pub(crate) fn add(&self, request: &LeaseRequest) -> Result<AddResult, Error> {
-        let target = self.open_target(request)?;
+    pub(crate) fn add(&self, request: &LeaseRequest, plugin_pid: Option<i32>) -> Result<AddResult, Error> {
+        let target = self.open_target(request, plugin_pid)?;
         self.change_slot(&request.attachment, |slot| {
             let mut interface = Interface::open(&target.netns, &request.attachment.ifname, None)?;
             interface.bring_up()?;
@@ -169,16 +170,21 @@ impl Leases {
         })
     }
 
-    /// Opens the container's network namespace. Adds a default DHCP client id if the request has none.
-    fn open_target<'a>(&self, request: &'a LeaseRequest) -> Result<LeaseTarget<'a>, Error> {
+    /// Opens the container's network namespace, if necessary in the mount namespace of the process `plugin_pid`. Adds a
+    /// default DHCP client id if the request has none.
+    fn open_target<'a>(&self, request: &'a LeaseRequest, plugin_pid: Option<i32>) -> Result<LeaseTarget<'a>, Error> {
         let path = &request.netns;
-        let opened = self.settings.open_netns(path);
+        let has_private_mount = self.settings.is_plain_file(path);
+        let opened = match plugin_pid {
+            Some(process) if has_private_mount => self.settings.open_netns(&format!("/proc/{process}/root{path}")),
+            _ => self.settings.open_netns(path),
+        };
         let (netns, inode) = opened
             .map_err(|error| Error::new(Code::InvalidNetns, format!("failed to open netns {path:?}: {error}")))?;
 
         let mut sent = request.options.clone();
         sent.entry(CLIENT_ID).or_insert_with(|| client_id(&request.attachment));
-        Ok(LeaseTarget { request, netns, inode, sent })
+        Ok(LeaseTarget { request, netns, inode, has_private_mount, sent })
     }
 
     /// Gets a lease from a DHCP server. `wanted` is the interface's previous address, which the client asks for again.
@@ -198,12 +204,13 @@ impl Leases {
     }
 
     fn new_renewal(&self, target: LeaseTarget<'_>, link: LinkIdentity, state: State, ack: Ack) -> Renewal {
-        let LeaseTarget { request, netns, inode, sent } = target;
+        let LeaseTarget { request, netns, inode, has_private_mount, sent } = target;
         let Ack { binding, server, since } = ack;
         let lease = Lease {
             attachment: request.attachment.clone(),
             netns: request.netns.clone(),
             inode,
+            has_private_mount,
             link: Some(link),
             priority: request.priority,
             sent,
@@ -268,7 +275,7 @@ impl Leases {
     /// Recreates a lease that the daemon does not know, from the container's address in a REPAIR request. The lease
     /// is unconfirmed until a DHCP server acknowledges it.
     fn assume_lease(&self, request: &RepairRequest) -> Result<Renewal, Error> {
-        let target = self.open_target(&request.lease)?;
+        let target = self.open_target(&request.lease, None)?;
         let mut interface = Interface::open(&target.netns, &target.request.attachment.ifname, None)?;
         if request.wait {
             // COMPAT(0.1.0): bring the interface up, because that release brought it down when a lease ended.

@@ -9,6 +9,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
 
+use linux::named_netns::is_namespace;
+use linux::netns_paths_of_processes;
 use nix::libc::{ESRCH, O_NONBLOCK};
 
 use crate::client::Timeouts;
@@ -34,17 +36,24 @@ impl DaemonSettings {
         Ok((file, inode))
     }
 
+    /// Whether `path` exists, but is no namespace.
+    pub(crate) fn is_plain_file(&self, path: &str) -> bool {
+        let path = PathBuf::from(format!("{}{path}", self.host_prefix));
+        path.is_file() && !is_namespace(&path)
+    }
+
     /// Opens the network namespace of the container that has `lease`. Fails if the saved path has been reused for
     /// another namespace.
     pub(crate) fn open_netns_of(&self, lease: &Lease) -> io::Result<File> {
-        let (file, inode) = self.open_netns(&lease.netns)?;
+        let path = if lease.has_private_mount { find_path_of_process(lease.inode)? } else { lease.netns.clone() };
+        let (file, inode) = self.open_netns(&path)?;
         if inode == lease.inode { Ok(file) } else { Err(io::Error::other("the container has ended")) }
     }
 
     /// Whether a lease's network namespace is deleted. Returns `false` after an error that may be temporary.
     pub(crate) fn has_container_ended(&self, lease: &Lease) -> bool {
         match fs::metadata(format!("{}{}", self.host_prefix, lease.netns)) {
-            Ok(file) => file.ino() != lease.inode,
+            Ok(file) => !lease.has_private_mount && file.ino() != lease.inode,
             Err(error) => {
                 // A path like `/proc/PID/ns/net` can fail with `ESRCH` when the process exits.
                 matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
@@ -52,4 +61,11 @@ impl DaemonSettings {
             }
         }
     }
+}
+
+/// Returns `/proc/PID/ns/net` of a process in the network namespace with this `inode`.
+fn find_path_of_process(inode: u64) -> io::Result<String> {
+    let paths = netns_paths_of_processes().map_err(|error| io::Error::other(error.to_string()))?;
+    let path = paths.into_iter().find(|path| fs::metadata(path).is_ok_and(|file| file.ino() == inode));
+    path.ok_or_else(|| io::Error::other("the container has no process"))
 }
