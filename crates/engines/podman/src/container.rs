@@ -1,6 +1,8 @@
 //! The subcommands `setup` and `teardown` of cnm's network driver for podman. netavark runs them to connect a container
 //! to a network and to disconnect it.
 
+use std::time::Duration;
+
 use cni_protocol::{AddResult, Code, Error, Version};
 use cni_runtime::cache::{Object, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
@@ -23,6 +25,7 @@ use networks::readiness::is_health_followed;
 use networks::store::podman::{HAS_FORWARDER, configuration, share_directory_with_resolver, warn_if_refused};
 use resolver_client::{RESOLVER_ADDRESS, attachment_address, revive_resolver};
 use serde_json::{Value, json};
+use system::wait::wait_until;
 
 use crate::messages::{Request, status_block};
 use crate::ports::{Ipv6Loopback, NetworkPorts};
@@ -31,6 +34,9 @@ use crate::{dns_servers, stale};
 
 /// podman's option that sets a name for the host's end of a container's veth pair.
 const HOST_INTERFACE_NAME: &str = "host_interface_name";
+/// How long the kernel may need to destroy the network namespace of an ended container.
+const DESTRUCTION_TIMEOUT: Duration = Duration::from_secs(2);
+const DESTRUCTION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Connects a container, and returns its addresses for `podman inspect`.
 ///
@@ -50,9 +56,7 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         warn_if_refused(runtime, &network)?;
     }
 
-    if let Err(error) = stale::disconnect_ended(runtime, &network) {
-        runtime.warn(format!("network {name} has stale state: {error}; run `cnm prune {name}`"));
-    }
+    let ended = remove_ended_containers(runtime, name);
     let mut connector = Connector::lock_for(runtime, &saved)?;
     let sandbox = Sandbox::from_argument(netns)?;
     if sandbox.has_interface(ifname)? {
@@ -68,7 +72,7 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         connector.remove_stale(&stale)?;
     }
 
-    let connected = connector.connect(&network, &saved, |result| {
+    let finish = |result: Object| {
         if let Some(name) = host_ifname {
             add_host_altname(&saved, &parse_result(&result, network.known_version()?)?, name)?;
         }
@@ -77,7 +81,16 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
             share_directory_with_resolver()?;
         }
         response(driver, &result, &saved)
-    });
+    };
+    let mut connected = connector.connect(&network, &saved, finish);
+    // The kernel destroys a network namespace in the background, and reports no event. Until then, nobody can delete
+    // the macvlan in it, or use its MAC address.
+    if connected.is_err() && driver == Driver::Macvlan && stale::includes_mac_of(&ended, &saved) {
+        wait_until(DESTRUCTION_TIMEOUT, DESTRUCTION_INTERVAL, || {
+            connected = connector.connect(&network, &saved, finish);
+            connected.is_ok()
+        });
+    }
     if connected.is_err() {
         // Release the connector's locks, because `delete_unused_links` locks the network again.
         drop(connector);
@@ -85,6 +98,15 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         let _ = delete_unused_links(runtime, &saved);
     }
     connected
+}
+
+/// Frees what ended containers still hold, before a container joins the network `joined`. Returns their attachments.
+fn remove_ended_containers(runtime: &Runtime, joined: &str) -> Vec<SavedResult> {
+    let ended = stale::disconnect_ended(runtime);
+    for saved in ended.iter().filter(|saved| saved.id.network != joined) {
+        delete_unused_links(runtime, saved).unwrap_or_else(|error| stale::warn(runtime, &saved.id.network, &error));
+    }
+    ended
 }
 
 /// Returns an attachment's network with the live keys of its file. podman's API service may have older ones in memory.
