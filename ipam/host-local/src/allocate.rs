@@ -15,7 +15,7 @@ use ipnet::IpNet;
 use crate::address::Address;
 use crate::error::{Error, join};
 use crate::file_system::FileSystem;
-use crate::holders::{Holder, Holders, Identity};
+use crate::holders::{Holder, Holders, Identity, describe_holder};
 use crate::locked_store::LockedStore;
 use crate::range::{self, Range, RangeSet};
 use crate::store::FindLanUser;
@@ -192,7 +192,7 @@ fn reserve_requested<F: FileSystem>(
         return Err(taken(lan_user.to_owned(), false));
     }
     if !store.reserve(address, attachment)? {
-        return Err(taken(store.describe_reservation(address), store.is_reserved_for(address, &attachment.container)));
+        return Err(taken(describe_holder(store, address), store.is_reserved_for(address, &attachment.container)));
     }
     Ok((range, address))
 }

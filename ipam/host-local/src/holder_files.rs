@@ -1,10 +1,12 @@
-//! Moves and deletes the files in which the networks of the default `dataDir` list their holders.
+//! Moves, copies and deletes the files in which networks list their holders.
 
 use std::path::Path;
+use std::{fs, io};
 
 use cni_protocol::Error;
-use system::file::{self, file_names};
+use system::file::{self, Access, Durability, file_names};
 
+use crate::holders::Holders;
 use crate::store::{DATA_DIR, PERSISTENT_DIR, Paths, Store};
 
 /// Moves each network's file out of the default `dataDir`, so that the next boot does not delete it.
@@ -17,6 +19,27 @@ pub fn take_over_holders() -> Result<(), Error> {
         store.write_holders(&content)?;
     }
     Ok(())
+}
+
+/// Merges the holders of a network in `data_dir` with those in the file `copy`, and writes the result to both places.
+/// That keeps the holders of a `dataDir` that does not last.
+pub fn merge_holders(data_dir: &Path, network: &str, copy: &Path) -> Result<(), Error> {
+    let Some(store) = Paths::new(data_dir, network).map(Store::on_host) else { return Ok(()) };
+    let mut store = store.lock()?;
+    let copied = match fs::read(copy) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        read => read.map_err(|error| Error::io("read", copy, error))?,
+    };
+
+    // The lines in `data_dir` are newer, so they come last.
+    let both = format!("{}\n{}", String::from_utf8_lossy(&copied), store.read_holders()?);
+    let lines = Holders::parse(&both, &mut store).to_lines();
+    store.write_holders(&lines)?;
+    if lines.as_bytes() == copied {
+        return Ok(());
+    }
+    file::replace(copy, &copy.with_extension("new"), lines.as_bytes(), Access::Private, Durability::Volatile)
+        .map_err(|error| Error::io("write", copy, error))
 }
 
 /// Deletes the files of the networks that were removed without cnm's knowledge: the network is not among `networks`,

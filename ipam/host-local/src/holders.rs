@@ -150,14 +150,17 @@ impl Holders {
     /// A reboot or GC frees addresses without updating this file, so the file may list a free address as reserved. Such
     /// addresses are treated as the most recently released ones.
     pub(crate) fn read<F: FileSystem>(store: &mut LockedStore<'_, F>) -> Self {
-        let content = match store.read_holders() {
-            Ok(content) => content,
+        match store.read_holders() {
+            Ok(content) => Self::parse(&content, store),
             Err(error) => {
                 eprintln!("warning: the container may not get its earlier address back: {error}");
-                return Self { is_incomplete: true, ..Self::default() };
+                Self { is_incomplete: true, ..Self::default() }
             }
-        };
+        }
+    }
 
+    /// Parses the lines that list the holders of the network of `store`.
+    pub(crate) fn parse<F: FileSystem>(content: &str, store: &mut LockedStore<'_, F>) -> Self {
         // Use only the last line of each address.
         let mut addresses = HashSet::new();
         let mut newest_first: Vec<Holder> = content.lines().rev().filter_map(Holder::parse).collect();
@@ -202,15 +205,26 @@ impl Holders {
         })
     }
 
-    /// Writes the network's `.ips` file. It lists all reserved addresses and the [`MAX_RELEASED`] most recently
-    /// released ones.
+    /// Writes the network's `.ips` file.
     pub(crate) fn write<F: FileSystem>(&self, store: &mut LockedStore<'_, F>) {
         if self.is_incomplete {
             return;
         }
-        let released = &self.released[self.released.len().saturating_sub(MAX_RELEASED)..];
-        let content: String = released.iter().chain(&self.reserved).map(Holder::to_string).collect();
         // Ignore a write error: at worst, a restarted container gets a different address.
-        let _unwritten = store.write_holders(&content);
+        let _unwritten = store.write_holders(&self.to_lines());
     }
+
+    /// Returns the lines of all reserved addresses, and of the [`MAX_RELEASED`] most recently released ones.
+    pub(crate) fn to_lines(&self) -> String {
+        let released = &self.released[self.released.len().saturating_sub(MAX_RELEASED)..];
+        released.iter().chain(&self.reserved).map(Holder::to_string).collect()
+    }
+}
+
+/// Describes who has reserved an address, for an error message. A container's name is known only from the holders.
+pub(crate) fn describe_holder<F: FileSystem>(store: &LockedStore<'_, F>, address: Address) -> String {
+    let content = store.read_holders().unwrap_or_default();
+    let holder = content.lines().rev().filter_map(Holder::parse).find(|holder| holder.address == IpAddr::from(address));
+    let holder = holder.filter(|holder| !holder.is_released && !holder.identity.name.is_empty());
+    store.describe_reservation(address, holder.map(|holder| holder.identity.name))
 }

@@ -37,7 +37,7 @@ use crate::allocate::{Preferences, allocate};
 use crate::conf::{Conf, has_stable_addresses, paths};
 use crate::file_system::HostFiles;
 use crate::holder_files::delete_persistent_holders;
-use crate::holders::Holders;
+use crate::holders::{Holders, describe_holder};
 use crate::locked_store::LockedStore;
 use crate::reservation::Reservation;
 use crate::store::{DATA_DIR, Paths, Store};
@@ -184,7 +184,7 @@ fn add_with(
 }
 
 pub use error::{BROKEN_STORE, DRIFT, DUPLICATE, OCCUPIED, OUT_OF_RANGE};
-pub use holder_files::{delete_all_holders, delete_stale_holders, take_over_holders};
+pub use holder_files::{delete_all_holders, delete_stale_holders, merge_holders, take_over_holders};
 pub use holders::{Holder, Identity, RequestKind};
 
 /// The IPAM plugin `host-local`.
@@ -275,7 +275,7 @@ impl Plugin for HostLocal {
             if is_missing && !store.reserve(address, &attachment)? {
                 let msg = format!(
                     "the address {address} cannot be reserved again: {} has it",
-                    store.describe_reservation(address)
+                    describe_holder(&store, address)
                 );
                 return Err(Error::new(Code::TryAgain, msg).with_details(
                     "restart or reconnect the container that is being repaired, to give it a new address",

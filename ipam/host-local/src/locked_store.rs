@@ -168,11 +168,12 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         (self.store.find_lan_user)(address.into())
     }
 
-    /// Describes who has reserved an address, for an error message.
-    pub(crate) fn describe_reservation(&self, address: Address) -> String {
+    /// Describes who has reserved an address, for an error message. `name` is the container's name, if it is known.
+    pub(crate) fn describe_reservation(&self, address: Address, name: Option<String>) -> String {
         let content = self.store.read(address).ok().flatten().unwrap_or_default();
-        match Reservation::parse(&content) {
-            Reservation::Container { id, .. } => format!("container {id}"),
+        match (Reservation::parse(&content), name) {
+            (Reservation::Container { id, .. }, Some(name)) if name != id => format!("container {name} ({id})"),
+            (Reservation::Container { id, .. }, _) => format!("container {id}"),
             _ => format!("the file {}", self.store.paths.reservation(address).display()),
         }
     }

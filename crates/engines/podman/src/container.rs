@@ -8,7 +8,7 @@ use cni_runtime::cache::{Object, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::POD_NAME;
 use cni_runtime::live_keys::LiveValues;
-use cni_runtime::plugin_chain::{detach, parse_result};
+use cni_runtime::plugin_chain::{detach, network_of, parse_result};
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{Runtime, is_rootless_podman, lock_network};
 use cni_runtime::sandbox::{Sandbox, lock};
@@ -22,6 +22,7 @@ use networks::engines::podman_copies::has_copy;
 use networks::ingress::has_ingress;
 use networks::new_network::{Conflist, Driver};
 use networks::readiness::is_health_followed;
+use networks::store::holders;
 use networks::store::podman::{HAS_FORWARDER, configuration, share_directory_with_resolver, warn_if_refused};
 use resolver_client::{RESOLVER_ADDRESS, attachment_address, revive_resolver};
 use serde_json::{Value, json};
@@ -72,6 +73,7 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         connector.remove_stale(&stale)?;
     }
 
+    keep_rootless_addresses(runtime, &saved);
     let finish = |result: Object| {
         if let Some(name) = host_ifname {
             add_host_altname(&saved, &parse_result(&result, network.known_version()?)?, name)?;
@@ -91,7 +93,10 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
             connected.is_ok()
         });
     }
-    if connected.is_err() {
+    if connected.is_ok() {
+        // A power cut calls no `teardown`.
+        keep_rootless_addresses(runtime, &saved);
+    } else {
         // Release the connector's locks, because `delete_unused_links` locks the network again.
         drop(connector);
         // Ignore an error of this clean-up: the original error is more useful.
@@ -107,6 +112,17 @@ fn remove_ended_containers(runtime: &Runtime, joined: &str) -> Vec<SavedResult> 
         delete_unused_links(runtime, saved).unwrap_or_else(|error| stale::warn(runtime, &saved.id.network, &error));
     }
     ended
+}
+
+/// Restores and saves which container had each address of a rootless network. A failure is only a warning.
+fn keep_rootless_addresses(runtime: &Runtime, saved: &SavedResult) {
+    if !is_rootless_podman() {
+        return;
+    }
+    let merged = network_of(runtime, saved).and_then(|network| holders::merge_with_copy(&network));
+    if let Err(error) = merged.and_then(|()| holders::delete_stale_copies()) {
+        runtime.warn(format!("containers may not get their earlier addresses back: {error}"));
+    }
 }
 
 /// Returns an attachment's network with the live keys of its file. podman's API service may have older ones in memory.
@@ -227,6 +243,7 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
     };
     revive_resolver(&saved.id);
     detach(runtime, &saved)?;
+    keep_rootless_addresses(runtime, &saved);
     match runtime.cache.read_container(&saved.id.container) {
         Ok(content) => follow_disconnection(runtime, &saved, &content.saved_results),
         Err(error) => runtime.warn(error),

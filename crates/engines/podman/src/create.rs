@@ -17,6 +17,7 @@ use networks::engines::multi_engine;
 use networks::new_network::error::{Cause, NetworkError};
 use networks::new_network::{Driver, Families, INTERFACE_PREFIX, IpamDriver, NewNetwork, NewSubnet, families};
 use networks::store;
+use networks::store::holders;
 use networks::store::podman::{PodmanNetwork, find_wrong_parent};
 use serde_json::Value;
 
@@ -37,6 +38,8 @@ const OPTION_LABEL_PREFIX: &str = "cnm.";
 /// If the network is not valid, its subnet is already in use, or a plugin is missing.
 pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Result<Value, Error> {
     refuse_rootless_overlay(driver)?;
+    // The new network must not inherit the addresses of a removed network with its name.
+    holders::delete_stale_copies().unwrap_or_else(|error| runtime.warn(error));
     let mut network: PodmanNetwork = serde_json::from_value(request.clone()).map_err(|error| {
         Error::config(format!("cannot parse podman's description of the network: {error}"))
             .with_details("please report this as a bug in cnm, with the output of `podman version`")

@@ -56,6 +56,15 @@ fn a_container_with_the_same_id_or_name_gets_its_addresses_back() {
 }
 
 #[test]
+fn an_error_names_the_holder_of_a_requested_address() {
+    let network = TestNetwork::new(V4);
+    network.add("1", "proxy");
+    let request = Request { args: "IP=10.7.0.2".into(), ..network.request(Command::Add, "2", "") };
+    let error = HostLocal.add(&request).expect_err("taken");
+    assert!(error.msg.ends_with(": container proxy (1) has it"), "{error}");
+}
+
+#[test]
 fn replicas_with_one_name_keep_their_own_addresses() {
     let network = TestNetwork::new(V4);
     let earlier = ["1", "2"].map(|id| network.add(id, "api"));
