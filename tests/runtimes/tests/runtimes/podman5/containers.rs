@@ -263,3 +263,13 @@ fn a_restarted_or_replaced_container_keeps_its_addresses() {
     podman.remove_container("api");
     podman.remove_container("other");
 }
+
+/// podman gives `host.containers.internal` the gateway's address only with its own driver.
+#[test]
+fn a_container_of_an_internal_network_reaches_the_host_at_the_gateway() {
+    let (podman, _outside, _) = with_bridge("--subnet 10.89.89.0/24 --internal");
+    let options = "--network web --cap-add net_raw --add-host host.containers.internal:10.89.89.1";
+    podman.run_container("one", options);
+    podman.command("exec one /bin/busybox ping -c 1 -w 5 host.containers.internal");
+    podman.remove_container("one");
+}

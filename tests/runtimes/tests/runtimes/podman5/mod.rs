@@ -22,6 +22,7 @@ mod options;
 mod overlay;
 mod ports;
 mod released;
+mod restarts;
 mod rootless;
 mod services;
 
