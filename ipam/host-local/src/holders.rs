@@ -139,7 +139,7 @@ impl fmt::Display for Holder {
 pub(crate) struct Holders {
     /// The released addresses, ordered from the oldest release to the newest.
     pub(crate) released: Vec<Holder>,
-    reserved: Vec<Holder>,
+    pub(crate) reserved: Vec<Holder>,
     /// Whether the file could not be read. It may then have other holders, and must not be replaced.
     is_incomplete: bool,
 }

@@ -127,6 +127,16 @@ pub fn earlier_holders(network: &str) -> Result<Vec<Holder>, Error> {
     Ok(released.into_iter().rev().filter(|holder| store.is_free(holder.address.into())).collect())
 }
 
+/// Whether a container with this `name` has reserved an address in a network. `data_dir` is the value of the key
+/// `dataDir`.
+pub fn has_address(data_dir: Option<&str>, network: &str, name: &str) -> Result<bool, Error> {
+    let Some(paths) = Paths::new(Path::new(data_dir.unwrap_or(DATA_DIR)), network) else { return Ok(false) };
+    let store = Store::on_host(paths);
+    let Some(mut store) = store.lock_existing()? else { return Ok(false) };
+    let identity = Identity::new("", name);
+    Ok(Holders::read(&mut store).reserved.iter().any(|holder| holder.identity.matches(&identity)))
+}
+
 /// Makes `identity` the holder of these reserved addresses, so that it gets them back after a restart. cnm's Docker
 /// driver needs this, because it learns a container's id only after ADD.
 pub fn set_holder(network: &str, addresses: impl Iterator<Item = IpAddr>, identity: &Identity) -> Result<(), Error> {

@@ -50,16 +50,48 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     let network = with_current_keys(runtime, &saved)?;
     saved.config.clone_from(&network.bytes);
     request_stable_mac(&network, &mut saved);
-    let AttachmentId { network: name, ifname, .. } = &saved.id;
 
     warn_of_skipped_ports(runtime, request);
     if saved.capabilities.contains_key(HAS_FORWARDER) {
         warn_if_refused(runtime, &network)?;
     }
 
-    let ended = remove_ended_containers(runtime, name);
-    let mut connector = Connector::lock_for(runtime, &saved)?;
-    let sandbox = Sandbox::from_argument(netns)?;
+    let connect = || connect(runtime, driver, request, &network, &saved, host_ifname);
+    let mut ended =
+        finish_clean_up(runtime, &saved, stale::disconnect_expected(runtime, &network, &request.container_name));
+    let mut connected = connect();
+    if connected.is_ok() {
+        return connected;
+    }
+
+    // An ended container with another name may have the port or the address.
+    ended.extend(finish_clean_up(runtime, &saved, stale::disconnect_all(runtime)));
+    if ended.is_empty() {
+        return connected;
+    }
+    // The kernel destroys a network namespace in the background, and reports no event. Until then, nobody can delete
+    // the macvlan in it, or use its MAC address.
+    let needs_mac = driver == Driver::Macvlan && stale::includes_mac_of(&ended, &saved);
+    let timeout = if needs_mac { DESTRUCTION_TIMEOUT } else { Duration::ZERO };
+    wait_until(timeout, DESTRUCTION_INTERVAL, || {
+        connected = connect();
+        connected.is_ok()
+    });
+    connected
+}
+
+/// Makes one attempt to connect the container of `saved`, and returns the response to `setup`.
+fn connect(
+    runtime: &Runtime,
+    driver: Driver,
+    request: &Request,
+    network: &NetworkConfig,
+    saved: &SavedResult,
+    host_ifname: Option<&str>,
+) -> Result<Value, Error> {
+    let AttachmentId { network: name, ifname, .. } = &saved.id;
+    let mut connector = Connector::lock_for(runtime, saved)?;
+    let sandbox = Sandbox::from_argument(&saved.netns)?;
     if sandbox.has_interface(ifname)? {
         let other_result =
             connector.saved_results.iter().find(|other| other.id.ifname == *ifname && sandbox.is_at(&other.netns));
@@ -69,46 +101,43 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         ));
     }
     // The interface does not exist, so a saved result for it is stale, for example after a crash of the host.
-    if let Some(stale) = runtime.cache.read_again(&saved) {
+    if let Some(stale) = runtime.cache.read_again(saved) {
         connector.remove_stale(&stale)?;
     }
 
-    keep_rootless_addresses(runtime, &saved);
-    let finish = |result: Object| {
+    keep_rootless_addresses(runtime, saved);
+    let connected = connector.connect(network, saved, |result| {
         if let Some(name) = host_ifname {
-            add_host_altname(&saved, &parse_result(&result, network.known_version()?)?, name)?;
+            add_host_altname(saved, &parse_result(&result, network.known_version()?)?, name)?;
         }
         if network.has_plugin(PluginKind::Dnsname) {
-            dns_servers::request(&saved, &connector.saved_results)?;
+            dns_servers::request(saved, &connector.saved_results)?;
             share_directory_with_resolver()?;
         }
-        response(driver, &result, &saved)
-    };
-    let mut connected = connector.connect(&network, &saved, finish);
-    // The kernel destroys a network namespace in the background, and reports no event. Until then, nobody can delete
-    // the macvlan in it, or use its MAC address.
-    if connected.is_err() && driver == Driver::Macvlan && stale::includes_mac_of(&ended, &saved) {
-        wait_until(DESTRUCTION_TIMEOUT, DESTRUCTION_INTERVAL, || {
-            connected = connector.connect(&network, &saved, finish);
-            connected.is_ok()
-        });
-    }
+        response(driver, &result, saved)
+    });
     if connected.is_ok() {
         // A power cut calls no `teardown`.
-        keep_rootless_addresses(runtime, &saved);
+        keep_rootless_addresses(runtime, saved);
     } else {
         // Release the connector's locks, because `delete_unused_links` locks the network again.
         drop(connector);
         // Ignore an error of this clean-up: the original error is more useful.
-        let _ = delete_unused_links(runtime, &saved);
+        let _ = delete_unused_links(runtime, saved);
     }
     connected
 }
 
-/// Frees what ended containers still hold, before a container joins the network `joined`. Returns their attachments.
-fn remove_ended_containers(runtime: &Runtime, joined: &str) -> Vec<SavedResult> {
-    let ended = stale::disconnect_ended(runtime);
-    for saved in ended.iter().filter(|saved| saved.id.network != joined) {
+/// Deletes the unused links of the networks from which `ended` containers were disconnected, except in the network that
+/// `joining` is about to use. Returns the ended attachments. A failure is only a warning.
+fn finish_clean_up(
+    runtime: &Runtime,
+    joining: &SavedResult,
+    ended: Result<Vec<SavedResult>, Error>,
+) -> Vec<SavedResult> {
+    let joined = &joining.id.network;
+    let ended = ended.inspect_err(|error| stale::warn(runtime, joined, error)).unwrap_or_default();
+    for saved in ended.iter().filter(|saved| saved.id.network != *joined) {
         delete_unused_links(runtime, saved).unwrap_or_else(|error| stale::warn(runtime, &saved.id.network, &error));
     }
     ended

@@ -9,24 +9,47 @@ use std::path::Path;
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
+use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_chain::{detach, network_of};
 use cni_runtime::runtime::{Runtime, lock_network};
 use engine_client::owner::possible_podman_id;
-use model::LockMode;
+use linux::Linux;
+use model::{Kernel, LinkName, LockMode, Netns};
+use networks::ingress::has_ingress;
+use networks::store::holders;
 
-/// Disconnects podman's ended containers from all networks of cnm's drivers, because a container's port may be
-/// published in any of its networks. Returns the disconnected attachments. A failure is only a warning.
-pub(crate) fn disconnect_ended(runtime: &Runtime) -> Vec<SavedResult> {
-    let ended = match runtime.cache.read() {
-        Ok(content) => select_ended(runtime, content.saved_results),
-        Err(error) => {
-            runtime.warn(format!("cannot look for containers that have ended: {error}"));
-            return Vec::new();
-        }
-    };
+/// Before the container `name` joins `network`, disconnects the ended containers for which there is a cheap sign.
+/// Reading all saved results would slow down each start. Returns the disconnected attachments.
+pub(crate) fn disconnect_expected(
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    name: &str,
+) -> Result<Vec<SavedResult>, Error> {
+    // podman's names are unique, so such an address belongs to a predecessor.
+    if holders::has_address(network, name)? {
+        return disconnect_all(runtime);
+    }
+    // The bridge is missing for the first container since the boot. With `ingress`, it exists without containers.
+    if let Some(bridge) = network.bridge_name()
+        && !has_ingress(network)
+        && Linux::open(None)?.link(Netns::Host, &LinkName::Name(bridge))?.is_some()
+    {
+        return Ok(Vec::new());
+    }
+    Ok(disconnect_ended(runtime, runtime.cache.read_network(&network.name)?.saved_results))
+}
 
+/// Disconnects the ended containers from all networks of cnm's drivers, because a port may be published in any of them.
+/// Returns the disconnected attachments.
+pub(crate) fn disconnect_all(runtime: &Runtime) -> Result<Vec<SavedResult>, Error> {
+    Ok(disconnect_ended(runtime, runtime.cache.read()?.saved_results))
+}
+
+/// Disconnects the ended containers among `saved_results`. A failure in one network is only a warning.
+fn disconnect_ended(runtime: &Runtime, saved_results: Vec<SavedResult>) -> Vec<SavedResult> {
+    let ended = select_ended(runtime, saved_results);
     let mut disconnected = Vec::new();
     for name in BTreeSet::from_iter(ended.iter().map(|saved| &saved.id.network)) {
         match disconnect_ended_from(runtime, name) {

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use engine_client::podman::internals::rootless_directory;
 pub use host_local::take_over_holders as take_over;
@@ -32,6 +33,12 @@ pub(crate) fn delete_stale(runtime: &Runtime) -> Result<(), Error> {
     }
     let names: Vec<&str> = stored.networks.iter().map(|network| network.name.as_str()).collect();
     host_local::delete_stale_holders(&names)
+}
+
+/// Whether a container with this name has reserved an address of `host-local` in a network.
+pub fn has_address(network: &NetworkConfig, container_name: &str) -> Result<bool, Error> {
+    let Some(ipam) = network.ipam().filter(|ipam| ipam.kind() == Some(PluginKind::HostLocal)) else { return Ok(false) };
+    host_local::has_address(ipam.data_dir(), &network.name, container_name)
 }
 
 /// Merges the holders of a rootless network with their copy, which restores the former and updates the latter. Does

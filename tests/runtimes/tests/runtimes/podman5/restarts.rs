@@ -64,14 +64,16 @@ fn a_start_gets_the_port_addresses_and_names_of_its_dead_predecessor() {
 }
 
 #[test]
-fn a_start_gets_a_port_that_a_dead_container_has_in_another_network() {
+fn a_start_gets_the_address_and_port_of_a_dead_container_with_another_name() {
     let (podman, _outside, before) = with_bridge("--subnet 10.89.82.0/24");
     podman.command("network create -d cnm-bridge --subnet 10.89.83.0/24 old");
-    start_unit(&podman, "app", "--network old -p 8080:80");
+    podman.run_container("other", "--network web");
+    start_unit(&podman, "app", "--network old --network web:ip=10.89.82.9 -p 8080:80");
     stop_unit(&podman, "app");
 
-    podman.run_container("new", "--network web -p 8080:80");
+    podman.run_container("new", "--network web:ip=10.89.82.9 -p 8080:80");
     podman.remove_container("new");
+    podman.remove_container("other");
 
     let kept = ["file /var/lib/cni"];
     let before = before.without(&kept);
