@@ -60,8 +60,8 @@ pub(crate) struct Lease {
     /// The inode of the network namespace. A path like `/proc/PID/ns/net` can later refer to another namespace, which
     /// the daemon detects by comparing the inodes.
     pub(crate) inode: u64,
-    /// Whether the daemon sees only the namespace's mount point at `netns`. The mount is then in the runtime's own mount
-    /// namespace, as in a systemd unit with `PrivateTmp=yes`.
+    /// Whether the daemon sees only the namespace's mount point at `netns`. The mount is then in the runtime's own
+    /// mount namespace, as in a systemd unit with `PrivateTmp=yes`.
     pub(crate) has_private_mount: bool,
     /// The index and MAC address of the container's interface.
     ///

@@ -287,8 +287,8 @@ fn is_intercepted(tag: &str) -> bool {
     sandbox.is_some_and(|sandbox| sandbox.runtime_resolver == RuntimeResolver::Second)
 }
 
-/// Removes the names of the attachment `tag`, whose container has ended without DEL. `ended` is the attachment's sandbox
-/// file. Does nothing if the container has been connected again.
+/// Removes the names of the attachment `tag`, whose container has ended without DEL. `ended` is the attachment's
+/// sandbox file. Does nothing if the container has been connected again.
 pub fn remove_ended_container(tag: &str, ended: &SandboxFile) -> Result<(), KernelError> {
     let directory = Directory::lock()?;
     if let Some(current) = directory.read_sandbox(tag)?

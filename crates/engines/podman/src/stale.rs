@@ -1,6 +1,6 @@
 //! Disconnects the containers that have ended without `teardown`.
 //!
-//! That happens at a power cut, and at each stop of a systemd unit with a mount namespace of its own (`PrivateTmp=yes`),
+//! That happens at a power cut, and at each stop of a systemd unit with its own mount namespace (`PrivateTmp=yes`),
 //! where netavark cannot open the container's network namespace. Containers with `--rm`, such as quadlets, never return
 //! under their id. So they would keep their ports, their addresses and the network's bridge for good.
 
