@@ -225,6 +225,7 @@ impl Holders {
 pub(crate) fn describe_holder<F: FileSystem>(store: &LockedStore<'_, F>, address: Address) -> String {
     let content = store.read_holders().unwrap_or_default();
     let holder = content.lines().rev().filter_map(Holder::parse).find(|holder| holder.address == IpAddr::from(address));
-    let holder = holder.filter(|holder| !holder.is_released && !holder.identity.name.is_empty());
-    store.describe_reservation(address, holder.map(|holder| holder.identity.name))
+    // Compare the ids, because another program can reserve an address without changing its holder.
+    let identity = holder.map(|holder| holder.identity).filter(|identity| store.is_reserved_for(address, &identity.id));
+    store.describe_reservation(address, identity.map(|identity| identity.name).filter(|name| !name.is_empty()))
 }
