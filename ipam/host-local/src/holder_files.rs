@@ -55,9 +55,18 @@ pub fn delete_stale_holders(networks: &[&str]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Deletes the files of all networks, for `cnm uninstall`.
+/// Deletes the files of all networks, for `cnm uninstall`. Only cnm's networks have them, so their directories are
+/// deleted, too, unless they have a reservation.
 pub fn delete_all_holders() -> Result<(), Error> {
-    list_networks(PERSISTENT_DIR)?.iter().try_for_each(delete_persistent_holders)
+    for paths in list_networks(PERSISTENT_DIR)? {
+        let directory = &paths.directory;
+        let names = file_names(directory).map_err(|error| Error::io("list", directory, error))?;
+        if !names.is_empty() && names.iter().all(|name| name == "lock" || name.starts_with("last_reserved_ip.")) {
+            fs::remove_dir_all(directory).map_err(|error| Error::io("delete", directory, error))?;
+        }
+        delete_persistent_holders(&paths)?;
+    }
+    Ok(())
 }
 
 /// Deletes a network's file outside of `dataDir`, and the temporary file that a killed process may have left.

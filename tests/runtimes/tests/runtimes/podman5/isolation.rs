@@ -1,4 +1,4 @@
-//! The isolation between networks of cnm's drivers and those of podman's own driver `bridge`.
+//! The isolation between the networks of cnm's drivers and podman's own `bridge` networks.
 
 use std::{fs, thread};
 
@@ -28,8 +28,9 @@ impl Site {
         let lan = Lan::new(&podman);
         if let Engine::Root(_) = podman {
             let path = podman.path("containers.conf");
-            let settings = fs::read_to_string(&path).unwrap();
-            fs::write(path, format!("{settings}[network]\nfirewall_driver = \"{firewall}\"\n")).unwrap();
+            let settings = fs::read_to_string(&path).expect("read containers.conf");
+            fs::write(path, format!("{settings}[network]\nfirewall_driver = \"{firewall}\"\n"))
+                .expect("write containers.conf");
         }
         Self { _lan: lan, podman }
     }
@@ -70,7 +71,7 @@ impl Site {
         // Each dropped connection takes a timeout.
         let mistakes = thread::scope(|scope| {
             let threads = Vec::from_iter(pairs.map(|(client, server)| scope.spawn(|| find_mistakes(client, server))));
-            Vec::from_iter(threads.into_iter().flat_map(|thread| thread.join().unwrap()))
+            Vec::from_iter(threads.into_iter().flat_map(|thread| thread.join().expect("a probe")))
         });
         assert_eq!(mistakes, [""; 0]);
     }
@@ -237,6 +238,7 @@ fn the_upgrade_from_0_8_0_isolates_and_names_the_networks() {
     site.podman.command("network rm cnm-bridge-none cnm-bridge-false");
     site.run("/root/new/cnm uninstall --force");
     assert_eq!(list_own_rules(), before);
+    assert_eq!(site.podman.list_directory("/var/lib/cni/networks"), [""; 0]);
     let rules = site.run("nft list table inet netavark");
     assert!(!rules.to_lowercase().contains("cnm"), "{rules}");
 }
