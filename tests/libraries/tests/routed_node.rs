@@ -493,11 +493,12 @@ fn a_rule_that_takes_the_packets_for_pods_is_named_with_a_remedy_for_all_pods() 
 #[test]
 fn a_deleted_directory_of_the_node_ends_the_container() {
     let host = Host::new();
-    host.run("mkdir -p /run/net.d /etc/cni/net.d");
-    host.run("mount --bind /run/net.d /etc/cni/net.d");
+    host.run("mkdir -p /run/lower/net.d /run/upper /run/work /run/node /etc/cni/net.d");
+    host.run("mount -t overlay overlay -o lowerdir=/run/lower,upperdir=/run/upper,workdir=/run/work /run/node");
+    host.run("mount --bind /run/node/net.d /etc/cni/net.d");
     host.enter(network_file::check_directories).unwrap();
 
-    host.run("rmdir /run/net.d");
+    host.run("rmdir /run/node/net.d");
 
     let error = host.enter(network_file::check_directories).unwrap_err();
     assert!(error.to_string().starts_with("/etc/cni/net.d was deleted on the node"), "{error}");

@@ -9,7 +9,7 @@
 //!
 //! So after a reset, no pod gets an address until cnm's DaemonSet has written a new configuration and a new stamp.
 
-use std::os::unix::fs::MetadataExt;
+use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
@@ -73,8 +73,11 @@ pub fn remove() -> anyhow::Result<()> {
 /// Fails if one of the node's directories was deleted, as `kubeadm reset` does with the stamp's. This container's bind
 /// mount then leads to the deleted directory, and only a restart renews the mount.
 pub fn check_directories() -> anyhow::Result<()> {
+    // The link count would not do: on an overlay file system, a deleted directory may keep it.
+    let mounts = fs::read("/proc/thread-self/mountinfo").unwrap_or_default();
+    let mounts = String::from_utf8_lossy(&mounts);
     for path in [STAMP_DIRECTORY, "/etc/cni/net.d", "/var/lib/cni", "/run/cnm"] {
-        let is_deleted = Path::new(path).metadata().is_ok_and(|directory| directory.nlink() == 0);
+        let is_deleted = mounts.contains(&format!("//deleted {path} "));
         anyhow::ensure!(
             !is_deleted,
             "{path} was deleted on the node, so this container must restart; kubelet does that by itself"

@@ -1,7 +1,7 @@
 //! Keeps new pods from getting the addresses of pods that another network, such as flannel, has connected.
 //!
-//! Such a network uses the same `podCIDR`, but has its own reservations. So the daemon reserves these addresses in cnm's
-//! network, too, for as long as their pods run. It finds the pods in the runtime's CNI cache.
+//! Such a network uses the same `podCIDR`, but has its own reservations. So the daemon reserves these addresses in
+//! cnm's network, too, for as long as their pods run. It finds the pods in the runtime's CNI cache.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +27,8 @@ impl EarlierPods {
         Self { saved_results: Tracker::new(&Runtime::from_environment().cache) }
     }
 
-    /// Reserves the addresses of these pods, and releases those of pods that have ended. Returns a problem that names
-    /// the pods.
+    /// Reserves the addresses of these pods, and releases the addresses of pods that have ended. Returns a problem
+    /// that names the pods.
     pub(super) fn reserve_addresses(&mut self, pod_cidrs: &[IpNet]) -> anyhow::Result<Option<Problem>> {
         if let Some(error) = self.saved_results.refresh().error {
             return Err(error).context("cannot list the addresses of running pods");
@@ -58,7 +58,7 @@ impl EarlierPods {
         if pods.is_empty() {
             return Ok(None);
         }
-        let names = short_list(&BTreeSet::from_iter(pods.values().map(String::as_str)), MAX_NAMES);
+        let names = short_list(BTreeSet::from_iter(pods.values().map(String::as_str)), MAX_NAMES);
         let msg = format!("these pods still have another pod network: {names}");
         Ok(Some(Problem::warning(msg, "drain this node, or delete these pods; their replacements get cnm's network")))
     }

@@ -83,12 +83,14 @@ pub(super) struct RuntimePlugins {
     finding: Finding,
     /// When the runtime has read the settings that the finding is about.
     runtime_start: Option<SystemTime>,
+    /// When a mismatch has last followed a match, for example because a directory was replaced.
+    broken_at: Option<SystemTime>,
     due: Instant,
 }
 
 impl RuntimePlugins {
     pub(super) fn new() -> Self {
-        Self { finding: Finding::OtherRuntime, runtime_start: None, due: Instant::now() }
+        Self { finding: Finding::OtherRuntime, runtime_start: None, broken_at: None, due: Instant::now() }
     }
 
     /// Repeats the check if it is due. `runtime` is the runtime's name in the Node object.
@@ -104,14 +106,17 @@ impl RuntimePlugins {
 
         let (finding, runtime_start) =
             examine(kind).unwrap_or_else(|error| (Finding::Unknown(kind, format!("{error:#}")), None));
-        let is_known = self.has_mismatch() || matches!(self.finding, Finding::Match);
+        let has_matched = matches!(self.finding, Finding::Match);
         // containerd rereads its files only at a restart, so the previous finding still holds until then.
-        if !(is_known
+        let still_holds = (has_matched || self.has_mismatch())
             && matches!(finding, Finding::UnreadSettings(_))
-            && is_same_start(runtime_start, self.runtime_start))
-        {
+            && is_same_start(runtime_start, self.runtime_start);
+        if !still_holds {
             self.finding = finding;
             self.runtime_start = runtime_start;
+        }
+        if has_matched && self.has_mismatch() {
+            self.broken_at = Some(SystemTime::now());
         }
         let has_fault = self.has_mismatch() || matches!(self.finding, Finding::Deleted(_));
         self.due = Instant::now() + if has_fault { FAULT_INTERVAL } else { INTERVAL };
@@ -141,7 +146,8 @@ impl RuntimePlugins {
     /// Returns the problem that the last check has found. `names` are in the node's CNI configuration.
     pub(super) fn problem(&self, names: PluginNames, evidence: Evidence) -> Option<Problem> {
         // A pod that the running runtime has connected with cnm outweighs any inference from its settings.
-        if self.has_mismatch() && self.runtime_start.is_some_and(|start| evidence > Evidence::OwnPod(start)) {
+        let since = self.runtime_start.max(self.broken_at);
+        if self.has_mismatch() && since.is_some_and(|since| evidence > Evidence::OwnPod(since)) {
             return None;
         }
         match &self.finding {
@@ -165,7 +171,8 @@ impl RuntimePlugins {
                          file, so no pod gets cnm's network"
                     ),
                     format!(
-                        "set the chart's value directories.networks, or the manifest's volume `networks`, to {directory}"
+                        "set the chart's value directories.networks, or the manifest's volume `networks`, to \
+                         {directory}; if it has that value, the directory was replaced, so delete cnm's pod"
                     ),
                 ))
             }
