@@ -26,7 +26,7 @@ fn a_repair_during_a_runtimes_del_is_not_logged() {
     };
     let _leaving = connect("leaving", "10.80.0.0/24");
     let watcher = Watcher::start(&host, "/run/conf");
-    let pid = Pid::from_raw(watcher.process.pid().try_into().unwrap());
+    let pid = Pid::from_raw(watcher.process.pid());
 
     // A runtime calls the DEL of `bandwidth` first, and deletes its saved result last.
     delete_newest_ifb();

@@ -75,7 +75,7 @@ pub(super) fn explain(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>
         DROPPING_OPTIONS.iter().find(|(chain, ..)| rule.table_name() == "cnm" && rule.chain.starts_with(chain));
     let mut cause = if let Some(cause) = super::policy::explain_network_policy_drop(hop)? {
         cause
-    } else if let Some(cause) = super::routing::explain_diverted_source(hop, rule)? {
+    } else if let Some(cause) = super::policy::explain_diverted_source(hop, rule)? {
         return Ok(cause);
     } else if let Some((_, key)) = find_allow_list(rule, &callers) {
         Cause::new(CauseKind::Option, format!("the network's option {key}"))

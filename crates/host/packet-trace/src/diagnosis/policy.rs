@@ -4,11 +4,13 @@
 //! which policies isolate the pod, and which policy rule, if any, has allowed the packet.
 
 use cni_protocol::Error;
+use linux::routing_table::{ChosenRoute, Packet};
 use model::pod_policy::Direction;
 use pod_tables::policy_table::{self, Decision};
 
 use crate::path::Hop;
 use crate::report::{Cause, CauseKind};
+use crate::tracer::{HookPoint, MatchedRule};
 
 /// Returns the NetworkPolicy decisions for the traced packet at `hop`: one for each matched rule in a pod's policy
 /// chain.
@@ -39,6 +41,20 @@ pub(super) fn explain_network_policy_drop(hop: &Hop<'_>) -> Result<Option<Cause>
     let text = format!("a policy: {}, and no {direction} rule allows the connection", describe_isolation(&decision));
     let advice = format!("add an {direction} rule for this connection to a policy that selects the pod");
     Ok(Some(Cause::new(CauseKind::Firewall, text).with_advice(advice)))
+}
+
+/// Explains that cnm's check for forged sources has dropped a pod's packet only because a policy routing rule takes the
+/// packets for that pod.
+pub(super) fn explain_diverted_source(hop: &Hop<'_>, rule: &MatchedRule) -> Result<Option<Cause>, Error> {
+    if rule.table_name() != policy_table::NAME || hop.checkpoint.hook != HookPoint::Prerouting {
+        return Ok(None);
+    }
+    let reply = Packet::to(hop.checkpoint.headers.source.ip());
+    let mut table = hop.namespace.routing_table()?;
+    let Some(route) = table.route(reply)?.filter(ChosenRoute::is_by_rule) else { return Ok(None) };
+    let route = table.describe(reply, &route, hop.namespace.link_name(route.links[0]))?;
+    let text = format!("{route} {}, which takes the packets for the pod {}", hop.namespace.place(), reply.to);
+    Ok(Some(Cause::new(CauseKind::Routing, text).with_advice("`cnm status` prints the remedy for all pods")))
 }
 
 /// Returns a phrase that says why the pod's connections are restricted, such as "the server is isolated by

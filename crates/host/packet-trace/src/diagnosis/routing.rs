@@ -6,14 +6,14 @@
 use std::net::IpAddr;
 
 use cni_protocol::Error;
-use linux::routing_table::{ChosenRoute, Packet, RoutingDrop, Source};
+use linux::routing_table::{Packet, RoutingDrop, Source};
 
 use super::firewall::INTERNAL_ADVICE;
 use super::{find_link_down, find_link_fault};
 use crate::namespace::Namespace;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Cause, CauseKind, Fault};
-use crate::tracer::{HookPoint, Layer, MatchedRule, Position};
+use crate::tracer::{HookPoint, Layer, Position};
 
 /// Returns the inputs of a route lookup for the packet seen at `hop`: its addresses, input link and firewall mark.
 fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {
@@ -106,20 +106,6 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
     );
     Ok(fault
         .unwrap_or(Cause::new(CauseKind::Untraced, text).with_advice("examine `ip xfrm policy` and `ip rule` there")))
-}
-
-/// Explains that cnm's check for forged sources has dropped a pod's packet only because a policy routing rule takes the
-/// packets for that pod.
-pub(super) fn explain_diverted_source(hop: &Hop<'_>, rule: &MatchedRule) -> Result<Option<Cause>, Error> {
-    if rule.table_name() != pod_tables::policy_table::NAME || hop.checkpoint.hook != HookPoint::Prerouting {
-        return Ok(None);
-    }
-    let reply = Packet::to(hop.checkpoint.headers.source.ip());
-    let mut table = hop.namespace.routing_table()?;
-    let Some(route) = table.route(reply)?.filter(ChosenRoute::is_by_rule) else { return Ok(None) };
-    let route = table.describe(reply, &route, hop.namespace.link_name(route.links[0]))?;
-    let text = format!("{route} {}, which takes the packets for the pod {}", hop.namespace.place(), reply.to);
-    Ok(Some(Cause::new(CauseKind::Routing, text).with_advice("`cnm status` prints the remedy for all pods")))
 }
 
 /// Explains why `namespace` finds no route for a packet.

@@ -14,6 +14,8 @@ pub(crate) const FORWARD: &str = "FORWARD";
 /// The iptables chain in which the CNI project's `firewall` plugin accepts the containers' packets. cnm uses the same
 /// chain. `FORWARD` jumps to it.
 pub(crate) const CNI_FORWARD: &str = "CNI-FORWARD";
+/// The chain that sends the packets from cnm's bridges to netavark's isolation chains. It precedes [`CNI_FORWARD`].
+pub(crate) const ISOLATION_CHAIN: &str = "CNM-ISOLATION";
 /// The default name of the iptables chain for the administrator's rules.
 pub(crate) const DEFAULT_ADMIN_CHAIN: &str = model::keys::firewall::IPTABLES_ADMIN_CHAIN_NAME.default();
 /// An iptables chain that exists only while ufw is active, so cnm uses it to detect ufw. cnm cannot rely on ufw's jumps

@@ -16,7 +16,9 @@ use ipnet::IpNet;
 use model::{AttachmentId, Family, Forwarding, Ingress, KernelError, KernelNames, OwnerTag};
 use nf_tables::wire::{Nft, Reply, Request, Verdict};
 
-use crate::foreign::forward_accept::{ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD, ForwardAccept};
+use crate::foreign::forward_accept::{
+    ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD, ForwardAccept, ISOLATION_CHAIN,
+};
 use crate::foreign::iptables_inbound::{self, Correction, IptablesForward};
 use crate::foreign::settings::FirewallSettings;
 use crate::iptables::change::{Change, ListedRule};
@@ -24,7 +26,6 @@ use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{Program, candidate_variants};
 use crate::iptables::rule::{Rule, Target, comment, quote};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables, change_all};
-use crate::netavark::ISOLATION_CHAIN;
 use crate::upgrade::outdated_rules::{outdated_address_rule, outdated_address_rules};
 
 /// The chain that lists which attachment has which address.

@@ -1,4 +1,4 @@
-//! cnm's chains beside those of netavark's iptables driver. Each bridge has rules instead of a set's element.
+//! cnm's chains for netavark's iptables driver. Each bridge has rules instead of a set's element.
 
 use model::{Family, KernelError};
 use nf_tables::wire::Nft;

@@ -1,8 +1,8 @@
 //! Adds cnm's bridges to the chains with which netavark isolates podman's own networks.
 //!
 //! netavark sends the packets from an isolated bridge to a chain that drops them for all other isolated bridges. cnm
-//! sends the packets from its bridges to the same chain, so it need not know podman's networks. Connections in the other
-//! direction are stopped by the gateway mode.
+//! sends the packets from its bridges to the same chain, so it need not know podman's networks. Connections in the
+//! other direction are stopped by the gateway mode.
 
 mod iptables;
 mod nftables;
@@ -10,10 +10,9 @@ mod nftables;
 use model::{Family, KernelError, OwnerTag};
 
 use crate::errors::Errors;
-use crate::firewall::HostFirewall;
+use crate::firewall::host::HostFirewall;
+use crate::foreign::forward_accept::ISOLATION_CHAIN;
 
-/// The chain that sends the packets from cnm's bridges to netavark's chains.
-pub(crate) const ISOLATION_CHAIN: &str = "CNM-ISOLATION";
 /// The chain that drops the packets from `strict` networks to cnm's open bridges.
 const OPEN_CHAIN: &str = "CNM-OPEN";
 
