@@ -95,8 +95,7 @@ fn follow_to_end(sandbox: &mut ServedSandbox) -> bool {
 /// Whether a sandbox is known to have neither a process nor a mount. A starting container has only the mount, and
 /// podman 4 leaves the empty mount point of an ended container behind.
 fn has_ended(file: &SandboxFile) -> bool {
-    find_netns_path(file, None) == Ok(None)
-        && Path::new(&file.path).try_exists().is_ok_and(|has_mount_point| !has_mount_point || !may_be_mounted(file))
+    find_netns_path(file, None) == Ok(None) && !may_be_mounted(file)
 }
 
 /// Whether the sandbox stands in for a starting container of Docker before version 28, which gets its namespace later.

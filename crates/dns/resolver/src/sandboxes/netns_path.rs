@@ -41,7 +41,9 @@ pub(super) fn find_netns_path(file: &SandboxFile, plugin_pid: Option<i32>) -> Re
 /// an error.
 pub(super) fn may_be_mounted(file: &SandboxFile) -> bool {
     let Ok(processes) = list_processes() else { return true };
+    // A later namespace may have the same inode, but not the same name.
     let source = format!(" net:[{}] ", file.inode);
+    let name = Path::new(&file.path).file_name().unwrap_or_default().to_string_lossy();
     let mut mount_namespaces = HashSet::new();
     let mut has_mount = |process: &String| {
         let inode = fs::metadata(format!("/proc/{process}/ns/mnt"))?.ino();
@@ -50,7 +52,7 @@ pub(super) fn may_be_mounted(file: &SandboxFile) -> bool {
         }
         let mounts = fs::read(format!("/proc/{process}/mountinfo"))?;
         mount_namespaces.insert(inode);
-        Ok(String::from_utf8_lossy(&mounts).contains(&source))
+        Ok(String::from_utf8_lossy(&mounts).lines().any(|line| line.contains(&source) && line.contains(&*name)))
     };
     // A lasting error means that the process has exited, or belongs to another user.
     processes.iter().any(|process| has_mount(process).unwrap_or_else(|error| is_temporary(&error)))
