@@ -199,10 +199,14 @@ impl Cache {
     }
 
     /// Overwrites a saved result in the first result directory that has it, which may be Multus's or cri-dockerd's.
-    /// Does nothing if it is not saved any more.
+    /// Does nothing if it is not saved any more. The file keeps its modification time, which is the time of ADD.
     pub fn update(&self, saved: &SavedResult) -> Result<(), Error> {
-        let path = self.find_file(saved, |path| fs::metadata(path).map(|_| Some(path.to_owned())))?;
-        path.map_or(Ok(()), |path| self.write_to(&path, saved))
+        let file = self.find_file(saved, |path| Ok(Some((path.to_owned(), fs::metadata(path)?.modified()?))))?;
+        let Some((path, time)) = file else { return Ok(()) };
+        self.write_to(&path, saved)?;
+        // Ignore the error: the runtime may have deleted the file meanwhile.
+        let _ = fs::File::open(&path).and_then(|file| file.set_modified(time));
+        Ok(())
     }
 
     fn write_to(&self, path: &Path, saved: &SavedResult) -> Result<(), Error> {
