@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
-use cni_protocol::{Code, Error};
+use cni_protocol::Error;
 use system::file::is_same_file;
 use system::programs::{self, query};
 use system::running::{processes_named, start_time};
@@ -17,9 +17,6 @@ pub(super) const PROGRAM: &str = "containerd";
 const CONFIG_FILE: &str = "/etc/containerd/config.toml";
 /// The name of the plugin with the CNI settings, in files with `version` 1, 2, and 3 or more.
 const CRI_PLUGINS: [&str; 3] = ["cri", "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.runtime"];
-
-/// The code of the error for a containerd whose files have changed since its start. It reads them only once.
-pub const UNREAD_SETTINGS: Code = Code::TryAgain;
 
 /// How the plugin directory is written in the main file of a containerd.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,11 +68,11 @@ fn ask_process(process: &str) -> Result<NetworkBackend, Error> {
     };
     let dump = dump(&program, &file)?;
     let started = start_time(process).map_err(|error| Error::io("examine", process, error))?;
-    if let Some(changed) = find_changed_file(&file, &dump, started)? {
-        let msg = format!("{} has changed since its start", changed.display());
-        return Err(Error::new(UNREAD_SETTINGS, msg).with_details("restart containerd"));
+    let mut backend = read_backend(&dump, &file)?;
+    if let NetworkBackend::Cni(settings) = &mut backend {
+        settings.unread_file = find_changed_file(&file, &dump, started)?;
     }
-    read_backend(&dump, &file)
+    Ok(backend)
 }
 
 /// Returns the settings that `program` would have with `file`. Neither subcommand changes anything.
@@ -150,6 +147,7 @@ fn read_backend(dump: &Section, main_file: &Path) -> Result<NetworkBackend, Erro
         plugin_dirs,
         network_dir: cni.get("conf_dir")?.unwrap_or_else(|| NETWORK_DIR.into()),
         used_files: if cni.get("max_conf_num")?.unwrap_or(1) == 1 { UsedFiles::First } else { UsedFiles::Any },
+        unread_file: None,
         containerd_syntax: Some(syntax),
     }))
 }

@@ -48,6 +48,7 @@ fn read_settings() -> Result<CniSettings, Error> {
         network_dir: network.get("network_dir")?.unwrap_or_else(|| NETWORK_DIR.into()),
         // CRI-O skips the files whose plugins it lacks, and `cni_default_network` can name any file's network.
         used_files: UsedFiles::Any,
+        unread_file: None,
         containerd_syntax: None,
     })
 }

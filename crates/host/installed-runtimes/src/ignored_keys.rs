@@ -80,6 +80,7 @@ impl IgnoredByRuntimes {
             }
         }
         if descriptions.is_empty() {
+            self.unknown.extend(settings.check_in_force().err().map(|error| (kind, error)));
             return;
         }
 

@@ -3,7 +3,7 @@
 //! A runtime is executed only for its version or its settings. Other commands change the host: `podman info` creates
 //! podman's storage, and fixes its network backend.
 
-pub mod containerd;
+mod containerd;
 mod crio;
 pub mod ignored_keys;
 pub mod podman;
@@ -88,6 +88,8 @@ pub struct CniSettings {
     /// The directory of the network files.
     pub network_dir: PathBuf,
     used_files: UsedFiles,
+    /// A file that has changed since the daemon's start. The other fields then describe the daemon after a restart.
+    unread_file: Option<PathBuf>,
     containerd_syntax: Option<containerd::Syntax>,
 }
 
@@ -124,6 +126,12 @@ impl InstalledRuntime {
 }
 
 impl CniSettings {
+    /// Fails if the running daemon may have other settings, because it has not read its files again.
+    pub fn check_in_force(&self) -> Result<(), Error> {
+        let Some(file) = &self.unread_file else { return Ok(()) };
+        Err(Error::config(format!("{} has changed since its start", file.display())).with_details("restart containerd"))
+    }
+
     /// Returns a copy of `runtime` that finds the same plugins as the installed runtime.
     pub fn apply_to(&self, runtime: &Runtime) -> Runtime {
         let mut runtime = runtime.clone();

@@ -45,6 +45,7 @@ fn read_backend(program: &Path) -> Result<NetworkBackend, Error> {
         plugin_dirs: directories(&settings, "cni_plugin_dirs", default_dirs)?,
         network_dir: settings.string("network", "network_config_dir").as_deref().unwrap_or(NETWORK_DIR).into(),
         used_files: UsedFiles::Any,
+        unread_file: None,
         containerd_syntax: None,
     };
 

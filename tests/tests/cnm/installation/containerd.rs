@@ -66,8 +66,12 @@ mod slow {
             host.run("rm /run/own/containerd");
             assert_eq!(reported_directory(&host), "/opt/b");
 
-            host.run(&format!("rm {IMPORTED}"));
+            // A changed file does not hide the warning.
+            host.run(&format!("touch {IMPORTED}"));
+            assert_eq!(reported_directory(&host), "/opt/b");
 
+            let directory = host.plugins().directory();
+            host.write_file(IMPORTED, format!("version = 2\n{CNI_2}\nbin_dir = '{directory}'"));
             assert_eq!(reported_directory(&host), "unknown");
             assert!(host.cnm("status closed --json").contains("has changed since its start"));
         }

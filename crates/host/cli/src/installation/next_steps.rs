@@ -85,16 +85,22 @@ impl Installed<'_> {
         let name = runtime.kind.to_string();
         let mut usage = RuntimeUse { name, uses_cnm: Some(false), command: None, text: String::new() };
         match &runtime.backend {
-            Ok(NetworkBackend::Cni(settings)) => match self.find_used_directory(settings) {
-                Ok(directory) => {
-                    usage.uses_cnm = Some(true);
-                    usage.text = format!("uses cnm's plugins in {}", directory.display());
+            Ok(NetworkBackend::Cni(settings)) => {
+                match (self.find_used_directory(settings), settings.check_in_force()) {
+                    (Ok(directory), Ok(())) => {
+                        usage.uses_cnm = Some(true);
+                        usage.text = format!("uses cnm's plugins in {}", directory.display());
+                    }
+                    (Ok(directory), Err(Error { msg, details, .. })) => {
+                        usage.uses_cnm = None;
+                        usage.text = format!("may not search {} yet, because {msg}; {details}", directory.display());
+                    }
+                    (Err(reason), _) => {
+                        usage.text = format!("does not use this cnm: it {reason}. To change that");
+                        usage.command = Some(install_command(self.cnm, &settings.plugin_dirs[0]));
+                    }
                 }
-                Err(reason) => {
-                    usage.text = format!("does not use this cnm: it {reason}. To change that");
-                    usage.command = Some(install_command(self.cnm, &settings.plugin_dirs[0]));
-                }
-            },
+            }
             Ok(NetworkBackend::Netavark(directories))
                 if is_found_first(&self.driver_dir.join("cnm-bridge"), directories) =>
             {

@@ -8,7 +8,7 @@ use std::{fs, io, thread};
 
 use anyhow::{Context, anyhow, bail};
 use installed_runtimes::remedy::advise_plugin_dir;
-use installed_runtimes::{CniSettings, NetworkBackend, RuntimeKind, containerd, find_of_kind};
+use installed_runtimes::{CniSettings, NetworkBackend, RuntimeKind, find_of_kind};
 use model::plugin_kind::POD_PLUGIN_NAMES;
 use model::{Problem, Severity};
 use nix::sched::{CloneFlags, unshare};
@@ -265,25 +265,25 @@ fn examine(kind: RuntimeKind) -> anyhow::Result<(Finding, Option<SystemTime>)> {
 fn compare_on_node(kind: RuntimeKind, installed: &Installed) -> anyhow::Result<Finding> {
     // kubelet may use any of several instances, so a mismatch is known only if it applies to all of them.
     let mut mismatch = None;
-    let mut failure = None;
+    let mut unknown = None;
     for runtime in find_of_kind(kind) {
         match runtime.backend {
             Ok(NetworkBackend::Cni(settings)) => match compare_settings(kind, &settings, installed)? {
                 Finding::Match => return Ok(Finding::Match),
+                finding @ Finding::UnreadSettings(_) => unknown = Some(finding),
                 finding => mismatch = Some(finding),
             },
             Ok(_) => {}
-            Err(error) => failure = Some(error),
+            Err(error) => unknown = Some(Finding::Unknown(kind, error.to_string())),
         }
     }
-    match failure {
-        Some(error) if error.code == containerd::UNREAD_SETTINGS => Ok(Finding::UnreadSettings(error.msg)),
-        Some(error) => bail!("{error}"),
-        None => mismatch.context("cnm does not find its settings on the node"),
-    }
+    unknown.or(mismatch).context("cnm does not find its settings on the node")
 }
 
 fn compare_settings(kind: RuntimeKind, settings: &CniSettings, installed: &Installed) -> anyhow::Result<Finding> {
+    if let Err(error) = settings.check_in_force() {
+        return Ok(Finding::UnreadSettings(error.msg));
+    }
     let directories = settings.plugin_dirs.clone();
     if find_plugins(&directories, PluginNames::Own)? == installed.plugins {
         if identify(&settings.network_dir)? == installed.network_dir {
