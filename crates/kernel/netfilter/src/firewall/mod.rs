@@ -244,12 +244,12 @@ impl Firewall for HostFirewall {
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError> {
         self.upgrade()?;
         self.save_refusals_of(network, &|source| Some(source.to_owned()));
-        self.remove_isolation(network)?;
-        let Some(nft) = self.nft()? else { return Ok(()) };
+        let isolation = self.remove_isolation(network);
+        let Some(nft) = self.nft()? else { return isolation };
         let is_network_tag = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
         ruleset::delete_owners(nft, &is_network_tag, &backends::delete_accepts(network))?;
         vxlan_senders::delete(nft, network)?;
-        self.delete_list_files(network)
+        self.delete_list_files(network).and(isolation)
     }
 
     fn remove_from_zones(&mut self, network: &str) -> Result<(), KernelError> {
