@@ -40,11 +40,11 @@ pub(crate) fn delete_misdirected(
 
     delete_flows_if(redirections, &mut |redirection, flow| {
         let same_port = valid_redirections.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
-        // Keep a connection that a container which publishes this port has answered. An unanswered one may lead to the
+        // Keep a connection that another publisher of this port has answered. An unanswered one may lead to the
         // container's internal network, if that network has published the port first.
         let is_answered = flow.has_reply && same_port.iter().any(|other| other.target == flow.reply_source);
         // A connection to a container on another host of an overlay leads to an ingress address.
-        if is_answered || is_ingress_address(flow.reply_source.ip()) {
+        if redirection.target == flow.reply_source || is_answered || is_ingress_address(flow.reply_source.ip()) {
             return Ok(false);
         }
         if let Some(host) = redirection.host {
