@@ -15,7 +15,7 @@ pub fn describe_isolated_networks(runtime: &Runtime) -> Result<(Vec<String>, Str
     for (isolation, others) in [
         (Isolation::Normal, "podman's isolated networks, such as those of Compose"),
         (Isolation::Strict, "podman's own networks, and networks with isolate=false"),
-        (Isolation::Open, "networks with isolate=strict, the default of podman 6"),
+        (Isolation::Open, "networks with isolate=strict, the default of podman 6, and the other way round"),
     ] {
         let selected = networks.iter().filter(|network| read_isolation(network) == Some(isolation));
         let names = Vec::from_iter(selected.map(|network| network.name.clone()));
