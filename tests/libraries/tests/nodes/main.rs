@@ -258,7 +258,11 @@ fn routes_and_links_of_other_programs_are_named_and_stay() {
         let failures = machine.synchronize();
         assert!(failures[0].is_critical());
         assert!(failures[0].msg.contains(route.trim_start_matches("blackhole ")), "{failures:?}");
+        let spares_pods = |rules: String| rules.contains("do not masquerade packets to 10.244.");
+        assert!(spares_pods(machine.host.run("nft list table inet cnm-pods")));
         machine.host.run(&format!("ip route delete {route}"));
+        assert_eq!(machine.synchronize(), []);
+        assert!(!spares_pods(machine.host.run("nft list table inet cnm-pods")));
         machine.assert_settled();
     }
 
