@@ -45,6 +45,15 @@ impl ContainerInfo {
         !matches!(self.host_config.restart_policy.name.as_str(), "" | "no")
     }
 
+    /// Whether the user has chosen the container's address at `endpoint`. podman shows that only in the command line.
+    #[must_use]
+    pub fn has_static_address(&self, endpoint: &EndpointInfo) -> bool {
+        let mut words = self.config.create_command.iter().flat_map(|argument| argument.split(['=', ',']));
+        let is_own =
+            |word: &str| word.parse::<IpAddr>().is_ok_and(|named| endpoint.addresses().any(|own| own == named));
+        is_own(&endpoint.requested.ipv4) || words.any(is_own)
+    }
+
     /// Returns the signal with which the engine asks the container to stop.
     #[must_use]
     pub fn stop_signal(&self) -> i32 {
@@ -152,6 +161,8 @@ pub struct ContainerConfig {
     pub labels: BTreeMap<String, String>,
     /// A name or a number. podman 4 sends a JSON number.
     stop_signal: Value,
+    /// The command line that has created a container of podman.
+    create_command: Vec<String>,
 }
 
 /// The options of `docker run` that concern the host.
@@ -242,6 +253,8 @@ pub struct RequestedAddresses {
     /// The addresses of `--link-local-ip`. Docker does not pass them to a driver.
     #[serde(rename = "LinkLocalIPs")]
     pub link_local: Vec<IpAddr>,
+    #[serde(rename = "IPv4Address")]
+    ipv4: String,
 }
 
 /// Converts the status of an engine's health check. A container without a check has an empty status.

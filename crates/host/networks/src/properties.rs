@@ -1,7 +1,9 @@
 //! Derives a network's properties from its CNI configuration, mostly in Docker's terms: the driver, the scope, the IPAM
 //! driver and the address families.
 
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::views::GatewayMode;
 use model::Family;
@@ -68,6 +70,12 @@ pub fn ipam_driver(network: &NetworkConfig) -> &str {
         Some(PluginKind::HostLocal | PluginKind::HostLocalIpam) => DEFAULT_IPAM,
         _ => ipam.name().unwrap_or(DEFAULT_IPAM),
     }
+}
+
+/// Whether a container gets the same addresses after a restart: it has requested them, or its network remembers them.
+pub fn keeps_addresses(network: &NetworkConfig, saved: &SavedResult) -> bool {
+    let is_requested = saved.capabilities.contains_key("ips") || saved.args.iter().any(|(key, _)| key == "IP");
+    is_requested || network.metadata.origin != Origin::Other && ipam_driver(network) == DEFAULT_IPAM
 }
 
 /// Returns the name of the host interface through which a network's packets are routed, which is normally the network's
