@@ -6,6 +6,7 @@
 
 pub mod cluster;
 pub mod drain;
+mod firewall_remedy;
 pub mod probes;
 pub mod refused;
 pub mod services;

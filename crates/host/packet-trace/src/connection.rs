@@ -198,7 +198,6 @@ impl Client<'_> {
             origin: self.origin,
             arrival: self.arrival.as_ref().map(|arrival| arrival.link),
             probe,
-            is_sample: false,
             send_error,
             request_hops: session.path(Role::Request),
             reply_hops: session.path(Role::Reply),

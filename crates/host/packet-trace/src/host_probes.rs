@@ -338,7 +338,6 @@ impl<'a> HostProbes<'a> {
             origin: self.host,
             arrival: entrance.map(|entrance| entrance.link()),
             probe,
-            is_sample: true,
             send_error: None,
             request_hops: Vec::new(),
             reply_hops: Vec::new(),

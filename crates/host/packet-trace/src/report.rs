@@ -2,9 +2,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use netfilter::commands::Admitted;
+use netfilter::refusal::{Refusal, RefusalKind};
 use serde::{Serialize, Serializer};
 
-use crate::tracer::{Headers, HookPoint, MatchedRule};
+use crate::tracer::Headers;
 
 /// What has happened to a probe and its reply.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -197,6 +199,18 @@ impl Cause {
         self.rule.is_some() && self.detail.is_none()
     }
 
+    /// Returns the rule that has dropped the packet, if that is only a chain's default.
+    #[must_use]
+    pub fn default_rule(&self) -> Option<&DroppingRule> {
+        self.rule.as_deref().filter(|rule| rule.refusal.kind == RefusalKind::Default)
+    }
+
+    /// Whether the user has asked for the drop, with an allow-list or a NetworkPolicy.
+    #[must_use]
+    pub fn is_intended(&self) -> bool {
+        self.is_network_policy || self.rule.as_ref().is_some_and(|rule| rule.refusal.allow_list().is_some())
+    }
+
     /// Returns `Dropped`, or `Unknown` if the trace could not follow the packet.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
@@ -269,39 +283,18 @@ pub struct DroppingRule {
     /// `text`, followed by the rule that has jumped to its chain, if any.
     #[serde(skip)]
     pub text_with_caller: String,
-    /// The rule as the kernel's trace event reports it: its table, chain, handle and verdict.
+    /// What kind of rule it is, and how the packet has got there.
     #[serde(skip)]
-    pub matched: MatchedRule,
-    /// The program that manages the rule, such as `Docker`. `None` for an administrator's rule, or an unknown program.
-    #[serde(skip)]
-    pub program: Option<&'static str>,
-    /// The hook in which the rule is.
-    #[serde(skip)]
-    pub hook: HookPoint,
+    pub refusal: Refusal,
     /// The packet as the rule has seen it. `None` unless it was an IP packet on the host, and not in a tunnel.
     #[serde(skip)]
     pub host_packet: Option<Headers>,
-    /// Whether the packet has passed one of Docker's chains in the rule's table.
+    /// The packet's connection, which may be a tunnel's. `None` unless the rule is the host's, and the packet has ports.
     #[serde(skip)]
-    pub has_passed_docker: bool,
-    /// The jumps that have led to the rule, the innermost first.
+    pub connection: Option<Admitted>,
+    /// Whether NAT has changed the packet's destination, as for a published port.
     #[serde(skip)]
-    pub callers: Vec<MatchedRule>,
-    /// firewalld's zone for the packet, if the packet is for the host.
-    #[serde(skip)]
-    pub zone: Option<String>,
-}
-
-impl DroppingRule {
-    /// If an allow-list has refused the packet, returns the hash of its network's name, and its key.
-    #[must_use]
-    pub fn allow_list(&self) -> Option<(&str, &'static str)> {
-        find_allow_list(&self.matched, &self.callers)
-    }
-}
-
-pub(crate) fn find_allow_list<'a>(rule: &MatchedRule, callers: &'a [MatchedRule]) -> Option<(&'a str, &'static str)> {
-    if rule.table_name() == "cnm" { netfilter::parse_allow_list_chain(&callers.first()?.chain) } else { None }
+    pub is_redirected: bool,
 }
 
 /// The addresses with which a probe has left the host.

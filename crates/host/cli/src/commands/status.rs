@@ -70,7 +70,7 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
 /// Returns the last line for a host without a `problem:`. It says "no problems" only if nothing above contradicts it.
 fn summarize(findings: &Findings, probes: &Probes, style: Style) -> String {
     let all_probes = probes.outbound.iter().chain(&probes.pods).chain(&probes.ports);
-    let closed = all_probes.filter(|probe| probe.is_closed()).count();
+    let closed = all_probes.filter(|probe| probe.is_finding()).count();
 
     let mut parts = Vec::new();
     for (count, noun) in [(findings.warnings.len(), "warning"), (closed, "dropped probe")] {

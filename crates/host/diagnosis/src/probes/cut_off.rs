@@ -1,26 +1,24 @@
 //! Explains why the host has dropped a probe between a container and the outside, and advises the user what to do.
 //!
-//! A common cause is a default drop: another firewall's forward chain drops the packet by its policy or by a catch-all
-//! rule. cnm normally adds accept rules to such a chain, except in these cases:
-//!
-//! - The chain's table is listed under `forbiddenTables` in the host's firewall settings.
-//! - The chain's table looks like a VPN's kill switch, because it blocks the host's own packets, too.
-//! - The network's configuration does not ask for accept rules. For example, it lacks the plugin `firewall`.
+//! [`find_obstacle`] decides on the cause, and [`advise`] gives each cause its remedy.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_kind::PluginKind;
 use ipnet::IpNet;
 use model::Family;
+use netfilter::HostFirewall;
 use netfilter::commands::{accept_in_nftables, to_remedy};
+use netfilter::refusal::RefusalKind;
 use netfilter::settings::{FILE, FirewallSettings};
+use networks::default_drop::{ChainPorts, default_drop_chains};
+use networks::properties::{forwarding_device, has_pod_routes};
 use packet_trace::{Cause, CauseKind, DroppingRule};
 
 use super::way_out::WayOut;
-use networks::default_drop::{ChainPorts, default_drop_chains};
-use networks::properties::{forwarding_device, has_pod_routes};
+use crate::firewall_remedy::with_all_pods;
 
 /// A network whose containers cannot open a connection to the outside.
 #[derive(Debug, Clone)]
@@ -28,133 +26,149 @@ pub struct CutOff {
     pub network: String,
     /// The explanation and the advice for the user.
     pub error: Error,
-    /// Whether a forward chain drops the packets by default: by its policy or by a catch-all rule.
+    /// Whether a forward chain drops the packets without a rule about them. `cnm check` then fails.
     pub is_default_drop: bool,
 }
 
-/// Explains why a test packet from the container address `from` in `subnet` to the outside address `to` was dropped.
-pub(super) fn explain(
-    network: &NetworkConfig,
-    subnet: IpNet,
-    cause: &Cause,
-    from: IpAddr,
-    to: SocketAddr,
-) -> Result<CutOff, Error> {
-    let family = Family::of(subnet.addr());
-    // The trace cannot see the rules of `iptables-legacy`. So if `cause` names no rule, assume that the packet was
-    // dropped in iptables' table `filter`.
-    let iptables = if family.is_v6() { "ip6 filter" } else { "ip filter" };
-    let table = cause.rule.as_ref().map_or(iptables, |rule| &rule.table);
-    let is_forbidden_table =
-        FirewallSettings::read().unwrap_or_default().allows_rules_in(&format!("table {table}")) == Some(false);
-    let is_default_drop = is_default_drop(cause)?;
+/// A dropped probe from a container to the outside.
+pub(super) struct Loss<'a> {
+    pub(super) network: &'a NetworkConfig,
+    pub(super) way_out: &'a WayOut<'a>,
+    pub(super) to: SocketAddr,
+    pub(super) cause: &'a Cause,
+    /// Whether another project's plugins have connected the containers. Their administrator may want the drop.
+    pub(super) is_foreign: bool,
+}
 
-    let lost_packet = if cause.is_for_reply { "a reply" } else { "a new connection" };
-    let mut msg = match cause.rule.as_deref() {
-        Some(DroppingRule { chain, text_with_caller: rule, .. }) => {
-            format!(
-                "chain {chain} of table {table} drops packets between {subnet} and other networks: {lost_packet} is \
-                 dropped by {rule}"
-            )
-        }
-        None => format!("traffic between {subnet} and other networks fails; {lost_packet} is lost: {}", cause.text),
+/// Why cnm's accept rules have not let a probe pass.
+enum Obstacle<'a> {
+    ForeignPlugins,
+    /// The probe has left its container by an interface of the container's engine, for which cnm adds no rules.
+    EngineInterface,
+    /// The rule's table of nftables is in `forbiddenTables`.
+    ForbiddenTable(&'a DroppingRule),
+    /// This table of iptables is in `forbiddenTables`.
+    ForbiddenIptables(&'a str),
+    /// The rule's table blocks the host's own packets, too.
+    KillSwitch(&'a DroppingRule),
+    MissingPodRules,
+    MissingPlugin,
+    /// A rule that cnm does not override, or no firewall at all.
+    Other,
+}
+
+/// Returns the problem of a network all of whose probes were dropped.
+pub(super) fn explain(loss: &Loss<'_>) -> Result<CutOff, Error> {
+    let kind = match &loss.cause.rule {
+        _ if !loss.cause.is_in_forward_hook || loss.way_out.is_added_by_engine => RefusalKind::Explicit,
+        Some(rule) => rule.refusal.kind,
+        None => HostFirewall::new(linux::is_own_address).classify_untraced_refusal(Family::of(loss.to.ip()))?,
     };
-    let client = if has_pod_routes(network) { "NAMESPACE/POD".into() } else { from.to_string() };
-    let mut advice = format!("`cnm trace {client} SERVER:PORT` follows a real packet");
-    if cause.kind == CauseKind::Firewall {
-        advice += &format!("; if you allow only some servers on purpose, also allow the probe to {to}");
-    }
-    if let Some(remedy) = &cause.advice {
-        advice = format!("{remedy}; {advice}");
-    }
+    let obstacle = find_obstacle(loss, kind)?;
+    let error = Error::new(Code::LimitedConnectivity, describe(loss, &obstacle)).with_details(advise(loss, &obstacle));
+    Ok(CutOff { network: loss.network.name.clone(), error, is_default_drop: kind != RefusalKind::Explicit })
+}
 
-    match cause.rule.as_deref() {
-        _ if !is_default_drop => {}
-        Some(rule) if rule.matched.is_in_excluded_table(family)? => {
-            let reason = if is_forbidden_table {
-                "is in forbiddenTables"
+/// An obstacle comes before those whose remedy it would defeat: a plugin adds no rules to an excluded table.
+fn find_obstacle<'a>(loss: &Loss<'a>, kind: RefusalKind) -> Result<Obstacle<'a>, Error> {
+    let family = Family::of(loss.to.ip());
+    let rule = loss.cause.rule.as_deref();
+    // Only the legacy iptables has a default drop without a rule in the trace.
+    let table = rule.map_or(if family.is_v6() { "ip6 filter" } else { "ip filter" }, |rule| &rule.table);
+    let is_forbidden =
+        FirewallSettings::read().unwrap_or_default().allows_rules_in(&format!("table {table}")) == Some(false);
+
+    Ok(match rule {
+        _ if loss.is_foreign => Obstacle::ForeignPlugins,
+        _ if loss.way_out.is_added_by_engine => Obstacle::EngineInterface,
+        _ if kind != RefusalKind::Default => Obstacle::Other,
+        Some(rule) if netfilter::is_table_excluded(rule.refusal.table, family)? => {
+            if is_forbidden {
+                Obstacle::ForbiddenTable(rule)
             } else {
-                "also blocks packets of the host itself, as a VPN kill switch does"
-            };
-            msg = format!(
-                "chain {} of table {table} drops the packets of {subnet} that its own rules do not accept; cnm adds \
-                 no accept rules there, because the table {reason}",
-                rule.chain
-            );
-            advice = bypass_advice(network, rule, subnet);
-            if !is_forbidden_table && has_accept_rules(network, family) {
-                advice = format!(
-                    "unless the table is a VPN kill switch, put {{\"allowedTables\": [\"{table}\"]}} into \
-                     {FILE}; or {advice}"
-                );
+                Obstacle::KillSwitch(rule)
             }
         }
-        _ if has_pod_routes(network) => advice = advise_for_pods(cause, subnet),
-        _ if !has_accept_rules(network, family) => advice = firewall_plugin_advice(network),
-        _ => {}
-    }
-    if is_default_drop && is_forbidden_table {
-        advice = format!("remove {table} from forbiddenTables in {FILE}; or {advice}");
-    }
+        _ if is_forbidden => Obstacle::ForbiddenIptables(table),
+        _ if has_pod_routes(loss.network) => Obstacle::MissingPodRules,
+        _ if !has_accept_rules(loss.network, family) => Obstacle::MissingPlugin,
+        _ => Obstacle::Other,
+    })
+}
 
-    let error = Error::new(Code::LimitedConnectivity, msg).with_details(advice);
-    Ok(CutOff { network: network.name.clone(), error, is_default_drop })
+fn describe(Loss { way_out, cause, .. }: &Loss<'_>, obstacle: &Obstacle<'_>) -> String {
+    let subnet = way_out.address.trunc();
+    let packet = if cause.is_for_reply { "a reply" } else { "a new connection" };
+    let describe_exclusion = |DroppingRule { chain, table, .. }: &DroppingRule, reason| {
+        format!(
+            "chain {chain} of table {table} drops the packets of {subnet} that its own rules do not accept; cnm adds \
+             no accept rules there, because the table {reason}"
+        )
+    };
+    match (obstacle, cause.rule.as_deref()) {
+        (Obstacle::EngineInterface, _) => {
+            let link = &way_out.gateway_link.name;
+            let verb = if cause.names_rule() { "is dropped by" } else { "is lost:" };
+            format!("the containers leave through {link}, which is not cnm's; {packet} {verb} {}", cause.text)
+        }
+        (Obstacle::ForbiddenTable(rule), _) => describe_exclusion(rule, "is in forbiddenTables"),
+        (Obstacle::KillSwitch(rule), _) => {
+            describe_exclusion(rule, "also blocks packets of the host itself, as a VPN kill switch does")
+        }
+        (_, Some(DroppingRule { chain, table, text_with_caller: rule, .. })) => format!(
+            "chain {chain} of table {table} drops packets between {subnet} and other networks: {packet} is dropped by \
+             {rule}"
+        ),
+        (_, None) => format!("traffic between {subnet} and other networks fails; {packet} is lost: {}", cause.text),
+    }
+}
+
+fn advise(&Loss { network, way_out, to, cause, .. }: &Loss<'_>, obstacle: &Obstacle<'_>) -> String {
+    let subnet = way_out.address.trunc();
+    let client = if has_pod_routes(network) { "NAMESPACE/POD".into() } else { way_out.address.addr().to_string() };
+    let trace = format!("`cnm trace {client} SERVER:PORT` follows a real packet");
+    let remedy = cause.advice.as_ref().map(|remedy| format!("{remedy}; ")).unwrap_or_default();
+    match obstacle {
+        Obstacle::ForeignPlugins => {
+            format!(
+                "another project's plugins have connected these containers; if they should reach the outside, {trace}"
+            )
+        }
+        Obstacle::EngineInterface if cause.advice.is_none() && cause.rule.is_some() => {
+            format!("let that firewall accept the packets from {}, and their replies", way_out.gateway_link.name)
+        }
+        Obstacle::EngineInterface => cause.advice.clone().unwrap_or(trace),
+        Obstacle::ForbiddenTable(rule) => {
+            format!("remove {} from forbiddenTables in {FILE}; or {}", rule.table, bypass_advice(network, rule, subnet))
+        }
+        Obstacle::ForbiddenIptables(table) => {
+            format!("remove {table} from forbiddenTables in {FILE}; or {remedy}{trace}")
+        }
+        Obstacle::KillSwitch(rule) if has_accept_rules(network, Family::of(to.ip())) => format!(
+            "unless the table is a VPN kill switch, put {{\"allowedTables\": [\"{}\"]}} into {FILE}; or {}",
+            rule.table,
+            bypass_advice(network, rule, subnet)
+        ),
+        Obstacle::KillSwitch(rule) => bypass_advice(network, rule, subnet),
+        Obstacle::MissingPodRules => advise_for_pods(cause, subnet),
+        Obstacle::MissingPlugin => firewall_plugin_advice(network),
+        Obstacle::Other if cause.kind == CauseKind::Firewall => {
+            format!("{remedy}{trace}; if you allow only some servers on purpose, also allow the probe to {to}")
+        }
+        Obstacle::Other => format!("{remedy}{trace}"),
+    }
 }
 
 /// Advises how the pods' packets pass a forward chain. `subnet` is this node's `podCIDR`.
 pub(super) fn advise_for_pods(cause: &Cause, subnet: IpNet) -> String {
-    if let (Some("firewalld"), Some(advice)) = (cause.rule.as_ref().and_then(|rule| rule.program), &cause.advice) {
-        return advice.clone();
+    match (cause.rule.as_ref().and_then(|rule| rule.refusal.program()), &cause.advice) {
+        (Some("firewalld"), Some(advice)) => advice.clone(),
+        // cnm's pod should have added accept rules to a chain that drops by default, so its log may have the reason.
+        _ => format!(
+            "check the log of cnm's pod, or add firewall rules that accept packets from and to {}",
+            with_all_pods(subnet)
+        ),
     }
-    // cnm's pod should have added accept rules to a chain that drops by default, so its log may have the reason.
-    let all_pods = pod_routes::accepted_subnet(subnet).ok().flatten().unwrap_or(subnet);
-    format!("check the log of cnm's pod, or add firewall rules that accept packets from and to {all_pods}")
-}
-
-/// Explains why a probe was dropped that has left its container by an interface of the container's engine. cnm adds no
-/// rules for that interface, so its usual advice does not apply.
-pub(super) fn explain_for_engine(network: &NetworkConfig, way_out: &WayOut<'_>, cause: &Cause) -> CutOff {
-    let link = &way_out.gateway_link.name;
-    let verb = if cause.names_rule() { "is dropped by" } else { "is lost:" };
-    let packet = if cause.is_for_reply { "a reply" } else { "a new connection" };
-    let msg = format!("the containers leave through {link}, which is not cnm's; {packet} {verb} {}", cause.text);
-    let advice = match &cause.advice {
-        Some(advice) => advice.clone(),
-        None if cause.rule.is_some() => format!("let that firewall accept the packets from {link}, and their replies"),
-        None => format!("`cnm trace {} SERVER:PORT` follows a real packet", way_out.address.addr()),
-    };
-    let error = Error::new(Code::LimitedConnectivity, msg).with_details(advice);
-    CutOff { network: network.name.clone(), error, is_default_drop: false }
-}
-
-/// Returns a warning instead of a problem, for containers that another project's plugins have connected. Their
-/// administrator may want the drop, and cnm's remedies do not apply to them.
-pub(super) fn warn_of_foreign(cut_off: CutOff, from: IpAddr) -> Error {
-    let advice = "another project's plugins have connected these containers; if they should reach the outside";
-    cut_off.error.with_details(format!("{advice}, `cnm trace {from} SERVER:PORT` follows a real packet"))
-}
-
-/// Whether a test packet was dropped by a forward chain's policy or catch-all rule, and not by a rule with conditions.
-fn is_default_drop(cause: &Cause) -> Result<bool, Error> {
-    if !cause.is_in_forward_hook {
-        return Ok(false);
-    }
-    let Some(rule) = &cause.rule else {
-        // The trace has not found the rule that dropped the test packet. The rule may belong to `iptables-legacy`,
-        // which the trace cannot see. So blame the legacy `FORWARD` chain if its policy or a catch-all rule drops
-        // packets.
-        return Ok(default_drop_chains()
-            .unwrap_or_default()
-            .iter()
-            .any(|dropping| dropping.chain.ends_with("-legacy")));
-    };
-    // `callers` are the jumps that have led to the rule. A rule is a catch-all only if no jump has a condition.
-    for caller in &rule.callers {
-        if !caller.is_unconditional()? {
-            return Ok(false);
-        }
-    }
-    Ok(rule.matched.is_unconditional()?)
 }
 
 /// Returns a warning if another firewall drops forwarded packets by a policy or catch-all rule, and cnm adds no accept

@@ -21,6 +21,7 @@ use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
+use ipnet::IpNet;
 use networks::properties::has_pod_routes;
 use networks::upgrade::all_networks;
 use packet_trace::{Cause, CauseKind, HostProbes, Namespace, Protocol, Verdict};
@@ -28,6 +29,7 @@ use serde::Serialize;
 
 use self::cut_off::CutOff;
 use self::sender::Sender;
+use crate::firewall_remedy;
 
 /// Which published ports are probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -159,10 +161,22 @@ impl ProbedConnection {
         Self { network: network.map(str::to_owned), from, to, protocol: protocol.to_string(), state, cause }
     }
 
-    /// Whether the probe was dropped.
-    #[must_use]
-    pub fn is_closed(&self) -> bool {
+    /// Adds the remedy for a firewall's rule. See [`firewall_remedy::for_sample`] for `clients`.
+    fn with_remedy(mut self, clients: Option<IpNet>) -> Self {
+        if let Some(Cause { advice: advice @ None, rule: Some(rule), is_for_reply: false, .. }) = &mut self.cause {
+            *advice = firewall_remedy::for_sample(rule, clients);
+        }
+        self
+    }
+
+    fn is_closed(&self) -> bool {
         self.cause.as_ref().is_some_and(|cause| cause.verdict() == Verdict::Dropped)
+    }
+
+    /// Whether the probe was dropped, although no allow-list or NetworkPolicy asks for that.
+    #[must_use]
+    pub fn is_finding(&self) -> bool {
+        self.is_closed() && !self.cause.as_ref().is_some_and(Cause::is_intended)
     }
 }
 

@@ -11,11 +11,12 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::plugin_choice::has_foreign_link;
 use model::Family;
-use packet_trace::{Entrance, Masquerading, Protocol, Verdict};
+use packet_trace::{Entrance, Masquerading, Protocol};
 
+use super::cut_off::{self, Loss};
 use super::outside_addresses::{INTERNET, find_outside_addresses};
 use super::way_out::{self, WayOut};
-use super::{ProbedConnection, Prober, cut_off, inconclusive};
+use super::{ProbedConnection, Prober, inconclusive};
 use crate::probes::routed::routed_addresses;
 use networks::properties::{forwarding_device, masquerades_ipv4};
 
@@ -87,7 +88,7 @@ impl Prober<'_> {
         for &outside_address in outside_addresses {
             for (_, way_out) in clients {
                 let connection = self.probe_container(network, way_out, outside_address)?;
-                if connection.cause.as_ref().is_none_or(|cause| cause.verdict() != Verdict::Dropped) {
+                if !connection.is_closed() {
                     self.results.outbound.push(connection);
                     return Ok(());
                 }
@@ -95,23 +96,18 @@ impl Prober<'_> {
             }
         }
 
-        if let Some(ProbedConnection { from, to, cause: Some(cause), .. }) = &first_dropped {
-            let cut_off = if way_out.is_added_by_engine {
-                cut_off::explain_for_engine(network, way_out, cause)
-            } else {
-                cut_off::explain(network, way_out.address.trunc(), cause, *from, *to)?
-            };
+        if let Some(ProbedConnection { to, cause: Some(cause), .. }) = &first_dropped
+            && !cause.is_intended()
+        {
+            let is_foreign = clients.iter().all(|(saved, _)| has_foreign_link(&Locator::default(), saved));
+            let cut_off = cut_off::explain(&Loss { network, way_out, to: *to, cause, is_foreign })?;
             // `find_outside_addresses` returns the `INTERNET` addresses only if the host has a default route.
-            let host_has_default_route = INTERNET.contains(&to.ip());
-            let expects_internet = way_out.has_default_route && host_has_default_route;
-            // All probes were dropped, but the network may be isolated on purpose, as by a Kubernetes NetworkPolicy.
-            let is_intended = cause.is_network_policy || cause.rule.iter().any(|rule| rule.allow_list().is_some());
-            if (expects_internet || cut_off.is_default_drop) && !is_intended {
-                if clients.iter().all(|(saved, _)| has_foreign_link(&Locator::default(), saved)) {
-                    self.results.warnings.push((network.name.clone(), cut_off::warn_of_foreign(cut_off, *from)));
-                } else {
-                    self.results.cut_off.push(cut_off);
-                }
+            let expects_internet = way_out.has_default_route && INTERNET.contains(&to.ip());
+            let is_fault = expects_internet || cut_off.is_default_drop;
+            if is_fault && is_foreign {
+                self.results.warnings.push((cut_off.network, cut_off.error));
+            } else if is_fault {
+                self.results.cut_off.push(cut_off);
             }
         }
         self.results.outbound.extend(first_dropped);
@@ -137,6 +133,7 @@ impl Prober<'_> {
             .sender()?
             .probe_outbound(entrance, source, server, nat)
             .unwrap_or_else(|error| Some(inconclusive(error)));
-        Ok(ProbedConnection::new(Some(&network.name), source, server, Protocol::Tcp, cause))
+        Ok(ProbedConnection::new(Some(&network.name), source, server, Protocol::Tcp, cause)
+            .with_remedy(Some(way_out.address.trunc())))
     }
 }

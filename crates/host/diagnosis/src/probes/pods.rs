@@ -8,11 +8,12 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use model::Family;
 use model::interface::first_address;
-use packet_trace::{Cause, CauseKind, DNS_PORT, Entrance, Fault, Observation, Protocol, Verdict};
+use packet_trace::{Cause, CauseKind, DNS_PORT, Entrance, Fault, Observation, Protocol};
 
 use super::cut_off::{CutOff, advise_for_pods};
 use super::routed::{RoutedAddress, routed_addresses};
 use super::{ProbedConnection, Prober, inconclusive};
+use crate::firewall_remedy::with_all_pods;
 
 /// The port of the Service `kubernetes`. The probes between pods use it, too.
 const HTTPS_PORT: u16 = 443;
@@ -124,7 +125,7 @@ impl Prober<'_> {
         let mut dropped = Vec::new();
         for (pod, peer) in candidates.into_iter().take(MAX_PODS) {
             let connection = self.probe_candidate(network, need, pod, peer)?;
-            if connection.cause.as_ref().is_none_or(|cause| cause.verdict() != Verdict::Dropped) {
+            if !connection.is_closed() {
                 self.results.pods.push(connection);
                 return Ok(());
             }
@@ -132,11 +133,10 @@ impl Prober<'_> {
         }
 
         // A NetworkPolicy drops packets on purpose, so prefer any other cause.
-        let is_intended = |connection: &ProbedConnection| connection.cause.iter().any(|cause| cause.is_network_policy);
-        let Some((pod, connection)) = dropped.into_iter().min_by_key(|(_, connection)| is_intended(connection)) else {
+        let Some((pod, connection)) = dropped.into_iter().min_by_key(|(_, connection)| !connection.is_finding()) else {
             return Ok(());
         };
-        if let Some(cause) = connection.cause.as_ref().filter(|cause| !cause.is_network_policy) {
+        if let Some(cause) = connection.cause.as_ref().filter(|cause| !cause.is_intended()) {
             let error = explain(need, pod, cause);
             // The DNS server's pods are not ready yet for some seconds after the pod network's installation.
             if need == PodConnection::ClusterDns && cause.fault == Some(Fault::NoEndpoints) {
@@ -178,7 +178,7 @@ impl Prober<'_> {
             Ok(Observation::Passed { .. }) => None,
             Err(error) => Some(inconclusive(error)),
         };
-        Ok(ProbedConnection::new(Some(&network.name), source, server, protocol, cause))
+        Ok(ProbedConnection::new(Some(&network.name), source, server, protocol, cause).with_remedy(Some(source.into())))
     }
 }
 
@@ -197,11 +197,10 @@ fn explain(need: PodConnection, pod: &Pod<'_>, cause: &Cause) -> Error {
     let advice = match &cause.advice {
         Some(advice) if !cause.is_in_forward_hook || cause.fault.is_some() => advice.clone(),
         _ if cause.is_in_forward_hook => advise_for_pods(cause, pod.routed.address.trunc()),
-        _ => {
-            let subnet = pod.routed.address.trunc();
-            let all_pods = pod_routes::accepted_subnet(subnet).ok().flatten().unwrap_or(subnet);
-            format!("let this node accept these packets from {all_pods}; `cnm trace NAMESPACE/POD TO` follows one")
-        }
+        _ => format!(
+            "let this node accept these packets from {}; `cnm trace NAMESPACE/POD TO` follows one",
+            with_all_pods(pod.routed.address.trunc())
+        ),
     };
     Error::new(Code::LimitedConnectivity, format!("{} {verb} {}", need.describe(), cause.text)).with_details(advice)
 }

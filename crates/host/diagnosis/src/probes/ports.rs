@@ -107,7 +107,7 @@ impl Prober<'_> {
             if connection.cause.is_none() {
                 return Ok(Some(connection));
             }
-            first_failure.get_or_insert(connection);
+            first_failure.get_or_insert(connection.with_remedy(None));
         }
         Ok(first_failure)
     }

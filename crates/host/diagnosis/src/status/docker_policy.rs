@@ -6,7 +6,8 @@
 use std::path::Path;
 
 use cni_protocol::Error;
-use model::Problem;
+use model::{Family, Problem};
+use netfilter::HostFirewall;
 use system::programs;
 
 use super::findings::Findings;
@@ -21,8 +22,8 @@ pub(super) fn examine(findings: &mut Findings) {
         return;
     }
 
-    let rules = list_filter_rules();
-    if rules.as_deref().is_ok_and(accepts_unpublished_ports) {
+    let is_open = accepts_unpublished_ports();
+    if matches!(is_open, Ok(true)) {
         findings.add(Problem::warning(
             "iptables lets other machines reach unpublished ports of Docker's own containers: the policy of FORWARD \
              is ACCEPT. Docker does not set it to DROP if IP forwarding is already enabled when Docker starts",
@@ -30,36 +31,16 @@ pub(super) fn examine(findings: &mut Findings) {
              `systemctl edit docker`, and add `ExecStartPre=iptables -w -P FORWARD DROP` under [Service]",
         ));
     }
-    findings.record_check("Docker's policy of FORWARD", rules.map(drop));
+    findings.record_check("Docker's policy of FORWARD", is_open.map(drop));
 }
 
-/// Returns the output of `iptables -S`. It runs plain `iptables`, as Docker does, so it sees Docker's rules whether
-/// that command is `iptables-nft` or `iptables-legacy`.
-fn list_filter_rules() -> Result<String, Error> {
-    let iptables = programs::find("iptables", "iptables")?;
-    Ok(programs::run(&iptables, &["-w", "-S"], "")?)
-}
-
-/// Whether the output of `iptables -S` shows a bridge of Docker 27 or older, and `FORWARD` accepts by default.
+/// Whether iptables has a bridge of Docker 27 or older, and `FORWARD` accepts by default.
 ///
 /// Those versions are recognised by their rule `-A FORWARD -o BRIDGE -j DOCKER`. Docker 28 has no such rule, and does
 /// not rely on the policy: its chain `DOCKER` drops packets to unpublished ports.
-fn accepts_unpublished_ports(rules: &str) -> bool {
+fn accepts_unpublished_ports() -> Result<bool, Error> {
+    // Run plain `iptables`, as Docker does, be it `iptables-nft` or `iptables-legacy`.
+    let rules = programs::run(&programs::find("iptables", "iptables")?, &["-w", "-S"], "")?;
     let has_bridge = rules.lines().any(|rule| rule.starts_with("-A FORWARD -o ") && rule.ends_with(" -j DOCKER"));
-    let refusals = ["-P FORWARD DROP", "-A FORWARD -j DROP", "-A FORWARD -j REJECT"];
-    let refuses_by_default = rules.lines().any(|rule| refusals.iter().any(|refusal| rule.starts_with(refusal)));
-    has_bridge && !refuses_by_default
-}
-
-#[cfg(test)]
-mod tests {
-    use super::accepts_unpublished_ports;
-
-    #[test]
-    fn a_final_reject_protects_like_the_policy() {
-        let rules = "-P FORWARD ACCEPT\n-A FORWARD -o docker0 -j DOCKER\n";
-        assert!(accepts_unpublished_ports(rules));
-        assert!(!accepts_unpublished_ports(&rules.replace("ACCEPT", "DROP")));
-        assert!(!accepts_unpublished_ports(&format!("{rules}-A FORWARD -j REJECT --reject-with icmp-host-prohibited")));
-    }
+    Ok(has_bridge && !HostFirewall::new(linux::is_own_address).has_iptables_default_drop(Family::V4)?)
 }

@@ -73,12 +73,10 @@ impl Prober<'_> {
         let Some(cause) = &report.cause else { return Ok(()) };
         let failure = Failure { connection: self, destination, report, cause, facts: &LossFacts::default() };
         let ends = [self.isolated_client(), failure.server()];
-        let rule = cause.rule.as_ref().filter(|rule| rule.host_packet.is_some());
         let facts = LossFacts {
             route_to_machine: HostRoute::read(self.host, failure.machine())?,
             ingress_target: report.redirection.and_then(|target| self.find_ingress_target(target)),
             differences: ends.into_iter().flatten().filter_map(|end| self.find_difference(end)).collect(),
-            is_unconditional_rule: rule.map_or(Ok(false), |rule| rule.matched.is_unconditional())?,
         };
         if let Some(cause) = causes::explain(&Failure { facts: &facts, ..failure }) {
             report.cause = Some(cause);

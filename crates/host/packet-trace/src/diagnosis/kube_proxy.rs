@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use cni_protocol::Error;
 use model::KernelError;
+use netfilter::refusal::is_iptables_table;
 use netlink::{Attributes, read_text};
 use nf_tables::wire::attributes::{NFTA_TARGET_INFO, NFTA_TARGET_NAME};
 use nf_tables::wire::{DataType, Key, Nft, Set, Table, TableFamily, Value, expressions, rule_comment, rule_handle};
@@ -62,7 +63,7 @@ impl EmptyService {
 pub(super) fn restate(cause: Cause, hop: &Hop<'_>, rule: &MatchedRule, protocol: Protocol) -> Result<Cause, Error> {
     let service = if rule.table_name() == TABLE {
         hop.namespace.run(|| find_in_maps(hop, rule, protocol))??
-    } else if rule.is_in_iptables() && rule.chain.starts_with("KUBE-") {
+    } else if is_iptables_table(rule.table) && rule.chain.starts_with("KUBE-") {
         hop.namespace.run(|| read_comment(rule))??.as_deref().and_then(EmptyService::of_comment)
     } else {
         None

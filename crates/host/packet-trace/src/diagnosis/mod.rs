@@ -4,7 +4,6 @@
 //! server's socket. The submodules `firewall`, `routing`, `link` and `server` then search that part for the cause.
 
 mod firewall;
-mod firewall_advice;
 mod kube_proxy;
 mod link;
 pub(crate) mod mtu;
@@ -37,8 +36,6 @@ pub(crate) struct Diagnosis<'a> {
     /// sent through a socket.
     pub(crate) arrival: Option<&'a Link>,
     pub(crate) probe: Probe,
-    /// Whether the probe stands for many connections, and has a made-up outside address, as in `cnm status`.
-    pub(crate) is_sample: bool,
     /// The error with which sending the probe has failed, if any.
     pub(crate) send_error: Option<io::Error>,
     /// The hops of the probe itself, on its way to the server.

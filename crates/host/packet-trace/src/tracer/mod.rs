@@ -26,7 +26,7 @@ use nf_tables::wire::{Expression, Hook, Nft, Rule, Selector, Step, TRANSPORT_HEA
 use nix::sys::socket::{setsockopt, sockopt};
 
 pub use self::event::{Action, Checkpoint, Event, Headers, Layer, MatchedRule, Position};
-pub use self::rule_text::RulePrinter;
+pub use self::rule_text::{RulePrinter, print_table};
 pub use nf_tables::wire::HookPoint;
 
 /// The netlink multicast group for trace events.

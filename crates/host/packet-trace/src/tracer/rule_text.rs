@@ -2,18 +2,16 @@
 //! iptables rule, and from `nft list` for any other rule.
 //!
 //! The kernel's trace event identifies a rule only by its table, chain and handle, but `cnm trace` shows the rule in
-//! the syntax that the administrator knows. This module also looks up whether the rule applies to every packet, and
-//! whether cnm may add rules to the rule's table.
+//! the syntax that the administrator knows.
 
 use std::collections::HashMap;
 
-use model::{Family, KernelError};
-use nf_tables::wire::{Effect, Nft, TableFamily};
+use model::KernelError;
+use netfilter::refusal::is_iptables_table;
+use nf_tables::wire::{Nft, Table, TableFamily};
 use system::programs;
 
 use super::{Action, MatchedRule};
-
-const IPTABLES_TABLES: [&str; 5] = ["filter", "mangle", "nat", "raw", "security"];
 
 impl MatchedRule {
     /// Returns the family and the name of the rule's table, like `inet filter`.
@@ -27,37 +25,12 @@ impl MatchedRule {
     pub const fn table_name(&self) -> &str {
         self.table.name
     }
+}
 
-    /// Whether this is a drop, reject or jump rule that applies to every packet. A chain's policy also counts as
-    /// unconditional.
-    pub fn is_unconditional(&self) -> Result<bool, KernelError> {
-        let Some(handle) = self.handle else { return Ok(true) };
-        let (mut nft, _) = Nft::open(&[])?;
-        Ok(nft
-            .rules(self.table, &self.chain)?
-            .iter()
-            .any(|rule| rule.handle == handle && matches!(rule.effect, Effect::RefuseAll | Effect::Jump(_))))
-    }
-
-    /// Returns the rule's whole table, as iptables or nft prints it. `None` if neither can.
-    #[must_use]
-    pub fn print_table(&self) -> Option<String> {
-        run_iptables(self, &[]).or_else(|| run_nft(self, &format!("list table {}", self.table())))
-    }
-
-    /// Whether the rule's table is one of iptables' tables.
-    #[must_use]
-    pub fn is_in_iptables(&self) -> bool {
-        IPTABLES_TABLES.contains(&self.table.name) && matches!(self.table.family, TableFamily::Ipv4 | TableFamily::Ipv6)
-    }
-
-    /// Whether the rule's table is off limits to cnm.
-    ///
-    /// cnm leaves a table alone if the host's firewall settings list the table in `forbiddenTables`. It also leaves
-    /// alone a table that looks like a VPN's kill switch, unless the settings list that table in `allowedTables`.
-    pub fn is_in_excluded_table(&self, family: Family) -> Result<bool, KernelError> {
-        netfilter::is_table_excluded(self.table, family)
-    }
+/// Returns a whole table, as iptables or nft prints it. `None` if neither can.
+#[must_use]
+pub fn print_table(table: Table) -> Option<String> {
+    run_iptables(table, &[]).or_else(|| run_nft("table", table, ""))
 }
 
 /// Looks up the text of matched rules in one network namespace. Each chain is read only once, and then cached.
@@ -108,34 +81,36 @@ fn list_chain(rule: &MatchedRule) -> Result<HashMap<u64, String>, KernelError> {
 
 /// Returns the lines that `iptables -S` prints for the rules in the chain of `rule`.
 fn list_with_iptables(rule: &MatchedRule) -> Option<Vec<String>> {
-    let output = run_iptables(rule, &[&rule.chain])?;
+    let output = run_iptables(rule.table, &[&rule.chain])?;
     Some(output.lines().filter(|line| line.starts_with("-A ")).map(str::to_owned).collect())
 }
 
-/// Runs `iptables -S` for the table of `rule`. `None` if that is not one of iptables' tables, or if iptables fails.
-fn run_iptables(rule: &MatchedRule, arguments: &[&str]) -> Option<String> {
-    if !rule.is_in_iptables() {
+/// Runs `iptables -S` for a table. `None` if that is not one of iptables' tables, or if iptables fails.
+fn run_iptables(table: Table, arguments: &[&str]) -> Option<String> {
+    if !is_iptables_table(table) {
         return None;
     }
-    let name = if rule.table.family == TableFamily::Ipv4 { "iptables-nft" } else { "ip6tables-nft" };
+    let name = if table.family == TableFamily::Ipv4 { "iptables-nft" } else { "ip6tables-nft" };
     let program = programs::find(name, "iptables").ok()?;
-    programs::run(&program, &[&["-t", rule.table.name, "-S"], arguments].concat(), "").ok()
+    programs::run(&program, &[&["-t", table.name, "-S"], arguments].concat(), "").ok()
 }
 
-fn run_nft(rule: &MatchedRule, command: &str) -> Option<String> {
+/// Runs `nft list`. `object` is `table`, with an empty `chain`, or `chain`.
+fn run_nft(object: &str, table: Table, chain: &str) -> Option<String> {
     // Refuse names with special characters, to prevent command injection: nft parses its arguments as a script, and a
     // container can give its own tables and chains any name.
     let is_plain = |name: &str| name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-./".contains(letter));
-    if !is_plain(rule.table.name) || !is_plain(&rule.chain) {
+    if !is_plain(table.name) || !is_plain(chain) {
         return None;
     }
     let program = programs::find("nft", "nftables").ok()?;
-    programs::run(&program, &["--handle", "--stateless", command], "").ok()
+    let command = format!("list {object} {} {} {chain}", table.family, table.name);
+    programs::run(&program, &["--handle", "--stateless", &command], "").ok()
 }
 
 /// Returns the text that `nft list` prints for each rule in the chain of `rule`, by handle.
 fn list_with_nft(rule: &MatchedRule) -> Option<HashMap<u64, String>> {
-    let output = run_nft(rule, &format!("list chain {} {}", rule.table(), rule.chain))?;
+    let output = run_nft("chain", rule.table, &rule.chain)?;
     let mut texts = HashMap::new();
     for line in output.lines() {
         if let Some((text, handle)) = line.rsplit_once(" # handle ")

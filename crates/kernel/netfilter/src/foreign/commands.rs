@@ -31,8 +31,7 @@ pub struct FirewallCommand {
 
 impl FirewallCommand {
     /// Returns a command that saves its rule, as ufw and firewalld do.
-    #[must_use]
-    pub const fn lasting(text: String) -> Self {
+    pub(super) const fn lasting(text: String) -> Self {
         Self { text, rule_files: None }
     }
 }
@@ -81,8 +80,7 @@ impl Admitted {
     }
 
     /// Returns the commands that admit the packets to the host in a zone of firewalld, now and after a reload.
-    #[must_use]
-    pub fn in_firewalld(&self, zone: &str) -> String {
+    pub(super) fn in_firewalld(&self, zone: &str) -> String {
         let family = if self.is_ipv6() { "ipv6" } else { "ipv4" };
         let source = self.client.map(|client| format!("source address={} ", format_subnet(client))).unwrap_or_default();
         let rule =
@@ -92,8 +90,7 @@ impl Admitted {
     }
 
     /// Returns the commands that insert a rule into a chain of iptables: for the packets, and for their replies.
-    #[must_use]
-    pub fn in_iptables(&self, chain: &str) -> [FirewallCommand; 2] {
+    pub(super) fn in_iptables(&self, chain: &str) -> [FirewallCommand; 2] {
         let (program, rule_files) = if self.is_ipv6() {
             ("ip6tables", "/etc/iptables/rules.v6 or /etc/sysconfig/ip6tables")
         } else {
@@ -111,8 +108,7 @@ impl Admitted {
     }
 
     /// Like [`Self::in_iptables`], for a chain of nftables.
-    #[must_use]
-    pub fn in_nftables(&self, table: &str, chain: &str) -> [FirewallCommand; 2] {
+    pub(super) fn in_nftables(&self, table: &str, chain: &str) -> [FirewallCommand; 2] {
         let ip = if self.is_ipv6() { "ip6" } else { "ip" };
         let addresses = |source, destination| {
             argument(&format!("{ip} saddr"), source) + &argument(&format!("{ip} daddr"), destination)

@@ -12,6 +12,7 @@ use crate::foreign::forward_accept::{FORWARD, UFW_CHAIN, UFW6_CHAIN};
 use crate::foreign::iptables_inbound::{IptablesForward, is_ufw_active};
 use crate::foreign::marker_chains::parse_comment;
 use crate::foreign::other_tables::{ForwardChain, RULES_WITHOUT_INBOUND};
+use crate::foreign::refusal::RefusalKind;
 use crate::iptables::programs::{Program, Variant};
 use crate::iptables::tables::{FILTER, Iptables, find_iptables_variants, has_chain};
 
@@ -27,6 +28,8 @@ pub struct DefaultDropChain {
     /// The container subnets whose published ports cnm has opened in this chain, by adding accept rules. An earlier
     /// rule in the chain, such as the ban of a client's address, can still drop a packet.
     pub opened_subnets: Vec<IpNet>,
+    /// The variant of iptables. `None` for a chain of nftables.
+    variant: Option<Variant>,
 }
 
 impl HostFirewall {
@@ -45,12 +48,23 @@ impl HostFirewall {
                     let name = format!("chain {FORWARD} of {command}{suffix}");
                     let has_ufw = is_ufw_active(tables, family)?;
                     let opened_subnets = forward.opened_subnets(tables)?;
-                    chains.push(DefaultDropChain { name, family, has_ufw, opened_subnets });
+                    chains.push(DefaultDropChain { name, family, has_ufw, opened_subnets, variant: Some(variant) });
                 }
                 Ok(())
             })?;
         }
         Ok(chains)
+    }
+
+    /// Classifies the loss of a forwarded packet for which the trace shows no rule, as in the legacy iptables.
+    pub fn classify_untraced_refusal(&mut self, family: Family) -> Result<RefusalKind, KernelError> {
+        let is_legacy = |chain: &DefaultDropChain| chain.family == family && chain.variant == Some(Variant::Legacy);
+        Ok(if self.default_drop_chains()?.iter().any(is_legacy) { RefusalKind::Default } else { RefusalKind::Explicit })
+    }
+
+    /// Whether `FORWARD` of either variant of iptables drops packets by default.
+    pub fn has_iptables_default_drop(&mut self, family: Family) -> Result<bool, KernelError> {
+        Ok(self.default_drop_chains()?.iter().any(|chain| chain.family == family && chain.variant.is_some()))
     }
 
     /// Whether ufw is active.
@@ -80,7 +94,7 @@ fn list_in_nftables(nft: &mut Nft) -> Result<Vec<DefaultDropChain>, KernelError>
                 let accepts = with_open_ports.filter_map(|rules| parse_comment(&rules[0].comment));
                 let opened_subnets = accepts.map(|accept| accept.subnet).collect();
                 let name = format!("chain {} of {}", chain.name, chain.table);
-                chains.push(DefaultDropChain { name, family, has_ufw: false, opened_subnets });
+                chains.push(DefaultDropChain { name, family, has_ufw: false, opened_subnets, variant: None });
             }
         }
     }

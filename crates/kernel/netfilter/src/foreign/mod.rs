@@ -43,7 +43,7 @@
 //! # Entry points
 //!
 //! [`backends`] runs ADD, CHECK and DEL of the plugin `firewall`. [`default_drop`] lists the chains that drop by
-//! default, for `cnm status` and `cnm upgrade`.
+//! default, for `cnm status` and `cnm upgrade`. [`refusal`] classifies the rule that has dropped a traced packet.
 
 mod admin_jump;
 pub(crate) mod backends;
@@ -58,6 +58,7 @@ pub(crate) mod iptables_legacy;
 pub(crate) mod iptables_standby;
 pub(crate) mod marker_chains;
 pub(crate) mod other_tables;
+pub mod refusal;
 pub(crate) mod response_marks;
 pub mod settings;
 pub(crate) mod subnet_chain;

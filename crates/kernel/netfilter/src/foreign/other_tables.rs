@@ -117,7 +117,7 @@ pub fn is_table_excluded(table: Table, family: Family) -> Result<bool, KernelErr
 }
 
 /// Lists a chain's rules, and finds out what the chain does with packets of `family` that no explicit rule matches.
-fn read_chain(
+pub(super) fn read_chain(
     nft: &mut Nft,
     table: Table,
     name: &str,

@@ -86,15 +86,17 @@ impl ClosedPort {
         let commands = peers.into_iter().map(|peer| {
             let (client, server) =
                 if *direction == Direction::Inbound { (peer, need.local) } else { (need.local, peer) };
-            cause.rule.as_ref()?.admit(&Admitted {
+            let rule = cause.rule.as_ref()?;
+            let packets = Admitted {
                 client: client.map(Into::into),
                 server: server.map(Into::into),
                 ports: need.port..=need.port,
                 protocol: Protocol::Udp,
-            })
+            };
+            rule.refusal.admit(&packets, &rule.text)
         });
         match commands.collect::<Option<Vec<_>>>() {
-            Some(commands) => to_remedy(&commands),
+            Some(commands) => to_remedy(&commands.concat()),
             None => format!("open UDP port {} in that firewall", need.port),
         }
     }

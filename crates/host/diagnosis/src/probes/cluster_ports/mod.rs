@@ -13,6 +13,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::is_rootless_podman;
 use ipnet::IpNet;
 use model::{Family, LinkKind};
+use packet_trace::tracer::print_table;
 use packet_trace::{Cause, CauseKind, HostProbes, Namespace, Observation, Protocol};
 
 pub use self::closed::ClosedPort;
@@ -153,7 +154,7 @@ impl PortProber<'_, '_> {
             .ok_or_else(|| Error::internal("no other host is known"))?;
         let Some(cause) = self.probe_inbound(made_up, server)? else { return Ok(None) };
 
-        let rules = cause.rule.as_ref().and_then(|rule| rule.matched.print_table()).unwrap_or_default();
+        let rules = cause.rule.as_ref().and_then(|rule| print_table(rule.refusal.table)).unwrap_or_default();
         let may_be_host = |address: &IpAddr| {
             !address.is_multicast() && *address != server.ip() && host.source_towards(*address) == Some(server.ip())
         };
@@ -171,7 +172,7 @@ impl PortProber<'_, '_> {
 /// Returns the cause if a firewall has dropped the probe, and an error if the probe was lost for another reason.
 fn find_refusal(observation: Observation) -> Result<Option<Cause>, Error> {
     let Observation::Lost(cause) = observation else { return Ok(None) };
-    let is_own_rule = cause.rule.as_ref().is_some_and(|rule| rule.program == Some("cnm"));
+    let is_own_rule = cause.rule.as_ref().is_some_and(|rule| rule.refusal.program() == Some("cnm"));
     if matches!(cause.kind, CauseKind::Firewall | CauseKind::Untraced) && !is_own_rule {
         return Ok(Some(cause));
     }

@@ -15,7 +15,7 @@ use crate::trace::inventory::{KnownContainer, KnownNetwork};
 pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let connection = failure.connection;
     let rule = failure.cause.rule.as_ref()?;
-    let ((network_hash, key), packet) = rule.allow_list().zip(rule.host_packet)?;
+    let ((network_hash, key), packet) = rule.refusal.allow_list().zip(rule.host_packet)?;
     let is_refusing = |name: &str| OwnerTag::network_hash(name) == network_hash;
 
     let mut networks = connection.client.into_iter().flat_map(KnownContainer::networks);

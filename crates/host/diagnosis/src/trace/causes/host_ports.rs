@@ -65,7 +65,8 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
 /// Whether the host's firewall has dropped a probe that no server of the host would have taken anyway.
 fn is_dropped_without_server(failure: &Failure<'_>) -> bool {
     let Failure { connection, destination, cause, .. } = *failure;
-    let packet = cause.rule.as_ref().filter(|rule| rule.hook == HookPoint::Input).and_then(|rule| rule.host_packet);
+    let packet =
+        cause.rule.as_ref().filter(|rule| rule.refusal.hook == HookPoint::Input).and_then(|rule| rule.host_packet);
     // conmon's socket only reserves a published port, whereas Docker's is a proxy.
     let is_reserved = connection.find_publisher(destination).is_some_and(|owner| owner.engine != Engine::Docker);
     let may_accept = |address: SocketAddr| {

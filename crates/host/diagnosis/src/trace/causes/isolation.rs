@@ -76,7 +76,7 @@ fn explain_internal_publisher(failure: &Failure<'_>) -> Option<Cause> {
 /// Whether the probe was dropped by a rule with which an engine separates networks. `network` has the destination.
 pub(super) fn is_dropped_by_engine(failure: &Failure<'_>, network: Option<&KnownNetwork>) -> bool {
     let Some(rule) = &failure.cause.rule else { return false };
-    if let Some(program) = rule.program {
+    if let Some(program) = rule.refusal.program() {
         return ENGINE_FIREWALLS.contains(&program) && !failure.cause.is_network_policy;
     }
 
@@ -89,9 +89,9 @@ pub(super) fn is_dropped_by_engine(failure: &Failure<'_>, network: Option<&Known
             rule.text.starts_with(&format!("-A PREROUTING -d {}/", failure.destination.ip()))
                 && rule.text.contains("! -i ")
         }
-        "FORWARD" if rule.has_passed_docker => match client {
+        "FORWARD" if rule.refusal.has_passed_docker() => match client {
             Some(client) => network.isolates_containers && client.is_in(network),
-            None => rule.matched.handle.is_none(),
+            None => failure.cause.default_rule().is_some(),
         },
         _ => false,
     }

@@ -6,7 +6,7 @@
 
 pub(super) mod allow_lists;
 pub(super) mod cluster;
-mod default_drop;
+mod firewall;
 mod host_ports;
 pub(super) mod isolation;
 mod macvlan;
@@ -52,8 +52,6 @@ pub(super) struct LossFacts {
     pub(super) ingress_target: Option<SocketAddr>,
     /// What `cnm repair` would correct for the client and the server.
     pub(super) differences: Vec<Difference>,
-    /// Whether the host's rule that has dropped the probe applies to every packet.
-    pub(super) is_unconditional_rule: bool,
 }
 
 /// Something that cnm has set up for a container, and that is missing or changed.
@@ -92,20 +90,26 @@ impl<'a> Failure<'a> {
     }
 }
 
-/// Returns the first explanation that applies.
+/// Returns the first explanation that applies. An explanation comes before all those whose remedy would not help while
+/// its cause lasts.
 pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let explanations = [
+        // A list's rule says exactly why it has refused the probe.
         allow_lists::explain,
+        // The client has the wrong port or address, so opening the way to it is useless.
         ports::explain,
         host_ports::explain,
         overlap::explain,
+        // The networks separate the two ends on purpose, which no firewall rule should undo.
         remote_containers::explain,
         macvlan::explain,
         isolation::explain,
+        // The way is broken.
         cluster::explain,
         mtu::explain,
+        // Restoring what was there comes before opening anything new.
         setup::explain,
-        default_drop::explain,
+        firewall::explain,
     ];
     explanations.iter().find_map(|explain| explain(failure))
 }

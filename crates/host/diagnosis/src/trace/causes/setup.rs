@@ -1,6 +1,6 @@
 //! Explains a probe that is lost because another program has changed a container's links, routes or firewall rules.
 
-use packet_trace::{Cause, CauseKind, Fault};
+use packet_trace::{Cause, CauseKind, DroppingRule, Fault};
 
 use super::Failure;
 use crate::trace::inventory::{Engine, KnownContainer, State};
@@ -14,10 +14,12 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     }
 
     // A repair cannot help against an administrator's rule or route, or once the probe has left the host.
-    let is_default_drop =
-        cause.is_in_forward_hook && cause.rule.as_ref().is_some_and(|rule| rule.matched.handle.is_none());
     let may_help = match cause.kind {
-        CauseKind::Firewall => is_default_drop && cause.advice.is_none(),
+        // ufw and firewalld may close a published port, although cnm's rules are complete.
+        CauseKind::Firewall => {
+            let is_overridden = |rule: &DroppingRule| !rule.is_redirected || rule.refusal.program().is_none();
+            cause.is_in_forward_hook && cause.default_rule().is_some_and(is_overridden)
+        }
         CauseKind::Routing => cause.fault == Some(Fault::MissingRoute),
         CauseKind::Link | CauseKind::Neighbour | CauseKind::Untraced => {
             report.departure.is_none() || failure.server().is_some()
@@ -56,18 +58,11 @@ fn explain_missing_masquerading(failure: &Failure<'_>) -> Option<Cause> {
 /// Explains that firewalld refuses the packets of a netavark container. netavark puts its subnets into the zone
 /// `trusted`, but only until firewalld is reloaded.
 fn explain_reloaded_firewalld(failure: &Failure<'_>) -> Option<Cause> {
-    let rule = failure.cause.rule.as_ref().filter(|rule| rule.program == Some("firewalld"))?;
+    let rule = failure.cause.default_rule().filter(|rule| rule.refusal.program() == Some("firewalld"))?;
     let source = rule.host_packet?.source.ip();
     let container = failure.connection.inventory.with_address(source)?;
     let network = &container.attachment_with(source)?.network;
-    // These chains reject what no zone or policy has accepted. The administrator's own rules are in other chains.
-    let is_default_drop =
-        rule.chain.ends_with("_POLICIES") || ["filter_INPUT", "filter_FORWARD"].contains(&rule.chain.as_str());
-    if container.engine != Engine::Podman
-        || !container.saved_results.is_empty()
-        || network.is_internal
-        || !is_default_drop
-    {
+    if container.engine != Engine::Podman || !container.saved_results.is_empty() || network.is_internal {
         return None;
     }
     let text = format!("firewalld does not trust the network {}, as happens after its reload", network.name);
@@ -77,10 +72,10 @@ fn explain_reloaded_firewalld(failure: &Failure<'_>) -> Option<Cause> {
 /// Explains that iptables has dropped the packet of a Docker container by the policy that Docker sets, because the
 /// rules before that policy are gone.
 fn explain_flushed_docker(failure: &Failure<'_>) -> Option<Cause> {
-    let rule = failure.cause.rule.as_ref().filter(|rule| rule.table == "ip filter" && rule.chain == "FORWARD")?;
+    let rule = failure.cause.default_rule().filter(|rule| rule.table == "ip filter" && rule.chain == "FORWARD")?;
     let mut containers = [failure.connection.isolated_client(), failure.server()].into_iter().flatten();
     let container = containers.find(|container| container.engine == Engine::Docker)?;
-    if rule.matched.handle.is_some() || rule.has_passed_docker || rule.program.is_some() {
+    if rule.refusal.has_passed_docker() || rule.refusal.program().is_some() {
         return None;
     }
     let text = "iptables drops forwarded packets by default, and has none of Docker's rules".to_owned();

@@ -55,7 +55,7 @@ fn explain_translation(
 ) -> Result<Option<Cause>, Error> {
     let (Some(client), Some(cause)) = (prober.isolated_client(), &report.cause) else { return Ok(None) };
     // The container's own firewall has dropped the probe.
-    if cause.rule.as_ref().is_some_and(|rule| rule.program != Some("cnm")) {
+    if cause.rule.as_ref().is_some_and(|rule| rule.refusal.program() != Some("cnm")) {
         return Ok(None);
     }
     let restate = |kind, text: String| Cause { kind, rule: None, is_for_reply: false, ..cause.clone().restate(text) };

@@ -169,7 +169,7 @@ pub(crate) fn further_bases(restriction: &Restriction) -> Vec<&'static Base> {
 /// If `chain` is a chain in which an allow-list refuses connections, returns the hash of the network's name, and the
 /// list's key.
 #[must_use]
-pub fn parse_allow_list_chain(chain: &str) -> Option<(&str, &'static str)> {
+pub(crate) fn parse_allow_list_chain(chain: &str) -> Option<(&str, &'static str)> {
     let (network, rest) = parse_name(chain)?;
     Some((network, ALLOW_LIST_KEYS.into_iter().find(|key| rest.ends_with(key))?))
 }
