@@ -10,7 +10,7 @@ use super::announcements::NetworkAnnouncement;
 use super::members::{ANSWER_TIMEOUT, Members};
 use crate::host::is_wireguard_address;
 use crate::networks::{LinkSettings, Vni};
-use crate::problem::{Problem, host_problem, network_problem};
+use crate::problem::{NAT_ADVICE, Problem, host_problem, network_problem};
 use crate::transport::{Rejection, Statistics};
 
 impl Cluster {
@@ -123,9 +123,7 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
         let host = describe_host(members, host.address.ip());
         let msg =
             format!("{host} is behind NAT: its messages arrive from {source}, so its containers cannot be reached");
-        let advice = "create the network with `-o encrypted` on all hosts, which needs the kernel module `wireguard`; \
-                      or connect the hosts by a VPN, and set `address` to each host's VPN address";
-        problems.push(host_problem(&host, msg, advice));
+        problems.push(host_problem(&host, msg, NAT_ADVICE));
     }
     problems
 }

@@ -25,6 +25,11 @@ impl Members {
         can_switch && !self.socket.statistics().public_addresses.is_empty()
     }
 
+    /// Returns the address to which NAT translates this host's datagrams on their way to `agent`.
+    pub(crate) fn seen_as(&self, agent: SocketAddr) -> Option<IpAddr> {
+        self.socket.statistics().seen_as.get(&agent).copied()
+    }
+
     /// Whether this host's own address is listed in the setting `seeds`.
     pub(crate) fn is_seed(&self) -> bool {
         self.seed_addresses().into_iter().any(|seed| self.is_own_address(seed))

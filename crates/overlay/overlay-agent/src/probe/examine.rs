@@ -156,6 +156,7 @@ impl Results {
                 if let Some(fault) = find_fault(definition, &tested)
                     && !status.problems.iter().any(is_known)
                 {
+                    let fault = fault.with_nat(definition, members.seen_as(agent));
                     status.problems.push(fault.problem(*vni, definition, &host.name, tested.address.ip()));
                 }
             }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use model::{ENCRYPTED_UNDERLAY, Vxlan};
 
 use crate::networks::{LinkSettings, Vni};
-use crate::problem::{Problem, network_problem};
+use crate::problem::{NAT_ADVICE, Problem, network_problem};
 
 /// A fault on the network path from this host to another host of an overlay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,6 +16,8 @@ pub(super) enum Fault {
     VxlanIsDropped,
     /// The path MTU is only this many bytes, which is too small for the network.
     Mtu(usize),
+    /// The other host sees this host under this address, so its VXLAN packets cannot arrive.
+    BehindNat(IpAddr),
 }
 
 /// Returns the path MTU that an overlay needs between the hosts: the containers' MTU plus the VXLAN overhead.
@@ -24,6 +26,14 @@ pub(super) fn needed_path_mtu(network: &LinkSettings, vtep: IpAddr) -> usize {
 }
 
 impl Fault {
+    /// Returns the cause of a silent path, if the other host has seen this host under a `public_address`.
+    pub(super) const fn with_nat(self, network: &LinkSettings, public_address: Option<IpAddr>) -> Self {
+        match (self, public_address) {
+            (Self::Unreachable | Self::VxlanIsDropped, Some(address)) if !network.encrypted => Self::BehindNat(address),
+            _ => self,
+        }
+    }
+
     /// Turns this fault into a problem with advice. `host` and `vtep` are the other host's name and tunnel address.
     pub(super) fn problem(self, vni: Vni, network: &LinkSettings, host: &str, vtep: IpAddr) -> Problem {
         let (what, advice) = match self {
@@ -41,12 +51,18 @@ impl Fault {
             Self::VxlanIsDropped => {
                 (format!("VXLAN packets do not pass between this host and {host} ({vtep})"), firewall_advice(network))
             }
+            Self::BehindNat(address) => {
+                let what =
+                    format!("this host is behind NAT: {host} sees it as {address}, and cannot reach its containers");
+                (what, NAT_ADVICE.to_owned())
+            }
             Self::Mtu(mtu) => {
                 let size = needed_path_mtu(network, vtep);
                 let what = format!("packets to {host} are limited to {mtu} bytes, but the network sends up to {size}");
                 let advice = format!(
-                    "increase the MTU of the interfaces and routers between the hosts to {size}, or set `mtu` to {} in \
-                     the network configuration on all hosts, then recreate the containers",
+                    "increase the MTU of the interfaces and routers between the hosts to {size}, or create the network \
+                     again with `-o mtu={}` on all hosts; in a file that you have written, set `mtu`, and restart the \
+                     containers",
                     mtu.saturating_sub(Vxlan::overhead(vtep) as usize)
                 );
                 (what, advice)

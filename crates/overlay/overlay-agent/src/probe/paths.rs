@@ -179,7 +179,9 @@ impl Paths {
     pub(crate) fn problems(&self, local: &LocalNetworks, members: &Members) -> Vec<Problem> {
         let paths = self.paths.iter().filter(|(path, _)| !members.is_unreachable(path.agent));
         let problems = paths.filter_map(|(path, state)| {
-            Some(state.confirmed_fault()?.problem(path.vni, &local.get(&path.vni)?.definition, &state.host, path.vtep))
+            let network = &local.get(&path.vni)?.definition;
+            let fault = state.confirmed_fault()?.with_nat(network, members.seen_as(path.agent));
+            Some(fault.problem(path.vni, network, &state.host, path.vtep))
         });
         problems.collect()
     }
@@ -189,7 +191,7 @@ impl Paths {
         let pings = self.paths.iter().filter_map(|(&path, state)| {
             let (destination, size) = match state.confirmed_fault()? {
                 Fault::Mtu(_) => (path.vtep.into(), path.needed_mtu),
-                Fault::Unreachable | Fault::VxlanIsDropped => {
+                Fault::Unreachable | Fault::VxlanIsDropped | Fault::BehindNat(_) => {
                     (path.gateway.unwrap_or(path.vtep.into()), ping::SMALLEST_SIZE)
                 }
             };

@@ -361,6 +361,9 @@ impl<D: Datagrams> Worker<D> {
                     && seen.ip() != self.address.ip()
                 {
                     statistics.public_addresses.insert(seen.ip());
+                    statistics.seen_as.insert(from, seen.ip());
+                } else if hello.seen.is_some() {
+                    statistics.seen_as.remove(&from);
                 }
             }
         }

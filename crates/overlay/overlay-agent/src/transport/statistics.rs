@@ -52,6 +52,8 @@ pub(crate) struct Statistics {
     pub(crate) translated: BTreeMap<SocketAddr, SocketAddr>,
     /// The source addresses that other hosts see instead of this host's address. Empty unless this host is behind NAT.
     pub(crate) public_addresses: BTreeSet<IpAddr>,
+    /// For each host that sees one of the `public_addresses`, that address.
+    pub(crate) seen_as: BTreeMap<SocketAddr, IpAddr>,
     /// The senders that have proved to have a valid cluster key. The set is cleared when a key is removed from the
     /// configuration, because any of these senders may have used the removed key.
     pub(crate) authenticated: BTreeSet<SocketAddr>,
