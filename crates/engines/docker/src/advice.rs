@@ -32,6 +32,7 @@ fn free_subnet(runtime: &Runtime) -> Option<IpNet> {
     let networks = store::read_networks(runtime).unwrap_or_default().networks;
     let mut used = subnets::of_networks(runtime, &networks).ok()?;
     used.extend(subnets::of_host().unwrap_or_default());
+    used.extend(subnets::of_host_dns_servers());
     let subnets = (94..=254).filter_map(|number| format!("10.{number}.0.0/16").parse().ok());
     subnets.into_iter().find(|subnet| find_overlap(&used, subnet).is_none())
 }

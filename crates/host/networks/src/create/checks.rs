@@ -178,6 +178,14 @@ pub fn complete_subnets(
         check_free(subnet, &used)?;
         used.push(UsedSubnet { subnet: *subnet, user: format!("subnet {subnet} of this command") });
     }
+    if driver.is_routed_by_host() {
+        for server in subnets::host_dns_servers() {
+            if subnets.iter().any(|new| new.subnet.contains(&server)) {
+                runtime.warn(format!("network {name}: {}", subnets::describe_hidden_dns_server(server)));
+            }
+        }
+    }
+    used.extend(subnets::of_host_dns_servers());
 
     let has_v4_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv4());
     let has_v6_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv6());

@@ -1,5 +1,9 @@
 //! Finds the subnets that networks and the host use, so that a new network gets a free one.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
+
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::id::short_id;
@@ -7,6 +11,7 @@ use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
 use linux::Linux;
 use model::{ALL_LINKS, Kernel, Netns};
+use resolver_client::ResolvConf;
 
 use crate::store::docker::{self, DockerNetwork};
 use crate::store::podman;
@@ -15,6 +20,10 @@ use crate::store::unlisted::Unlisted;
 /// The minimum prefix length of a route whose destination counts as a used subnet. A route with a shorter prefix is a
 /// default route or stands in for one, like a VPN's route to 0.0.0.0/1.
 pub const MIN_ROUTE_PREFIX: u8 = 4;
+
+/// The host's `resolv.conf`, and the files with the upstream servers of systemd-resolved and NetworkManager's dnsmasq.
+const RESOLV_CONFS: [&str; 3] =
+    [ResolvConf::PATH, "/run/systemd/resolve/resolv.conf", "/run/NetworkManager/no-stub-resolv.conf"];
 
 /// A subnet that a network or the host already uses, so a new network must not overlap it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,4 +97,25 @@ pub fn of_host() -> Result<Vec<UsedSubnet>, Error> {
         }
     }
     Ok(used)
+}
+
+/// Returns the other machines that the host asks for names. Unreadable files are skipped.
+pub fn host_dns_servers() -> BTreeSet<IpAddr> {
+    let files = RESOLV_CONFS.iter().filter_map(|file| ResolvConf::read_at(Path::new(file)).ok());
+    let servers = files.flat_map(|file| file.nameservers).filter_map(|server| server.parse::<IpAddr>().ok());
+    servers.filter(|server| !server.is_loopback() && linux::is_own_address(*server) != Ok(true)).collect()
+}
+
+/// Returns the addresses that an automatic subnet avoids, although a user may choose them.
+pub fn of_host_dns_servers() -> Vec<UsedSubnet> {
+    let describe = |server: IpAddr| UsedSubnet { subnet: server.into(), user: format!("host's DNS server {server}") };
+    host_dns_servers().into_iter().map(describe).collect()
+}
+
+/// Returns the warning for a network whose subnet contains a DNS server of the host.
+pub fn describe_hidden_dns_server(server: IpAddr) -> Error {
+    Error::config(format!(
+        "its subnet contains the host's DNS server {server}, which the host cannot reach while the network has containers"
+    ))
+    .with_details("unless that server is one of these containers, create the network again with another subnet")
 }
