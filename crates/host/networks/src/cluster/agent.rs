@@ -128,6 +128,13 @@ pub fn failure_in_journal(unit: &str) -> Option<String> {
         return None;
     }
 
+    // A process that a signal has ended (`CLD_KILLED`, `CLD_DUMPED`) has not logged why.
+    let property = |name: &str| programs::systemctl(&["show", &format!("--property={name}"), "--value", unit]).ok();
+    if matches!(property("ExecMainCode")?.trim(), "2" | "3") {
+        let remark = if result.trim() == "oom-kill" { ", because the host was out of memory" } else { "" };
+        return Some(format!("it was killed by signal {}{remark}", property("ExecMainStatus")?.trim()));
+    }
+
     // Match `_SYSTEMD_UNIT`, because `--unit` would also show systemd's own messages about the unit.
     let arguments = ["--lines=1", "--output=cat", "--quiet", &format!("_SYSTEMD_UNIT={unit}")];
     let line = programs::find("journalctl", "systemd").and_then(|program| programs::run(&program, &arguments, ""));
