@@ -21,6 +21,7 @@ mod steps;
 pub mod tracer;
 
 pub use connection::{Forwarder, Request, Translator, trace};
+pub use diagnosis::remedy::WrongSetting;
 pub use entrance::Entrance;
 pub use host_probes::{HostProbes, Masquerading, Observation};
 pub use listeners::Listener;

@@ -161,12 +161,7 @@ impl Probe {
 
     /// Returns the probe's connection, as conntrack knows it. `None` for ICMP.
     pub(crate) fn connection(&self) -> Option<Connection> {
-        let protocol = match self.protocol {
-            Protocol::Tcp => model::Protocol::Tcp,
-            Protocol::Udp => model::Protocol::Udp,
-            Protocol::Icmp => return None,
-        };
-        Some(Connection { protocol, source: self.source, destination: self.destination })
+        Some(Connection { protocol: self.protocol.with_ports()?, source: self.source, destination: self.destination })
     }
 
     /// Whether the `headers` of a traced packet contain this probe's serial number (`number`).

@@ -11,13 +11,15 @@ use cni_runtime::container::describe;
 use linux::outside_address;
 use linux::routing_table::{ChosenRoute, Packet, RoutingDrop, RoutingTable, Source};
 use model::{Family, LinkKind, OwnerTag};
-use packet_trace::Namespace;
+use packet_trace::{Namespace, WrongSetting};
 use system::message::and_more;
 
 use super::findings::{Findings, network_problem};
 use crate::probes::routed::{RoutedAddress, routed_addresses};
 
 const SYSCTL_ADVICE: &str = "change the sysctl, both now and in the file or program that sets it";
+const ROUTE_ADVICE: &str =
+    "the host's own packets are not affected; change that route or rule, or add an exception for the network";
 
 /// Reports the containers of a network whose packets the host misroutes or drops, as a single problem.
 pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&SavedResult]) {
@@ -113,11 +115,7 @@ impl HostRouting<'_> {
         {
             return Ok(Some(Error::config(msg).with_details(advice)));
         }
-        let ip = if subnet.addr().is_ipv6() { "ip -6" } else { "ip" };
-        Ok(Some(Error::config(msg).with_details(format!(
-            "change that route or rule, or configure the program that added it to exclude {subnet}; to \
-             override a rule until the next boot, run: {ip} rule add to {subnet} lookup main priority 1"
-        ))))
+        Ok(Some(Error::config(msg).with_details(WrongSetting::DivertedSubnet(subnet).remedy(self.host))))
     }
 
     /// Checks that the host forwards a container's packets to the Internet, and forwards the replies back to the
@@ -147,13 +145,8 @@ impl HostRouting<'_> {
             }
             let drop = self.table.explain_drop(packet)?;
             let msg = format!("{drop} drops the container's outgoing packets");
-            if is_sysctl(&drop) {
-                return Ok(Some(Error::config(msg).with_details(SYSCTL_ADVICE)));
-            }
-            return Ok(Some(Error::config(msg).with_details(
-                "the host's own packets are not affected; change that route or rule, or add an exception for \
-                 the network",
-            )));
+            let advice = if is_sysctl(&drop) { SYSCTL_ADVICE } else { ROUTE_ADVICE };
+            return Ok(Some(Error::config(msg).with_details(advice)));
         };
 
         let Some(uplink) = self.host.links.get(&route.links[0]).cloned() else { return Ok(None) };

@@ -72,9 +72,13 @@ pub(super) fn probe_server(
         // Many servers work in only one address family. That matters if the client tries the other one first.
         let is_other_family = is_same_server && is_refusal(cause)
             || owner == Owner::Machine(address) && working.iter().all(|other| other.is_ipv4() != address.is_ipv4());
-        if !is_other_family || failed_first.contains(&address) {
+        let is_preferred = server.preferred.contains(&address);
+        let order = if is_preferred { ", and which the client tries first" } else { "" };
+        if !is_other_family || failed_first.contains(&address) || is_preferred {
             let command = prober.command_for(&address.to_string());
-            report.caveats.push(format!("{name} also has the address {address}, which {outcome}; see: {command}"));
+            report
+                .caveats
+                .push(format!("{name} also has the address {address}, which {outcome}{order}; see: {command}"));
         }
     }
 

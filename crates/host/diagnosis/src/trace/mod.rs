@@ -7,6 +7,7 @@
 //! 4. `causes` explains that loss by the user's networks, containers and published ports, with a `remedy`.
 //! 5. `follow_up` sends further probes to DNS servers, to replicas and behind proxies.
 
+pub(crate) mod aardvark;
 mod addresses;
 mod causes;
 mod client;
@@ -31,6 +32,7 @@ pub use self::connection::TraceOptions;
 pub use self::continuation::Continuation;
 use self::inventory::{Inventory, State};
 use self::prober::Prober;
+pub use self::remedy::Correctable;
 use self::server::{Resolved, Server};
 use self::service::AddressUse;
 pub use self::target::Target;

@@ -8,13 +8,13 @@ use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::Runtime;
 use model::{Family, ingress_addresses};
 use networks::repair::{Outcome, repair_attachments};
-use packet_trace::{Namespace, Report, Request, Source, Translator};
-use system::message::quote;
+use packet_trace::{Namespace, Protocol, Report, Request, Source, Translator};
 
 use super::causes::{self, Difference, Failure, LossFacts};
-use super::connection::Connection;
+use super::connection::{Connection, TraceOptions};
 use super::inventory::KnownContainer;
 use super::inventory::host::HostRoute;
+use super::remedy::Correctable;
 
 /// A [`Connection`] with access to the kernel and the plugins.
 pub(super) struct Prober<'a> {
@@ -33,14 +33,15 @@ impl<'a> Deref for Prober<'a> {
 
 impl Prober<'_> {
     pub(super) fn probe(&self, source: &Source, destination: SocketAddr) -> Result<Report, Error> {
-        self.probe_with(source, destination, Translator::Host)
+        self.probe_with(source, destination, self.options.to.protocol, Translator::Host)
     }
 
-    /// Like [`Self::probe`], for a destination that `translator` may redirect.
+    /// Like [`Self::probe`], for any protocol, and a destination that `translator` may redirect.
     pub(super) fn probe_with(
         &self,
         source: &Source,
         destination: SocketAddr,
+        protocol: Protocol,
         translator: Translator,
     ) -> Result<Report, Error> {
         let mut containers = Vec::new();
@@ -52,12 +53,12 @@ impl Prober<'_> {
             };
             containers.push(self.inventory.containers.iter().find(is_meant).unwrap_or(owner).to_traced());
         }
-        let lists_rules = self.options.lists_rules;
-        let protocol = self.options.to.protocol;
-        let size = self.options.size.unwrap_or_default();
+        let TraceOptions { forwarder, lists_rules, size, .. } = *self.options;
+        let source = source.clone();
+        let size = size.unwrap_or_default();
         let request = Request {
-            source: source.clone(),
-            forwarder: self.options.forwarder,
+            source,
+            forwarder,
             destination,
             translator,
             protocol,
@@ -103,7 +104,7 @@ impl Prober<'_> {
             Some(Difference {
                 inode: container.inode,
                 text: errors.first()?.msg.clone(),
-                remedy: format!("cnm repair {}", quote(&saved.id.network)),
+                remedy: Correctable::ChangedSetup(&saved.id.network).into(),
             })
         })
     }

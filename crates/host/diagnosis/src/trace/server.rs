@@ -17,7 +17,7 @@ use super::follow_up::lookup;
 use super::inventory::{Engine, KnownContainer, PublishedPort, State, pods};
 use super::other_node::refer_to_clients_node;
 use super::prober::Prober;
-use super::remedy;
+use super::remedy::Correctable;
 use super::target::{HOST, Target, check_unicast};
 
 const MAX_LISTED_ADDRESSES: usize = 4;
@@ -28,6 +28,8 @@ const SLOW_LOOKUP: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Server {
     pub(super) addresses: Vec<IpAddr>,
+    /// The IPv6 addresses that the client tries first, although the trace begins with IPv4.
+    pub(super) preferred: Vec<IpAddr>,
     /// Where the client has found the server's name: `/etc/hosts` or a DNS server. `None` if no name was looked up.
     pub(super) name_source: Option<String>,
     pub(super) hints: Vec<String>,
@@ -114,7 +116,7 @@ pub(super) fn find(prober: &Prober<'_>) -> Result<Resolved, Error> {
     let addresses = match container {
         Some(server) if server.state == State::Stopped => {
             let cause = Cause::new(CauseKind::Server, format!("{} {}", server.name, server.describe_stop()));
-            return Ok(Resolved::Failure(cause.with_advice(remedy::start(server))));
+            return Ok(Resolved::Failure(cause.with_advice(Correctable::Stopped(server))));
         }
         Some(server) if server.uses_host_network => list_host_addresses(prober),
         Some(server) => server.addresses.clone(),
@@ -260,7 +262,8 @@ fn look_up(prober: &Prober<'_>, root: RootDirectory) -> Result<Resolved, Error> 
     };
 
     let name_source = dns_server.map_or("/etc/hosts".into(), |server| format!("the DNS server {server}"));
-    let mut server = Server { name_source: Some(name_source), ..Server::at(addresses) };
+    let preferred = addresses.iter().copied().filter(|address| resolver.prefers(*address)).collect();
+    let mut server = Server { name_source: Some(name_source), preferred, ..Server::at(addresses) };
     if start.elapsed() > SLOW_LOOKUP {
         let mut hint = format!("resolving {name} has taken {} seconds", start.elapsed().as_secs());
         if let Some(first) = resolver.servers().first().filter(|first| Some(**first) != dns_server) {

@@ -11,6 +11,7 @@ use linux::Linux;
 use model::{Kernel, Link, LinkKind, RootQdisc};
 
 use super::firewall::ICC_ADVICE;
+use super::remedy::WrongSetting;
 use super::{find_link_fault, routing};
 use crate::namespace::{Namespace, find_neighbour};
 use crate::path::Hop;
@@ -33,14 +34,6 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let receiver = namespaces.iter().find_map(|&namespace| Some((namespace, namespace.link_with(next_hop?)?)));
 
     let destination = headers.destination.ip();
-    if let Some((sender_namespace, output)) = sender
-        && let Some((container, link)) = receiver
-        && sender_namespace.is_host()
-        && container.link_with(destination).is_some()
-        && host.peer_of(link).is_some_and(|veth| veth.master != 0 && !host.is_on_same_segment(output, veth))
-    {
-        return explain_diversion(path, container);
-    }
     if let Some(cause) = examine_segment(host, sender, receiver, headers.length) {
         return Ok(cause);
     }
@@ -78,7 +71,7 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     }
     // If the packet's destination is in one of the traced namespaces, a route has sent it the wrong way.
     if let Some(destination_netns) = namespaces.iter().find(|namespace| namespace.link_with(destination).is_some()) {
-        return explain_diversion(path, destination_netns);
+        return Ok(routing::explain_diversion(&routing::describe_exit(path)?, destination_netns));
     }
 
     let source = headers.source.ip();
@@ -89,15 +82,6 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
         text += &format!(". The packet is not masqueraded, so the destination needs a route to {source}");
     }
     Ok(Cause::new(CauseKind::Unknown, text))
-}
-
-/// Explains that a route has sent a packet away from the namespace that has its destination address.
-fn explain_diversion(path: &[Hop<'_>], destination: &Namespace) -> Result<Cause, Error> {
-    let route = routing::describe_exit(path)?;
-    let text = format!("{route} diverts the packet away from {}, which is its destination", destination.name);
-    Ok(Cause::new(CauseKind::Routing, text)
-        .with_fault(Fault::Diversion)
-        .with_advice("delete or narrow that route, or give the network a subnet that the route does not cover"))
 }
 
 /// Explains that a packet has vanished after `place`, outside netfilter. Names `tc` only if one of the `interfaces` on
@@ -161,7 +145,7 @@ fn examine_segment(
                 "the host's link to {} (veth {}) is attached to no bridge, and has no address",
                 container.name, veth.name
             );
-            return Some(Cause::new(CauseKind::Link, text).with_advice("cnm repair"));
+            return Some(Cause::new(CauseKind::Link, text));
         }
 
         // If the receiving interface was not found on this host, the packet may be for another host of an overlay. Such
@@ -223,7 +207,7 @@ fn examine_neighbour(
              has that address",
             receiver_namespace.name
         );
-        let advice = namespace.command(&["ip", "neighbour", "delete", &next_hop.to_string(), "dev", &link.name]);
+        let advice = WrongSetting::StaleNeighbour(next_hop, &link.name).remedy(namespace);
         return Ok(Some(Cause::new(CauseKind::Neighbour, text).with_advice(advice)));
     }
     Ok(None)

@@ -8,6 +8,7 @@ mod kube_proxy;
 mod link;
 pub(crate) mod mtu;
 pub(crate) mod policy;
+pub(crate) mod remedy;
 pub(crate) mod routing;
 mod server;
 
@@ -17,6 +18,7 @@ use cni_protocol::Error;
 use model::Link;
 use nix::libc::EMSGSIZE;
 
+use self::remedy::WrongSetting;
 use self::server::Reaction;
 use crate::namespace::Namespace;
 use crate::path::Hop;
@@ -103,9 +105,7 @@ impl<'a> Diagnosis<'a> {
                 format_address(self.probe.destination),
                 format_address(self.probe.source)
             );
-            let advice = "route the reply through the host that has translated the request (NAT), and do not \
-                exempt the reply from connection tracking";
-            return Ok(Some(Cause::new(CauseKind::Routing, text).with_advice(advice)));
+            return Ok(Some(Cause::new(CauseKind::Routing, text).with_advice(self.advise_for_reply_address())));
         }
 
         // If the probe was injected at a link, the reply should leave by that link, or by the link's master (such as
@@ -130,9 +130,29 @@ impl<'a> Diagnosis<'a> {
         Ok(None)
     }
 
+    /// Advises on a reply with unexpected addresses. Either the server has chosen its source, or NAT has not restored it.
+    fn advise_for_reply_address(&self) -> String {
+        let asked =
+            self.request_hops.iter().find(|hop| hop.is_delivered()).map(|hop| hop.checkpoint.headers.destination);
+        match asked.zip(self.reply_hops.first()) {
+            Some((asked, reply)) if asked.ip() != reply.checkpoint.headers.source.ip() => format!(
+                "let the server listen on {} itself, because on a wildcard address it replies from {}",
+                asked.ip(),
+                reply.checkpoint.headers.source.ip()
+            ),
+            _ => "route the reply through the host that has translated the request (NAT), and do not exempt the reply \
+                  from connection tracking"
+                .into(),
+        }
+    }
+
     /// Explains why a packet was not delivered.
     pub(crate) fn explain_loss(&self, path: &[Hop<'a>]) -> Result<Cause, Error> {
         let Some(hop) = path.last() else { return self.explain_unsent() };
+        // A packet that is routed the wrong way would be lost even if a firewall had let it pass.
+        if let Some(cause) = routing::explain_wrong_turn(path, self.namespaces)? {
+            return Ok(cause);
+        }
         if hop.dropping_rule().is_some() {
             return firewall::explain(self, path, hop);
         }
@@ -263,7 +283,7 @@ fn find_link_down(namespace: &Namespace, link: &Link) -> Option<Cause> {
     const IF_OPER_LOWERLAYERDOWN: u8 = 3;
     let place = format!("{} {}", link.name, namespace.place());
     if !link.up {
-        let advice = namespace.command(&["ip", "link", "set", &link.name, "up"]);
+        let advice = WrongSetting::LinkDown(&link.name).remedy(namespace);
         return Some(Cause::new(CauseKind::Link, format!("the link {place} is down")).with_advice(advice));
     }
     if matches!(link.operstate, IF_OPER_DOWN | IF_OPER_LOWERLAYERDOWN) {

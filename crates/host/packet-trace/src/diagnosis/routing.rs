@@ -9,11 +9,14 @@ use cni_protocol::Error;
 use linux::routing_table::{Packet, RoutingDrop, Source};
 
 use super::firewall::INTERNAL_ADVICE;
+use super::remedy::WrongSetting;
 use super::{find_link_down, find_link_fault};
 use crate::namespace::Namespace;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Cause, CauseKind, Fault};
 use crate::tracer::{HookPoint, Layer, Position};
+
+pub(super) const POD_DIVERSION_ADVICE: &str = "`cnm status` prints the remedy for all pods";
 
 /// Returns the inputs of a route lookup for the packet seen at `hop`: its addresses, input link and firewall mark.
 fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {
@@ -72,6 +75,42 @@ pub(super) fn next_hop(hop: &Hop<'_>) -> Result<Option<IpAddr>, Error> {
     Ok(route.filter(|route| route.links == [hop.checkpoint.output]).map(|route| route.gateway.unwrap_or(packet.to)))
 }
 
+/// Explains a `path` that ends where the host routes the packet for a container to another link than the container's.
+/// `namespaces[0]` is the host.
+pub(super) fn explain_wrong_turn(path: &[Hop<'_>], namespaces: &[&Namespace]) -> Result<Option<Cause>, Error> {
+    let host = namespaces[0];
+    let last =
+        routed_hops(path).pop().filter(|hop| hop.namespace.is_host() && hop.checkpoint.hook != HookPoint::Output);
+    let Some((hop, output)) = last.and_then(|hop| Some((hop, host.links.get(&hop.checkpoint.output)?))) else {
+        return Ok(None);
+    };
+    let address = hop.checkpoint.headers.destination.ip();
+    let server = namespaces.iter().find_map(|netns| Some((netns, host.peer_of(netns.link_with(address)?)?)));
+    let Some((container, veth)) = server.filter(|(_, veth)| !host.is_on_same_segment(output, veth)) else {
+        return Ok(None);
+    };
+    // Without an address on the container's link, the host may reach the container through a router.
+    let is_on_segment = |index| host.links.get(index).is_some_and(|link| host.is_on_same_segment(link, veth));
+    let own = host.addresses.iter().find(|(index, own)| own.contains(&address) && is_on_segment(index));
+    let Some((_, own)) = own else { return Ok(None) };
+
+    let cause = explain_diversion(&describe(hop)?, container);
+    let is_by_rule = host.routing_table()?.route(packet_at(hop))?.is_some_and(|route| route.is_by_rule());
+    Ok(Some(match pod_routes::accepted_subnet(own.trunc()) {
+        _ if !is_by_rule => cause,
+        Ok(Some(_)) => cause.with_advice(POD_DIVERSION_ADVICE),
+        _ => cause.with_advice(WrongSetting::DivertedSubnet(own.trunc()).remedy(host)),
+    }))
+}
+
+/// Explains that a `route` has sent a packet away from the namespace that has its destination address.
+pub(super) fn explain_diversion(route: &str, destination: &Namespace) -> Cause {
+    let text = format!("{route} diverts the packet away from {}, which is its destination", destination.name);
+    Cause::new(CauseKind::Routing, text)
+        .with_fault(Fault::Diversion)
+        .with_advice("delete or narrow that route, or give the network a subnet that the route does not cover")
+}
+
 /// Explains why a packet has passed the prerouting hook, but has reached neither the input nor the forward hook.
 /// `origin` is the namespace that has sent the packet.
 pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error> {
@@ -93,7 +132,7 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
     // Unlike with IPv4, an IPv6 route lookup succeeds even if forwarding is off.
     if !is_local && packet.to.is_ipv6() && namespace.read_proc(&format!("sys/{IPV6_FORWARDING}")) == "0" {
         let text = format!("the sysctl {IPV6_FORWARDING}=0 {} drops the packet to {}", namespace.place(), packet.to);
-        let advice = namespace.command(&["sysctl", "-w", &format!("{IPV6_FORWARDING}=1")]);
+        let advice = WrongSetting::NoForwarding(IPV6_FORWARDING).remedy(namespace);
         return Ok(Cause::new(CauseKind::Routing, text).with_fault(Fault::NoForwarding).with_advice(advice));
     }
 
@@ -141,11 +180,8 @@ pub(crate) fn explain_missing_route(
             // If forwarding is off for all links, enabling it for the input link would not let the reply pass.
             let is_off_everywhere = namespace.read_proc("sys/net/ipv4/ip_forward") == "0";
             let link = if is_off_everywhere { "all" } else { link_name };
-            cause.with_fault(Fault::NoForwarding).with_advice(namespace.command(&[
-                "sysctl",
-                "-w",
-                &format!("net/ipv4/conf/{link}/forwarding=1"),
-            ]))
+            let key = format!("net/ipv4/conf/{link}/forwarding");
+            cause.with_fault(Fault::NoForwarding).with_advice(WrongSetting::NoForwarding(&key).remedy(namespace))
         }
         (RoutingDrop::MissingRoute, _) => cause.with_fault(Fault::MissingRoute),
         _ => cause,

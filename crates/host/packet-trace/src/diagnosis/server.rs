@@ -3,6 +3,7 @@
 
 use cni_protocol::Error;
 
+use super::remedy::WrongSetting;
 use super::routing;
 use crate::path::Hop;
 use crate::probe::Protocol;
@@ -79,7 +80,7 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol, reaction: Reaction) -> 
         return Ok(Cause::new(CauseKind::Server, format!("{} does not answer the ping", namespace.name)));
     }
     let text = format!("{} ignores the echo request (ping) because of its sysctl {key}=1", namespace.name);
-    Ok(Cause::new(CauseKind::Server, text).with_advice(namespace.command(&["sysctl", "-w", &format!("{key}=0")])))
+    Ok(Cause::new(CauseKind::Server, text).with_advice(WrongSetting::IgnoredPings(key).remedy(namespace)))
 }
 
 /// Whether a socket listens on the destination address and port of a delivered packet.

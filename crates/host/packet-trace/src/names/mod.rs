@@ -101,6 +101,17 @@ impl<'a> StubResolver<'a> {
         find_in_hosts(&hosts, name, Library::Glibc)
     }
 
+    /// Whether the C library puts this IPv6 address before the name's IPv4 addresses (RFC 6724).
+    #[must_use]
+    pub fn prefers(&self, address: IpAddr) -> bool {
+        let (IpAddr::V6(server), Some(IpAddr::V6(client))) = (address, self.namespace.source_towards(address)) else {
+            return false;
+        };
+        // Only musl ranks unique local addresses below IPv4.
+        server.is_unique_local() == client.is_unique_local()
+            && !(server.is_unique_local() && self.root.find_library() == Some(Library::Musl))
+    }
+
     /// Looks up the addresses of `name`, like `getaddrinfo`. Without a `family`, looks up both families.
     #[must_use]
     pub fn resolve(&self, name: &str, family: Option<Family>) -> Resolution {

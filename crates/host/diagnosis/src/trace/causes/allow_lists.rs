@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use model::keys::firewall::ALLOW_TO;
 use model::{AllowEntry, AllowList, AllowedPeer, NamePattern, OwnerTag, PortRange};
 use packet_trace::{Cause, DNS_PORT};
-use system::message::quote;
 
 use super::Failure;
 use crate::trace::connection::Connection;
 use crate::trace::inventory::{KnownContainer, KnownNetwork};
+use crate::trace::remedy::Correctable;
 
 /// Names the list, and the narrowest entry that would allow the connection.
 pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
@@ -95,5 +95,5 @@ fn advise_entry(connection: &Connection<'_>, network: &str, key: &str, entry: &A
     if configurations.any(|other| other.name == network && other.is_from_cached_result) {
         return format!("add {entry} to {key} in the network's file, and restart a container");
     }
-    format!("add {entry} to {key}: `cnm network update {network} --add {}`", quote(&format!("{key}={entry}")))
+    Correctable::MissingEntry(network, key, &entry.to_string()).into()
 }

@@ -13,6 +13,7 @@ use crate::probes::cluster_ports::needs::{Traffic, Urgency};
 use crate::trace::connection::Connection;
 use crate::trace::inventory::KnownContainer;
 use crate::trace::inventory::cluster::{ClusterFacts, KnownOverlay};
+use crate::trace::remedy;
 
 /// The length of a probe without `--size`, at most.
 const SMALL_PROBE: u16 = 128;
@@ -128,8 +129,10 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     if !is_unresolved || !facts.is_joined(path.overlay) || facts.container_at(address).is_some() {
         return None;
     }
-    let text = format!("{address} is in the network {}, but no container has that address", path.overlay.name);
-    Some(failure.restate(text).with_advice("use the container's name"))
+    let name = &path.overlay.name;
+    let advice = remedy::recreate_network(name, "with another subnet, on all hosts");
+    let cause = failure.restate(format!("{address} is in the network {name}, but no container has that address"));
+    Some(cause.with_advice(format!("use the container's name; for another machine, the subnets overlap, so {advice}")))
 }
 
 /// Returns what would stop any probe to another host's container.

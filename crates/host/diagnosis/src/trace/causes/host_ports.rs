@@ -11,7 +11,7 @@ use super::ports::{MAX_LISTED, advise_container, list_open_ports, upper_case};
 use super::{Failure, cluster, describe_networks, setup};
 use crate::trace::connection::Connection;
 use crate::trace::inventory::{Engine, KnownContainer, PublishedPort, State};
-use crate::trace::remedy;
+use crate::trace::remedy::{self, Correctable};
 
 pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, destination, .. } = *failure;
@@ -44,7 +44,7 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let mut findings = find_unpublished_servers(failure);
     for (container, _) in stopped.into_iter().filter(|(_, published)| published.protocol == protocol) {
         let text = format!("{} publishes that port, but {}", container.name, container.describe_stop());
-        findings.push(Finding { text, advice: Some(remedy::start(container)) });
+        findings.push(Finding { text, advice: Some(Correctable::Stopped(container).into()) });
     }
     if findings.is_empty() {
         findings = find_remote_publishers(failure);

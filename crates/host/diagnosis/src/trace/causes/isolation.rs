@@ -7,7 +7,7 @@ use packet_trace::{Cause, CauseKind, Fault, Source};
 
 use super::{Failure, describe_networks, describe_separation, format_target, ports};
 use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork, PublishedPort};
-use crate::trace::remedy;
+use crate::trace::remedy::{self, Correctable};
 
 /// The programs whose firewall rules separate container networks.
 const ENGINE_FIREWALLS: [&str; 3] = ["cnm", "Docker", "netavark"];
@@ -129,7 +129,7 @@ pub(crate) fn explain_containers(
         return Some(failure.restate(text).with_advice(format!("connect to {target}")));
     }
     let advice = if remedy::is_safe_to_join(client, network) {
-        remedy::join(connection.inventory, client, network, None).into_text()
+        Correctable::OutsideOfNetwork(connection.inventory, client, network).into()
     } else {
         ports::advise_container(connection, client, server, destination.port())
     };
@@ -176,7 +176,7 @@ pub(crate) fn explain_way_out(failure: &Failure<'_>, client: &KnownContainer) ->
         }
         None => None,
     };
-    let advice = local_advice.unwrap_or_else(|| remedy::add_outside_network(connection.inventory, client).into_text());
+    let advice = local_advice.unwrap_or_else(|| Correctable::NoWayOut(connection.inventory, client).into());
     Some(failure.restate(text).with_advice(advice))
 }
 

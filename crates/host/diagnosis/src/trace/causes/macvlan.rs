@@ -1,16 +1,13 @@
 //! Explains why the host and a container of a macvlan or ipvlan network do not find each other.
 
-use model::LinkKind;
 use packet_trace::{Cause, Fault, Source};
-use system::message::quote;
 
 use super::Failure;
+use crate::trace::inventory::Engine;
+use crate::trace::remedy;
 
 pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
-    if matches!(failure.cause.fault, Some(Fault::NoNeighbour(_))) { explain_silence(failure) } else { None }
-}
-
-fn explain_silence(failure: &Failure<'_>) -> Option<Cause> {
+    let Some(Fault::NoNeighbour(_)) = failure.cause.fault else { return None };
     let Failure { connection, destination, .. } = *failure;
     let host = &connection.inventory.host;
     let client = connection.isolated_client();
@@ -34,19 +31,10 @@ fn explain_silence(failure: &Failure<'_>) -> Option<Cause> {
     if !driver.ends_with("vlan") || route.links != [parent.index] {
         return None;
     }
-    if driver == "ipvlan" {
-        return Some(cause);
-    }
-
-    // The host reaches the containers through a macvlan of its own.
-    let mut links = host.links.values().filter(|link| link.parent == parent.index && link.up);
-    let advice = match links.find(|link| matches!(link.kind, LinkKind::Macvlan { .. })) {
-        Some(link) => format!("ip route add {address} dev {}", quote(&link.name)),
-        None => {
-            let link = format!("macvlan-host{}", parent.index);
-            let create = format!("ip link add {link} link {} up type macvlan mode bridge", quote(&parent.name));
-            format!("{create} && ip route add {address} dev {link}")
-        }
-    };
-    Some(cause.with_advice(advice))
+    let options = "-o hostAccess -o hostAddress=UNUSED_ADDRESS";
+    Some(cause.with_advice(match (driver.as_str(), container.engine) {
+        ("macvlan", Engine::Cnm) => remedy::with_network_option(network, options),
+        ("macvlan", Engine::Podman) => remedy::with_network_option(network, &format!("-d cnm-macvlan {options}")),
+        _ => format!("start {} in a bridge network, too, and connect through that one", container.owner_name()),
+    }))
 }

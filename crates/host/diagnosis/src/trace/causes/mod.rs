@@ -29,7 +29,7 @@ use packet_trace::{Cause, CauseKind, Report, Source};
 use super::connection::Connection;
 use super::inventory::KnownContainer;
 use super::inventory::host::HostRoute;
-use super::remedy;
+use super::remedy::Correctable;
 pub(super) use super::target::format_target;
 
 /// A probe that did not get through.
@@ -134,7 +134,7 @@ pub(super) fn explain_lost_netns(container: &KnownContainer) -> Option<Cause> {
     }
     let text =
         format!("{} has lost its network, because {} has been restarted", container.name, container.owner_name());
-    Some(Cause { advice: remedy::engine_command(container, "restart"), ..Cause::new(CauseKind::Link, text) })
+    Some(Cause::new(CauseKind::Link, text).with_advice(Correctable::OutdatedStart(container)))
 }
 
 /// Says in which networks two containers are that have none in common.

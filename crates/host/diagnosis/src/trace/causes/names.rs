@@ -9,7 +9,7 @@ use super::{
 };
 use crate::trace::connection::Connection;
 use crate::trace::inventory::{Engine, KnownContainer, State};
-use crate::trace::remedy::{self, Remedy};
+use crate::trace::remedy::{self, Correctable, Remedy};
 
 /// The names under which Docker Desktop and podman offer the host to containers.
 const HOST_NAMES: [&str; 2] = ["host.docker.internal", "host.containers.internal"];
@@ -94,17 +94,17 @@ fn explain_distant_container(
 fn explain_container(lookup: &FailedLookup<'_>, client: &KnownContainer, server: &KnownContainer) -> Option<Cause> {
     let connection = lookup.connection;
     let connect_to = |name: &str| format!("connect to {}", format_target(name, connection.options.to.port));
-    let share_network = || remedy::share_network(connection.inventory, client, server, lookup.name);
+    let no_shared_network = Correctable::NoSharedNetwork(connection.inventory, client, server, lookup.name);
     let shared = Vec::from_iter(client.networks_shared_with(server));
     let has_dns = shared.iter().any(|network| network.has_dns);
     let server_name = &server.name;
 
     let (reason, advice) = if server.state == State::Stopped {
-        let start = remedy::start(server);
+        let start = Correctable::Stopped(server).remedy();
         let needs_network = !has_dns && !server.attachments.is_empty() && !server.has_crashed();
-        let advice = match share_network() {
+        let advice = match no_shared_network.remedy() {
             Remedy::Command(command) if needs_network => format!("{start} && {command}"),
-            _ => start,
+            _ => start.to_string(),
         };
         (format!("{server_name} {}", server.describe_stop()), advice)
     } else if client.engine == Engine::Kubernetes {
@@ -127,10 +127,10 @@ fn explain_container(lookup: &FailedLookup<'_>, client: &KnownContainer, server:
         // A new network could give the containers a way out, because podman 4 has no DNS in internal networks.
         let address =
             server.addresses.iter().find(|address| network.is_internal && network.subnet_with(**address).is_some());
-        let advice = address.map_or_else(|| share_network().into_text(), |address| connect_to(&address.to_string()));
+        let advice = address.map_or_else(|| no_shared_network.into(), |address| connect_to(&address.to_string()));
         (format!("their network {} has no DNS for container names", network.name), advice)
     } else {
-        (describe_separation(client, server), share_network().into_text())
+        (describe_separation(client, server), no_shared_network.into())
     };
     Some(lookup.failure(reason).with_advice(advice))
 }
@@ -184,7 +184,7 @@ fn explain_remote_container(lookup: &FailedLookup<'_>, client: &KnownContainer) 
             });
     }
 
-    let advice = remedy::join_by_name(lookup.connection.inventory, client, network).into_text();
+    let advice = Correctable::OutsideOfNames(lookup.connection.inventory, client, network);
     let reason = format!(
         "{name} is in the network {network} on the host {host}, and {} is in {}",
         client.name,

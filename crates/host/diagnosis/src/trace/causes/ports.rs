@@ -9,7 +9,7 @@ use system::message::short_list;
 use super::{Failure, explain_lost_netns, format_target};
 use crate::trace::connection::Connection;
 use crate::trace::inventory::{KnownContainer, PublishedPort, State};
-use crate::trace::remedy;
+use crate::trace::remedy::{self, Correctable};
 
 /// The maximum number of ports or containers in a sentence.
 pub(crate) const MAX_LISTED: usize = 5;
@@ -72,7 +72,7 @@ fn explain_missing_member(failure: &Failure<'_>, owner: &KnownContainer, port: u
         failure.restate(format!("{}; in its network namespace, {}", failure.cause.text, short_list(facts, MAX_LISTED)));
     match stopped.as_slice() {
         [] => None,
-        [member] => Some(cause.with_advice(remedy::start(member))),
+        [member] => Some(cause.with_advice(Correctable::Stopped(member))),
         _ => Some(cause),
     }
 }
@@ -235,7 +235,7 @@ pub(super) fn advise_container(
     if shares_dns {
         return advice;
     }
-    remedy::share_network(connection.inventory, client, server, name).and_then(&advice)
+    Correctable::NoSharedNetwork(connection.inventory, client, server, name).remedy().and_then(&advice)
 }
 
 /// Lists the ports on which a container accepts packets from elsewhere. Empty if the container has just ended.

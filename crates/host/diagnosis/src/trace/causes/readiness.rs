@@ -9,7 +9,7 @@ use system::message::{quote, short_list};
 use super::ports::MAX_LISTED;
 use crate::services::Replica;
 use crate::trace::connection::Connection;
-use crate::trace::remedy;
+use crate::trace::remedy::{self, Correctable};
 use crate::trace::service::TracedService;
 
 /// Adds a step for the replicas that are left out, and a hint if no replica is ready. `resolved` are the addresses
@@ -38,20 +38,19 @@ pub(crate) fn describe(connection: &Connection<'_>, traced: &TracedService, reso
 pub(crate) fn advise(connection: &Connection<'_>, replica: &Replica) -> Option<String> {
     let name = &replica.name;
     let container = replica.addresses.iter().find_map(|address| connection.inventory.with_address(*address));
-    let command = |verb| container.and_then(|container| remedy::engine_command(container, verb));
+    let inspect = container.and_then(|one| remedy::engine_command(one, "inspect --format '{{json .State.Health}}'"));
     Some(match replica.readiness {
         Readiness::Ready => return None,
-        Readiness::Drained => remedy::drain(replica, "--undo "),
+        Readiness::Drained => Correctable::Drained(replica).into(),
         Readiness::Starting => format!("wait until {name} passes its health check"),
-        Readiness::Unhealthy => match command("inspect --format '{{json .State.Health}}'") {
+        Readiness::Unhealthy => match inspect {
             Some(command) => format!("see why its health check fails with `{command}`"),
             None => format!("see why the health check of {name} fails"),
         },
         Readiness::Stopping => "start another replica".into(),
-        Readiness::Paused => command("unpause").unwrap_or_else(|| advise_unpause(replica)),
+        Readiness::Paused => match container {
+            Some(container) => Correctable::Paused(container).into(),
+            None => format!("unpause {} on {}", quote(name), replica.host_name().unwrap_or("this host")),
+        },
     })
-}
-
-fn advise_unpause(replica: &Replica) -> String {
-    format!("unpause {} on {}", quote(&replica.name), replica.host_name().unwrap_or("this host"))
 }

@@ -10,7 +10,7 @@ use super::ports::MAX_LISTED;
 use super::{Failure, describe_networks, format_target, isolation};
 use crate::trace::connection::Connection;
 use crate::trace::inventory::KnownContainer;
-use crate::trace::remedy;
+use crate::trace::remedy::Correctable;
 
 /// Explains a probe to an address of an overlay that the client is not in.
 pub(crate) fn explain(failure: &Failure<'_>) -> Option<Cause> {
@@ -52,7 +52,7 @@ pub(crate) fn explain(failure: &Failure<'_>) -> Option<Cause> {
         return None;
     }
 
-    let join = remedy::join_by_name(inventory, client, network).into_text();
+    let join = String::from(Correctable::OutsideOfNames(inventory, client, network));
     let mut neighbours = facts.containers();
     neighbours.retain(|other| other.host == host.name && client.is_in_overlay(other.network));
     let advice = match server {

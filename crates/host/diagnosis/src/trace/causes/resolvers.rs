@@ -9,7 +9,7 @@ use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS, attachment_address}
 use super::{Difference, describe_networks};
 use crate::trace::connection::Connection;
 use crate::trace::inventory::{Engine, KnownContainer};
-use crate::trace::remedy;
+use crate::trace::remedy::Correctable;
 
 /// A container's lookup of the server's name that has found no address.
 pub(crate) struct FailedLookup<'a> {
@@ -76,7 +76,7 @@ pub(crate) fn explain_unused_resolver(
         Interception::NotRequested => {
             let reason =
                 format!("it was started before cnm's upgrade, and so queries only Docker's DNS server, which {limit}");
-            Some(Cause { advice: remedy::engine_command(client, "restart"), ..lookup.failure(reason) })
+            Some(lookup.failure(reason).with_advice(Correctable::OutdatedStart(client)))
         }
     })
 }

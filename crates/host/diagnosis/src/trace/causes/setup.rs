@@ -4,7 +4,7 @@ use packet_trace::{Cause, CauseKind, DroppingRule, Fault};
 
 use super::Failure;
 use crate::trace::inventory::{Engine, KnownContainer, State};
-use crate::trace::remedy;
+use crate::trace::remedy::Correctable;
 
 pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { report, cause, .. } = *failure;
@@ -66,7 +66,7 @@ fn explain_reloaded_firewalld(failure: &Failure<'_>) -> Option<Cause> {
         return None;
     }
     let text = format!("firewalld does not trust the network {}, as happens after its reload", network.name);
-    Some(failure.restate(text).with_advice("podman network reload --all"))
+    Some(failure.restate(text).with_advice(Correctable::ReloadedFirewalld))
 }
 
 /// Explains that iptables has dropped the packet of a Docker container by the policy that Docker sets, because the
@@ -95,8 +95,10 @@ pub(super) fn explain_missing_rule(failure: &Failure<'_>, container: &KnownConta
                 .to_owned(),
         ),
         // podman reloads only the networks of a container that runs.
-        Engine::Podman if container.state == State::Paused => remedy::engine_command(container, "unpause"),
-        Engine::Podman if container.saved_results.is_empty() => remedy::engine_command(container, "network reload"),
+        Engine::Podman if container.state == State::Paused => Some(Correctable::Paused(container).into()),
+        Engine::Podman if container.saved_results.is_empty() => {
+            Some(Correctable::LostByNetavark(container.infra_container.as_ref().unwrap_or(&container.name)).into())
+        }
         _ => None,
     };
     Cause { advice, ..failure.restate(text) }

@@ -13,13 +13,13 @@ use model::KernelNames;
 use packet_trace::{Answer, Cause, CauseKind, DNS_PORT, Namespace, Protocol, RootDirectory, Source, StubResolver, ask};
 use resolver_client::{ALTERNATIVE_ADDRESS, OwnServers, RESOLVER_ADDRESS, ResolvConf};
 
-use super::aardvark;
+use crate::trace::aardvark;
 use crate::trace::causes::allow_lists;
 use crate::trace::causes::resolvers::is_embedded;
 use crate::trace::connection::{Connection, TraceOptions};
 use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork};
 use crate::trace::prober::Prober;
-use crate::trace::remedy;
+use crate::trace::remedy::{self, Correctable};
 use crate::trace::target::Target;
 
 /// How long to wait for a DNS server before the way to it is traced.
@@ -91,7 +91,7 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
     let is_embedded = is_embedded(lookup.prober, client, server);
 
     if client.addresses.is_empty() {
-        let advice = remedy::add_outside_network(lookup.prober.inventory, client).into_text();
+        let advice = Correctable::NoWayOut(lookup.prober.inventory, client);
         return Ok(lookup.failure(format!("{} is in no network", client.name)).with_advice(advice));
     }
     if is_embedded
@@ -102,9 +102,10 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
     }
     if is_embedded
         && !answer.is_final()
-        && let Some(cause) = aardvark::explain_silence(lookup.prober, client, lookup.namespace, server)
+        && !client.saved_results.is_empty()
+        && let Some(error) = aardvark::explain_silence(lookup.prober.host, lookup.namespace, &client.name)?
     {
-        return Ok(cause);
+        return Ok(lookup.failure(error.msg).with_advice(error.details));
     }
     // An internal network can have a DNS server among its own containers.
     let mut servers = client.dns_servers.iter().chain(client.networks().flat_map(|network| &network.dns_servers));
@@ -133,7 +134,7 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
 /// Explains that a client gets no response from upstream servers, if all its networks are internal.
 pub(super) fn explain_internal_network(connection: &Connection<'_>, client: &KnownContainer) -> Option<Cause> {
     let network = client.internal_network()?;
-    let advice = remedy::add_outside_network(connection.inventory, client).into_text();
+    let advice = Correctable::NoWayOut(connection.inventory, client);
     let reason = format!("the network {} is internal, so only its containers' names resolve", network.name);
     Some(connection.name_failure(reason).with_advice(advice))
 }
@@ -164,7 +165,11 @@ fn explain_forwarding(
     if let Some((upstream, outcome)) = first_failure {
         return Ok(explain_upstream(lookup, &upstream, &outcome));
     }
-    let advice = remedy::engine_command(client, "restart").unwrap_or("try again".into());
+    let advice = if client.engine == Engine::Cnm {
+        "try again".into()
+    } else {
+        String::from(Correctable::OutdatedStart(client))
+    };
     let cause = lookup.failure("its DNS server has no upstream server");
     Ok(cause.with_advice(format!("put a `nameserver` into the host's /etc/resolv.conf, then: {advice}")))
 }
@@ -193,11 +198,10 @@ fn explain_embedded_server(
         return Ok(Some(wrap(lookup, &format!("queries to its DNS server {server} are lost"), loss)));
     }
     let cause = lookup.failure(format!("its DNS server {server} is not running"));
-    let advice = match lookup.prober.find_difference(client) {
-        Some(difference) => Some(difference.remedy),
-        None => remedy::engine_command(client, "restart"),
-    };
-    Ok(Some(Cause { advice, ..cause }))
+    Ok(Some(match lookup.prober.find_difference(client) {
+        Some(difference) => cause.with_advice(difference.remedy),
+        None => cause.with_advice(Correctable::OutdatedStart(client)),
+    }))
 }
 
 /// Lists the upstream servers that the embedded `server` uses for a container.
@@ -346,9 +350,7 @@ fn advise_host_servers(client: &KnownContainer, upstream: &Upstream, working: Ip
             format!("put `nameserver {working}` into its /etc/resolv.conf")
         }
         // The container has a copy of the host's earlier settings.
-        Setting::Host => {
-            remedy::engine_command(client, "restart").unwrap_or_else(|| format!("restart {}", client.name))
-        }
+        Setting::Host => Correctable::OutdatedStart(client).into(),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::trace::causes::{Failure, LossFacts, cluster, isolation, ports, remote
 use crate::trace::inventory::KnownContainer;
 use crate::trace::inventory::known::Isolation;
 use crate::trace::prober::Prober;
-use crate::trace::remedy;
+use crate::trace::remedy::Correctable;
 
 /// The maximum number of a name's containers that are examined.
 const MAX_EXAMINED_SERVERS: usize = 16;
@@ -25,7 +25,7 @@ pub(crate) fn examine(prober: &Prober<'_>, client: &KnownContainer) -> Result<Re
     let report = if client.has_crashed() { compare(prober, client)? } else { Report::default() };
     if report.cause.is_none() {
         return Err(
-            Error::new(Code::UnknownContainer, format!("container {state}")).with_details(remedy::start(client))
+            Error::new(Code::UnknownContainer, format!("container {state}")).with_details(Correctable::Stopped(client))
         );
     }
     let step = Step::new(StepKind::Start, format!("{state}, so cnm compares its settings with the server's"));

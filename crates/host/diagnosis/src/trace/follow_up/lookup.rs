@@ -14,7 +14,8 @@ use crate::trace::causes::names::{self, explain_missing_host, is_near};
 use crate::trace::causes::resolvers::{FailedLookup, Interception, explain_unused_resolver};
 use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork, State};
 use crate::trace::prober::Prober;
-use crate::trace::{remedy, service};
+use crate::trace::remedy::Correctable;
+use crate::trace::service;
 
 /// Explains a lookup that has ended with this `answer` of the DNS `server`.
 pub(crate) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> Result<Cause, Error> {
@@ -80,7 +81,7 @@ pub(super) fn explain_virtual_name(prober: &Prober<'_>, lookup: &FailedLookup<'_
         }
         let reason =
             format!("it is the name of {}, and {} is in {}", traced.describe(), client.name, describe_networks(client));
-        let advice = remedy::join_by_name(prober.inventory, client, &traced.network).into_text();
+        let advice = Correctable::OutsideOfNames(prober.inventory, client, &traced.network);
         return Ok(Some(lookup.failure(reason).with_advice(advice)));
     }
 

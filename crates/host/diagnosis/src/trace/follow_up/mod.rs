@@ -1,6 +1,5 @@
 //! Sends further probes and queries where the first one leaves the cause open.
 
-mod aardvark;
 pub(super) mod dns_servers;
 pub(super) mod ended_client;
 mod ended_lookup;
@@ -11,7 +10,8 @@ pub(super) mod virtual_address;
 use std::net::SocketAddr;
 
 use cni_protocol::Error;
-use packet_trace::Report;
+use packet_trace::{Departure, Protocol, Report, Source, Translator, Verdict};
+use system::message::quote;
 
 use super::causes::{cluster, explain_rootless_address, mtu, remote_containers};
 use super::prober::Prober;
@@ -40,6 +40,25 @@ fn explain(prober: &Prober<'_>, destination: SocketAddr, report: &mut Report) ->
         report.caveats.extend(cluster::list_path_problems(prober, report));
     } else {
         report.hints.extend(cluster::list_path_problems(prober, report));
+        report.hints.extend(find_offload_hint(prober, report)?);
     }
     Ok(())
+}
+
+/// Returns a hint if TCP vanishes in a tunnel that a ping passes. Some network cards, such as VMware's, spoil the
+/// checksums inside VXLAN, and a ping's checksum is never left to the card.
+fn find_offload_hint(prober: &Prober<'_>, report: &Report) -> Result<Option<String>, Error> {
+    let Some(Departure { destination, tunnel_peer: Some(peer), .. }) = report.departure else { return Ok(None) };
+    let is_imitated = matches!(prober.source, Source::Elsewhere { .. });
+    if report.verdict() != Verdict::Unknown || prober.options.to.protocol != Protocol::Tcp || is_imitated {
+        return Ok(None);
+    }
+    let ping = prober.probe_with(&prober.source, (destination.ip(), 0).into(), Protocol::Icmp, Translator::Host)?;
+    let uplink = prober.host.route_to(peer)?.and_then(|route| prober.host.links.get(&route.links[0]));
+    let (None, Some(uplink)) = (ping.cause, uplink) else { return Ok(None) };
+    Ok(Some(format!(
+        "a ping passes the tunnel; unless the other host drops TCP, try without checksum offload on both hosts: ethtool \
+         -K {} tx-checksum-ip-generic off",
+        quote(&uplink.name)
+    )))
 }

@@ -15,7 +15,7 @@ use system::running::RunningProcess;
 
 use crate::trace::inventory::{KnownContainer, State};
 use crate::trace::prober::Prober;
-use crate::trace::remedy;
+use crate::trace::remedy::Correctable;
 use crate::trace::target::Target;
 
 /// The programs that bind a published port only to reserve it. They leave its connections to the firewall's NAT.
@@ -109,14 +109,13 @@ fn follow(prober: &Prober<'_>, destination: SocketAddr, target: SocketAddr, repo
 fn explain_frozen_server(prober: &Prober<'_>, process: &RunningProcess) -> Option<Cause> {
     if process.status("State")?.starts_with('T') {
         let cause = Cause::new(CauseKind::Server, "the server's process is suspended by a signal");
-        return Some(cause.with_advice(format!("kill -CONT {}", process.id())));
+        return Some(cause.with_advice(Correctable::Suspended(&process.id().to_string())));
     }
     // Several containers can share a network namespace, but each has its own mount namespace.
     let has_process = |pid: u32| is_same_file(&process.path("ns/mnt"), Path::new(&format!("/proc/{pid}/ns/mnt")));
     let mut paused = prober.inventory.containers.iter().filter(|container| container.state == State::Paused);
     let server = paused.find(|container| container.pid.is_some_and(has_process))?;
-    let advice = remedy::engine_command(server, "unpause");
-    Some(Cause { advice, ..Cause::new(CauseKind::Server, format!("{} is paused", server.name)) })
+    Some(Cause::new(CauseKind::Server, format!("{} is paused", server.name)).with_advice(Correctable::Paused(server)))
 }
 
 /// Returns a hint if the client's HTTP programs would not connect to the server, but to a proxy.

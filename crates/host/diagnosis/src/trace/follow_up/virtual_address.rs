@@ -12,7 +12,7 @@ use crate::trace::causes::ports::MAX_LISTED;
 use crate::trace::causes::{cluster, describe_networks, format_target, readiness};
 use crate::trace::inventory::{KnownContainer, State};
 use crate::trace::prober::Prober;
-use crate::trace::remedy;
+use crate::trace::remedy::Correctable;
 use crate::trace::service::{self, TracedService};
 
 /// The maximum number of replicas that are probed at their own addresses.
@@ -21,7 +21,7 @@ const MAX_PROBED_REPLICAS: usize = 16;
 /// Probes a virtual address that the client has resolved.
 pub(crate) fn probe(prober: &Prober<'_>, traced: &TracedService, address: IpAddr) -> Result<Report, Error> {
     let destination = SocketAddr::new(address, prober.options.to.port);
-    let mut report = prober.probe_with(&prober.source, destination, Translator::Client)?;
+    let mut report = prober.probe_with(&prober.source, destination, prober.options.to.protocol, Translator::Client)?;
     let target = report.redirection.unwrap_or(destination);
     let chosen = traced.replica_at(target.ip());
     if let Some(replica) = chosen
@@ -58,14 +58,14 @@ fn explain_translation(
     if cause.rule.as_ref().is_some_and(|rule| rule.refusal.program() != Some("cnm")) {
         return Ok(None);
     }
-    let restate = |kind, text: String| Cause { kind, rule: None, is_for_reply: false, ..cause.clone().restate(text) };
+    let detail = Some(cause.detail.as_ref().unwrap_or(&cause.text).clone());
+    let restate = |kind, text: String| Cause { detail: detail.clone(), ..Cause::new(kind, text) };
 
     let family = Family::of(address);
     let service = &traced.service.name;
     let target = report.redirection.map(|target| target.ip());
     if target.is_none() && traced.service.replicas.is_empty() {
-        let (kind, text, advice) = explain_missing_replica(prober, client, traced)?;
-        return Ok(Some(restate(kind, text).with_advice(advice)));
+        return Ok(Some(Cause { detail, ..explain_missing_replica(prober, client, traced)? }));
     }
     if target.is_none() && traced.used_replicas(family).next().is_none() {
         let family = if family.is_v6() { "IPv6" } else { "IPv4" };
@@ -86,30 +86,26 @@ fn explain_translation(
     Ok(prober.find_difference(client).map(|difference| restate(kind, text).with_advice(difference.remedy)))
 }
 
-/// Returns the kind, the text and the advice of the cause why a service has no replica.
 fn explain_missing_replica(
     prober: &Prober<'_>,
     client: &KnownContainer,
     traced: &TracedService,
-) -> Result<(CauseKind, String, String), Error> {
+) -> Result<Cause, Error> {
     let name = &traced.service.name;
     let text = format!("{} has no replica", traced.describe());
     if find_stopped_replica(prober, client, name).is_none() {
         let other = service::find_by_name(prober, name)?;
         if let Some(other) = other.filter(|other| client.networks().all(|network| network.name != other.network)) {
             let text = format!("{text}; {} is not in the network {}, which has one", client.name, other.network);
-            let advice = remedy::join_by_name(prober.inventory, client, &other.network).into_text();
-            return Ok((CauseKind::Name, text, advice));
+            let advice = Correctable::OutsideOfNames(prober.inventory, client, &other.network);
+            return Ok(Cause::new(CauseKind::Name, text).with_advice(advice));
         }
         if let Some(problem) = cluster::find_missing_host(prober, client) {
-            return Ok((
-                CauseKind::Unknown,
-                format!("{text} that this host knows, but {}", problem.msg),
-                problem.details,
-            ));
+            let text = format!("{text} that this host knows, but {}", problem.msg);
+            return Ok(Cause::new(CauseKind::Unknown, text).with_advice(problem.details));
         }
     }
-    Ok((CauseKind::Server, text, advise_replica(prober, client, &traced.network, name)))
+    Ok(Cause::new(CauseKind::Server, text).with_advice(advise_replica(prober, client, &traced.network, name)))
 }
 
 /// Probes the replicas other than the `chosen` one at their own addresses, because the client's next connection may go
@@ -175,7 +171,7 @@ fn advise_takeover(prober: &Prober<'_>, failed: &Replica, working: &Replica) -> 
     readiness::advise(prober, working).unwrap_or_else(|| {
         format!(
             "{}, so that the other replicas get them; a health check does that by itself",
-            remedy::drain(failed, "")
+            Correctable::FailingReplica(failed).remedy()
         )
     })
 }
@@ -208,7 +204,7 @@ pub(crate) fn explain_unresolved(prober: &Prober<'_>, traced: &TracedService) ->
     }
     let text = format!("{subject}, and {} is in {}", client.name, describe_networks(client));
     Cause::new(CauseKind::Routing, text)
-        .with_advice(remedy::join_by_name(prober.inventory, client, &traced.network).and_then(&connect))
+        .with_advice(Correctable::OutsideOfNames(prober.inventory, client, &traced.network).remedy().and_then(&connect))
 }
 
 fn connect_to_name(prober: &Prober<'_>, traced: &TracedService) -> String {
@@ -219,7 +215,7 @@ fn connect_to_name(prober: &Prober<'_>, traced: &TracedService) -> String {
 /// Advises how the service `name` gets a replica in a `network` of the client.
 pub(super) fn advise_replica(prober: &Prober<'_>, client: &KnownContainer, network: &str, name: &str) -> String {
     match find_stopped_replica(prober, client, name) {
-        Some(container) => remedy::start(container),
+        Some(container) => Correctable::Stopped(container).into(),
         None => format!("start a container with the alias {name} in the network {network}"),
     }
 }

@@ -17,6 +17,8 @@ pub const AARDVARK_DOMAIN: &str = "dns.podman";
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct DnsBridge {
+    /// The network's name.
+    pub name: String,
     driver: String,
     dns_enabled: bool,
     /// The bridge on the host.

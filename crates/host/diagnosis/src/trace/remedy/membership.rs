@@ -1,151 +1,18 @@
-//! Builds remedies in the commands and options of the engine that manages a container.
+//! Builds the commands that connect a container to a network, without opening it more than necessary.
 
-use model::keys::firewall::ALLOW_FROM;
 use std::collections::BTreeMap;
-use std::net::Ipv6Addr;
 use std::rc::Rc;
 
+use model::keys::firewall::ALLOW_FROM;
 use system::message::quote;
 
-use super::inventory::{Engine, Inventory, KnownContainer, KnownNetwork, PublishedPort};
-use crate::services::Replica;
+use super::Remedy;
+use crate::trace::inventory::{Engine, Inventory, KnownContainer, KnownNetwork};
 
 /// The options that a new network takes over from a container's present ones. The others name a link or an address of
 /// the old network, open it to more clients, or close the way that the new network is to open.
 const KEPT_OPTIONS: [&str; 5] =
     ["isolate", "mtu", "com.docker.network.driver.mtu", "vrf", "com.docker.network.bridge.host_binding_ipv4"];
-
-/// The steps that make a connection work.
-pub(super) enum Remedy {
-    /// A shell command.
-    Command(String),
-    /// A sentence, for what no command can do to a running container.
-    Advice(String),
-}
-
-impl Remedy {
-    /// Returns the remedy, followed by the `advice` for the next step.
-    pub(super) fn and_then(self, advice: &str) -> String {
-        match self {
-            Self::Command(command) => format!("run `{command}`, and {advice}"),
-            Self::Advice(first) => format!("{first}, and {advice}"),
-        }
-    }
-
-    pub(super) fn into_text(self) -> String {
-        let (Self::Command(text) | Self::Advice(text)) = self;
-        text
-    }
-}
-
-/// Returns the command of Docker or podman that does `verb` to a container, like `docker start db`.
-pub(super) fn engine_command(container: &KnownContainer, verb: &str) -> Option<String> {
-    let name = quote(&container.name);
-    match (container.engine, &container.infra_container) {
-        (Engine::Podman, Some(infra)) if verb.starts_with("network") => Some(format!("podman {verb} {}", quote(infra))),
-        (Engine::Podman, _) if container.is_pod() => Some(format!("podman pod {verb} {name}")),
-        (Engine::Podman, _) => Some(format!("podman {verb} {name}")),
-        (Engine::Docker, _) => Some(format!("docker {verb} {name}")),
-        _ => None,
-    }
-}
-
-/// Advises how a stopped container comes to run.
-pub(super) fn start(container: &KnownContainer) -> String {
-    let command = engine_command(container, "start");
-    let advice = match &container.start_error {
-        Some(_) => command.map(|command| format!("correct what the error names, then run `{command}`")),
-        None if container.has_crashed() => read_logs(container),
-        None => command,
-    };
-    advice.unwrap_or_else(|| format!("start {}", container.name))
-}
-
-pub(super) fn read_logs(container: &KnownContainer) -> Option<String> {
-    Some(format!("see why with `{}`", engine_command(container, "logs")?))
-}
-
-/// Advises to run `cnm drain` for a replica, on the replica's host. `options` is empty, or ends with a space.
-pub(super) fn drain(replica: &Replica, options: &str) -> String {
-    let advice = format!("run `cnm drain {options}{}`", quote(&replica.name));
-    match replica.host_name() {
-        Some(host) if !replica.is_local => format!("{advice} on {host}"),
-        _ => advice,
-    }
-}
-
-/// Advises an option that a network can only get when it is created, such as `--subnet 10.200.0.0/24`.
-pub(super) fn with_network_option(network: &KnownNetwork, option: &str) -> String {
-    if network.is_default() {
-        return format!("start the containers in a new network with `{option}`");
-    }
-    recreate_network(&network.name, &format!("with `{option}`"))
-}
-
-/// Advises how a network's containers get to reach other machines with IPv6.
-pub(super) fn enable_ipv6(inventory: &Inventory, network: &KnownNetwork) -> String {
-    // Before version 27, Docker has no pool of IPv6 subnets, and does not masquerade them by default.
-    if network.engine != Engine::Docker || inventory.docker_version.is_some_and(|version| version >= 27) {
-        return with_network_option(network, "--ipv6");
-    }
-    let is_free =
-        |address: &Ipv6Addr| inventory.networks.iter().all(|other| other.subnet_with((*address).into()).is_none());
-    let mut subnets = (1..=u16::MAX).map(|number| Ipv6Addr::new(0xfd3c, 0x91e7, 0x5a20, number, 0, 0, 0, 0));
-    let subnet = subnets.find(is_free).map_or("SUBNET".into(), |address| format!("{address}/64"));
-    let advice = with_network_option(network, &format!("--ipv6 --subnet {subnet}"));
-    if network.driver != "bridge" {
-        return advice;
-    }
-    format!("put \"experimental\": true, \"ip6tables\": true into /etc/docker/daemon.json, restart Docker, {advice}")
-}
-
-/// Advises creating a network again with one `change`, such as "with another subnet".
-pub(super) fn recreate_network(name: &str, change: &str) -> String {
-    format!("create the network {name} again {change}, and keep all its other settings")
-}
-
-/// Advises an option that a container can only get when it is created, such as `--dns 192.0.2.53`.
-pub(super) fn with_option(container: &KnownContainer, option: &str) -> String {
-    let name = container.owner_name();
-    match (&container.service, container.engine) {
-        (Some(service), _) if container.netns_owner.is_none() => {
-            let (flag, value) = option.split_once(' ').unwrap_or_default();
-            let key = match flag {
-                "-p" => "ports",
-                "--add-host" => "extra_hosts",
-                _ => flag.trim_start_matches('-'),
-            };
-            format!("create the service {} again with \"{value}\" under `{key}:`", service.name)
-        }
-        (_, Engine::Cnm) => format!("connect {name} again with `{option}`"),
-        _ if container.infra_container.is_some() => format!("create the pod {name} again with `{option}`"),
-        _ => format!("create {name} again with `{option}`"),
-    }
-}
-
-/// Advises to publish a port. `None` for a pod, which needs a Service.
-pub(super) fn publish(container: &KnownContainer, port: PublishedPort) -> Option<String> {
-    if container.engine == Engine::Kubernetes {
-        return None;
-    }
-    if container.is_one_off {
-        return Some(format!(
-            "give `{port}` or `--service-ports` to `compose run`, which publishes no ports by itself"
-        ));
-    }
-    let conflicts = |old: &&PublishedPort| {
-        (old.host_port, old.protocol) == (port.host_port, port.protocol)
-            && port.host_address.is_none_or(|address| old.is_at(address))
-    };
-    let mut advice = with_option(container, &port.to_string());
-    if container.internal_network().is_some() {
-        advice += ", and with a network that is not internal";
-    }
-    Some(match container.ports.iter().find(conflicts) {
-        Some(old) => format!("{advice}, instead of `{old}`"),
-        None => advice,
-    })
-}
 
 /// Returns how a client gets to find a server by `name`, in a network that they have in common. No container that has
 /// only internal networks gains a way out.
@@ -218,7 +85,7 @@ fn with_new_dns_server(client: &KnownContainer, remedy: Remedy) -> Remedy {
 
 /// Whether a network connects a newcomer with its containers, without giving it a way out that it does not have yet,
 /// and without opening it to the containers of further networks.
-pub(super) fn is_safe_to_join(newcomer: &KnownContainer, network: &KnownNetwork) -> bool {
+pub(crate) fn is_safe_to_join(newcomer: &KnownContainer, network: &KnownNetwork) -> bool {
     !network.isolates_containers
         && !network.driver.ends_with("vlan")
         && (network.is_internal || newcomer.internal_network().is_none())
