@@ -229,17 +229,16 @@ impl Client<'_> {
         }
         session.blind_spots.extend(self.blind_spots(namespaces));
         Ok(Report {
-            caveats: Vec::new(),
             steps: steps.into_steps(),
             cause: diagnosis.find_cause()?,
             blind: session.blind_spots,
-            hints: Vec::new(),
             is_reset: diagnosis.find_reset().is_some(),
             source: Some(probe.source.ip()),
             redirection: find_redirection(&diagnosis.request_hops, probe.destination),
             departure: find_departure(&diagnosis.request_hops),
             delivery: find_delivery(&diagnosis.request_hops),
             packet_sizes: mtu::find_packet_sizes(&diagnosis.request_hops),
+            ..Report::default()
         })
     }
 

@@ -267,14 +267,8 @@ impl<'a> HostProbes<'a> {
 
     fn next_probe(&mut self, protocol: Protocol, source: IpAddr, destination: SocketAddr) -> Probe {
         self.probe_count += 1;
-        Probe {
-            protocol,
-            source: (source, random_port()).into(),
-            destination,
-            id: self.id,
-            number: self.probe_count,
-            size: 0,
-        }
+        let source = SocketAddr::new(source, random_port());
+        Probe { protocol, source, destination, id: self.id, number: self.probe_count, size: 0 }
     }
 
     /// Injects `packet` at the link that `entrance` names, and returns the netfilter hooks at which the packet was

@@ -34,7 +34,7 @@ pub struct Container {
 }
 
 /// An opened network namespace. Its links and addresses are read once.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Namespace {
     /// The name for messages: `the host`, or the name of the container.
     pub(crate) name: String,
@@ -75,15 +75,7 @@ impl Namespace {
 
     fn new(name: &str, links: Vec<Link>, addresses: Vec<(u32, IpNet)>) -> Self {
         let links = links.into_iter().map(|link| (link.index, link)).collect();
-        Self {
-            name: name.into(),
-            netns: None,
-            sandbox: None,
-            internal_network: None,
-            links,
-            addresses,
-            printer: RefCell::default(),
-        }
+        Self { name: name.into(), links, addresses, ..Self::default() }
     }
 
     pub(crate) const fn is_host(&self) -> bool {

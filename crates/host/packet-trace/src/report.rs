@@ -50,8 +50,8 @@ fn join_caveats<S: Serializer>(caveats: &[String], serializer: S) -> Result<S::O
 impl Report {
     /// Returns the report of a connection that fails before a probe can be sent.
     #[must_use]
-    pub fn without_probe(cause: Cause) -> Self {
-        Self { cause: Some(cause), ..Self::default() }
+    pub fn without_probe(cause: impl Into<Option<Cause>>) -> Self {
+        Self { cause: cause.into(), ..Self::default() }
     }
 
     /// Adds the caveats of a probe to a `further` address of the same server.
@@ -209,6 +209,12 @@ impl Cause {
     #[must_use]
     pub fn is_intended(&self) -> bool {
         self.is_network_policy || self.rule.as_ref().is_some_and(|rule| rule.refusal.allow_list().is_some())
+    }
+
+    /// Whether the probe has got to the server's machine, which has not accepted it.
+    #[must_use]
+    pub const fn is_at_server(&self) -> bool {
+        matches!(self.kind, CauseKind::Server | CauseKind::Refused)
     }
 
     /// Returns `Dropped`, or `Unknown` if the trace could not follow the packet.

@@ -22,6 +22,7 @@ mod upgrade;
 pub use conntrack::{Connection, Conntrack, IsOwnAddress, TrackedConnection};
 pub use firewall::{HostFirewall, ListRules};
 pub use foreign::default_drop::DefaultDropChain;
+pub use foreign::kube_proxy::EmptyService;
 pub use foreign::other_tables::is_table_excluded;
 pub use foreign::{commands, refusal, settings};
 pub use iptables::interfaces::ListLinks;

@@ -4,6 +4,7 @@
 //! A container is checked by a dry run of `cnm repair`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
@@ -115,30 +116,17 @@ pub(super) fn examine_port_conflicts(
         by_port.entry(key).or_default().push(held_port);
     }
     let mut reported = BTreeSet::new();
-    for ((port, protocol, _), publishers) in by_port {
-        for (held_port, other_port) in
-            publishers.iter().flat_map(|held_port| publishers.iter().map(move |other_port| (held_port, other_port)))
-        {
-            let first = held_port.publisher;
-            let second = other_port.publisher;
-            let publisher_in_examined_network = [second, first]
-                .into_iter()
-                .find(|publisher| only_network.is_none_or(|name| publisher.id.network == name));
-            // The loop visits each pair in both orders. Comparing the ids selects one order, and skips a container that
-            // is paired with itself.
-            if first.id.container < second.id.container
-                && held_port.collides_at(other_port.port.host)
-                && let Some(SavedResult { id, .. }) = publisher_in_examined_network
-                && reported.insert((&first.id.container, &second.id.container))
-            {
-                let msg = format!(
-                    "{} and {} both publish port {port}/{protocol}, and only one gets its connections",
-                    describe(first),
-                    describe(second)
-                );
-                let error =
-                    Error::config(msg).with_details("stop one of the two containers, or publish another host port");
-                findings.add(network_problem(&id.network, error));
+    for ((port, protocol, _), mut publishers) in by_port {
+        publishers.sort_by_key(|held_port| &held_port.publisher.id.container);
+        let pairs = publishers.iter().enumerate().flat_map(|(index, one)| iter::repeat(one).zip(&publishers[index..]));
+        for (one, other) in pairs.filter(|(one, other)| one.collides_at(other.port.host)) {
+            let ids = [&other.publisher.id, &one.publisher.id];
+            let Some(id) = ids.iter().find(|id| only_network.is_none_or(|name| id.network == name)) else { continue };
+            if ids[0].container != ids[1].container && reported.insert(ids.map(|id| &id.container)) {
+                let names = format!("{} and {}", describe(one.publisher), describe(other.publisher));
+                let msg = format!("{names} both publish port {port}/{protocol}, and only one gets its connections");
+                let advice = "stop one of the two containers, or publish another host port";
+                findings.add(network_problem(&id.network, Error::config(msg).with_details(advice)));
             }
         }
     }
@@ -200,10 +188,8 @@ pub(super) fn record_unsaved_as_not_examined(
     saved_results: &[SavedResult],
     only_network: Option<&str>,
 ) {
-    let connected = Linux::open(None)
-        .map_err(Error::from)
-        .and_then(|mut host| lifecycle::connected_endpoints(&mut host, only_network));
-    let mut connected = match connected {
+    let host = Linux::open(None).map_err(Error::from);
+    let mut connected = match host.and_then(|mut host| lifecycle::connected_endpoints(&mut host, only_network)) {
         Ok(connected) => connected,
         Err(error) => return findings.record_check("containers without a saved result", Err(error)),
     };

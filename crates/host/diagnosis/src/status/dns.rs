@@ -25,11 +25,13 @@ pub(super) fn examine(
     saved_results: &[SavedResult],
 ) -> Result<(), Error> {
     let subnets = network.ip_subnets();
-    // The server may also be a container of the network, so only its silence counts.
+    // The server may also be a container, even on another host, so only its silence counts.
     for server in host_dns_servers().into_iter().filter(|server| subnets.iter().any(|subnet| subnet.contains(server))) {
         let host = Namespace::host()?;
         let is_routed_to_network = host.link_to_neighbour(server).is_some_and(|link| is_shared_group(link.group));
-        if is_routed_to_network && matches!(ask(&host, server, "invalid", WAIT), Answer::NoResponse(_)) {
+        let is_container = saved_results.iter().flat_map(SavedResult::ips).any(|address| address == server);
+        if is_routed_to_network && !is_container && matches!(ask(&host, server, "invalid", WAIT), Answer::NoResponse(_))
+        {
             findings.add_warning(&network.name, describe_hidden_dns_server(server));
         }
     }

@@ -240,30 +240,8 @@ fn advise_for_unused(network: &NetworkConfig, error: Error) -> Error {
 /// Returns true if every plugin was called, and an error if the network is not ready.
 fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let name = &network.name;
-    // If a network is known only from a container's saved result, that container's runtime may have its own plugin
-    // directory. So if cnm's `CNI_PATH` lacks one of the plugins, skip the check instead of reporting an error.
-    if network.is_from_cached_result
-        && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.is_own_plugin(&plugin.name))
-    {
-        let reason = format!("CNI_PATH has no plugin `{}` from cnm", plugin.name);
+    if let Some(reason) = find_reason_to_skip_status(runtime, network)? {
         findings.not_examined.push(format!("{STATUS_SUBJECT} in network {name}, because {reason}"));
-        return Ok(false);
-    }
-    // A running container proves that its runtime has found another project's plugin.
-    if network.metadata.origin == Origin::Other
-        && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.has_plugin(&plugin.name))
-        && runtime.saved_results_of(name)?.iter().any(|saved| has_foreign_link(&Locator::default(), saved))
-    {
-        let reason = format!("the plugin `{}` is not in cnm's CNI_PATH", plugin.name);
-        findings.not_examined.push(format!("{STATUS_SUBJECT} in network {name}, because {reason}"));
-        return Ok(false);
-    }
-
-    // Skip Multus: it only passes STATUS on to the pod network, which `cnm status` checks separately. The call would
-    // also fail inside cnm's Kubernetes pod, where the socket of Multus's daemon is not mounted.
-    if let Some(multus) = network.plugin(PluginKind::Multus) {
-        runtime.find(multus)?;
-        findings.not_examined.push(format!("{STATUS_SUBJECT} in network {name}, because it uses Multus"));
         return Ok(false);
     }
 
@@ -279,6 +257,28 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
         findings.not_examined.push(format!("{STATUS_SUBJECT} in network {name}, because {reason}"));
     }
     Ok(has_status)
+}
+
+fn find_reason_to_skip_status(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<String>, Error> {
+    // If a network is known only from a container's saved result, that container's runtime may have its own plugin
+    // directory. So if cnm's `CNI_PATH` lacks one of the plugins, skip the check instead of reporting an error.
+    if network.is_from_cached_result
+        && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.is_own_plugin(&plugin.name))
+    {
+        return Ok(Some(format!("CNI_PATH has no plugin `{}` from cnm", plugin.name)));
+    }
+    // A running container proves that its runtime has found another project's plugin.
+    if network.metadata.origin == Origin::Other
+        && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.has_plugin(&plugin.name))
+        && runtime.saved_results_of(&network.name)?.iter().any(|saved| has_foreign_link(&Locator::default(), saved))
+    {
+        return Ok(Some(format!("the plugin `{}` is not in cnm's CNI_PATH", plugin.name)));
+    }
+    // Skip Multus: it only passes STATUS on to the pod network, which `cnm status` checks separately. The call would
+    // also fail inside cnm's Kubernetes pod, where the socket of Multus's daemon is not mounted.
+    let Some(multus) = network.plugin(PluginKind::Multus) else { return Ok(None) };
+    runtime.find(multus)?;
+    Ok(Some("it uses Multus".into()))
 }
 
 /// The result of [`examine_network`].
@@ -314,34 +314,24 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     let has_status = examine_cni_status(&mut findings, runtime, &network)?;
     if !is_root() {
         findings.not_examined.push("the host and the containers; to examine them, run `cnm status` as root".into());
-        return Ok(NetworkReport {
-            network,
-            has_status,
-            findings,
-            unchecked: 0,
-            probes: Probes::default(),
-            allow_lists: None,
-        });
+        let probes = Probes::default();
+        return Ok(NetworkReport { network, has_status, findings, unchecked: 0, probes, allow_lists: None });
     }
 
-    safety_settings::examine(&mut findings, std::slice::from_ref(&network), Coverage::OnlyNetworks);
-    ignored_keys::examine_runtimes(&mut findings, runtime, std::slice::from_ref(&network));
+    let networks = std::slice::from_ref(&network);
+    safety_settings::examine(&mut findings, networks, Coverage::OnlyNetworks);
+    ignored_keys::examine_runtimes(&mut findings, runtime, networks);
     let saved_results = runtime.saved_results()?;
     let unchecked = examine_containers(&mut findings, runtime, &network, &saved_results);
     plans::examine(&mut findings, runtime, &saved_results, Some(&network.name));
     containers::examine_port_conflicts(&mut findings, runtime, &saved_results, Some(&network.name));
     containers::record_unsaved_as_not_examined(&mut findings, &saved_results, Some(&network.name));
     if network.name == pod_routes::NETWORK {
-        pod_network::examine(&mut findings, std::slice::from_ref(&network));
+        pod_network::examine(&mut findings, networks);
     }
     let status = definitions::is_agent_overlay(&network).then(agent::examine_hosts).transpose()?;
-    let probes = cluster::examine_and_probe(
-        &mut findings,
-        status.as_ref(),
-        std::slice::from_ref(&network),
-        &saved_results,
-        Coverage::OnlyNetworks,
-    );
+    let probes =
+        cluster::examine_and_probe(&mut findings, status.as_ref(), networks, &saved_results, Coverage::OnlyNetworks);
     // COMPAT(0.3.0): if a firewall's policy or catch-all rule drops the network's packets, fail with
     // `Code::LimitedConnectivity` instead of returning a report. 0.3.0 does that, and scripts may rely on it.
     if findings.problems.is_empty()

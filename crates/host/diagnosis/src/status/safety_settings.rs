@@ -3,29 +3,26 @@
 use cni_protocol::Error;
 use cni_protocol::json::Json;
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
-use model::{ACCEPT_PUBLISHED_PORTS, Family, Problem, Severity};
+use model::{ACCEPT_PUBLISHED_PORTS, Family, Problem};
 use netfilter::settings::{FILE, FirewallSettings};
 
-use super::findings::{Findings, network_problem};
+use super::findings::Findings;
 use crate::cluster::Coverage;
-use networks::cluster::definitions::is_agent_overlay;
 use networks::cni_status::safety_keys;
-use networks::new_network::safety_options::opening_key;
-use networks::new_network::{Conflist, OWN_HOST_OPTIONS};
 use networks::store::podman::find_wrong_parent;
+use networks::upgrade::copied_options::find_copied_options;
 use networks::upgrade::ufw_rules::OverridableRules;
 
 /// Checks the settings of `networks`, and the host's firewall settings.
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], coverage: Coverage) {
     for network in networks {
         for mistake in safety_keys::find_mistakes(network).into_iter().chain(find_copied_options(network)) {
-            warn(findings, network, mistake);
+            findings.add_warning(&network.name, mistake);
         }
         match find_wrong_parent(network) {
             Ok(None) => {}
-            Ok(Some(problem)) => warn(findings, network, problem),
+            Ok(Some(problem)) => findings.add_warning(&network.name, problem),
             Err(error) => findings.not_examined.push(format!("the parent of network {}: {error}", network.name)),
         }
     }
@@ -48,40 +45,6 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], cover
     if let Err(error) = checked {
         findings.not_examined.push(format!("ufw's source restrictions: {error}"));
     }
-}
-
-fn warn(findings: &mut Findings, network: &NetworkConfig, error: Error) {
-    findings.add(Problem { severity: Severity::Warning, ..network_problem(&network.name, error) });
-}
-
-/// COMPAT(0.4.0): returns a warning for each option of an overlay that opens ports, and that `cnm connect` of that
-/// release or an earlier one may have copied from another host. The file does not show who has chosen the option.
-fn find_copied_options(network: &NetworkConfig) -> Vec<Error> {
-    if network.metadata.origin != Origin::Cnm
-        || !is_agent_overlay(network)
-        || Conflist::from_network(network).is_ok_and(|conflist| conflist.has_own_host_options())
-    {
-        return Vec::new();
-    }
-
-    let file = network.file.display();
-    let mut warnings = Vec::new();
-    for (option, value) in &network.metadata.options {
-        let Some(key) = opening_key(option, value) else { continue };
-        // The administrator may have changed the plugin's key since.
-        let mut values = network.plugins.iter().flat_map(|plugin| plugin.conf.values_of(key));
-        if values.any(|value| !matches!(value, Json::Null | Json::Bool(false))) {
-            let msg = format!(
-                "the option {option}={value} opens ports on this host, and `cnm connect` of 0.4.0 or earlier may have \
-                 copied it from another host"
-            );
-            warnings.push(Error::config(msg).with_details(format!(
-                "if you do not want it here, delete the option and the key {key} from {file}, and restart the network's \
-                 containers; otherwise add \"{OWN_HOST_OPTIONS}\": true to \"args\" in that file"
-            )));
-        }
-    }
-    warnings
 }
 
 /// Warns of each `"acceptPublishedPorts": true` that opens ports to the clients that a source restriction of ufw leaves
@@ -112,7 +75,7 @@ fn examine_source_restrictions(
             let advice = "after the source restriction, deny all other clients: \
                           ufw route deny to any port CONTAINER_PORT proto tcp";
             let error = Error::config(format!("\"{ACCEPT_PUBLISHED_PORTS}\": true {effect}"));
-            warn(findings, network, error.with_details(advice));
+            findings.add_warning(&network.name, error.with_details(advice));
         }
         is_overridden_by_host |= network.accept_published_ports().is_none();
     }

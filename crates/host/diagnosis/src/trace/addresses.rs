@@ -70,12 +70,12 @@ pub(super) fn probe_server(
         let outcome = if cause.kind == CauseKind::Unknown { "may fail" } else { "fails" };
         report.hints.push(format!("a client that tries only {address} {outcome}: {}", cause.text));
         // Many servers work in only one address family. That matters if the client tries the other one first.
-        let is_other_family = is_same_server && is_refusal(cause)
+        let is_other_family = is_same_server && cause.is_at_server()
             || owner == Owner::Machine(address) && working.iter().all(|other| other.is_ipv4() != address.is_ipv4());
         let is_preferred = server.preferred.contains(&address);
         let order = if is_preferred { ", and which the client tries first" } else { "" };
         if !is_other_family || failed_first.contains(&address) || is_preferred {
-            let command = prober.command_for(&address.to_string());
+            let command = prober.options.command_for(&address.to_string());
             report
                 .caveats
                 .push(format!("{name} also has the address {address}, which {outcome}{order}; see: {command}"));
@@ -83,7 +83,7 @@ pub(super) fn probe_server(
     }
 
     if let Some(first) = not_probed.first() {
-        let command = prober.command_for(&first.to_string());
+        let command = prober.options.command_for(&first.to_string());
         report.caveats.push(format!("not all addresses of {name} were probed; for the next one, run: {command}"));
         report.blind.push(format!("{}, which a client may try first", short_list(not_probed, MAX_PROBED_ADDRESSES)));
     }
@@ -123,17 +123,13 @@ fn probe_all(prober: &Prober<'_>, server: &Server, service: Option<&TracedServic
             continue;
         };
         // A client tries its next address only after a TCP reset.
-        has_lost_probe = if results.reached.is_empty() { !report.is_reset } else { !is_refusal(cause) };
+        has_lost_probe = if results.reached.is_empty() { !report.is_reset } else { !cause.is_at_server() };
         if results.reached.is_empty() {
             results.failed_first.push(address);
         }
         results.failed.push((address, report));
     }
     Ok(results)
-}
-
-const fn is_refusal(cause: &Cause) -> bool {
-    matches!(cause.kind, CauseKind::Server | CauseKind::Refused)
 }
 
 /// Whether a UDP probe has got no reply, which a working server need not send.

@@ -29,6 +29,14 @@ pub struct TraceOptions {
     pub lists_rules: bool,
 }
 
+impl TraceOptions {
+    /// Returns the `cnm trace` command with the same client, port and protocol, for the name or address `server`.
+    pub(super) fn command_for(&self, server: &str) -> String {
+        let suffix = if self.to.protocol == Protocol::Udp { "/udp" } else { "" };
+        format!("cnm trace {} {}", quote(&self.from), quote(&(format_target(server, self.to.port) + suffix)))
+    }
+}
+
 /// A traced connection, with all that is known about this host.
 pub(super) struct Connection<'a> {
     pub(super) inventory: &'a Inventory,
@@ -56,14 +64,19 @@ impl<'a> Connection<'a> {
 
     /// Returns the running container that should get the packets for a port of the host.
     pub(super) fn find_publisher(&self, destination: SocketAddr) -> Option<&'a KnownContainer> {
+        self.find_published_port(destination).map(|(container, _)| container)
+    }
+
+    /// Like [`Self::find_publisher`], with the container's published port.
+    pub(super) fn find_published_port(&self, destination: SocketAddr) -> Option<(&'a KnownContainer, PublishedPort)> {
         if !self.is_host_address(destination.ip()) {
             return None;
         }
-        let is_match = |published: &PublishedPort| {
+        let is_match = |published: &&PublishedPort| {
             (published.host_port, published.protocol) == (destination.port(), self.options.to.protocol)
                 && published.is_at(destination.ip())
         };
-        self.inventory.netns_owners().find(|container| container.ports.iter().any(is_match))
+        self.inventory.netns_owners().find_map(|container| Some((container, *container.ports.iter().find(is_match)?)))
     }
 
     /// Returns the host's address in a container's network. Prefers IPv4.
@@ -76,17 +89,5 @@ impl<'a> Connection<'a> {
     pub(super) fn name_failure(&self, reason: impl AsRef<str>) -> Cause {
         let client = self.client.map_or("the host", |client| &client.name);
         Cause::new(CauseKind::Name, format!("{client} cannot resolve {}: {}", self.options.to.name, reason.as_ref()))
-    }
-
-    /// Returns the beginning of a `cnm trace` command with the same client.
-    pub(super) fn command_prefix(&self) -> String {
-        format!("cnm trace {}", quote(&self.options.from))
-    }
-
-    /// Returns the `cnm trace` command with the same client, port and protocol, for the name or address `server`.
-    pub(super) fn command_for(&self, server: &str) -> String {
-        let Target { port, protocol, .. } = self.options.to;
-        let suffix = if protocol == Protocol::Udp { "/udp" } else { "" };
-        format!("{} {}", self.command_prefix(), quote(&(format_target(server, port) + suffix)))
     }
 }

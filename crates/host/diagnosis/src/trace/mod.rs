@@ -115,7 +115,7 @@ fn examine_start(prober: &Prober<'_>, report: &mut Report) {
         report.caveats.push(format!(
             "the probe has begun in rootless podman's namespace, so this trace has not seen the real host's firewall; \
              to see it, run as root: {}",
-            prober.command_for(&prober.options.to.name)
+            prober.options.command_for(&prober.options.to.name)
         ));
     } else {
         causes::cluster::examine_arrival(prober, report);

@@ -4,10 +4,7 @@ use std::env;
 
 use cni_protocol::Error;
 use model::Family;
-use packet_trace::Protocol;
-use system::message::quote;
 
-use super::causes::format_target;
 use super::connection::TraceOptions;
 use super::inventory::pods::find_node;
 
@@ -21,11 +18,7 @@ pub(super) fn refer_to_clients_node(options: &TraceOptions) -> Option<Error> {
         return None;
     }
 
-    let mut target = format_target(&to.name, to.port);
-    if to.protocol == Protocol::Udp {
-        target += "/udp";
-    }
-    let mut command = format!("cnm trace {} {}", quote(from), quote(&target));
+    let mut command = options.command_for(&to.name);
     if let Some(family) = options.family {
         command += if family == Family::V6 { " -6" } else { " -4" };
     }

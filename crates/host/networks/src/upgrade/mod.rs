@@ -13,6 +13,7 @@
 //! - With a source restriction, the upgrade does not write the setting, which would admit all clients. Instead, it
 //!   prints ufw commands with which the administrator can open the ports.
 
+pub mod copied_options;
 mod internal_lists;
 mod isolation;
 mod live_keys;

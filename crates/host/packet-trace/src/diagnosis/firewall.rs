@@ -6,12 +6,13 @@
 use cni_protocol::Error;
 use model::keys::{bridge, firewall};
 use model::{Family, Protocol};
+use netfilter::EmptyService;
 use netfilter::commands::Admitted;
 use netfilter::refusal::Refusal;
 
 use super::Diagnosis;
 use crate::path::Hop;
-use crate::report::{Cause, CauseKind, DroppingRule};
+use crate::report::{Cause, CauseKind, DroppingRule, Fault};
 use crate::tracer::{Action, HookPoint, Layer, MatchedRule, Position};
 
 pub(super) const ICC_ADVICE: &str = "start both containers in a network without that option";
@@ -70,8 +71,24 @@ pub(super) fn explain(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>
     };
     cause.is_network_policy =
         POLICY_ENGINES.iter().any(|name| rule.chain.starts_with(name) || rule.table_name() == *name);
-    cause.rule = Some(Box::new(dropping));
-    super::kube_proxy::restate(cause, hop, rule, diagnosis.probe.protocol)
+    if let Some(connection) = &dropping.connection
+        && let Some(service) = EmptyService::of_refusal(&dropping.refusal, connection)?
+    {
+        cause = explain_empty_service(cause, service);
+    }
+    Ok(Cause { rule: Some(Box::new(dropping)), ..cause })
+}
+
+fn explain_empty_service(cause: Cause, EmptyService { namespace, name, is_local }: EmptyService) -> Cause {
+    let describe = format!("`kubectl --namespace {namespace} describe service {name}`");
+    let (problem, advice) = if is_local {
+        let advice = format!("use a node with one of its pods, or change the traffic policy that {describe} shows");
+        ("no endpoints on this node, and its traffic policy is Local", advice)
+    } else {
+        ("no endpoints", format!("start a pod that gets ready, and that matches the selector that {describe} shows"))
+    };
+    let cause = cause.restate(format!("the Service {namespace}/{name} has {problem}"));
+    cause.with_advice(advice).with_fault(Fault::NoEndpoints)
 }
 
 /// Records the facts about the `rule` that has dropped the packet at `hop`, the end of `path`.

@@ -34,7 +34,7 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let receiver = namespaces.iter().find_map(|&namespace| Some((namespace, namespace.link_with(next_hop?)?)));
 
     let destination = headers.destination.ip();
-    if let Some(cause) = examine_segment(host, sender, receiver, headers.length) {
+    if let Some(cause) = examine_segment(host, [sender, receiver], headers.length) {
         return Ok(cause);
     }
     if let Some(sender) = sender
@@ -57,7 +57,7 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     // No faulty link was found, but the trace should have seen the packet again if the receiver is in a traced
     // namespace, or if the packet was not yet leaving its last namespace.
     if receiver.is_some() || !last.is_leaving() {
-        return Ok(explain_vanishing(&place, &list_interfaces(host, sender, receiver)));
+        return Ok(explain_vanishing(&place, &list_interfaces(host, [sender, receiver])));
     }
     // The packet has entered a VXLAN device, but no encapsulated packet (`is_tunnelled`) has come out.
     if is_tunnel && !last.is_tunnelled {
@@ -106,13 +106,9 @@ fn explain_vanishing(place: &str, interfaces: &[Interface<'_>]) -> Cause {
 }
 
 /// Lists the sender's and the receiver's interface, and the host's ends of their veth pairs.
-fn list_interfaces<'a>(
-    host: &'a Namespace,
-    sender: Option<Interface<'a>>,
-    receiver: Option<Interface<'a>>,
-) -> Vec<Interface<'a>> {
+fn list_interfaces<'a>(host: &'a Namespace, ends: [Option<Interface<'a>>; 2]) -> Vec<Interface<'a>> {
     let mut interfaces = Vec::new();
-    for (namespace, link) in [sender, receiver].into_iter().flatten() {
+    for (namespace, link) in ends.into_iter().flatten() {
         interfaces.push((namespace, link));
         if !namespace.is_host() {
             interfaces.extend(host.peer_of(link).map(|veth| (host, veth)));
@@ -123,18 +119,11 @@ fn list_interfaces<'a>(
 
 /// Looks for a link that cannot carry a packet of `length` bytes. Examines the sender's and the receiver's interface,
 /// and the veths, bridge and tunnel between them. An interface is `None` if it was not found in the traced namespaces.
-fn examine_segment(
-    host: &Namespace,
-    sender: Option<Interface<'_>>,
-    receiver: Option<Interface<'_>>,
-    length: u32,
-) -> Option<Cause> {
-    let ends = [sender, receiver];
-    let mut interfaces = Vec::from_iter(ends.into_iter().flatten());
+fn examine_segment(host: &Namespace, ends @ [_, receiver]: [Option<Interface<'_>>; 2], length: u32) -> Option<Cause> {
+    let mut interfaces = list_interfaces(host, ends);
     let mut ports = Vec::new();
     for (container, link) in ends.into_iter().flatten().filter(|(namespace, _)| !namespace.is_host()) {
         let Some(veth) = host.peer_of(link) else { continue };
-        interfaces.push((host, veth));
         if let Some(bridge) = host.links.get(&veth.master) {
             interfaces.push((host, bridge));
             ports.extend(veth.port);

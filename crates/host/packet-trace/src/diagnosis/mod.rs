@@ -4,7 +4,6 @@
 //! server's socket. The submodules `firewall`, `routing`, `link` and `server` then search that part for the cause.
 
 mod firewall;
-mod kube_proxy;
 mod link;
 pub(crate) mod mtu;
 pub(crate) mod policy;

@@ -56,6 +56,7 @@ pub(crate) mod iptables_accept;
 pub(crate) mod iptables_inbound;
 pub(crate) mod iptables_legacy;
 pub(crate) mod iptables_standby;
+pub(crate) mod kube_proxy;
 pub(crate) mod marker_chains;
 pub(crate) mod other_tables;
 pub mod refusal;

@@ -139,18 +139,13 @@ pub(crate) fn explain_containers(
 /// Explains why a container does not reach a port that a container of another network publishes.
 fn explain_published_port(failure: &Failure<'_>, client: &KnownContainer) -> Option<Cause> {
     let Failure { connection, destination, .. } = *failure;
-    let server = connection.find_publisher(destination)?;
-    let published = server.ports.iter().find(|published| published.host_port == destination.port())?;
+    let (server, published) = connection.find_published_port(destination)?;
     if client.networks_shared_with(server).next().is_some() || client.has_unknown_networks() {
         return None;
     }
     let text = format!("{}, and published ports are closed between them", describe_separation(client, server));
-    Some(failure.restate(text).with_advice(ports::advise_container(
-        connection,
-        client,
-        server,
-        published.container_port,
-    )))
+    let advice = ports::advise_container(connection, client, server, published.container_port);
+    Some(failure.restate(text).with_advice(advice))
 }
 
 /// Explains why a container reaches no other machine.
@@ -165,9 +160,7 @@ pub(crate) fn explain_way_out(failure: &Failure<'_>, client: &KnownContainer) ->
     };
 
     // The client may need no way out, if the server is on this host.
-    let publisher = connection.find_publisher(destination);
-    let published = publisher.and_then(|server| server.ports.iter().find(|port| port.host_port == destination.port()));
-    let local_advice = match publisher.zip(published) {
+    let local_advice = match connection.find_published_port(destination) {
         Some((server, published)) => {
             Some(ports::advise_container(connection, client, server, published.container_port))
         }

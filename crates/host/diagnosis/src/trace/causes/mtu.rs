@@ -24,7 +24,7 @@ pub(crate) fn find_hint(connection: &Connection<'_>, destination: SocketAddr, re
         (Source::Elsewhere { address, .. }, Some(netns)) => {
             format!("cnm trace {} {address}", quote(&connection.inventory.in_netns(netns)?.name))
         }
-        _ => format!("{} {}", connection.command_prefix(), destination.ip()),
+        _ => format!("cnm trace {} {}", quote(&connection.options.from), destination.ip()),
     };
     Some(format!(
         "the containers send up to {0} bytes, but {place} carries only {mtu}; if large transfers hang, run: {command} \

@@ -29,11 +29,9 @@ pub(crate) fn check_addresses(connection: &Connection<'_>, source: &str, address
     let text = format!("{source} resolves {name} to {}, which is not the container {}", addresses[0], server.name);
     // The user may mean the other machine, unless the container shares a network or Compose project with the client.
     let is_meant = is_near(client, server) && !name.contains('.');
-    let is_at_machine =
-        |cause: &mut Cause| matches!(cause.kind, CauseKind::Neighbour | CauseKind::Server | CauseKind::Refused);
     if is_meant
         && source == "/etc/hosts"
-        && let Some(cause) = report.cause.take_if(is_at_machine)
+        && let Some(cause) = report.cause.take_if(|cause| cause.is_at_server() || cause.kind == CauseKind::Neighbour)
     {
         let advice = format!("create {} again without `--add-host` for {name}", client.name);
         report.cause = Some(Cause { kind: CauseKind::Name, ..cause.restate(text).with_advice(advice) });

@@ -32,10 +32,6 @@ pub(crate) fn examine(prober: &Prober<'_>, client: &KnownContainer) -> Result<Re
     Ok(Report { steps: vec![step], cause: report.cause, departure: report.departure, ..Report::default() })
 }
 
-fn without_probe(cause: Option<Cause>) -> Report {
-    Report { cause, ..Report::default() }
-}
-
 fn compare(prober: &Prober<'_>, client: &KnownContainer) -> Result<Report, Error> {
     let name = &prober.options.to.name;
     let address =
@@ -51,7 +47,7 @@ fn compare(prober: &Prober<'_>, client: &KnownContainer) -> Result<Report, Error
     for &address in addresses.iter().take(MAX_EXAMINED_SERVERS) {
         let report = match explain_address(prober, client, address) {
             None => examine_server(prober, address)?,
-            cause => without_probe(cause),
+            cause => Report::without_probe(cause),
         };
         if report.cause.is_some() {
             return Ok(report);
@@ -63,7 +59,7 @@ fn compare(prober: &Prober<'_>, client: &KnownContainer) -> Result<Report, Error
     if address.is_none() {
         resolved_names::check_projects(prober, &addresses, &mut report);
     }
-    Ok(without_probe(report.caveats.pop().map(|caveat| Cause::new(CauseKind::Unknown, caveat))))
+    Ok(Report::without_probe(report.caveats.pop().map(|caveat| Cause::new(CauseKind::Unknown, caveat))))
 }
 
 /// Explains an address that the client's networks do not lead to.
@@ -102,7 +98,7 @@ fn examine_server(prober: &Prober<'_>, address: IpAddr) -> Result<Report, Error>
     if prober.inventory.with_address(address).is_none() {
         let fault = cluster::explain_path(&prober.inventory.cluster, address);
         if fault.is_some() || prober.inventory.cluster.container_at(address).is_none() {
-            return Ok(without_probe(fault));
+            return Ok(Report::without_probe(fault));
         }
     }
     let destination = SocketAddr::new(address, prober.options.to.port);
@@ -110,8 +106,6 @@ fn examine_server(prober: &Prober<'_>, address: IpAddr) -> Result<Report, Error>
     proxy::examine_receiver(prober, destination, &mut report)?;
     prober.restate(destination, &mut report)?;
     let is_tunnelled = report.departure.is_some_and(|departure| departure.tunnel_peer.is_some());
-    report
-        .cause
-        .take_if(|cause| !(cause.kind == CauseKind::Server || cause.kind == CauseKind::Refused && is_tunnelled));
+    report.cause.take_if(|cause| !cause.is_at_server() || cause.kind == CauseKind::Refused && !is_tunnelled);
     Ok(report)
 }

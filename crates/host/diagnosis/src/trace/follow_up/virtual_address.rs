@@ -122,7 +122,7 @@ fn probe_other_replicas(
     let others = traced.used_replicas(Family::of(target.ip())).filter(|(_, address)| *address != target.ip());
     for (count, (replica, address)) in others.enumerate() {
         // After a failure, further probes only show whether another replica could take over.
-        if report.cause.as_ref().is_some_and(|cause| working.is_some() || !is_at_server(cause)) {
+        if report.cause.as_ref().is_some_and(|cause| working.is_some() || !cause.is_at_server()) {
             break;
         }
         if count >= MAX_PROBED_REPLICAS {
@@ -150,7 +150,7 @@ fn probe_other_replicas(
         }
     }
 
-    if let (Some(failed), Some(cause)) = (failed, report.cause.as_mut().filter(|cause| is_at_server(cause))) {
+    if let (Some(failed), Some(cause)) = (failed, report.cause.as_mut().filter(|cause| cause.is_at_server())) {
         cause.text += &format!("; the service {} sends connections to {failed}", traced.service.name);
         let takeover = working.map(|working| advise_takeover(prober, failed, working));
         cause.advice = takeover.or(cause.advice.take());
@@ -158,7 +158,7 @@ fn probe_other_replicas(
             cause.advice = Some(format!("let {} accept connections on port {}", failed.name, target.port()));
         }
     } else if let (None, Some((_, address))) = (failed, skipped.first()) {
-        let command = prober.command_for(&address.to_string());
+        let command = prober.options.command_for(&address.to_string());
         report.caveats.push(format!("not all replicas were probed; for the next one, run: {command}"));
         let replicas = short_list(skipped.iter().map(|(replica, _)| replica), MAX_LISTED);
         report.blind.push(format!("the replicas {replicas}, which also get connections"));
@@ -170,14 +170,10 @@ fn probe_other_replicas(
 fn advise_takeover(prober: &Prober<'_>, failed: &Replica, working: &Replica) -> String {
     readiness::advise(prober, working).unwrap_or_else(|| {
         format!(
-            "{}, so that the other replicas get them; a health check does that by itself",
+            "{}, so that the other replicas get them until it restarts; a health check does that for good",
             Correctable::FailingReplica(failed).remedy()
         )
     })
-}
-
-const fn is_at_server(cause: &Cause) -> bool {
-    matches!(cause.kind, CauseKind::Server | CauseKind::Refused)
 }
 
 /// Explains why a client that has not resolved a service's virtual address cannot use it.

@@ -13,22 +13,15 @@ use packet_trace::{Listener, Namespace, Protocol};
 
 /// The sockets that wait for connections in one network namespace.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sockets {
-    pub(crate) tcp: Vec<Listener>,
-    pub(crate) udp: Vec<Listener>,
-}
+pub(crate) struct Sockets(pub(crate) BTreeMap<Protocol, Vec<Listener>>);
 
 impl Sockets {
     pub(super) fn read(namespace: &Namespace) -> Self {
-        Self { tcp: namespace.listeners(Protocol::Tcp), udp: namespace.listeners(Protocol::Udp) }
+        Self([Protocol::Tcp, Protocol::Udp].map(|protocol| (protocol, namespace.listeners(protocol))).into())
     }
 
     pub(crate) fn of(&self, protocol: Protocol) -> &[Listener] {
-        match protocol {
-            Protocol::Tcp => &self.tcp,
-            Protocol::Udp => &self.udp,
-            Protocol::Icmp => &[],
-        }
+        self.0.get(&protocol).map_or(&[], Vec::as_slice)
     }
 }
 

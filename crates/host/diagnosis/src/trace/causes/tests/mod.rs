@@ -10,8 +10,10 @@ use std::rc::Rc;
 
 use ipnet::IpNet;
 use model::{Link, LinkKind};
+use netfilter::commands::Admitted;
+use netfilter::refusal::{Refusal, RefusalKind};
 use nf_tables::wire::{Table, TableFamily};
-use packet_trace::tracer::{Action, Headers, HookPoint, MatchedRule};
+use packet_trace::tracer::{Headers, HookPoint};
 use packet_trace::{Cause, CauseKind, Departure, DroppingRule, Fault, Listener, Protocol, Report};
 
 use super::resolvers::FailedLookup;
@@ -92,6 +94,7 @@ impl Host {
                 network: network.clone(),
                 addresses: vec![address],
                 aliases: Vec::new(),
+                keeps_addresses: false,
             });
             self.inventory.host.routes.insert(address, route(&format!("10.{index}.0.1/24"), index));
         }
@@ -144,7 +147,14 @@ impl Host {
 
 impl KnownContainer {
     fn listen(&mut self, port: u16) -> &mut Self {
-        self.netns_facts.get_mut().unwrap().sockets.tcp.push(Listener::at((ip("0.0.0.0"), port).into()));
+        self.netns_facts
+            .get_mut()
+            .unwrap()
+            .sockets
+            .0
+            .entry(Protocol::Tcp)
+            .or_default()
+            .push(Listener::at((ip("0.0.0.0"), port).into()));
         self
     }
 
@@ -187,27 +197,27 @@ fn unanswered(destination: &str, tunnel_peer: Option<&str>) -> Report {
     Report { departure: Some(departure), ..Report::without_probe(Cause::new(CauseKind::Unknown, "nothing returns")) }
 }
 
-/// Returns the cause for a packet from `app` that the policy of a `chain` of iptables has dropped.
+/// Returns the cause for a packet from `app` that the end of a `chain` has dropped.
 fn dropped(chain: &str, program: Option<&'static str>, destination: Option<&str>) -> Cause {
-    let table = Table { family: TableFamily::Ipv4, name: "filter" };
+    let name = program.filter(|program| *program != "ufw").unwrap_or("filter");
     let source = (ip("10.1.0.2"), 61000).into();
+    let destination = destination.map(|to| to.parse().unwrap());
+    let visited_chains = if program == Some("ufw") { "ufw-user-input" } else { "filter_IN_public" };
     let rule = DroppingRule {
-        table: "ip filter".into(),
+        table: format!("ip {name}"),
         chain: chain.into(),
         text: "policy drop".into(),
         text_with_caller: String::new(),
-        matched: MatchedRule { table, chain: chain.into(), handle: None, action: Action::Drop },
-        program,
-        hook: if chain == "FORWARD" { HookPoint::Forward } else { HookPoint::Input },
-        host_packet: destination.map(|to| Headers {
-            source,
-            destination: to.parse().unwrap(),
-            length: 60,
-            transport: [0; 20],
-        }),
-        has_passed_docker: false,
-        callers: Vec::new(),
-        zone: Some("public".into()),
+        refusal: Refusal {
+            table: Table { family: TableFamily::Ipv4, name },
+            hook: if chain == "FORWARD" { HookPoint::Forward } else { HookPoint::Input },
+            rules: vec![(chain.into(), None)],
+            visited_chains: vec![visited_chains.into()],
+            kind: RefusalKind::Default,
+        },
+        host_packet: destination.map(|destination| Headers { source, destination, length: 60, transport: [0; 20] }),
+        connection: destination.map(|to| Admitted::connection(source.ip(), to, model::Protocol::Tcp)),
+        is_redirected: false,
     };
     Cause {
         rule: Some(rule.into()),

@@ -59,14 +59,27 @@ fn a_subnet_that_hides_a_route_is_replaced_by_a_free_one() {
 #[test]
 fn only_a_default_drop_gets_an_accept_rule() {
     let mut host = Host::with_app();
+    host.inventory.containers[0].attachments[0].keeps_addresses = true;
     let report = Report::without_probe(dropped("INPUT", None, Some("10.1.0.1:5000")));
-    assert!(host.explain("app", "10.1.0.1:5000", &report).is_none());
+    host.inventory.host.sockets.0.insert(Protocol::Tcp, vec![Listener::at("0.0.0.0:5000".parse().unwrap())]);
+    let mut explicit = report.clone();
+    explicit.cause.as_mut().unwrap().rule.as_mut().unwrap().refusal.kind = RefusalKind::Explicit;
+    assert!(host.explain("app", "10.1.0.1:5000", &explicit).is_none());
 
-    host.facts.is_unconditional_rule = true;
     let remedy = "iptables -I INPUT -s 10.1.0.2 -d 10.1.0.1 -p tcp --dport 5000 -j ACCEPT\n  # to survive a reload \
                   or reboot, add the same rule to the rule file, usually /etc/iptables/rules.v4 or \
                   /etc/sysconfig/iptables";
     assert_says(host.explain("app", "10.1.0.1:5000", &report), "chain INPUT", remedy);
+}
+
+#[test]
+fn no_rule_names_an_address_that_a_restart_changes() {
+    let host = Host::with_app();
+    let advise = |to| host.explain("app", to, &Report::without_probe(dropped("INPUT", Some("ufw"), Some(to))));
+    let advice = advise("10.1.0.1:5000").unwrap().advice.unwrap();
+    assert!(advice.starts_with("the address of app can change") && !advice.contains("10.1.0.2"), "{advice}");
+    assert!(advice.ends_with("run: ufw allow from 10.1.0.0/24 to 10.1.0.1 port 5000 proto tcp"), "{advice}");
+    assert_says(advise("10.1.0.1:53"), "chain INPUT", "ufw allow from 10.1.0.0/24 to 10.1.0.1 port 53 proto tcp");
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn an_address_may_have_passed_to_another_container() {
 fn localhost_is_the_client_itself() {
     let mut host = Host::with_app();
     host.run("web", &["shop"]).listen(80).publish(8080, 80);
-    host.inventory.host.sockets.tcp.push(Listener::at("0.0.0.0:5000".parse().unwrap()));
+    host.inventory.host.sockets.0.entry(Protocol::Tcp).or_default().push(Listener::at("0.0.0.0:5000".parse().unwrap()));
     for to in ["127.0.0.1:80", "127.0.0.1:8080"] {
         assert_says(host.explain_at_container("app", to), "belongs to web", "connect to web:80");
     }

@@ -1,20 +1,13 @@
 //! Recognises the rules by which kube-proxy refuses connections to a Kubernetes Service without endpoints. Their
 //! comments name the Service.
 
-use std::net::IpAddr;
-
-use cni_protocol::Error;
 use model::KernelError;
-use netfilter::refusal::is_iptables_table;
 use netlink::{Attributes, read_text};
 use nf_tables::wire::attributes::{NFTA_TARGET_INFO, NFTA_TARGET_NAME};
 use nf_tables::wire::{DataType, Key, Nft, Set, Table, TableFamily, Value, expressions, rule_comment, rule_handle};
 
-use crate::packet::{TCP, UDP};
-use crate::path::Hop;
-use crate::probe::Protocol;
-use crate::report::{Cause, Fault};
-use crate::tracer::{Action, MatchedRule};
+use crate::foreign::commands::Admitted;
+use crate::foreign::refusal::{Refusal, is_iptables_table};
 
 /// The table of kube-proxy's mode `nftables`.
 const TABLE: &str = "kube-proxy";
@@ -35,14 +28,30 @@ const fn map(family: TableFamily, name: &'static str, key: &'static [DataType]) 
 
 /// A Service to which kube-proxy forwards no connection.
 #[derive(Debug, PartialEq, Eq)]
-struct EmptyService {
-    namespace: String,
-    name: String,
+pub struct EmptyService {
+    /// The Service's Kubernetes namespace.
+    pub namespace: String,
+    /// The Service's name.
+    pub name: String,
     /// Whether the Service may use only this node's endpoints, and has endpoints elsewhere.
-    is_local: bool,
+    pub is_local: bool,
 }
 
 impl EmptyService {
+    /// Returns the Service for whose lack of endpoints the `connection` was refused, if that is the reason.
+    pub fn of_refusal(refusal: &Refusal, connection: &Admitted) -> Result<Option<Self>, KernelError> {
+        let Some((chain, handle)) = refusal.rules.last() else { return Ok(None) };
+        if refusal.table.name == TABLE {
+            return find_in_maps(refusal.table, chain, connection);
+        }
+        if !is_iptables_table(refusal.table) || !chain.starts_with("KUBE-") {
+            return Ok(None);
+        }
+        let (mut nft, _) = Nft::open(&[])?;
+        let read = |listed: Attributes<'_>| (rule_handle(listed) == *handle).then(|| iptables_comment(listed));
+        Ok(nft.list_rules(refusal.table, Some(chain), read)?.pop().as_deref().and_then(Self::of_comment))
+    }
+
     /// Parses `NAMESPACE/NAME` or `NAMESPACE/NAME:PORT`.
     fn parse(service_port: &str) -> Option<Self> {
         let (namespace, name) = service_port.split(':').next()?.split_once('/')?;
@@ -59,56 +68,28 @@ impl EmptyService {
     }
 }
 
-/// Restates the `cause` of a packet that `rule` has dropped, if the packet was for a Service without endpoints.
-pub(super) fn restate(cause: Cause, hop: &Hop<'_>, rule: &MatchedRule, protocol: Protocol) -> Result<Cause, Error> {
-    let service = if rule.table_name() == TABLE {
-        hop.namespace.run(|| find_in_maps(hop, rule, protocol))??
-    } else if is_iptables_table(rule.table) && rule.chain.starts_with("KUBE-") {
-        hop.namespace.run(|| read_comment(rule))??.as_deref().and_then(EmptyService::of_comment)
-    } else {
-        None
-    };
-    let Some(EmptyService { namespace, name, is_local }) = service else { return Ok(cause) };
-
-    let describe = format!("`kubectl --namespace {namespace} describe service {name}`");
-    let (problem, advice) = if is_local {
-        let advice = format!("use a node with one of its pods, or change the traffic policy that {describe} shows");
-        ("no endpoints on this node, and its traffic policy is Local", advice)
-    } else {
-        ("no endpoints", format!("start a pod that gets ready, and that matches the selector that {describe} shows"))
-    };
-    let cause = cause.restate(format!("the Service {namespace}/{name} has {problem}"));
-    Ok(cause.with_advice(advice).with_fault(Fault::NoEndpoints))
-}
-
-/// Looks the packet's destination up in the map that has refused it.
-fn find_in_maps(hop: &Hop<'_>, rule: &MatchedRule, protocol: Protocol) -> Result<Option<EmptyService>, KernelError> {
-    let destination = hop.checkpoint.headers.destination;
-    let protocol = if protocol == Protocol::Tcp { TCP } else { UDP };
+/// Looks the connection's destination up in the map that has refused it in `chain`.
+fn find_in_maps(table: Table, chain: &str, connection: &Admitted) -> Result<Option<EmptyService>, KernelError> {
     // The map's rule drops the packet itself, or goes to a chain that rejects it.
-    let is_rejected =
-        hop.rules.iter().any(|other| other.action == Action::Jump(rule.chain.clone())) && rule.chain == "reject-chain";
-    if !is_rejected && !rule.chain.ends_with("endpoints-check") {
+    let is_rejected = chain == "reject-chain";
+    if !is_rejected && !chain.ends_with("endpoints-check") {
         return Ok(None);
     }
 
     let (mut nft, _) = Nft::open(&[])?;
-    for map in MAPS.iter().filter(|map| map.table == rule.table) {
-        let address: Option<IpAddr> = (map.name == SERVICES).then(|| destination.ip());
-        let key = address.map_or_else(Key::default, |address| Key::default().address(address));
-        let key = key.bytes(&[protocol]).bytes(&destination.port().to_be_bytes()).into_bytes();
+    for map in MAPS.iter().filter(|map| map.table == table) {
+        let key = match connection.server {
+            Some(server) if map.name == SERVICES => Key::default().address(server.addr()),
+            _ => Key::default(),
+        };
+        let key =
+            key.bytes(&[connection.protocol.number()]).bytes(&connection.ports.start().to_be_bytes()).into_bytes();
         if let Some(element) = nft.elements(&[map])?.iter().find(|element| element.key == key) {
             let service = EmptyService::parse(&element.comment);
             return Ok(service.map(|service| EmptyService { is_local: !is_rejected, ..service }));
         }
     }
     Ok(None)
-}
-
-fn read_comment(rule: &MatchedRule) -> Result<Option<String>, KernelError> {
-    let (mut nft, _) = Nft::open(&[])?;
-    let read = |listed: Attributes<'_>| (rule_handle(listed) == rule.handle).then(|| iptables_comment(listed));
-    Ok(nft.list_rules(rule.table, Some(&rule.chain), read)?.pop())
 }
 
 /// Returns a rule's comment. Depending on its version, iptables stores it in a match, or as nft does.
