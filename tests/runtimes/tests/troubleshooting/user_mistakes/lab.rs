@@ -3,7 +3,7 @@
 use cnm_runtime_tests::{Docker, Machine, Podman};
 use cnm_tests::connectivity::{NamedServer, ask};
 use cnm_tests::trace::Shell;
-use cnm_tests::{DnsReply, FakeDnsServer, Finished, Host, OUTSIDE, Root, Running, Sandbox, try_eventually};
+use cnm_tests::{DnsReply, FakeDnsServer, Finished, Firewalld, Host, OUTSIDE, Root, Running, Sandbox, try_eventually};
 use serde_json::Value;
 
 use super::{Container, Mistake, remedy};
@@ -21,9 +21,11 @@ pub(super) enum Engine {
 }
 
 /// The programs that a host has beside its engine.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum HostKind {
+    #[default]
     Plain,
+    Firewalld,
     Resolved,
     /// Like Ubuntu.
     ResolvedAndUfw,
@@ -38,6 +40,7 @@ enum Runtime {
 pub(super) struct Lab {
     _dns_server: FakeDnsServer,
     _resolved: Option<Running>,
+    _firewalld: Option<Firewalld>,
     outside: Sandbox,
     runtime: Runtime,
 }
@@ -68,7 +71,9 @@ impl Lab {
         host.write_file("/etc/resolv.conf", format!("nameserver {}\n", OUTSIDE[0]));
         host.write_file("/etc/hosts", "127.0.0.1 localhost\n");
         let upstream = OUTSIDE[0].parse().expect("an address");
-        let resolved = (kind != HostKind::Plain).then(|| host.start_resolved(upstream));
+        let resolved =
+            matches!(kind, HostKind::Resolved | HostKind::ResolvedAndUfw).then(|| host.start_resolved(upstream));
+        let firewalld = (kind == HostKind::Firewalld).then(|| Firewalld::start(&host));
         if kind == HostKind::ResolvedAndUfw {
             host.run("ufw --force enable");
         }
@@ -77,7 +82,7 @@ impl Lab {
             Engine::Podman => Runtime::Podman(Podman::with_netavark(host)),
         };
 
-        let lab = Self { _dns_server: dns_server, _resolved: resolved, outside, runtime };
+        let lab = Self { _dns_server: dns_server, _resolved: resolved, _firewalld: firewalld, outside, runtime };
         lab.machine().shell("ip netns exec outside busybox httpd -p 80 -h /etc");
         lab
     }
@@ -109,7 +114,7 @@ impl Lab {
 
     /// Makes a mistake, traces it, and applies the remedy. The error says what has gone wrong.
     pub(super) fn check(&self, mistake: &Mistake) -> Result<(), String> {
-        self.with_mistake(mistake, |attempt| attempt.correct(mistake))
+        self.with_mistake(mistake, |attempt| attempt.correct(mistake).map(drop))
     }
 
     /// Makes a mistake, which may have several causes, and applies remedies until the connection works.
@@ -144,9 +149,7 @@ impl Attempt<'_> {
     fn make(&mut self, mistake: &Mistake) -> Result<(), String> {
         self.create_all()?;
         if self.to.contains("IP") {
-            let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}";
-            let addresses = self.lab.run(&format!("engine inspect --format '{format}' web"))?;
-            self.to = self.to.replace("IP", addresses.split_whitespace().last().unwrap_or_default());
+            self.to = self.to.replace("IP", &self.list_web_addresses()?.pop().unwrap_or_default());
         }
         self.run(&mistake.damage)
     }
@@ -190,7 +193,8 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    fn correct(&mut self, mistake: &Mistake) -> Result<(), String> {
+    /// Traces the connection, and applies the remedy. Returns the remedy.
+    pub(super) fn correct(&mut self, mistake: &Mistake) -> Result<String, String> {
         // The C library may prefer one replica, so the connection need not ever fail.
         if !mistake.fails_sometimes && self.connect().is_ok() {
             return Err("the real connection works".into());
@@ -204,10 +208,39 @@ impl Attempt<'_> {
         let advice = report["cause"]["advice"].as_str().ok_or(format!("there is no remedy: {report:#}"))?;
 
         remedy::apply(self, advice).map_err(|error| format!("the remedy {advice:?} fails: {error}"))?;
-        try_eventually(|| self.connect()).map_err(|error| format!("the remedy {advice:?} does not help: {error}"))?;
+        self.wait_for_connection().map_err(|error| format!("the remedy {advice:?} does not help: {error}"))?;
         self.run(mistake.check).map_err(|error| format!("the remedy {advice:?} does harm: {error}"))?;
         let report = self.trace()?;
-        if report["verdict"] == "reached" { Ok(()) } else { Err(format!("it works after {advice:?}, but: {report:#}")) }
+        if report["verdict"] != "reached" {
+            return Err(format!("it works after {advice:?}, but: {report:#}"));
+        }
+        Ok(advice.to_owned())
+    }
+
+    pub(super) fn wait_for_connection(&self) -> Result<(), String> {
+        try_eventually(|| self.connect())
+    }
+
+    /// Checks that the container `bystander` runs, and reaches neither `web` nor the connection's server.
+    pub(super) fn check_bystander(&self) -> Result<(), String> {
+        let mut servers = vec![self.to.clone()];
+        if self.containers.iter().any(|container| container.name == "web") {
+            servers = self.list_web_addresses()?;
+        }
+        for server in servers {
+            let fetch = format!("timeout 2 busybox wget -q -O /dev/null http://{server}/hosts || echo refused");
+            if self.lab.run(&format!("engine exec bystander busybox sh -c 'busybox {fetch}'"))?.trim() != "refused" {
+                return Err(format!("the bystander reaches {server}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn list_web_addresses(&self) -> Result<Vec<String>, String> {
+        let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}";
+        let addresses = self.lab.run(&format!("engine inspect --format '{format}' web"))?;
+        let addresses = Vec::from_iter(addresses.split_whitespace().map(str::to_owned));
+        if addresses.is_empty() { Err("web has no address".into()) } else { Ok(addresses) }
     }
 
     pub(super) fn run(&self, script: &str) -> Result<(), String> {
@@ -281,10 +314,13 @@ impl Attempt<'_> {
             service if service.contains('/') => format!("engine exec {}-1", service.replace('/', "-")),
             container => format!("engine exec {container}"),
         };
+        if !self.to.contains(':') {
+            return self.run(&format!("{client} busybox ping -c 1 -W 2 {}", self.to));
+        }
         self.run(&format!("{client} busybox timeout 4 busybox wget -q -O /dev/null http://{}/hosts", self.to))
     }
 
-    fn trace(&self) -> Result<Value, String> {
+    pub(super) fn trace(&self) -> Result<Value, String> {
         let output = self.lab.try_run(&format!("cnm trace --json {} {}", self.from, self.to));
         serde_json::from_slice(&output.stdout).map_err(|_| output.error_text())
     }

@@ -9,6 +9,7 @@ mod names;
 mod networks;
 mod pairs;
 mod ports;
+mod remedies;
 mod remedy;
 
 use self::lab::{Engine, HostKind, Lab};
@@ -41,6 +42,8 @@ struct Mistake {
     only_with: Option<Engine>,
     /// Whether the mistake is impossible on a host with systemd-resolved.
     excludes_resolved: bool,
+    /// The host for a row of `remedies`.
+    host_kind: HostKind,
 }
 
 #[derive(Debug, Clone, Default)]

@@ -38,7 +38,6 @@ fn isolation() -> Vec<Mistake> {
             "-d macvlan -o parent=eth0 --subnet 198.51.100.0/24 --ip-range 198.51.100.128/25 --gateway 198.51.100.2",
         )
         .web(IN_SHOP, "80")
-        .clean_up("ip link delete $(ls /sys/class/net | grep macvlan || ip -br link show type macvlan | cut -d @ -f 1)")
         .says(&["macvlan network shop"]),
     ]
 }

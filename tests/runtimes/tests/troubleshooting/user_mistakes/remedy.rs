@@ -4,11 +4,13 @@ use super::Container;
 use super::lab::Attempt;
 
 pub(super) fn apply(attempt: &mut Attempt<'_>, advice: &str) -> Result<(), String> {
-    if ["docker ", "podman ", "cnm ", "ip ", "sysctl ", "ufw ", "iptables ", "nft "]
-        .iter()
-        .any(|program| advice.starts_with(program))
-    {
+    let programs =
+        ["docker", "podman", "cnm", "ip", "sysctl", "ufw", "iptables", "nft", "firewall-cmd", "kill", "nsenter"];
+    if programs.contains(&advice.split(' ').next().unwrap_or_default()) {
         return attempt.run(advice);
+    }
+    if let Some((_, command)) = advice.split_once(", run: ") {
+        return attempt.run(command);
     }
     if let Some((_, advice)) = advice.strip_prefix("only if you mean ").and_then(|rest| rest.split_once(": ")) {
         return apply(attempt, advice);
@@ -22,7 +24,12 @@ pub(super) fn apply(attempt: &mut Attempt<'_>, advice: &str) -> Result<(), Strin
     let quoted = Vec::from_iter(advice.split('`').skip(1).step_by(2));
     let words = Vec::from_iter(advice.split([' ', ',']).filter(|word| !word.is_empty()));
     match words[..] {
-        ["run", ..] => return attempt.run(quoted[0]),
+        ["run" | "add", ..] => return attempt.run(quoted[0]),
+        ["start", name, "in", "a", "bridge", "network", "too", ..] => {
+            attempt.run("engine network create --subnet 10.71.0.0/24 plain")?;
+            attempt.run(&format!("engine network connect --ip 10.71.0.9 plain {name}"))?;
+            attempt.to = "10.71.0.9:80".into();
+        }
         ["connect", "to", destination] => destination.clone_into(&mut attempt.to),
         ["use", "the", "name", name] | ["if", "you", "mean", name, ..] => {
             let (_, port) = attempt.to.rsplit_once(':').unwrap_or_default();
@@ -44,7 +51,7 @@ fn change_definitions(attempt: &mut Attempt<'_>, words: &[&str], quoted: &[&str]
             let (_, options) = attempt.networks.iter_mut().find(|(network, _)| network == name)?;
             remove_option(options, quoted[0].split(' ').next()?);
             if preposition == "with" {
-                *options += &format!(" {}", quoted[0]);
+                *options += &format!(" {}", quoted[0].replace("UNUSED_ADDRESS", "198.51.100.99"));
             }
         }
         ["create", name, "again", "with", ..] => {
