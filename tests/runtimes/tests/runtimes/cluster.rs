@@ -49,6 +49,14 @@ mod real_programs {
             if pinged.status.success() { Ok(()) } else { Err(pinged.text() + &pinged.error_text()) }
         });
 
+        // A daemon that is killed has not logged why.
+        second.machine().write_file("/run/systemd/system/cnm-repair.service.d/once.conf", "[Service]\nRestart=no\n");
+        second.run("systemctl daemon-reload; systemctl kill --signal KILL cnm-repair");
+        eventually("cnm status names the signal", || match second.try_run("cnm status").text() {
+            text if text.contains("cnm-repair.service has failed: it was killed by signal 9") => Ok(()),
+            text => Err(text),
+        });
+
         // The reason of a failure is in the journal.
         second.run("systemctl stop overlay-agent");
         let _taken = second.machine().enter(|| std::net::UdpSocket::bind("10.1.2.11:4794")).expect("a free port");

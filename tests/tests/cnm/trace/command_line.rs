@@ -1,6 +1,7 @@
 //! The arguments of `cnm trace`, and what it prints for people.
 
 use cnm_tests::trace::Shell;
+use cnm_tests::trace::site::Site;
 use cnm_tests::trace::site::{INBOUND, OUTBOUND, PEER, PEER6};
 use cnm_tests::{Host, eventually};
 
@@ -161,4 +162,12 @@ fn status_ends_with_no_problems_only_without_warnings_and_dropped_probes() {
     let _site = bridge_site(&host);
     shell.run(&nft("inet", "forward", "tcp dport 80 drop"));
     assert!(last_line().ends_with(" and 2 dropped probes, see above"), "{}", last_line());
+}
+
+#[test]
+fn a_drop_by_an_allow_list_is_no_finding() {
+    let host = Host::new();
+    let site = Site::new(Shell::new(&host), "-o allowTo=none -o allowFrom=192.0.2.7");
+    let status = site.shell.run("cnm status");
+    assert!(status.contains("closed: the network's option allowTo") && !status.contains("dropped probe"), "{status}");
 }

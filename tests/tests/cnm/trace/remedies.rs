@@ -1,6 +1,7 @@
 //! The causes and remedies for cnm's own networks. The test program `neighbours` has those for Docker and podman.
 
 use std::net::TcpListener;
+use std::time::Duration;
 
 use cnm_tests::trace::site::{INBOUND, INBOUND_UDP, OUTBOUND, PEER, Site};
 use cnm_tests::trace::{Outage, Shell};
@@ -219,4 +220,102 @@ fn a_port_in_an_internal_network_is_to_move_to_the_containers_other_network() {
          cnm disconnect web server; cnm connect web server -p 8080:80",
     );
     site.assert_works(INBOUND);
+}
+
+#[test]
+fn a_client_that_tries_ipv6_first_is_warned_of_a_server_with_only_ipv4() {
+    let host = Host::new();
+    let site = bridge_site(&host);
+    let _listener = host.enter(|| TcpListener::bind("0.0.0.0:3000")).unwrap();
+    site.shell.run("printf '127.0.0.1 localhost\\n::1 localhost\\n' >/etc/hosts");
+    let report = site.shell.trace("cnm trace host localhost:3000");
+    assert!(report["caveat"].to_string().contains("::1, which fails, and which the client tries first"), "{report}");
+
+    site.shell.run("echo 127.0.0.1 localhost >/etc/hosts");
+    assert_eq!(site.shell.trace("cnm trace host localhost:3000").get("caveat"), None);
+}
+
+#[test]
+fn a_udp_server_that_replies_from_another_address_is_to_listen_on_the_asked_one() {
+    let host = Host::new();
+    let site = bridge_site(&host);
+    let connection = site.connection("client 198.51.100.1:5353/udp");
+    for (address, works) in [("0.0.0.0:5353", false), ("198.51.100.1:5353", true)] {
+        let socket = host.enter(|| std::net::UdpSocket::bind(address)).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        let server = std::thread::spawn(move || {
+            let mut query = [0; 512];
+            let (length, client) = socket.recv_from(&mut query).unwrap();
+            socket.send_to(&[&[0xff; 4], &query[..length]].concat(), client).unwrap();
+        });
+        let report = site.shell.trace(&connection.command);
+        server.join().unwrap();
+        assert_eq!(report["verdict"] == "reached", works, "{report}");
+        assert!(works || report["cause"]["advice"].to_string().contains("listen on 198.51.100.1 itself"), "{report}");
+    }
+}
+
+#[test]
+fn each_spelling_of_a_default_drop_gets_the_plugin_as_its_remedy() {
+    let host = Host::new();
+    let _outside = host.outside();
+    let shell = Shell::new(&host);
+    host.write_file(
+        "/etc/cni/net.d/plain.conflist",
+        r#"{"cniVersion": "1.0.0", "name": "plain", "plugins": [{"type": "bridge", "isDefaultGateway": true,
+            "ipMasq": true, "ipam": {"type": "host-local", "subnet": "10.22.0.0/24"}}]}"#,
+    );
+    shell.run("cnm sandbox create web; cnm connect plain web");
+    for (ending, is_default) in [
+        ("policy drop", true),
+        ("jump logdrop", true),
+        ("reject with icmp type admin-prohibited", true),
+        ("tcp dport 443 jump logdrop", false),
+    ] {
+        let chains = format!(
+            "chain logdrop {{ counter; drop; }}; chain gate {{ type filter hook forward priority 0; {ending}; }}"
+        );
+        shell.run(&format!("nft 'table inet guard {{ {chains}; }}'"));
+        let status = shell.status().problems.to_string();
+        assert_eq!(status.contains(r#"\"type\": \"firewall\""#), is_default, "{ending}: {status}");
+        assert_eq!(shell.try_run("cnm check plain web").status.success(), !is_default, "{ending}");
+        let report = shell.trace("cnm trace web 198.51.100.2:443");
+        assert_eq!(report["cause"]["advice"].to_string().contains("insert rule"), is_default, "{ending}: {report}");
+        shell.run("nft delete table inet guard");
+    }
+}
+
+#[test]
+fn an_automatic_subnet_avoids_the_hosts_dns_server_and_a_chosen_one_is_reported() {
+    let host = Host::new();
+    let _outside = host.outside();
+    let shell = Shell::new(&host);
+    for file in ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"] {
+        host.write_file("/etc/resolv.conf", "nameserver 127.0.0.53\n");
+        host.write_file(file, "nameserver 10.80.0.53\n");
+        let network = shell.run("cnm network create shop; cnm network inspect shop; cnm network rm shop");
+        assert!(network.contains("10.80.1.0/24"), "{network}");
+    }
+
+    let warning = shell.try_run("cnm network create --subnet 10.80.0.0/24 shop").error_text();
+    assert!(warning.contains("contains the host's DNS server 10.80.0.53"), "{warning}");
+    let is_reported = || shell.run("cnm status").contains("contains the host's DNS server 10.80.0.53");
+    assert!(!is_reported());
+    shell.run("cnm sandbox create app; cnm connect shop app");
+    assert!(is_reported());
+
+    let container = host.sandbox("dns");
+    shell.run("cnm connect shop dns --ip 10.80.0.53");
+    let _server = container.start_dns_server_with(|_, _| DnsReply::NoName);
+    assert!(!is_reported());
+}
+
+#[test]
+fn the_host_reaches_a_macvlan_container_with_host_access() {
+    let host = Host::new();
+    let site = Site::new(Shell::new(&host), "-d macvlan -o parent=eth0");
+    site.shell.run("ip route add 10.80.0.0/24 dev eth0");
+    Outage::default()
+        .cause("neighbour", &["macvlan network web", "-o hostAccess -o hostAddress="])
+        .assert_traced(&site.shell, &site.connection("host 10.80.0.3:80"));
 }

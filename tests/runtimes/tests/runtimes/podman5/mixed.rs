@@ -219,12 +219,16 @@ fn other_names_resolve_without_podmans_server() {
 }
 
 #[test]
-fn a_trace_names_podmans_server_if_it_is_silent() {
+fn trace_and_status_name_podmans_server_if_it_is_silent() {
     let site = Site::new(Engine::root(), "", BRIDGE);
     let app = site.podman.start_container("app", "--network shared,project");
     let assert_trace_says = |expected: &str| {
         let trace = site.podman.try_cnm(&[], "trace app edge:80").text();
-        assert!(trace.contains("(aardvark-dns) of the network shared") && trace.contains(expected), "{trace}");
+        let status = site.podman.try_cnm(&[], "status");
+        assert!(!status.status.success(), "{}", status.text());
+        for text in [trace, status.text()] {
+            assert!(text.contains("(aardvark-dns) of the network shared") && text.contains(expected), "{text}");
+        }
     };
 
     site.podman.run("iptables -I INPUT -i podman+ -p udp --dport 53 -j DROP");
@@ -234,6 +238,7 @@ fn a_trace_names_podmans_server_if_it_is_silent() {
     site.podman.kill_processes("aardvark-dns");
     assert_trace_says("podman network reload app");
     site.podman.command("network reload app");
+    assert!(!site.podman.try_cnm(&[], "status").text().contains("aardvark"));
     assert_eq!(app.resolve_in_order(RESOLVER, "edge"), Ok(vec![EDGE]));
 }
 

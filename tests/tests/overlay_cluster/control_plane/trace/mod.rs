@@ -129,6 +129,42 @@ fn a_vxlan_port_that_is_closed_between_the_hosts_is_named_on_both() {
 }
 
 #[test]
+fn checksum_offload_is_named_if_a_tunnel_passes_only_pings() {
+    with_hosts(|hosts| {
+        hosts.server.run("iptables -A INPUT -p tcp -j DROP");
+        let hints = || hosts.first.trace(&hosts.overlay.command)["hints"].to_string();
+        let uplink = hosts.first.host.run("ip -o route show default").split(' ').nth(4).expect("a link").to_owned();
+        assert!(hints().contains(&format!("ethtool -K {uplink} tx-checksum-ip-generic off")), "{}", hints());
+
+        hosts.server.run("iptables -A INPUT -j DROP");
+        assert_eq!(hints(), "[]");
+    });
+}
+
+#[test]
+fn a_host_behind_nat_is_not_told_to_open_a_port() {
+    let cluster = Cluster::build(Plan::hosts(2));
+    let private = cluster.host(2).vtep(Family::V4);
+    cluster.router().run(&format!(
+        "nft 'table ip home {{ chain nat {{ type nat hook postrouting priority 100; ip saddr {private} masquerade; }}
+            chain gate {{ type filter hook prerouting priority -300; ip daddr {private} drop; }}; }}'"
+    ));
+    let _agents = Agents::start(&cluster);
+    let shell = Shell::new(cluster.host(2));
+    let _containers = [(1, "server"), (2, "client")].map(|(number, name)| {
+        cluster.host(number).cnm("network create -d overlay --internal -o vni=94 --subnet 10.94.0.0/16 shop");
+        start(cluster.host(number), name, [])
+    });
+
+    eventually("status and the trace name the NAT", || {
+        let report = shell.trace("cnm trace client server:80");
+        let text = format!("{} {}", shell.status().problems, report["cause"]);
+        let is_right = text.matches("this host is behind NAT").count() == 2 && !text.contains("open UDP port");
+        if is_right { Ok(()) } else { Err(text) }
+    });
+}
+
+#[test]
 fn a_host_that_is_down_is_named() {
     let cluster = Cluster::build(Plan::hosts(2).switched());
     let _agents = Agents::start(&cluster);
