@@ -4,7 +4,7 @@
 
 use agent_protocol::status::{self, Status};
 
-use super::content::{BrokenPath, Container, GraphHost, GraphNetwork};
+use super::content::{Container, GraphHost, GraphNetwork, HostPath};
 use crate::hosts::round_trip;
 use crate::ingress_ports::protocol_name;
 use crate::output::Length;
@@ -13,7 +13,7 @@ use crate::output::Length;
 /// lists.
 pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, length: Length) -> Vec<GraphHost> {
     let this_host = GraphHost {
-        name: status.name.clone().unwrap_or_else(|| "this host".into()),
+        name: status.name.as_ref().map_or_else(|| "this host".into(), |name| format!("{name} (this host)")),
         details: status.address.iter().map(|address| address.ip().to_string()).collect(),
         networks: networks.to_vec(),
         ..GraphHost::default()
@@ -34,6 +34,7 @@ fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Sta
     let problems = || status.problems.iter().filter(|problem| problem.host.as_ref() == Some(&host.name));
     graph_host.problems.extend(problems().filter(|problem| problem.vni.is_none()).map(|problem| problem.msg.clone()));
 
+    let mut path_problems = Vec::new();
     for overlay in status.networks.iter().filter(|network| host.tunnel_addresses.contains_key(&network.vni)) {
         let name = &overlay.definition.name;
         if drawn.iter().all(|network| network.name != *name) {
@@ -53,21 +54,26 @@ fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Sta
         }
         graph_host.networks.push(network);
 
-        let reported = problems().filter(|problem| problem.vni == Some(overlay.vni)).map(|problem| problem.msg.clone());
-        let mut reasons: Vec<String> = reported.collect();
+        let reported = problems().filter(|problem| problem.vni == Some(overlay.vni));
+        path_problems.extend(reported.map(|problem| problem.msg.clone()));
         if host.down {
-            reasons.push(format!("cut off from network {name}: the host is down"));
+            path_problems.push(format!("cut off from network {name}: the host is down"));
         }
-        graph_host
-            .broken_paths
-            .extend(reasons.into_iter().map(|problem| BrokenPath { network: name.clone(), problem }));
     }
 
+    graph_host.path = if host.down || !path_problems.is_empty() {
+        HostPath::Broken
+    } else if host.alive {
+        HostPath::Working
+    } else {
+        HostPath::Unknown
+    };
     // If `down` is false, the host still answers pings: probably only its agent has stopped, and its containers may
     // still be reachable. If `down` is true, the local agent has deleted the FDB entries for the host's containers.
-    if !host.alive && graph_host.broken_paths.is_empty() {
+    if !host.alive && path_problems.is_empty() {
         graph_host.problems.push(if host.down { "down" } else { "its agent is unreachable" }.into());
     }
+    graph_host.problems.extend(path_problems);
     graph_host
 }
 

@@ -57,16 +57,20 @@ pub(crate) struct GraphHost {
     pub(crate) problems: Vec<String>,
     /// The host's containers, grouped by network. Only each network's name and containers are used.
     pub(crate) networks: Vec<GraphNetwork>,
-    /// The reasons why this host is unreachable, as seen from the host on which `cnm graph` runs. Each reason concerns
-    /// one network.
-    pub(crate) broken_paths: Vec<BrokenPath>,
+    pub(crate) path: HostPath,
 }
 
-/// The reason why another host is unreachable in a network.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct BrokenPath {
-    pub(crate) network: String,
-    pub(crate) problem: String,
+/// The state of the path to a host, from the host on which `cnm graph` runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum HostPath {
+    /// `cnm graph` runs on the host itself.
+    #[default]
+    Local,
+    Working,
+    /// The host is down, or is unreachable in one of the drawn networks.
+    Broken,
+    /// The path cannot be tested, because the host's agent is unreachable.
+    Unknown,
 }
 
 impl GraphNetwork {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use agent_protocol::status::Status;
 use diagnosis::services::{Service, find_services};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Container, GraphNetwork, cluster, svg, text};
 use crate::output::{Length, Style};
@@ -106,6 +106,7 @@ fn the_image_has_no_unescaped_names() {
     let image = svg::draw(&cluster::hosts(&networks(), &Status::default(), Length::Short), &networks(), Length::Short);
     assert_golden("graph.svg", &image);
     assert!(!image.contains("<b>") && !image.contains('\u{1b}'));
+    assert_eq!(count_paths(&image), [0, 0], "a container's problem is no broken path");
 }
 
 #[test]
@@ -122,17 +123,18 @@ fn a_short_list_of_services_keeps_those_that_are_not_ready() {
     assert_eq!(text::draw(&networks, Length::Full, Style::PLAIN).matches("service s").count(), 99);
 }
 
-/// The picture in the README.
-#[test]
-fn the_image_has_all_hosts_and_a_broken_path() {
+/// Returns the agent's entry for a host of the overlay `shop`.
+fn host(number: u8) -> Value {
+    json!({"name": format!("host{number}"), "address": format!("192.0.2.{number}:4794"), "alive": true,
+        "silenceSeconds": 0, "roundTripSeconds": 0.0004, "tunnelAddresses": {"94": format!("192.0.2.{number}")}})
+}
+
+/// Returns the image that host1 draws if its agent reports these other `hosts` and `problems`.
+fn draw_cluster(hosts: &[Value], problems: &[Value]) -> String {
     let endpoint = |host: &str, name: &str, address: &str, ports: &[u16]| {
         let ports: Vec<_> =
             ports.iter().map(|port| json!({"protocol": 6, "port": port, "target": format!("{address}:80")})).collect();
         json!({"host": host, "mac": "", "addresses": [address], "names": ["id", name], "ports": ports})
-    };
-    let host = |number: u8| {
-        json!({"name": format!("host{number}"), "address": format!("192.0.2.{number}:4794"), "alive": true,
-            "silenceSeconds": 0, "roundTripSeconds": 0.0004, "tunnelAddresses": {"94": format!("192.0.2.{number}")}})
     };
     let endpoints = [
         endpoint("host2", "web2", "10.94.2.2", &[8080]),
@@ -140,10 +142,9 @@ fn the_image_has_all_hosts_and_a_broken_path() {
         endpoint("host3", "worker", "10.94.3.2", &[]),
     ];
     let status = json!({
-        "name": "host1", "address": "192.0.2.1:4794", "hosts": [host(2), host(3)],
+        "name": "host1", "address": "192.0.2.1:4794", "hosts": hosts,
         "networks": [{"name": "shop", "vni": 94, "port": 4789, "mtu": 1450, "subnets": [], "endpoints": endpoints}],
-        "problems": [{"vni": 94, "host": "host3", "details": "",
-            "msg": "network shop (VNI 94): VXLAN packets do not pass between this host and host3 (192.0.2.3)"}],
+        "problems": problems,
     });
     let network = |name: &str, driver: &str, subnet: &str, containers| GraphNetwork {
         name: name.into(),
@@ -154,17 +155,48 @@ fn the_image_has_all_hosts_and_a_broken_path() {
     };
     let second = Container { ifname: "eth1".into(), ..container("web1", &["10.80.0.3"], &[], &[]) };
     let mut networks = [
-        network("shop", "overlay", "10.94.0.0/16", vec![container("web1", &["10.94.1.2"], &["8080→80/tcp"], &[])]),
         network("cache", "bridge", "10.80.0.0/24", vec![container("redis", &["10.80.0.2"], &[], &[]), second]),
+        network("shop", "overlay", "10.94.0.0/16", vec![container("web1", &["10.94.1.2"], &["8080→80/tcp"], &[])]),
     ];
-    networks[0].ports = texts(&["8080/tcp of all hosts → web1 (host1), web2 (host2)"]);
+    networks[1].ports = texts(&["8080/tcp of all hosts → web1 (host1), web2 (host2)"]);
 
-    let image = svg::draw(
-        &cluster::hosts(&networks, &serde_json::from_value(status).unwrap(), Length::Short),
-        &networks,
-        Length::Short,
-    );
+    let status = serde_json::from_value(status).unwrap();
+    svg::draw(&cluster::hosts(&networks, &status, Length::Short), &networks, Length::Short)
+}
+
+/// Returns the numbers of working and of broken paths between hosts.
+fn count_paths(image: &str) -> [usize; 2] {
+    ["working", "broken"].map(|class| image.matches(&format!("<path class=\"{class}\"")).count())
+}
+
+/// The picture in the README.
+#[test]
+fn the_image_marks_this_host_and_has_the_containers_of_all_hosts() {
+    let image = draw_cluster(&[host(2)], &[]);
     assert_golden("../../../../../../docs/cluster.svg", &image);
-    assert_eq!(image.matches("<path class=\"broken\"").count(), 1);
-    assert_eq!(image.matches("<rect class=\"container").count(), 5);
+    assert_eq!(count_paths(&image), [1, 0]);
+    assert_eq!(image.matches("<rect class=\"host local").count(), 1);
+    assert_eq!(image.matches("<rect class=\"container").count(), 4);
+}
+
+#[test]
+fn only_the_path_to_the_host_with_the_problem_is_broken() {
+    let problem = json!({"vni": 94, "host": "host3", "details": "",
+        "msg": "network shop (VNI 94): VXLAN packets do not pass between this host and host3 (192.0.2.3)"});
+    let image = draw_cluster(&[host(2), host(3), host(4)], &[problem]);
+    assert_golden("broken-path.svg", &image);
+    assert_eq!(count_paths(&image), [2, 1]);
+}
+
+#[test]
+fn the_path_to_a_silent_host_is_drawn_only_if_the_host_is_down() {
+    for (is_down, paths, text) in [(false, [0, 0], "its agent is unreachable"), (true, [0, 1], "cut off from network")]
+    {
+        let mut silent = host(2);
+        silent["alive"] = false.into();
+        silent["down"] = is_down.into();
+        let image = draw_cluster(&[silent], &[]);
+        assert_eq!(count_paths(&image), paths, "{image}");
+        assert!(image.contains(text), "{image}");
+    }
 }
