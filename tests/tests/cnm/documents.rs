@@ -9,7 +9,10 @@ const PAGE: &str = include_str!("../../../docs/reference/cli.md");
 /// Returns the first paragraph of the help of each command at or below `command` that has no subcommands.
 fn list_summaries(host: &TestHost, command: &str) -> BTreeMap<String, String> {
     let help = host.cnm(&format!("{} --help", command.trim_start_matches("cnm")));
-    let list = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let is_list = |paragraph: &&str| {
+        paragraph.lines().next().is_some_and(|heading| heading.to_lowercase().ends_with("commands:"))
+    };
+    let list = help.split("\n\n").filter(is_list).flat_map(|paragraph| paragraph.lines().skip(1));
     // A long description continues in a line with a deeper indentation.
     let names = list.filter(|line| !line.starts_with("   ")).filter_map(|line| line.split_whitespace().next());
 

@@ -6,6 +6,7 @@ mod candidates;
 mod cluster;
 mod create;
 mod docker_commands;
+mod help;
 mod listing;
 mod maintenance;
 mod parsers;
@@ -341,7 +342,9 @@ pub(crate) fn parse(
 ) -> Result<(Command, bool), clap::Error> {
     let line = Vec::from_iter(line);
     let parsed = Arguments::try_parse_from(&line).map_err(|error| match error.kind() {
-        ErrorKind::DisplayHelp => command_with_all_help().try_get_matches_from(&line).err().unwrap_or(error),
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            help::group_commands(command_with_all_help()).try_get_matches_from(&line).err().unwrap_or(error)
+        }
         ErrorKind::InvalidSubcommand => docker_commands::explain(&error, &line).unwrap_or(error),
         _ => explain_unsupported_option(error),
     });

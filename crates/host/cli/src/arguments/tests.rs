@@ -125,7 +125,7 @@ fn create_has_the_options_of_docker_and_podman() {
 #[test]
 fn errors_say_what_to_do() {
     for (line, text) in [
-        ("", "Commands:\n  create "),
+        ("", "Network commands:\n  create "),
         ("--json", "a command is missing"),
         ("conect n s", "'connect'"),
         ("network creat", "'create'"),
@@ -202,6 +202,20 @@ fn commands_of_docker_point_to_the_right_command() {
         assert_eq!(parse_with(line, &|_| None).unwrap_err().exit_code(), 2, "{line}");
     }
     assert!(error("cluster ps").contains("unrecognized subcommand"));
+}
+
+#[test]
+fn the_help_lists_each_command_in_one_group() {
+    let mut cnm = Arguments::command();
+    cnm.build();
+    for line in ["", "-h", "--help", "help"] {
+        let help = error(line);
+        assert!(help.contains("\n\nCluster commands:\n  cluster "), "{line}: {help}");
+        for command in cnm.get_subcommands() {
+            let entries = help.matches(&format!("\n  {} ", command.get_name())).count();
+            assert_eq!(entries, usize::from(!command.is_hide_set()), "{}: {help}", command.get_name());
+        }
+    }
 }
 
 #[test]
