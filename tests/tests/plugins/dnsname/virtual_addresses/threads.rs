@@ -65,16 +65,32 @@ fn queries_and_adds_do_not_wait_for_the_rules_of_a_new_address() {
 #[test]
 fn a_change_of_the_rules_overtakes_a_scan_of_conntrack() {
     let (host, shop) = (Host::new(), Network::new("shop", 1));
-    let _replicas = ["a", "b", "c"].map(|name| start_replica(&host, &shop, name));
+    let _c = start_replica(&host, &shop, "c");
     let client = shop.attach(&host, "client", &[]);
     let [address, _] = resolve(&client.sandbox, "api.vip.internal");
+    // A UDP client that keeps its port stays with its replica until a scan deletes its conntrack entry.
+    let udp = client.sandbox.enter(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
+    udp.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    let ask_by_udp = || {
+        let mut buffer = [0; 64];
+        udp.send_to(b"?", (address, PORT)).and_then(|_| udp.recv(&mut buffer)).map(|_| buffer[0] as char).unwrap()
+    };
+    assert_eq!(ask_by_udp(), 'c');
+    let _replicas = ["a", "b"].map(|name| start_replica(&host, &shop, name));
     assert_answers(&client.sandbox, address, &["a", "b", "c"]);
 
-    let _stopped = StoppedThread::new(&host, "cnm-conntrack");
+    let stopped = StoppedThread::new(&host, "cnm-conntrack");
     for (leaving, staying) in [("c", &["a", "b"][..]), ("b", &["a"])] {
         set_causes(&host, "shop", leaving, "!drained");
         assert_answers(&client.sandbox, address, staying);
+        assert_eq!(ask_by_udp(), 'c', "the scan still waits");
     }
+
+    drop(stopped);
+    eventually("the scan moves the UDP client", || match ask_by_udp() {
+        'a' => Ok(()),
+        replica => Err(replica.to_string()),
+    });
 }
 
 #[test]
