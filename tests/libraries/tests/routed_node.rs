@@ -197,7 +197,8 @@ fn an_unreadable_network_file_is_reported_and_not_replaced() {
 
     make_unreadable(&node.host, files::INSTALLED_CONFLIST);
     assert_unready(&node.run_round(), "cannot read /etc/cni/net.d/10-cnm.conflist");
-    assert!(node.host.enter(|| network_file::install(serde_json::from_str(&original).unwrap())).is_err());
+    let error = node.host.enter(|| network_file::install(serde_json::from_str(&original).unwrap())).unwrap_err();
+    assert!(error.to_string().contains("10-cnm.conflist"), "{error}");
     assert_eq!(node.network_file(), None);
 
     node.host.run(&format!("rm {}", files::INSTALLED_CONFLIST));
@@ -235,7 +236,8 @@ fn unreadable_pod_subnets_and_an_unreadable_status_do_not_count_as_missing() {
 
     let router = host.enter(|| pod_routes::Router::new(pod_routes::Settings::default(), Nodes::new()));
     assert!(router.unwrap_err().to_string().contains("cannot read /var/lib/cni/cnm-pod-subnets"));
-    assert!(host.enter(pod_routes::status::read).is_err());
+    let error = host.enter(pod_routes::status::read).unwrap_err();
+    assert!(error.to_string().contains("Too many levels of symbolic links"), "{error}");
 }
 
 #[test]

@@ -18,8 +18,10 @@ fn a_call_of_docker_is_read() {
     let without_document = "POST /Plugin.Activate HTTP/1.1\r\n\r\n";
     assert_eq!(read(without_document).unwrap(), ("Plugin.Activate".into(), Value::Null));
     assert_eq!(read("POST /Plugin.Activate HTTP/1.1\r\n").unwrap_err().kind(), ErrorKind::UnexpectedEof);
-    assert!(read("POST / HTTP/1.1\r\nContent-Length: 3\r\n\r\n{\"a").is_err());
-    assert!(read("POST / HTTP/1.1\r\nContent-Length: -3\r\n\r\n").is_err());
+    let error = read("POST / HTTP/1.1\r\nContent-Length: 3\r\n\r\n{\"a").unwrap_err();
+    assert!(error.to_string().contains("EOF while parsing"), "{error}");
+    let error = read("POST / HTTP/1.1\r\nContent-Length: -3\r\n\r\n").unwrap_err();
+    assert!(error.to_string().contains("invalid digit"), "{error}");
 }
 
 #[test]

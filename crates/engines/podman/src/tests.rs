@@ -69,5 +69,6 @@ fn the_status_has_only_the_containers_interface() {
         "dns_search_domains": [],
     });
     assert_eq!(status_block(&result, "eth0").unwrap(), expected);
-    assert!(status_block(&result, "eth1").is_err());
+    let error = status_block(&result, "eth1").unwrap_err();
+    assert!(error.to_string().contains("does not list the interface eth1"), "{error}");
 }

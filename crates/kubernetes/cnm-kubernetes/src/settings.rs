@@ -228,7 +228,8 @@ pub(crate) mod tests {
     #[test]
     fn encryption_is_never_dropped_in_silence() {
         assert_eq!(parse(&[("ENCRYPTED", "true")]).unwrap().routed().mode, Mode::Wireguard);
-        assert!(parse(&[("ENCRYPTED", "true"), ("MODE", "direct")]).is_err());
+        let error = parse(&[("ENCRYPTED", "true"), ("MODE", "direct")]).unwrap_err();
+        assert!(error.to_string().contains("the mode direct does not encrypt"), "{error}");
         let current = OverlaySettings { subnets: Vec::new(), encrypted: true, mtu: None };
         assert!(parse(&[("POD_SUBNETS", "10.0.0.0/8")]).unwrap().overlay(Some(current)).unwrap().encrypted);
     }

@@ -118,7 +118,8 @@ fn deleting_a_sandbox_deletes_the_other_ends_of_its_veth_pairs() {
     assert!(!memory.has_sandbox());
     assert_eq!(memory.link(HOST, &name("v1")).unwrap(), None);
     assert!(memory.link(HOST, &name("v0")).unwrap().is_some());
-    assert!(memory.link(SANDBOX, &name("lo")).is_err());
+    let error = memory.link(SANDBOX, &name("lo")).unwrap_err();
+    assert!(error.to_string().contains("does not exist any more"), "{error}");
     memory.select_sandbox(Some(other));
     assert!(!memory.has_sandbox(), "it is gone for good");
 }
@@ -231,11 +232,13 @@ fn shared_firewall_rules_stay_until_they_are_removed() {
     };
     let check = Intent::SpoofCheck { port: "v0".into(), mac: Mac([2, 0, 0, 0, 0, 1]) };
     let (one, two) = (AttachmentId::new("web", "one", "eth0"), AttachmentId::new("web", "two", "eth0"));
-    assert!(memory.firewall().install(&one, &[masquerade(2)]).is_err(), "without the lock");
+    let error = memory.firewall().install(&one, &[masquerade(2)]).expect_err("without the lock");
+    assert!(error.to_string().contains("does not hold the host lock"), "{error}");
     memory.acquire_host_lock(LockMode::Shared).unwrap();
     memory.firewall().install(&one, &[masquerade(2), check.clone()]).unwrap();
     memory.firewall().install(&two, &[masquerade(3)]).unwrap();
-    assert!(memory.firewall().remove_shared("web").is_err(), "the lock is shared");
+    let error = memory.firewall().remove_shared("web").expect_err("the lock is shared");
+    assert!(error.to_string().contains("the host lock exclusively"), "{error}");
     memory.release_host_lock();
     memory.firewall().remove(PluginRules::Driver, &one, Some(&[])).unwrap();
     assert_eq!(memory.firewall().compare(&one, std::slice::from_ref(&check)).unwrap(), [] as [String; 0]);

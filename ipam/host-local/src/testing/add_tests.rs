@@ -271,7 +271,8 @@ fn network_names_cannot_be_paths() {
         request.network = name.into();
         let error = HostLocal.add(&request).expect_err(name);
         assert_eq!((error.code, error.msg.as_str()), (Code::InvalidConfig, "invalid characters found in network name"));
-        HostLocal.del(&request).expect_err(name);
+        let error = HostLocal.del(&request).expect_err(name);
+        assert!(error.to_string().contains("invalid characters found in network name"), "{error}");
     }
     assert_eq!(fs::read_dir(data.path()).expect("there").count(), 0);
 }

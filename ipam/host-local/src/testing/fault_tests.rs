@@ -95,7 +95,8 @@ fn assert_usable(data: &Path, context: &str) {
         let added = add(&store, &format!("later{number}"));
         added.unwrap_or_else(|error| panic!("{context}: address {number} is not free: {error}"));
     }
-    assert!(add(&store, "surplus").is_err(), "{context}: more addresses than there are");
+    let error = add(&store, "surplus").expect_err(&format!("{context}: more addresses than there are"));
+    assert!(error.to_string().contains("no IP addresses available"), "{context}: {error}");
     assert!(is_index_used(data), "{context}: the index is not used");
     assert_eq!(reservations(data).len(), 10, "{context}");
     assert!(!store.paths.temporary.exists(), "{context}: an unfinished file is left");

@@ -84,7 +84,8 @@ fn a_full_range_gives_away_the_address_that_was_released_first() {
         network.del(id, "");
     }
     assert_eq!(["new", "5", "4"].map(|id| network.add(id, "")).concat(), ["10.7.0.5/29", "10.7.0.2/29", "10.7.0.4/29"]);
-    assert!(HostLocal.add(&network.request(Command::Add, "2", "")).is_err());
+    let error = HostLocal.add(&network.request(Command::Add, "2", "")).unwrap_err();
+    assert!(error.to_string().contains("no IP addresses available"), "{error}");
 }
 
 #[test]

@@ -82,7 +82,8 @@ fn check_finds_addresses_that_are_not_reserved() {
     assert_eq!(error.msg, "host-local: Failed to find address added by container a");
     assert!(error.details.contains("10.7.0.3"), "{error}");
     fs::remove_file(data.path().join("net/fd00:7::2")).expect("there");
-    check("a", &conf(data.path(), DUAL, &right)).expect_err("half of it is gone");
+    let error = check("a", &conf(data.path(), DUAL, &right)).expect_err("half of it is gone");
+    assert!(error.to_string().contains("fd00:7::2 (from prevResult) is not reserved"), "{error}");
 }
 
 #[test]
@@ -175,14 +176,18 @@ fn status_fails_if_add_would_fail() {
     fs::write(data.path().join("net/10.7.0.4"), "").expect("written");
     status(&conf_v4).expect("an empty file does not reserve the address");
     let gateway_only = r#""subnet":"10.7.0.0/24","rangeStart":"10.7.0.1","rangeEnd":"10.7.0.1""#;
-    assert!(status(&conf(data.path(), gateway_only, "")).is_err());
-    assert!(add("z", &conf(data.path(), gateway_only, "")).is_err());
+    let error = status(&conf(data.path(), gateway_only, "")).unwrap_err();
+    assert!(error.to_string().contains("no IP addresses available"), "{error}");
+    let error = add("z", &conf(data.path(), gateway_only, "")).unwrap_err();
+    assert!(error.to_string().contains("no IP addresses available"), "{error}");
     let file = data.path().join("file");
     fs::write(&file, "").expect("written");
     let error = status(&conf(&file, V4, "")).expect_err("not a directory");
     assert_eq!(error.code, Code::NotAvailable);
     assert!(error.msg.contains("not a directory"), "{error}");
-    status(&conf(data.path(), r#""subnet":"10.9.0.0/24","resolvConf":"/nonexistent""#, "")).expect_err("no resolvers");
+    let error = status(&conf(data.path(), r#""subnet":"10.9.0.0/24","resolvConf":"/nonexistent""#, ""))
+        .expect_err("no resolvers");
+    assert!(error.to_string().contains("read resolvConf /nonexistent"), "{error}");
 }
 
 #[test]
@@ -233,5 +238,6 @@ fn status_needs_no_ranges_if_the_runtime_passes_them() {
     let directory = tempfile::tempdir().expect("a directory");
     let conf = |keys: &str| format!(r#"{{{keys}"ipam":{{"dataDir":{:?}}}}}"#, directory.path());
     HostLocal.status(&super::status_request(&conf(r#""capabilities":{"ipRanges":true},"#))).expect("they come later");
-    HostLocal.status(&super::status_request(&conf(""))).expect_err("no ranges");
+    let error = HostLocal.status(&super::status_request(&conf(""))).expect_err("no ranges");
+    assert!(error.to_string().contains("no IP ranges specified"), "{error}");
 }

@@ -256,6 +256,7 @@ fn a_chain_to_which_other_rules_jump_cannot_be_deleted() {
         run("nft delete chain inet cnm mine");
         firewall.remove_shared("web").unwrap();
         assert_eq!(ruleset(), empty);
-        assert!(attempt("nft list chain inet cnm mine").is_err());
+        let error = attempt("nft list chain inet cnm mine").unwrap_err();
+        assert!(error.contains("No such file or directory"), "{error}");
     });
 }

@@ -231,7 +231,8 @@ fn a_node_that_cannot_create_the_device_of_a_new_mode_stays_connected() {
         mode: pod_routes::Mode::Wireguard,
         ..Default::default()
     });
-    machine.host.enter(|| machine.router.synchronize()).unwrap_err();
+    let error = machine.host.enter(|| machine.router.synchronize()).unwrap_err();
+    assert!(error.to_string().contains("create wireguard wgpods"), "{error}");
     cluster.assert_connected();
 }
 

@@ -121,7 +121,9 @@ fn check_finds_and_repair_undoes_any_damage_to_the_rules() {
     assert!(damages.len() > 20, "{damages:?}");
     for damage in damages {
         site.run(&format!("nft {damage}"));
-        assert!(!site.run_cnm("check box app").status.success(), "{damage}");
+        let checked = site.run_cnm("check box app");
+        assert!(!checked.status.success(), "{damage}");
+        assert!(checked.error_text().contains("(CHECK)"), "{damage}: {}", checked.error_text());
         site.cnm("repair");
         site.around.assert_allow_to(&app);
     }

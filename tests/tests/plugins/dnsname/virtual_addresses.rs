@@ -259,7 +259,11 @@ fn a_new_resolver_and_a_repair_restore_the_address() {
     ] {
         shop.check(&host, &client).succeeds_silently();
         client.sandbox.run(&damage);
-        assert!(!shop.check(&host, &client).status.success(), "{damage}");
+        let checked = shop.check(&host, &client);
+        assert!(!checked.status.success(), "{damage}");
+        // Without any table, CHECK finds the missing rule for DNS first.
+        let cause = if damage == "nft flush ruleset" { "rule for DNS queries" } else { "virtual address" };
+        checked.fails().assert_contains(&[cause]);
         shop.call(&host, "REPAIR", &client.dns, &client.sandbox).run().succeeds_silently();
         addresses.into_iter().for_each(|address| assert_answers(&client.sandbox, address, &["a", "b"]));
     }

@@ -16,7 +16,8 @@ fn keys_are_case_insensitive() {
 fn an_invalid_key_does_not_hide_the_other_keys() {
     let network = network(r#"{"type": "vxlan-overlay", "vni": "x", "ingress": true, "ipam": {"subnet": "wrong"}}"#);
     let overlay = network.overlay().unwrap();
-    assert!(overlay.settings().is_err());
+    let error = overlay.settings().unwrap_err();
+    assert!(error.to_string().contains("ipam.subnet: expected an address"), "{error}");
     assert!(overlay.has_ingress());
     assert_eq!(network.subnets(), ["wrong"]);
     assert!(network.ip_subnets().is_empty());

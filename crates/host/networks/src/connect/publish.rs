@@ -196,8 +196,19 @@ mod tests {
             let expected = Publish { host_ip, host_ports, container_ports, protocol: protocol.into() };
             assert_eq!(Publish::parse(text), Ok(expected), "{text}");
         }
-        for text in ["", "0", "80:", "70000", "9-8", "80/icmp", "web:80:80", "1-2:1-3", "127.0.0.1:80"] {
-            assert!(Publish::parse(text).is_err(), "{text}");
+        for (text, cause) in [
+            ("", "expected ports from 1 to 65535"),
+            ("0", "expected ports from 1 to 65535"),
+            ("80:", "expected ports from 1 to 65535"),
+            ("70000", "expected ports from 1 to 65535"),
+            ("9-8", "expected ports from 1 to 65535"),
+            ("127.0.0.1:80", "expected ports from 1 to 65535"),
+            ("80/icmp", "the protocol must be"),
+            ("web:80:80", "web is not an IP address"),
+            ("1-2:1-3", "the same number of ports"),
+        ] {
+            let error = Publish::parse(text).unwrap_err();
+            assert!(error.contains(cause), "{text}: {error}");
         }
     }
 }

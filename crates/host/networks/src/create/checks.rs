@@ -256,23 +256,27 @@ mod tests {
         let nomad = network_after_loopback(r#"{"type": "bridge", "bridge": "nomad"}"#);
         let other = network_after_loopback(r#"{"type": "bridge", "bridge": "other"}"#);
         assert!(check_bridge(&nomad, &[other]).is_ok());
-        assert!(check_bridge(&nomad, std::slice::from_ref(&nomad)).is_err());
+        let error = check_bridge(&nomad, std::slice::from_ref(&nomad)).unwrap_err();
+        assert_eq!(error.msg, format!("network {} has the bridge nomad already", nomad.name));
     }
 
     #[test]
     fn networks_share_a_bridge_only_in_different_vlans() {
         let network = |keys: &str| network_after_loopback(&format!(r#"{{"type": "bridge", {keys}}}"#));
-        for (existing, new, is_accepted) in [
-            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br0", "vlan": 8"#, true),
-            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br1", "vlan": 7"#, true),
-            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br0", "vlan": 7"#, false),
-            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br0", "vlan": 7, "unmanaged": true"#, true),
-            (r#""bridge": "br0""#, r#""bridge": "br0", "vlan": 7"#, true),
-            (r#""bridge": "br0""#, r#""bridge": "br0", "vlan": 1"#, false),
-            (r#""bridge": "br0""#, r#""bridge": "br0", "vlan": 0"#, false),
-            (r#""vlan": 7"#, r#""bridge": "cni0", "vlan": 7"#, false),
+        for (existing, new, conflict) in [
+            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br0", "vlan": 8"#, None),
+            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br1", "vlan": 7"#, None),
+            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br0", "vlan": 7"#, Some("VLAN 7 of the bridge br0")),
+            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br0", "vlan": 7, "unmanaged": true"#, None),
+            (r#""bridge": "br0""#, r#""bridge": "br0", "vlan": 7"#, None),
+            (r#""bridge": "br0""#, r#""bridge": "br0", "vlan": 1"#, Some("VLAN 1 of the bridge br0")),
+            (r#""bridge": "br0""#, r#""bridge": "br0", "vlan": 0"#, Some("the bridge br0")),
+            (r#""vlan": 7"#, r#""bridge": "cni0", "vlan": 7"#, Some("VLAN 7 of the bridge cni0")),
         ] {
-            assert_eq!(check_bridge(&network(new), &[network(existing)]).is_ok(), is_accepted, "{existing}; {new}");
+            let expected =
+                conflict.map(|conflict| format!("network {} has {conflict} already", network(existing).name));
+            let error = check_bridge(&network(new), &[network(existing)]).err();
+            assert_eq!(error.map(|error| error.msg), expected, "{existing}; {new}");
         }
     }
 }

@@ -360,7 +360,8 @@ fn nothing_is_changed_if_one_of_the_networks_links_cannot_be_used() {
     let before = memory.snapshot();
     let filtering = LinkSpec::new("cni1", LinkKind::Bridge { vlan_filtering: true });
     driver.network.resources = vec![with_mac(2), SharedResource::Link(filtering)];
-    driver.add_as(&model::AttachmentId::new("web", "decaf", "eth0"), &mut memory).unwrap_err();
+    let error = driver.add_as(&model::AttachmentId::new("web", "decaf", "eth0"), &mut memory).unwrap_err();
+    assert!(error.to_string().contains("has VLAN filtering off"), "{error}");
     assert_eq!(before.difference(&memory.snapshot()), Vec::<String>::new());
 }
 

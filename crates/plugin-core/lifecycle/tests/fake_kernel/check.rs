@@ -156,7 +156,8 @@ fn forwarding_entries_may_name_more_hosts_unless_the_list_is_exact() {
     change(&mut memory, Change::SetFdb(name("vx"), container));
     // ADD deletes the extra flood entry only with `floods_only_to_listed`.
     described(false).add(&mut memory).unwrap();
-    assert!(described(true).check(&memory, Some(&result)).is_err());
+    let error = described(true).check(&memory, Some(&result)).unwrap_err();
+    assert!(error.to_string().contains("not a peer of this network"), "{error}");
     described(true).add(&mut memory).unwrap();
     described(true).check(&memory, Some(&result)).unwrap();
     let index = memory.link(Netns::Host, &name("vx")).unwrap().unwrap().index;
@@ -196,7 +197,8 @@ fn a_mac_address_that_a_later_plugin_has_set_is_accepted() {
     add_card(&mut memory, "up0", 1);
     let mut result = driver.add(&mut memory).unwrap();
     change_in(&mut memory, Netns::Sandbox, Change::Mac(name("eth0"), Mac([2, 0, 0, 0, 0, 6])));
-    assert!(driver.check(&memory, Some(&result)).is_err());
+    let error = driver.check(&memory, Some(&result)).unwrap_err();
+    assert!(error.to_string().contains("has MAC 02:00:00:00:00:06"), "{error}");
     result.interfaces[0].mac = "02:00:00:00:00:06".into();
     driver.check(&memory, Some(&result)).unwrap();
 }
@@ -260,7 +262,7 @@ fn check_accepts_what_an_older_version_has_not_created_until_it_is_repaired() {
         change(&mut memory, Change::DeleteRule(rule));
     }
     assert!(memory.firewall_state_mut().tamper(&eth0(), &isolate));
-    driver.check(&memory, Some(&result)).unwrap_err();
+    assert!(driver.check(&memory, Some(&result)).unwrap_err().msg.starts_with("routing rule "));
     memory.firewall_state_mut().make_outdated("web");
     driver.check(&memory, Some(&result)).unwrap();
     lifecycle::Verbs::new(&driver, Some(&driver)).repair(&mut memory, &eth0(), SANDBOX, Some(&result)).unwrap();
@@ -371,7 +373,8 @@ fn check_and_repair_do_not_list_the_routes_once_for_each_route() {
         for route in existing.into_iter().filter(|route| route.dst.addr().is_ipv4()).step_by(2) {
             change_in(&mut memory, Netns::Sandbox, Change::DeleteRoute(route));
         }
-        driver.check(&memory, Some(&result)).unwrap_err();
+        let error = driver.check(&memory, Some(&result)).unwrap_err();
+        assert!(error.to_string().contains("route 10.9.0.0/24 on eth0 in the sandbox is missing"), "{error}");
 
         let verbs = lifecycle::Verbs::new(&driver, Some(&driver));
         let ((), calls) = calls(&mut memory, |kernel| {

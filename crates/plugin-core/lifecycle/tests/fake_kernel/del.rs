@@ -326,7 +326,8 @@ fn the_link_with_the_hosts_routes_may_be_deleted_meanwhile() {
     add_card(&mut memory, "up0", 1);
     let del = |kernel: &mut FaultyKernel<FakeKernel>| lifecycle::Verbs::new(&driver, None).del(kernel, &eth0(), None);
     refuse(&memory, "list routes", ENODEV, del).unwrap();
-    refuse(&memory, "list routes", EBUSY, del).unwrap_err();
+    let error = refuse(&memory, "list routes", EBUSY, del).unwrap_err();
+    assert!(error.to_string().contains("list routes on the host"), "{error}");
 }
 
 /// A network with another shared link than a bridge. Links of other programs may have the network's group, or a name

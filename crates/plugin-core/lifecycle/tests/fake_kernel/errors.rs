@@ -421,7 +421,9 @@ fn add_explains_another_address_of_the_bridge() {
         let address = Address::without_dad(wanted.parse().unwrap());
         driver.join.network = vec![SharedResource::Address { link: "cni0".into(), address, force: false }];
         let mut memory = with_address(there);
-        assert_eq!(driver.add(&mut memory).is_err(), is_conflict, "{there}, {wanted}");
+        let error = driver.add(&mut memory).err();
+        assert_eq!(error.is_some(), is_conflict, "{there}, {wanted}");
+        assert!(error.as_ref().is_none_or(|error| error.msg.contains("already has an IP address")), "{error:?}");
         assert!(addresses(&mut memory).contains(&there.to_owned()), "{there}, {wanted}");
     }
 }

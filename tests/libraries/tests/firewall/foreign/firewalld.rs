@@ -359,7 +359,8 @@ fn a_removal_stays_pending_while_firewalld_cannot_be_reached() {
             firewall.remove_from_zones("web").unwrap();
             let error = firewall.finish_zone_removals().unwrap_err().to_string();
             assert!(error.starts_with("remove the address 10.1.2.0/24 from its firewalld zone"), "{error}");
-            firewall.delete_tables().unwrap_err();
+            let error = firewall.delete_tables().unwrap_err();
+            assert!(error.to_string().contains("from its firewalld zone"), "{error}");
             assert_eq!(firewall.pending_zone_removals().unwrap(), ["10.1.2.0/24", "fd00:1::/64"]);
 
             std::fs::write("/run/busctl", BUSCTL).unwrap();
@@ -377,7 +378,8 @@ fn a_subnet_that_firewalld_adds_after_the_timeout_leaves_the_zone() {
         start(true);
         run("nft add table inet firewalld && echo 'Connection timed out' >/run/refuse");
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        install(&mut firewall, &attachment("a"), &intents(ForwardingBackend::Auto, true)).unwrap_err();
+        let error = install(&mut firewall, &attachment("a"), &intents(ForwardingBackend::Auto, true)).unwrap_err();
+        assert!(error.to_string().contains("Connection timed out"), "{error}");
 
         run("rm /run/refuse && echo trusted >/run/zone/10.1.2.0_24");
         remove_shared(&mut firewall, "web");
@@ -395,7 +397,8 @@ fn del_fails_if_the_reference_plugins_addresses_may_stay_in_the_zone() {
         firewall.remove(PluginRules::Firewall, &attachment("a"), Some(&known)).unwrap();
 
         run("nft add table inet firewalld && touch /run/zone/10.1.2.3_32");
-        firewall.remove(PluginRules::Firewall, &attachment("a"), Some(&known)).unwrap_err();
+        let error = firewall.remove(PluginRules::Firewall, &attachment("a"), Some(&known)).unwrap_err();
+        assert!(error.to_string().contains("D-Bus"), "{error}");
         std::fs::write("/run/busctl", BUSCTL).unwrap();
         firewall.remove(PluginRules::Firewall, &attachment("a"), Some(&known)).unwrap();
         assert_eq!(run("ls /run/zone"), "");

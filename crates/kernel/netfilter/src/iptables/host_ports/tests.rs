@@ -130,7 +130,9 @@ fn a_port_of_another_container_is_refused() {
     assert!(error.contains("port 8080/tcp") && error.contains(r#"name: "web" id: "c0ffee""#), "{error}");
     // A port that is published at all addresses conflicts with the same port at one address.
     for ports in [port(Protocol::Tcp, Some("192.0.2.7"), 8080, 80), port(Protocol::Udp, None, 53, 53)] {
-        publish(&mut tables, &other, &Publication { ports: vec![ports], ..publication.clone() }).unwrap_err();
+        let error =
+            publish(&mut tables, &other, &Publication { ports: vec![ports], ..publication.clone() }).unwrap_err();
+        assert!(error.to_string().contains("is published by another container"), "{error}");
     }
     // At another address of the host, the port is free.
     let elsewhere = Publication { ports: vec![port(Protocol::Udp, Some("192.0.2.2"), 53, 53)], ..publication.clone() };

@@ -251,7 +251,8 @@ fn a_suspended_agent_does_not_take_an_old_heartbeat_for_a_sign_of_life() {
     with_hosts(3, async |simulation| {
         let address = add(simulation, 1).await;
         let request = AdmitRequest { requested: [address].into(), ..request(simulation, 0) };
-        simulation.admit(0, request.clone()).await.unwrap_err();
+        let error = simulation.admit(0, request.clone()).await.unwrap_err();
+        assert!(error.contains("10.128.0.130 belongs to"), "{error}");
 
         let start = Instant::now();
         let pause = async {
@@ -259,7 +260,8 @@ fn a_suspended_agent_does_not_take_an_old_heartbeat_for_a_sign_of_life() {
             advance(SECOND * 2).await;
         };
         let (admission, ()) = tokio::join!(simulation.admit(0, request), pause);
-        admission.unwrap_err();
+        let error = admission.unwrap_err();
+        assert!(error.contains("10.128.0.130 belongs to"), "{error}");
         assert!((SECOND * 3..SECOND * 4).contains(&start.elapsed()), "{:?}", start.elapsed());
     });
 }

@@ -58,7 +58,8 @@ fn hosts_that_are_cut_off_cannot_change_the_network_of_the_others() {
 
             reunite(simulation).await;
             assert_eq!(admit(simulation, 0, OLD_PORT).await, Ok(()), "{hosts} hosts");
-            assert!(admit(simulation, last, NEW_PORT).await.is_err(), "{hosts} hosts");
+            let error = admit(simulation, last, NEW_PORT).await.unwrap_err();
+            assert!(error.contains("the port is 4001 on this host and 4000 on host"), "{hosts} hosts: {error}");
         });
     }
 }
@@ -79,7 +80,8 @@ fn a_host_that_is_cut_off_yields_to_a_copy_that_it_could_not_see() {
 
         reunite(simulation).await;
         assert_eq!(admit(simulation, 0, OLD_PORT).await, Ok(()));
-        assert!(admit(simulation, 2, NEW_PORT).await.is_err());
+        let error = admit(simulation, 2, NEW_PORT).await.unwrap_err();
+        assert!(error.contains("the port is 4001 on this host and 4000 on host"), "{error}");
     });
 }
 
@@ -105,7 +107,8 @@ fn hosts_that_are_cut_off_together_share_a_new_network() {
         let (network, is_binding) = find(simulation, 3, 0).await;
         assert_eq!((network.unwrap().port, is_binding), (NEW_PORT, true));
         assert_eq!(admit(simulation, 3, NEW_PORT).await, Ok(()));
-        assert!(admit(simulation, 3, OLD_PORT).await.is_err());
+        let error = admit(simulation, 3, OLD_PORT).await.unwrap_err();
+        assert!(error.contains("the port is 4000 on this host and 4001 on host"), "{error}");
     });
 }
 
@@ -172,7 +175,9 @@ fn hosts_that_are_not_listed_any_more_do_not_cut_off_the_running_ones() {
             sleep(SECOND * 4).await;
 
             remove(simulation, 0, 0).await;
-            assert_eq!(admit(simulation, 0, NEW_PORT).await.is_err(), is_cut_off, "down for {seconds_down} s");
+            let error = admit(simulation, 0, NEW_PORT).await.err();
+            assert_eq!(error.is_some(), is_cut_off, "down for {seconds_down} s");
+            assert!(error.as_ref().is_none_or(|error| error.contains("reaches too few hosts")), "{error:?}");
         });
     }
 }

@@ -44,9 +44,17 @@ fn add_without_agent(simulation: &Simulation, host: usize, port: u16) {
     connect(simulation, host, 0);
 }
 
-/// Whether the plugin's STATUS succeeds on a host whose file has `port`.
-async fn accepts(simulation: &Simulation, host: usize, port: u16) -> bool {
-    simulation.admit(host, AdmitRequest { claim: false, ..request(simulation, host, port) }).await.is_ok()
+/// Returns the outcome of the plugin's STATUS on a host whose file has `port`.
+async fn status(simulation: &Simulation, host: usize, port: u16) -> Result<(), String> {
+    simulation.admit(host, AdmitRequest { claim: false, ..request(simulation, host, port) }).await.map(drop)
+}
+
+/// Checks that a host was refused because its file has `port`, and the other hosts use the other port.
+#[track_caller]
+fn assert_port_conflict(outcome: Result<(), String>, port: u16) {
+    let other_port = if port == PORT { OTHER_PORT } else { PORT };
+    let error = outcome.expect_err("the ports differ");
+    assert!(error.contains(&format!("the port is {port} on this host and {other_port} on host")), "{error}");
 }
 
 async fn stop_containers(simulation: &Simulation) {
@@ -90,10 +98,10 @@ fn one_wrong_file_is_refused_if_all_hosts_had_containers_before_their_agents() {
             for pause in [2, 4] {
                 sleep(SECOND * pause).await;
                 for host in [1, 3] {
-                    assert!(accepts(simulation, host, right_port).await, "host{host} after {pause} s");
+                    assert_eq!(status(simulation, host, right_port).await, Ok(()), "host{host} after {pause} s");
                 }
                 for host in [wrong_host, 3] {
-                    assert!(!accepts(simulation, host, wrong_port).await, "host{host} after {pause} s");
+                    assert_port_conflict(status(simulation, host, wrong_port).await, wrong_port);
                 }
             }
             assert_eq!(saved_definition(simulation, 3).await["port"], right_port);
@@ -154,7 +162,7 @@ fn hosts_that_join_with_containers_do_not_outvote_the_entry() {
         }
         sleep(SECOND * 6).await;
         add(simulation, 1, PORT).await.unwrap();
-        add(simulation, 2, OTHER_PORT).await.unwrap_err();
+        assert_port_conflict(add(simulation, 2, OTHER_PORT).await, OTHER_PORT);
     });
 }
 
@@ -165,7 +173,7 @@ fn edited_files_change_the_entry_once_no_container_uses_it() {
             add(simulation, host, PORT).await.unwrap();
         }
         simulation.kernels[0].disconnect_all(VNI);
-        add(simulation, 0, OTHER_PORT).await.unwrap_err();
+        assert_port_conflict(add(simulation, 0, OTHER_PORT).await, OTHER_PORT);
 
         // Neither a host that is down keeps the old entry, nor does the first host need to have used it.
         simulation.switch_off(3).await;
@@ -176,7 +184,7 @@ fn edited_files_change_the_entry_once_no_container_uses_it() {
         }
         assert_eq!(saved_definition(simulation, 1).await["port"], OTHER_PORT);
         assert_eq!(problems(&simulation.status(0).await), ["host3 is down"]);
-        add(simulation, 1, PORT).await.unwrap_err();
+        assert_port_conflict(add(simulation, 1, PORT).await, PORT);
     });
 }
 
@@ -240,7 +248,7 @@ fn an_edited_file_on_a_host_that_is_cut_off_changes_only_that_host() {
         simulation.partition(|_| false);
         sleep(SECOND * 6).await;
         add(simulation, 1, PORT).await.unwrap();
-        add(simulation, 2, OTHER_PORT).await.unwrap_err();
+        assert_port_conflict(add(simulation, 2, OTHER_PORT).await, OTHER_PORT);
     });
 }
 
@@ -305,7 +313,7 @@ fn hosts_of_earlier_releases_decide_by_vote() {
             let _released = run_release(simulation, 2, version, PORT).await;
             add_without_agent(simulation, 0, OTHER_PORT);
             sleep(SECOND * 6).await;
-            assert!(!accepts(simulation, 0, OTHER_PORT).await, "{version}");
+            assert_port_conflict(status(simulation, 0, OTHER_PORT).await, OTHER_PORT);
             let (network, is_binding) = find(simulation, 1).await;
             assert_eq!((network.unwrap().port, is_binding), (PORT, true), "{version}");
 

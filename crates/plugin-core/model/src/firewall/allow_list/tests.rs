@@ -82,7 +82,8 @@ fn a_name_has_its_exact_entries_and_then_the_wildcards_above_it() {
 fn a_key_without_a_list_is_refused() {
     for value in ["null", "[]", r#""""#, r#""internet""#, r#"[""]"#, "[null]", "[1]", "false"] {
         let conf = Json::parse(format!(r#"{{"ALLOWTO": {value}}}"#).as_bytes()).unwrap();
-        assert!(AllowLists::read(&Node::root(&conf)).is_err(), "{value}");
+        let error = AllowLists::read(&Node::root(&conf)).unwrap_err();
+        assert!(error.to_string().contains("allowTo"), "{value}: {error}");
     }
 }
 
@@ -168,6 +169,8 @@ fn a_similar_key_is_an_error_only_without_the_list_itself() {
     for name in ["#allowTo", "_allowTo", "allowTo_old", "allowTo.bak", "allowTo2"] {
         assert_eq!(read(&format!(r#""{name}": ["internet"], {valid}"#)), read(valid), "{name}");
     }
-    assert!(read(r#""allowTo2": ["host"]"#).is_err());
-    assert!(read(&format!(r#""allowedFrom": ["none"], {valid}"#)).is_err());
+    let error = read(r#""allowTo2": ["host"]"#).unwrap_err();
+    assert!(error.to_string().contains("did you mean allowTo?"), "{error}");
+    let error = read(&format!(r#""allowedFrom": ["none"], {valid}"#)).unwrap_err();
+    assert!(error.to_string().contains("did you mean allowFrom?"), "{error}");
 }
