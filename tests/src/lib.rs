@@ -32,6 +32,7 @@ mod packets;
 mod process;
 mod random;
 mod services;
+pub mod session;
 mod state;
 mod tool;
 mod topology;

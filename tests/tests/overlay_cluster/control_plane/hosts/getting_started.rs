@@ -1,25 +1,27 @@
 //! The commands of the page "Getting started" that need no container runtime, on two hosts.
 
+use cnm_tests::session::{is_shown, read_commands, read_section};
 use cnm_tests::{Lan, eventually};
 
 use crate::control_plane::members::Member;
 
 const GETTING_STARTED: &str = include_str!("../../../../../docs/getting-started.md");
 
-/// Runs the shell blocks of `text` line by line, on the first host unless a block begins with `# host 2`.
+/// Runs the commands of `text`, and compares their output.
 #[track_caller]
 fn follow(text: &str, hosts: &mut [Member; 2]) {
-    let blocks: Vec<&str> = text.split("```").filter_map(|block| block.strip_prefix("sh\n")).collect();
-    assert!(!blocks.is_empty(), "no commands in: {text}");
+    let commands = read_commands(text);
+    assert!(!commands.is_empty(), "no commands in: {text}");
 
-    for block in blocks {
-        let index = usize::from(block.starts_with("# host 2"));
-        for line in block.lines().filter(|line| !line.starts_with('#')) {
-            if line.starts_with("cnm cluster join") {
-                run(&hosts[index], &line.replace("TOKEN", hosts[0].cnm("cluster token").trim()));
+    for command in commands {
+        let line = &command.line;
+        for &index in command.hosts {
+            let printed = if line.starts_with("cnm cluster join") {
+                run(&hosts[index], &line.replace("TOKEN", hosts[0].cnm("cluster token").trim()))
             } else {
-                run(&hosts[index], line);
-            }
+                run(&hosts[index], line)
+            };
+            assert!(is_shown(&printed, &command.output), "{line} prints:\n{printed}");
 
             // Without systemd, the user starts the agent.
             if line.starts_with("cnm cluster init") || line.starts_with("cnm cluster join") {
@@ -29,14 +31,15 @@ fn follow(text: &str, hosts: &mut [Member; 2]) {
     }
 }
 
-/// Runs a line in a shell. It is repeated until it succeeds, because the test types faster than gossip spreads.
+/// Runs a line in a shell, and returns its output. It is repeated until it succeeds, because the test types faster
+/// than gossip spreads.
 #[track_caller]
-fn run(host: &Member, line: &str) {
+fn run(host: &Member, line: &str) -> String {
     let script = format!("cnm() {{ {} \"$@\"; }}; {line}", host.plugins().program("cnm").display());
     eventually(line, || match host.start("sh", &["-c", &script]).finish() {
-        finished if finished.status.success() => Ok(()),
+        finished if finished.status.success() => Ok(finished.text()),
         finished => Err(finished.text() + &finished.error_text()),
-    });
+    })
 }
 
 /// Follows a text on two new hosts, which must then have no links, sandboxes and daemons of cnm.
@@ -64,5 +67,5 @@ fn follow_on_new_hosts(text: &str) {
 
 #[test]
 fn the_commands_of_getting_started_work_and_leave_nothing() {
-    follow_on_new_hosts(GETTING_STARTED);
+    follow_on_new_hosts(read_section(GETTING_STARTED, "Without a runtime"));
 }
