@@ -36,6 +36,11 @@ fn block(language: &str, text: &str) -> &'static str {
     code_blocks(PAGE, language).into_iter().find(|block| block.contains(text)).expect("a block with the text")
 }
 
+/// Returns the commands of the page's session that has this text, without their output.
+fn commands(text: &str) -> String {
+    Vec::from_iter(block("console", text).lines().filter_map(|line| line.strip_prefix("$ "))).join("\n")
+}
+
 pub(super) fn assert_moves_and_returns(setup: Setup) {
     let site = Site::with_todays_binaries(setup);
     install_lookup_programs(site.host.machine());
@@ -64,8 +69,8 @@ pub(super) fn assert_moves_and_returns(setup: Setup) {
 }
 
 fn replace_shared_network(site: &Site, moved: &BTreeSet<&str>) {
-    let commands = block("sh", "network rm proxy");
-    site.run(&if moved.contains("proxy") { commands.to_owned() } else { commands.replace("cnm-bridge", "bridge") });
+    let script = commands("network rm proxy");
+    site.run(&if moved.contains("proxy") { script } else { script.replace("cnm-bridge", "bridge") });
 }
 
 fn move_compose(site: &Site, network: &str, moved: &BTreeSet<&str>) {
@@ -80,7 +85,7 @@ fn move_compose(site: &Site, network: &str, moved: &BTreeSet<&str>) {
         content += "  front: {driver: cnm-bridge}\n";
     }
     site.write("/srv/shop/compose.override.yaml", &content);
-    site.run(block("sh", "compose down"));
+    site.run(&commands("compose down"));
 }
 
 fn move_quadlets(site: &Site, network: &str, moved: &BTreeSet<&str>) {
@@ -99,7 +104,7 @@ fn move_quadlets(site: &Site, network: &str, moved: &BTreeSet<&str>) {
         let restart = site.try_run("systemctl daemon-reload; systemctl stop back-network; systemctl start db");
         assert!(!restart.status.success(), "the database starts without its list");
     }
-    site.run(&block("sh", "systemctl stop").replace("back", network));
+    site.run(&commands("systemctl stop").replace("back", network));
     site.run("systemctl reset-failed");
     site.up();
 }
@@ -173,7 +178,7 @@ pub(super) fn assert_defaults_move(setup: Setup) {
     site.engine("create --name earlier --network podman --pull never shop-db");
     site.engine("run --detach --name web --network podman --publish 8099:80 --pull never shop-db");
 
-    site.run(block("sh", "cnm-bridge cnm"));
+    site.run(&commands("cnm-bridge cnm"));
     site.write(&settings, block("toml", "default_network"));
     // The rule of a port on podman's bridge would take precedence over cnm's.
     assert!(!site.as_root("nft list ruleset; iptables-save").contains("8099"));
@@ -198,7 +203,7 @@ pub(super) fn assert_defaults_move(setup: Setup) {
     site.write("/srv/shop/pod.yaml", POD);
     site.write(&settings, "[engine]\ninfra_image = 'shop-db'\ninfra_command = '/bin/pause'\n");
     site.run("podman kube play --start=false pod.yaml; podman kube down pod.yaml");
-    site.run(block("sh", "kube-network"));
+    site.run(&commands("kube-network"));
     site.engine("kube play pod.yaml");
     let name = "store.podman-default-kube-network.";
     assert!(site.engine(&format!("exec store-db nslookup -type=a {name}")).contains("Name:"));
