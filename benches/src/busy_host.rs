@@ -15,7 +15,7 @@ use crate::host::Host;
 use crate::services::{cpu_time, find_resolver, median, open_dns_socket, receive_address, send_query, wait_until_idle};
 
 /// The name of this benchmark case in the report.
-const CASE: &str = "services on a busy host";
+const CASE: &str = "services on one host";
 
 const CLIENTS: usize = 200;
 /// The number of clients at the first measurement of the watcher.
