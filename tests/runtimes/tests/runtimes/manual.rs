@@ -1,12 +1,14 @@
-//! The sessions of the README, "Getting started" and "Deploy without downtime", with real containers on two hosts with
-//! systemd.
+//! The sessions of the README and the guides, with real containers on two hosts with systemd.
 
 /// Modules with this name belong to `make test-slow`.
 mod real_programs {
+    mod backup;
     mod cnitool;
     mod first_installation;
+    mod guides;
 
     use cnm_runtime_tests::Systemd;
+    use cnm_tests::session::{ShownCommand, is_shown, read_commands, read_section};
     use cnm_tests::{Host, Lan, Root};
 
     use crate::application::nginx;
@@ -24,43 +26,26 @@ mod real_programs {
         done
     "#;
 
-    /// Returns the commands of a page's `console` blocks: the hosts that the prompt names, the line, and what it
-    /// prints.
-    fn commands(page: &str) -> Vec<(&'static [usize], &str, String)> {
-        let mut commands: Vec<(&[usize], &str, String)> = Vec::new();
-        for line in page.split("```").filter_map(|block| block.strip_prefix("console\n")).flat_map(str::lines) {
-            match line.split_once("# ") {
-                Some(("host1", command)) => commands.push((&[0], command, String::new())),
-                Some(("host2", command)) => commands.push((&[1], command, String::new())),
-                Some(("both", command)) => commands.push((&[0, 1], command, String::new())),
-                _ => commands.last_mut().expect("a command before its output").2 += &format!("{line}\n"),
-            }
-        }
-        commands
-    }
-
-    /// Whether a command has printed what a page shows. `…` stands for any text, and white space does not count.
-    fn is_shown(printed: &str, shown: &str) -> bool {
-        let [printed, shown] =
-            [printed, shown].map(|text| format!("^{}$", text.split_whitespace().collect::<String>()));
-        let after = |rest: &str, part: &str| Some(rest.split_once(part)?.1.to_owned());
-        shown.split('…').try_fold(printed, |rest, part| after(&rest, part)).is_some_and(|rest| rest.is_empty())
+    /// Types the commands of a page.
+    fn follow(page: &str, hosts: &[Systemd; 2]) {
+        let commands = read_commands(page);
+        assert!(commands.len() >= 5, "{commands:?}");
+        type_commands(&commands, hosts);
     }
 
     /// Types each command once, and compares its output.
-    fn follow(page: &str, hosts: &[Systemd; 2]) {
-        let (commands, mut token) = (commands(page), String::new());
-        assert!(commands.len() >= 5, "{commands:?}");
-        for (numbers, line, shown) in commands {
-            for host in numbers.iter().map(|number| &hosts[*number]) {
+    fn type_commands(commands: &[ShownCommand], hosts: &[Systemd; 2]) {
+        let mut token = String::new();
+        for ShownCommand { hosts: indexes, line, output } in commands {
+            for host in indexes.iter().map(|index| &hosts[*index]) {
                 host.machine()
                     .write_file("/root/line", format!("cd /root; exec 2>&1; {}", line.replace("TOKEN", &token)));
                 let printed = host.run("sh /root/line");
                 // podman warns of the control groups of the test's systemd, which have nothing to do with networks.
                 let lines = printed.lines().filter(|line| !line.contains("Failed to add conmon to cgroupfs"));
                 let printed = lines.collect::<Vec<_>>().join("\n");
-                assert!(is_shown(&printed, &shown.replace("TOKEN", "…")), "{line} prints:\n{printed}");
-                if line == "cnm cluster init" {
+                assert!(is_shown(&printed, &output.replace("TOKEN", "…")), "{line} prints:\n{printed}");
+                if output.contains("TOKEN") {
                     printed.split_whitespace().last().expect("the token").clone_into(&mut token);
                 }
             }
@@ -74,16 +59,26 @@ mod real_programs {
         lan.connect(&second, 11);
         second.run("ip route add default via 10.1.2.1");
 
-        let hosts = [(first, "host1", engines[0]), (second, "host2", engines[1])].map(|(host, name, engine)| {
-            host.plugins().copy_to(&host, &format!("/root/cnm-{VERSION}"));
-            host.run(&format!("tar -C /root --remove-files -cf /root/cnm-{VERSION}-linux-amd64.tar.gz cnm-{VERSION}"));
-            let host = Systemd::with_engines(host, name);
-            if engine == "docker" {
-                host.run("systemctl start docker");
-            }
-            host.run(&format!("{engine} import {} docker.io/library/busybox", host.image()));
-            host
-        });
+        ([boot_host(first, "host1", engines[0]), boot_host(second, "host2", engines[1])], lan)
+    }
+
+    fn boot_host(host: Host, name: &str, engine: &str) -> Systemd {
+        host.plugins().copy_to(&host, &format!("/root/cnm-{VERSION}"));
+        host.run(&format!("tar -C /root --remove-files -cf /root/cnm-{VERSION}-linux-amd64.tar.gz cnm-{VERSION}"));
+        let host = Systemd::with_engines(host, name);
+        if engine == "docker" {
+            host.run("systemctl start docker");
+        }
+        host.run(&format!("{engine} import {} docker.io/library/busybox", host.image()));
+        host
+    }
+
+    /// Like [`start_hosts`], but the hosts have cnm, and are a cluster.
+    fn start_cluster(engines: [&str; 2]) -> ([Systemd; 2], Lan) {
+        let (hosts, lan) = start_hosts(engines);
+        hosts.iter().for_each(install);
+        let printed = hosts[0].run("cnm cluster init");
+        hosts[1].run(printed.lines().last().expect("the line for other hosts"));
         (hosts, lan)
     }
 
@@ -94,9 +89,8 @@ mod real_programs {
 
     #[test]
     fn a_compose_file_is_updated_on_two_hosts_without_a_lost_request() {
-        let (hosts, _lan) = start_hosts(["docker", "docker"]);
+        let (hosts, _lan) = start_cluster(["docker", "docker"]);
         for host in &hosts {
-            install(host);
             host.machine().write_file("/root/import", format!("docker {}", nginx::prepare_image(host)));
             host.run("sh /root/import");
             host.machine().write_file("/root/build", BUILD_IMAGES);
@@ -106,8 +100,6 @@ mod real_programs {
                 host.machine().write_file(&format!("/root/{file}"), content.expect("a code block"));
             }
         }
-        let printed = hosts[0].run("cnm cluster init");
-        hosts[1].run(printed.lines().last().expect("the line for other hosts"));
 
         // The loop ends with the host.
         let requests = "for _ in $(seq 3000); do busybox wget -qO- localhost:8080; sleep 0.1; done";
@@ -128,7 +120,7 @@ mod real_programs {
         fn the_quick_start_of_the_readme_works_as_shown() {
             let (hosts, _lan) = start_hosts(["podman", "podman"]);
             hosts.iter().for_each(install);
-            follow(README.split_once("### Two hosts").expect("the heading").1, &hosts);
+            follow(read_section(README, "Two hosts"), &hosts);
         }
     }
 
@@ -136,6 +128,6 @@ mod real_programs {
     fn getting_started_works_as_shown() {
         let (hosts, _lan) = start_hosts(["podman", "docker"]);
         hosts.iter().for_each(install);
-        follow(GETTING_STARTED.split_once("## With cnitool").expect("the heading").0, &hosts);
+        follow(GETTING_STARTED.split_once("## Without a runtime").expect("the heading").0, &hosts);
     }
 }
