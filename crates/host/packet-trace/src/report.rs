@@ -295,7 +295,7 @@ pub struct DroppingRule {
     /// The packet as the rule has seen it. `None` unless it was an IP packet on the host, and not in a tunnel.
     #[serde(skip)]
     pub host_packet: Option<Headers>,
-    /// The packet's connection, which may be a tunnel's. `None` unless the rule is the host's, and the packet has ports.
+    /// The packet's connection, which may be a tunnel's. `None` in a container, and for a packet without ports.
     #[serde(skip)]
     pub connection: Option<Admitted>,
     /// Whether NAT has changed the packet's destination, as for a published port.

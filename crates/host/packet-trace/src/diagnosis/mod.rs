@@ -129,7 +129,7 @@ impl<'a> Diagnosis<'a> {
         Ok(None)
     }
 
-    /// Advises on a reply with unexpected addresses. Either the server has chosen its source, or NAT has not restored it.
+    /// Advises on a reply with unexpected addresses. The server has chosen its source, or NAT has not restored it.
     fn advise_for_reply_address(&self) -> String {
         let asked =
             self.request_hops.iter().find(|hop| hop.is_delivered()).map(|hop| hop.checkpoint.headers.destination);

@@ -54,7 +54,7 @@ pub(super) fn explain_diverted_source(hop: &Hop<'_>, rule: &MatchedRule) -> Resu
     let Some(route) = table.route(reply)?.filter(ChosenRoute::is_by_rule) else { return Ok(None) };
     let route = table.describe(reply, &route, hop.namespace.link_name(route.links[0]))?;
     let text = format!("{route} {}, which takes the packets for the pod {}", hop.namespace.place(), reply.to);
-    Ok(Some(Cause::new(CauseKind::Routing, text).with_advice(super::routing::POD_DIVERSION_ADVICE)))
+    Ok(Some(Cause::new(CauseKind::Routing, text).with_advice(super::remedy::POD_DIVERSION_ADVICE)))
 }
 
 /// Returns a phrase that says why the pod's connections are restricted, such as "the server is isolated by

@@ -6,6 +6,8 @@ use ipnet::IpNet;
 
 use crate::namespace::Namespace;
 
+pub(super) const POD_DIVERSION_ADVICE: &str = "`cnm status` prints the remedy for all pods";
+
 /// A cause in the kernel whose remedy is a command. Each variant needs a row in the test `remedies`.
 #[derive(Debug, Clone, Copy)]
 pub enum WrongSetting<'a> {

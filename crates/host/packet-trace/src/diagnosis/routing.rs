@@ -9,14 +9,12 @@ use cni_protocol::Error;
 use linux::routing_table::{Packet, RoutingDrop, Source};
 
 use super::firewall::INTERNAL_ADVICE;
-use super::remedy::WrongSetting;
+use super::remedy::{POD_DIVERSION_ADVICE, WrongSetting};
 use super::{find_link_down, find_link_fault};
 use crate::namespace::Namespace;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Cause, CauseKind, Fault};
 use crate::tracer::{HookPoint, Layer, Position};
-
-pub(super) const POD_DIVERSION_ADVICE: &str = "`cnm status` prints the remedy for all pods";
 
 /// Returns the inputs of a route lookup for the packet seen at `hop`: its addresses, input link and firewall mark.
 fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {

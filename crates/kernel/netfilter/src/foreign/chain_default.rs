@@ -34,17 +34,12 @@ pub(crate) struct ChainDefault {
 }
 
 impl ChainDefault {
-    /// Finds the position for cnm's accept rules in a chain, and determines whether the chain refuses packets of
+    /// Finds the position for cnm's accept rules in a chain, and determines whether its rules refuse packets of
     /// `family` by default.
     ///
     /// `effects` has one entry for each of the chain's rules. `list_effects` is called for each chain to which a rule
     /// jumps.
-    pub(crate) fn find(
-        family: Family,
-        has_policy_drop: bool,
-        effects: &[Effect],
-        list_effects: ListEffects<'_>,
-    ) -> Result<Self, KernelError> {
+    pub(crate) fn find(family: Family, effects: &[Effect], list_effects: ListEffects<'_>) -> Result<Self, KernelError> {
         let mut reachable = Vec::new();
         for effect in effects {
             let effect = match effect {
@@ -60,7 +55,12 @@ impl ChainDefault {
         let start = reachable.iter().rposition(|effect| !effect.may_be_default()).map_or(0, |last| last + 1);
         let last_explicit =
             reachable[..start].iter().rposition(|effect| !matches!(effect, Effect::Accept | Effect::Log));
-        Ok(Self { start, refuses: has_policy_drop || reachable.len() < effects.len(), last_explicit })
+        Ok(Self { start, refuses: reachable.len() < effects.len(), last_explicit })
+    }
+
+    /// Adds the effect of a base chain's policy.
+    pub(crate) const fn with_policy(self, has_policy_drop: bool) -> Self {
+        Self { refuses: self.refuses || has_policy_drop, ..self }
     }
 
     /// Describes what is wrong with an accept rule at `index` of the chain. Returns `None` if the position is fine.
@@ -115,7 +115,7 @@ mod tests {
                 _ => "",
             }))
         };
-        ChainDefault::find(Family::V4, false, &effects(rules), &mut list_effects).unwrap()
+        ChainDefault::find(Family::V4, &effects(rules), &mut list_effects).unwrap()
     }
 
     #[test]

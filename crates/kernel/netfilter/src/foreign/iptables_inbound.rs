@@ -82,9 +82,8 @@ impl IptablesForward {
         };
         let rules = tables.rules(FILTER, FORWARD, &|_| true)?;
         let mut list = |chain: &str| Ok(tables.rules(FILTER, chain, &|_| true)?.iter().map(effect).collect());
-        let default =
-            ChainDefault::find(family, has_policy_drop, &Vec::from_iter(rules.iter().map(effect)), &mut list)?;
-        Ok(Self { rules, default, has_ufw: None })
+        let default = ChainDefault::find(family, &Vec::from_iter(rules.iter().map(effect)), &mut list)?;
+        Ok(Self { rules, default: default.with_policy(has_policy_drop), has_ufw: None })
     }
 
     /// Returns the index of the first rule that jumps to a chain.

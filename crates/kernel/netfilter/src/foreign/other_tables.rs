@@ -56,7 +56,8 @@ impl ForwardChain {
 
     /// Lists the chain's rules, and finds out what it does with packets of this family that no explicit rule matches.
     pub(crate) fn read(&self, nft: &mut Nft, family: Family) -> Result<(Vec<ListedRule>, ChainDefault), KernelError> {
-        read_chain(nft, self.table, &self.name, family, self.has_policy_drop)
+        let (rules, default) = read_chain(nft, self.table, &self.name, family)?;
+        Ok((rules, default.with_policy(self.has_policy_drop)))
     }
 
     /// Whether the chain's table is excluded from getting cnm's accept rules.
@@ -76,8 +77,8 @@ impl ForwardChain {
 
     fn is_kill_switch(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
         for chain in &self.output_chains {
-            let (_, default) = read_chain(nft, self.table, &chain.name, family, chain.state.has_policy_drop)?;
-            if default.refuses {
+            let (_, default) = read_chain(nft, self.table, &chain.name, family)?;
+            if default.with_policy(chain.state.has_policy_drop).refuses {
                 return Ok(true);
             }
         }
@@ -116,18 +117,17 @@ pub fn is_table_excluded(table: Table, family: Family) -> Result<bool, KernelErr
     }
 }
 
-/// Lists a chain's rules, and finds out what the chain does with packets of `family` that no explicit rule matches.
+/// Lists a chain's rules, and finds out what they do with packets of `family` that no explicit rule matches.
 pub(super) fn read_chain(
     nft: &mut Nft,
     table: Table,
     name: &str,
     family: Family,
-    has_policy_drop: bool,
 ) -> Result<(Vec<ListedRule>, ChainDefault), KernelError> {
     let effects = |rules: &[ListedRule]| -> Vec<Effect> { rules.iter().map(|rule| rule.effect.clone()).collect() };
     let rules = nft.rules(table, name)?;
     let mut list = |chain: &str| Ok(effects(&nft.rules(table, chain)?));
-    let default = ChainDefault::find(family, has_policy_drop, &effects(&rules), &mut list)?;
+    let default = ChainDefault::find(family, &effects(&rules), &mut list)?;
     Ok((rules, default))
 }
 

@@ -62,7 +62,7 @@ impl Refusal {
         }
 
         let (mut nft, _) = Nft::open(&[])?;
-        let (listed, default) = read_chain(&mut nft, table, base_chain, family, false)?;
+        let (listed, default) = read_chain(&mut nft, table, base_chain, family)?;
         if default.refuses && listed[default.start..].iter().any(|rule| rule.handle == *first_handle) {
             return Ok(RefusalKind::Default);
         }

@@ -1,5 +1,7 @@
-//! Each cause whose remedy is a command. The test makes the fault, runs the printed command, and restarts the containers
-//! in the opposite order. Both times, the connection must work, and the container `bystander` must be refused.
+//! Each cause whose remedy is a command. The test makes the fault, runs the printed command, and restarts the
+//! containers in the opposite order. Both times, the connection must work, and a `bystander` must be refused.
+
+#![expect(unreachable_patterns, reason = "a cause may have several rows")]
 
 use diagnosis::trace::Correctable;
 use netfilter::refusal::RefusalKind;
@@ -17,7 +19,6 @@ const WEB_PID: &str = "$(engine inspect --format '{{.State.Pid}}' web)";
 /// Makes a test of each row: `name: cause => remedy, mistake;`. It does not compile unless each cause has a row.
 macro_rules! rows {
     ($causes:ty: $($name:ident: $cause:pat => $remedy:literal, $mistake:expr;)*) => {
-        #[allow(unreachable_patterns, reason = "a cause may have several rows")]
         const _: fn($causes) = |cause| match cause { $($cause => {})* };
 
         $(#[test]
@@ -129,7 +130,7 @@ fn check(remedy: &str, mistake: &Mistake) {
         attempt.wait_for_connection().map_err(|error| format!("{advice:?} does not last: {error}"))?;
         attempt.check_bystander()
     });
-    outcome.unwrap();
+    assert_eq!(outcome, Ok(()));
 }
 
 impl Mistake {

@@ -10,7 +10,7 @@ use crate::trace::inventory::{Engine, Inventory, KnownContainer};
 
 pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, cause, .. } = *failure;
-    let rule = cause.rule.as_deref().filter(|_| cause.advice.is_none() && !cause.is_for_reply)?;
+    let Cause { rule: Some(rule), advice: None, is_for_reply: false, .. } = cause else { return None };
     let Some(packets) = rule.connection.clone() else {
         return Some(Cause { advice: for_connection(rule, None), ..cause.clone() });
     };
