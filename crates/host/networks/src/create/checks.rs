@@ -178,14 +178,10 @@ pub fn complete_subnets(
         check_free(subnet, &used)?;
         used.push(UsedSubnet { subnet: *subnet, user: format!("subnet {subnet} of this command") });
     }
-    if driver.is_routed_by_host() {
-        for server in subnets::host_dns_servers() {
-            if subnets.iter().any(|new| new.subnet.contains(&server)) {
-                runtime.warn(format!("network {name}: {}", subnets::describe_hidden_dns_server(server)));
-            }
-        }
+    // An overlay's subnet must be the same on all hosts, so it cannot avoid one host's servers.
+    if driver != Driver::Overlay {
+        used.extend(subnets::of_host_dns_servers());
     }
-    used.extend(subnets::of_host_dns_servers());
 
     let has_v4_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv4());
     let has_v6_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv6());
@@ -205,6 +201,11 @@ pub fn complete_subnets(
         let subnet = CreateSettings::read()?.pools().next_free(Family::V6, &used).unwrap_or_else(|| derived_ula(name));
         check_free(&subnet, &used)?;
         subnets.push(subnet.into());
+    }
+    for server in subnets::host_dns_servers() {
+        if driver.is_routed_by_host() && subnets.iter().any(|new| new.subnet.contains(&server)) {
+            runtime.warn(format!("network {name}: {}", subnets::describe_hidden_dns_server(server)));
+        }
     }
     Ok(subnets)
 }
