@@ -128,11 +128,12 @@ pub fn failure_in_journal(unit: &str) -> Option<String> {
         return None;
     }
 
-    // A process that a signal has ended (`CLD_KILLED`, `CLD_DUMPED`) has not logged why.
+    // A process that a signal has ended (`CLD_KILLED`, `CLD_DUMPED`) has not logged why, unless a panic has aborted it.
     let property = |name: &str| programs::systemctl(&["show", &format!("--property={name}"), "--value", unit]).ok();
-    if matches!(property("ExecMainCode")?.trim(), "2" | "3") {
+    let signal = property("ExecMainStatus")?.trim().parse::<i32>().ok()?;
+    if matches!(property("ExecMainCode")?.trim(), "2" | "3") && signal != system::running::Signal::SIGABRT as i32 {
         let remark = if result.trim() == "oom-kill" { ", because the host was out of memory" } else { "" };
-        return Some(format!("it was killed by signal {}{remark}", property("ExecMainStatus")?.trim()));
+        return Some(format!("it was killed by signal {signal}{remark}"));
     }
 
     // Match `_SYSTEMD_UNIT`, because `--unit` would also show systemd's own messages about the unit.
