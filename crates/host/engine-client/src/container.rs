@@ -45,13 +45,13 @@ impl ContainerInfo {
         !matches!(self.host_config.restart_policy.name.as_str(), "" | "no")
     }
 
-    /// Whether the user has chosen the container's address at `endpoint`. podman shows that only in the command line.
+    /// Returns the addresses at `endpoint` that the user has chosen. podman shows that only in the command line.
     #[must_use]
-    pub fn has_static_address(&self, endpoint: &EndpointInfo) -> bool {
-        let mut words = self.config.create_command.iter().flat_map(|argument| argument.split(['=', ',']));
-        let is_own =
-            |word: &str| word.parse::<IpAddr>().is_ok_and(|named| endpoint.addresses().any(|own| own == named));
-        is_own(&endpoint.requested.ipv4) || words.any(is_own)
+    pub fn static_addresses(&self, endpoint: &EndpointInfo) -> Vec<IpAddr> {
+        let words = self.config.create_command.iter().flat_map(|argument| argument.split(['=', ',']));
+        let named =
+            words.chain([&*endpoint.requested.ipv4, &endpoint.requested.ipv6]).filter_map(|word| word.parse().ok());
+        named.filter(|named| endpoint.addresses().any(|own| own == *named)).collect()
     }
 
     /// Returns the signal with which the engine asks the container to stop.
@@ -255,6 +255,8 @@ pub struct RequestedAddresses {
     pub link_local: Vec<IpAddr>,
     #[serde(rename = "IPv4Address")]
     ipv4: String,
+    #[serde(rename = "IPv6Address")]
+    ipv6: String,
 }
 
 /// Converts the status of an engine's health check. A container without a check has an empty status.

@@ -1,12 +1,15 @@
 //! Derives a network's properties from its CNI configuration, mostly in Docker's terms: the driver, the scope, the IPAM
 //! driver and the address families.
 
+use std::net::IpAddr;
+
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::views::GatewayMode;
 use model::Family;
+use serde_json::Value;
 
 /// The name of the interface in a container's network namespace if the user does not specify one.
 pub(crate) const DEFAULT_IFNAME: &str = "eth0";
@@ -72,10 +75,17 @@ pub fn ipam_driver(network: &NetworkConfig) -> &str {
     }
 }
 
-/// Whether a container gets the same addresses after a restart: it has requested them, or its network remembers them.
-pub fn keeps_addresses(network: &NetworkConfig, saved: &SavedResult) -> bool {
-    let is_requested = saved.capabilities.contains_key("ips") || saved.args.iter().any(|(key, _)| key == "IP");
-    is_requested || network.metadata.origin != Origin::Other && ipam_driver(network) == DEFAULT_IPAM
+/// Returns the addresses that a container gets again after a restart: it has requested them, or its network remembers
+/// them. Docker's driver may have to guess which container starts, so only Docker knows the addresses that are certain.
+pub fn lasting_addresses(network: &NetworkConfig, saved: &SavedResult) -> Vec<IpAddr> {
+    let in_capability = saved.capabilities.get("ips").and_then(Value::as_array).into_iter().flatten();
+    let in_args = saved.args.iter().filter(|(key, _)| key == "IP").flat_map(|(_, list)| list.split(','));
+    let texts = in_capability.filter_map(Value::as_str).chain(in_args);
+    match network.metadata.origin {
+        Origin::Docker => Vec::new(),
+        Origin::Cnm | Origin::Podman if ipam_driver(network) == DEFAULT_IPAM => saved.ips().collect(),
+        _ => texts.filter_map(|text| text.split('/').next()?.parse().ok()).collect(),
+    }
 }
 
 /// Returns the name of the host interface through which a network's packets are routed, which is normally the network's

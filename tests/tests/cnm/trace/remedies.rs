@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use cnm_tests::trace::site::{INBOUND, INBOUND_UDP, OUTBOUND, PEER, Site};
+use cnm_tests::trace::site::{FROM_HOST, INBOUND, INBOUND_UDP, OUTBOUND, PEER, Site};
 use cnm_tests::trace::{Outage, Shell};
 use cnm_tests::{DnsReply, Host, OUTSIDE};
 use serde_json::Value;
@@ -25,6 +25,8 @@ fn a_repair_is_advised_for_what_it_restores() {
         (OUTBOUND, "nft flush ruleset", "firewall", "should masquerade"),
         (OUTBOUND, "ip -n client route delete default", "routing", "a missing route"),
         (PEER, "ip link set web0 down; ip link delete web0", "link", "no bridge"),
+        (FROM_HOST, "ip route delete 10.80.0.0/24", "routing", "has lost its route to 10.80.0.0/24"),
+        (INBOUND, "iptables -P FORWARD DROP; cnm repair; ip link set web0 down", "link", "web0 on the host is down"),
     ] {
         site.assert_works(arguments);
         site.shell.run(damage);

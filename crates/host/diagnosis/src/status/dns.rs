@@ -12,42 +12,51 @@ use model::is_shared_group;
 use networks::store::subnets::{describe_hidden_dns_server, host_dns_servers};
 use packet_trace::{Answer, Container, Namespace, ask};
 
-use super::findings::{Findings, network_problem};
+use super::findings::Findings;
 use crate::trace::aardvark;
 
 /// How long to wait for a DNS server of the host.
 const WAIT: Duration = Duration::from_secs(2);
 
-/// Reports a DNS server of the host that `network` hides, and a silent aardvark-dns that its containers need.
-pub(super) fn examine(
-    findings: &mut Findings,
-    network: &NetworkConfig,
-    saved_results: &[SavedResult],
-) -> Result<(), Error> {
-    let subnets = network.ip_subnets();
+/// Reports the DNS servers of the host that one of the `networks` hides, and a silent aardvark-dns.
+pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], saved_results: &[SavedResult]) {
+    let examined = Namespace::host().and_then(|host| {
+        examine_host_servers(findings, &host, networks, saved_results);
+        examine_aardvark(findings, &host, networks, saved_results)
+    });
+    findings.not_examined.extend(examined.err().map(|error| format!("other programs' DNS servers: {error}")));
+}
+
+fn examine_host_servers(findings: &mut Findings, host: &Namespace, networks: &[NetworkConfig], all: &[SavedResult]) {
     // The server may also be a container, even on another host, so only its silence counts.
-    for server in host_dns_servers().into_iter().filter(|server| subnets.iter().any(|subnet| subnet.contains(server))) {
-        let host = Namespace::host()?;
-        let is_routed_to_network = host.link_to_neighbour(server).is_some_and(|link| is_shared_group(link.group));
-        let is_container = saved_results.iter().flat_map(SavedResult::ips).any(|address| address == server);
-        if is_routed_to_network && !is_container && matches!(ask(&host, server, "invalid", WAIT), Answer::NoResponse(_))
+    for server in host_dns_servers() {
+        let has_server = |network: &&NetworkConfig| network.ip_subnets().iter().any(|subnet| subnet.contains(&server));
+        if let Some(network) = networks.iter().find(has_server)
+            && host.link_to_neighbour(server).is_some_and(|link| is_shared_group(link.group))
+            && all.iter().flat_map(SavedResult::ips).all(|address| address != server)
+            && matches!(ask(host, server, "invalid", WAIT), Answer::NoResponse(_))
         {
             findings.add_warning(&network.name, describe_hidden_dns_server(server));
         }
     }
+}
 
+/// Stops at the first container that gets no response, because each such query takes seconds.
+fn examine_aardvark(
+    findings: &mut Findings,
+    host: &Namespace,
+    networks: &[NetworkConfig],
+    all: &[SavedResult],
+) -> Result<(), Error> {
     // After another problem, cnm's own resolver may be the silent one.
-    if network.metadata.origin != Origin::Podman || findings.has_problem_in(&network.name) {
-        return Ok(());
-    }
-    let host = Namespace::host()?;
-    for saved in attached_to(saved_results, &network.name) {
+    let is_examined =
+        |network: &&NetworkConfig| network.metadata.origin == Origin::Podman && !findings.has_problem_in(&network.name);
+    for saved in Vec::from_iter(networks.iter().filter(is_examined).flat_map(|one| attached_to(all, &one.name))) {
         // The container may have ended.
         let netns = Locator::default().path(saved);
         let Ok(container) = Namespace::of(&Container { netns, ..Container::default() }) else { continue };
-        let name = name_or_sandbox(saved);
-        if let Some(error) = aardvark::explain_silence(&host, &container, &name)? {
-            findings.add(network_problem(&network.name, error.context(name)));
+        if let Some(problem) = aardvark::explain_silence(host, &container, &name_or_sandbox(saved))? {
+            findings.add(problem);
             break;
         }
     }

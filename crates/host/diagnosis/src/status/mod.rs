@@ -156,7 +156,8 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
                 findings.add_warning(name, advise_for_unused(network, error));
             }
         }
-        let unchecked = examine_containers(findings, runtime, network, &saved_results);
+        let unchecked = containers::examine(findings, runtime, name, &saved_results);
+        allow_lists::examine(findings, runtime, network, &saved_results);
 
         report.networks.push(NetworkStatus {
             name: name.clone(),
@@ -169,6 +170,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     }
 
     plans::examine(findings, runtime, &saved_results, None);
+    dns::examine(findings, &networks, &saved_results);
 
     findings.add_probes(&report.probes);
     for network in &mut report.networks {
@@ -181,21 +183,6 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     report.findings.record_check("firewall chains that drop by default", host_result);
     report.findings.not_examined.push(NEVER_EXAMINED.into());
     Ok(report)
-}
-
-/// Runs the checks of a network's containers. Returns the number of containers that could not be checked.
-fn examine_containers(
-    findings: &mut Findings,
-    runtime: &Runtime,
-    network: &NetworkConfig,
-    all: &[SavedResult],
-) -> usize {
-    let unchecked = containers::examine(findings, runtime, &network.name, all);
-    allow_lists::examine(findings, runtime, network, all);
-    if let Err(error) = dns::examine(findings, network, all) {
-        findings.not_examined.push(format!("network {}: other programs' DNS servers: {error}", network.name));
-    }
-    unchecked
 }
 
 /// Decides whether an invalid configuration file is reported as an error or only as a warning. It is an error in either
@@ -322,7 +309,9 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     safety_settings::examine(&mut findings, networks, Coverage::OnlyNetworks);
     ignored_keys::examine_runtimes(&mut findings, runtime, networks);
     let saved_results = runtime.saved_results()?;
-    let unchecked = examine_containers(&mut findings, runtime, &network, &saved_results);
+    let unchecked = containers::examine(&mut findings, runtime, &network.name, &saved_results);
+    allow_lists::examine(&mut findings, runtime, &network, &saved_results);
+    dns::examine(&mut findings, networks, &saved_results);
     plans::examine(&mut findings, runtime, &saved_results, Some(&network.name));
     containers::examine_port_conflicts(&mut findings, runtime, &saved_results, Some(&network.name));
     containers::record_unsaved_as_not_examined(&mut findings, &saved_results, Some(&network.name));

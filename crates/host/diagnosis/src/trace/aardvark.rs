@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cni_protocol::Error;
 use engine_client::podman::internals::{AARDVARK_DOMAIN, DnsBridge, ROOTFUL_DIRECTORY};
+use model::Problem;
 use packet_trace::{Namespace, ask};
 use resolver_client::read_podman_directories;
 
@@ -14,7 +15,8 @@ use super::remedy::Correctable;
 const WAIT: Duration = Duration::from_secs(3);
 
 /// Says why the `container` with this `name` gets no response from aardvark-dns. `None` if it does, or needs none.
-pub(crate) fn explain_silence(host: &Namespace, container: &Namespace, name: &str) -> Result<Option<Error>, Error> {
+/// A firewall gives only a warning, because a VPN client may block DNS on purpose.
+pub(crate) fn explain_silence(host: &Namespace, container: &Namespace, name: &str) -> Result<Option<Problem>, Error> {
     let mut bridges = Vec::new();
     for directory in read_podman_directories(ROOTFUL_DIRECTORY)? {
         bridges.extend(DnsBridge::read_all(&directory)?);
@@ -38,9 +40,9 @@ pub(crate) fn explain_silence(host: &Namespace, container: &Namespace, name: &st
 
     let subject = format!("podman's DNS server {gateway} (aardvark-dns) of the network {}", bridge.name);
     Ok(Some(if ask(host, gateway, &query, WAIT).is_final() {
-        Error::config(format!("{subject} answers the host, but not the container"))
-            .with_details(format!("let the host's firewall accept port 53 from {subnet} to {gateway}"))
+        let advice = format!("let the firewall of the host or the container accept port 53 from {subnet} to {gateway}");
+        Problem::warning(format!("{subject} answers the host, but not {name}"), advice)
     } else {
-        Error::config(format!("{subject} does not respond")).with_details(Correctable::LostByNetavark(name))
+        Problem::error(format!("{subject} does not respond to {name}"), Correctable::LostByNetavark(name))
     }))
 }

@@ -88,16 +88,23 @@ pub(super) fn explain_wrong_turn(path: &[Hop<'_>], namespaces: &[&Namespace]) ->
         return Ok(None);
     };
     // Without an address on the container's link, the host may reach the container through a router.
-    let is_on_segment = |index| host.links.get(index).is_some_and(|link| host.is_on_same_segment(link, veth));
-    let own = host.addresses.iter().find(|(index, own)| own.contains(&address) && is_on_segment(index));
-    let Some((_, own)) = own else { return Ok(None) };
+    let subnet = container.addresses.iter().find(|(_, own)| own.addr() == address).map(|(_, own)| own.trunc());
+    let gateways = host.addresses.iter().filter(|(_, own)| subnet.is_some_and(|subnet| subnet.contains(&own.addr())));
+    let link = gateways.filter_map(|(index, _)| host.links.get(index)).find(|link| host.is_on_same_segment(link, veth));
+    let (Some(subnet), Some(link), Some(route)) = (subnet, link, host.routing_table()?.route(packet_at(hop))?) else {
+        return Ok(None);
+    };
+    if !route.is_by_rule() && route.dst.prefix_len() < subnet.prefix_len() {
+        let missing =
+            Cause::new(CauseKind::Routing, format!("the host has lost its route to {subnet} on {}", link.name));
+        return Ok(Some(find_link_down(host, link).unwrap_or(missing.with_fault(Fault::MissingRoute))));
+    }
 
     let cause = explain_diversion(&describe(hop)?, container);
-    let is_by_rule = host.routing_table()?.route(packet_at(hop))?.is_some_and(|route| route.is_by_rule());
-    Ok(Some(match pod_routes::accepted_subnet(own.trunc()) {
-        _ if !is_by_rule => cause,
+    Ok(Some(match pod_routes::accepted_subnet(subnet) {
+        _ if !route.is_by_rule() => cause,
         Ok(Some(_)) => cause.with_advice(POD_DIVERSION_ADVICE),
-        _ => cause.with_advice(WrongSetting::DivertedSubnet(own.trunc()).remedy(host)),
+        _ => cause.with_advice(WrongSetting::DivertedSubnet(subnet).remedy(host)),
     }))
 }
 

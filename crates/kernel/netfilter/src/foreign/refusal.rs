@@ -90,12 +90,18 @@ impl Refusal {
             return None;
         }
         // A name like `FORWARD` does not show who has set the chain's policy, but an active ufw sets it.
-        if matches!(self.rules[..], [(_, None)]) && self.has_passed_ufw_user_rules() {
+        if self.is_policy() && self.has_passed_ufw_user_rules() {
             return Some("ufw");
         }
         let names = [self.table.name, self.chain()].map(str::to_ascii_lowercase);
         let is_in_names = |prefix| names.iter().any(|name| name.starts_with(prefix));
         PROGRAM_PREFIXES.into_iter().find(|(prefix, _)| is_in_names(*prefix)).map(|(_, program)| program)
+    }
+
+    /// Whether the packet has passed all rules of the base chain, and met its policy.
+    #[must_use]
+    pub fn is_policy(&self) -> bool {
+        matches!(self.rules[..], [(_, None)])
     }
 
     /// Whether the packet has passed one of Docker's chains.

@@ -225,7 +225,7 @@ fn trace_and_status_name_podmans_server_if_it_is_silent() {
     let assert_trace_says = |expected: &str| {
         let trace = site.podman.try_cnm(&[], "trace app edge:80").text();
         let status = site.podman.try_cnm(&[], "status");
-        assert!(!status.status.success(), "{}", status.text());
+        assert_eq!(status.status.success(), !expected.contains("reload"), "{}", status.text());
         for text in [trace, status.text()] {
             assert!(text.contains("(aardvark-dns) of the network shared") && text.contains(expected), "{text}");
         }

@@ -101,8 +101,18 @@ rows! { RefusalKind:
 #[test]
 fn no_rule_is_advised_for_an_address_that_a_restart_changes() {
     let overlay = "-d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16";
-    for (engine, options) in [(Engine::Docker, overlay), (Engine::Docker, ""), (Engine::Podman, "--disable-dns")] {
-        let mistake = beside_bystander("198.51.100.1:5000", options).host_server("0.0.0.0:5000");
+    let dual_stack = "--ipv6 --subnet 10.70.0.0/24 --subnet fd70::/64";
+    for (engine, options, to) in [
+        (Engine::Docker, overlay, "198.51.100.1:5000"),
+        (Engine::Docker, overlay, "10.94.1.1:5000"),
+        (Engine::Docker, "", "198.51.100.1:5000"),
+        (Engine::Podman, "--disable-dns", "198.51.100.1:5000"),
+        (Engine::Podman, dual_stack, "[fd70::1]:5000"),
+    ] {
+        let mut mistake = beside_bystander(to, options).host_server("5000");
+        if options == dual_stack {
+            mistake.containers[0].options += " --ip 10.70.0.9";
+        }
         let outcome =
             Lab::start(engine, HostKind::Plain).with_mistake(&mistake.after("ufw --force enable"), |attempt| {
                 let advice = attempt.trace()?["cause"]["advice"].to_string();

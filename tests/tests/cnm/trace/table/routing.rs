@@ -46,6 +46,10 @@ rows! {
     the_reply_takes_the_second_uplink: INBOUND, prepare = SECOND_UPLINK =>
         Outage::after("ip rule add from 10.80.0.3 to 198.51.100.2 table 100")
         .reply_cause("unknown", &["arrived at eth0", "uplink2"]);
+    a_vpn_diverts_replies_to_ptp_into_a_firewall: OUTBOUND, network = super::PTP, prepare = SECOND_UPLINK =>
+        Outage::after(format!("ip rule add to 10.80.0.0/24 table 100; {}", nft("ip", "forward", "oifname uplink2 drop")))
+        .reply_cause("routing", &["uplink2", "away from client", "ip rule add to 10.80.0.0/24"])
+        .closes(&[Out4, Tcp4, Udp4]);
     a_vpn_takes_the_containers_subnet: FROM_HOST, prepare = SECOND_UPLINK =>
         Outage::after("ip rule add to 10.80.0.0/24 table 100")
         .cause("routing", &["uplink2", "away from server"]).closes(&[Out4, Tcp4, Udp4]);

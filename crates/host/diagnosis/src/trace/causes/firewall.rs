@@ -33,9 +33,10 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
         return Some(cause.clone().with_advice(remedy));
     }
     let name = container.owner_name();
+    let option = if subnet.addr().is_ipv6() { "--ip6" } else { "--ip" };
     Some(cause.clone().with_advice(format!(
         "the address of {name} can change at a restart, and a rule for it would then apply to another container; start \
-         {name} with `--ip` in a bridge network of its own, and trace again; or, for all containers in {subnet}, run: \
+         {name} with `{option}` in a bridge network of its own, and trace again; or, for all containers in {subnet}, run: \
          {remedy}"
     )))
 }
@@ -46,7 +47,7 @@ fn find_changing_address(inventory: &Inventory, address: Option<IpNet>) -> Optio
     let address = address?.addr();
     let container = inventory.with_address(address).filter(|container| container.engine != Engine::Kubernetes)?;
     let subnet = match container.attachment_with(address) {
-        Some(attachment) if attachment.keeps_addresses => return None,
+        Some(attachment) if attachment.lasting_addresses.contains(&address) => return None,
         Some(attachment) => attachment.network.subnet_with(address),
         // Docker does not list a container's address in `docker_gwbridge`.
         None => inventory.host.addresses.iter().map(|(_, own)| own.trunc()).find(|subnet| subnet.contains(&address)),

@@ -75,7 +75,8 @@ fn explain_flushed_docker(failure: &Failure<'_>) -> Option<Cause> {
     let rule = failure.cause.default_rule().filter(|rule| rule.table == "ip filter" && rule.chain == "FORWARD")?;
     let mut containers = [failure.connection.isolated_client(), failure.server()].into_iter().flatten();
     let container = containers.find(|container| container.engine == Engine::Docker)?;
-    if rule.refusal.has_passed_docker() || rule.refusal.program().is_some() {
+    // A catch-all rule may only precede Docker's rules.
+    if !rule.refusal.is_policy() || rule.refusal.has_passed_docker() || rule.refusal.program().is_some() {
         return None;
     }
     let text = "iptables drops forwarded packets by default, and has none of Docker's rules".to_owned();

@@ -103,9 +103,9 @@ pub(super) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
     if is_embedded
         && !answer.is_final()
         && !client.saved_results.is_empty()
-        && let Some(error) = aardvark::explain_silence(lookup.prober.host, lookup.namespace, &client.name)?
+        && let Some(problem) = aardvark::explain_silence(lookup.prober.host, lookup.namespace, &client.name)?
     {
-        return Ok(lookup.failure(error.msg).with_advice(error.details));
+        return Ok(lookup.failure(problem.msg).with_advice(problem.details));
     }
     // An internal network can have a DNS server among its own containers.
     let mut servers = client.dns_servers.iter().chain(client.networks().flat_map(|network| &network.dns_servers));

@@ -130,7 +130,7 @@ pub(super) fn describe_container(
             network: Rc::clone(networks.iter().find(|network| network.name == *name)?),
             addresses: endpoint.addresses().collect(),
             aliases: endpoint.names().cloned().collect(),
-            keeps_addresses: container.has_static_address(endpoint),
+            lasting_addresses: container.static_addresses(endpoint),
         })
     });
     // The engine lists the ports that it has published, with the numbers that it has chosen. If there are none, the

@@ -107,8 +107,8 @@ pub(crate) struct Attachment {
     pub(crate) addresses: Vec<IpAddr>,
     /// The container's further DNS names in the network.
     pub(crate) aliases: Vec<String>,
-    /// Whether the container gets the same addresses after a restart.
-    pub(crate) keeps_addresses: bool,
+    /// The addresses that the container gets again after a restart.
+    pub(crate) lasting_addresses: Vec<IpAddr>,
 }
 
 /// A port that a container publishes, or was asked to publish.

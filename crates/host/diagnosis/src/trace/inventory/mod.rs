@@ -304,9 +304,10 @@ fn merge_saved(container: &mut KnownContainer, saved: KnownContainer) {
     }
     for mut attachment in saved.attachments {
         if let Some(index) = container.attachments.iter().position(|own| own.network.name == attachment.network.name) {
+            let of_engine = container.attachments.remove(index);
             // The CNI configuration of podman 4 has no key for `--internal`.
-            Rc::make_mut(&mut attachment.network).is_internal |=
-                container.attachments.remove(index).network.is_internal;
+            Rc::make_mut(&mut attachment.network).is_internal |= of_engine.network.is_internal;
+            attachment.lasting_addresses.extend(of_engine.lasting_addresses);
         }
         container.attachments.push(attachment);
     }

@@ -12,7 +12,7 @@ use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use engine_client::owner::Engine;
-use networks::properties::{driver, keeps_addresses, masquerades_ipv4};
+use networks::properties::{driver, lasting_addresses, masquerades_ipv4};
 use resolver_client::Directory;
 
 use super::inode;
@@ -106,8 +106,8 @@ fn add_attachment(container: &mut KnownContainer, saved: &SavedResult, network: 
             known_network.options.extend(list.map(|list| (key.to_owned(), list.to_strings().join(","))));
         }
     }
-    let keeps_addresses = keeps_addresses(network, saved);
-    container.attachments.push(Attachment { network: Rc::new(known_network), addresses, aliases, keeps_addresses });
+    let lasting_addresses = lasting_addresses(network, saved);
+    container.attachments.push(Attachment { network: Rc::new(known_network), addresses, aliases, lasting_addresses });
 
     let default_address = network.portmaps().next().and_then(|portmap| portmap.default_host_ip());
     for mapping in saved.port_mappings() {

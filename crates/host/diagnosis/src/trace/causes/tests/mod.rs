@@ -94,7 +94,7 @@ impl Host {
                 network: network.clone(),
                 addresses: vec![address],
                 aliases: Vec::new(),
-                keeps_addresses: false,
+                lasting_addresses: Vec::new(),
             });
             self.inventory.host.routes.insert(address, route(&format!("10.{index}.0.1/24"), index));
         }

@@ -59,7 +59,7 @@ fn a_subnet_that_hides_a_route_is_replaced_by_a_free_one() {
 #[test]
 fn only_a_default_drop_gets_an_accept_rule() {
     let mut host = Host::with_app();
-    host.inventory.containers[0].attachments[0].keeps_addresses = true;
+    host.inventory.containers[0].attachments[0].lasting_addresses.push(ip("10.1.0.2"));
     let report = Report::without_probe(dropped("INPUT", None, Some("10.1.0.1:5000")));
     host.inventory.host.sockets.0.insert(Protocol::Tcp, vec![Listener::at("0.0.0.0:5000".parse().unwrap())]);
     let mut explicit = report.clone();
