@@ -134,7 +134,7 @@ fn a_path_whose_mtu_is_too_small_is_reported() {
     let set_mtu = |mtu: u32| fabric.cluster.router().run(&format!("ip link set {} mtu {mtu}", second.port(0)));
     set_mtu(1400);
     fabric.plane.restart(first);
-    fabric.plane.wait_for_problem(first, &["h2", "1400 bytes", "up to 1500", "`mtu` to 1350"]);
+    fabric.plane.wait_for_problem(first, &["h2", "1400 bytes", "up to 1500", "-o mtu=1350", "`mtu` to 1350"]);
     let problems = fabric.plane.status(first)["problems"].to_string();
     assert!(!problems.contains("h3"), "{problems}");
 

@@ -59,11 +59,11 @@ impl Fault {
             Self::Mtu(mtu) => {
                 let size = needed_path_mtu(network, vtep);
                 let what = format!("packets to {host} are limited to {mtu} bytes, but the network sends up to {size}");
+                let fitting = mtu.saturating_sub(Vxlan::overhead(vtep) as usize);
                 let advice = format!(
                     "increase the MTU of the interfaces and routers between the hosts to {size}, or create the network \
-                     again with `-o mtu={}` on all hosts; in a file that you have written, set `mtu`, and restart the \
-                     containers",
-                    mtu.saturating_sub(Vxlan::overhead(vtep) as usize)
+                     again with `-o mtu={fitting}` on all hosts; in a file that you have written, set `mtu` to \
+                     {fitting}, and restart the containers"
                 );
                 (what, advice)
             }
