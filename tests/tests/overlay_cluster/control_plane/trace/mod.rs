@@ -146,8 +146,8 @@ fn a_host_behind_nat_is_not_told_to_open_a_port() {
     let cluster = Cluster::build(Plan::hosts(2));
     let private = cluster.host(2).vtep(Family::V4);
     cluster.router().run(&format!(
-        "nft 'table ip home {{ chain nat {{ type nat hook postrouting priority 100; ip saddr {private} masquerade; }}
-            chain gate {{ type filter hook prerouting priority -300; ip daddr {private} drop; }}; }}'"
+        "nft table ip home {{ chain nat {{ type nat hook postrouting priority 100; ip saddr {private} masquerade; }};
+            chain gate {{ type filter hook prerouting priority raw; ip daddr {private} drop; }}; }}"
     ));
     let _agents = Agents::start(&cluster);
     let shell = Shell::new(cluster.host(2));

@@ -82,7 +82,12 @@ impl Host {
 fn a_healthy_cluster_is_not_blamed() {
     let host = cluster().into_host();
     assert!(host.explain_silence_of_web().is_none());
-    assert_says(host.explain_missing_neighbour(), "no container has that address", "use the container's name");
+    assert_says(
+        host.explain_missing_neighbour(),
+        "no container has that address",
+        "use the container's name; for another machine, the subnets overlap, so create the network shop again with \
+         another subnet, on all hosts, and keep all its other settings",
+    );
     assert_says(host.explain_name("wbe"), "no container", "if you mean web, use that name");
     assert_says(host.explain_name("postgres"), "in another network, such as inner", "");
 }
