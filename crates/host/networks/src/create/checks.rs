@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::cluster::definitions;
 use crate::cni_status::{check_plugins, is_invalid_configuration, safety_keys};
-use crate::create::pool::{derived_overlay_subnet, derived_ula};
+use crate::create::pool::{Pools, derived_overlay_subnet, derived_ula};
 use crate::create::settings::CreateSettings;
 use crate::new_network::error::{Cause, NetworkError};
 use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, replace_key_with_option};
@@ -178,10 +178,6 @@ pub fn complete_subnets(
         check_free(subnet, &used)?;
         used.push(UsedSubnet { subnet: *subnet, user: format!("subnet {subnet} of this command") });
     }
-    // An overlay's subnet must be the same on all hosts, so it cannot avoid one host's servers.
-    if driver != Driver::Overlay {
-        used.extend(subnets::of_host_dns_servers());
-    }
 
     let has_v4_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv4());
     let has_v6_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv6());
@@ -198,7 +194,8 @@ pub fn complete_subnets(
         subnets.insert(0, subnet.into());
     }
     if wants_v6 && !has_v6_subnet {
-        let subnet = CreateSettings::read()?.pools().next_free(Family::V6, &used).unwrap_or_else(|| derived_ula(name));
+        let subnet =
+            take_from(&CreateSettings::read()?.pools(), Family::V6, &used).unwrap_or_else(|| derived_ula(name));
         check_free(&subnet, &used)?;
         subnets.push(subnet.into());
     }
@@ -208,6 +205,11 @@ pub fn complete_subnets(
         }
     }
     Ok(subnets)
+}
+
+/// Returns a free subnet of the `pools` that hides no DNS server of the host. A derived subnet cannot avoid one.
+fn take_from(pools: &Pools, family: Family, used: &[UsedSubnet]) -> Option<IpNet> {
+    pools.next_free(family, &[used, &subnets::of_host_dns_servers()].concat())
 }
 
 /// Chooses an unused IPv4 subnet. An overlay's subnet is derived from its name; other drivers use the address pools.
@@ -220,7 +222,7 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
         return Ok(subnet);
     }
     let pools = CreateSettings::read()?.pools();
-    let subnet = pools.next_free(Family::V4, used);
+    let subnet = take_from(&pools, Family::V4, used);
     // A driver like macvlan connects the containers directly to the host's LAN. The user probably wants the LAN's
     // subnet rather than one from the pools, so point to `--subnet`.
     if let Some(subnet) = subnet
