@@ -8,7 +8,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::name_or_sandbox;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::metadata::Origin;
-use model::is_shared_group;
+use model::{Problem, is_shared_group};
 use networks::store::subnets::{describe_hidden_dns_server, host_dns_servers};
 use packet_trace::{Answer, Container, Namespace, ask};
 
@@ -41,7 +41,7 @@ fn examine_host_servers(findings: &mut Findings, host: &Namespace, networks: &[N
     }
 }
 
-/// Stops at the first container that gets no response, because each such query takes seconds.
+/// A query without a response takes seconds. So a problem ends the search, and a warning ends it for its network.
 fn examine_aardvark(
     findings: &mut Findings,
     host: &Namespace,
@@ -51,12 +51,17 @@ fn examine_aardvark(
     // After another problem, cnm's own resolver may be the silent one.
     let is_examined =
         |network: &&NetworkConfig| network.metadata.origin == Origin::Podman && !findings.has_problem_in(&network.name);
-    for saved in Vec::from_iter(networks.iter().filter(is_examined).flat_map(|one| attached_to(all, &one.name))) {
-        // The container may have ended.
-        let netns = Locator::default().path(saved);
-        let Ok(container) = Namespace::of(&Container { netns, ..Container::default() }) else { continue };
-        if let Some(problem) = aardvark::explain_silence(host, &container, &name_or_sandbox(saved))? {
-            findings.add(problem);
+    for network in Vec::from_iter(networks.iter().filter(is_examined)) {
+        for saved in attached_to(all, &network.name) {
+            // The container may have ended.
+            let netns = Locator::default().path(saved);
+            let Ok(container) = Namespace::of(&Container { netns, ..Container::default() }) else { continue };
+            if let Some(problem) = aardvark::explain_silence(host, &container, &name_or_sandbox(saved))? {
+                findings.add(Problem { network: Some(network.name.clone()), ..problem });
+                break;
+            }
+        }
+        if findings.has_problem_in(&network.name) {
             break;
         }
     }

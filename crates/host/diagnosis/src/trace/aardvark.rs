@@ -6,7 +6,7 @@ use std::time::Duration;
 use cni_protocol::Error;
 use engine_client::podman::internals::{AARDVARK_DOMAIN, DnsBridge, ROOTFUL_DIRECTORY};
 use model::Problem;
-use packet_trace::{Namespace, ask};
+use packet_trace::{Answer, Namespace, ask};
 use resolver_client::read_podman_directories;
 
 use super::remedy::Correctable;
@@ -21,15 +21,11 @@ pub(crate) fn explain_silence(host: &Namespace, container: &Namespace, name: &st
     for directory in read_podman_directories(ROOTFUL_DIRECTORY)? {
         bridges.extend(DnsBridge::read_all(&directory)?);
     }
-    let server = host.addresses.iter().find_map(|(index, gateway)| {
+    let server = host.addresses.iter().find_map(|(index, own)| {
         let link = host.links.get(index)?;
         let bridge = bridges.iter().find(|bridge| bridge.network_interface == link.name)?;
-        let veth = host.peer_of(container.link_to_neighbour(gateway.addr())?)?;
-        (veth.master == *index && bridge.has_server_at(gateway.addr())).then_some((
-            bridge,
-            gateway.trunc(),
-            gateway.addr(),
-        ))
+        let veth = host.peer_of(container.link_to_neighbour(own.addr())?)?;
+        (veth.master == *index && bridge.has_server_at(own.addr())).then_some((bridge, own.trunc(), own.addr()))
     });
     // No container has this name, and aardvark-dns never forwards it.
     let query = format!("cnm-trace.invalid.{AARDVARK_DOMAIN}");
@@ -39,10 +35,14 @@ pub(crate) fn explain_silence(host: &Namespace, container: &Namespace, name: &st
     }
 
     let subject = format!("podman's DNS server {gateway} (aardvark-dns) of the network {}", bridge.name);
-    Ok(Some(if ask(host, gateway, &query, WAIT).is_final() {
-        let advice = format!("let the firewall of the host or the container accept port 53 from {subnet} to {gateway}");
-        Problem::warning(format!("{subject} answers the host, but not {name}"), advice)
-    } else {
-        Problem::error(format!("{subject} does not respond to {name}"), Correctable::LostByNetavark(name))
+    let accept = format!("let the firewall of the host or the container accept port 53 from {subnet} to {gateway}");
+    let (text, reload) = (format!("{subject} does not respond to {name}"), Correctable::LostByNetavark(name));
+    Ok(Some(match ask(host, gateway, &query, WAIT) {
+        answer if answer.is_final() => Problem::warning(format!("{subject} answers the host, but not {name}"), accept),
+        // After the server has ended, the host would refuse the query.
+        answer if answer == Answer::timeout() => {
+            Problem::error(text, format!("{accept}; if it does, kill aardvark-dns, and run `{}`", String::from(reload)))
+        }
+        _ => Problem::error(text, reload),
     }))
 }
