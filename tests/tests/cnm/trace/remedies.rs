@@ -25,7 +25,7 @@ fn a_repair_is_advised_for_what_it_restores() {
         (OUTBOUND, "nft flush ruleset", "firewall", "should masquerade"),
         (OUTBOUND, "ip -n client route delete default", "routing", "a missing route"),
         (PEER, "ip link set web0 down; ip link delete web0", "link", "no bridge"),
-        (FROM_HOST, "ip route delete 10.80.0.0/24", "routing", "has lost its route to 10.80.0.0/24"),
+        (FROM_HOST, "ip route delete 10.80.0.0/24", "routing", "has lost its route to 10.80.0.3"),
         (INBOUND, "iptables -P FORWARD DROP; cnm repair; ip link set web0 down", "link", "web0 on the host is down"),
     ] {
         site.assert_works(arguments);
@@ -34,6 +34,21 @@ fn a_repair_is_advised_for_what_it_restores() {
         apply(&site, &outage.assert_traced(&site.shell, &site.connection(arguments)));
         site.assert_works(arguments);
     }
+}
+
+#[test]
+fn a_vpn_is_not_blamed_for_a_lost_route() {
+    let host = Host::new();
+    let site = bridge_site(&host);
+    site.shell.run(&format!("ip route add default via {} table 52; ip rule add lookup 52 priority 2", OUTSIDE[0]));
+    site.shell.run("ip rule add lookup main suppress_prefixlength 0 priority 1");
+    for (damage, kind) in [("ip route delete 10.80.0.0/24", "routing"), ("ip link set web0 down", "link")] {
+        site.assert_works(FROM_HOST);
+        site.shell.run(damage);
+        let outage = Outage::default().cause(kind, &["cnm repair web"]);
+        apply(&site, &outage.assert_traced(&site.shell, &site.connection(FROM_HOST)));
+    }
+    site.assert_works(FROM_HOST);
 }
 
 #[test]
@@ -310,6 +325,17 @@ fn an_automatic_subnet_avoids_the_hosts_dns_server_and_a_chosen_one_is_reported(
     shell.run("cnm connect shop dns --ip 10.80.0.53");
     let _server = container.start_dns_server_with(|_, _| DnsReply::NoName);
     assert!(!is_reported());
+}
+
+#[test]
+fn a_derived_subnet_may_contain_the_hosts_dns_server() {
+    let host = Host::new();
+    let shell = Shell::new(&host);
+    let network = shell.run("cnm network create --ipv6 dns; cnm network inspect dns; cnm network rm dns");
+    let prefix = network.split('"').find_map(|text| text.strip_suffix("::/64")).expect("an IPv6 subnet");
+    host.write_file("/etc/resolv.conf", format!("nameserver {prefix}::2\n"));
+    let warning = shell.run("cnm network create --ipv6 dns 2>&1");
+    assert!(warning.contains(&format!("contains the host's DNS server {prefix}::2")), "{warning}");
 }
 
 #[test]

@@ -91,12 +91,12 @@ pub(super) fn explain_wrong_turn(path: &[Hop<'_>], namespaces: &[&Namespace]) ->
     let subnet = container.addresses.iter().find(|(_, own)| own.addr() == address).map(|(_, own)| own.trunc());
     let gateways = host.addresses.iter().filter(|(_, own)| subnet.is_some_and(|subnet| subnet.contains(&own.addr())));
     let link = gateways.filter_map(|(index, _)| host.links.get(index)).find(|link| host.is_on_same_segment(link, veth));
-    let (Some(subnet), Some(link), Some(route)) = (subnet, link, host.routing_table()?.route(packet_at(hop))?) else {
-        return Ok(None);
-    };
-    if !route.is_by_rule() && route.dst.prefix_len() < subnet.prefix_len() {
+    let mut table = host.routing_table()?;
+    let (Some(subnet), Some(link), Some(route)) = (subnet, link, table.route(packet_at(hop))?) else { return Ok(None) };
+    let has_own_route = table.main_routes()?.iter().any(|own| own.link == link.index && own.dst.contains(&address));
+    if !has_own_route && (route.is_by_rule() || route.dst.prefix_len() < subnet.prefix_len()) {
         let missing =
-            Cause::new(CauseKind::Routing, format!("the host has lost its route to {subnet} on {}", link.name));
+            Cause::new(CauseKind::Routing, format!("the host has lost its route to {address} on {}", link.name));
         return Ok(Some(find_link_down(host, link).unwrap_or(missing.with_fault(Fault::MissingRoute))));
     }
 
