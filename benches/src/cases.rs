@@ -21,7 +21,7 @@ pub const CONCURRENCY: usize = 16;
 /// A case ends after this time, but not before [`MIN_ROUNDS`] rounds.
 const MAX_DURATION: Duration = Duration::from_secs(5);
 const MIN_ROUNDS: usize = 3;
-/// The pause before each operation on a host in use. After a link is deleted, a kernel thread scans the conntrack
+/// The pause before each operation on a busy host. After a link is deleted, a kernel thread scans the conntrack
 /// table, and that scan must not slow down the next operation.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -134,7 +134,7 @@ pub fn all(endpoints: usize) -> Vec<Case> {
     };
     let in_use = |chain: Chain, protocol: &'static str| {
         let network = Network { chain, protocol, ..plain };
-        Case { network, present: 30, load: Load::InUse, ..case(&format!("in use: {}", network.name()), 5, 15) }
+        Case { network, present: 30, load: Load::InUse, ..case(&format!("busy host: {}", network.name()), 5, 15) }
     };
     let verbs = vec![Verb::Version, Verb::Status, Verb::Add, Verb::Check, Verb::Del];
     vec![

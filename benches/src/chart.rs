@@ -13,9 +13,9 @@ const GROUPS: [(&str, &[(&str, &str)]); 2] = [
     (
         "busy host",
         &[
-            ("in use: bridge", "bridge"),
-            ("in use: podman's chain", "bridge with a TCP port"),
-            ("in use: podman's chain, UDP", "bridge with a UDP port"),
+            ("busy host: bridge", "bridge"),
+            ("busy host: podman's chain", "bridge with a TCP port"),
+            ("busy host: podman's chain, UDP", "bridge with a UDP port"),
         ],
     ),
 ];
