@@ -36,13 +36,13 @@ pub(crate) fn explain_silence(host: &Namespace, container: &Namespace, name: &st
 
     let subject = format!("podman's DNS server {gateway} (aardvark-dns) of the network {}", bridge.name);
     let accept = format!("let the firewall of the host or the container accept port 53 from {subnet} to {gateway}");
-    let (text, reload) = (format!("{subject} does not respond to {name}"), Correctable::LostByNetavark(name));
-    Ok(Some(match ask(host, gateway, &query, WAIT) {
-        answer if answer.is_final() => Problem::warning(format!("{subject} answers the host, but not {name}"), accept),
-        // After the server has ended, the host would refuse the query.
-        answer if answer == Answer::timeout() => {
-            Problem::error(text, format!("{accept}; if it does, kill aardvark-dns, and run `{}`", String::from(reload)))
-        }
-        _ => Problem::error(text, reload),
-    }))
+    let answer = ask(host, gateway, &query, WAIT);
+    if answer.is_final() {
+        return Ok(Some(Problem::warning(format!("{subject} answers the host, but not {name}"), accept)));
+    }
+    let reload = String::from(Correctable::LostByNetavark(name));
+    // If the server had ended, the host would have refused the query.
+    let advice =
+        if answer == Answer::timeout() { format!("{accept}; or kill aardvark-dns, and run {reload}") } else { reload };
+    Ok(Some(Problem::error(format!("{subject} does not respond to {name}"), advice)))
 }

@@ -234,7 +234,7 @@ fn trace_and_status_name_podmans_server_if_it_is_silent() {
     site.podman.run("iptables -I INPUT -i podman+ -p udp --dport 53 -j DROP");
     assert_trace_says("accept port 53 from 10.8.0.0/24 to 10.8.0.1");
     site.podman.run("iptables -R INPUT 1 -s 10.8.0.0/24 -p udp --dport 53 -j DROP");
-    assert_trace_says("to 10.8.0.1; if it does, kill aardvark-dns, and run `podman network reload app`");
+    assert_trace_says("to 10.8.0.1; or kill aardvark-dns, and run podman network reload app");
     site.podman.run("iptables -D INPUT 1");
 
     site.podman.kill_processes("aardvark-dns");
