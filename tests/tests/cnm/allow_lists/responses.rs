@@ -248,6 +248,17 @@ fn check_finds_damaged_routes_and_a_repair_restores_them() {
 }
 
 #[test]
+fn the_routes_of_two_networks_pass_the_check_of_each_network() {
+    let site = Site::new();
+    let _app = connect_app(&site, (MACVLAN, true), |line| _ = site.cnm(line));
+    site.cnm("connect box app -p 8081:81/udp");
+    for network in ["neighbour", "other", "box"] {
+        site.cnm(&format!("check {network} app"));
+    }
+    site.cnm("status");
+}
+
+#[test]
 fn a_container_with_a_user_namespace_gets_what_its_kernel_allows() {
     let site = Site::new();
     let container = site.start("unshare", &["--user", "--map-root-user", "--net", "sleep", "600"]);

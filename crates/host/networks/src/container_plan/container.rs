@@ -357,6 +357,8 @@ impl<'a> Container<'a> {
             let gateway_mac = response_routes::find_gateway_mac(&mut self.kernel, self.endpoints[index].1, family)?;
             addresses.extend(self.to_routed_address(index, family, gateway_mac));
         }
+        // The rules in the container follow this order, but the order of the attachments depends on the caller.
+        addresses.sort_by_key(|address| address.link);
         Ok(addresses)
     }
 
