@@ -51,7 +51,8 @@ mod real_programs {
 
         // A daemon that is killed has not logged why.
         second.machine().write_file("/run/systemd/system/cnm-repair.service.d/once.conf", "[Service]\nRestart=no\n");
-        second.run("systemctl daemon-reload; systemctl kill --signal KILL cnm-repair");
+        second.run("systemctl daemon-reload");
+        second.run("systemctl kill --signal KILL cnm-repair");
         eventually("cnm status names the signal", || match second.try_run("cnm status").text() {
             text if text.contains("cnm-repair.service has failed: it was killed by signal 9") => Ok(()),
             text => Err(text),
