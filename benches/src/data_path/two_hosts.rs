@@ -27,6 +27,13 @@ const SERVER: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 94, 2, 2), 80);
 /// A connection that takes this long has lost a packet: TCP and ARP retransmit after a second.
 const STALL: Duration = Duration::from_millis(900);
 
+/// Whether each pod has a host port. The measured connections never use it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HostPort {
+    None,
+    Published,
+}
+
 /// Two hosts with `overlay-agent`, and a container on each.
 struct Overlay {
     hosts: [Host; 2],
@@ -42,7 +49,7 @@ struct Overlay {
 /// If a set-up fails.
 pub fn run(paths: &Paths) -> Result<String> {
     let Paths { ours, reference, .. } = paths;
-    let (overlay, flannel) = (Overlay::start(ours, 1)?, wire_like_flannel(reference)?);
+    let (overlay, flannel) = (Overlay::start(ours, 1)?, wire_like_flannel(reference, HostPort::Published)?);
     let crowded = Overlay::start(ours, MANY_OVERLAYS)?;
 
     let mut table = heading(CASE);
@@ -60,11 +67,8 @@ pub fn run(paths: &Paths) -> Result<String> {
     }
     drop(crowded);
 
-    let (tunnel, direct) = (route_pods(ours, Mode::Vxlan)?, route_pods(ours, Mode::Direct)?);
-    let kindnet = wire_like_kindnet(reference)?;
-    let rates = traffic::measure(vec![path(&tunnel)?, path(&flannel)?, path(&direct)?, path(&kindnet)?])?;
-    table += &row("routed pods with VXLAN, against flannel's VXLAN", rates[0], rates[1]);
-    table += &row("routed pods with direct routes, against kindnet", rates[2], rates[3]);
+    table += &compare_pods(paths, HostPort::None)?;
+    table += &compare_pods(paths, HostPort::Published)?;
 
     let stalls = overlay.count_stalls()?;
     writeln!(table, "  first connections, right after `cnm connect`, that stall: {stalls} of {NEW_CONTAINERS}")?;
@@ -74,6 +78,23 @@ pub fn run(paths: &Paths) -> Result<String> {
         overlay.first_connect.as_millis()
     )?;
     Ok(table)
+}
+
+/// Returns the rows that compare the routed pod network with flannel and kindnet.
+fn compare_pods(paths: &Paths, port: HostPort) -> Result<String> {
+    let tunnel = route_pods(&paths.ours, Mode::Vxlan, port)?;
+    let flannel = wire_like_flannel(&paths.reference, port)?;
+    let direct = route_pods(&paths.ours, Mode::Direct, port)?;
+    let kindnet = wire_like_kindnet(&paths.reference, port)?;
+    let rates = traffic::measure(vec![path(&tunnel)?, path(&flannel)?, path(&direct)?, path(&kindnet)?])?;
+
+    let pods = match port {
+        HostPort::None => "pods",
+        HostPort::Published => "pods with a host port",
+    };
+    let mut rows = row(&format!("{pods}, VXLAN, against flannel's VXLAN"), rates[0], rates[1]);
+    rows += &row(&format!("{pods}, direct routes, against kindnet"), rates[2], rates[3]);
+    Ok(rows)
 }
 
 fn connect_hosts(sandboxes: usize) -> Result<[Host; 2]> {
@@ -153,10 +174,10 @@ impl Drop for Overlay {
 
 /// Creates two hosts with the links, routes and rules that flannel creates: the reference plugins `bridge` and
 /// `portmap`, a VXLAN device with a route to the other host's subnet, masquerading, and two accept rules.
-fn wire_like_flannel(reference: &path::Path) -> Result<[Host; 2]> {
+fn wire_like_flannel(reference: &path::Path, port: HostPort) -> Result<[Host; 2]> {
     let hosts = connect_hosts(1)?;
     for (host, (own, other)) in hosts.iter().zip([(1, 2), (2, 1)]) {
-        attach(host, reference, own, json!({"type": "bridge", "isDefaultGateway": true, "mtu": 1450}))?;
+        attach(host, reference, own, port, json!({"type": "bridge", "isDefaultGateway": true, "mtu": 1450}))?;
 
         let (all, subnet) = ("10.94.0.0/16", format!("10.94.{own}.0/24"));
         let script = format!(
@@ -180,8 +201,8 @@ fn wire_like_flannel(reference: &path::Path) -> Result<[Host; 2]> {
     Ok(hosts)
 }
 
-/// Connects the first sandbox of host `number` with a plugin from the directory `plugins`, and publishes a port.
-fn attach(host: &Host, plugins: &path::Path, number: u8, mut conf: Value) -> Result<()> {
+/// Connects the first sandbox of host `number` with a plugin from the directory `plugins`.
+fn attach(host: &Host, plugins: &path::Path, number: u8, port: HostPort, mut conf: Value) -> Result<()> {
     let add = |mut conf: Value| {
         (conf["cniVersion"], conf["name"]) = ("1.0.0".into(), "net".into());
         let variables = "CNI_COMMAND=ADD CNI_CONTAINERID=c CNI_NETNS=/run/netns/sandbox0 CNI_IFNAME=eth0";
@@ -192,12 +213,15 @@ fn attach(host: &Host, plugins: &path::Path, number: u8, mut conf: Value) -> Res
     conf["ipam"] = json!({"type": "host-local", "subnet": format!("10.94.{number}.0/24"), "routes": routes});
     let result: Value = serde_json::from_str(&add(conf)?.output)?;
     ensure!(result["ips"][0]["address"] == format!("10.94.{number}.2/24"), "another address: {result}");
+    if port == HostPort::None {
+        return Ok(());
+    }
     let ports = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}]});
     add(json!({"type": "portmap", "runtimeConfig": ports, "prevResult": result})).map(drop)
 }
 
 /// Creates two nodes with cnm's routed pod network.
-fn route_pods(plugins: &path::Path, mode: Mode) -> Result<[Host; 2]> {
+fn route_pods(plugins: &path::Path, mode: Mode, port: HostPort) -> Result<[Host; 2]> {
     let (hosts, mut nodes) = (connect_hosts(1)?, Nodes::new());
     for number in [1, 2] {
         let (addresses, pod_cidrs) = (vec![[192, 0, 2, number].into()], vec![format!("10.94.{number}.0/24").parse()?]);
@@ -214,17 +238,17 @@ fn route_pods(plugins: &path::Path, mode: Mode) -> Result<[Host; 2]> {
         nodes.entry(number.to_string()).or_default().advertisement = advertisement;
     }
     for (host, number) in hosts.iter().zip(1..) {
-        attach(host, plugins, number, json!({"type": "ptp", "mtu": 1450}))?;
+        attach(host, plugins, number, port, json!({"type": "ptp", "mtu": 1450}))?;
     }
     Ok(hosts)
 }
 
 /// Creates two hosts with what kindnet creates: the reference plugins `ptp` and `portmap`, a direct route, and
 /// masquerading.
-fn wire_like_kindnet(reference: &path::Path) -> Result<[Host; 2]> {
+fn wire_like_kindnet(reference: &path::Path, port: HostPort) -> Result<[Host; 2]> {
     let hosts = connect_hosts(1)?;
     for (host, (own, other)) in hosts.iter().zip([(1, 2), (2, 1)]) {
-        attach(host, reference, own, json!({"type": "ptp", "mtu": 1500}))?;
+        attach(host, reference, own, port, json!({"type": "ptp", "mtu": 1500}))?;
         let script = format!(
             "ip route add 10.94.{other}.0/24 via 192.0.2.{other}
              iptables -t nat -N PODS; iptables -t nat -A POSTROUTING -m addrtype ! --dst-type LOCAL -j PODS
