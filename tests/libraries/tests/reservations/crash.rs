@@ -44,7 +44,8 @@ fn after_kills_at_random_moments_all_addresses_can_be_reserved() {
         .map(|number| addresses(&call(*OURS, "ADD", &format!("x{number}"), conf, "").expect("free")).remove(0))
         .collect();
     assert_eq!(given.len(), 125);
-    call(*OURS, "ADD", "surplus", conf, "").expect_err("full");
+    let message = call(*OURS, "ADD", "surplus", conf, "").expect_err("full");
+    assert!(message.contains("no IP addresses available"), "{message}");
 }
 
 /// The system calls at which the plugin is killed.

@@ -1,6 +1,7 @@
 use std::net::IpAddr;
 
 use cnm_tests::{Host, eventually};
+use nix::libc::ELOOP;
 use resolver_client::RemoteEntry;
 
 use super::*;
@@ -120,7 +121,7 @@ fn as_root_names_stay_while_a_file_or_directory_cannot_be_read() {
 fn as_root_a_network_whose_file_was_never_read_is_unknown_and_not_missing() {
     with_network(|directory, networks| {
         while_unreadable(&directory.networks().join("web"), || {
-            assert!(networks.get_all(&["web".to_owned()]).is_err());
+            assert_eq!(networks.get_all(&["web".to_owned()]).err().map(|error| error.errno), Some(ELOOP));
         });
         networks.expire();
         assert_eq!(networks.get_all(&["web".to_owned(), "deleted".to_owned()]).unwrap().len(), 1);

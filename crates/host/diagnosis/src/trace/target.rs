@@ -105,10 +105,19 @@ mod tests {
 
     #[test]
     fn mistakes_are_refused() {
-        for argument in
-            ["", ":80", "web:0", "web:http", "web:80/sctp", "web/udp", "web:1/icmp", "web:8080:80", "http://a"]
-        {
-            assert!(Target::parse(argument).is_err(), "{argument}");
+        for (argument, cause) in [
+            ("", "one name or address"),
+            (":80", "one name or address"),
+            ("web:8080:80", "at most one port"),
+            ("web:0", "is not a port"),
+            ("web:http", "is not a port"),
+            ("web:80/sctp", "is not a port"),
+            ("web/udp", "needs a port"),
+            ("web:1/icmp", "ICMP has no ports"),
+            ("http://a", "instead of a URL"),
+        ] {
+            let message = Target::parse(argument).unwrap_err();
+            assert!(message.contains(cause), "{argument}: {message}");
         }
     }
 }

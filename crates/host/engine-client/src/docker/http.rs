@@ -114,6 +114,6 @@ mod tests {
                 .as_bytes();
         assert_eq!(read_response(&mut connection).unwrap(), Some(serde_json::json!([1, 2])));
         assert_eq!(read_response(&mut connection).unwrap(), None);
-        assert!(read_response(&mut connection).is_err());
+        assert_eq!(read_response(&mut connection).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 }

@@ -197,7 +197,7 @@ mod tests {
         let text = "[storage\r\n# graphroot = \"/a\"\r\ngraphroot_x = \"/b\"\r\n  graphroot='/srv/c' # moved\r\n";
         let settings = parse(&[text]);
         assert_eq!(settings.string("storage", "graphroot").as_deref(), Some("/srv/c"));
-        assert!(settings.check_syntax().is_err());
+        assert!(settings.check_syntax().unwrap_err().msg.contains("is not valid TOML"));
     }
 
     #[test]

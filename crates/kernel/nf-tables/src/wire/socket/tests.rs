@@ -43,11 +43,10 @@ fn as_root_a_change_is_planned_again_only_after_errors_that_races_cause() {
                 plans += 1;
                 Ok((None, vec![step.clone()]))
             });
-            assert!(refused.is_err());
-            plans
+            (plans, refused.unwrap_err().errno)
         };
-        assert_eq!(plans_until_error(delete("missing")), MAX_RACE_RETRIES + 1);
-        assert_eq!(plans_until_error(create(&"long".repeat(99))), 1);
+        assert_eq!(plans_until_error(delete("missing")), (MAX_RACE_RETRIES + 1, ENOENT));
+        assert_eq!(plans_until_error(create(&"long".repeat(99))), (1, ERANGE));
     });
 }
 
