@@ -5,6 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use cnm_runtime_tests::{C_LIBRARIES, LOOKUP_VOLUME, install_lookup_programs};
 use cnm_tests::cluster::AGENT_KEY;
 use cnm_tests::{DnsReply, FakeDnsServer, Lan, Sandbox, eventually};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::engine::Engine;
 use crate::services::client::RESOLVER;
@@ -243,6 +245,45 @@ fn trace_and_status_name_podmans_server_if_it_is_silent() {
     site.podman.command("network reload app");
     assert!(!site.podman.try_cnm(&[], "status").text().contains("aardvark"));
     assert_eq!(app.resolve_in_order(RESOLVER, "edge"), Ok(vec![EDGE]));
+}
+
+#[test]
+fn the_remedy_for_a_suspended_server_of_podman_works() {
+    let site = Site::new(Engine::root(), "", BRIDGE);
+    let app = site.podman.start_container("app", "--network shared,project");
+    for (id, _) in site.podman.processes().into_iter().filter(|(_, line)| line.contains("aardvark-dns")) {
+        kill(Pid::from_raw(id), Signal::SIGSTOP).expect("suspend aardvark-dns");
+    }
+
+    let status = site.podman.try_cnm(&[], "status");
+    let text = status.text();
+    assert!(
+        !status.status.success() && text.contains("kill aardvark-dns, and run podman network reload app"),
+        "{text}"
+    );
+
+    site.podman.kill_processes("aardvark-dns");
+    site.podman.command("network reload app");
+    assert!(!site.podman.try_cnm(&[], "status").text().contains("aardvark"));
+    assert_eq!(app.resolve_in_order(RESOLVER, "edge"), Ok(vec![EDGE]));
+}
+
+#[test]
+fn a_warning_of_podmans_server_does_not_hide_a_problem_in_a_later_network() {
+    let site = Site::new(Engine::root(), "", BRIDGE);
+    site.podman.command("network create --subnet 10.9.0.0/24 shared2");
+    site.podman.command("network create -d cnm-bridge --subnet 10.6.0.0/24 project2");
+    let _app = site.podman.start_container("app", "--network shared,project");
+    let _other = site.podman.start_container("other", "--network shared2,project2");
+    // The first rule only stops containers, and the second one stops the host, too.
+    site.podman.run("iptables -I INPUT -i podman+ -d 10.8.0.1 -p udp --dport 53 -j DROP");
+    site.podman.run("iptables -I INPUT -d 10.9.0.1 -p udp --dport 53 -j DROP");
+
+    let status = site.podman.try_cnm(&[], "status");
+    let text = status.text();
+    assert!(text.contains("of the network shared answers the host, but not app"), "{text}");
+    assert!(text.contains("of the network shared2 does not respond to other"), "{text}");
+    assert!(!status.status.success(), "{text}");
 }
 
 /// With equal metrics, the kernel would alternate between the gateways, and the list would refuse connections.
