@@ -339,6 +339,29 @@ fn a_derived_subnet_may_contain_the_hosts_dns_server() {
 }
 
 #[test]
+fn the_last_free_subnet_of_a_pool_may_contain_the_hosts_dns_server() {
+    let host = Host::new();
+    let shell = Shell::new(&host);
+    let pools = r#"[{ base = "10.80.1.0/24", size = 24 }, { base = "fd00:9::/64", size = 64 }]"#;
+    host.write_file("/etc/cni/cnm.toml", format!("default-address-pools = {pools}\n"));
+    host.write_file("/etc/resolv.conf", "nameserver 10.80.1.2\nnameserver fd00:9::2\n");
+    let warnings = shell.run("cnm network create --ipv6 dns 2>&1");
+    for server in ["10.80.1.2", "fd00:9::2"] {
+        assert!(warnings.contains(&format!("contains the host's DNS server {server}")), "{warnings}");
+    }
+}
+
+#[test]
+fn the_subnet_of_an_overlay_does_not_depend_on_the_hosts_dns_server() {
+    let host = Host::new();
+    let shell = Shell::new(&host);
+    host.write_file("/etc/cni/cnm.toml", "default-address-pools = [{ base = \"fd00:9::/48\", size = 64 }]\n");
+    host.write_file("/etc/resolv.conf", "nameserver fd00:9::2\n");
+    let network = shell.run("cnm network create -d overlay --ipv6 shop; cnm network inspect shop");
+    assert!(network.contains("fd00:9::/64"), "{network}");
+}
+
+#[test]
 fn the_host_reaches_a_macvlan_container_with_host_access() {
     let host = Host::new();
     let site = Site::new(Shell::new(&host), "-d macvlan -o parent=eth0");

@@ -194,8 +194,8 @@ pub fn complete_subnets(
         subnets.insert(0, subnet.into());
     }
     if wants_v6 && !has_v6_subnet {
-        let subnet =
-            take_from(&CreateSettings::read()?.pools(), Family::V6, &used).unwrap_or_else(|| derived_ula(name));
+        let pools = CreateSettings::read()?.pools();
+        let subnet = take_from(&pools, Family::V6, driver, &used).unwrap_or_else(|| derived_ula(name));
         check_free(&subnet, &used)?;
         subnets.push(subnet.into());
     }
@@ -207,9 +207,12 @@ pub fn complete_subnets(
     Ok(subnets)
 }
 
-/// Returns a free subnet of the `pools` that hides no DNS server of the host. A derived subnet cannot avoid one.
-fn take_from(pools: &Pools, family: Family, used: &[UsedSubnet]) -> Option<IpNet> {
-    pools.next_free(family, &[used, &subnets::of_host_dns_servers()].concat())
+/// Returns a free subnet of the `pools`, and prefers one that hides no DNS server of the host.
+fn take_from(pools: &Pools, family: Family, driver: Driver, used: &[UsedSubnet]) -> Option<IpNet> {
+    // An overlay's subnet must be the same on all hosts, so it cannot avoid one host's servers.
+    let servers = if driver == Driver::Overlay { Vec::new() } else { subnets::of_host_dns_servers() };
+    // The last free subnet may be that of a network whose container is the server.
+    pools.next_free(family, &[used, &servers].concat()).or_else(|| pools.next_free(family, used))
 }
 
 /// Chooses an unused IPv4 subnet. An overlay's subnet is derived from its name; other drivers use the address pools.
@@ -222,7 +225,7 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
         return Ok(subnet);
     }
     let pools = CreateSettings::read()?.pools();
-    let subnet = take_from(&pools, Family::V4, used);
+    let subnet = take_from(&pools, Family::V4, driver, used);
     // A driver like macvlan connects the containers directly to the host's LAN. The user probably wants the LAN's
     // subnet rather than one from the pools, so point to `--subnet`.
     if let Some(subnet) = subnet
