@@ -1,5 +1,6 @@
 //! The checks of `cnm status` for DNS servers that are not cnm's: the host's, and podman's.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cni_protocol::Error;
@@ -51,8 +52,9 @@ fn examine_aardvark(
     // After another problem, cnm's own resolver may be the silent one.
     let is_examined =
         |network: &&NetworkConfig| network.metadata.origin == Origin::Podman && !findings.has_problem_in(&network.name);
+    let mut asked = BTreeSet::new();
     for network in Vec::from_iter(networks.iter().filter(is_examined)) {
-        for saved in attached_to(all, &network.name) {
+        for saved in attached_to(all, &network.name).filter(|saved| asked.insert(&saved.id.container)) {
             // The container may have ended.
             let netns = Locator::default().path(saved);
             let Ok(container) = Namespace::of(&Container { netns, ..Container::default() }) else { continue };

@@ -269,11 +269,11 @@ fn the_remedy_for_a_suspended_server_of_podman_works() {
 }
 
 #[test]
-fn a_warning_of_podmans_server_does_not_hide_a_problem_in_a_later_network() {
+fn a_warning_of_podmans_server_is_not_repeated_and_hides_no_problem_in_a_later_network() {
     let site = Site::new(Engine::root(), "", BRIDGE);
     site.podman.command("network create --subnet 10.9.0.0/24 shared2");
     site.podman.command("network create -d cnm-bridge --subnet 10.6.0.0/24 project2");
-    let _app = site.podman.start_container("app", "--network shared,project");
+    let _app = site.podman.start_container("app", "--network shared,project,project2");
     let _other = site.podman.start_container("other", "--network shared2,project2");
     // The first rule only stops containers, and the second one stops the host, too.
     site.podman.run("iptables -I INPUT -i podman+ -d 10.8.0.1 -p udp --dport 53 -j DROP");
@@ -281,7 +281,7 @@ fn a_warning_of_podmans_server_does_not_hide_a_problem_in_a_later_network() {
 
     let status = site.podman.try_cnm(&[], "status");
     let text = status.text();
-    assert!(text.contains("of the network shared answers the host, but not app"), "{text}");
+    assert_eq!(text.matches("of the network shared answers the host, but not app").count(), 1, "{text}");
     assert!(text.contains("of the network shared2 does not respond to other"), "{text}");
     assert!(!status.status.success(), "{text}");
 }
