@@ -310,8 +310,9 @@ fn an_automatic_subnet_avoids_the_hosts_dns_server_and_a_chosen_one_is_reported(
     for file in ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"] {
         host.write_file("/etc/resolv.conf", "nameserver 127.0.0.53\n");
         host.write_file(file, "nameserver 10.80.0.53\n");
-        let network = shell.run("cnm network create shop; cnm network inspect shop; cnm network rm shop");
-        assert!(network.contains("10.80.1.0/24"), "{network}");
+        let network = shell.run("cnm network create shop 2>&1; cnm network inspect shop; cnm network rm shop");
+        assert!(network.contains(r#""10.80.1.0/24""#), "{network}");
+        assert!(network.contains("create the network with --subnet 10.80.0.0/24"), "{network}");
     }
 
     let warning = shell.try_run("cnm network create --subnet 10.80.0.0/24 shop").error_text();
@@ -359,6 +360,16 @@ fn the_subnet_of_an_overlay_does_not_depend_on_the_hosts_dns_server() {
     host.write_file("/etc/resolv.conf", "nameserver fd00:9::2\n");
     let network = shell.run("cnm network create -d overlay --ipv6 shop; cnm network inspect shop");
     assert!(network.contains("fd00:9::/64"), "{network}");
+}
+
+#[test]
+fn a_macvlan_network_may_share_the_subnet_of_the_hosts_dns_server() {
+    let host = Host::new();
+    let shell = Shell::new(&host);
+    host.run("ip link add lan0 type veth peer name lan1");
+    host.write_file("/etc/resolv.conf", "nameserver 10.80.0.1\n");
+    let network = shell.run("cnm network create -d macvlan -o parent=lan0 lan; cnm network inspect lan");
+    assert!(network.contains(r#""10.80.0.0/24""#), "{network}");
 }
 
 #[test]

@@ -195,7 +195,7 @@ pub fn complete_subnets(
     }
     if wants_v6 && !has_v6_subnet {
         let pools = CreateSettings::read()?.pools();
-        let subnet = take_from(&pools, Family::V6, driver, &used).unwrap_or_else(|| derived_ula(name));
+        let subnet = take_from(runtime, &pools, Family::V6, driver, &used).unwrap_or_else(|| derived_ula(name));
         check_free(&subnet, &used)?;
         subnets.push(subnet.into());
     }
@@ -208,11 +208,25 @@ pub fn complete_subnets(
 }
 
 /// Returns a free subnet of the `pools`, and prefers one that hides no DNS server of the host.
-fn take_from(pools: &Pools, family: Family, driver: Driver, used: &[UsedSubnet]) -> Option<IpNet> {
+fn take_from(runtime: &Runtime, pools: &Pools, family: Family, driver: Driver, used: &[UsedSubnet]) -> Option<IpNet> {
+    let first = pools.next_free(family, used)?;
     // An overlay's subnet must be the same on all hosts, so it cannot avoid one host's servers.
-    let servers = if driver == Driver::Overlay { Vec::new() } else { subnets::of_host_dns_servers() };
-    // The last free subnet may be that of a network whose container is the server.
-    pools.next_free(family, &[used, &servers].concat()).or_else(|| pools.next_free(family, used))
+    if !driver.is_routed_by_host() || driver == Driver::Overlay {
+        return Some(first);
+    }
+
+    let servers = subnets::of_host_dns_servers();
+    if let Some(server) = find_overlap(&servers, &first)
+        && let Some(other) = pools.next_free(family, &[used, &servers].concat())
+    {
+        runtime.note(format!(
+            "the subnet is {other}, because {first} would hide the {}; if that server is a container of this network, \
+             create the network with --subnet {first}",
+            server.user
+        ));
+        return Some(other);
+    }
+    Some(first)
 }
 
 /// Chooses an unused IPv4 subnet. An overlay's subnet is derived from its name; other drivers use the address pools.
@@ -225,7 +239,7 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
         return Ok(subnet);
     }
     let pools = CreateSettings::read()?.pools();
-    let subnet = take_from(&pools, Family::V4, driver, used);
+    let subnet = take_from(runtime, &pools, Family::V4, driver, used);
     // A driver like macvlan connects the containers directly to the host's LAN. The user probably wants the LAN's
     // subnet rather than one from the pools, so point to `--subnet`.
     if let Some(subnet) = subnet
