@@ -1,5 +1,7 @@
 //! The sessions of the guides to the installation, to networks, to podman and to Docker.
 
+use cnm_tests::session::read_section;
+
 use super::{follow, install, start_cluster, start_hosts};
 use crate::dist::VERSION;
 
@@ -12,7 +14,9 @@ const DOCKER: &str = include_str!("../../../../../../docs/docker.md");
 fn the_installation_works_as_shown() {
     let (hosts, _lan) = start_hosts(["podman", "podman"]);
     let _ = hosts[0].try_shell("cd /root; sha256sum cnm-*.tar.gz >SHA256SUMS").expect_success();
-    follow(&INSTALL.replace("VERSION", VERSION).replace("ARCH", "amd64"), &hosts);
+    // The package is an alternative to `cnm install`, and has its own tests.
+    let page = INSTALL.replace(read_section(INSTALL, "Packages"), "");
+    follow(&page.replace("VERSION", VERSION).replace("ARCH", "amd64"), &hosts);
 }
 
 #[test]
