@@ -182,7 +182,7 @@ test-released: needs-root all
 	scripts/debian-root sid
 	CNM_TEST_BIN="$${CNM_TEST_BIN:-bin}" scripts/test-released
 
-test-all: needs-root test test-more test-without-root test-slow test-released test-docker28 test-kubernetes test-vm ## all tests, for about 150 minutes (root)
+test-all: needs-root test test-more test-without-root test-slow test-released test-docker28 test-kubernetes test-vm ## all tests, for about three hours (root)
 
 soak: needs-root all ## random steps beside the last release, for MINUTES=10 (root)
 	@scripts/install-packages engines
