@@ -73,7 +73,7 @@ pub(crate) fn check_subnets_are_free(
     let NewNetwork { name, subnets, .. } = new.to_new_network();
     // `complete_subnets` checks the subnets for overlaps. It would also choose a subnet for an enabled IP family that
     // has none, which is not wanted here. That is why `families` disables each family without a subnet.
-    match complete_subnets(runtime, &name, Driver::Overlay, subnets, families, networks) {
+    match complete_subnets(runtime, &name, Driver::Overlay, subnets, families, &[], networks) {
         Ok(_) => Ok(()),
         // The original error suggests omitting `--subnet` to get a free subnet. With Docker, an overlay requires
         // `--subnet`, so replace that suggestion.

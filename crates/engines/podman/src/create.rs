@@ -15,7 +15,7 @@ use networks::create::defaults::{Choices, Defaults};
 use networks::create::next_hops::check_next_hops;
 use networks::engines::multi_engine;
 use networks::new_network::error::{Cause, NetworkError};
-use networks::new_network::{Driver, Families, INTERFACE_PREFIX, IpamDriver, NewNetwork, NewSubnet, families};
+use networks::new_network::{Driver, Families, INTERFACE_PREFIX, IpamDriver, NewNetwork, NewSubnet, Route, families};
 use networks::store;
 use networks::store::holders;
 use networks::store::podman::{PodmanNetwork, find_wrong_parent};
@@ -116,7 +116,7 @@ fn validate_and_complete(
     if !matches!(ipam_driver, IpamDriver::NoAddresses | IpamDriver::Dhcp) {
         let families = network.families().or(families(&new.options)?);
         if existing.is_none() {
-            new.subnets = choose_subnets(runtime, &new, families, &networks)?;
+            new.subnets = choose_subnets(runtime, &new, families, &network.routes(driver)?, &networks)?;
         } else if network.ipv6_enabled && new.subnets.iter().all(|new| new.subnet.addr().is_ipv4()) {
             return Err(Error::config(format!("network {} exists already, without IPv6", new.name))
                 .with_details("to use that network, leave out --ipv6; otherwise choose another name")
@@ -207,10 +207,12 @@ fn choose_subnets(
     runtime: &Runtime,
     new: &NewNetwork,
     families: Families,
+    routes: &[Route],
     networks: &[NetworkConfig],
 ) -> Result<Vec<NewSubnet>, NetworkError> {
     let is_on_lan = matches!(new.driver, Driver::Macvlan | Driver::UnmanagedBridge);
-    match complete_subnets(runtime, &new.name, new.driver, new.subnets.clone(), families, networks) {
+    let next_hops: Vec<_> = routes.iter().filter_map(|route| route.gateway).collect();
+    match complete_subnets(runtime, &new.name, new.driver, new.subnets.clone(), families, &next_hops, networks) {
         Err(NetworkError { error, cause: Cause::SubnetInUse }) if is_on_lan && !new.subnets.is_empty() => {
             if new.subnets.iter().any(|subnet| may_share_addresses(subnet, networks)) {
                 runtime.warn(format!(

@@ -312,7 +312,7 @@ fn an_automatic_subnet_avoids_the_hosts_dns_server_and_a_chosen_one_is_reported(
         host.write_file(file, "nameserver 10.80.0.53\n");
         let network = shell.run("cnm network create shop 2>&1; cnm network inspect shop; cnm network rm shop");
         assert!(network.contains(r#""10.80.1.0/24""#), "{network}");
-        assert!(network.contains("create the network with --subnet 10.80.0.0/24"), "{network}");
+        assert!(network.contains("remove the network and create it with --subnet 10.80.0.0/24"), "{network}");
     }
 
     let warning = shell.try_run("cnm network create --subnet 10.80.0.0/24 shop").error_text();
@@ -326,6 +326,38 @@ fn an_automatic_subnet_avoids_the_hosts_dns_server_and_a_chosen_one_is_reported(
     shell.run("cnm connect shop dns --ip 10.80.0.53");
     let _server = container.start_dns_server_with(|_, _| DnsReply::NoName);
     assert!(!is_reported());
+}
+
+#[test]
+fn the_advised_subnet_makes_the_gateway_the_hosts_dns_server() {
+    let host = Host::new();
+    let shell = Shell::new(&host);
+    host.write_file("/etc/resolv.conf", "nameserver 10.80.0.1\n");
+    let note = shell.run("cnm network create shop 2>&1");
+    let advice = note.split_once("remove the network and create it with ").expect("a remedy").1;
+    let flags = advice.lines().next().expect("its flags");
+    shell.run(&format!("cnm network rm shop; cnm network create {flags} shop"));
+    shell.run("cnm sandbox create app; cnm connect shop app");
+    let addresses = shell.run("getent ahostsv4 app.shop");
+    assert!(addresses.contains("10.80.0.2"), "{addresses}");
+}
+
+#[test]
+fn an_address_flag_keeps_the_subnet_of_the_hosts_dns_server() {
+    let host = Host::new();
+    let shell = Shell::new(&host);
+    host.write_file("/etc/resolv.conf", "nameserver 10.80.0.53\n");
+    for flag in [
+        "--gateway 10.80.0.254",
+        "--ip-range 10.80.0.128/25",
+        "--aux-address dns=10.80.0.53",
+        "--route 10.9.0.0/24,10.80.0.5",
+    ] {
+        let warning = shell.run(&format!("cnm network create {flag} shop 2>&1"));
+        assert!(warning.contains("contains the host's DNS server 10.80.0.53"), "{flag}: {warning}");
+        let network = shell.run("cnm network inspect shop; cnm network rm shop");
+        assert!(network.contains(r#""10.80.0.0/24""#), "{flag}: {network}");
+    }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Checks a new network for invalid settings and for conflicts with other networks, and adds missing subnets.
 
+use std::net::IpAddr;
+
 use cni_protocol::{Command, Error, Version};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::{ContainerVariables, Runtime};
@@ -152,6 +154,8 @@ pub fn has_dns(runtime: &Runtime) -> bool {
 /// - IPv6 is enabled if the user has given an IPv6 subnet.
 /// - IPv4 is enabled, unless the user has given only IPv6 subnets and no `--ipv6`.
 ///
+/// `flag_addresses` are the addresses in the user's other flags, such as `--gateway`, which must be in the subnets.
+///
 /// # Errors
 /// If a subnet overlaps a subnet in use, no free subnet is left, or both families are disabled.
 pub fn complete_subnets(
@@ -160,6 +164,7 @@ pub fn complete_subnets(
     driver: Driver,
     mut subnets: Vec<NewSubnet>,
     families: Families,
+    flag_addresses: &[IpAddr],
     networks: &[NetworkConfig],
 ) -> Result<Vec<NewSubnet>, NetworkError> {
     for NewSubnet { subnet, .. } in subnets.extract_if(.., |new| families.excludes(new.subnet.addr())) {
@@ -190,12 +195,13 @@ pub fn complete_subnets(
     }
 
     if wants_v4 && !has_v4_subnet {
-        let subnet = free_ipv4_subnet(runtime, name, driver, &used)?;
+        let subnet = free_ipv4_subnet(runtime, name, driver, &used, flag_addresses)?;
         subnets.insert(0, subnet.into());
     }
     if wants_v6 && !has_v6_subnet {
         let pools = CreateSettings::read()?.pools();
-        let subnet = take_from(runtime, &pools, Family::V6, driver, &used).unwrap_or_else(|| derived_ula(name));
+        let subnet =
+            take_from(runtime, &pools, Family::V6, driver, &used, flag_addresses).unwrap_or_else(|| derived_ula(name));
         check_free(&subnet, &used)?;
         subnets.push(subnet.into());
     }
@@ -208,10 +214,21 @@ pub fn complete_subnets(
 }
 
 /// Returns a free subnet of the `pools`, and prefers one that hides no DNS server of the host.
-fn take_from(runtime: &Runtime, pools: &Pools, family: Family, driver: Driver, used: &[UsedSubnet]) -> Option<IpNet> {
+fn take_from(
+    runtime: &Runtime,
+    pools: &Pools,
+    family: Family,
+    driver: Driver,
+    used: &[UsedSubnet],
+    flag_addresses: &[IpAddr],
+) -> Option<IpNet> {
     let first = pools.next_free(family, used)?;
     // An overlay's subnet must be the same on all hosts, so it cannot avoid one host's servers.
     if !driver.is_routed_by_host() || driver == Driver::Overlay {
+        return Some(first);
+    }
+    // The user counts on this subnet, and the flags would be invalid with any other.
+    if flag_addresses.iter().any(|address| first.contains(address)) {
         return Some(first);
     }
 
@@ -220,8 +237,8 @@ fn take_from(runtime: &Runtime, pools: &Pools, family: Family, driver: Driver, u
         && let Some(other) = pools.next_free(family, &[used, &servers].concat())
     {
         runtime.note(format!(
-            "the subnet is {other}, because {first} would hide the {}; if that server is a container of this network, \
-             create the network with --subnet {first}",
+            "the subnet is {other}, because {first} would hide the {}; if that server is this network's gateway or \
+             container, remove the network and create it with --subnet {first}",
             server.user
         ));
         return Some(other);
@@ -230,7 +247,13 @@ fn take_from(runtime: &Runtime, pools: &Pools, family: Family, driver: Driver, u
 }
 
 /// Chooses an unused IPv4 subnet. An overlay's subnet is derived from its name; other drivers use the address pools.
-fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<IpNet, Error> {
+fn free_ipv4_subnet(
+    runtime: &Runtime,
+    name: &str,
+    driver: Driver,
+    used: &[UsedSubnet],
+    flag_addresses: &[IpAddr],
+) -> Result<IpNet, Error> {
     if driver == Driver::Overlay {
         let subnet = derived_overlay_subnet(name);
         check_free(&subnet, used).map_err(|error| {
@@ -239,7 +262,7 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
         return Ok(subnet);
     }
     let pools = CreateSettings::read()?.pools();
-    let subnet = take_from(runtime, &pools, Family::V4, driver, used);
+    let subnet = take_from(runtime, &pools, Family::V4, driver, used, flag_addresses);
     // A driver like macvlan connects the containers directly to the host's LAN. The user probably wants the LAN's
     // subnet rather than one from the pools, so point to `--subnet`.
     if let Some(subnet) = subnet

@@ -53,6 +53,17 @@ pub struct CreateOptions {
     pub scope: Option<String>,
 }
 
+impl CreateOptions {
+    /// Returns the addresses that must be in the network's subnets.
+    fn addresses(&self) -> Vec<IpAddr> {
+        let mut addresses = self.gateway.clone();
+        addresses.extend(self.ip_range.iter().map(|(first, _)| first));
+        addresses.extend(self.aux_address.iter().map(|(_, address)| address));
+        addresses.extend(self.route.iter().filter_map(|route| route.gateway));
+        addresses
+    }
+}
+
 /// Creates a network.
 ///
 /// An overlay that already exists on other hosts gets the settings that it has there.
@@ -198,7 +209,8 @@ fn build_conflist(
     let families = flags.families.or(families(&new.options)?);
     let flags = &without_disabled_families(flags, &requested.subnets, families);
     if flags.ipam_driver == IpamDriver::HostLocal {
-        new.subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets, families, networks)?;
+        new.subnets =
+            complete_subnets(runtime, &new.name, new.driver, new.subnets, families, &flags.addresses(), networks)?;
         assign_gateways_and_ranges(flags, &mut new.subnets)?;
     } else {
         refuse_address_flags(requested, flags, families)?;

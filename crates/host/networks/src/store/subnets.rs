@@ -117,5 +117,5 @@ pub fn describe_hidden_dns_server(server: IpAddr) -> Error {
     Error::config(format!(
         "its subnet contains the host's DNS server {server}, which the host cannot reach while the network has containers"
     ))
-    .with_details("unless that server is one of these containers, create the network again with another subnet")
+    .with_details("unless that server is its gateway or container, create the network again with another subnet")
 }

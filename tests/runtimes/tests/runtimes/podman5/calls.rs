@@ -107,6 +107,18 @@ fn errors_have_netavarks_format() {
     }
 }
 
+#[test]
+fn a_route_keeps_the_subnet_of_the_hosts_dns_server() {
+    let (host, _sandbox) = prepare();
+    host.write_file("/etc/resolv.conf", "nameserver 10.80.0.53\n");
+    let with_route = json!([{"destination": "10.9.0.0/24", "gateway": "10.80.0.5"}]);
+    for (routes, subnet) in [(json!([]), "10.80.1.0/24"), (with_route, "10.80.0.0/24")] {
+        let network = json!({"name": "web", "id": "0123", "driver": "cnm-bridge", "routes": routes});
+        let response = call(&host, "create", &network.to_string()).text();
+        assert!(response.contains(subnet), "{response}");
+    }
+}
+
 /// podman 6: `--route 10.1.0.0/16,blackhole`.
 #[test]
 fn a_route_without_a_gateway_is_created_and_deleted() {
