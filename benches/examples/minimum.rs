@@ -12,7 +12,8 @@ use std::io::Write;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail, ensure};
-use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
+use netlink_sys::Socket;
+use nix::libc::NETLINK_ROUTE;
 use nix::net::if_::if_nametoindex;
 use nix::sched::{CloneFlags, setns};
 
@@ -60,16 +61,15 @@ fn open() -> Result<Socket> {
 /// Sends messages and waits for `acks` acknowledgements. Returns the last other message.
 fn exchange(socket: &Socket, messages: &[u8], mut acks: u32) -> Result<Vec<u8>> {
     socket.send(messages, 0).context("send")?;
-    let (mut echoed, mut buffer) = (Vec::new(), Vec::with_capacity(4096));
+    let (mut echoed, mut buffer) = (Vec::new(), [0; 4096]);
     while acks > 0 {
-        buffer.clear();
-        socket.recv(&mut buffer, 0).context("receive")?;
+        let length = socket.recv(&mut buffer, 0).context("receive")?;
         if buffer[4..6] == [2, 0] {
             let errno = i32::from_ne_bytes(buffer[16..20].try_into()?);
             ensure!(errno == 0, "the kernel refused: {}", std::io::Error::from_raw_os_error(-errno));
             acks -= 1;
         } else {
-            echoed = buffer.clone();
+            echoed = buffer[..length].to_vec();
         }
     }
     Ok(echoed)

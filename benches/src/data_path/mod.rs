@@ -11,7 +11,7 @@ use std::path;
 
 use anyhow::{Result, ensure};
 use netlink_sys::Socket;
-use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
 use nix::libc::{NLM_F_ACK, NLM_F_REQUEST, RTM_SETLINK};
 use nix::net::if_::if_nametoindex;
 use serde_json::json;

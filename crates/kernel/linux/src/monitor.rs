@@ -157,6 +157,6 @@ pub fn open_address_monitor() -> io::Result<OwnedFd> {
     let mut netlink = Netlink::open(netlink::ROUTE)?;
     netlink.join(RTNLGRP_IPV4_IFADDR)?;
     netlink.socket().add_membership(RTNLGRP_IPV6_IFADDR)?;
-    netlink.socket().set_non_blocking(true)?;
+    netlink.socket().set_nonblocking(true)?;
     netlink.socket().as_fd().try_clone_to_owned()
 }

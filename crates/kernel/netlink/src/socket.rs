@@ -6,7 +6,7 @@
 use std::io;
 use std::os::fd::AsRawFd;
 
-use netlink_sys::{Socket, SocketAddr, protocols};
+use netlink_sys::{Socket, SocketAddr};
 use nix::libc;
 use nix::sys::socket::sockopt::{RcvBuf, RcvBufForce, SndBufForce};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt};
@@ -16,15 +16,17 @@ use crate::flags;
 use crate::message::{Message, Refusal, acknowledgement, messages, read_u32};
 
 /// `NETLINK_ROUTE`.
-pub const ROUTE: isize = protocols::NETLINK_ROUTE;
+pub const ROUTE: i32 = libc::NETLINK_ROUTE;
 /// `NETLINK_GENERIC`.
-pub const GENERIC: isize = protocols::NETLINK_GENERIC;
+pub const GENERIC: i32 = libc::NETLINK_GENERIC;
 /// `NETLINK_NETFILTER`.
-pub const NETFILTER: isize = protocols::NETLINK_NETFILTER;
+pub const NETFILTER: i32 = libc::NETLINK_NETFILTER;
 
 /// Size of the buffer for received datagrams. A datagram from the kernel normally has at most 32 KiB, but a single
 /// large object can exceed that: a link's alternative names alone can take 64 KiB.
-const DATAGRAM_BUFFER_SIZE: usize = 72 * 1024;
+///
+/// From 128 KiB on, the allocator maps new pages, which are zero already. It would clear a smaller buffer page by page.
+const DATAGRAM_BUFFER_SIZE: usize = 128 * 1024;
 /// Size of the socket's receive queue (`SO_RCVBUF`). All replies to one batch must fit, because the kernel drops the
 /// rest.
 const RECEIVE_QUEUE_SIZE: usize = 1 << 20;
@@ -45,7 +47,7 @@ pub struct Netlink {
 impl Netlink {
     /// Opens a socket for a protocol ([`ROUTE`], [`GENERIC`] or [`NETFILTER`]) in the network namespace of the calling
     /// thread.
-    pub fn open(protocol: isize) -> io::Result<Self> {
+    pub fn open(protocol: i32) -> io::Result<Self> {
         // bind(2) is not needed: the kernel binds the socket automatically when the first message is sent.
         let socket = Socket::new(protocol)?;
 
@@ -53,12 +55,12 @@ impl Netlink {
         // kernels before 4.12 have no error texts, and kernels before 4.20 do not filter dumps.
         let _ = socket.set_ext_ack(true);
         let _ = socket.set_cap_ack(true);
-        let _ = socket.set_netlink_get_strict_chk(true);
+        let _ = socket.set_netlink_strict_chk(true);
         // Enlarge the receive queue, because `net.core.rmem_default` may be small. Only root on the host may exceed
         // `net.core.rmem_max` (`SO_RCVBUFFORCE`), so fall back to `SO_RCVBUF`.
         let _ = setsockopt(&socket, RcvBufForce, &RECEIVE_QUEUE_SIZE)
             .or_else(|_| setsockopt(&socket, RcvBuf, &RECEIVE_QUEUE_SIZE));
-        Ok(Self { socket, sequence: 1, buffer: Vec::with_capacity(DATAGRAM_BUFFER_SIZE) })
+        Ok(Self { socket, sequence: 1, buffer: vec![0; DATAGRAM_BUFFER_SIZE] })
     }
 
     /// Joins a multicast group. Read the group's events with [`Netlink::receive_now`].
@@ -123,21 +125,15 @@ impl Netlink {
     /// discarded, too.
     pub fn receive_now(&mut self, mut each: impl FnMut(Message<'_>) -> bool) -> io::Result<bool> {
         const RECEIVE_FLAGS: libc::c_int = libc::MSG_DONTWAIT | libc::MSG_TRUNC;
-        let length = loop {
-            self.buffer.clear();
-            match self.socket.recv(&mut self.buffer, RECEIVE_FLAGS) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
-                    // Drain the receive queue: after an overflow, the kernel silently drops all new messages until the
-                    // queue is empty.
-                    while self.socket.recv(&mut self.buffer, RECEIVE_FLAGS).is_ok() {
-                        self.buffer.clear();
-                    }
-                    return Err(error);
-                }
-                other => break other?,
+        let length = match self.socket.recv(&mut self.buffer, RECEIVE_FLAGS) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+            Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
+                // Drain the receive queue: after an overflow, the kernel silently drops all new messages until the
+                // queue is empty.
+                while self.socket.recv(&mut self.buffer, RECEIVE_FLAGS).is_ok() {}
+                return Err(error);
             }
+            other => other?,
         };
 
         // With `MSG_TRUNC` recv(2) returns the length of the datagram, even if the buffer was too small for it.

@@ -42,14 +42,17 @@ pub(crate) trait NotificationSocket: Send + 'static {
 #[async_trait]
 impl NotificationSocket for TokioSocket {
     async fn receive(&mut self) -> io::Result<Vec<u8>> {
-        Ok(self.recv_from_full().await?.0)
+        let (mut datagram, _) = self.recv_from_full().await?;
+        // Each datagram comes in a buffer of 32 KiB, and a batch can have hundreds.
+        datagram.shrink_to_fit();
+        Ok(datagram)
     }
 }
 
 /// Subscribes to multicast groups of a netlink protocol in the current network namespace.
-pub(crate) fn subscribe(protocol: isize, groups: &[u32]) -> io::Result<TokioSocket> {
-    let mut socket = TokioSocket::new(protocol)?;
-    socket.socket_mut().bind(&SocketAddr::new(0, 0))?;
+pub(crate) fn subscribe(protocol: i32, groups: &[u32]) -> io::Result<TokioSocket> {
+    let socket = TokioSocket::new(protocol)?;
+    socket.socket_ref().bind(&SocketAddr::new(0, 0))?;
     groups.iter().try_for_each(|group| socket.socket_ref().add_membership(*group))?;
     Ok(socket)
 }

@@ -12,7 +12,8 @@ fn message(name: &str, udp_size: Option<u16>) -> Vec<u8> {
     let mut packet = Packet::new_query(0x1234);
     packet.set_flags(PacketFlag::RECURSION_DESIRED);
     packet.questions.push(Question::new(Name::new_unchecked(name), TYPE::A.into(), CLASS::IN.into(), false));
-    *packet.opt_mut() = udp_size.map(|udp_packet_size| OPT { opt_codes: Vec::new(), udp_packet_size, version: 0 });
+    *packet.opt_mut() =
+        udp_size.map(|udp_packet_size| OPT { opt_codes: Vec::new(), udp_packet_size, version: 0, flags: 0 });
     packet.build_bytes_vec().unwrap()
 }
 

@@ -47,11 +47,10 @@ mod tests {
             events.join(NFTABLES_GROUP).unwrap();
             let mut is_of_concern = |steps: &[Step]| {
                 nft.commit(steps).unwrap();
-                let mut datagram = Vec::with_capacity(1 << 16);
+                let mut buffer = vec![0; 1 << 16];
                 let mut count = 0;
-                while events.socket().recv(&mut datagram, nix::libc::MSG_DONTWAIT).is_ok() {
-                    count += usize::from(concerns_published_ports(&datagram));
-                    datagram.clear();
+                while let Ok(length) = events.socket().recv(&mut buffer, nix::libc::MSG_DONTWAIT) {
+                    count += usize::from(concerns_published_ports(&buffer[..length]));
                 }
                 count > 0
             };

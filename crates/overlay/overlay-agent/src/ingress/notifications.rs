@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use netfilter::{NFTABLES_GROUP, concerns_published_ports};
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use nix::libc::NETLINK_NETFILTER;
 use tokio::time::{Instant, timeout_at};
 
 use crate::notifications::{Notifications, subscribe};

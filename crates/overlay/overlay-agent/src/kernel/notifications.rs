@@ -6,7 +6,7 @@ use std::io;
 
 use netlink::{Message, messages, read_u16};
 use netlink_sys::AsyncSocket as _;
-use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
 use nix::libc::{
     AF_BRIDGE, BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, NUD_PERMANENT, RTM_DELNEIGH,
     RTM_NEWNEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR, RTNLGRP_LINK, RTNLGRP_NEIGH,
