@@ -122,7 +122,7 @@ impl Binding {
         }
 
         // Each static route in option 33 is a pair of IPv4 addresses: the destination and the router.
-        let pairs = self.value(STATIC_ROUTES).chunks_exact(8).map(|pair| addresses(pair).collect::<Vec<_>>());
+        let pairs = self.value(STATIC_ROUTES).as_chunks::<8>().0.iter().map(|pair| addresses(pair).collect::<Vec<_>>());
         let mut routes: Vec<Route> =
             pairs.filter_map(|pair| Some(Route::new(classful_network(pair[0])?, Some(pair[1].into())))).collect();
         if let Some(gateway) = self.gateway() {

@@ -38,7 +38,6 @@ struct Arguments {
 }
 
 /// Runs the daemon. `arguments` are the words after `dhcp daemon`.
-#[must_use]
 pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<String> = arguments.map(|argument| argument.to_string_lossy().into_owned()).collect();
     let fail = |text: &str| {
@@ -96,7 +95,7 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let name = argument.strip_prefix('-').ok_or_else(|| format!("unexpected argument {argument}"))?;
-        let name = name.strip_prefix('-').unwrap_or(name);
+        let name = name.trim_prefix('-');
         let (name, value) = name.split_once('=').map_or((name, None), |(name, value)| (name, Some(value.to_owned())));
         // The reference plugin's `-broadcast` is accepted, but has no effect and needs no value.
         if name == "broadcast" {

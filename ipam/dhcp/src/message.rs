@@ -192,7 +192,7 @@ fn read_options(mut field: &[u8], options: &mut Options) {
 
 /// Returns the IPv4 addresses in the value of an option.
 pub(crate) fn addresses(value: &[u8]) -> impl Iterator<Item = Ipv4Addr> + '_ {
-    value.chunks_exact(4).map(|bytes| Ipv4Addr::new(bytes[0], bytes[1], bytes[2], bytes[3]))
+    value.as_chunks().0.iter().copied().map(Ipv4Addr::from_octets)
 }
 
 #[cfg(test)]

@@ -84,6 +84,6 @@ pub(crate) fn delete_persistent_holders(paths: &Paths) -> Result<(), Error> {
 /// Returns the paths of each network that has a file `.NETWORK.ips` in `directory`.
 fn list_networks(directory: &str) -> Result<Vec<Paths>, Error> {
     let names = file_names(Path::new(directory)).map_err(|error| Error::io("list", directory, error))?;
-    let networks = names.iter().filter_map(|name| name.strip_prefix('.')?.strip_suffix(".ips"));
+    let networks = names.iter().filter_map(|name| name.strip_circumfix('.', ".ips"));
     Ok(networks.filter_map(|network| Paths::new(Path::new(DATA_DIR), network)).collect())
 }

@@ -141,7 +141,7 @@ fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
 
 /// Returns the name in lower case, without a final dot. `None` if it cannot be a host name.
 fn normalize_name(name: &str) -> Option<String> {
-    let name = name.strip_suffix('.').unwrap_or(name);
+    let name = name.trim_suffix('.');
     is_domain_name(name).then(|| name.to_ascii_lowercase())
 }
 

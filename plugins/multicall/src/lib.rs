@@ -16,7 +16,6 @@ use plugin_process::{ChainedPlugin, NetworkPlugin, select_plugin, serve_by_name}
 static BUILT_IN_IPAM: &[&(dyn Plugin + Sync)] = &[&host_local::HostLocal, &static_ipam::Static, &dhcp::Dhcp];
 
 /// Runs the plugin that the file name in `argv[0]` selects, for example `bridge`. Returns the exit status for `main`.
-#[must_use]
 pub fn run() -> ExitCode {
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();

@@ -1,7 +1,5 @@
 //! The round of a node with routed pods, on a real kernel. The test plays the Kubernetes API.
 
-#![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
-
 use std::fs;
 
 use anyhow::anyhow;

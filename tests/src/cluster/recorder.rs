@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use super::{Cluster, Node};
 use crate::{Running, eventually};
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 /// Records the changes of all hosts' forwarding and neighbour tables, with their times.
 #[derive(Debug)]

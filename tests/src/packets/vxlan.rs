@@ -107,7 +107,7 @@ fn sum(source: IpAddr, target: IpAddr, packet: &[u8]) -> u16 {
     bytes.extend(length.to_be_bytes());
     bytes.extend(packet);
     bytes.resize(bytes.len().next_multiple_of(2), 0);
-    let words = bytes.chunks_exact(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1]));
+    let words = bytes.as_chunks().0.iter().map(|pair| u32::from(u16::from_be_bytes(*pair)));
     let total = words.fold(0_u32, |total, word| {
         let total = total + word;
         (total & 0xffff) + (total >> 16)

@@ -2,8 +2,6 @@
 //!
 //! Most plugins are shell scripts that record their calls. The real plugins are in the directory `CNM_TEST_BIN`.
 
-#![expect(clippy::unwrap_used, reason = "a panic is a failed test")]
-
 mod allow_lists;
 mod command_line;
 mod documents;

@@ -111,7 +111,7 @@ impl NetworkFile {
         let hash = entry.attachment.tag().endpoint;
         // Compare only the start of the stored line, because further DNS names may follow the expected names. For
         // example, ADD stores a Nomad container's job name, but CHECK does not expect that name.
-        let start = expected.strip_suffix(&hash).unwrap_or(&expected);
+        let start = expected.trim_suffix(&hash);
         let is_same = |line: &String| {
             endpoint_hash(line) == hash && with_causes(line, ReadinessCauses::default()).starts_with(start)
         };

@@ -78,7 +78,6 @@ const START_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 const START_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the resolver until no container needs it.
-#[must_use]
 pub fn main() -> ExitCode {
     if let Some(argument) = std::env::args().nth(1) {
         let version = env!("CARGO_PKG_VERSION");

@@ -46,7 +46,6 @@ use serde_json::{Value, json};
 pub use upgrade::{find_live_restore_risks, keep_local_names};
 
 /// Serves one call from Docker. stdin is the connected socket.
-#[must_use]
 pub fn run() -> ExitCode {
     match serve() {
         Ok(()) => ExitCode::SUCCESS,

@@ -32,7 +32,6 @@ use serde_json::{Value, json};
 const API_VERSION: &str = "1.0.0";
 
 /// Runs the subcommand that netavark or podman has passed on the command line, and prints the JSON response.
-#[must_use]
 pub fn run(driver: Driver) -> ExitCode {
     let arguments: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();

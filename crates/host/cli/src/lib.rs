@@ -33,7 +33,6 @@ use serde_json::json;
 use system::process::is_root;
 
 /// Executes the command line of this process. `units` are the names and contents of the systemd units to install.
-#[must_use]
 pub fn run(units: &[(&str, &str)]) -> ExitCode {
     arguments::complete();
     let (command, json) = match arguments::parse(std::env::args_os(), &|name| std::env::var(name).ok()) {

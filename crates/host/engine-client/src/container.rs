@@ -272,7 +272,7 @@ pub(crate) fn health_of_status(status: &str) -> Readiness {
 /// Parses a signal as `--stop-signal` accepts it: `15`, `TERM`, `sigterm` or `SIGRTMIN+3`.
 pub(crate) fn parse_signal(text: &str) -> Option<i32> {
     let text = text.to_ascii_uppercase();
-    let name = text.strip_prefix("SIG").unwrap_or(&text);
+    let name = text.trim_prefix("SIG");
     for (prefix, number) in REAL_TIME_SIGNALS {
         if let Some(offset) = name.strip_prefix(prefix) {
             return Some(number + offset.parse::<i32>().unwrap_or(0));

@@ -22,7 +22,6 @@ mod round;
 mod sandbox_monitor;
 mod schedule;
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -51,7 +50,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const LONGEST_ADD: Duration = Duration::from_secs(300);
 
 /// Watches the network with this name, or all networks, until the process is ended.
-pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Error> {
+pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<!, Error> {
     let mut monitors = Monitors::open().map_err(|error| {
         Error::internal(format!("cannot subscribe to netlink notifications of the host's links and routes: {error}"))
             .with_details("run `cnm repair --watch` as root on the host, and allow cnm to open netlink sockets")

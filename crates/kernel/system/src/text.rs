@@ -12,7 +12,7 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
 
 fn decode(bytes: Vec<u8>) -> String {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect::<Vec<_>>())
+        String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
     };
     let text = match bytes[..] {
         // Without a BOM, detect UTF-16 by the NUL byte of the first ASCII character.

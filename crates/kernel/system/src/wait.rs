@@ -1,12 +1,11 @@
 //! Polls for a condition that no event reports. An ordinary ADD must not poll, because sleeping makes it slow.
 
-use std::convert::Infallible;
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// Polls `condition` every `interval` until it is true. Returns `false` after the timeout.
 pub fn wait_until(timeout: Duration, interval: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    try_wait_until(timeout, interval, || Ok::<_, Infallible>(condition())) == Ok(true)
+    try_wait_until(timeout, interval, || Ok::<_, !>(condition())) == Ok(true)
 }
 
 /// Like [`wait_until`], for a condition that can return an error.

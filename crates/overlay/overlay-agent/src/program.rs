@@ -1,6 +1,5 @@
 //! The entry point of `overlay-agent`: its command line, its log and systemd's watchdog.
 
-use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -78,7 +77,7 @@ pub async fn main() -> ExitCode {
         biased;
         ended = run(&arguments) => ended,
         Ok(binary) = upgrade => Err(binary.execute(&[])).context("execute the new binary"),
-        never = notify_watchdog() => match never {},
+        never = notify_watchdog() => never,
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -91,8 +90,8 @@ pub async fn main() -> ExitCode {
 
 /// Notifies systemd's watchdog regularly. This runs in the main loop's thread, so systemd restarts the agent if that
 /// thread is blocked.
-async fn notify_watchdog() -> Infallible {
-    let Some(interval) = system::notify::watchdog_interval() else { return std::future::pending().await };
+async fn notify_watchdog() -> ! {
+    let Some(interval) = system::notify::watchdog_interval() else { std::future::pending().await };
     loop {
         tokio::time::sleep(interval).await;
         system::notify::alive().unwrap_or_else(|error| error!("cannot notify the watchdog: {error}"));

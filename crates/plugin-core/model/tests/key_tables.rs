@@ -35,7 +35,7 @@ fn each_plugins_page_has_the_table_of_its_declared_keys() {
         let page = fs::read_to_string(&path).unwrap();
         let (before, table) = page.split_once(HEADER).expect("the table's header");
         let after: String = table.split_inclusive('\n').skip_while(|line| line.starts_with('|')).collect();
-        let after = after.strip_prefix(FOOTNOTE).unwrap_or(&after);
+        let after = after.trim_prefix(FOOTNOTE);
 
         let expected = format!("{before}{HEADER}{}{after}", generate_rows(plugin));
         if std::env::var_os("UPDATE_GOLDEN").is_some() {

@@ -159,7 +159,7 @@ impl<'a> Delegate<'a> {
         let names = Vec::from_iter(built_in.iter().map(|plugin| plugin.name()));
         let is_own = is_own_executable(&metadata);
         // A similar name proves nothing about another executable. `host-local-ipam` is another name for `host-local`.
-        let exact_name = plugin_type.strip_suffix("-ipam").unwrap_or(plugin_type);
+        let exact_name = plugin_type.trim_suffix("-ipam");
         let name = if is_own { select_plugin(&names, &program).unwrap_or(exact_name) } else { exact_name };
         let cnm_plugin = built_in.iter().copied().find(|plugin| plugin.name() == name);
         let has_cnm_name = cnm_plugin.is_some();

@@ -12,7 +12,6 @@ use crate::batch::{BATCH_ARGUMENT, serve_batch};
 use crate::file_name::{ALIASES, select_plugin};
 
 /// Serves one call of `plugin`. Returns the exit status for `main`.
-#[must_use]
 pub fn serve(plugin: &dyn Plugin) -> ExitCode {
     report_panics();
     match std::env::args_os().nth(1) {
@@ -35,7 +34,6 @@ pub fn serve(plugin: &dyn Plugin) -> ExitCode {
 /// Selects a plugin by this executable's file name (`argv[0]`), and serves one call. Returns the exit status.
 ///
 /// The argument `--plugins` prints all names and aliases.
-#[must_use]
 pub fn serve_by_name(plugins: &[&dyn Plugin]) -> ExitCode {
     let mut arguments = std::env::args_os();
     let started_as = PathBuf::from(arguments.next().unwrap_or_default());
@@ -122,7 +120,7 @@ fn report_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let error = Error::new(Code::Internal, format!("bug in the plugin: {panic}"))
             .with_details("please report it; remove the container to clean up any stale state");
-        print(&Reply { stdout: error.print(None), stderr: format!("{panic}\n"), exit: 1 });
+        let _ = print(&Reply { stdout: error.print(None), stderr: format!("{panic}\n"), exit: 1 });
         std::process::exit(1);
     }));
 }

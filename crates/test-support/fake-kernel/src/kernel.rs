@@ -103,7 +103,7 @@ impl FakeKernel {
 
     /// Converts a device into the [`Link`] that [`Kernel::link`] returns.
     fn describe_link(&self, ns: NsId, index: u32, device: &Device) -> Link {
-        let (parent_ns, parent) = device.peer.or(device.parent).map_or((ns, 0), |(ns, index)| (ns, index));
+        let (parent_ns, parent) = device.peer.or(device.parent).unwrap_or((ns, 0));
         let namespace = self.state.namespaces.get(&ns);
         let netns_ids = namespace.map(|namespace| &namespace.netns_ids);
         let parent_netns = Some(parent_ns).filter(|parent_ns| *parent_ns != ns).and_then(|parent_ns| {

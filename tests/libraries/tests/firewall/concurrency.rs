@@ -61,7 +61,7 @@ fn chains(number: usize) -> BTreeSet<String> {
 
 fn listed_chains() -> BTreeSet<String> {
     let ruleset = ruleset();
-    let names = ruleset.lines().filter_map(|line| line.trim().strip_prefix("chain ")?.strip_suffix(" {"));
+    let names = ruleset.lines().filter_map(|line| line.trim().strip_circumfix("chain ", " {"));
     names.filter(|name| name.contains("-cni")).map(str::to_owned).collect()
 }
 

@@ -2,8 +2,6 @@
 //! conntrack, busctl, firewalld and the reference plugins (`apt-get install nftables iptables iproute2 iputils-ping
 //! conntrack systemd firewalld containernetworking-plugins`).
 
-#![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
-
 mod namespace;
 
 mod backends;

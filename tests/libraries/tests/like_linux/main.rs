@@ -1,7 +1,5 @@
 //! Compares the fake kernel with the real one: random requests go to both, and after each one the answers and the state
 //! must be equal. Needs root, because each case creates network namespaces.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on must say where")]
-
 mod macvlans;
 mod namespaces;
 mod requests;

@@ -1,7 +1,5 @@
 //! The routed pod network on real kernels, without Kubernetes.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
 mod clear_text;
 mod cluster;
 mod overlap;

@@ -1,7 +1,5 @@
 //! NetworkPolicies on real kernels, with pods that the real `ptp` has connected. The tests play the Kubernetes API.
 
-#![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
-
 mod claims;
 mod cluster;
 mod daemon;

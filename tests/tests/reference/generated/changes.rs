@@ -30,7 +30,7 @@ pub(super) fn list_all() -> Vec<Change> {
     let mut plugins = Vec::new();
     let mut is_only_cnms = false;
     for line in include_str!("values.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        if let Some(section) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        if let Some(section) = line.strip_circumfix('[', ']') {
             plugins = section.split(' ').collect();
             is_only_cnms = plugins.pop_if(|last| *last == "only-cnm").is_some();
             continue;

@@ -95,7 +95,7 @@ impl<'a> Site<'a> {
         }
 
         // Runtimes pass the result to DEL from version 0.4.0 on.
-        let result = Some(result).filter(|_| self.input.has_check());
+        let result = self.input.has_check().then_some(result);
         faults.extend(chain.del(host, arguments, result).err().map(describe));
         let deleted = self.snapshot();
         for (key, value) in deleted.entries().iter().filter(|(key, value)| before.entries().get(*key) != Some(value)) {

@@ -1,6 +1,5 @@
 //! The arguments of `connect`, `disconnect` and `check`.
 
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use clap::Args;
@@ -94,11 +93,11 @@ pub(crate) struct ConnectArguments {
 #[derive(Debug, Clone, PartialEq, Args)]
 struct UnsupportedOptions {
     #[arg(long, hide = true, value_parser = unsupported("give the other container an --alias"))]
-    link: Option<Infallible>,
+    link: Option<!>,
     #[arg(long, hide = true, value_parser = unsupported("add the address in the sandbox: ip address add ADDRESS dev eth0"))]
-    link_local_ip: Option<Infallible>,
+    link_local_ip: Option<!>,
     #[arg(long, hide = true, value_parser = unsupported("use --alias"))]
-    network_alias: Option<Infallible>,
+    network_alias: Option<!>,
     #[arg(
         short = 'P',
         long,
@@ -108,7 +107,7 @@ struct UnsupportedOptions {
         require_equals = true,
         value_parser = unsupported("cnm does not know the image's ports, so name each port, as in -p 80")
     )]
-    publish_all: Option<Infallible>,
+    publish_all: Option<!>,
 }
 
 /// The arguments of `disconnect`.

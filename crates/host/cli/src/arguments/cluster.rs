@@ -1,6 +1,5 @@
 //! The arguments of `cnm cluster`.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 
 use clap::Subcommand;
@@ -19,7 +18,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long, value_name = "IP")]
         address: Option<IpAddr>,
         #[arg(long, hide = true, value_parser = unsupported("use --address"))]
-        advertise_addr: Option<Infallible>,
+        advertise_addr: Option<!>,
     },
     /// Add this host to a cluster
     ///
@@ -30,7 +29,7 @@ pub(crate) enum ClusterCommand {
         /// it is read from standard input
         token: Option<String>,
         #[arg(long = "token", hide = true, value_parser = unsupported("write only the token: cnm cluster join TOKEN"))]
-        token_option: Option<Infallible>,
+        token_option: Option<!>,
     },
     /// Print the token that other hosts need to join the cluster
     Token,

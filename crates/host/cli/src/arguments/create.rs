@@ -1,6 +1,5 @@
 //! The arguments of `cnm network create`, which match `docker network create` and `podman network create`.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 
 use clap::{Args, Command};
@@ -151,7 +150,7 @@ impl CreateArguments {
 #[derive(Debug, Clone, PartialEq, Args)]
 struct UnsupportedOptions {
     #[arg(long, hide = true, value_parser = unsupported("pass the network's options directly to this command"))]
-    config_from: Option<Infallible>,
+    config_from: Option<!>,
     #[arg(
         long,
         hide = true,
@@ -160,7 +159,7 @@ struct UnsupportedOptions {
         require_equals = true,
         value_parser = unsupported("run the complete command on each host, with all of the network's options")
     )]
-    config_only: Option<Infallible>,
+    config_only: Option<!>,
     #[arg(
         long,
         hide = true,
@@ -169,5 +168,5 @@ struct UnsupportedOptions {
         require_equals = true,
         value_parser = unsupported("use -o ingress instead; it works with any overlay network")
     )]
-    ingress: Option<Infallible>,
+    ingress: Option<!>,
 }

@@ -1,7 +1,6 @@
 //! The arguments of the `cnm` commands `rm`, `prune`, `repair`, `install` and `uninstall`. clap shows the doc comments
 //! of the fields as help texts.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -23,7 +22,7 @@ pub(crate) struct RemoveArguments {
     pub(crate) force: bool,
     // podman's `network rm` has `--time`. cnm declares the option only to reject it with an explanation.
     #[arg(short, long, hide = true, value_parser = unsupported("leave it out; cnm does not stop containers"))]
-    time: Option<Infallible>,
+    time: Option<!>,
 }
 
 /// The arguments of `prune`.

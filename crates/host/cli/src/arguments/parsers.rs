@@ -1,6 +1,5 @@
 //! Parses the values of `cnm`'s command-line options.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -105,6 +104,6 @@ pub(super) struct Unsupported(pub(super) &'static str);
 /// Returns a value parser for a Docker or podman option that `cnm` does not support. The parser rejects every value.
 pub(super) fn unsupported(
     instead: &'static str,
-) -> impl Fn(&str) -> Result<Infallible, Unsupported> + Clone + Send + Sync + 'static {
+) -> impl Fn(&str) -> Result<!, Unsupported> + Clone + Send + Sync + 'static {
     move |_| Err(Unsupported(instead))
 }

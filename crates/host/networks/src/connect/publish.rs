@@ -45,7 +45,7 @@ impl Publish {
         let container_ports = parse_ports(parts.next().unwrap_or_default())?;
         let host_ports = parts.next().filter(|ports| !matches!(*ports, "" | "0")).map(parse_ports).transpose()?;
         let host_ip = parts.next().filter(|address| !address.is_empty()).map(|address| {
-            let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
+            let bare = address.strip_circumfix('[', ']').unwrap_or(address);
             bare.parse().map_err(|_| format!("{address} is not an IP address"))
         });
         if container_ports.len() > 1 && host_ports.as_ref().is_some_and(|ports| ports.len() != container_ports.len()) {

@@ -251,7 +251,7 @@ pub(crate) fn parse(message: &Message<'_>) -> Option<Link> {
 fn ipv6_is_disabled(families: &[u8]) -> bool {
     let conf =
         Attributes::inside(families).find(AF_INET6.into()).and_then(|v6| Attributes::inside(v6).find(IFLA_INET6_CONF));
-    conf.and_then(|conf| conf.chunks_exact(4).nth(DEVCONF_DISABLE_IPV6)).is_some_and(|value| read_u32(value) != 0)
+    conf.and_then(|conf| conf.as_chunks::<4>().0.get(DEVCONF_DISABLE_IPV6)).is_some_and(|value| read_u32(value) != 0)
 }
 
 /// Parses `IFLA_LINKINFO`: the kind with its settings, and the flags of a bridge port.

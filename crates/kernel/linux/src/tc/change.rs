@@ -165,13 +165,13 @@ fn classify(batch: &mut Batch, link: u32, filter: &SubnetFilter) {
         IpNet::V6(net) => (net.netmask().octets().to_vec(), net.network().octets().to_vec()),
     };
     // A u32 key compares 32 bits of the packet, so an IPv6 subnet needs up to four keys.
-    let word = |bytes: &[u8]| u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
     let mut offset = address_offset(filter);
     let mut keys = Vec::with_capacity(4);
-    for (mask, value) in mask.chunks_exact(4).zip(value.chunks_exact(4)) {
+    for (mask, value) in mask.as_chunks().0.iter().zip(value.as_chunks().0) {
+        let (mask, value) = (u32::from_be_bytes(*mask), u32::from_be_bytes(*value));
         // A key with the mask 0 matches every packet. It is needed only if there is no other key.
-        if word(mask) != 0 || keys.is_empty() {
-            keys.push(U32Key { mask: word(mask), value: word(value), offset });
+        if mask != 0 || keys.is_empty() {
+            keys.push(U32Key { mask, value, offset });
         }
         offset += 4;
     }

@@ -109,7 +109,7 @@ pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     }
 
     let Some(selector) = options.find(TCA_U32_SEL) else { return Some(Filter::Other) };
-    let keys: Vec<U32Key> = selector.get(U32_SELECTOR..).unwrap_or_default().chunks_exact(U32_KEY).map(key).collect();
+    let keys: Vec<U32Key> = selector.get(U32_SELECTOR..).unwrap_or_default().as_chunks().0.iter().map(key).collect();
     // A filter with actions is recognised only if it redirects every packet. A key with mask 0 matches any packet.
     if let Some(actions) = options.find(TCA_U32_ACT) {
         let matches_all = keys.iter().all(|key| key.mask == 0);
@@ -130,7 +130,7 @@ pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     }
 }
 
-fn key(bytes: &[u8]) -> U32Key {
+fn key(bytes: &[u8; U32_KEY]) -> U32Key {
     U32Key { mask: u32::from_be(field(bytes, 0)), value: u32::from_be(field(bytes, 4)), offset: field(bytes, 8) }
 }
 

@@ -97,7 +97,7 @@ fn plan_chain_deletion(tables: &mut Tables<'_>, attachment: &AttachmentId) -> Re
 fn list_containers(tables: &mut Tables<'_>, network: &str) -> Result<HashSet<AttachmentId>, KernelError> {
     let prefix = format!("dnat name: {network:?} id: \"");
     let parse = |rule: &Rule| {
-        let id = rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"')?;
+        let id = rule.comment()?.strip_circumfix(&prefix, '"')?;
         // Another program's rule may have a similar comment, so also check that the rule jumps to the container's
         // chain. The chain's name depends only on the network and the container id, so pass an empty interface name.
         Some(AttachmentId::new(network, id, "")).filter(|attachment| rule.jump() == Some(&dnat_chain(attachment)))

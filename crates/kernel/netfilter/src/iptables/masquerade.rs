@@ -87,7 +87,7 @@ fn source(rule: &Rule) -> IpNet {
 fn list_containers(tables: &mut Tables<'_>, network: &str) -> Result<BTreeSet<String>, KernelError> {
     // A rule's comment names its network and container, like `name: "web" id: "c0ffee"`.
     let prefix = format!("name: {network:?} id: \"");
-    let container_id = |rule: &Rule| Some(rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"')?.to_owned());
+    let container_id = |rule: &Rule| Some(rule.comment()?.strip_circumfix(&prefix, '"')?.to_owned());
     let mut containers = BTreeSet::new();
     for listed in tables.all_rules(NAT, &|rule| container_id(rule).is_some())? {
         let id = container_id(&listed.rule).unwrap_or_default();

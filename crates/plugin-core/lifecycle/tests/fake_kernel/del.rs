@@ -45,7 +45,7 @@ fn del_of_one_interface_keeps_the_masquerading_of_the_other() {
         if !has_alias {
             change(&mut memory, Change::Alias(name(&eth0().host_link()), "the administrator's".into()));
         }
-        driver.del(&mut memory, &eth0(), Some(&result).filter(|_| has_result));
+        driver.del(&mut memory, &eth0(), has_result.then_some(&result));
         let left = firewall(&memory);
         let what = format!("spoof check {spoof_check}, alias {has_alias}, prevResult {has_result}: {left:#?}");
         assert!(left.iter().any(|line| line.ends_with("masquerade 10.1.0.3/24")), "{what}");
@@ -131,7 +131,7 @@ fn del_finds_the_link_that_the_reference_plugin_created() {
         let mut memory = FakeKernel::new();
         memory.create(&bridge("cni0")).unwrap();
         let peer = Peer { name: "eth0".into(), netns: Netns::Sandbox, mac: None };
-        let master = Some("cni0".into()).filter(|_| port);
+        let master = port.then(|| "cni0".into());
         memory.create(&LinkSpec { master, ..LinkSpec::veth(host_end, peer) }).unwrap();
         driver.del(&mut memory, &eth0(), listed.map(result).as_ref());
         assert_eq!(!exists(&mut memory, Netns::Host, host_end), is_found, "{host_end}, port {port}, {listed:?}");
@@ -399,7 +399,7 @@ fn del_and_gc_delete_the_neighbour_entries_of_the_endpoint() {
         if by_gc {
             lifecycle::Verbs::new(&driver, None).gc(&mut memory, "web", &[eth1()]).unwrap();
         } else {
-            driver.del(&mut memory, &eth0(), Some(&result).filter(|_| has_result));
+            driver.del(&mut memory, &eth0(), has_result.then_some(&result));
         }
         let bridge = memory.link(Netns::Host, &name("cni0")).unwrap().unwrap();
         let left: Vec<String> =

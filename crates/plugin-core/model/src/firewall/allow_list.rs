@@ -311,7 +311,7 @@ fn parse_peer(text: &str) -> Result<AllowedPeer, &'static str> {
 
 fn strip_brackets(text: &str) -> &str {
     let text = text.trim();
-    text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).map_or(text, str::trim)
+    text.strip_circumfix('[', ']').map_or(text, str::trim)
 }
 
 fn parse_ports(text: &str) -> Result<PortRange, &'static str> {

@@ -236,7 +236,7 @@ pub fn is_network_alias(alias: &str) -> bool {
 /// Parses a [`KernelNames::iptables_comment`]. The comment has no interface name, so `ifname` is empty.
 #[must_use]
 pub fn attachment_of_iptables_comment(comment: &str) -> Option<AttachmentId> {
-    let (network, container) = comment.strip_prefix("name: \"")?.strip_suffix('"')?.split_once("\" id: \"")?;
+    let (network, container) = comment.strip_circumfix("name: \"", '"')?.split_once("\" id: \"")?;
     Some(AttachmentId::new(network, container, ""))
 }
 

@@ -44,7 +44,7 @@ impl OwnerTag {
     /// `None` if `text` does not begin with such hashes.
     #[must_use]
     pub fn read(text: &str) -> Option<Self> {
-        let text = text.strip_prefix("cnm ").unwrap_or(text);
+        let text = text.trim_prefix("cnm ");
         let tag = text.get(..TAG_LENGTH)?;
         let (network, endpoint) = tag.split_once('-')?;
         let is_hash = |part: &str| part.len() == HASH_DIGITS && part.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -124,9 +124,6 @@ impl fmt::Display for OwnerTag {
 
 /// Truncates a string to at most `max_bytes` bytes, at a character boundary.
 pub(crate) fn truncate(mut text: String, max_bytes: usize) -> String {
-    if text.len() > max_bytes {
-        let end = (0..=max_bytes).rev().find(|&at| text.is_char_boundary(at)).unwrap_or(0);
-        text.truncate(end);
-    }
+    text.truncate(text.floor_char_boundary(max_bytes));
     text
 }

@@ -250,7 +250,7 @@ fn parse_docker_servers(resolv_conf: &str) -> Option<Vec<Upstream>> {
     if resolv_conf.contains("# NO EXTERNAL NAMESERVERS DEFINED") {
         return Some(Vec::new());
     }
-    let list = resolv_conf.lines().find_map(|line| line.strip_prefix("# ExtServers: [")?.strip_suffix(']'))?;
+    let list = resolv_conf.lines().find_map(|line| line.strip_circumfix("# ExtServers: [", ']'))?;
     let parse = |word: &str| {
         let address = word.trim_start_matches("host(").trim_end_matches(')').parse().ok()?;
         Some(Upstream { address, is_queried_by_host: word.starts_with("host("), chosen_by: Setting::Host })

@@ -120,7 +120,7 @@ impl Word<'_> {
     /// Whether this word is a top-level option like `-s`, `-m` or `-j`. Long options like `--dport` belong to the
     /// preceding match or target.
     fn begins_option(&self) -> bool {
-        let name = self.written.strip_prefix("! ").unwrap_or(self.written);
+        let name = self.written.trim_prefix("! ");
         ["-s", "-d", "-i", "-o", "-p", "-f", "-m", "-j", "-g"].contains(&name)
     }
 }
@@ -179,8 +179,7 @@ pub(crate) fn comment_with_ellipsis(text: &str) -> String {
 const MAX_COMMENT_LENGTH: usize = 255;
 
 fn truncate(text: &str, length: usize) -> &str {
-    let end = (0..=length.min(text.len())).rev().find(|&at| text.is_char_boundary(at));
-    &text[..end.unwrap_or_default()]
+    &text[..text.floor_char_boundary(length)]
 }
 
 /// Quotes a word as `iptables-save` does.

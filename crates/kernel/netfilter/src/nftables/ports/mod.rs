@@ -410,7 +410,7 @@ fn compare_entries(nft: &mut Nft, wanted: &Entries, registry: &Registry) -> Resu
     let listed_ports: BTreeSet<HostPort> = registry.listed_ports().collect();
     let unlisted = existing.into_iter().filter(|entry| !listed_ports.contains(&entry.host_port));
     let unlisted = unlisted
-        .map(|entry| format!("published port {} of the host is missing in the nftables {}", entry.port(), &PUBLISHERS));
+        .map(|entry| format!("published port {} of the host is missing in the nftables {}", entry.port(), PUBLISHERS));
     let mut differences: Vec<String> = missing.chain(unlisted).collect();
     differences.extend(registry.snapshot.compare_chains(nft)?);
 

@@ -19,8 +19,8 @@ pub struct NamePattern {
 impl NamePattern {
     /// Parses a pattern in lower case.
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        let text = text.strip_suffix('.').unwrap_or(text);
-        let domain = text.strip_prefix("*.").unwrap_or(text);
+        let text = text.trim_suffix('.');
+        let domain = text.trim_prefix("*.");
         let is_numeric = |label: &str| !label.contains(char::is_alphabetic);
         let (subdomain, last_label) = text.rsplit_once('.').unwrap_or_default();
         if !text.is_ascii() {

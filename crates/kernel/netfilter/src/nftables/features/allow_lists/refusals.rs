@@ -16,7 +16,7 @@ use system::user_namespace::{is_rootless_podman, run_path};
 pub const DIRECTORY: &str = "/run/cnm-refused";
 /// The most lines of a file, and the most elements of a set.
 pub(super) const MAX_RECORDS: usize = 1024;
-const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
+const MAX_AGE: Duration = Duration::from_hours(24);
 
 /// What was refused. Each kind has its own file, so that a port scan does not push out the names.
 #[derive(Debug, Clone, Copy)]

@@ -37,7 +37,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// If NetworkPolicies are not enforced, cnm warns with a Kubernetes Event. It repeats the Event at this interval,
 /// because the API server deletes Events after an hour.
-const EVENT_INTERVAL: Duration = Duration::from_secs(50 * 60);
+const EVENT_INTERVAL: Duration = Duration::from_mins(50);
 /// The reason of the Event that warns of policies that have no effect.
 const NOT_ENFORCED: &str = "NetworkPolicyNotEnforced";
 /// The reason of the Event that says that the policies' rules were missing for a while.
