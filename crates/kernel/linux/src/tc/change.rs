@@ -168,7 +168,8 @@ fn classify(batch: &mut Batch, link: u32, filter: &SubnetFilter) {
     let mut offset = address_offset(filter);
     let mut keys = Vec::with_capacity(4);
     for (mask, value) in mask.as_chunks().0.iter().zip(value.as_chunks().0) {
-        let (mask, value) = (u32::from_be_bytes(*mask), u32::from_be_bytes(*value));
+        let mask = u32::from_be_bytes(*mask);
+        let value = u32::from_be_bytes(*value);
         // A key with the mask 0 matches every packet. It is needed only if there is no other key.
         if mask != 0 || keys.is_empty() {
             keys.push(U32Key { mask, value, offset });
