@@ -26,6 +26,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      # The runner's own Rust can be older than the rust-version of Cargo.toml.
+      - run: rustup update stable
       - uses: Swatinem/rust-cache@v2
       - run: make check
 

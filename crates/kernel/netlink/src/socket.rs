@@ -24,9 +24,7 @@ pub const NETFILTER: i32 = libc::NETLINK_NETFILTER;
 
 /// Size of the buffer for received datagrams. A datagram from the kernel normally has at most 32 KiB, but a single
 /// large object can exceed that: a link's alternative names alone can take 64 KiB.
-///
-/// From 128 KiB on, the allocator maps new pages, which are zero already. It would clear a smaller buffer page by page.
-const DATAGRAM_BUFFER_SIZE: usize = 128 * 1024;
+const DATAGRAM_BUFFER_SIZE: usize = 72 * 1024;
 /// Size of the socket's receive queue (`SO_RCVBUF`). All replies to one batch must fit, because the kernel drops the
 /// rest.
 const RECEIVE_QUEUE_SIZE: usize = 1 << 20;
