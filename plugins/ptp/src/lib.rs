@@ -134,7 +134,9 @@ fn parse_unreachable_subnets(request: &Request) -> Result<Vec<IpNet>, Error> {
     let Some(key) = keys::UNREACHABLE_SUBNETS_FILE.node(&conf)? else { return Ok(Vec::new()) };
     let path = key.as_str()?;
     let text = std::fs::read_to_string(path).map_err(|error| Error::io("read", path, error))?;
-    let parse = |word: &str| word.parse().map_err(|_| Error::config(format!("{path}: {word:?} is not a subnet")));
+    let parse = |word: &str| {
+        model::parse_padded_subnet(word).ok_or_else(|| Error::config(format!("{path}: {word:?} is not a subnet")))
+    };
     text.split_whitespace().map(parse).collect()
 }
 

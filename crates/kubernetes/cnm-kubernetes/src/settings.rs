@@ -200,8 +200,8 @@ fn parse_port(name: &str, text: &str) -> anyhow::Result<Option<u16>> {
 
 fn parse_subnets(name: &str, list: &str) -> anyhow::Result<Vec<IpNet>> {
     let parse = |text: &str| {
-        let subnet = text.parse().map(|subnet: IpNet| subnet.trunc());
-        subnet.ok().with_context(|| format!("{name}: expected a subnet like 10.244.0.0/16, not {text:?}"))
+        let subnet = model::parse_padded_subnet(text).map(|subnet| subnet.trunc());
+        subnet.with_context(|| format!("{name}: expected a subnet like 10.244.0.0/16, not {text:?}"))
     };
     list.split(|c: char| c == ',' || c.is_whitespace()).filter(|text| !text.is_empty()).map(parse).collect()
 }
@@ -218,7 +218,7 @@ pub(crate) mod tests {
     #[test]
     fn valid_values_are_read() {
         let settings =
-            parse(&[("NO_MASQUERADE", "10.42.0.0/16, fd00:42::/56"), ("MODE", " WireGuard"), ("MTU", "1400")]);
+            parse(&[("NO_MASQUERADE", "10.042.0.0/16, fd00:42::/56"), ("MODE", " WireGuard"), ("MTU", "1400")]);
         let routed = settings.unwrap().routed();
         assert_eq!(format!("{:?}", routed.unmasqueraded), "[10.42.0.0/16, fd00:42::/56]");
         assert_eq!((routed.mode, routed.mtu), (Mode::Wireguard, Some(1400)));

@@ -205,10 +205,27 @@ fn parse_ports(list: &Value) -> anyhow::Result<Vec<Ports>> {
 }
 
 fn parse_subnet(text: &Value) -> anyhow::Result<IpNet> {
-    text.as_str().and_then(|text| text.parse().ok()).with_context(|| format!("{text} is not a subnet"))
+    text.as_str().and_then(model::parse_padded_subnet).with_context(|| format!("{text} is not a subnet"))
 }
 
 /// Parses a label selector. A missing selector matches everything.
 fn parse_selector(selector: &Value) -> anyhow::Result<Selector> {
     Ok(Option::<LabelSelector>::deserialize(selector)?.unwrap_or_default().try_into()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_ip_block_may_have_leading_zeros() {
+        let name = ObjectName { namespace: "shop".into(), name: "web".into() };
+        let policy = |cidr: &str, except: &str| {
+            let peer = json!({"ipBlock": {"cidr": cidr, "except": [except]}});
+            Policy::parse(&name, &json!({"podSelector": {}, "ingress": [{"from": [peer]}]}))
+        };
+        assert_eq!(policy("010.001.0.0/16", "10.1.08.0/24"), policy("10.1.0.0/16", "10.1.8.0/24"));
+    }
 }

@@ -32,6 +32,7 @@ pub use addressing::family::Family;
 pub use addressing::host_subnet::{default_host_prefix, other_host_subnets, preferred_host_subnet};
 pub use addressing::ingress::{IngressTarget, ingress_address, ingress_addresses, ingress_subnet, is_ingress_address};
 pub use addressing::mac::Mac;
+pub use addressing::padded_subnet::parse_padded_subnet;
 pub use cni_protocol::AttachmentId;
 pub use description::chained::{Adjustment, Chained, Cleanup};
 pub use description::driver::{

@@ -17,6 +17,20 @@ fn conflist(host: &TestHost, network: &str) -> Value {
 }
 
 #[test]
+fn subnets_may_have_leading_zeros() {
+    let host = TestHost::new();
+    host.write_file("/etc/cni/cnm.toml", "default-address-pools = [{ base = \"10.060.0.0/16\", size = 24 }]\n");
+    host.cnm("network create pooled");
+    assert!(conflist(&host, "pooled").to_string().contains("10.60.0.0/24"));
+
+    host.cnm("network create --subnet 10.070.0.0/16 --ip-range 10.70.01.0/24 --route 192.168.001.0/24,10.70.0.9 web");
+    let web = conflist(&host, "web").to_string();
+    for expected in ["10.70.0.0/16", "10.70.1.255", "192.168.1.0/24"] {
+        assert!(web.contains(expected), "{expected}: {web}");
+    }
+}
+
+#[test]
 fn containers_of_a_new_network_reach_each_other_and_the_outside() {
     let host = TestHost::new();
     let outside = host.outside();

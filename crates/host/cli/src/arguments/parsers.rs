@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use model::parse_padded_subnet;
 
 use cni_runtime::cache::Object;
 use networks::new_network::Route;
@@ -29,7 +30,7 @@ pub(super) fn parse_capabilities(text: &str) -> Result<Object, String> {
 }
 
 pub(super) fn parse_subnet(text: &str) -> Result<IpNet, String> {
-    text.parse().map_err(|_| "expected a subnet like 10.7.0.0/24".to_owned())
+    parse_padded_subnet(text).ok_or_else(|| "expected a subnet like 10.7.0.0/24".to_owned())
 }
 
 /// First and last address of an IP range.
@@ -68,7 +69,7 @@ pub(super) fn parse_csv_options(text: &str) -> Result<KeyValues, String> {
 pub(super) fn parse_range(text: &str) -> Result<IpRange, String> {
     let parse = || match text.split_once('-') {
         Some((first, last)) => Some((first.parse().ok()?, last.parse().ok()?)),
-        None => text.parse().ok().map(|subnet: IpNet| (subnet.network(), subnet.broadcast())),
+        None => parse_padded_subnet(text).map(|subnet| (subnet.network(), subnet.broadcast())),
     };
     parse().ok_or_else(|| "expected a range like 10.7.0.128/25 or 10.7.0.20-10.7.0.99".to_owned())
 }
@@ -77,7 +78,7 @@ pub(super) fn parse_range(text: &str) -> Result<IpRange, String> {
 pub(super) fn parse_route(text: &str) -> Result<Route, String> {
     let parse = || {
         let mut parts = text.split(',');
-        let destination = parts.next()?.parse().ok()?;
+        let destination = parse_padded_subnet(parts.next()?)?;
         let gateway = parts.next()?;
         let gateway = if Route::TYPES_WITHOUT_GATEWAY.contains(&gateway) { None } else { Some(gateway.parse().ok()?) };
         let metric = parts.next().map(str::parse).transpose().ok()?;

@@ -4,9 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use cni_protocol::Error;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use model::Family;
 use model::interface::first_address;
-use serde::Deserialize;
+use model::{Family, parse_padded_subnet};
+use serde::{Deserialize, Deserializer, de};
 use sha2::{Digest, Sha256};
 
 use crate::store::subnets::{UsedSubnet, find_overlap};
@@ -28,9 +28,16 @@ const OVERLAY_SUBNET_PREFIX: u8 = 18;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Pool {
+    #[serde(deserialize_with = "deserialize_subnet")]
     base: IpNet,
     /// The prefix length of each subnet that a network gets from this pool.
     size: u8,
+}
+
+fn deserialize_subnet<'de, D: Deserializer<'de>>(deserializer: D) -> Result<IpNet, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    parse_padded_subnet(&text)
+        .ok_or_else(|| de::Error::custom(format!("expected a subnet like 10.80.0.0/14, not {text:?}")))
 }
 
 /// The pools from which new networks get their subnets.

@@ -5,3 +5,4 @@ pub(crate) mod family;
 pub(crate) mod host_subnet;
 pub(crate) mod ingress;
 pub(crate) mod mac;
+pub(crate) mod padded_subnet;

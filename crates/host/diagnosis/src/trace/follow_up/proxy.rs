@@ -8,7 +8,6 @@ use std::path::Path;
 
 use cni_protocol::Error;
 use cni_runtime::runtime::is_rootless_podman;
-use ipnet::IpNet;
 use packet_trace::{Cause, CauseKind, Protocol, Report, Source, Step, StepKind};
 use system::file::is_same_file;
 use system::running::RunningProcess;
@@ -142,7 +141,7 @@ pub(super) fn find_http_proxy_hint(prober: &Prober<'_>) -> Option<String> {
 
 /// Whether an entry of `NO_PROXY` covers a name or address.
 fn is_excepted(name: &str, exception: &str) -> bool {
-    if let (Ok(subnet), Ok(address)) = (exception.parse::<IpNet>(), name.parse::<IpAddr>()) {
+    if let (Some(subnet), Ok(address)) = (model::parse_padded_subnet(exception), name.parse::<IpAddr>()) {
         return subnet.contains(&address);
     }
     let domain = exception.trim_start_matches('.');

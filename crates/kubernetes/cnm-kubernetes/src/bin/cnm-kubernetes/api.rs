@@ -95,7 +95,7 @@ fn parse_node(node: core::Node) -> Node {
 /// Returns a node's `spec.podCIDRs`.
 pub(crate) fn pod_cidrs(node: &core::Node) -> Vec<IpNet> {
     let pod_cidrs = node.spec.iter().flat_map(|spec| &spec.pod_cidrs).flatten();
-    pod_cidrs.filter_map(|pod_cidr| pod_cidr.parse().ok()).collect()
+    pod_cidrs.filter_map(|pod_cidr| model::parse_padded_subnet(pod_cidr)).collect()
 }
 
 fn addresses_of_type(status: &core::NodeStatus, address_type: &str) -> Vec<IpAddr> {
