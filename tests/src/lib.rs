@@ -45,7 +45,7 @@ pub use calls::fault::Fault;
 pub use calls::kill_point::{KillPoint, SystemCalls};
 pub use calls::kill_test::KillTest;
 pub use calls::outcome::{AddResult, Failure, Outcome};
-pub use calls::plugins::{Plugins, target_directory};
+pub use calls::plugins::{Plugins, example, target_directory};
 pub use features::{Feature, require_features};
 pub use packets::capture::{Capture, Frame};
 pub use packets::dns::{DnsReply, FakeDnsServer};

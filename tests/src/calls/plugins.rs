@@ -131,6 +131,15 @@ pub fn target_directory() -> PathBuf {
     env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), PathBuf::from)
 }
 
+/// Returns the path of an example, which cargo builds before the tests.
+#[must_use]
+pub fn example(name: &str) -> PathBuf {
+    // The test program is some levels below its profile's directory. Their number is no interface of cargo.
+    let test = env::current_exe().expect("the path of this program");
+    let mut candidates = test.ancestors().map(|directory| directory.join("examples").join(name));
+    candidates.find(|path| path.is_file()).unwrap_or_else(|| panic!("run: cargo build --workspace --example {name}"))
+}
+
 /// Runs `scripts/dev-bin`, and returns its directory. In nextest each test is a process: the first one of a run
 /// compiles, the others wait for its lock.
 #[track_caller]

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Output, Stdio};
 
-use cnm_tests::{Plugins, eventually};
+use cnm_tests::{Plugins, eventually, example};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -12,9 +12,7 @@ use crate::{open_net, processes_in};
 /// Starts the command. Its shell reads from a pipe.
 #[expect(clippy::disallowed_methods, reason = "a program of the tests, not a plugin")]
 fn cluster(arguments: &[&str]) -> Child {
-    // cargo builds examples before tests.
-    let test = std::env::current_exe().expect("the path of this program");
-    let mut command = Command::new(test.with_file_name("../examples/cluster"));
+    let mut command = Command::new(example("cluster"));
     command.args(arguments).env("CNM_TEST_BIN", Plugins::under_test().directory());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.spawn().expect("the command starts")

@@ -9,10 +9,9 @@ use std::sync::LazyLock;
 
 use cni_protocol::json::{Json, Node};
 
-/// The plugin under test: the example `host-local`, which cargo builds before the tests.
+/// The plugin under test: the example `host-local`.
 pub(crate) static OURS: LazyLock<&str> = LazyLock::new(|| {
-    let test = std::env::current_exe().expect("the path of this program");
-    let program = test.with_file_name("../examples/host-local");
+    let program = cnm_tests::example("host-local");
     program.to_str().expect("a path in UTF-8").to_owned().leak()
 });
 
