@@ -11,7 +11,6 @@ use agent_protocol::token::{contains_token, hide_keys};
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use ipnet::IpNet;
 use serde::Deserialize;
 use tracing::warn;
 
@@ -243,7 +242,7 @@ fn check_setting_name(name: &str) -> anyhow::Result<()> {
 /// Extracts the IP address or host name from an entry of `seeds`. For example, `192.0.2.1/24` and `192.0.2.1:4794` both
 /// become `192.0.2.1`, and `[2001:db8::1]` loses its brackets. If the entry has a port, it must equal `port`.
 fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
-    if seed.parse::<IpNet>().is_ok() {
+    if model::parse_padded_subnet(seed).is_some() {
         return Ok(seed.split('/').next().unwrap_or(seed));
     }
     // In an IPv6 address without brackets, the last colon does not introduce a port.

@@ -8,8 +8,10 @@ use ipnet::IpNet;
 #[must_use]
 pub fn parse_padded_subnet(text: &str) -> Option<IpNet> {
     let (address, length) = text.split_once('/')?;
-    let octets: Vec<&str> = address.split('.').map(without_padding).collect();
-    format!("{}/{length}", octets.join(".")).parse().ok()
+    // An IPv6 address can end with an IPv4 address.
+    let (groups, octets) = address.split_at(address.rfind(':').map_or(0, |colon| colon + 1));
+    let octets: Vec<&str> = octets.split('.').map(without_padding).collect();
+    format!("{groups}{}/{length}", octets.join(".")).parse().ok()
 }
 
 /// Removes the leading zeros of an octet. Returns any other text as it is.
@@ -31,11 +33,12 @@ mod tests {
             let expected: IpNet = format!("{octet}.0.{octet}.{octet}/24").parse().unwrap();
             assert_eq!(parse_padded_subnet(&format!("{octet:03}.00.{octet:02}.{octet}/24")), Some(expected));
         }
+        assert_eq!(parse_padded_subnet("64:ff9b::010.01.2.0/120"), Some("64:ff9b::a01:200/120".parse().unwrap()));
     }
 
     #[test]
     fn other_text_is_parsed_unchanged() {
-        for text in ["::/0", "0::1/64", "00fd:0:01::/48", "::ffff:10.1.2.0/120"] {
+        for text in ["::/0", "0::1/64", "::010/128", "00fd:0:01::/48", "::ffff:10.1.2.0/120"] {
             assert_eq!(parse_padded_subnet(text), Some(text.parse().unwrap()));
         }
         for text in ["", "10.1.2.0", "10.1.2/24", "10.0001.2.0/24", "10.+1.2.0/24", "10.0x1.2.0/24", "10.1.256.0/24"] {
