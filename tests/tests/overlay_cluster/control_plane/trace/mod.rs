@@ -171,9 +171,11 @@ fn a_host_that_is_down_is_named() {
     for host in cluster.hosts() {
         host.cnm("network create -d overlay --internal -o vni=94 --subnet 10.94.0.0/16 shop");
     }
-    let (_client_listener, _client) = start(cluster.host(1), "client", []);
+    let (_client_listener, client) = start(cluster.host(1), "client", []);
     let (_listener, server) = start(cluster.host(2), "server", []);
     let shell = Shell::new(cluster.host(1));
+    // A host that is down is only a warning until this host has heard of a container there.
+    Connection::new(&client, "client server").assert_works(&shell);
     cluster.unplug(2, 0);
     let text = format!("{} is down", cluster.host(2).label());
     eventually(&text, || {
