@@ -145,7 +145,10 @@ impl List<'_> {
             found.join(" ")
         };
         let mut add = |query: String, found: String, network: Option<Network>| {
-            if model.is_unreliable(client) && network.is_none_or(Network::is_foreign) {
+            // A name that cnm does not know can end at the host's server, which is behind the foreign network.
+            let needs_foreign_network =
+                network.is_none_or(Network::is_foreign) || found.is_empty() && client.has_hosts_server;
+            if model.is_unreliable(client) && needs_foreign_network {
                 return;
             }
             let label = format!("name: {} asks for {query}", describe(client));
