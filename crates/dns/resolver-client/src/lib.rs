@@ -22,6 +22,7 @@ mod resolv_conf;
 mod resolver;
 mod sandbox_file;
 mod services;
+mod stale_redirection;
 mod upgrade;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -344,10 +345,11 @@ fn remove_locked(
         directory.remove_settings(name)?;
     }
 
-    let mut requests = Vec::new();
+    let mut removed = Vec::new();
     for tag in find_sandboxes(directory)? {
+        let file = directory.read_sandbox(&tag);
         directory.remove_sandbox(&tag)?;
-        requests.push(format!("update {tag}"));
+        removed.push((tag, file));
     }
 
     let was_last_container = is_unused && directory.list_networks()?.is_empty();
@@ -362,9 +364,16 @@ fn remove_locked(
     }
     // Even if nothing was removed, make the resolver look for changed files: an earlier DEL may have been killed after
     // it changed the files, but before it notified the resolver.
-    let mut is_running = requests.is_empty() && resolver::catch_up(directory)?;
-    for request in &requests {
-        is_running |= request::ask(directory, request)?.is_some();
+    let mut is_running = removed.is_empty() && resolver::catch_up(directory)?;
+    for (tag, file) in removed {
+        if request::ask(directory, &format!("update {tag}"))?.is_some() {
+            is_running = true;
+        } else if let Some(file) = file.transpose()
+            && let Err(error) = file.and_then(|file| stale_redirection::delete(directory, &file))
+        {
+            // The sandbox's file is gone, so a repeated DEL could not do better.
+            log::warn(format!("cannot delete the container's DNS rules; restart it if it finds no names: {error}"));
+        }
     }
     // nftables rules redirect DNS queries from port 53 of the gateway addresses to the resolver's port. A running
     // resolver deletes these rules itself. A killed resolver cannot, so delete the rules here when the last container

@@ -125,3 +125,20 @@ fn check_reports_a_flushed_chain_and_repair_restores_it() {
     }
     web.detach(&host, &one);
 }
+
+/// The rules would take the queries for podman's or Docker's own server from a container that goes on running.
+#[test]
+fn the_last_del_of_a_sandbox_deletes_its_rules_while_no_resolver_runs() {
+    let (host, web, shop) = (Host::new(), Network::new("web", 1), Network::new("shop", 2));
+    let has_rules = |sandbox: &Sandbox| sandbox.run("nft list tables").contains("cnm-resolver");
+    let other = web.attach(&host, "other", &[]);
+    let one = web.attach(&host, "one", &[]);
+    let one = shop.connect(&host, one.sandbox, "eth1", &[]);
+    kill_servers(&host);
+
+    host.call("DEL", &shop.dns, &one.sandbox).ifname("eth1").run().succeeds_silently();
+    assert!(has_rules(&one.sandbox));
+    web.detach(&host, &one);
+    assert!(!has_rules(&one.sandbox));
+    assert!(has_rules(&other.sandbox));
+}
