@@ -23,8 +23,5 @@ pub(crate) fn delete(directory: &Directory, removed: &SandboxFile) -> Result<(),
 
     let sandbox =
         Sandbox::open(&removed.path).map_err(|error| KernelError::other("open the sandbox", error.to_string()))?;
-    sandbox.run(|| {
-        let mut rules = DnsRedirection::open()?;
-        if rules.method().is_some() { rules.delete() } else { Ok(()) }
-    })?
+    sandbox.run(DnsRedirection::delete_if_present)?
 }

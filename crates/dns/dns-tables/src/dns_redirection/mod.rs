@@ -155,6 +155,13 @@ impl DnsRedirection {
         Ok(())
     }
 
+    /// Deletes the table of the calling thread's network namespace, if that table exists.
+    pub fn delete_if_present() -> Result<(), KernelError> {
+        // A kernel without nf_tables has no table.
+        let Some((mut nft, _)) = Nft::open_if_available(&[])? else { return Ok(()) };
+        private_table::delete(&mut nft, TABLE).map(drop)
+    }
+
     /// Whether the table that [`DnsRedirection::set`] writes for these arguments is intact.
     pub fn is_intact(&mut self, method: DnsMethod, targets: &DnsTargets) -> Result<bool, KernelError> {
         self.describe(method, targets).is_intact(&mut self.nft)
