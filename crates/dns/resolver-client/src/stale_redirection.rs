@@ -16,7 +16,9 @@ pub(crate) fn delete(directory: &Directory, removed: &SandboxFile) -> Result<(),
         return Ok(());
     }
     for tag in directory.list_sandboxes()? {
-        if directory.read_sandbox(&tag)?.is_some_and(|other| other.inode == removed.inode) {
+        if let Some(other) = directory.read_sandbox(&tag)?
+            && other.has_same_netns(removed)?
+        {
             return Ok(());
         }
     }
