@@ -14,6 +14,10 @@ use crate::{Namespace, UPLINK};
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long an answer may take: the kernel repeats lost packets after 0.2, 0.6, 1.4 and 3 seconds.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two attempts of [`open_connections_during`], and the timeout of each.
+const BRIEF: Duration = Duration::from_millis(2);
+/// The most connections that [`open_connections_during`] keeps. Each needs two file descriptors.
+const MAX_OPEN: usize = 300;
 
 /// A client, and the [`NamedServer`](super::NamedServer) to which it connects by TCP.
 #[derive(Debug, Clone, Copy)]
@@ -62,12 +66,52 @@ pub fn watch_connections<T>(connections: &[Connection<'_>], act: impl FnOnce() -
             }
         }
 
-        // Stop the threads after a panic, too. Otherwise the scope would wait for them forever.
-        let result = catch_unwind(AssertUnwindSafe(act));
-        stop.store(true, Ordering::Relaxed);
+        let result = run_and_stop(act, stop);
         failures.extend(watches.into_iter().flat_map(|watch| watch.join().expect("a watch does not panic")));
-        (result.unwrap_or_else(|panic| resume_unwind(panic)), failures)
+        (result, failures)
     })
+}
+
+/// Opens connections while `act` makes the server reachable, and one after it. Returns why the first of them fails to
+/// carry data afterwards.
+pub fn open_connections_during(connection: &Connection<'_>, act: impl FnOnce()) -> Result<(), String> {
+    let stop = &AtomicBool::new(false);
+    let mut streams = thread::scope(|scope| {
+        let opener = scope.spawn(|| open_until(connection, stop));
+        run_and_stop(act, stop);
+        opener.join().expect("the client does not panic")
+    });
+    let last = connect(connection.client, connection.target, TIMEOUT);
+    streams.push(last.map_err(|error| connection.describe_failure("the last connection", &error))?);
+
+    for (index, stream) in streams.iter_mut().enumerate() {
+        let what = format!("connection {index}");
+        match stream.set_read_timeout(Some(TIMEOUT)).and_then(|()| exchange(stream)) {
+            Ok(answer) if answer.starts_with(connection.server) => {}
+            Ok(answer) => return Err(connection.describe_failure(&what, &answer)),
+            Err(error) => return Err(connection.describe_failure(&what, &error)),
+        }
+    }
+    Ok(())
+}
+
+/// Runs `act`, and sets `stop`, even after a panic. Otherwise a scope would wait for its threads forever.
+fn run_and_stop<T>(act: impl FnOnce() -> T, stop: &AtomicBool) -> T {
+    let result = catch_unwind(AssertUnwindSafe(act));
+    stop.store(true, Ordering::Relaxed);
+    result.unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+#[expect(clippy::disallowed_methods, reason = "the pause between two attempts")]
+fn open_until(connection: &Connection<'_>, stop: &AtomicBool) -> Vec<TcpStream> {
+    let mut streams = Vec::new();
+    while !stop.load(Ordering::Relaxed) && streams.len() < MAX_OPEN {
+        if let Ok(stream) = connect(connection.client, connection.target, BRIEF) {
+            streams.push(stream);
+        }
+        thread::sleep(BRIEF);
+    }
+    streams
 }
 
 #[expect(clippy::disallowed_methods, reason = "the pause between two messages")]

@@ -4,6 +4,7 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use cnm_tests::connectivity::allow_lists::{ALLOW_FROM, assert_open, assert_refused};
+use cnm_tests::connectivity::{Connection, NamedServer, open_connections_during};
 use cnm_tests::{Sandbox, Watcher, eventually};
 use serde_json::json;
 
@@ -228,4 +229,33 @@ fn a_udp_client_that_the_first_network_has_not_answered_follows_the_port() {
 
     client.send(b"?").unwrap();
     client.recv(&mut [0; 64]).expect("a response");
+}
+
+#[test]
+fn a_connection_that_opens_during_a_repair_outlasts_it() {
+    let listed = format!("-o allowFrom={ALLOW_FROM}");
+    let mut failures = Vec::new();
+    for options in [
+        "--internal".to_owned(),
+        format!("--internal {listed}"),
+        "--internal -o allowTo=none".to_owned(),
+        format!("-o no_default_route=true {listed}"),
+        format!("-o allowTo=none {listed}"),
+        listed,
+    ] {
+        for order in [["inner", "other"], ["other", "inner"], ["inner", "box"], ["box", "inner"]] {
+            let site = Site::new();
+            site.cnm(&format!("create {options} inner"));
+            let app = connect(&site, order);
+            let _server = NamedServer::start(&app, 80, "app");
+            let station = &site.around.lan.station;
+            let connection = Connection { client: station, target: PORTS[0].parse().unwrap(), server: "app" };
+
+            site.run("nft flush ruleset");
+            if let Err(failure) = open_connections_during(&connection, || drop(site.cnm("repair"))) {
+                failures.push(format!("{options} {order:?}: {failure}"));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
 }

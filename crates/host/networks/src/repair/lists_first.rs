@@ -13,6 +13,17 @@ use cni_runtime::repair::{RepairMode, repair_plugins};
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::lock;
 
+/// What is restored of a network before anything else.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FirstRules {
+    Nothing,
+    /// For an internal network. Its lists guard no port of another network, and its own ports must wait for its
+    /// isolation, which would cut off the clients that have connected until then.
+    Lists,
+    /// `allowFrom` guards a port in the container's other networks only once this network has published it.
+    ListsAndSharedPorts,
+}
+
 /// Restores the lists, and returns the differences by attachment index. Ignores errors: the complete repair meets them
 /// again, or corrects their cause, such as a missing bridge.
 pub(super) fn restore(
@@ -21,15 +32,18 @@ pub(super) fn restore(
     mode: RepairMode,
 ) -> HashMap<usize, Vec<Error>> {
     let locator = Locator::default();
-    let mut restricted_configs = HashMap::new();
+    let mut rules_by_config = HashMap::new();
     let mut restored = HashMap::new();
     for (index, saved) in saved_results.iter().enumerate() {
-        if !*restricted_configs.entry(&saved.config).or_insert_with(|| has_lists(runtime, saved) == Ok(true)) {
+        let rules = *rules_by_config
+            .entry(&saved.config)
+            .or_insert_with(|| select_first_rules(runtime, saved).unwrap_or(FirstRules::Nothing));
+        if rules == FirstRules::Nothing {
             continue;
         }
         let of_container = saved_results.iter().filter(|other| other.id.container == saved.id.container);
-        // `allowFrom` guards a port in the container's other networks only once this network has published it.
-        let must_repair_ports_first = of_container.filter(|other| !other.port_mappings().is_empty()).count() > 1;
+        let has_shared_ports = of_container.filter(|other| !other.port_mappings().is_empty()).count() > 1;
+        let must_repair_ports_first = has_shared_ports && rules == FirstRules::ListsAndSharedPorts;
         let select = |plugin: &Plugin| {
             plugin.may_enforce_allow_lists() || (must_repair_ports_first && plugin.kind() == PluginKind::Portmap)
         };
@@ -44,8 +58,14 @@ pub(super) fn restore(
     restored
 }
 
-fn has_lists(runtime: &Runtime, saved: &SavedResult) -> Result<bool, Error> {
+fn select_first_rules(runtime: &Runtime, saved: &SavedResult) -> Result<FirstRules, Error> {
     let mut network = network_of(runtime, saved)?;
     runtime.refresh(&mut network)?;
-    Ok(network.has_allow_lists())
+    Ok(if !network.has_allow_lists() {
+        FirstRules::Nothing
+    } else if network.driver_conf().is_internal() {
+        FirstRules::Lists
+    } else {
+        FirstRules::ListsAndSharedPorts
+    })
 }
