@@ -19,7 +19,7 @@ use crate::{AddResult, Chain, Host, Outcome, Plugins, RuntimeArguments, Sandbox,
 pub use networks::{all_networks, first_port};
 pub use questions::Answers;
 pub use server::{NamedServer, ask, ask_patiently};
-pub use watch::{Connection, open_connections_during, watch_connections, watch_ports};
+pub use watch::{Connection, keep_connections_opened_during, open_connections_during, watch_connections, watch_ports};
 
 /// The port on which each container answers, by TCP and UDP.
 const PORT: u16 = 80;

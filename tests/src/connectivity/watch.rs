@@ -72,15 +72,22 @@ pub fn watch_connections<T>(connections: &[Connection<'_>], act: impl FnOnce() -
     })
 }
 
-/// Opens connections while `act` makes the server reachable, and one after it. Returns why the first of them fails to
-/// carry data afterwards.
-pub fn open_connections_during(connection: &Connection<'_>, act: impl FnOnce()) -> Result<(), String> {
+/// Tries to connect again and again while `act` runs, and returns the connections.
+pub fn open_connections_during(connection: &Connection<'_>, act: impl FnOnce()) -> Vec<TcpStream> {
     let stop = &AtomicBool::new(false);
-    let mut streams = thread::scope(|scope| {
+    thread::scope(|scope| {
         let opener = scope.spawn(|| open_until(connection, stop));
         run_and_stop(act, stop);
         opener.join().expect("the client does not panic")
-    });
+    })
+}
+
+/// Opens connections while `act` makes the server reachable, and one after it. Then sends a message in each.
+///
+/// # Errors
+/// For the first connection that gets no answer.
+pub fn keep_connections_opened_during(connection: &Connection<'_>, act: impl FnOnce()) -> Result<(), String> {
+    let mut streams = open_connections_during(connection, act);
     let last = connect(connection.client, connection.target, TIMEOUT);
     streams.push(last.map_err(|error| connection.describe_failure("the last connection", &error))?);
 

@@ -4,7 +4,7 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use cnm_tests::connectivity::allow_lists::{ALLOW_FROM, assert_open, assert_refused};
-use cnm_tests::connectivity::{Connection, NamedServer, open_connections_during};
+use cnm_tests::connectivity::{Connection, NamedServer, keep_connections_opened_during, open_connections_during};
 use cnm_tests::{Sandbox, Watcher, eventually};
 use serde_json::json;
 
@@ -252,10 +252,33 @@ fn a_connection_that_opens_during_a_repair_outlasts_it() {
             let connection = Connection { client: station, target: PORTS[0].parse().unwrap(), server: "app" };
 
             site.run("nft flush ruleset");
-            if let Err(failure) = open_connections_during(&connection, || drop(site.cnm("repair"))) {
+            if let Err(failure) = keep_connections_opened_during(&connection, || drop(site.cnm("repair"))) {
                 failures.push(format!("{options} {order:?}: {failure}"));
             }
         }
     }
     assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn no_other_client_connects_during_a_repair() {
+    // `ptp` ignores the key `internal`.
+    for (driver, has_key_internal) in [(DRIVERS[0], false), (DRIVERS[1], false), (DRIVERS[1], true)] {
+        for order in ORDERS {
+            let site = Site::with_driver(driver);
+            if has_key_internal {
+                site.edit("ptp", |ptp| ptp["internal"] = json!(true));
+            }
+            let app = connect(&site, order);
+            let _server = NamedServer::start(&app, 80, "app");
+            let router = &site.around.lan.router;
+            let connection = Connection { client: router, target: PORTS[0].parse().unwrap(), server: "app" };
+
+            site.run("nft flush ruleset");
+            let streams = open_connections_during(&connection, || drop(site.cnm("repair")));
+
+            assert_eq!(streams.len(), 0, "{driver} {order:?}, internal: {has_key_internal}");
+            assert_open(&site.around.lan.station, &PORTS);
+        }
+    }
 }

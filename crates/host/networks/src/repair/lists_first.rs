@@ -61,9 +61,11 @@ pub(super) fn restore(
 fn select_first_rules(runtime: &Runtime, saved: &SavedResult) -> Result<FirstRules, Error> {
     let mut network = network_of(runtime, saved)?;
     runtime.refresh(&mut network)?;
+    // `ptp` ignores the key `internal`, so its list does guard other networks' ports.
+    let is_internal = network.bridge_name().is_some() && network.driver_conf().is_internal();
     Ok(if !network.has_allow_lists() {
         FirstRules::Nothing
-    } else if network.driver_conf().is_internal() {
+    } else if is_internal {
         FirstRules::Lists
     } else {
         FirstRules::ListsAndSharedPorts
