@@ -231,33 +231,26 @@ fn a_udp_client_that_the_first_network_has_not_answered_follows_the_port() {
     client.recv(&mut [0; 64]).expect("a response");
 }
 
+/// Connects a container to `order`, in which the network `inner` has these `options`.
+#[track_caller]
+fn assert_connections_outlast_a_repair(options: &str, order: [&str; 2]) {
+    let site = Site::new();
+    site.cnm(&format!("create {options} inner"));
+    let app = connect(&site, order);
+    let _server = NamedServer::start(&app, 80, "app");
+    let connection = Connection { client: &site.around.lan.station, target: PORTS[0].parse().unwrap(), server: "app" };
+
+    site.run("nft flush ruleset");
+    let outcome = keep_connections_opened_during(&connection, || drop(site.cnm("repair")));
+
+    assert_eq!(outcome, Ok(()), "{options} {order:?}");
+}
+
 #[test]
 fn a_connection_that_opens_during_a_repair_outlasts_it() {
-    let listed = format!("-o allowFrom={ALLOW_FROM}");
-    let mut failures = Vec::new();
-    for options in [
-        "--internal".to_owned(),
-        format!("--internal {listed}"),
-        "--internal -o allowTo=none".to_owned(),
-        format!("-o no_default_route=true {listed}"),
-        format!("-o allowTo=none {listed}"),
-        listed,
-    ] {
-        for order in [["inner", "other"], ["other", "inner"], ["inner", "box"], ["box", "inner"]] {
-            let site = Site::new();
-            site.cnm(&format!("create {options} inner"));
-            let app = connect(&site, order);
-            let _server = NamedServer::start(&app, 80, "app");
-            let station = &site.around.lan.station;
-            let connection = Connection { client: station, target: PORTS[0].parse().unwrap(), server: "app" };
-
-            site.run("nft flush ruleset");
-            if let Err(failure) = keep_connections_opened_during(&connection, || drop(site.cnm("repair"))) {
-                failures.push(format!("{options} {order:?}: {failure}"));
-            }
-        }
+    for order in [["inner", "other"], ["other", "inner"]] {
+        assert_connections_outlast_a_repair(&format!("--internal -o allowFrom={ALLOW_FROM}"), order);
     }
-    assert!(failures.is_empty(), "{failures:#?}");
 }
 
 #[test]
@@ -279,6 +272,28 @@ fn no_other_client_connects_during_a_repair() {
 
             assert_eq!(streams.len(), 0, "{driver} {order:?}, internal: {has_key_internal}");
             assert_open(&site.around.lan.station, &PORTS);
+            assert_refused(router, &PORTS);
+        }
+    }
+}
+
+mod slow {
+    use super::{ALLOW_FROM, assert_connections_outlast_a_repair};
+
+    #[test]
+    fn connections_outlast_a_repair_beside_each_kind_of_network() {
+        let listed = format!("-o allowFrom={ALLOW_FROM}");
+        for options in [
+            "--internal".to_owned(),
+            format!("--internal {listed}"),
+            "--internal -o allowTo=none".to_owned(),
+            format!("-o no_default_route=true {listed}"),
+            format!("-o allowTo=none {listed}"),
+            listed,
+        ] {
+            for order in [["inner", "other"], ["other", "inner"], ["inner", "box"], ["box", "inner"]] {
+                assert_connections_outlast_a_repair(&options, order);
+            }
         }
     }
 }
