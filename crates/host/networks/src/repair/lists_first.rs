@@ -5,13 +5,15 @@ use std::collections::HashMap;
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
-use cni_runtime::configuration::Plugin;
+use cni_runtime::configuration::{NetworkConfig, Plugin};
 use cni_runtime::endpoint::Locator;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::repair::{RepairMode, repair_plugins};
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::lock;
+use linux::Linux;
+use model::{Kernel, RoutingRule, RuleAction};
 
 /// What is restored of a network before anything else.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,13 +63,24 @@ pub(super) fn restore(
 fn select_first_rules(runtime: &Runtime, saved: &SavedResult) -> Result<FirstRules, Error> {
     let mut network = network_of(runtime, saved)?;
     runtime.refresh(&mut network)?;
-    // `ptp` ignores the key `internal`, so its list does guard other networks' ports.
-    let is_internal = network.bridge_name().is_some() && network.driver_conf().is_internal();
     Ok(if !network.has_allow_lists() {
         FirstRules::Nothing
-    } else if is_internal {
+    } else if has_isolating_rule(&network) == Ok(true) {
         FirstRules::Lists
     } else {
         FirstRules::ListsAndSharedPorts
     })
+}
+
+/// Whether a routing rule isolates the network, which is how the firewall recognises an internal network. The key
+/// `internal` is no proof: `ptp` and the reference plugins ignore it.
+fn has_isolating_rule(network: &NetworkConfig) -> Result<bool, Error> {
+    if !network.driver_conf().is_internal() {
+        return Ok(false);
+    }
+    let Some(bridge) = network.primary_bridge_name() else { return Ok(false) };
+
+    let present = Linux::open(None)?.rules()?;
+    let expected = RoutingRule::of_internal_network(&network.name, &bridge, &[]);
+    Ok(expected.iter().any(|rule| rule.action == RuleAction::Prohibit && present.contains(rule)))
 }
