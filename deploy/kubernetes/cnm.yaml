@@ -82,7 +82,7 @@ spec:
 
       initContainers:
       - name: install
-        image: localhost/cnm:0.9.0
+        image: localhost/cnm:0.10.0
         args: [install, /opt/cni/bin]
         resources: {"requests":{"cpu":"20m","memory":"48Mi"}}
         securityContext:
@@ -94,7 +94,7 @@ spec:
 
       containers:
       - name: agent
-        image: localhost/cnm:0.9.0
+        image: localhost/cnm:0.10.0
         args: [run]
         env:
         # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.

@@ -17,7 +17,7 @@ pub struct Plugins {
 
 impl Plugins {
     /// The version of the last release.
-    pub const LAST_RELEASE: &str = "0.8.0";
+    pub const LAST_RELEASE: &str = "0.9.0";
 
     /// Returns the plugins under test, from the directory `CNM_TEST_BIN`. Without this variable, returns a development
     /// build, which the first test of a run compiles.

@@ -54,8 +54,8 @@ fn containers_of_0_7_0_stay_connected() {
 }
 
 #[test]
-fn containers_of_0_8_0_stay_connected() {
-    assert_upgrade(&Plugins::released("0.8.0"), &all_networks(), &[]);
+fn containers_of_0_9_0_stay_connected() {
+    assert_upgrade(&Plugins::released("0.9.0"), &all_networks(), &[]);
 }
 
 #[test]
@@ -89,8 +89,8 @@ fn install_replaces_the_daemons_of_0_7_0() {
 }
 
 #[test]
-fn install_replaces_the_daemons_of_0_8_0() {
-    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.8.0"));
+fn install_replaces_the_daemons_of_0_9_0() {
+    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.9.0"));
 }
 
 #[test]
@@ -197,8 +197,8 @@ fn overlays_of_0_7_0_work_before_and_after_the_agent_is_restarted() {
 }
 
 #[test]
-fn overlays_of_0_8_0_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("0.8.0");
+fn overlays_of_0_9_0_work_before_and_after_the_agent_is_restarted() {
+    assert_overlays_work("0.9.0");
 }
 
 fn assert_overlays_work(version: &str) {

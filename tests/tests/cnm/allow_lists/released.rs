@@ -18,8 +18,8 @@ fn the_lists_of_0_7_0_hold_after_the_upgrade_and_end_with_their_containers() {
 }
 
 #[test]
-fn the_lists_of_0_8_0_hold_after_the_upgrade_and_end_with_their_containers() {
-    assert_lists_hold_after_the_upgrade("0.8.0");
+fn the_lists_of_0_9_0_hold_after_the_upgrade_and_end_with_their_containers() {
+    assert_lists_hold_after_the_upgrade("0.9.0");
 }
 
 fn assert_lists_hold_after_the_upgrade(version: &str) {

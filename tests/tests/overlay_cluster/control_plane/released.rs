@@ -62,8 +62,8 @@ fn an_agent_of_0_7_0_shares_ports_with_a_new_one() {
 }
 
 #[test]
-fn an_agent_of_0_8_0_shares_ports_with_a_new_one() {
-    assert_ports_are_shared("0.8.0");
+fn an_agent_of_0_9_0_shares_ports_with_a_new_one() {
+    assert_ports_are_shared("0.9.0");
 }
 
 fn assert_ports_are_shared(version: &str) {

@@ -42,8 +42,8 @@ fn an_upgrade_from_0_7_0_replaces_the_daemons_under_systemd() {
 }
 
 #[test]
-fn an_upgrade_from_0_8_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.8.0");
+fn an_upgrade_from_0_9_0_replaces_the_daemons_under_systemd() {
+    assert_daemons_are_replaced("0.9.0");
 }
 
 fn assert_daemons_are_replaced(version: &str) {

@@ -44,8 +44,8 @@ fn containers_of_0_7_0_stay_connected() {
 }
 
 #[test]
-fn containers_of_0_8_0_stay_connected() {
-    assert_containers_survive_the_upgrade(Engine::Docker, "0.8.0");
+fn containers_of_0_9_0_stay_connected() {
+    assert_containers_survive_the_upgrade(Engine::Docker, "0.9.0");
 }
 
 /// Copies binaries to `/root/NAME` on the host.

@@ -44,8 +44,8 @@ mod released {
     }
 
     #[test]
-    fn a_sample_follows_the_rules_after_the_upgrade_from_0_8_0() {
-        run_sample(Start::Upgraded("0.8.0"), 8);
+    fn a_sample_follows_the_rules_after_the_upgrade_from_0_9_0() {
+        run_sample(Start::Upgraded("0.9.0"), 8);
     }
 
     mod main_path {

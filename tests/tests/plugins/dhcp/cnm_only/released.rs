@@ -43,8 +43,8 @@ fn a_lease_of_0_7_0_is_renewed_and_follows_a_new_address() {
 }
 
 #[test]
-fn a_lease_of_0_8_0_is_renewed_and_follows_a_new_address() {
-    assert_lease_is_taken_over("0.8.0");
+fn a_lease_of_0_9_0_is_renewed_and_follows_a_new_address() {
+    assert_lease_is_taken_over("0.9.0");
 }
 
 fn assert_lease_is_taken_over(version: &str) {
