@@ -26,7 +26,9 @@ pub const UPGRADE_STAMP: &str = "/var/lib/cnm/firewall-settings-upgraded";
 
 const ALLOWED_TABLES: &str = "allowedTables";
 const FORBIDDEN_TABLES: &str = "forbiddenTables";
-const KEYS: [&str; 3] = [ACCEPT_PUBLISHED_PORTS, ALLOWED_TABLES, FORBIDDEN_TABLES];
+/// The key for [`FirewallSettings::routes_between_interfaces`].
+pub const ROUTE_BETWEEN_INTERFACES: &str = "routeBetweenInterfaces";
+const KEYS: [&str; 4] = [ACCEPT_PUBLISHED_PORTS, ALLOWED_TABLES, FORBIDDEN_TABLES, ROUTE_BETWEEN_INTERFACES];
 
 /// The content of [`FILE`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,6 +37,9 @@ pub struct FirewallSettings {
     /// drops forwarded packets by default. `None` if the file lacks the key. The same key in a network's configuration
     /// overrides this value.
     pub accepts_published: Option<bool>,
+    /// The key `routeBetweenInterfaces`: whether the host may route between its own interfaces after cnm has enabled IP
+    /// forwarding.
+    pub routes_between_interfaces: bool,
     allowed_tables: Vec<String>,
     forbidden_tables: Vec<String>,
     /// A warning for each key that has no value, or several different values.
@@ -90,6 +95,8 @@ impl FirewallSettings {
         let accept_values = document.values_of(ACCEPT_PUBLISHED_PORTS);
         let is_closed = accept_values.contains(&&Json::Bool(false));
         let accepts_published = root.optional_flag(ACCEPT_PUBLISHED_PORTS)?.map(|accepts| accepts && !is_closed);
+        let routes_between_interfaces = root.optional_flag(ROUTE_BETWEEN_INTERFACES)? == Some(true)
+            && !document.values_of(ROUTE_BETWEEN_INTERFACES).contains(&&Json::Bool(false));
         let allowed_tables = parse_tables(&root, ALLOWED_TABLES)?;
         let mut forbidden_tables = Vec::new();
         for tables in document.values_of(FORBIDDEN_TABLES) {
@@ -102,7 +109,7 @@ impl FirewallSettings {
             )));
         }
         let mistakes = KEYS.iter().filter_map(|key| find_mistake(&document, key)).collect();
-        Ok(Self { accepts_published, allowed_tables, forbidden_tables, mistakes })
+        Ok(Self { accepts_published, routes_between_interfaces, allowed_tables, forbidden_tables, mistakes })
     }
 
     /// Returns whether cnm may add rules to an nftables table, or `None` if the table is in neither `allowedTables` nor
