@@ -58,15 +58,6 @@ for file in /usr/local/bin/cnm /usr/local/bin/overlay-agent /usr/local/lib/syste
     test ! -e $file || echo "warning: $file is from another cnm installation, and is used instead of this package; see /usr/share/doc/cnm/docs/install.md" >&2
 done
 
-%triggerun -- cnm < 0.4.0
-# Only a trigger can depend on the previous version. Skip the upgrade if the file firewall-settings-upgraded exists:
-# `cnm upgrade` in the post script has then already recognised that version by its firewall table.
-test -e /var/lib/cnm/firewall-settings-upgraded || /usr/bin/cnm upgrade --from 0.3.0 || :
-
-%triggerun -- cnm < 0.5.0
-# Docker's overlays get the option preferLocal.
-test ! -d /var/lib/cnm/docker || /usr/bin/cnm upgrade --from 0.4.0 || :
-
 %preun
 if test "$1" = 0; then
     # Leave the units alone if they belong to another installation in /usr/local.

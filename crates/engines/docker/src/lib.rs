@@ -43,7 +43,7 @@ pub use network::{learn_names, remove_forgotten};
 use networks::connect::mistakes::missing_cluster_advice;
 use networks::ingress;
 use serde_json::{Value, json};
-pub use upgrade::{find_live_restore_risks, keep_local_names};
+pub use upgrade::find_live_restore_risks;
 
 /// Serves one call from Docker. stdin is the connected socket.
 pub fn run() -> ExitCode {

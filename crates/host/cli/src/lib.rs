@@ -81,8 +81,8 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
         }
         Command::Install(arguments) => install::install(&runtime, &arguments, units),
         Command::Uninstall(arguments) => uninstall::uninstall(&runtime, &arguments),
-        Command::Upgrade { from } => {
-            require_root().and_then(|()| upgrade::upgrade(&runtime, from.as_deref(), upgrade::Caller::Upgrade))
+        Command::Upgrade { from: _ } => {
+            require_root().and_then(|()| upgrade::upgrade(&runtime, upgrade::Caller::Upgrade))
         }
         Command::Man { directory } => {
             arguments::write_manual(&directory).map_err(|error| {

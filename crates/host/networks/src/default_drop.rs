@@ -24,7 +24,7 @@ use crate::cluster::agent;
 const MAX_PORTS_IN_MESSAGE: usize = 20;
 /// A placeholder for an unknown container port: the container runs on another host, and `overlay-agent` has not
 /// reported the port.
-pub(crate) const UNKNOWN_PORT: u16 = 0;
+const UNKNOWN_PORT: u16 = 0;
 
 /// A chain of another program's firewall that drops forwarded packets by default, by its policy or a catch-all rule.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -130,7 +130,7 @@ fn ingress_container_ports() -> BTreeMap<(u8, u16), u16> {
 }
 
 /// Returns the published ports that ufw blocks unless a `ufw route allow` rule opens them.
-pub(crate) fn ports_left_to_ufw(chains: &[ChainPorts]) -> Vec<Redirection> {
+fn ports_left_to_ufw(chains: &[ChainPorts]) -> Vec<Redirection> {
     chains.iter().filter(|chain| chain.has_ufw).flat_map(|chain| chain.closed.clone()).collect()
 }
 
@@ -168,7 +168,7 @@ fn ufw_advice(ports: &[Redirection]) -> String {
 
 /// Formats the `ufw route allow` commands that open `ports`, one indented line for each port range. The commands name
 /// the container port rather than the host port, because ufw filters after DNAT.
-pub(crate) fn ufw_commands(ports: &[Redirection]) -> String {
+fn ufw_commands(ports: &[Redirection]) -> String {
     let targets: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.target.port())).collect();
     let targets = Vec::from_iter(targets.into_iter().filter(|(_, port)| *port != UNKNOWN_PORT));
     let mut text = String::new();

@@ -14,7 +14,7 @@ use netfilter::netavark::{Bridge, FirewallDriver, Isolation};
 use crate::new_network::options::parse_flag;
 
 /// Returns how a network is isolated. `None` if it is not podman's, or the host forwards none of its packets.
-pub(crate) fn read_isolation(network: &NetworkConfig) -> Option<Isolation> {
+fn read_isolation(network: &NetworkConfig) -> Option<Isolation> {
     let conf = network.driver_conf();
     let is_routed = network.bridge_name().is_some() && conf.is_gateway() && !conf.is_internal();
     if network.metadata.origin != Origin::Podman || !is_routed {

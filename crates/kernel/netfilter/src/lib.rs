@@ -41,5 +41,4 @@ pub use nftables::features::allow_lists::state_files::{
 pub use nftables::ingress::hosts::IngressHost;
 pub use nftables::ingress::targets::{IngressPorts, PortTargets};
 pub use nftables::ports::HeldPort;
-pub use nftables::upgrade::is_settings_upgrade_pending;
 pub use redirection::Redirection;

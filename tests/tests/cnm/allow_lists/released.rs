@@ -114,58 +114,10 @@ fn after_a_flush_0_6_0_restores_the_list_without_its_names() {
 }
 
 #[test]
-fn the_upgrade_from_0_7_0_names_each_port_that_it_opens_and_a_command_that_closes_it() {
-    const PORTS: [&str; 2] = ["10.1.2.10:8080", "10.1.2.10:8081"];
-    for (outer_list, is_opened) in [("", true), ("-o allowFrom=10.1.2.0/24", true), ("-o allowFrom=10.1.2.20", false)] {
-        let site = Site::new();
-        let old_cnm = |line: &str| site.run_released_cnm(&Plugins::released("0.7.0"), line);
-        old_cnm(&format!("create {outer_list} front"));
-        old_cnm("create --internal -o allowFrom=10.1.2.20,10.9.0.0/16 back");
-        let [admin, _inner] = ["admin", "inner"].map(|name| site.sandbox(name));
-        let _server = admin.echo_on(80);
-        for network in ["front", "back"] {
-            old_cnm(&format!("connect {network} admin -p 8080:80 -p 8081:80 -p 127.0.0.1:8082:80"));
-        }
-        old_cnm("connect back inner -p 9090:80");
-        let lan = &site.around.lan;
-        assert_refused(&lan.router, &PORTS);
-
-        let printed = site.cnm("upgrade --from 0.7.0");
-
-        assert!(printed.contains("internal network back") && !printed.contains("ports of inner"), "{printed}");
-        assert_eq!(printed.contains("of admin are open to other clients: 8080/tcp, 8081/tcp."), is_opened, "{printed}");
-        for command in printed.lines().filter_map(|line| line.strip_prefix("  cnm ")) {
-            assert_open(&lan.router, &PORTS);
-            site.cnm(&command.replace('\'', ""));
-        }
-        assert_refused(&lan.router, &PORTS);
-        assert_open(&lan.station, &PORTS);
-        assert!(!site.cnm("upgrade").contains("admin"));
-    }
-}
-
-#[test]
-fn the_upgrade_from_0_7_0_prints_one_command_for_the_containers_of_a_network() {
-    const PORTS: [&str; 2] = ["10.1.2.10:8080", "10.1.2.10:8081"];
+fn the_upgrade_of_a_new_host_names_no_earlier_release() {
     let site = Site::new();
-    let old_cnm = |line: &str| site.run_released_cnm(&Plugins::released("0.7.0"), line);
-    old_cnm("create front");
-    let containers = ["one", "two", "public"].map(|name| site.sandbox(name));
-    let _servers = containers.each_ref().map(|container| container.echo_on(80));
-    for (name, list, port) in [("one", "10.1.2.20", 8080), ("two", "10.1.2.16/28", 8081)] {
-        old_cnm(&format!("create --internal -o allowFrom={list} back-{name}"));
-        old_cnm(&format!("connect front {name} -p {port}:80"));
-        old_cnm(&format!("connect back-{name} {name} -p {port}:80"));
-    }
-    old_cnm("connect front public -p 8082:80");
+    site.cnm("create --internal -o allowFrom=10.1.2.20 back");
+    let _db = site.connect("back", "db", "");
 
-    let printed = site.cnm("upgrade --from 0.7.0");
-
-    assert!(printed.contains("had different lists"), "{printed}");
-    assert!(printed.contains("also restricts the ports of public."), "{printed}");
-    let commands = Vec::from_iter(printed.lines().filter_map(|line| line.strip_prefix("  cnm ")));
-    let [command] = commands[..] else { panic!("{printed}") };
-    site.cnm(&command.replace('\'', ""));
-    assert_refused(&site.around.lan.router, &PORTS);
-    assert_open(&site.around.lan.station, &PORTS);
+    assert_eq!(site.cnm("upgrade"), site.cnm("repair"));
 }

@@ -143,7 +143,7 @@ pub(crate) enum Command {
     /// connected. You need this command only if you have copied the binaries by hand: `cnm install`, `make install` and
     /// the packages run it for you.
     Upgrade {
-        /// The previously installed version. Needed only for 0.4.0 and earlier, and only if no container runs
+        /// The previously installed version. Has no effect
         #[arg(long, value_name = "VERSION")]
         from: Option<String>,
     },

@@ -21,7 +21,7 @@ use serde_json::json;
 use system::daemon::has_systemd;
 use system::file::is_same_file;
 
-use super::upgrade::{Caller, installed_version, upgrade};
+use super::upgrade::{Caller, upgrade};
 use crate::arguments::{InstallArguments, completion, manual_pages};
 use crate::installation::binaries::Binaries;
 use crate::installation::hidden::{self, hiding_files, is_found_first};
@@ -105,12 +105,6 @@ struct Layout<'a> {
     unit_dir: PathBuf,
 }
 
-impl Layout<'_> {
-    fn plugin_dirs(&self) -> impl Iterator<Item = &PathBuf> {
-        [&self.plugin_dir].into_iter().chain(&self.other_plugin_dirs)
-    }
-}
-
 /// Returns the files in the order in which they are installed.
 fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result<Vec<Item<'a>>, Error> {
     let Layout { binaries, plugin_names, driver_names, units, plugin_dir, bin_dir, driver_dir, unit_dir, .. } = layout;
@@ -185,13 +179,12 @@ fn install_and_activate(
     for directory in STATE_DIRECTORIES {
         installation.list_if_missing(Path::new(directory));
     }
-    let previous_version = layout.plugin_dirs().find_map(|directory| installed_version(directory));
     let backup_dirs = installation.install(files)?;
 
     let mut runtime = runtime.clone();
     // Put the plugin directory first in `CNI_PATH`, so that `upgrade` finds the plugins that were just installed.
     runtime.path.insert_str(0, &format!("{}:", layout.plugin_dir.display()));
-    let upgraded = upgrade(&runtime, previous_version.as_deref(), Caller::Install)?;
+    let upgraded = upgrade(&runtime, Caller::Install)?;
     let started = start_units(installation);
     warn_of_hiding_files(layout);
     warn_of_package_upgrades(&backup_dirs);

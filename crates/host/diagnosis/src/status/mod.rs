@@ -344,16 +344,6 @@ impl Report {
                 .add(Problem::error(msg, "run `cnm repair`; it sets accept_ra to 2, so that they are accepted"));
         }
         self.default_drop_chains = default_drop_chains()?;
-        // COMPAT(0.3.0): on a host with ufw, 0.3.0 opened published ports with its own accept rules. These rules last
-        // only until the next reboot, after which the ports may be closed. Warn about that until `cnm upgrade` has run.
-        if self.default_drop_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending()? {
-            let msg = "the next reboot deletes the rules that open published ports in ufw, because a cnm older than \
-                       0.4.0 added them";
-            let advice = "run `cnm upgrade`. On a Kubernetes node, the reboot does not close the pods' host ports, but \
-                          opens them to all clients. To admit only some clients there, add a `ufw route deny` rule \
-                          after your `ufw route allow` rules";
-            self.findings.add(Problem::warning(msg, advice));
-        }
         self.default_drop_chains.retain(ChainPorts::has_ports);
         self.stale_rules = host::find_stale_rules()?;
         Ok(())

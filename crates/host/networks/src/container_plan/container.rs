@@ -18,7 +18,6 @@ use super::attachment::{Attachment, HostPort, Reach};
 use super::plan::{DefaultRoute, Plan, Ranking, plan};
 use super::response_routes::{self, RoutedAddress};
 use super::unusable_entries::{self, KnownAddresses};
-use super::upgrade::{self, OpenedPort};
 
 /// Returns the saved results of each container, by the path of its network namespace.
 pub fn group_by_container(saved_results: &[SavedResult]) -> HashMap<&str, Vec<&SavedResult>> {
@@ -128,11 +127,6 @@ impl<'a> Container<'a> {
         }
         let plan = plan(&self.attachments, &self.routes, Ranking::Unchanged);
         Ok(unusable_entries::find(&self.attachments, &plan, &known, name))
-    }
-
-    /// COMPAT(0.7.0): returns the ports that only an internal network's `allowFrom` keeps closed in 0.7.0.
-    pub fn find_opened_ports(&self) -> Vec<OpenedPort> {
-        upgrade::find_opened_ports(&self.attachments, &plan(&self.attachments, &self.routes, Ranking::Unchanged))
     }
 
     /// Compares the kernel with the container's plan.

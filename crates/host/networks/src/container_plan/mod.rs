@@ -18,9 +18,7 @@ mod response_routes;
 #[cfg(test)]
 mod tests;
 mod unusable_entries;
-mod upgrade;
 
 pub use container::{Comparison, Container, MisdirectedPorts, group_by_container};
 pub use plan::Ranking;
 pub use unusable_entries::check_internal_network;
-pub use upgrade::{OpenedPort, intersect};

@@ -1,9 +1,7 @@
-//! Finds the source restrictions among ufw's forwarding rules, for `cnm status` and for the upgrade from cnm 0.3.0.
+//! Finds the source restrictions among ufw's forwarding rules, for `cnm status`.
 //!
 //! A source restriction is a `ufw route allow` rule that admits only certain clients to containers, like
-//! `ufw route allow from 192.0.2.7 to any port 80`. If cnm 0.3.0 found such a rule for a published port, it kept the
-//! port closed to all other clients. The port must stay closed to them after the upgrade, so `cnm upgrade` looks for
-//! the same rules.
+//! `ufw route allow from 192.0.2.7 to any port 80`.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
@@ -13,14 +11,14 @@ use cni_runtime::configuration::NetworkConfig;
 use ipnet::IpNet;
 use linux::Linux;
 use model::{Kernel, LinkName, Netns, is_endpoint_group, is_shared_group};
-use netfilter::{HostFirewall, Redirection};
+use netfilter::HostFirewall;
 use system::programs;
 
 use super::subnets_of;
 
 /// A rule of `ufw route allow` or `ufw route limit`.
 #[derive(Debug, Default)]
-pub(super) struct AllowRule {
+struct AllowRule {
     source: Option<IpNet>,
     destination: Option<IpNet>,
     in_interface: Option<String>,
@@ -73,11 +71,6 @@ impl OverridableRules {
         }
         Ok(false)
     }
-}
-
-/// Reads ufw's rules that allow forwarding, for IPv4 and IPv6.
-pub(super) fn read() -> Result<Vec<AllowRule>, Error> {
-    Ok(list_chains()?.iter().flat_map(|chain| chain.lines()).filter_map(AllowRule::parse).collect())
 }
 
 /// Returns the chains with the `ufw route` rules, as `iptables -S` prints them: one string for each address family.
@@ -144,7 +137,7 @@ impl AllowRule {
     }
 
     /// Whether the rule is a source restriction for the containers in `subnet`.
-    pub(super) fn is_source_restriction_for(&self, subnet: &ContainerSubnet) -> bool {
+    fn is_source_restriction_for(&self, subnet: &ContainerSubnet) -> bool {
         let is_from_subnet = self.source.is_some_and(|source| subnet.addresses.contains(&source))
             || self.in_interface.as_ref() == Some(&subnet.device);
         let names_destination = self.destination.is_some() || self.out_interface.is_some() || !self.ports.is_empty();
@@ -164,8 +157,8 @@ impl AllowRule {
     /// existing interface that cnm did not create.
     ///
     /// cnm does not know every container subnet. For example, Nomad's subnet is unknown while no Nomad container runs.
-    /// The upgrade must still find the source restrictions for such a subnet, so it guesses the subnet from the rule.
-    pub(super) fn possible_container_subnet(&self, host: &mut dyn Kernel) -> Result<Option<ContainerSubnet>, Error> {
+    /// Such a subnet can still have source restrictions, so the subnet is guessed from the rule.
+    fn possible_container_subnet(&self, host: &mut dyn Kernel) -> Result<Option<ContainerSubnet>, Error> {
         let link = match (&self.out_interface, self.destination) {
             (Some(name), _) => host.link(Netns::Host, &LinkName::Name(name.clone()))?,
             (None, Some(destination)) => match host.route_to(Netns::Host, destination.addr())? {
@@ -182,25 +175,6 @@ impl AllowRule {
         // 0.0.0.0/32 as a placeholder.
         let addresses = self.destination.unwrap_or(IpAddr::from(Ipv4Addr::UNSPECIFIED).into());
         Ok(Some(ContainerSubnet { device: self.out_interface.clone().unwrap_or_default(), addresses }))
-    }
-
-    /// Whether this ufw rule lets some or all outside clients reach a published `port` of a container in `subnet`.
-    ///
-    /// ufw filters after DNAT, so the rule is compared with the container's address and port (`port.target`).
-    pub(super) fn admits_clients_to(&self, port: &Redirection, subnet: &ContainerSubnet) -> bool {
-        let address = port.target.ip();
-        subnet.addresses.contains(&address)
-            && self.matches_destination(subnet)
-            && (!self.restricts_clients() || self.is_source_restriction_for(subnet))
-            && self.destination.is_none_or(|destination| destination.contains(&address))
-            && self.matches_port(port)
-    }
-
-    /// Whether the rule matches a published port's protocol and container port.
-    pub(super) fn matches_port(&self, port: &Redirection) -> bool {
-        let number = port.target.port();
-        self.protocol.as_ref().is_none_or(|protocol| *protocol == port.protocol.to_string())
-            && (self.ports.is_empty() || self.ports.iter().any(|range| range.contains(&number)))
     }
 
     /// Whether the rule is limited to certain clients, by source address or input interface.
@@ -223,37 +197,33 @@ fn parse_port_range(text: &str) -> Option<RangeInclusive<u16>> {
 
 #[cfg(test)]
 mod tests {
-    use model::Protocol;
-
     use super::*;
 
     #[test]
     fn only_rules_for_some_clients_of_the_subnet_are_source_restrictions() {
         let subnet = ContainerSubnet { device: "cni0".into(), addresses: "10.88.0.0/16".parse().unwrap() };
-        let web = Redirection { protocol: Protocol::Tcp, port: 8080, host: None, target: ([10, 88, 0, 2], 80).into() };
-        for (line, is_source_restriction, admits_clients_to_web) in [
-            ("-s 192.0.2.0/24 -p tcp -m tcp --dport 80 -j ACCEPT", true, true),
-            ("-s 10.0.0.0/8 -p tcp -m multiport --dports 22,70:90 -j ACCEPT", true, true),
-            ("-s 192.0.2.7/32 -p udp -m udp --dport 80 -m comment --comment app -j ACCEPT", true, false),
-            ("-s 192.0.2.7/32 -p tcp -m tcp --dport 22 -j ufw-user-limit-accept", true, false),
-            ("-s 192.0.2.0/24 -d 10.88.0.5/32 -j ACCEPT", true, false),
-            ("-i eth1 -o cni0 -j ACCEPT", true, true),
-            ("-s 2001:db8::7/128 -j ACCEPT", true, true),
-            ("-p tcp -m tcp --dport 80 -j ACCEPT", false, true),
-            ("-s 192.0.2.7/32 -j DROP", false, false),
-            ("-s 10.8.0.0/24 -j ACCEPT", false, false),
-            ("-i wg0 -o eth0 -j ACCEPT", false, false),
-            ("-i cni0 -p tcp -m tcp --dport 80 -j ACCEPT", false, false),
-            ("-s 192.0.2.7/32 -d 172.17.0.2/32 -j ACCEPT", false, false),
-            ("-s 192.0.2.7/32 -p esp -j ACCEPT", false, false),
+        for (line, is_source_restriction) in [
+            ("-s 192.0.2.0/24 -p tcp -m tcp --dport 80 -j ACCEPT", true),
+            ("-s 10.0.0.0/8 -p tcp -m multiport --dports 22,70:90 -j ACCEPT", true),
+            ("-s 192.0.2.7/32 -p udp -m udp --dport 80 -m comment --comment app -j ACCEPT", true),
+            ("-s 192.0.2.7/32 -p tcp -m tcp --dport 22 -j ufw-user-limit-accept", true),
+            ("-s 192.0.2.0/24 -d 10.88.0.5/32 -j ACCEPT", true),
+            ("-i eth1 -o cni0 -j ACCEPT", true),
+            ("-s 2001:db8::7/128 -j ACCEPT", true),
+            ("-p tcp -m tcp --dport 80 -j ACCEPT", false),
+            ("-s 192.0.2.7/32 -j DROP", false),
+            ("-s 10.8.0.0/24 -j ACCEPT", false),
+            ("-i wg0 -o eth0 -j ACCEPT", false),
+            ("-i cni0 -p tcp -m tcp --dport 80 -j ACCEPT", false),
+            ("-s 192.0.2.7/32 -d 172.17.0.2/32 -j ACCEPT", false),
+            ("-s 192.0.2.7/32 -p esp -j ACCEPT", false),
         ] {
             let rule = AllowRule::parse(line);
             assert_eq!(
-                rule.as_ref().is_some_and(|rule| rule.is_source_restriction_for(&subnet)),
+                rule.is_some_and(|rule| rule.is_source_restriction_for(&subnet)),
                 is_source_restriction,
                 "{line}"
             );
-            assert_eq!(rule.is_some_and(|rule| rule.admits_clients_to(&web, &subnet)), admits_clients_to_web, "{line}");
         }
     }
 

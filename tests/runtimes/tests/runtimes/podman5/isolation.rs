@@ -211,7 +211,7 @@ fn nothing_is_left_where_netavark_has_no_rules() {
 }
 
 #[test]
-fn the_upgrade_from_0_8_0_isolates_and_names_the_networks() {
+fn the_upgrade_from_0_8_0_isolates_the_networks() {
     let site = Site::new(Engine::root(), "");
     site.run("rm -r /usr/local/libexec/netavark");
     Plugins::released("0.8.0").copy_to(&site.podman, "/root/old");
@@ -220,11 +220,9 @@ fn the_upgrade_from_0_8_0_isolates_and_names_the_networks() {
     let cnm = site.start_all("cnm-bridge", &["none", "false"], 20);
     let own = site.start_all("bridge", &OPTIONS, 30);
 
-    let printed = site.run("/root/new/cnm install");
+    site.run("/root/new/cnm install");
 
-    assert!(printed.contains("unlike in 0.8.0, cnm-bridge-none can reach only published ports"), "{printed}");
     site.assert_isolation(&cnm, &own);
-    assert!(!site.run("/root/new/cnm install").contains("unlike in 0.8.0"));
 
     // 0.8.0 does not delete the rules.
     site.run("/root/old/cnm install");

@@ -143,11 +143,11 @@ pub(crate) fn find_lost_versions(nft: &mut Nft) -> Result<Vec<String>, KernelErr
     Ok(messages)
 }
 
-/// Whether this host was set up by a release before 0.4.0, and `cnm upgrade` has not yet chosen its firewall settings.
+/// Whether this host was set up by a release before 0.4.0, and no upgrade has chosen its firewall settings.
 ///
 /// Since 0.4.0, published ports on a host with ufw need either ufw rules or the setting `acceptPublishedPorts`.
-/// `cnm upgrade` decides whether to write that setting, and then creates the file [`UPGRADE_STAMP`].
-pub fn is_settings_upgrade_pending() -> Result<bool, KernelError> {
+/// An upgrade to 0.9.0 or earlier has decided that if it has created the file [`UPGRADE_STAMP`].
+pub(crate) fn is_settings_upgrade_pending() -> Result<bool, KernelError> {
     let Some((_, view)) = Nft::open_if_available(&[Request::Table(INET)])? else { return Ok(false) };
     // The table's comment shows which release has created the table, because the kernel never changes that comment. It
     // ends with "made by cnm" before 0.4.0, and with "made by cnm 0.4.0 or newer" since then.
