@@ -28,7 +28,8 @@ const FIREWALLS: [(&str, &str); 2] = [
     ("iptables drops", "iptables -P FORWARD DROP"),
     (
         "nftables drops",
-        "nft 'add table inet own; add chain inet own forward { type filter hook forward priority 0; policy drop; }'",
+        r#"mkdir -p /etc/cni && echo '{"allowedTables": ["inet own"]}' >/etc/cni/cnm-firewall.json &&
+           nft 'add table inet own; add chain inet own forward { type filter hook forward priority 0; policy drop; }'"#,
     ),
 ];
 

@@ -138,6 +138,15 @@ fn steady(value: &Value) -> Value {
     }
 }
 
+impl Namespace {
+    /// Lets cnm add all its accept rules to iptables and to the nftables `tables`, like `inet filter`.
+    #[track_caller]
+    pub fn allow_accept_rules(&self, tables: &[&str]) {
+        let settings = json!({"acceptPublishedPorts": true, "allowedTables": tables});
+        self.write_file("/etc/cni/cnm-firewall.json", settings.to_string());
+    }
+}
+
 impl Host {
     /// Makes `iptables` the legacy variant, like `update-alternatives`.
     pub fn use_legacy_iptables(&self) {

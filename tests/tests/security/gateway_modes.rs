@@ -22,6 +22,7 @@ struct Container {
 fn container(keys: &[(&str, Value)], rules: &[&str]) -> Container {
     let host = Host::new();
     let outside = host.outside();
+    host.allow_accept_rules(&[]);
     rules.iter().for_each(|line| drop(host.run(line)));
     let conf = Conf::bridge("web").version("1.0.0").subnet("10.1.2.0/24").subnet("fd00:1:2::/64").with_nat();
     let conf = keys.iter().fold(conf, |conf, (key, value)| conf.with(key, value.clone()));

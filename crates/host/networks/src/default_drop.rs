@@ -1,4 +1,4 @@
-//! Reports which published ports are open or closed in other programs' firewalls, and how to change that.
+//! Reports which networks and published ports other programs' firewalls block, and how to change that.
 //!
 //! A firewall like ufw drops forwarded packets by default, which includes packets to published ports. A port is "open"
 //! if cnm has added an accept rule for it to the firewall's chain. It is "closed" if the administrator must allow it.
@@ -9,17 +9,21 @@ use std::net::{IpAddr, SocketAddr};
 
 use agent_protocol::Request;
 use agent_protocol::status::Status;
-use cni_protocol::Error;
+use cni_protocol::{Code, Error};
 use cni_runtime::cache::{Cache, SavedResult};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::state_directory;
 use model::{Family, Protocol, ingress_addresses};
 use netfilter::commands::Admitted;
-use netfilter::settings::FILE;
-use netfilter::{HostFirewall, Redirection};
+use netfilter::permission::Permission;
+use netfilter::settings::{ALLOWED_TABLES, FILE};
+use netfilter::{DefaultDropChain, HostFirewall, Redirection};
 use serde::{Serialize, Serializer};
 use system::message::short_list;
 
 use crate::cluster::agent;
+use crate::properties::{forwarding_device, has_family, has_pod_routes};
 
 const MAX_PORTS_IN_MESSAGE: usize = 20;
 /// A placeholder for an unknown container port: the container runs on another host, and `overlay-agent` has not
@@ -42,15 +46,14 @@ pub struct ChainPorts {
     /// rules allows them.
     #[serde(serialize_with = "serialize_ports")]
     pub closed: Vec<Redirection>,
-    /// The ports in `open` that the user could close by setting `"acceptPublishedPorts": false`. The ports of
-    /// Kubernetes pods are not among them, because that setting has no effect on the pod network.
+    /// The remedy that opens ports in `closed`, if they are closed only because the host's settings do not decide.
     #[serde(skip)]
-    closable: Vec<Redirection>,
+    remedy: Option<String>,
 }
 
 /// Returns other programs' chains whose policy or catch-all rule drops forwarded packets.
 ///
-/// Omits firewalld's chains, the tables in the setting `forbiddenTables`, and the kill switches of VPNs.
+/// Omits firewalld's chains, and the nftables tables in the setting `forbiddenTables`.
 pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
     let mut firewall = HostFirewall::new(linux::is_own_address);
     let chains_per_family = firewall.default_drop_chains()?;
@@ -58,6 +61,8 @@ pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
         return Ok(Vec::new());
     }
     let ports = forwarded_ports(&mut firewall)?;
+    let is_any_undecided = chains_per_family.iter().any(|chain| chain.undecided.is_some());
+    let kept_closed = if is_any_undecided { firewall.subnets_kept_closed()? } else { Vec::new() };
     let pod_addresses = read_pod_addresses();
 
     let mut chains = Vec::new();
@@ -75,18 +80,57 @@ pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
             else {
                 continue;
             };
-            if family_chain.opened_subnets.iter().any(|subnet| subnet.contains(&address)) {
+            if family_chain.is_opened_for(address) {
                 chain.open.push(port.clone());
-                if !pod_addresses.contains(&address) {
-                    chain.closable.push(port.clone());
-                }
-            } else {
-                chain.closed.push(port.clone());
+                continue;
+            }
+
+            chain.closed.push(port.clone());
+            if let Some(permission) = &family_chain.undecided
+                && chain.remedy.is_none()
+                && !kept_closed.iter().any(|subnet| subnet.contains(&address))
+            {
+                let is_pod = pod_addresses.contains(&address);
+                chain.remedy = Some(if is_pod { permission.to_remedy_for_pods()? } else { permission.to_remedy()? });
             }
         }
         chains.push(chain);
     }
     Ok(chains)
+}
+
+/// Whether cnm adds accept rules for a network to other programs' chains, where the host's settings allow that.
+pub fn has_accept_rules(network: &NetworkConfig, family: Family) -> bool {
+    network.has_plugin(PluginKind::Firewall)
+        || network.driver_conf().gateway_mode(family).is_some()
+        || has_pod_routes(network)
+}
+
+/// Returns a warning for each chain that blocks a network's containers or their published ports, because the host's
+/// settings do not decide about that chain. The chain's own rules may accept the packets, which only a probe can show.
+pub fn find_undecided_chains(network: &NetworkConfig) -> Result<Vec<(Permission, Error)>, Error> {
+    if forwarding_device(network).is_none() {
+        return Ok(Vec::new());
+    }
+    let mut chains = HostFirewall::new(linux::is_own_address).default_drop_chains()?;
+    chains.retain(|chain| has_family(network, chain.family) && has_accept_rules(network, chain.family));
+
+    let mut warnings: Vec<(Permission, Error)> = Vec::new();
+    for DefaultDropChain { name, undecided, .. } in chains {
+        let Some(permission) = undecided else { continue };
+        let effect = match permission {
+            Permission::Table(_) => format!("{ALLOWED_TABLES} does not list that table, so containers are cut off"),
+            Permission::PublishedPorts if network.accept_published_ports().is_some() => continue,
+            Permission::PublishedPorts => "cnm opens no ports there, so published ports are closed".to_owned(),
+        };
+        if warnings.iter().any(|(known, _)| *known == permission) {
+            continue;
+        }
+        let msg = format!("{name} drops by default, and {effect} unless your own rules accept their packets");
+        let remedy = if has_pod_routes(network) { permission.to_remedy_for_pods()? } else { permission.to_remedy()? };
+        warnings.push((permission, Error::new(Code::LimitedConnectivity, msg).with_details(remedy)));
+    }
+    Ok(warnings)
 }
 
 /// Returns the addresses of this node's Kubernetes pods, from the saved results. The set is empty if those results
@@ -134,17 +178,23 @@ fn ports_left_to_ufw(chains: &[ChainPorts]) -> Vec<Redirection> {
     chains.iter().filter(|chain| chain.has_ufw).flat_map(|chain| chain.closed.clone()).collect()
 }
 
-/// Returns a message with the `ufw route allow` commands that open these containers' published ports. The message is
-/// empty if no port needs such a command.
-pub fn ufw_advice_for(saved_results: &[SavedResult]) -> Result<String, Error> {
-    // Return early, because listing the chains reads the rules and ports of all networks.
-    if !HostFirewall::new(linux::is_own_address).has_ufw()? {
+/// Returns a message with the commands that open these containers' published ports in other programs' firewalls. The
+/// message is empty if no port needs such a command.
+pub fn advise_opening_ports(saved_results: &[SavedResult]) -> Result<String, Error> {
+    // Return early, because listing the ports reads the rules of all networks.
+    let chains = HostFirewall::new(linux::is_own_address).default_drop_chains()?;
+    if !chains.iter().any(|chain| chain.has_ufw || chain.undecided.is_some()) {
         return Ok(String::new());
     }
+
     let addresses: BTreeSet<_> = saved_results.iter().flat_map(SavedResult::ips).collect();
-    let mut ports = ports_left_to_ufw(&default_drop_chains()?);
-    ports.retain(|port| addresses.contains(&port.target.ip()));
-    Ok(ufw_advice(&ports))
+    let mut chains = default_drop_chains()?;
+    for chain in &mut chains {
+        chain.open.clear();
+        chain.closed.retain(|port| addresses.contains(&port.target.ip()));
+    }
+    let undecided = chains.iter().filter(|chain| chain.has_ports() && chain.remedy.is_some());
+    Ok(undecided.map(ChainPorts::describe).collect::<String>() + &ufw_advice(&ports_left_to_ufw(&chains)))
 }
 
 /// Formats each chain's open and closed published ports, followed by the ufw commands that open the closed ports.
@@ -197,7 +247,7 @@ impl ChainPorts {
         !self.open.is_empty() || !self.closed.is_empty()
     }
 
-    /// Formats the chain's open and closed published ports, with advice on how to close the open ports.
+    /// Formats the chain's open and closed published ports, with advice on how to change that.
     pub(crate) fn describe(&self) -> String {
         let mut text = format!("{} drops by default\n", self.chain);
         if !self.closed.is_empty() {
@@ -206,17 +256,15 @@ impl ChainPorts {
                 format_ports(&self.closed)
             );
         }
+        if let Some(remedy) = &self.remedy {
+            text += &format!("  {remedy}\n");
+        }
         if !self.open.is_empty() {
             let open = format_ports(&self.open);
             text += &format!(
-                "  published ports that cnm has opened (the chain's own rules can still refuse a client): {open}\n"
-            );
-        }
-        if !self.closable.is_empty() {
-            let ports = if self.closable == self.open { "them".to_owned() } else { format_ports(&self.closable) };
-            text += &format!(
-                "  to keep {ports} closed, set \"acceptPublishedPorts\": false in {FILE}, or in the network's \
-                 `firewall` plugin (which overrides that file)\n"
+                "  published ports that cnm has opened (the chain's own rules can still refuse a client): {open}\n  \
+                 to keep them closed, set \"acceptPublishedPorts\": false in {FILE}, or in the network's `firewall` \
+                 plugin (which overrides that file)\n"
             );
         }
         text
@@ -241,19 +289,6 @@ pub(crate) fn format_ports(ports: &[Redirection]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_advice_to_close_ports_leaves_out_the_ports_of_pods() {
-        let port = |port| Redirection { protocol: Protocol::Tcp, port, host: None, target: ([10, 0, 0, 2], 80).into() };
-        let mut chain = ChainPorts { open: vec![port(80), port(81)], ..ChainPorts::default() };
-        assert!(!chain.describe().contains("acceptPublishedPorts"));
-
-        chain.closable.push(port(80));
-        assert!(chain.describe().contains("to keep 80/tcp closed"));
-
-        chain.closable.push(port(81));
-        assert!(chain.describe().contains("to keep them closed"));
-    }
 
     #[test]
     fn ufw_gets_the_containers_ports_and_ranges_of_them() {

@@ -425,7 +425,7 @@ pub fn remove() -> anyhow::Result<()> {
     accept::remove(kernel)?;
     PodTable::open()?.delete()?;
     crate::policies::remove()?;
-    for file in [SOCKET, pod_subnets::FILE, status::FILE] {
+    for file in [SOCKET, pod_subnets::FILE, status::FILE, netfilter::settings::CLUSTER_FILE] {
         system::file::remove(file.as_ref()).with_context(|| format!("delete {file}"))?;
     }
     Ok(())

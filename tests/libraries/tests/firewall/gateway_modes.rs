@@ -3,7 +3,7 @@
 use model::{AttachmentId, Firewall, Inbound, Intent};
 use netfilter::HostFirewall;
 
-use crate::namespace::{in_namespace, our_tables, ruleset, run};
+use crate::namespace::{allow_accept_rules, in_namespace, our_tables, ruleset, run};
 
 fn first_endpoint(network: &str) -> AttachmentId {
     AttachmentId::new(network, "c1", "eth0")
@@ -70,6 +70,7 @@ fn two_modes_on_one_bridge_are_an_error_that_names_both() {
 fn other_programs_chains_accept_new_connections_unless_the_mode_is_nat() {
     for (mode, only_answers) in [(Inbound::HostPorts, 2), (Inbound::PublishedPorts, 0), (Inbound::Everything, 0)] {
         in_namespace(move || {
+            allow_accept_rules(&["inet mine"]);
             run("nft 'table inet mine { chain forward { type filter hook forward priority 0; policy drop; }; }'");
             HostFirewall::new(linux::is_own_address).install(&first_endpoint("web"), &inbound(mode)).unwrap();
             let listed = run("nft list table inet mine");

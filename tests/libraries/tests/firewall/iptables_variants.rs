@@ -9,7 +9,7 @@ use model::{
 };
 use netfilter::HostFirewall;
 
-use crate::namespace::{attachment, attempt, in_namespace, masquerade, run, use_variant};
+use crate::namespace::{allow_accept_rules, attachment, attempt, in_namespace, masquerade, run, use_variant};
 use crate::ports::port;
 
 const VARIANTS: [&str; 3] = ["nft", "legacy", "wrapped"];
@@ -139,6 +139,7 @@ fn all_variants_get_the_same_rules() {
     let created = VARIANTS.map(|variant| {
         in_namespace(move || {
             use_variant(variant);
+            allow_accept_rules(&[]);
             run("ip link add cni0 type bridge; iptables -P FORWARD DROP; ip6tables -P FORWARD DROP");
             let mut firewall = HostFirewall::new(linux::is_own_address);
             for (container, last) in [("c0ffee", 3), ("other", 4)] {

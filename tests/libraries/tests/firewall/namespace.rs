@@ -29,6 +29,14 @@ pub(crate) fn in_namespace<T: Send + 'static>(test: impl FnOnce() -> T + Send + 
     }
 }
 
+/// Lets cnm add all its accept rules to iptables and to the nftables `tables`. The namespace shares the machine's
+/// `/etc`, so this writes the file that has a cluster's settings.
+pub(crate) fn allow_accept_rules(tables: &[&str]) {
+    run("mkdir -p /run/cnm");
+    let settings = format!(r#"{{"acceptPublishedPorts": true, "allowedTables": {tables:?}}}"#);
+    std::fs::write(netfilter::settings::CLUSTER_FILE, settings).unwrap();
+}
+
 /// Runs a shell command, which must succeed, and returns its output.
 pub(crate) fn run(command: &str) -> String {
     match attempt(command) {

@@ -173,8 +173,36 @@ fn a_policy_of_drop_cuts_nothing_off_and_explicit_rules_hold() {
         machine.host.run("nft flush ruleset");
         machine.host.run("nft add table inet host ; add chain inet host forward { type filter hook forward priority 0 ; policy drop ; }");
         machine.synchronize();
+        assert!(!machine.host.run("nft list table inet host").contains("accept"));
+        machine.host.allow_accept_rules(&["inet host"]);
+        machine.synchronize();
     }
     cluster.assert_connected();
+}
+
+#[test]
+fn iptables_opens_the_ports_of_pods_only_by_the_setting_or_beside_docker_or_ufw() {
+    for (chain, setting, is_open) in [
+        ("MINE", "{}", false),
+        ("MINE", r#"{"acceptPublishedPorts": true}"#, true),
+        ("DOCKER-USER", "{}", true),
+        ("DOCKER-USER", r#"{"acceptPublishedPorts": false}"#, false),
+        ("ufw-user-forward", "{}", true),
+        ("ufw-user-forward", r#"{"acceptPublishedPorts": false}"#, false),
+    ] {
+        let mut cluster = Cluster::new(&[Vxlan, Vxlan]);
+        let machine = &mut cluster.machines[0];
+        machine.host.run("iptables -P FORWARD DROP");
+        machine.host.run(&format!("iptables -N {chain}"));
+        machine.host.write_file("/etc/cni/cnm-firewall.json", setting);
+
+        machine.synchronize();
+
+        machine.assert_settled();
+        let rules = machine.host.run("iptables -S");
+        assert_eq!(rules.contains("--ctstate DNAT"), is_open, "{chain}, {setting}: {rules}");
+        cluster.assert_connected();
+    }
 }
 
 #[test]

@@ -39,6 +39,7 @@ fn the_lists_hold_for_bridge_and_ptp_with_both_backends() {
 fn the_lists_hold_where_iptables_drops_and_filters_bridges_as_with_docker() {
     let site = Site::new();
     for program in ["iptables", "ip6tables"] {
+        site.run(&format!("{program} -N DOCKER-USER"));
         site.run(&format!("{program} -P FORWARD DROP"));
         site.set_sysctl(&format!("net/bridge/bridge-nf-call-{program}"), "1");
     }

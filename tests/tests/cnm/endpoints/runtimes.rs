@@ -58,6 +58,7 @@ fn the_check_of_nomad_fails_only_without_address_or_port() {
         host.call("CHECK", &conf.clone().prev_result(&results[1]), &sandbox).args(args).run().stdout.is_empty()
     };
 
+    host.allow_accept_rules(&[]);
     host.run("iptables -P FORWARD DROP");
     let changed = conf.clone().with("hairpinMode", true).with("mtu", 1400);
     for conf in [&changed, &chained[0]] {

@@ -59,6 +59,7 @@ type Counts = BTreeMap<String, u64>;
 fn count_rules(networks: u16, options: &str, firewall: &[&str]) -> (Counts, Counts) {
     let host = TestHost::new();
     let outside = host.outside();
+    host.allow_accept_rules(&["inet filter"]);
     for command in firewall {
         host.run(command);
     }
@@ -234,6 +235,7 @@ mod released {
         let hosts = [TestHost::new(), TestHost::new()];
         let _outside = hosts.each_ref().map(|host| host.outside());
         for host in &hosts {
+            host.allow_accept_rules(&["inet filter"]);
             host.run(NEW_FIREWALL);
         }
         let [old, fresh] = &hosts;

@@ -1,12 +1,12 @@
 //! cnm beside the firewalls of other programs.
 
-mod kill_switch;
 mod many_networks;
+mod permissions;
 mod precedence;
 mod released;
 mod settings;
 
-use cnm_tests::{EchoServer, OUTSIDE, Sandbox, UPLINK};
+use cnm_tests::{EchoServer, Finished, OUTSIDE, Sandbox, UPLINK};
 use serde_json::{Value, json};
 
 use crate::repair::{NEW_FIREWALL, connect};
@@ -25,6 +25,11 @@ enum Firewall {
     Iptables,
     Legacy,
     Nftables,
+}
+
+fn run_script(host: &TestHost, script: &str) -> Finished {
+    host.write_file("/run/script", script);
+    host.try_run("sh -e /run/script")
 }
 
 /// A host with the network `web`, and a machine outside.
@@ -71,7 +76,17 @@ impl Site {
         };
     }
 
+    /// Makes the chain drop by default, in a way that lets cnm open it: beside Docker, or in an allowed table.
     fn drop_by_policy(&self) {
+        if self.firewall != Firewall::Nftables {
+            let _ = self.host.try_run("iptables -N DOCKER-USER");
+        } else if self.host.read_file(SETTINGS).is_none() {
+            self.host.write_file(SETTINGS, r#"{"allowedTables": ["inet filter"]}"#);
+        }
+        self.drop_by_administrators_policy();
+    }
+
+    fn drop_by_administrators_policy(&self) {
         self.run("-P FORWARD DROP", NEW_FIREWALL.trim_start_matches("nft "));
     }
 
@@ -115,7 +130,10 @@ impl Site {
     }
 
     fn set_for_host(&self, accepts: Option<bool>) {
-        self.host.write_file(SETTINGS, json!({"acceptPublishedPorts": accepts}).to_string());
+        self.host.write_file(
+            SETTINGS,
+            json!({"acceptPublishedPorts": accepts, "allowedTables": ["inet filter"]}).to_string(),
+        );
     }
 
     /// Checks what a client without a rule gets at port 8080, and that `cnm status` says the same.

@@ -67,6 +67,7 @@ fn final_log_and_reject_rules_count_as_the_chains_default() {
         let site = Site::new(firewall, json!({}));
         let chains = "add table inet filter ; add chain inet filter last ; \
                       add chain inet filter forward { type filter hook forward priority 0 ; }";
+        site.host.allow_accept_rules(&["inet filter"]);
         site.run("-N last", chains);
         site.run("-A last -j REJECT", "add rule inet filter last reject");
         site.ban();

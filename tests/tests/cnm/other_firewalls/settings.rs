@@ -236,7 +236,8 @@ fn a_forbidden_table_loses_its_accept_rules() {
         let rules = site.rules();
         assert!(!rules.contains("CNM-") && !rules.contains("\"cnm "), "{rules}");
         container.assert_cannot_reach(OUTSIDE[0]);
-        site.host.assert_refuses("status web", "forbiddenTables");
+        let key = if firewall == Firewall::Nftables { "allowedTables" } else { "forbiddenTables" };
+        site.host.assert_refuses("status web", key);
     }
 }
 

@@ -101,6 +101,7 @@ fn rules_of_iptables_are_restored() {
         json!({"type": "bridge", "isGateway": true, "ipMasq": true, "ipMasqBackend": "iptables", "ipam": ipam});
     let portmap = json!({"type": "portmap", "backend": "iptables", "capabilities": {"portMappings": true}});
     host.add_network("web", "1.0.0", json!([bridge, portmap, {"type": "firewall", "backend": "iptables"}]));
+    host.allow_accept_rules(&[]);
     host.run("iptables -P FORWARD DROP");
     let containers = [connect(&host, "one", 8080), connect(&host, "two", 8081)];
     let _servers = containers.each_ref().map(|container| container.echo_on(80));
@@ -264,6 +265,7 @@ fn accept_rules_in_the_tables_of_others_are_restored() {
         let containers = [connect(&host, "one", 8080), connect(&host, "two", 8081)];
         let _servers = containers.each_ref().map(|container| container.echo_on(80));
 
+        host.allow_accept_rules(&["inet filter"]);
         for command in [NEW_FIREWALL, "nft flush chain inet filter forward"] {
             host.run(command);
             assert!(states(&host.cnm_json("repair")).contains(&"repaired"), "{backend}: {command}");

@@ -20,6 +20,7 @@ fn add_network(host: &TestHost, name: &str, backend: &str, keys: Value) {
 fn new_host(backend: &str) -> (TestHost, Sandbox) {
     let host = TestHost::new();
     let outside = host.outside();
+    host.allow_accept_rules(&["inet filter"]);
     host.run(NEW_FIREWALL);
     host.run("iptables -P FORWARD DROP");
     add_network(&host, "web", backend, json!({"macspoofchk": true}));

@@ -33,6 +33,7 @@ fn what_other_programs_delete_comes_back_and_is_logged() {
     let containers = two_containers(&host);
     let _servers = containers.each_ref().map(|container| container.echo_on(80));
     let port = host.links().into_iter().find(|link| link.name.starts_with("veth")).unwrap().name;
+    host.allow_accept_rules(&["inet filter"]);
     // The watcher also finds damage that happened before it started. The host uses iptables, so cnm has rules there.
     host.run("nft flush ruleset");
     host.run("iptables -P FORWARD DROP");

@@ -95,6 +95,8 @@ fn what_scripts_read_on_two_hosts_is_unchanged() {
         host.run("rm -f /etc/overlay-agent.toml");
         host.write_file("/etc/resolv.conf", "nameserver 127.0.0.1\n");
         link_programs(host);
+        // The recorded releases open published ports without this setting.
+        host.allow_accept_rules(&[]);
     }
 
     let mut outputs = Vec::new();

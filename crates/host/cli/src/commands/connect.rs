@@ -9,7 +9,7 @@ use cni_runtime::port_mapping::PortMapping;
 use cni_runtime::runtime::Runtime;
 use networks::connect::target::Selector;
 use networks::connect::{self, Checked, ConnectOptions, DisconnectOptions, Disconnected, mistakes};
-use networks::default_drop::ufw_advice_for;
+use networks::default_drop::advise_opening_ports;
 use networks::properties::driver;
 use serde_json::{Value, json};
 
@@ -38,7 +38,7 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
     if !published.is_empty() {
         // Ignore a failure to read the firewall rules: the sandbox is already connected, and `cnm status` reports such
         // a failure.
-        ports += &ufw_advice_for(std::slice::from_ref(&saved)).unwrap_or_default();
+        ports += &advise_opening_ports(std::slice::from_ref(&saved)).unwrap_or_default();
     }
     let result = saved.result.unwrap_or_default();
     let heading = format!("{} of {sandbox} is connected to {} ({})", saved.id.ifname, network.name, driver(&network));

@@ -148,7 +148,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     text += &lists_line(&network.name, allow_lists.as_ref(), &findings);
     text += &probes_text(&probes, style);
     if is_root() {
-        text += &default_drop::ufw_advice_for(&runtime.saved_results_of(&network.name)?).unwrap_or_default();
+        text += &default_drop::advise_opening_ports(&runtime.saved_results_of(&network.name)?).unwrap_or_default();
     }
 
     let mut json = json!({"network": network.name, "ready": is_ready, "asked": has_status});

@@ -11,9 +11,10 @@ use ipnet::IpNet;
 use model::Family;
 use netfilter::HostFirewall;
 use netfilter::commands::{accept_in_nftables, to_remedy};
+use netfilter::permission::Permission;
 use netfilter::refusal::RefusalKind;
-use netfilter::settings::{FILE, FirewallSettings};
-use networks::default_drop::{ChainPorts, default_drop_chains};
+use netfilter::settings::{ALLOWED_TABLES, FILE, FirewallSettings};
+use networks::default_drop::{ChainPorts, default_drop_chains, find_undecided_chains, has_accept_rules};
 use networks::properties::{forwarding_device, has_pod_routes};
 use packet_trace::{Cause, CauseKind, DroppingRule};
 
@@ -45,12 +46,11 @@ enum Obstacle<'a> {
     ForeignPlugins,
     /// The probe has left its container by an interface of the container's engine, for which cnm adds no rules.
     EngineInterface,
-    /// The rule's table of nftables is in `forbiddenTables`.
-    ForbiddenTable(&'a DroppingRule),
+    /// The rule's table of nftables is not in `allowedTables`. The remedy lists it there, and is `None` if the network
+    /// would get no accept rules anyway.
+    UnlistedTable(&'a DroppingRule, Option<String>),
     /// This table of iptables is in `forbiddenTables`.
     ForbiddenIptables(&'a str),
-    /// The rule's table blocks the host's own packets, too.
-    KillSwitch(&'a DroppingRule),
     MissingPodRules,
     MissingPlugin,
     /// A rule that cnm does not override, or no firewall at all.
@@ -69,25 +69,20 @@ pub(super) fn explain(loss: &Loss<'_>) -> Result<CutOff, Error> {
     Ok(CutOff { network: loss.network.name.clone(), error, is_default_drop: kind != RefusalKind::Explicit })
 }
 
-/// An obstacle comes before those whose remedy it would defeat: a plugin adds no rules to an excluded table.
+/// An obstacle comes before those whose remedy it would defeat: a plugin adds no rules to an unlisted table.
 fn find_obstacle<'a>(loss: &Loss<'a>, kind: RefusalKind) -> Result<Obstacle<'a>, Error> {
     let family = Family::of(loss.to.ip());
     let rule = loss.cause.rule.as_deref();
     // Only the legacy iptables has a default drop without a rule in the trace.
     let table = rule.map_or(if family.is_v6() { "ip6 filter" } else { "ip filter" }, |rule| &rule.table);
-    let is_forbidden =
-        FirewallSettings::read().unwrap_or_default().allows_rules_in(&format!("table {table}")) == Some(false);
+    let is_forbidden = FirewallSettings::read().unwrap_or_default().allows_rules_in(table) == Some(false);
 
     Ok(match rule {
         _ if loss.is_foreign => Obstacle::ForeignPlugins,
         _ if loss.way_out.is_added_by_engine => Obstacle::EngineInterface,
         _ if kind != RefusalKind::Default => Obstacle::Other,
-        Some(rule) if netfilter::is_table_excluded(rule.refusal.table, family)? => {
-            if is_forbidden {
-                Obstacle::ForbiddenTable(rule)
-            } else {
-                Obstacle::KillSwitch(rule)
-            }
+        Some(rule) if rule.refusal.find_unlisted_table()?.is_some() => {
+            Obstacle::UnlistedTable(rule, rule.refusal.advise_allowing_table(loss.way_out.address.addr())?)
         }
         _ if is_forbidden => Obstacle::ForbiddenIptables(table),
         _ if has_pod_routes(loss.network) => Obstacle::MissingPodRules,
@@ -99,22 +94,16 @@ fn find_obstacle<'a>(loss: &Loss<'a>, kind: RefusalKind) -> Result<Obstacle<'a>,
 fn describe(Loss { way_out, cause, .. }: &Loss<'_>, obstacle: &Obstacle<'_>) -> String {
     let subnet = way_out.address.trunc();
     let packet = if cause.is_for_reply { "a reply" } else { "a new connection" };
-    let describe_exclusion = |DroppingRule { chain, table, .. }: &DroppingRule, reason| {
-        format!(
-            "chain {chain} of table {table} drops the packets of {subnet} that its own rules do not accept; cnm adds \
-             no accept rules there, because the table {reason}"
-        )
-    };
     match (obstacle, cause.rule.as_deref()) {
         (Obstacle::EngineInterface, _) => {
             let link = &way_out.gateway_link.name;
             let verb = if cause.names_rule() { "is dropped by" } else { "is lost:" };
             format!("the containers leave through {link}, which is not cnm's; {packet} {verb} {}", cause.text)
         }
-        (Obstacle::ForbiddenTable(rule), _) => describe_exclusion(rule, "is in forbiddenTables"),
-        (Obstacle::KillSwitch(rule), _) => {
-            describe_exclusion(rule, "also blocks packets of the host itself, as a VPN kill switch does")
-        }
+        (Obstacle::UnlistedTable(DroppingRule { chain, table, .. }, _), _) => format!(
+            "chain {chain} of table {table} drops the packets of {subnet} that its own rules do not accept; cnm adds \
+             no accept rules there, because {ALLOWED_TABLES} does not list the table"
+        ),
         (_, Some(DroppingRule { chain, table, text_with_caller: rule, .. })) => format!(
             "chain {chain} of table {table} drops packets between {subnet} and other networks: {packet} is dropped by \
              {rule}"
@@ -138,18 +127,11 @@ fn advise(&Loss { network, way_out, to, cause, .. }: &Loss<'_>, obstacle: &Obsta
             format!("let that firewall accept the packets from {}, and their replies", way_out.gateway_link.name)
         }
         Obstacle::EngineInterface => cause.advice.clone().unwrap_or(trace),
-        Obstacle::ForbiddenTable(rule) => {
-            format!("remove {} from forbiddenTables in {FILE}; or {}", rule.table, bypass_advice(network, rule, subnet))
-        }
+        Obstacle::UnlistedTable(_, Some(remedy)) => remedy.clone(),
+        Obstacle::UnlistedTable(rule, None) => bypass_advice(network, rule, subnet),
         Obstacle::ForbiddenIptables(table) => {
             format!("remove {table} from forbiddenTables in {FILE}; or {remedy}{trace}")
         }
-        Obstacle::KillSwitch(rule) if has_accept_rules(network, Family::of(to.ip())) => format!(
-            "unless the table is a VPN kill switch, put {{\"allowedTables\": [\"{}\"]}} into {FILE}; or {}",
-            rule.table,
-            bypass_advice(network, rule, subnet)
-        ),
-        Obstacle::KillSwitch(rule) => bypass_advice(network, rule, subnet),
         Obstacle::MissingPodRules => advise_for_pods(cause, subnet),
         Obstacle::MissingPlugin => firewall_plugin_advice(network),
         Obstacle::Other if cause.kind == CauseKind::Firewall => {
@@ -161,6 +143,12 @@ fn advise(&Loss { network, way_out, to, cause, .. }: &Loss<'_>, obstacle: &Obsta
 
 /// Advises how the pods' packets pass a forward chain. `subnet` is this node's `podCIDR`.
 pub(super) fn advise_for_pods(cause: &Cause, subnet: IpNet) -> String {
+    // After a failed read, the general advice below is still right.
+    if let Some(rule) = &cause.rule
+        && let Ok(Some(remedy)) = rule.refusal.advise_allowing_table(subnet.addr())
+    {
+        return remedy;
+    }
     match (cause.rule.as_ref().and_then(|rule| rule.refusal.program()), &cause.advice) {
         (Some("firewalld"), Some(advice)) => advice.clone(),
         // cnm's pod should have added accept rules to a chain that drops by default, so its log may have the reason.
@@ -175,19 +163,13 @@ pub(super) fn advise_for_pods(cause: &Cause, subnet: IpNet) -> String {
 /// rules for the network. Used when no test packet can be sent for the network.
 pub(super) fn warn_of_default_drop(network: &NetworkConfig) -> Result<Option<Error>, Error> {
     if network.ip_subnets().iter().all(|subnet| has_accept_rules(network, Family::of(subnet.addr()))) {
-        return Ok(None);
+        let mut undecided = find_undecided_chains(network)?.into_iter();
+        return Ok(undecided.find(|(permission, _)| *permission != Permission::PublishedPorts).map(|(_, error)| error));
     }
     let Some(ChainPorts { chain, .. }) = default_drop_chains()?.into_iter().next() else { return Ok(None) };
     let msg = format!("{chain} drops by default, and cnm adds no accept rules to that chain for this network");
     let advice = format!("unless your own rules accept the network's packets, {}", firewall_plugin_advice(network));
     Ok(Some(Error::new(Code::LimitedConnectivity, msg).with_details(advice)))
-}
-
-/// Whether cnm adds accept rules for a network to other programs' chains.
-fn has_accept_rules(network: &NetworkConfig, family: Family) -> bool {
-    network.has_plugin(PluginKind::Firewall)
-        || network.driver_conf().gateway_mode(family).is_some()
-        || has_pod_routes(network)
 }
 
 fn firewall_plugin_advice(network: &NetworkConfig) -> String {

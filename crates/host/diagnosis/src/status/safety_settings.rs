@@ -58,7 +58,7 @@ fn examine_source_restrictions(
     let is_host_open = settings.accepts_published == Some(true);
     let is_open = |network: &NetworkConfig| network.accept_published_ports() == Some(Json::Bool(true));
     let is_ufw_excluded =
-        ["table ip filter", "table ip6 filter"].iter().all(|table| settings.allows_rules_in(table) == Some(false));
+        ["ip filter", "ip6 filter"].iter().all(|table| settings.allows_rules_in(table) == Some(false));
     if is_ufw_excluded || !(is_host_open || networks.iter().any(is_open)) {
         return Ok(());
     }

@@ -78,6 +78,11 @@ impl Prober<'_> {
             route_to_machine: HostRoute::read(self.host, failure.machine())?,
             ingress_target: report.redirection.and_then(|target| self.find_ingress_target(target)),
             differences: ends.into_iter().flatten().filter_map(|end| self.find_difference(end)).collect(),
+            // If the settings are invalid, the trace advises a rule for this one connection.
+            table_remedy: cause
+                .rule
+                .as_ref()
+                .and_then(|rule| rule.refusal.advise_allowing_table(rule.host_packet?.source.ip()).ok().flatten()),
         };
         if let Some(cause) = causes::explain(&Failure { facts: &facts, ..failure }) {
             report.cause = Some(cause);

@@ -23,6 +23,8 @@ pub(crate) const DEFAULT_ADMIN_CHAIN: &str = model::keys::firewall::IPTABLES_ADM
 pub(crate) const UFW_CHAIN: &str = "ufw-user-forward";
 /// The equivalent of [`UFW_CHAIN`] in ip6tables.
 pub(crate) const UFW6_CHAIN: &str = "ufw6-user-forward";
+/// An iptables chain that Docker creates in each address family whose `FORWARD` it manages.
+pub(crate) const DOCKER_CHAIN: &str = "DOCKER-USER";
 /// Comment of the rule that jumps from `FORWARD` to [`CNI_FORWARD`].
 pub(crate) const CNI_FORWARD_COMMENT: &str = "CNI firewall plugin rules";
 /// Comment of the rule that jumps from [`CNI_FORWARD`] to the administrator's chain.
@@ -48,8 +50,8 @@ pub(crate) struct ForwardAccept {
     /// Whether the rules accept new connections to the subnet (the field `inbound` says which ones). This is the
     /// `firewall` plugin's option `acceptPublishedPorts`.
     ///
-    /// `None` means that the option is not set. The rules then accept new connections, with one exception: while ufw is
-    /// active, cnm opens no ports in iptables.
+    /// `None` means that the option is not set. The rules in an allowed nftables table then accept new connections. In
+    /// iptables, that depends on who manages `FORWARD`: see `iptables_inbound`.
     pub(crate) accepts_published: Option<bool>,
     /// The chain names to look up in order to read the subnet's option `acceptPublishedPorts` from the kernel.
     pub(crate) setting_chains: Vec<SettingChain>,

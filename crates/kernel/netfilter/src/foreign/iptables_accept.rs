@@ -20,8 +20,10 @@ use model::{Family, KernelError};
 use nf_tables::definition::INET;
 use nf_tables::wire::{Nft, Reply, Request, Step};
 
-use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
-use crate::foreign::iptables_inbound::{self, INBOUND, IptablesForward, is_forbidden};
+use crate::foreign::forward_accept::{
+    CNI_FORWARD, DEFAULT_ADMIN_CHAIN, DOCKER_CHAIN, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN,
+};
+use crate::foreign::iptables_inbound::{self, ForwardManager, INBOUND, IptablesForward, is_forbidden};
 use crate::foreign::iptables_standby::{self, choose_responses, standby_responses};
 use crate::foreign::marker_chains::{setting_requests, with_settings_from_replies};
 use crate::foreign::response_marks;
@@ -44,7 +46,8 @@ pub(super) fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Fami
 ///
 /// 1. The chains that store the option `acceptPublishedPorts`.
 /// 2. ufw's chains for IPv4 and IPv6, which show whether the host uses ufw.
-/// 3. For each address family: `FORWARD`, and for each container subnet its marker chain and its chain in iptables.
+/// 3. For each address family: `FORWARD`, Docker's chain, and for each container subnet its marker chain and its chain
+///    in iptables.
 pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
     let mut requests = setting_requests(accepts);
     requests.push(Request::Chain(nft_table(Family::V4, FILTER), UFW_CHAIN));
@@ -52,6 +55,7 @@ pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
     for (family, family_accepts) in by_family(accepts) {
         let table = nft_table(family, FILTER);
         requests.push(Request::Chain(table, FORWARD));
+        requests.push(Request::Chain(table, DOCKER_CHAIN));
         for accept in family_accepts {
             requests.push(Request::Chain(INET, accept.marker_chain()));
             requests.push(Request::Chain(table, &accept.chain));
@@ -100,6 +104,7 @@ fn examine(
     let mut states = Vec::new();
     for (family, family_accepts) in by_family(&accepts) {
         let forward_state = chains.next().flatten();
+        let has_docker = chains.next().flatten().is_some();
         let mut has_new_subnet = false;
         let mut use_counts = Vec::new();
         for _ in &family_accepts {
@@ -115,7 +120,13 @@ fn examine(
             Some(state) => IptablesForward::read_with_policy(tables, family, state.has_policy_drop)?,
             None => IptablesForward::absent(family)?,
         };
-        forward.has_ufw = Some(has_ufw4 || has_ufw6);
+        forward.manager = Some(if has_ufw4 || has_ufw6 {
+            ForwardManager::Ufw
+        } else if has_docker {
+            ForwardManager::Docker
+        } else {
+            ForwardManager::Administrator
+        });
         let responses = choose_responses(&forward, admin_chain);
 
         let trusts_counts = depth == Depth::UseCounts && !has_new_subnet;

@@ -15,25 +15,22 @@
 //! Packets from the containers, and the responses to them, are normally accepted by another chain: `CNI-FORWARD`, which
 //! the reference plugin uses, too.
 //!
-//! In two cases cnm keeps a subnet's `CNM-IN-…` chain empty, and so lets the host's firewall decide who may reach the
-//! published ports:
-//!
-//! - cnm's firewall setting `acceptPublishedPorts` is false.
-//! - That setting is unset, and ufw is active.
+//! The setting `acceptPublishedPorts` says whether these chains accept new connections. Without it, they do so only
+//! beside Docker: see [`ForwardManager`].
 
 use ipnet::IpNet;
 use model::{Family, KernelError};
 use nf_tables::wire::Effect;
 
 use crate::foreign::chain_default::ChainDefault;
-use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, InboundConnections, UFW_CHAIN, UFW6_CHAIN};
-use crate::foreign::settings::FirewallSettings;
+use crate::foreign::forward_accept::{
+    CNI_FORWARD, DOCKER_CHAIN, FORWARD, ForwardAccept, InboundConnections, UFW_CHAIN, UFW6_CHAIN,
+};
+use crate::foreign::settings::{FirewallSettings, table_name};
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::rule::{Condition, Match, Rule, Target, comment};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
-use crate::nftables::upgrade::is_settings_upgrade_pending;
-use crate::upgrade::source_restrictions::has_old_source_restriction;
 
 /// The chain that jumps to the `CNM-IN-…` chain of each subnet.
 pub(crate) const INBOUND: &str = "CNM-INBOUND";
@@ -42,8 +39,38 @@ pub(crate) const INBOUND: &str = "CNM-INBOUND";
 pub(crate) struct IptablesForward {
     pub(crate) rules: Vec<ListedRule>,
     pub(crate) default: ChainDefault,
-    /// Whether ufw is active. `None` if that has not been looked up yet.
-    pub(crate) has_ufw: Option<bool>,
+    /// `None` if that has not been looked up yet.
+    pub(crate) manager: Option<ForwardManager>,
+}
+
+/// Who has made `FORWARD` drop packets by default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ForwardManager {
+    /// ufw is active, with or without Docker.
+    Ufw,
+    /// Docker sets the policy `DROP` and opens its own ports, so the policy is no decision about published ports.
+    Docker,
+    /// No known program: the default may be meant to admit only some clients.
+    Administrator,
+}
+
+impl ForwardManager {
+    pub(crate) fn read(tables: &mut Tables<'_>, family: Family) -> Result<Self, KernelError> {
+        if is_ufw_active(tables, family)? {
+            return Ok(Self::Ufw);
+        }
+        Ok(if tables.has_chain(FILTER, DOCKER_CHAIN)? { Self::Docker } else { Self::Administrator })
+    }
+
+    /// Whether cnm accepts new connections to a subnet that has no value of `acceptPublishedPorts`.
+    const fn opens_by_default(self, accept: &ForwardAccept) -> bool {
+        match self {
+            // `ufw route allow` cannot follow the host ports and Services of pods.
+            Self::Ufw => accept.is_for_routed_pods(),
+            Self::Docker => true,
+            Self::Administrator => false,
+        }
+    }
 }
 
 /// How the installed iptables rules for inbound connections differ from the required rules, and the changes that
@@ -83,7 +110,7 @@ impl IptablesForward {
         let rules = tables.rules(FILTER, FORWARD, &|_| true)?;
         let mut list = |chain: &str| Ok(tables.rules(FILTER, chain, &|_| true)?.iter().map(effect).collect());
         let default = ChainDefault::find(family, &Vec::from_iter(rules.iter().map(effect)), &mut list)?;
-        Ok(Self { rules, default: default.with_policy(has_policy_drop), has_ufw: None })
+        Ok(Self { rules, default: default.with_policy(has_policy_drop), manager: None })
     }
 
     /// Returns the index of the first rule that jumps to a chain.
@@ -104,13 +131,15 @@ impl IptablesForward {
             return Ok(correction);
         }
 
+        let manager = self.manager.map_or_else(|| ForwardManager::read(tables, accepts[0].family()), Ok)?;
         let mut new_rules = Vec::new();
         let mut needs_jump = false;
         for accept in accepts {
             let chain = accept.inbound_chain();
             let existing = tables.rules(FILTER, &chain, &|_| true)?;
             let subject = format!("chain {chain}, which accepts connections to {},", accept.subnet);
-            if !self.opens_ports(tables, accept, &existing)? {
+            let rules = required_rules(accept, manager);
+            if rules.is_empty() {
                 if !existing.is_empty() {
                     correction
                         .differences
@@ -124,11 +153,7 @@ impl IptablesForward {
             }
 
             needs_jump = true;
-            let rules = required_rules(accept);
-            // COMPAT(0.3.0): that release added RETURN rules for ports that ufw allows only from certain sources.
-            // Ignore these rules in the comparison, because rewriting the chain would open the ports to everyone.
-            let accepting = existing.iter().filter(|listed| listed.rule.target != Some(Target::Return));
-            let has_rules = accepting.map(|listed| &listed.rule).eq(&rules);
+            let has_rules = existing.iter().map(|listed| &listed.rule).eq(&rules);
             // `count_uses` returns the number of rules in the chain plus the number of jumps to the chain.
             let has_jump = tables.count_uses(FILTER, &chain)? > existing.len();
             if !has_rules || !has_jump {
@@ -167,32 +192,6 @@ impl IptablesForward {
         Ok(correction)
     }
 
-    /// Decides whether a subnet's `CNM-IN-…` chain should accept new connections. `existing` holds the chain's current
-    /// rules.
-    fn opens_ports(
-        &self,
-        tables: &mut Tables<'_>,
-        accept: &ForwardAccept,
-        existing: &[ListedRule],
-    ) -> Result<bool, KernelError> {
-        let has_ufw = match self.has_ufw {
-            Some(has_ufw) => has_ufw,
-            None => is_ufw_active(tables, accept.family())?,
-        };
-        Ok(match accept.accepts_published {
-            // COMPAT(0.3.0): the subnet may still have the chain that 0.3.0 created for it, under another name. If ufw
-            // allows a port only to certain clients, that old chain respects the restriction, whereas the current chain
-            // would open the port to everyone. So keep the current chain empty while the old chain has such a
-            // restriction.
-            Some(true) if has_ufw && has_old_source_restriction(tables, accept)? => false,
-            Some(setting) => setting,
-            // COMPAT(0.3.0): that release opened published ports even if ufw was active. Keep those ports open until
-            // `cnm upgrade` has run. That command decides whether to set `acceptPublishedPorts` on this host.
-            None if has_ufw => !existing.is_empty() && is_settings_upgrade_pending()?,
-            None => true,
-        })
-    }
-
     /// Returns the jump from `FORWARD` to [`INBOUND`], placed after the explicit rules of `FORWARD`, and before its
     /// catch-all rule or policy.
     fn jump_to_inbound(&self) -> RequiredRule {
@@ -206,8 +205,9 @@ impl IptablesForward {
         let mut subnets = Vec::new();
         if self.jump_index(INBOUND).is_some_and(|index| index < self.default.start) {
             for chain in tables.rules(FILTER, INBOUND, &|_| true)?.iter().filter_map(|listed| listed.rule.jump()) {
-                // The last rule of a subnet's chain accepts the inbound connections, so its `-d` is the subnet.
-                let last = tables.rules(FILTER, chain, &|_| true)?.pop();
+                // The last rule of a subnet's chain accepts the inbound connections, so its `-d` is the subnet. If the
+                // ports of routed pods are closed, their chain ends with the rule for responses.
+                let last = tables.rules(FILTER, chain, &|rule| !rule.matches.contains(&Match::Established))?.pop();
                 subnets.extend(last.and_then(|listed| listed.rule.destination).map(|subnet| subnet.value));
             }
         }
@@ -217,14 +217,14 @@ impl IptablesForward {
 
 /// Whether cnm's firewall settings on this host forbid cnm to add rules to the iptables table `filter`.
 pub(crate) fn is_forbidden(family: Family) -> Result<bool, KernelError> {
-    Ok(FirewallSettings::read()?.allows_rules_in(&nft_table(family, FILTER)) == Some(false))
+    Ok(FirewallSettings::read()?.allows_rules_in(&table_name(nft_table(family, FILTER))) == Some(false))
 }
 
 /// Whether ufw is active in the iptables variant (legacy or nft) that `tables` reads.
 ///
 /// ufw is recognised by its chains. For IPv6, finding ufw's IPv4 chain is enough: with the setting `IPV6=no`, ufw
 /// creates no IPv6 chain, but still sets the policy in ip6tables.
-pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<bool, KernelError> {
+fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<bool, KernelError> {
     // When ufw stops or reloads, it deletes its IPv4 chain before its IPv6 chain. In between, only the IPv6 chain shows
     // that ufw still manages the IPv6 rules.
     if family.is_v6() && tables.has_chain(FILTER, UFW6_CHAIN)? {
@@ -262,17 +262,20 @@ pub(crate) fn jump(accept: &ForwardAccept) -> Rule {
 /// The subnet's outgoing packets and their responses are normally accepted in `CNI-FORWARD`, before the host's own
 /// rules. If the host's rules must come first (`accept.precedes_host_rules` is false), the `CNM-IN-…` chain accepts
 /// these packets instead.
-fn required_rules(accept: &ForwardAccept) -> Vec<Rule> {
-    let inbound = match accept.inbound {
-        InboundConnections::Redirected => accept_rule(accept, Some(Match::Redirected)),
-        InboundConnections::All => accept_rule(accept, None),
-    };
-    if accept.precedes_host_rules {
-        return vec![inbound];
+fn required_rules(accept: &ForwardAccept, manager: ForwardManager) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    if !accept.precedes_host_rules {
+        let source = Some(Condition { is_negated: false, value: accept.subnet });
+        rules.push(Rule { source, target: Some(Target::Accept), ..Rule::default() });
+        rules.push(accept_rule(accept, Some(Match::Established)));
     }
-    let source = Some(Condition { is_negated: false, value: accept.subnet });
-    let outbound = Rule { source, target: Some(Target::Accept), ..Rule::default() };
-    vec![outbound, accept_rule(accept, Some(Match::Established)), inbound]
+    if accept.accepts_published.unwrap_or(manager.opens_by_default(accept)) {
+        rules.push(match accept.inbound {
+            InboundConnections::Redirected => accept_rule(accept, Some(Match::Redirected)),
+            InboundConnections::All => accept_rule(accept, None),
+        });
+    }
+    rules
 }
 
 /// Plans to delete the subnets' `CNM-IN-…` chains, and [`INBOUND`] if no other subnet uses it.

@@ -82,8 +82,11 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     }
     Some(ForwardAccept {
         setting_chains,
-        // The suffix `//last` makes `acceptPublishedPorts` true, too. Without a suffix, the option is unset.
-        accepts_published: chain.arguments.first().map(|argument| argument != OUTBOUND_SUFFIX),
+        accepts_published: match chain.arguments.first().map(String::as_str) {
+            Some(OUTBOUND_SUFFIX) => Some(false),
+            Some(PUBLISHED_SUFFIX) => Some(true),
+            _ => None,
+        },
         precedes_host_rules: chain.arguments != [LAST_SUFFIX],
         ..ForwardAccept::new(&chain.name(), device, subnet, inbound)
     })

@@ -12,9 +12,10 @@
 //!
 //! The administrator controls the accept rules with settings in `/etc/cni/cnm-firewall.json`, such as:
 //!
-//! - `acceptPublishedPorts` says whether cnm opens published ports in other firewalls. By default, cnm opens them,
-//!   except in the chains of an active ufw. A network can override this setting.
-//! - `forbiddenTables` lists tables that cnm should keep its accept rules out of.
+//! - `allowedTables` lists the nftables tables that get accept rules. No other table gets any.
+//! - `acceptPublishedPorts` says whether cnm opens published ports in other firewalls. By default, cnm opens them in
+//!   an allowed table, and in iptables only beside Docker. A network can override this setting.
+//! - `forbiddenTables` keeps cnm out of iptables, too, and says that an nftables table is closed on purpose.
 //!
 //! # Example: the path of a packet
 //!
@@ -34,9 +35,9 @@
 //!    - A jump to `CNM-INBOUND`, which jumps to `CNM-IN-<hash>` (see [`iptables_inbound`]). There, a rule with
 //!      `--ctstate DNAT` accepts the packet. That rule exists only if cnm opens published ports (see above).
 //!    - The catch-all rule or the policy, for example `DROP`, if no earlier rule has decided.
-//! 4. In any other nftables chain that drops by default, the packet first passes the administrator's rules. Then it
-//!    reaches cnm's three accept rules, which match outgoing packets, responses and published ports (see
-//!    [`other_tables`]). cnm adds no rules to a VPN's kill switch, or to the tables in the setting `forbiddenTables`.
+//! 4. In any other nftables chain that drops by default, the packet first passes the administrator's rules. If the
+//!    table is in `allowedTables`, the packet then reaches cnm's three accept rules, which match outgoing packets,
+//!    responses and published ports (see [`other_tables`]).
 //! 5. firewalld treats the packet according to its zones. cnm adds no rules to firewalld, but puts the subnet into a
 //!    zone, which is `trusted` by default (see [`zones`]).
 //!
@@ -59,6 +60,7 @@ pub(crate) mod iptables_standby;
 pub(crate) mod kube_proxy;
 pub(crate) mod marker_chains;
 pub(crate) mod other_tables;
+pub mod permission;
 pub mod refusal;
 pub(crate) mod response_marks;
 pub mod settings;

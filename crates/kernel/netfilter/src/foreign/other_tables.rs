@@ -3,20 +3,19 @@
 //!
 //! cnm's rules belong just before the chain's default, so that the host's explicit rules decide first.
 //!
-//! cnm adds no rules to a table that also drops the host's own outgoing packets by default. Such a table is probably a
-//! VPN's kill switch, which containers must not bypass. The lists `allowedTables` and `forbiddenTables` in
-//! `cnm-firewall.json` override this guess.
+//! Only the tables in the setting `allowedTables` get the rules. A chain's default is the administrator's decision, too:
+//! it may admit only some clients, or be a VPN's kill switch.
 
 use model::{Family, KernelError};
 use nf_tables::definition::INET;
 use nf_tables::wire::{
-    Effect, Hook, ListedChain, ListedRule, Nft, Operator, Request, Rule, Selector, Step, Table, TableFamily, Verdict,
+    Effect, Hook, ListedRule, Nft, Operator, Request, Rule, Selector, Step, Table, TableFamily, Verdict,
 };
 
 use crate::foreign::chain_default::ChainDefault;
 use crate::foreign::forward_accept::{FORWARD, ForwardAccept, InboundConnections};
 use crate::foreign::marker_chains::with_settings;
-use crate::foreign::settings::FirewallSettings;
+use crate::foreign::settings::{ALLOWED_TABLES, FirewallSettings, table_name};
 
 pub(crate) const FIREWALLD: Table = Table { family: TableFamily::Inet, name: "firewalld" };
 
@@ -29,27 +28,16 @@ pub(crate) struct ForwardChain {
     pub(crate) table: Table,
     pub(crate) name: String,
     has_policy_drop: bool,
-    /// The same table's chains on the hook `output`.
-    output_chains: Vec<ListedChain>,
 }
 
 impl ForwardChain {
     /// Lists the forward chains of all tables except cnm's.
     pub(crate) fn list(nft: &mut Nft) -> Result<Vec<Self>, KernelError> {
         let chains = nft.chains(None)?;
-        let of_hook = |hook: Hook| chains.iter().filter(move |chain| chain.has_hook(hook));
-        let forwarding = of_hook(Hook::FORWARD).filter_map(|chain| {
+        let forwarding = chains.iter().filter(|chain| chain.has_hook(Hook::FORWARD)).filter_map(|chain| {
             let table = Table::with_name(TableFamily::of_ip(chain.family)?, chain.table.clone());
-            let output_chains =
-                of_hook(Hook::OUTPUT).filter(|output| output.family == chain.family && output.table == chain.table);
-            let name = chain.name.clone();
             let has_policy_drop = chain.state.has_policy_drop;
-            (table != INET).then(|| Self {
-                table,
-                name,
-                has_policy_drop,
-                output_chains: output_chains.cloned().collect(),
-            })
+            (table != INET).then(|| Self { table, name: chain.name.clone(), has_policy_drop })
         });
         Ok(forwarding.collect())
     }
@@ -60,29 +48,9 @@ impl ForwardChain {
         Ok((rules, default.with_policy(self.has_policy_drop)))
     }
 
-    /// Whether the chain's table is excluded from getting cnm's accept rules.
-    ///
-    /// A table is excluded if `cnm-firewall.json` lists it in `forbiddenTables`, or if it looks like a VPN's kill
-    /// switch and is not listed in `allowedTables`. The result is always false for the chains of iptables and
-    /// firewalld, which other modules handle.
-    pub(crate) fn is_table_excluded(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
-        if !self.can_hold_native_rules() {
-            return Ok(false);
-        }
-        if let Some(is_allowed) = FirewallSettings::read()?.allows_rules_in(&self.table) {
-            return Ok(!is_allowed);
-        }
-        self.is_kill_switch(nft, family)
-    }
-
-    fn is_kill_switch(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
-        for chain in &self.output_chains {
-            let (_, default) = read_chain(nft, self.table, &chain.name, family)?;
-            if default.with_policy(chain.state.has_policy_drop).refuses {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+    /// Whether the setting `allowedTables` lists the chain's table.
+    fn is_table_allowed(&self) -> Result<bool, KernelError> {
+        Ok(FirewallSettings::read()?.allows_rules_in(&table_name(self.table)) == Some(true))
     }
 
     /// Whether cnm can add its accept rules to the chain directly through nftables. The result is false for these
@@ -94,27 +62,19 @@ impl ForwardChain {
     /// - The chains in the table `firewalld_policy_drop`. firewalld uses that table to drop all packets on purpose,
     ///   during a reload and in panic mode.
     pub(crate) fn can_hold_native_rules(&self) -> bool {
-        !self.table.name.starts_with(FIREWALLD.name) && !self.belongs_to_iptables()
+        can_hold_native_rules(self.table, &self.name)
     }
 
     /// Whether the chain sees the packets of this address family.
     pub(crate) fn handles_family(&self, family: Family) -> bool {
         self.table.family != if family.is_v6() { TableFamily::Ipv4 } else { TableFamily::Ipv6 }
     }
-
-    /// Whether this is the chain `FORWARD` that `iptables-nft` or `ip6tables-nft` maintains.
-    fn belongs_to_iptables(&self) -> bool {
-        self.table.name == "filter" && self.table.family != TableFamily::Inet && self.name == FORWARD
-    }
 }
 
-/// Whether another program's table filters forwarded packets, but must not get cnm's accept rules.
-pub fn is_table_excluded(table: Table, family: Family) -> Result<bool, KernelError> {
-    let (mut nft, _) = Nft::open(&[])?;
-    match ForwardChain::list(&mut nft)?.iter().find(|chain| chain.table == table) {
-        Some(chain) => chain.is_table_excluded(&mut nft, family),
-        None => Ok(false),
-    }
+/// Does the work of [`ForwardChain::can_hold_native_rules`], for a chain of which only the name is known.
+pub(super) fn can_hold_native_rules(table: Table, chain: &str) -> bool {
+    let belongs_to_iptables = table.name == "filter" && table.family != TableFamily::Inet && chain == FORWARD;
+    !table.name.starts_with(FIREWALLD.name) && !belongs_to_iptables
 }
 
 /// Lists a chain's rules, and finds out what they do with packets of `family` that no explicit rule matches.
@@ -149,19 +109,16 @@ fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<Str
     let mut deletions = Vec::new();
     for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.can_hold_native_rules()) {
         let ForwardChain { table, name, .. } = chain;
+        let is_allowed = chain.is_table_allowed()?;
         for accept in with_settings(nft, accepts)?.iter().filter(|accept| chain.handles_family(accept.family())) {
             let (chain_rules, default) = chain.read(nft, accept.family())?;
-            let is_forbidden = chain.is_table_excluded(nft, accept.family())?;
-            let wanted = if is_forbidden { Vec::new() } else { accept_rules(accept, table.family) };
+            let wanted = if is_allowed { accept_rules(accept, table.family) } else { Vec::new() };
             let accept_indexes =
                 Vec::from_iter((0..chain_rules.len()).filter(|index| chain_rules[*index].comment == accept.comment));
 
             let subnet = accept.subnet;
-            let difference = if is_forbidden && !accept_indexes.is_empty() {
-                format!(
-                    "has cnm's rules that accept {subnet}, but cnm must not add rules to this table: it is listed in \
-                     forbiddenTables, or blocks the host's own packets like a VPN kill switch"
-                )
+            let difference = if !is_allowed && !accept_indexes.is_empty() {
+                format!("has cnm's rules that accept {subnet}, although {ALLOWED_TABLES} does not list this table")
             } else if accept_indexes.len() > wanted.len() {
                 format!("has more of cnm's accept rules for {subnet} than the setting acceptPublishedPorts requires")
             } else if let Some(place) = accept_indexes.iter().find_map(|index| default.find_misplacement(*index)) {
@@ -194,7 +151,7 @@ fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<Str
 ///
 /// - Missing rules are created.
 /// - Rules are moved if they come after the chain's catch-all drop rule, or if they would bypass the host's own rules.
-/// - Unwanted rules are deleted, for example from a table that `cnm-firewall.json` lists in `forbiddenTables`.
+/// - Unwanted rules are deleted, for example from a table that `allowedTables` does not list.
 pub(crate) fn plan_correction(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     compare_and_plan(nft, accepts).map(|(_, steps)| steps)
 }

@@ -1,10 +1,16 @@
 //! Classifies the firewall rule that has refused a traced packet, and chooses the commands that admit such packets.
 
+use std::net::IpAddr;
+
 use model::{Family, KernelError};
 use nf_tables::wire::{Effect, HookPoint, Nft, Table, TableFamily};
 
 use crate::foreign::commands::{Admitted, FirewallCommand};
-use crate::foreign::other_tables::read_chain;
+use crate::foreign::forward_accept::DOCKER_CHAIN;
+use crate::foreign::marker_chains::existing_accepts;
+use crate::foreign::other_tables::{can_hold_native_rules, read_chain};
+use crate::foreign::permission::Permission;
+use crate::foreign::settings::{FirewallSettings, table_name};
 use crate::nftables::features::allow_lists::parse_allow_list_chain;
 
 /// Prefixes of table and chain names, each with the program that creates such tables or chains.
@@ -19,12 +25,12 @@ const PROGRAM_PREFIXES: [(&str, &str); 8] = [
     ("libvirt", "libvirt"),
 ];
 /// The chains that cnm and Docker create for the administrator's own rules.
-const ADMINISTRATOR_CHAINS: [&str; 2] = ["admin", "DOCKER-USER"];
+const ADMINISTRATOR_CHAINS: [&str; 2] = ["admin", DOCKER_CHAIN];
 
 /// Whether a refusal is somebody's decision about the packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefusalKind {
-    /// The default of a base chain or of a firewalld zone, which the plugin `firewall` overrides.
+    /// The default of a base chain or of a firewalld zone, which cnm's accept rules can override.
     Default,
     /// A rule without a condition, in a chain that has exceptions of its own, and that every packet enters.
     CatchAll,
@@ -73,6 +79,30 @@ impl Refusal {
             }
         }
         Ok(RefusalKind::CatchAll)
+    }
+
+    /// Returns the table, like `inet filter`, if the refusal is the default of a forward chain to which cnm adds no
+    /// accept rules, because the setting `allowedTables` does not list that table.
+    pub fn find_unlisted_table(&self) -> Result<Option<String>, KernelError> {
+        let is_ip = matches!(self.table.family, TableFamily::Inet | TableFamily::Ipv4 | TableFamily::Ipv6);
+        let is_forward_default = is_ip && self.hook == HookPoint::Forward && self.kind == RefusalKind::Default;
+        if !is_forward_default || self.program() == Some("cnm") || !can_hold_native_rules(self.table, self.base_chain())
+        {
+            return Ok(None);
+        }
+        let table = table_name(self.table);
+        Ok((FirewallSettings::read()?.allows_rules_in(&table) != Some(true)).then_some(table))
+    }
+
+    /// Returns the remedy that lists the table in `allowedTables`, if cnm would then accept the packets from `source`.
+    pub fn advise_allowing_table(&self, source: IpAddr) -> Result<Option<String>, KernelError> {
+        let Some(table) = self.find_unlisted_table()? else { return Ok(None) };
+        let (mut nft, _) = Nft::open(&[])?;
+        match existing_accepts(&mut nft)?.iter().find(|accept| accept.subnet.contains(&source)) {
+            Some(accept) if accept.is_for_routed_pods() => Permission::Table(table).to_remedy_for_pods().map(Some),
+            Some(_) => Permission::Table(table).to_remedy().map(Some),
+            None => Ok(None),
+        }
     }
 
     fn chain(&self) -> &str {
@@ -175,7 +205,7 @@ impl Refusal {
         let [request, reply] = match self.table.name {
             name if !is_iptables => packets.in_nftables(&format!("{} {name}", self.table.family), chain),
             // Docker moves its own rules to the top of FORWARD when it starts, and leaves this chain alone.
-            "filter" if self.has_passed_docker() => packets.in_iptables("DOCKER-USER"),
+            "filter" if self.has_passed_docker() => packets.in_iptables(DOCKER_CHAIN),
             "filter" => packets.in_iptables(chain),
             name => packets.in_iptables(&format!("{chain} -t {name}")),
         };

@@ -1,14 +1,13 @@
-//! Reads `/etc/cni/cnm-firewall.json`, in which the administrator limits what cnm may do in other programs' firewalls.
+//! Reads `/etc/cni/cnm-firewall.json`, in which the administrator says what cnm may do in other programs' firewalls.
 //!
-//! The file says whether the accept rules also accept incoming connections to published ports, and to which nftables
-//! tables cnm may add them:
+//! The file says to which nftables tables cnm may add accept rules, and whether these rules also accept incoming
+//! connections to published ports:
 //!
 //! ```json
 //! {"acceptPublishedPorts": false, "allowedTables": ["inet filter"], "forbiddenTables": ["inet vpn"]}
 //! ```
 //!
-//! These settings are not in `cnm.toml`: the plugins have no TOML parser, and after a downgrade, cnm 0.3.0 would reject
-//! the unknown keys in that file.
+//! These settings are not in `cnm.toml`, because the plugins have no TOML parser.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -16,16 +15,18 @@ use std::path::Path;
 use cni_protocol::Error;
 use cni_protocol::json::{Json, Node, same_key};
 use model::{ACCEPT_PUBLISHED_PORTS, KernelError};
+use nf_tables::wire::Table;
 use system::text;
 
 /// The path of the host's firewall settings.
 pub const FILE: &str = "/etc/cni/cnm-firewall.json";
-/// COMPAT(0.3.0): the path of an empty marker file. On a host that was set up before 0.4.0, `cnm upgrade` chooses the
-/// firewall settings, and then creates this file to show that it has done so.
-pub const UPGRADE_STAMP: &str = "/var/lib/cnm/firewall-settings-upgraded";
+/// The settings that a Kubernetes cluster has for all its nodes. cnm's pod writes this file, and [`FILE`] overrides it.
+pub const CLUSTER_FILE: &str = "/run/cnm/cluster-firewall.json";
 
-const ALLOWED_TABLES: &str = "allowedTables";
-const FORBIDDEN_TABLES: &str = "forbiddenTables";
+/// The key that lists the nftables tables to which cnm adds accept rules.
+pub const ALLOWED_TABLES: &str = "allowedTables";
+/// The key that lists the tables to which cnm adds no accept rules.
+pub const FORBIDDEN_TABLES: &str = "forbiddenTables";
 /// The key for [`FirewallSettings::routes_between_interfaces`].
 pub const ROUTE_BETWEEN_INTERFACES: &str = "routeBetweenInterfaces";
 const KEYS: [&str; 4] = [ACCEPT_PUBLISHED_PORTS, ALLOWED_TABLES, FORBIDDEN_TABLES, ROUTE_BETWEEN_INTERFACES];
@@ -40,26 +41,46 @@ pub struct FirewallSettings {
     /// The key `routeBetweenInterfaces`: whether the host may route between its own interfaces after cnm has enabled IP
     /// forwarding.
     pub routes_between_interfaces: bool,
-    allowed_tables: Vec<String>,
-    forbidden_tables: Vec<String>,
+    /// The tables are named as in the file: `inet filter`.
+    pub(super) allowed_tables: Vec<String>,
+    pub(super) forbidden_tables: Vec<String>,
     /// A warning for each key that has no value, or several different values.
     pub mistakes: Vec<Error>,
 }
 
 impl FirewallSettings {
-    /// Reads [`FILE`]. Returns the defaults if the file does not exist, or if a rootless runtime may not read it.
+    /// Reads [`FILE`], and [`CLUSTER_FILE`] for whatever the first file leaves undecided.
     ///
     /// # Errors
-    /// If the file is invalid or cannot be read. The defaults could open ports that the administrator wants closed.
+    /// If a file is invalid or cannot be read. The defaults could open ports that the administrator wants closed.
     pub fn read() -> Result<Self, KernelError> {
-        let what = || format!("read {FILE}");
-        match text::read(FILE) {
+        Self::read_with_defaults(Self::read_file(CLUSTER_FILE)?)
+    }
+
+    /// Reads [`FILE`], and takes from `cluster` whatever that file leaves undecided.
+    pub fn read_with_defaults(cluster: Self) -> Result<Self, KernelError> {
+        Ok(Self::read_file(FILE)?.with_defaults(cluster))
+    }
+
+    fn with_defaults(mut self, mut cluster: Self) -> Self {
+        cluster.allowed_tables.retain(|table| self.allows_rules_in(table).is_none());
+        cluster.forbidden_tables.retain(|table| self.allows_rules_in(table).is_none());
+        self.allowed_tables.extend(cluster.allowed_tables);
+        self.forbidden_tables.extend(cluster.forbidden_tables);
+        self.accepts_published = self.accepts_published.or(cluster.accepts_published);
+        self
+    }
+
+    /// Reads one file. Returns the defaults if the file does not exist, or if a rootless runtime may not read it.
+    pub(super) fn read_file(path: &str) -> Result<Self, KernelError> {
+        let what = || format!("read {path}");
+        match text::read(path) {
             Ok(text) => {
                 // The file is edited by hand, so it may contain pasted curly quotes or no-break spaces. If parsing
                 // fails, `parse_typed` converts such characters to ASCII and tries again.
                 text::parse_typed(&text, Self::parse).map_err(|error| KernelError::other(what(), error.to_string()))
             }
-            Err(error) if error.kind() == ErrorKind::NotFound && Path::new(FILE).is_symlink() => {
+            Err(error) if error.kind() == ErrorKind::NotFound && Path::new(path).is_symlink() => {
                 Err(KernelError::other(
                     what(),
                     "it is a symbolic link to a missing file; restore that file, or delete the link to use the \
@@ -70,13 +91,14 @@ impl FirewallSettings {
             // A rootless runtime cannot change the host's firewall, which the file is about.
             Err(error) if error.kind() == ErrorKind::PermissionDenied && is_rootless() => Ok(Self::default()),
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                Err(KernelError::other(what(), format!("permission denied; make it readable: chmod a+r {FILE}")))
+                Err(KernelError::other(what(), format!("permission denied; make it readable: chmod a+r {path}")))
             }
             Err(error) => Err(KernelError::io(what(), &error)),
         }
     }
 
-    fn parse(text: &str) -> Result<Self, Error> {
+    /// Parses the content of a settings file.
+    pub fn parse(text: &str) -> Result<Self, Error> {
         // Do not treat an empty file as the defaults: an editor truncates the file for a moment while saving.
         if text.trim().is_empty() {
             return Err(Error::config("the file is empty; to use the defaults, delete it or write {} into it"));
@@ -112,16 +134,38 @@ impl FirewallSettings {
         Ok(Self { accepts_published, routes_between_interfaces, allowed_tables, forbidden_tables, mistakes })
     }
 
-    /// Returns whether cnm may add rules to an nftables table, or `None` if the table is in neither `allowedTables` nor
-    /// `forbiddenTables`. `table.to_string()` must have the form `table inet filter`.
+    /// Returns the content of a file with these settings.
     #[must_use]
-    pub fn allows_rules_in(&self, table: &impl ToString) -> Option<bool> {
-        let table = table.to_string();
-        if self.forbidden_tables.contains(&table) {
+    pub fn to_json(&self) -> Json {
+        let mut document = Json::Object(Vec::new());
+        if let Some(accepts) = self.accepts_published {
+            document.set(ACCEPT_PUBLISHED_PORTS, accepts.into());
+        }
+        for (key, tables) in [(ALLOWED_TABLES, &self.allowed_tables), (FORBIDDEN_TABLES, &self.forbidden_tables)] {
+            if !tables.is_empty() {
+                document.set(key, Json::Array(tables.iter().cloned().map(Json::String).collect()));
+            }
+        }
+        if self.routes_between_interfaces {
+            document.set(ROUTE_BETWEEN_INTERFACES, Json::Bool(true));
+        }
+        document
+    }
+
+    /// Returns whether cnm may add rules to a table like `inet filter`. `None` if the table is in neither
+    /// `allowedTables` nor `forbiddenTables`: cnm then adds rules only to the chain `FORWARD` of iptables.
+    #[must_use]
+    pub fn allows_rules_in(&self, table: &str) -> Option<bool> {
+        if self.forbidden_tables.iter().any(|forbidden| forbidden == table) {
             return Some(false);
         }
-        self.allowed_tables.contains(&table).then_some(true)
+        self.allowed_tables.iter().any(|allowed| allowed == table).then_some(true)
     }
+}
+
+/// Returns the name by which the settings list a table: `inet filter`.
+pub(crate) fn table_name(table: Table) -> String {
+    format!("{} {}", table.family, table.name)
 }
 
 /// Whether this process is the root of a user namespace that an ordinary user has created.
@@ -143,7 +187,7 @@ fn find_mistake(document: &Json, key: &str) -> Option<Error> {
     (*first == Json::Null).then(|| error.with_details("give it a value, or remove it"))
 }
 
-/// Parses the list of tables under `key`. Returns each table as `nft list tables` prints it: `table inet filter`.
+/// Parses the list of tables under `key`. Returns each table in the form `inet filter`.
 fn parse_tables(root: &Node<'_>, key: &str) -> Result<Vec<String>, Error> {
     let mut tables = Vec::new();
     for table in root.strings(key)? {
@@ -156,7 +200,7 @@ fn parse_tables(root: &Node<'_>, key: &str) -> Result<Vec<String>, Error> {
                      network's configuration",
                 ));
             }
-            [family @ ("ip" | "ip6" | "inet"), name] => tables.push(format!("table {family} {name}")),
+            [family @ ("ip" | "ip6" | "inet"), name] => tables.push(format!("{family} {name}")),
             _ => {
                 let expected = "expected the family ip, ip6 or inet and a name, like \"inet filter\"";
                 return Err(root.key_error(key, format!("{table:?}: {expected}")));
@@ -174,10 +218,35 @@ mod tests {
     fn tables_are_allowed_forbidden_or_not_named() {
         let text = r#"{"AllowedTables": [" inet  filter"], "forbiddenTables": ["table ip6 vpn"]}"#;
         let settings = FirewallSettings::parse(text).unwrap();
-        assert_eq!(settings.allows_rules_in(&"table inet filter"), Some(true));
-        assert_eq!(settings.allows_rules_in(&"table ip6 vpn"), Some(false));
-        assert_eq!(settings.allows_rules_in(&"table ip filter"), None);
+        assert_eq!(settings.allows_rules_in("inet filter"), Some(true));
+        assert_eq!(settings.allows_rules_in("ip6 vpn"), Some(false));
+        assert_eq!(settings.allows_rules_in("ip filter"), None);
         assert_eq!(settings.accepts_published, None);
+    }
+
+    #[test]
+    fn a_nodes_own_file_overrides_the_cluster() {
+        let node = r#"{"acceptPublishedPorts": false, "allowedTables": ["ip a"], "forbiddenTables": ["ip b"]}"#;
+        let cluster =
+            r#"{"acceptPublishedPorts": true, "allowedTables": ["ip b", "ip c"], "forbiddenTables": ["ip a"]}"#;
+        let [node, cluster] = [node, cluster].map(|text| FirewallSettings::parse(text).unwrap());
+        assert_eq!(FirewallSettings::default().with_defaults(cluster.clone()), cluster);
+
+        let settings = node.with_defaults(cluster);
+        assert_eq!(settings.accepts_published, Some(false));
+        assert_eq!(
+            ["ip a", "ip b", "ip c"].map(|table| settings.allows_rules_in(table)),
+            [true, false, true].map(Some)
+        );
+    }
+
+    #[test]
+    fn printed_settings_keep_every_key() {
+        let text = r#"{"acceptPublishedPorts": false, "allowedTables": ["ip a"], "forbiddenTables": ["ip b"],
+                       "routeBetweenInterfaces": true}"#;
+        let settings = FirewallSettings::parse(text).unwrap();
+        assert!(KEYS.iter().all(|key| text.contains(key)));
+        assert_eq!(FirewallSettings::parse(&settings.to_json().to_string()).unwrap(), settings);
     }
 
     #[test]
@@ -186,7 +255,7 @@ mod tests {
                        "forbiddenTables": ["ip a"], "forbiddenTables": ["ip b"]}"#;
         let settings = FirewallSettings::parse(text).unwrap();
         assert_eq!(settings.accepts_published, Some(false));
-        assert_eq!(["table ip a", "table ip b"].map(|table| settings.allows_rules_in(&table)), [Some(false); 2]);
+        assert_eq!(["ip a", "ip b"].map(|table| settings.allows_rules_in(table)), [Some(false); 2]);
         assert_eq!(settings.mistakes.len(), 2);
 
         let same = FirewallSettings::parse(r#"{"acceptPublishedPorts": true, "acceptPublishedPorts": true}"#).unwrap();

@@ -173,9 +173,7 @@ fn damage_of(
         // Ignore all other changes in cnm's own tables. Also ignore the table `nat`, in which the reference plugins
         // routinely delete chains.
         _ if is_cnm_table || table == "nat" => None,
-        // A rule that drops or rejects every packet was added or deleted. This can change whether cnm may add its
-        // accept rules to the table. If a table has such a rule in an output chain, cnm treats the table as a VPN's
-        // kill switch. Containers must not bypass a kill switch, so such a table gets no accept rules.
+        // A forward chain may jump to the chain of this rule, and so begin or cease to drop by default.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if rule.refuses_all() => Some(FirewallDamage::Possible),
         Event::ChainDeleted | Event::FilterChanged(_) => Some(FirewallDamage::Possible),
         _ => None,

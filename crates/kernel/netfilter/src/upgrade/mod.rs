@@ -4,6 +4,6 @@
 pub(crate) mod accepts;
 pub(crate) mod deferral;
 pub(crate) mod outdated_rules;
-pub(crate) mod source_restrictions;
 pub(crate) mod standby;
 pub(crate) mod subnet_lookup;
+mod undecided;

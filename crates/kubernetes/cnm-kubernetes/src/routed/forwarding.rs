@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use linux::Sandbox;
 use model::Problem;
+use netfilter::settings::ALLOWED_TABLES;
 use serde::Deserialize;
 use serde_json::Value;
 use system::process::{self, Call};
@@ -154,9 +155,11 @@ fn blame_firewall(cause: DropCause, address: IpAddr) -> Option<Problem> {
         return None;
     }
     let msg = format!("a forward chain of this node drops the packets of pods: {}", cause.text);
-    // The trace's advice for firewalld names the pods' subnet. Its other advice is for finding the rule.
-    if cause.rule.is_some_and(|rule| rule.table == FIREWALLD_TABLE)
-        && let Some(advice) = cause.advice
+    // The trace's advice is for all pods if it names their subnet for firewalld, or the host's settings. Its other
+    // advice is for finding the rule.
+    let is_firewalld = cause.rule.is_some_and(|rule| rule.table == FIREWALLD_TABLE);
+    if let Some(advice) = cause.advice
+        && (is_firewalld || advice.contains(ALLOWED_TABLES))
     {
         return Some(Problem::critical(msg, advice));
     }

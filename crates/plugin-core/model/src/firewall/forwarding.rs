@@ -28,7 +28,7 @@ pub struct Forwarding {
     /// packets by default.
     ///
     /// With `None`, the host-wide setting in `/etc/cni/cnm-firewall.json` applies. If that is not set either, cnm opens
-    /// the ports unless ufw is active.
+    /// the ports only beside Docker, and in the allowed tables of nftables.
     pub accepts_published: Option<bool>,
     /// The firewall backend in which the rules are created.
     pub forwarding_backend: ForwardingBackend,

@@ -3,7 +3,9 @@
 use model::{AttachmentId, Firewall, Forwarding, ForwardingBackend, Ingress, Intent, PluginRules};
 use netfilter::HostFirewall;
 
-use crate::namespace::{attachment, attempt, cannot_ping, in_namespace, pings, pings_if, ruleset, run, topology};
+use crate::namespace::{
+    allow_accept_rules, attachment, attempt, cannot_ping, in_namespace, pings, pings_if, ruleset, run, topology,
+};
 
 /// Returns the intent for the addresses that end with `last` on `cni0`, dual stack.
 pub(crate) fn forward(last: u8, forwarding_backend: ForwardingBackend, ingress: Ingress, shared: bool) -> Intent {
@@ -54,6 +56,7 @@ fn assert_packets_pass_although(how: &'static str) {
             let open = |last| [forward(last, forwarding_backend, Ingress::Open, shared)];
             let name = topology_with_routes_back();
             let (left, right, outside) = (format!("{name}left"), format!("{name}right"), format!("{name}outside"));
+            allow_accept_rules(&["inet mine"]);
             run(how);
             assert!(cannot_ping(&left, "192.0.2.2"), "{how}: the host drops");
             let mut firewall = HostFirewall::new(linux::is_own_address);
@@ -309,6 +312,7 @@ fn check_names_deleted_accept_rules_and_add_creates_them() {
             run(
                 "for each in iptables-nft ip6tables-nft iptables-legacy ip6tables-legacy; do $each -P FORWARD DROP; done",
             );
+            allow_accept_rules(&["inet mine"]);
             run("nft 'table inet mine { chain forward { type filter hook forward priority 0; policy drop; }; }'");
             let mut firewall = HostFirewall::new(linux::is_own_address);
             let intents = open(3, true);
@@ -340,6 +344,7 @@ fn check_names_deleted_accept_rules_and_add_creates_them() {
 fn accept_rules_match_the_golden_file() {
     in_namespace(|| {
         run("iptables-nft -P FORWARD DROP");
+        allow_accept_rules(&["inet mine"]);
         run("nft 'table inet mine { chain forward { type filter hook forward priority 0; policy drop; }; }'");
         let mut firewall = HostFirewall::new(linux::is_own_address);
         firewall
@@ -356,6 +361,7 @@ fn accept_rules_match_the_golden_file() {
 #[test]
 fn nft_and_iptables_can_load_their_own_listing() {
     in_namespace(|| {
+        allow_accept_rules(&[]);
         run("iptables-nft -P FORWARD DROP; ip6tables-nft -P FORWARD DROP");
         let mut firewall = HostFirewall::new(linux::is_own_address);
         firewall

@@ -4,16 +4,17 @@ use model::{Firewall, Forwarding, ForwardingBackend, Ingress, Intent};
 use netfilter::HostFirewall;
 
 use crate::foreign::forwarding::forward;
-use crate::namespace::{attachment, in_namespace, run, use_variant};
+use crate::namespace::{allow_accept_rules, attachment, in_namespace, run, use_variant};
 
 /// Tables and chains, and how many accept rules each chain gets for an IPv4 and an IPv6 subnet. Some have names that
 /// iptables uses, too.
-const CHAINS: [(&str, &str, &str, usize); 10] = [
+const CHAINS: [(&str, &str, &str, usize); 11] = [
     ("inet filter", "FORWARD", "hook forward priority 0; policy drop", 6),
     ("inet filter", "INPUT", "hook input priority 0; policy drop", 0),
     ("ip filter", "forward", "hook forward priority 5; policy drop", 3),
     ("ip mine", "FORWARD", "hook forward priority 0; policy drop", 3),
     ("ip6 mine", "forward", "hook forward priority 0; policy drop", 3),
+    ("inet unlisted", "forward", "hook forward priority 0; policy drop", 0),
     ("inet open", "forward", "hook forward priority 0; policy accept", 0),
     // As in the files of Red Hat.
     ("inet rejects", "forward", "hook forward priority 0; counter reject with icmpx type admin-prohibited", 6),
@@ -23,6 +24,16 @@ const CHAINS: [(&str, &str, &str, usize); 10] = [
 ];
 
 fn create_chains() {
+    allow_accept_rules(&[
+        "inet filter",
+        "ip filter",
+        "ip mine",
+        "ip6 mine",
+        "inet open",
+        "inet rejects",
+        "inet drops",
+        "inet some",
+    ]);
     for (table, chain, how, _) in CHAINS {
         run(&format!("nft 'add table {table}; add chain {table} {chain} {{ type filter {how}; }}'"));
     }
@@ -42,7 +53,7 @@ fn counts() -> Vec<usize> {
 }
 
 #[test]
-fn each_chain_that_may_drop_forwarded_packets_has_accept_rules() {
+fn each_chain_of_an_allowed_table_that_may_drop_forwarded_packets_has_accept_rules() {
     in_namespace(|| {
         create_chains();
         let mut firewall = HostFirewall::new(linux::is_own_address);
@@ -62,7 +73,7 @@ fn each_chain_that_may_drop_forwarded_packets_has_accept_rules() {
         assert_eq!(counts(), CHAINS.map(|chain| chain.3), "{:?}", rules());
         assert_eq!(rules()[0], before[0], "complete rules are not written again");
         firewall.remove_shared("web").unwrap();
-        assert_eq!(counts(), [0; 10], "{:?}", rules());
+        assert_eq!(counts(), [0; 11], "{:?}", rules());
     });
 }
 
@@ -91,6 +102,7 @@ fn the_legacy_iptables_has_accept_rules_only_if_they_are_needed() {
     ] {
         in_namespace(move || {
             use_variant(variant);
+            allow_accept_rules(&[]);
             run(commands);
             let count = |family: &str| {
                 let listed = run(&format!("{family}-legacy-save"));

@@ -4,13 +4,14 @@ use std::thread;
 
 use cnm_runtime_tests::Machine;
 use cnm_tests::connectivity::{NamedServer, ask_patiently, outside_with_routes};
-use cnm_tests::{Firewalld, Host, Namespace, OUTSIDE, Plugins, Root, Sandbox, UPLINK, Watcher, eventually};
+use cnm_tests::{Firewalld, Host, Namespace, OUTSIDE, Root, Sandbox, UPLINK, Watcher, eventually};
 use serde_json::json;
 
 const FRIEND: &str = "198.51.100.20";
 const STRANGER: &str = "198.51.100.30";
 const BANNED: &str = "198.51.100.66";
 const CONTAINER: &str = "10.88.0.2";
+const ALLOW_ACCEPT_RULES: &str = r#"mkdir -p /etc/cni; echo '{"acceptPublishedPorts": true, "allowedTables": ["inet filter"]}' >/etc/cni/cnm-firewall.json"#;
 
 /// A firewall, and the connections that work behind it.
 ///
@@ -23,8 +24,6 @@ struct Row {
     netavark: &'static str,
     /// The reference plugins and netavark lose `out` if the firewall is started after the container.
     must_be_first: bool,
-    /// The connections that work when 0.3.0 has connected the container, and cnm was upgraded.
-    upgraded: &'static str,
     /// Commands that the administrator runs one after the other, each with the connections that work then with cnm.
     changes: &'static [(&'static str, &'static str)],
 }
@@ -36,11 +35,11 @@ fn ufw_with_a_ban() {
         cnm: "out",
         reference: "out",
         netavark: "",
-        upgraded: "friend stranger out",
         changes: &[
             ("ufw route allow to any port 80 proto tcp", "friend stranger direct out"),
             ("ufw route delete allow to any port 80 proto tcp", "out"),
-            ("ufw disable; iptables -P FORWARD DROP", "friend stranger banned out"),
+            ("ufw disable; iptables -P FORWARD DROP", "out"),
+            ("iptables -N DOCKER-USER; iptables -I FORWARD -j DOCKER-USER", "friend stranger banned out"),
         ],
         must_be_first: false,
     });
@@ -53,7 +52,6 @@ fn ufw_with_a_source_restriction() {
         cnm: "friend out",
         reference: "friend out",
         netavark: "friend",
-        upgraded: "friend out",
         changes: &[("iptables -A FORWARD -i wg0 -j ACCEPT; ufw reload", "friend out"), ("ufw --force delete 1", "out")],
         must_be_first: false,
     });
@@ -68,7 +66,6 @@ fn firewalld() {
         cnm: all,
         reference: all,
         netavark: all,
-        upgraded: all,
         changes: &[],
         must_be_first: true,
     });
@@ -82,9 +79,9 @@ fn fail2ban() {
         cnm: others,
         reference: others,
         netavark: others,
-        upgraded: others,
         changes: &[
-            ("iptables -P FORWARD DROP", "friend stranger out"),
+            ("iptables -P FORWARD DROP", "out"),
+            (ALLOW_ACCEPT_RULES, "friend stranger out"),
             ("iptables -F f2b-web", "friend stranger banned out"),
         ],
         must_be_first: false,
@@ -97,11 +94,11 @@ fn nftables_conf() {
         |host: &Machine| load(host, &format!("chain forward {{ {} ip saddr {BANNED} drop; }}", base("forward")));
     assert_row(&Row {
         start,
-        cnm: "friend stranger out",
+        cnm: "",
         reference: "",
         netavark: "",
-        upgraded: "friend stranger out",
         changes: &[
+            (ALLOW_ACCEPT_RULES, "friend stranger out"),
             ("nft add rule inet filter forward ip saddr 198.51.100.30 drop", "friend out"),
             ("nft 'add rule inet filter forward reject; add rule inet filter forward accept'", "friend out"),
             ("nft flush chain inet filter forward", "friend stranger banned out"),
@@ -119,11 +116,11 @@ fn iptables_with_a_final_reject() {
             host.run("iptables -A FORWARD -j REJECT --reject-with icmp-host-prohibited");
             None
         },
-        cnm: "friend stranger out",
+        cnm: "out",
         reference: "out",
         netavark: "",
-        upgraded: "friend stranger out",
         changes: &[
+            (ALLOW_ACCEPT_RULES, "friend stranger out"),
             ("iptables -A FORWARD -i wg0 -j ACCEPT", "friend stranger out"),
             ("iptables -D FORWARD -s 198.51.100.66 -j DROP", "friend stranger banned out"),
         ],
@@ -142,7 +139,6 @@ fn kill_switch() {
         cnm: "",
         reference: "",
         netavark: "",
-        upgraded: "",
         changes: &[("nft 'flush chain inet filter forward; add rule inet filter forward reject'", "")],
         must_be_first: false,
     });
@@ -184,8 +180,6 @@ fn start_fail2ban(host: &Machine) -> Option<Firewalld> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Implementation {
     Cnm,
-    /// 0.3.0 connects the container, and the version under test takes it over.
-    Upgraded,
     Reference,
     Netavark,
 }
@@ -194,7 +188,7 @@ enum Implementation {
 #[track_caller]
 fn assert_row(row: &Row) {
     use Implementation::*;
-    let cases = [(Cnm, row.cnm), (Upgraded, row.upgraded), (Reference, row.reference), (Netavark, row.netavark)];
+    let cases = [(Cnm, row.cnm), (Reference, row.reference), (Netavark, row.netavark)];
     let differences: Vec<String> = thread::scope(|scope| {
         let all = cases.into_iter().flat_map(|(implementation, expected)| {
             [true, false].map(|is_first| {
@@ -227,9 +221,6 @@ fn observe(row: &Row, implementation: Implementation, is_firewall_first: bool) -
     let _later = (!is_firewall_first).then(|| (row.start)(&host));
     if implementation == Implementation::Cnm {
         wait_for_watcher(&host);
-    }
-    if implementation == Implementation::Upgraded {
-        let _ = host.try_cnm(&[("CNI_PATH", host.plugins().directory())], "upgrade").expect_success();
     }
 
     let questions: Questions<'_> = [
@@ -317,13 +308,6 @@ fn connect(host: &Machine, implementation: Implementation, container: &Sandbox) 
     );
     let path = match implementation {
         Implementation::Cnm => host.plugins().directory(),
-        Implementation::Upgraded => {
-            Plugins::released("0.3.0").copy_to(host, "/run/old");
-            for plugin in ["bridge", "host-local", "portmap", "firewall"] {
-                host.run(&format!("ln /run/old/cnm-plugins /run/old/{plugin}"));
-            }
-            "/run/old"
-        }
         Implementation::Reference | Implementation::Netavark => "/usr/lib/cni",
     };
     let port = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}]});

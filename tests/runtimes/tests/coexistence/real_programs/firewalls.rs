@@ -24,6 +24,7 @@ struct PolicyDrop;
 
 impl Neighbour for PolicyDrop {
     fn start(stage: &Stage<'_>) -> Self {
+        stage.host.allow_accept_rules(&["inet filter"]);
         stage.host.write_file("/run/rules.nft", RULES);
         stage.host.run("nft -f /run/rules.nft");
         Self

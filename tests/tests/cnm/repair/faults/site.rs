@@ -75,7 +75,7 @@ impl Site {
     /// its port opens if cnm falls back on the saved configuration, or on the default settings.
     pub(super) fn on(host: TestHost, damage: &'static str) -> Self {
         let outside = host.outside();
-        host.write_file(SETTINGS, r#"{"acceptPublishedPorts": false}"#);
+        host.write_file(SETTINGS, r#"{"acceptPublishedPorts": false, "allowedTables": ["inet filter"]}"#);
         let containers = [("closed", "one", 0), ("open", "two", 1)].map(|(network, name, number)| {
             host.cnm(&format!("network create --subnet 10.8{number}.0.0/24 -o acceptPublishedPorts=true {network}"));
             let container = host.sandbox(name);

@@ -87,7 +87,7 @@ rows! {
         .cause("refused", &["2001:db8:51::2", "administratively prohibited"]);
 
     a_kill_switch_allows_only_the_vpn: OUTBOUND => Outage::after(KILL_SWITCH)
-        .cause("firewall", &["inet vpn", "policy drop"]).closes(&ALL_PROBES).problem("also blocks packets of the host");
+        .cause("firewall", &["inet vpn", "policy drop"]).closes(&ALL_PROBES).problem("allowedTables does not list the table");
     fail2ban_bans_the_client: INBOUND => Outage::after(FAIL2BAN).cause("firewall", &["fail2ban", "@banned"]);
     an_earlier_redirection_takes_the_port: INBOUND => Outage::after(EARLIER_DNAT)
         .cause("server", &["port 81/tcp on the host"]).closes(&[Tcp4]);

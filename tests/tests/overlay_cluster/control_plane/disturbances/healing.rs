@@ -109,6 +109,7 @@ fn every_connection_works_again_after_each_disturbance() {
     let containers = [web, first.connect("office", "desk").0, first.connect("shop", "near").0];
     let site =
         Site { hosts: [&first, &second], lan: &lan, containers, remote: far.addresses("eth0")[0].address.addr() };
+    first.allow_accept_rules(&[]);
     let watchers = [&first, &second].map(|host| Watcher::start(host, "/etc/cni/net.d"));
     eventually("all works at first", || site.check());
 

@@ -173,6 +173,7 @@ fn a_host_without_a_container_is_repaired_and_not_pruned_and_its_network_leaves_
     assert_eq!(ask_directly(), "no answer");
     entry.run("nft flush ruleset");
     assert!(ask_directly().starts_with("unpublished"), "only the firewall prevents it");
+    entry.allow_accept_rules(&[]);
     entry.run("iptables -P FORWARD DROP");
     entry.cnm("repair");
     assert_answers(cluster.outside(), port_of(entry), "web");

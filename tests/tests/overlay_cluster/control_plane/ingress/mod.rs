@@ -120,6 +120,7 @@ fn every_host_answers_and_the_containers_see_the_client() {
     let mut service = Service::with_hosts(3);
     for number in 1..=3 {
         let host = service.fabric.host(number);
+        host.allow_accept_rules(&[]);
         host.run("iptables -P FORWARD DROP");
         host.run("ip6tables -P FORWARD DROP");
         host.set_sysctl("net/ipv4/conf/all/rp_filter", "1");

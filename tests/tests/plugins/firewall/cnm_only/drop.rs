@@ -25,6 +25,7 @@ fn packets_are_accepted_until_the_last_endpoint_is_deleted() {
     for drops in DROPS {
         let host = Host::new();
         let _outside = host.outside();
+        host.allow_accept_rules(&["inet mine", "ip six"]);
         drops.iter().for_each(|line| drop(host.run(line)));
         let network = Network::new("web", 11);
         let (one, first) = network.attach(&host, "one");
@@ -147,6 +148,7 @@ fn the_chains_of_kubernetes_come_before_the_accept_rules() {
             host.run(&format!("{iptables} -N {chain}"));
             host.run(&format!("{iptables} -A FORWARD -m conntrack --ctstate NEW -j {chain}"));
         }
+        host.allow_accept_rules(&[]);
         host.run(&format!("{iptables} -A FORWARD -j DROP"));
 
         let network = Network::new("web", 11);

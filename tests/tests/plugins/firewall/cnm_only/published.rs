@@ -30,6 +30,7 @@ fn host_and_outside(drops: &[&str]) -> (Host, Sandbox) {
     for (family, subnet, via) in [("-4", "10.11.0.0/24", UPLINK[0]), ("-6", "fd00:11::/64", UPLINK[1])] {
         outside.run(&format!("ip {family} route add {subnet} via {via}"));
     }
+    host.allow_accept_rules(&["inet mine"]);
     drops.iter().for_each(|line| drop(host.run(line)));
     (host, outside)
 }

@@ -11,6 +11,9 @@ use crate::trace::inventory::{Engine, Inventory, KnownContainer};
 pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, cause, .. } = *failure;
     let Cause { rule: Some(rule), advice: None, is_for_reply: false, .. } = cause else { return None };
+    if let Some(remedy) = &failure.facts.table_remedy {
+        return Some(cause.clone().with_advice(remedy));
+    }
     let Some(packets) = rule.connection.clone() else {
         return Some(Cause { advice: for_connection(rule, None), ..cause.clone() });
     };

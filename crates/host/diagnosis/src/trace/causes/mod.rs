@@ -52,6 +52,8 @@ pub(super) struct LossFacts {
     pub(super) ingress_target: Option<SocketAddr>,
     /// What `cnm repair` would correct for the client and the server.
     pub(super) differences: Vec<Difference>,
+    /// The remedy for a container whose packet an nftables table has dropped for lack of `allowedTables`.
+    pub(super) table_remedy: Option<String>,
 }
 
 /// Something that cnm has set up for a container, and that is missing or changed.

@@ -20,7 +20,6 @@ pub(crate) mod overlays;
 
 use std::collections::HashSet;
 use std::net::IpAddr;
-use std::path::Path;
 
 use model::{Family, KernelError, OwnerTag};
 use nf_tables::definition::{BRIDGE, Chain, INET, set};
@@ -30,7 +29,6 @@ use nf_tables::wire::{
 };
 
 use crate::foreign::firewalld::Member;
-use crate::foreign::settings::UPGRADE_STAMP;
 use crate::foreign::{marker_chains, other_tables};
 use crate::nftables::definition::{
     Base, CHAIN_OWNERS, COMPATIBLE_VERSIONS, ChainKind, SharedChain, VERSION, create_versioned_table, hash_to_key,
@@ -141,22 +139,6 @@ pub(crate) fn find_lost_versions(nft: &mut Nft) -> Result<Vec<String>, KernelErr
         }
     }
     Ok(messages)
-}
-
-/// Whether this host was set up by a release before 0.4.0, and no upgrade has chosen its firewall settings.
-///
-/// Since 0.4.0, published ports on a host with ufw need either ufw rules or the setting `acceptPublishedPorts`.
-/// An upgrade to 0.9.0 or earlier has decided that if it has created the file [`UPGRADE_STAMP`].
-pub(crate) fn is_settings_upgrade_pending() -> Result<bool, KernelError> {
-    let Some((_, view)) = Nft::open_if_available(&[Request::Table(INET)])? else { return Ok(false) };
-    // The table's comment shows which release has created the table, because the kernel never changes that comment. It
-    // ends with "made by cnm" before 0.4.0, and with "made by cnm 0.4.0 or newer" since then.
-    let is_old = matches!(&view.replies[0], Reply::Table { comment, .. } if comment.ends_with("made by cnm"));
-    if !is_old {
-        return Ok(false);
-    }
-    let has_stamp = Path::new(UPGRADE_STAMP).try_exists();
-    Ok(!has_stamp.map_err(|error| KernelError::io(format!("look for {UPGRADE_STAMP}"), &error))?)
 }
 
 /// Upgrades all of cnm's tables, even if they are marked as up to date. A plugin of 0.1.0-alpha or 0.1.0-beta that was

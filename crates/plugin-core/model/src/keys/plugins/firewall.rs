@@ -9,7 +9,7 @@ declare_keys! {
     /// Whether cnm opens [published ports](#published-ports) in [another firewall](../../firewalls.md),
     /// such as ufw, that would drop the connections.
     ACCEPT_PUBLISHED_PORTS: Flag = key("acceptPublishedPorts").live().only_cnm().safety(Restricts).option(Host)
-        .default(Described("the host's setting, else `true` unless ufw is active"));
+        .default(Described("the host's setting, else `true` beside Docker and in allowed tables"));
     /// Where the containers may connect: `internet`, `host`, addresses, subnets and domain names, each with an
     /// optional `:PORT`, or `none`. See [allow-lists](../../allow-lists.md).
     ALLOW_TO: List = key("allowTo").live().type_name("list of strings").default(Described("everywhere")).only_cnm()

@@ -97,6 +97,7 @@ impl Site {
     }
 
     pub(super) fn drop_forwarded_packets(&self) {
+        self.host.allow_accept_rules(&[]);
         self.host.run("iptables -P FORWARD DROP");
         self.host.run("ip6tables -P FORWARD DROP");
     }

@@ -1,0 +1,85 @@
+//! What cnm needs the administrator's permission for in other programs' firewalls, and the commands that decide it.
+
+use std::path::Path;
+
+use model::KernelError;
+use system::message::quote;
+
+use crate::foreign::settings::{FILE, FirewallSettings};
+
+/// Accept rules that cnm adds only if the host's settings ask for them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Permission {
+    /// All accept rules in an nftables table like `inet filter`: `allowedTables`.
+    Table(String),
+    /// The rules for new connections to containers: `acceptPublishedPorts`.
+    PublishedPorts,
+}
+
+/// The administrator's decision about a [`Permission`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Decision {
+    /// cnm adds the rules.
+    Grant,
+    /// cnm adds no rules.
+    Deny,
+}
+
+impl Permission {
+    /// Returns the remedy that grants the permission, and applies it to the running containers. The remedy says what
+    /// it opens, and ends with its command.
+    pub fn to_remedy(&self) -> Result<String, KernelError> {
+        Ok(format!("to {}, run: {} && cnm repair", self.describe_effect()?, self.command_to_grant()?))
+    }
+
+    /// Like [`Self::to_remedy`], for the pod network of Kubernetes. cnm's pod applies the settings by itself.
+    pub fn to_remedy_for_pods(&self) -> Result<String, KernelError> {
+        Ok(format!(
+            "to {}, change the chart's value `firewall` for all nodes, or run on this node: {}",
+            self.describe_effect()?,
+            self.command_to_grant()?
+        ))
+    }
+
+    fn command_to_grant(&self) -> Result<String, KernelError> {
+        command_to_decide(std::slice::from_ref(self), Decision::Grant)
+    }
+
+    fn describe_effect(&self) -> Result<String, KernelError> {
+        const OPEN_PORTS: &str = "open published ports to every client that no rule of yours refuses";
+
+        let Self::Table(table) = self else { return Ok(OPEN_PORTS.into()) };
+        let let_out = format!("let containers out through table {table}, even past a VPN's kill switch");
+        let keeps_ports_closed = FirewallSettings::read()?.accepts_published == Some(false);
+        Ok(if keeps_ports_closed { let_out } else { format!("{let_out}, and to {OPEN_PORTS}") })
+    }
+}
+
+/// Returns the shell command that writes a `decision` into the host's settings, and keeps their other values.
+pub(crate) fn command_to_decide(permissions: &[Permission], decision: Decision) -> Result<String, KernelError> {
+    let mut settings = FirewallSettings::read_file(FILE)?;
+    for permission in permissions {
+        settings.decide(permission, decision);
+    }
+
+    let write = format!("echo {} >{FILE}", quote(&settings.to_json().to_string()));
+    Ok(match Path::new(FILE).parent() {
+        Some(directory) if !directory.is_dir() => format!("mkdir -p {} && {write}", directory.display()),
+        _ => write,
+    })
+}
+
+impl FirewallSettings {
+    fn decide(&mut self, permission: &Permission, decision: Decision) {
+        let Permission::Table(table) = permission else {
+            self.accepts_published = Some(decision == Decision::Grant);
+            return;
+        };
+        self.allowed_tables.retain(|allowed| allowed != table);
+        self.forbidden_tables.retain(|forbidden| forbidden != table);
+        match decision {
+            Decision::Grant => self.allowed_tables.push(table.clone()),
+            Decision::Deny => self.forbidden_tables.push(table.clone()),
+        }
+    }
+}
