@@ -12,6 +12,8 @@ noMasquerade: []
 ports:
   vxlan: ""
   wireguard: ""
+# The keys of /etc/cni/cnm-firewall.json for all nodes, like {allowedTables: [inet filter]}. A node's file overrides them.
+firewall: {}
 
 image:
   repository: localhost/cnm

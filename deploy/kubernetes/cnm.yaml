@@ -84,13 +84,19 @@ spec:
       - name: install
         image: localhost/cnm:0.10.0
         args: [install, /opt/cni/bin]
+        env:
+        # The keys of /etc/cni/cnm-firewall.json for all nodes, as JSON. A node's own file overrides them.
+        - {name: FIREWALL, value: "{}"}
         resources: {"requests":{"cpu":"20m","memory":"48Mi"}}
         securityContext:
           readOnlyRootFilesystem: true
           allowPrivilegeEscalation: false
-          capabilities: {drop: [ALL], add: [DAC_OVERRIDE]} # the directory may belong to another user
+          # DAC_OVERRIDE: the directory may belong to another user. NET_ADMIN reads the firewall before an upgrade.
+          capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN]}
         volumeMounts:
         - {name: plugins, mountPath: /opt/cni/bin}
+        - {name: settings, mountPath: /etc/cni, readOnly: true}
+        - {name: socket, mountPath: /run/cnm}
 
       containers:
       - name: agent
@@ -139,6 +145,7 @@ spec:
         - {name: sandbox-locks, mountPath: /run/cnm-sandboxes.lock}
         - {name: node-init, mountPath: /node-init, readOnly: true}
         - {name: plugins, mountPath: /opt/cni/bin, readOnly: true}
+        - {name: settings, mountPath: /etc/cni, readOnly: true}
         - {name: networks, mountPath: /etc/cni/net.d}
         - {name: state, mountPath: /var/lib/cni}
         - {name: stamp, mountPath: /var/lib/kubelet/cnm}
@@ -146,6 +153,7 @@ spec:
       volumes:
       - {name: pod, emptyDir: {medium: Memory}}
       - {name: plugins, hostPath: {path: /opt/cni/bin, type: DirectoryOrCreate}}
+      - {name: settings, hostPath: {path: /etc/cni, type: DirectoryOrCreate}}
       - {name: networks, hostPath: {path: /etc/cni/net.d, type: DirectoryOrCreate}}
       - {name: state, hostPath: {path: /var/lib/cni, type: DirectoryOrCreate}}
       # With SYS_PTRACE, /proc/1/root shows the sandboxes of new pods, also on a node without shared mounts.

@@ -38,6 +38,8 @@ if test "$1" = 1 && grep -qs '"/usr/libexec/cni/' /usr/local/share/cnm/installed
     echo "error: 'cnm install' has put plugins into /usr/libexec/cni. Delete its files with 'cnm uninstall --root /', which keeps networks and containers, and install the package again." >&2
     exit 1
 fi
+%include %{cnm_check}
+check_upgrade || exit 1
 
 %post
 if test "$1" = 1 && command -v systemctl >/dev/null; then

@@ -90,13 +90,19 @@ spec:
         imagePullPolicy: {{ . }}
         {{- end }}
         args: [install, /opt/cni/bin]
+        env:
+        # The keys of /etc/cni/cnm-firewall.json for all nodes, as JSON. A node's own file overrides them.
+        - {name: FIREWALL, value: {{ .Values.firewall | default dict | toJson | quote }}}
         resources: {{ toJson .Values.resources }}
         securityContext:
           readOnlyRootFilesystem: true
           allowPrivilegeEscalation: false
-          capabilities: {drop: [ALL], add: [DAC_OVERRIDE]} # the directory may belong to another user
+          # DAC_OVERRIDE: the directory may belong to another user. NET_ADMIN reads the firewall before an upgrade.
+          capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN]}
         volumeMounts:
         - {name: plugins, mountPath: /opt/cni/bin}
+        - {name: settings, mountPath: /etc/cni, readOnly: true}
+        - {name: socket, mountPath: /run/cnm}
 
       containers:
       - name: agent
@@ -160,6 +166,8 @@ spec:
         - {name: node-init, mountPath: /node-init, readOnly: true}
         {{- end }}
         - {name: plugins, mountPath: /opt/cni/bin, readOnly: true}
+        {{- /* With another directory of networks, the runtime may have to create the mount point net.d. */}}
+        - {name: settings, mountPath: /etc/cni, readOnly: {{ eq .Values.directories.networks "/etc/cni/net.d" }}}
         - {name: networks, mountPath: /etc/cni/net.d}
         - {name: state, mountPath: /var/lib/cni}
         - {name: stamp, mountPath: /var/lib/kubelet/cnm}
@@ -167,6 +175,7 @@ spec:
       volumes:
       - {name: pod, emptyDir: {medium: Memory}}
       - {name: plugins, hostPath: {path: {{ .Values.directories.plugins }}, type: DirectoryOrCreate}}
+      - {name: settings, hostPath: {path: /etc/cni, type: DirectoryOrCreate}}
       - {name: networks, hostPath: {path: {{ .Values.directories.networks }}, type: DirectoryOrCreate}}
       - {name: state, hostPath: {path: /var/lib/cni, type: DirectoryOrCreate}}
       {{- if $mountsSandboxes }}

@@ -10,6 +10,7 @@ pub mod api_watch;
 pub mod conflist;
 pub mod daemon;
 pub mod files;
+pub mod firewall_settings;
 pub mod install;
 pub mod network_file;
 pub mod node_api;

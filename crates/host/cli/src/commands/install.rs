@@ -17,6 +17,7 @@ use installed_runtimes::podman::DRIVER_PATH;
 use networks::privileges::require_root;
 use networks::remove::uninstall::STATE_DIRECTORIES;
 use networks::store::podman::DRIVERS;
+use networks::upgrade::before::check_containers_stay_connected;
 use serde_json::json;
 use system::daemon::has_systemd;
 use system::file::is_same_file;
@@ -46,7 +47,8 @@ const COMPLETIONS: [(Shell, &str); 3] = [
 /// and the manual pages.
 ///
 /// # Errors
-/// If the plugins' binary is missing, or a file cannot be written. Nothing is changed then.
+/// If the plugins' binary is missing, a file cannot be written, or running containers would be cut off. Nothing is
+/// changed then.
 pub(crate) fn install(
     runtime: &Runtime,
     arguments: &InstallArguments,
@@ -55,6 +57,7 @@ pub(crate) fn install(
     let is_for_this_host = arguments.root.is_none();
     if is_for_this_host {
         require_root()?;
+        check_containers_stay_connected()?;
     }
     let binaries = Binaries::find()?;
     let plugin_names = binaries.list_plugins()?;

@@ -9,6 +9,7 @@ use cni_runtime::runtime::Runtime;
 use diagnosis::probes::find_cut_off_networks;
 use networks::default_drop::default_drop_chains;
 use networks::repair::mark_endpoints::mark_endpoints;
+use networks::upgrade::before::check_containers_stay_connected;
 use networks::upgrade::{describe_ports, take_over_live_keys};
 use serde_json::json;
 
@@ -30,6 +31,10 @@ pub(crate) enum Caller {
 /// Reloads systemd, replaces the running daemons, and repairs all containers. Most failures are only warnings, because
 /// the new files are already installed.
 pub(crate) fn upgrade(runtime: &Runtime, caller: Caller) -> Result<Output, Error> {
+    // After binaries were copied by hand, this is the last chance. `cnm install` has checked before it wrote them.
+    if caller == Caller::Upgrade {
+        check_containers_stay_connected()?;
+    }
     // Do this first: every repair needs these values, including the new watcher's.
     if let Err(error) = take_over_live_keys(runtime) {
         eprintln!(

@@ -1,5 +1,6 @@
 //! The steps of `cnm upgrade`, and its report of the published ports that it has opened or closed.
 
+pub mod before;
 pub mod copied_options;
 mod live_keys;
 mod stop_signals;

@@ -1,10 +1,13 @@
 //! Upgrades of a release to the Debian package, while its daemons run.
 
+use std::env::consts::ARCH;
+
 use cnm_runtime_tests::{Machine, Systemd};
 use cnm_tests::daemons::{DaemonUsers, list_daemons};
-use cnm_tests::{Plugins, eventually};
+use cnm_tests::{OUTSIDE, Plugins, eventually};
 
-use super::{PACKAGE, hosts_with_package};
+use super::{PACKAGE, hosts, hosts_with_package};
+use crate::dist::{VERSION, read_release_file};
 
 #[test]
 fn an_upgrade_from_0_1_0_replaces_the_daemons_under_systemd() {
@@ -44,6 +47,35 @@ fn an_upgrade_from_0_7_0_replaces_the_daemons_under_systemd() {
 #[test]
 fn an_upgrade_from_0_9_0_replaces_the_daemons_under_systemd() {
     assert_daemons_are_replaced("0.9.0");
+}
+
+#[test]
+fn both_packages_stop_an_upgrade_from_0_9_0_that_would_cut_containers_off() {
+    let rpm = format!("cnm-{VERSION}-1.{ARCH}.rpm");
+    for install in [format!("dpkg --install {PACKAGE}"), format!("rpm --upgrade --nodeps /root/{rpm}")] {
+        let host = hosts().next().expect("Debian 12");
+        let _outside = host.outside();
+        host.write_file(&format!("/root/{rpm}"), read_release_file(&rpm));
+        Plugins::released("0.9.0").copy_to(&host, "/root/old");
+        host.run("nft add table inet own ; add chain inet own forward { type filter hook forward priority 0 ; policy drop ; }");
+        for command in
+            ["/root/old/cnm install", "cnm network create web", "cnm sandbox create one", "cnm connect web one"]
+        {
+            host.run(&format!("env PATH=/usr/local/bin:/usr/sbin:/usr/bin {command}"));
+        }
+
+        let refused = host.try_run(&install);
+        assert!(
+            !refused.status.success() && refused.error_text().contains("table inet own"),
+            "{}",
+            refused.error_text()
+        );
+        assert!(!host.try_run("test -e /usr/bin/cnm").status.success(), "{install}");
+
+        host.allow_accept_rules(&["inet own"]);
+        host.run(&install);
+        host.run(&format!("ip netns exec one ping -c 1 -W 5 {}", OUTSIDE[0]));
+    }
 }
 
 fn assert_daemons_are_replaced(version: &str) {

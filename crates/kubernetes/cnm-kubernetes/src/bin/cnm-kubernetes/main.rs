@@ -1,7 +1,7 @@
 //! `cnm-kubernetes`, the program that runs in the pods of cnm's DaemonSet. The DaemonSet's manifest is in
 //! `deploy/kubernetes`, and uses these subcommands:
 //!
-//! - `install DIRECTORY` copies the CNI plugins from the image to the node.
+//! - `install DIRECTORY` gives the node the cluster's firewall settings, and copies the CNI plugins from the image.
 //! - `run` is the daemon, which sets up and maintains the node's pod network.
 //! - `ready` and `alive` are the readiness and liveness probes.
 //!
@@ -55,6 +55,7 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
     let settings = || Settings::parse(|name| env::var(name).unwrap_or_default());
     match arguments {
         ["install", target] => {
+            cnm_kubernetes::firewall_settings::apply(&env::var("FIREWALL").unwrap_or_default())?;
             let binary = env::current_exe().context("cannot find the binaries of the image")?;
             cnm_kubernetes::install::install(&binary.with_file_name(""), Path::new(target))
         }
