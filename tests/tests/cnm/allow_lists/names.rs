@@ -71,6 +71,21 @@ fn names_work_with_ptp() {
 }
 
 #[test]
+fn a_list_of_addresses_forwards_no_query_and_refused_lists_the_name() {
+    let (site, server, app) = site_with("198.51.100.5:80,host:11434");
+    assert_response(&app, "app", TYPE::A, "10.94.0.2");
+    assert_response(&app, "h5.test", TYPE::A, "NameError");
+    assert!(!server.was_asked_for("h5"));
+    assert!(site.cnm("refused box").contains(" h5.test "), "{}", site.cnm("refused box"));
+    site.assert_reports("trace app h5.test:80", "allowTo of the network box has no entry for that name");
+
+    for list in ["internet:443", "0.0.0.0/0:443", "198.51.100.5,::/0"] {
+        site.apply_list("allowTo", list);
+        assert_response(&app, "h5.test", TYPE::A, "198.51.100.5");
+    }
+}
+
+#[test]
 fn musl_finds_a_listed_name_after_its_search_domain() {
     let (site, _server, _app) = site_with("code.test");
     site.write_file("/run/client.c", "#include <netdb.h>\nint main() { return !gethostbyname(\"code.test\"); }");

@@ -98,7 +98,7 @@ impl Handler {
     }
 }
 
-/// Whether the container of `socket` has no route to `server`, or only one through a network with `allowTo=none`.
+/// Whether the container of `socket` has no route to `server`, or only one through an `isolated` network.
 pub(super) fn is_out_of_reach(server: IpAddr, isolated: &[&NetworkIndex], socket: &Weak<UdpSocket>) -> bool {
     let Some(socket) = socket.upgrade() else { return false };
     let is_refusing =

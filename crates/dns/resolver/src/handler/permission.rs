@@ -16,7 +16,8 @@ use crate::network::NetworkIndex;
 pub(super) struct Permission<'a> {
     /// The networks that forward the query.
     pub(super) forwarding: Vec<&'a NetworkIndex>,
-    /// The networks that forward it only to a server in the network: the internal ones, and those with `allowTo=none`.
+    /// The networks that forward it only to a server in the network: the internal ones, and those whose
+    /// `allowTo` is `none`, or has only addresses.
     pub(super) isolated: Vec<&'a NetworkIndex>,
     /// Whether a network refuses the query because its `allowTo` lists only other names.
     pub(super) is_unlisted: bool,
@@ -42,7 +43,7 @@ impl<'a> Permission<'a> {
                 } else if list.limits_dns() {
                     permission.refusing.push((network, Rc::clone(writer)));
                     is_isolated = true;
-                    is_unlisted |= !list.0.is_empty();
+                    is_unlisted |= !list.names().is_empty();
                 }
             }
             if is_unlisted {

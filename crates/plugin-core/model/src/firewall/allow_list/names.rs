@@ -4,6 +4,8 @@ use std::fmt;
 use std::iter::once;
 use std::net::IpAddr;
 
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+
 use super::{AllowEntry, AllowList, AllowedPeer};
 use crate::is_domain_name;
 
@@ -102,9 +104,16 @@ impl AllowList {
         self.entries_for(name).next().is_some()
     }
 
-    /// Whether container DNS forwards only the listed names. That includes the list `none`.
+    /// Whether container DNS forwards only the listed names. It forwards all names for a list that has `internet`, or
+    /// that has no names and a prefix of length 0.
     #[must_use]
     pub fn limits_dns(&self) -> bool {
-        self.0.first().is_none_or(|first| first.peer != AllowedPeer::Internet && !self.names().is_empty())
+        if self.0.first().is_some_and(|first| first.peer == AllowedPeer::Internet) {
+            return false;
+        }
+        let has_subnet =
+            |subnet: IpNet| self.0.binary_search_by(|entry| entry.peer.cmp(&AllowedPeer::Subnet(subnet))).is_ok();
+        let has_all_addresses = has_subnet(Ipv4Net::default().into()) || has_subnet(Ipv6Net::default().into());
+        !self.names().is_empty() || !has_all_addresses
     }
 }

@@ -174,3 +174,14 @@ fn a_similar_key_is_an_error_only_without_the_list_itself() {
     let error = read(&format!(r#""allowedFrom": ["none"], {valid}"#)).unwrap_err();
     assert!(error.to_string().contains("did you mean allowFrom?"), "{error}");
 }
+
+#[test]
+fn only_a_list_that_reaches_any_server_forwards_all_queries() {
+    let limits_dns = |list| AllowList::parse_option("allowTo", list).unwrap().limits_dns();
+    for list in ["none", "host", "10.0.0.0/8,fd00::/8", "0.0.0.0/1,128.0.0.0/1", "a.test", "0.0.0.0/0,a.test"] {
+        assert!(limits_dns(list), "{list}");
+    }
+    for list in ["internet:443", "internet,a.test", "host,0.0.0.0/0:443,10.0.0.1", "10.0.0.1,::/0,fd00::1"] {
+        assert!(!limits_dns(list), "{list}");
+    }
+}
