@@ -132,6 +132,17 @@ impl TestHost {
         self.list_directory("/var/lib/cni/results")
     }
 
+    /// Lets it seem that the running containers of a created network were connected with its present file.
+    pub(crate) fn save_file_with_results(&self, network: &str) {
+        let config = self.run(&format!("base64 -w0 /run/conf/zz-{network}.conflist"));
+        for name in self.saved_results().iter().filter(|name| name.starts_with(&format!("{network}-"))) {
+            let file = format!("/var/lib/cni/results/{name}");
+            let mut saved: Value = serde_json::from_str(&self.read_file(&file).unwrap()).unwrap();
+            saved["config"] = json!(config);
+            self.write_file(&file, saved.to_string());
+        }
+    }
+
     /// Runs `cnm`. The arguments are separated by white space.
     pub(crate) fn run_cnm(&self, line: &str) -> Finished {
         self.run_cnm_with(&line.split_whitespace().collect::<Vec<_>>(), |_| {})
@@ -168,9 +179,19 @@ impl TestHost {
         self.run_cnm(line).expect_success()
     }
 
-    /// Runs the `cnm` of a release with its plugins, and returns what it prints.
+    /// Runs the `cnm` of a release with its plugins, and returns what it prints. First, the files of `network create`
+    /// get the form in which that release writes them.
     #[track_caller]
     pub(crate) fn run_released_cnm(&self, release: &Plugins, line: &str) -> String {
+        for name in self.list_directory("/run/conf") {
+            let file = format!("/run/conf/{name}");
+            let Some(text) = self.read_file(&file).filter(|text| text.contains("cnm-tuning")) else { continue };
+            let mut network: Value = serde_json::from_str(&text.replace("cnm-tuning", "tuning")).unwrap();
+            for plugin in network["plugins"].as_array_mut().unwrap() {
+                plugin.as_object_mut().unwrap().remove("cnmPlugins");
+            }
+            self.write_file(&file, format!("{network:#}"));
+        }
         let directory = release.directory();
         self.run(&format!("env NETCONFPATH=/run/conf CNI_PATH={directory} {directory}/cnm {line}"))
     }

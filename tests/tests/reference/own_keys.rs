@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::keys::names_in;
 
 /// The plugins whose names no other project uses.
-const OWN_PLUGINS: [&str; 4] = ["host", "host-local-ipam", "none", "vxlan-overlay"];
+const OWN_PLUGINS: [&str; 5] = ["cnm-tuning", "host", "host-local-ipam", "none", "vxlan-overlay"];
 
 /// The keys of other projects' plugins that are not found in the binaries of Debian 12. Most are from later versions.
 const OTHER_KEYS: &[(&str, &[&str])] = &[

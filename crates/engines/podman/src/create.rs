@@ -15,7 +15,9 @@ use networks::create::defaults::{Choices, Defaults};
 use networks::create::next_hops::check_next_hops;
 use networks::engines::multi_engine;
 use networks::new_network::error::{Cause, NetworkError};
-use networks::new_network::{Driver, Families, INTERFACE_PREFIX, IpamDriver, NewNetwork, NewSubnet, Route, families};
+use networks::new_network::{
+    Driver, Families, INTERFACE_PREFIX, IpamDriver, NewNetwork, NewSubnet, Route, check_replacement, families,
+};
 use networks::store;
 use networks::store::holders;
 use networks::store::podman::{PodmanNetwork, find_wrong_parent};
@@ -51,8 +53,9 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
         if let Some(option) = label.strip_prefix(OPTION_LABEL_PREFIX) {
             document.set_option(option, value);
             let replaced = network.options.get_or_insert_default().insert(option.to_owned(), value.clone());
-            if replaced.is_some_and(|replaced| replaced != *value) {
-                runtime.warn(format!("the label {label} replaces the option {option}; give only one of them"));
+            if let Some(replaced) = replaced {
+                check_replacement(runtime, option, &replaced, value)
+                    .map_err(|error| error.context(format!("label {label}")))?;
             }
         }
     }

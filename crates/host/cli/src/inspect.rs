@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use cni_runtime::cache::SavedResult;
-use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::configuration::{NetworkConfig, Plugin};
 use cni_runtime::container;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::id::{hash, short_id};
@@ -77,8 +77,17 @@ pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&SavedResult]
         "CniVersion": network.version,
         "DisableCheck": network.disable_check,
         "DisableGC": network.disable_gc,
-        "Plugins": network.plugins.iter().map(|plugin| json!(plugin.conf)).collect::<Vec<_>>(),
+        "Plugins": network.plugins.iter().map(plugin_json).collect::<Vec<_>>(),
     })
+}
+
+/// Returns an entry of `Plugins`: the plugin's configuration, under the name by which scripts know the plugin.
+fn plugin_json(plugin: &Plugin) -> Value {
+    let mut conf = json!(plugin.conf);
+    if plugin.listed_name() != plugin.name {
+        conf["type"] = plugin.listed_name().into();
+    }
+    conf
 }
 
 /// Formats Docker's `IPRange`, like `10.7.0.128/25` or `10.7.0.20-10.7.0.99`. `None` if containers get addresses from

@@ -19,6 +19,7 @@ pub mod plugin_chain;
 pub mod plugin_choice;
 pub mod port_mapping;
 pub mod repair;
+pub mod required_plugins;
 mod restriction;
 pub mod runtime;
 pub mod sandbox;

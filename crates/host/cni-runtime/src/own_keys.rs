@@ -60,6 +60,11 @@ pub fn used_by_network(network: &NetworkConfig) -> Vec<OwnKey> {
     keys
 }
 
+/// Whether a network has a protection that only cnm's plugins enforce.
+pub fn has_own_protection(network: &NetworkConfig) -> bool {
+    used_by_network(network).iter().any(|key| key.restricts_traffic)
+}
+
 /// The names of keys, separated by commas. A key that several plugins have is named once.
 pub fn join_names(keys: &[OwnKey]) -> String {
     let mut names = Vec::new();

@@ -3,12 +3,14 @@
 
 use std::path::Path;
 
-use cni_protocol::json::{Json, Node};
+use cni_protocol::json::{Json, Node, same_key};
 use cni_protocol::{
     ALL_PROBLEMS, AddResult, AttachmentId, Code, Command, Error, KEEP_NEXT_ADDRESS, REPAIR, STRICT_PORTS, Version,
 };
 use linux::{Sandbox, SandboxError, named_netns};
+use model::keys;
 use model::keys::host_local::STABLE_ADDRESSES;
+use model::keys::protecting::find_ineffective_keys;
 use plugin_process::delegate;
 use serde_json::{Value, json};
 use system::lock::lock_endpoint;
@@ -18,7 +20,7 @@ use crate::configuration::{NetworkConfig, Plugin, read_directory};
 use crate::endpoint::{LinkState, Locator};
 use crate::metadata::Origin;
 use crate::plugin_choice::PluginOrigin;
-use crate::plugin_kind::PluginKind;
+use crate::plugin_kind::{PluginKind, standard_name};
 use crate::restriction;
 use crate::runtime::{ContainerVariables, Runtime};
 use crate::sandbox::short_name;
@@ -84,6 +86,16 @@ impl<'a> PluginChain<'a> {
         // Nomad.
         if self.saved.args.iter().any(|(key, _)| key == "NOMAD_ALLOC_ID") {
             request[ALL_PROBLEMS] = true.into();
+        }
+        // A repair sends ADD for running containers, too, which the plugin would refuse for such a key. A new
+        // container has been refused before any plugin is called.
+        let standard_name = standard_name(plugin.listed_name());
+        if !keys::declared_by(standard_name).is_empty()
+            && let Value::Object(members) = &mut request
+        {
+            for key in find_ineffective_keys(standard_name, &plugin.conf) {
+                members.retain(|name, _| !same_key(name, key.name));
+            }
         }
         let mut runtime_config = self.saved.capabilities.clone();
         runtime_config.retain(|name, _| plugin.capabilities.contains(name));

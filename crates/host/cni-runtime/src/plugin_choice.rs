@@ -1,8 +1,8 @@
 //! Chooses between cnm's plugins and other projects' plugins of the same names.
 //!
 //! Normally, the first binary with the plugin's name in `CNI_PATH` is executed. It shadows the binaries of the same
-//! name in later directories. But two kinds of networks need cnm's plugins: overlays, and networks with a
-//! [configuration key that only cnm supports](own_keys).
+//! name in later directories. But three kinds of networks need cnm's plugins: overlays, networks with a
+//! [configuration key that only cnm supports](own_keys), and those that [say so](crate::required_plugins).
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -87,6 +87,8 @@ impl Runtime {
         if network.main_plugin().kind() == PluginKind::Overlay {
             plugin_names.insert(UNIQUE_PLUGIN);
         }
+        let required = network.required_plugins().into_iter();
+        plugin_names.extend(required.filter(|name| self.find_foreign_plugin(name).is_some()));
         if plugin_names.is_empty() {
             return None;
         }

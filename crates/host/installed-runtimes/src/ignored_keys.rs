@@ -1,4 +1,4 @@
-//! Finds the keys that restrict a network's traffic, but that an installed runtime's plugins would ignore.
+//! Finds the networks that an installed runtime's plugins would run without their protections, or cannot run at all.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ const MAX_NAMED_NETWORKS: usize = 5;
 /// The result of [`find`].
 #[derive(Debug, Default)]
 pub struct IgnoredByRuntimes {
-    /// A warning for each runtime that would ignore keys.
+    /// A warning for each runtime that would ignore keys, or that cannot start a network's containers.
     pub warnings: Vec<Error>,
     /// The name of each network whose allow-lists a runtime would ignore, with that runtime.
     pub allow_lists: Vec<(String, RuntimeKind)>,
@@ -28,7 +28,11 @@ pub struct IgnoredByRuntimes {
 /// Finds the restrictions of `networks` that the installed runtimes would ignore. Needs root.
 pub fn find(runtime: &Runtime, networks: &[NetworkConfig]) -> IgnoredByRuntimes {
     let mut ignored = IgnoredByRuntimes::default();
-    let networks = Vec::from_iter(networks.iter().filter(|network| depends_on_runtimes_plugins(network)));
+    let networks = Vec::from_iter(
+        networks
+            .iter()
+            .filter(|network| depends_on_runtimes_plugins(network) || !network.required_plugins().is_empty()),
+    );
     if networks.is_empty() {
         return ignored;
     }
@@ -55,18 +59,29 @@ pub fn warn(runtime: &Runtime, network: &NetworkConfig) {
     }
 }
 
-/// Whether a network has a restriction that only cnm's plugins enforce, and a runtime chooses the plugins.
+/// Whether a network has a protection that only cnm's plugins enforce, and a runtime may run it with other plugins.
 pub fn depends_on_runtimes_plugins(network: &NetworkConfig) -> bool {
     !matches!(network.metadata.origin, Origin::Podman | Origin::Docker)
-        && own_keys::used_by_network(network).iter().any(|key| key.restricts_traffic)
+        && network.required_plugins().is_empty()
+        && own_keys::has_own_protection(network)
 }
 
 impl IgnoredByRuntimes {
     fn add(&mut self, runtime: &Runtime, kind: RuntimeKind, settings: &CniSettings, networks: &[&NetworkConfig]) {
         let runtime = settings.apply_to(runtime);
         let mut directories = BTreeSet::new();
-        let mut descriptions = Vec::new();
+        let mut unprotected = Vec::new();
+        let mut refused = Vec::new();
         for network in networks.iter().filter(|network| settings.may_use(network)) {
+            let required = network.required_plugins();
+            if let Some(binary) = required.iter().find_map(|name| runtime.find_foreign_plugin(name)) {
+                directories.extend(binary.parent().map(|directory| directory.display().to_string()));
+                refused.push(network.name.clone());
+            }
+            if !required.is_empty() {
+                continue;
+            }
+
             let mut keys = Vec::new();
             for plugin in runtime.find_ignored_keys(network) {
                 directories.extend(plugin.binary.parent().map(|directory| directory.display().to_string()));
@@ -76,18 +91,26 @@ impl IgnoredByRuntimes {
                 self.allow_lists.push((network.name.clone(), kind));
             }
             if !keys.is_empty() {
-                descriptions.push(format!("{} ({})", network.name, own_keys::join_names(&keys)));
+                unprotected.push(format!("{} ({})", network.name, own_keys::join_names(&keys)));
             }
         }
-        if descriptions.is_empty() {
+
+        let mut effects = Vec::new();
+        if !unprotected.is_empty() {
+            effects.push(format!("would ignore the keys that isolate {}", short_list(unprotected, MAX_NAMED_NETWORKS)));
+        }
+        if !refused.is_empty() {
+            effects.push(format!("cannot start containers in {}", short_list(refused, MAX_NAMED_NETWORKS)));
+        }
+        if effects.is_empty() {
             self.unknown.extend(settings.check_in_force().err().map(|error| (kind, error)));
             return;
         }
 
         let msg = format!(
-            "{kind} runs the plugins in {}, which are not cnm's, and would ignore the keys that isolate {}",
+            "{kind} runs the plugins in {}, which are not cnm's, and {}",
             Vec::from_iter(directories).join(" and "),
-            short_list(descriptions, MAX_NAMED_NETWORKS)
+            effects.join(", and ")
         );
         self.warnings.push(Error::config(msg).with_details(remedy::advise(kind, settings)));
     }

@@ -9,23 +9,22 @@ use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use cni_protocol::json::Json;
-use cni_protocol::{Code, Command, Error, Request};
+use cni_protocol::{Code, Error, Request};
 use lifecycle::{Failures, Problems, Scope};
 use linux::{Linux, Sandbox, SandboxError};
 use model::errno::is_temporary;
-use model::plugin_kind::PluginKind;
-use model::{Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, similar_allow_list_key};
+use model::{Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET};
 use resolver_client::HostDns;
 use system::socket::{self, Framing};
 
 use crate::delegate::refuse_to_be_ipam;
+use crate::protections;
 
 /// Opens the netlink connection to the kernel (`Linux`), and parses the configuration with `parse`.
 ///
 /// # Errors
-/// If either step fails, if another plugin has called this one as its IPAM plugin, or if the configuration has an
-/// allow-list that this plugin does not enforce.
+/// If either step fails, if another plugin has called this one as its IPAM plugin, or if a new container would lack
+/// one of its network's protections.
 pub(crate) fn open<T>(
     plugin_type: &str,
     request: &Request,
@@ -33,7 +32,7 @@ pub(crate) fn open<T>(
     parse: impl FnOnce(&Context<'_>) -> Result<T, Error>,
 ) -> Result<(Linux, T), Error> {
     refuse_to_be_ipam(plugin_type)?;
-    refuse_misplaced_allow_lists(plugin_type, request)?;
+    protections::check(plugin_type, request)?;
     // cnm's DNS server needs the sandbox's path, because it listens inside the sandbox.
     let dns_server = HostDns::new(sandbox.as_ref().map(Sandbox::path), request.is_host_only());
     let mut linux = Linux::open(sandbox)?.with_dns_server(dns_server);
@@ -48,27 +47,6 @@ pub(crate) fn open<T>(
         read_file: &|path| std::fs::read_to_string(path),
     })?;
     Ok((linux, parsed))
-}
-
-/// Keeps a container from starting without the lists that its network's author has intended.
-fn refuse_misplaced_allow_lists(plugin_type: &str, request: &Request) -> Result<(), Error> {
-    if request.command != Command::Add {
-        return Ok(());
-    }
-    let conf = request.conf();
-    let mut places = conf.value().values_of("ipam");
-    if PluginKind::from_name(plugin_type) != PluginKind::Firewall {
-        places.push(conf.value());
-    }
-
-    for place in places {
-        let Json::Object(members) = place else { continue };
-        if let Some(key) = members.iter().find_map(|(name, _)| similar_allow_list_key(name)) {
-            let error = Error::config(format!("the key {key} has no effect in the plugin {plugin_type}"));
-            return Err(error.with_details("move it beside \"type\" of the plugin firewall"));
-        }
-    }
-    Ok(())
 }
 
 /// Timeout for a response from `overlay-agent`. The agent closes connections after the same time.

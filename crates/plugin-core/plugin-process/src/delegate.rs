@@ -114,6 +114,19 @@ pub fn try_ask_for_keys(program: &Path) -> io::Result<Option<Vec<String>>> {
     Ok((output.status.success() && !keys.is_empty() && keys.iter().all(is_key)).then_some(keys))
 }
 
+/// Returns the first file named `plugin_type` in the directories of `path`, if it is another project's plugin.
+///
+/// # Errors
+/// If the file is no copy of this executable, and cannot be asked whose it is.
+pub(crate) fn find_foreign(path: &str, plugin_type: &str) -> Result<Option<PathBuf>, Error> {
+    let Ok((program, metadata)) = find_with_metadata(path, plugin_type) else { return Ok(None) };
+    if is_own_executable(&metadata) {
+        return Ok(None);
+    }
+    let keys = try_ask_for_keys(&program).map_err(|error| Error::io("execute", &program, error))?;
+    Ok(if keys.is_some() { None } else { Some(program) })
+}
+
 /// The environment variable that tells a plugin that it is being executed for IPAM.
 ///
 /// A network plugin refuses to run if this variable is set. Otherwise, a `bridge` whose `ipam.type` is also `bridge`

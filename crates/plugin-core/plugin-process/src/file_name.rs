@@ -3,8 +3,10 @@
 use std::fs;
 use std::path::Path;
 
+use model::plugin_kind::CNM_TUNING;
+
 /// The second names of plugins, each with the plugin's name.
-pub(crate) const ALIASES: [(&str, &str); 1] = [("host-local-ipam", "host-local")];
+pub(crate) const ALIASES: [(&str, &str); 2] = [("host-local-ipam", "host-local"), (CNM_TUNING, "tuning")];
 /// The number of symbolic links after which the kernel gives up, too.
 const MAX_LINKS: usize = 40;
 

@@ -13,6 +13,7 @@ mod file_name;
 mod live_keys;
 mod network_plugin;
 mod pod_admission;
+mod protections;
 mod repaired;
 mod serve;
 

@@ -61,6 +61,25 @@ fn status_accepts_a_closed_network_and_names_a_way_around_it() {
 }
 
 #[test]
+fn connect_says_once_that_a_network_leads_around_allow_to() {
+    let site = Site::new();
+    site.set_list("allowTo", "none");
+    site.cnm("create -o allowTo=none back");
+    let _app = site.app();
+    assert_eq!(site.cnm_warnings("connect back app"), "");
+    let warnings = site.cnm_warnings("connect other app");
+    assert_eq!(warnings.matches("app also has the network other, which leads around allowTo").count(), 1, "{warnings}");
+
+    // The order of the networks does not matter.
+    let _job = site.connect("other", "job", "");
+    let warnings = site.cnm_warnings("connect box job");
+    assert!(warnings.contains("network box: job also has the network other, which leads around"), "{warnings}");
+    for line in ["check box job", "repair", "disconnect other job"] {
+        assert_eq!(site.cnm_warnings(line), "", "{line}");
+    }
+}
+
+#[test]
 fn status_reports_missing_lists_that_no_repair_restores() {
     let site = Site::new();
     site.write_file(FILE, site.read_file(FILE).unwrap().replacen('{', r#"{"disableCheck": true,"#, 1));

@@ -255,14 +255,15 @@ fn a_connection_that_opens_during_a_repair_outlasts_it() {
 
 #[test]
 fn no_other_client_connects_during_a_repair() {
-    // `ptp` ignores the key `internal`.
+    // `ptp` ignores the key `internal`, with which it connects no further container.
     for (driver, has_key_internal) in [(DRIVERS[0], false), (DRIVERS[1], false), (DRIVERS[1], true)] {
         for order in ORDERS {
             let site = Site::with_driver(driver);
+            let app = connect(&site, order);
             if has_key_internal {
                 site.edit("ptp", |ptp| ptp["internal"] = json!(true));
+                site.save_file_with_results("box");
             }
-            let app = connect(&site, order);
             let _server = NamedServer::start(&app, 80, "app");
             let router = &site.around.lan.router;
             let connection = Connection { client: router, target: PORTS[0].parse().unwrap(), server: "app" };

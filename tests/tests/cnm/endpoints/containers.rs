@@ -57,6 +57,11 @@ fn names_and_aliases_are_passed_to_dnsname() {
         |network: &str| host.cnm(&format!("inspect --format {{{{range.Plugins}}}}{{{{.type}}}},{{{{end}}}} {network}"));
     assert_eq!(plugins("without"), "bridge,portmap,firewall,tuning,\n");
     assert_eq!(plugins("web"), "bridge,portmap,firewall,tuning,dnsname,\n");
+    // The script is another project's plugin, which the network must not require to be cnm's.
+    let file = "/run/conf/zz-web.conflist";
+    let mut network: serde_json::Value = serde_json::from_str(&host.read_file(file).unwrap()).unwrap();
+    assert_eq!(network["plugins"][3]["cnmPlugins"].as_array_mut().unwrap().pop(), Some(json!("dnsname")));
+    host.write_file(file, network.to_string());
     host.set_fake_result("dnsname", "null");
     host.cnm("network connect --alias www,shop web one");
     let call = host.plugin_calls().into_iter().find(|call| call.ends_with("-dnsname-ADD")).unwrap();

@@ -4,5 +4,6 @@ mod containerd;
 mod faults;
 pub(crate) mod install;
 mod plugin_choice;
+mod required_plugins;
 mod restore_plugins;
 mod runtimes;

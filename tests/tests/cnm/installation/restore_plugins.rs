@@ -64,6 +64,11 @@ mod slow {
             }
             assert!(report["networksToChange"]["unused"].to_string().contains("icc"), "{report}");
             assert!(report["networksToChange"]["plain"].is_null(), "{report}");
+            // Only a protection that the user has chosen keeps the reference plugins out.
+            assert!(report["networksToChange"]["unused"].to_string().contains("starts no container"), "{report}");
+            let requiring = host.run("grep -rl cnm-tuning /etc/cni/net.d");
+            assert_eq!(requiring, "/etc/cni/net.d/zz-unused.conflist\n");
+            assert!(!report["toRestart"].to_string().contains("cnm-tuning"), "{report}");
             assert!(host.run("iptables -S CNI-FORWARD").contains("-s 10.88.0.2/32"), "CHECK of firewall needs it");
             for (sandbox, port) in [(&old, 8080), (&named, 8081)] {
                 assert!(lan.station.query_tcp(("10.1.2.10", port)).is_some(), "port {port}");

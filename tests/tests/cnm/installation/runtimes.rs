@@ -55,8 +55,18 @@ pub(super) fn host_with_network(programs: &[&str]) -> TestHost {
     for directory in ["/opt/cni/bin", "/opt/a", "/opt/b"] {
         host.run(&format!("ln -s /run/reference {directory}"));
     }
-    host.cnm("network create -o allowTo=none closed");
+    add_own_file(&host, "closed", &json!({"allowTo": ["none"]}));
     host
+}
+
+/// Writes the file of a network that runs with any plugins. `keys` are for its plugin `firewall`.
+fn add_own_file(host: &TestHost, name: &str, keys: &Value) {
+    let ipam = json!({"type": "host-local", "subnet": format!("10.80.{}.0/24", name.len())});
+    let mut firewall = keys.clone();
+    firewall["type"] = json!("firewall");
+    let plugins = json!([{"type": "bridge", "bridge": name, "isGateway": true, "ipam": ipam}, firewall]);
+    let network = json!({"cniVersion": "1.0.0", "name": name, "plugins": plugins});
+    host.write_file(&format!("/etc/cni/net.d/{name}.conflist"), network.to_string());
 }
 
 #[test]
@@ -71,7 +81,8 @@ fn containerd_is_unknown_if_it_prints_no_directory() {
 #[test]
 fn containerd_concerns_only_the_first_file() {
     let host = host_with_network(&["containerd 1.7.24"]);
-    assert_eq!(host.cnm_warnings("network create -o allowTo=none later"), "");
+    add_own_file(&host, "later", &json!({"allowTo": ["none"]}));
+    assert!(!host.cnm("status").contains("lists for later, which"));
     host.write_file(CONTAINERD, format!("version = 2\n{CNI_2}\nbin_dir = '/opt/cni/bin'\nmax_conf_num = 0"));
     assert!(host.cnm("status").contains("lists for later, which containerd would ignore"));
 }
@@ -143,18 +154,31 @@ fn only_podman_5_reads_roots_own_file() {
 }
 
 #[test]
-fn create_update_and_status_warn_without_a_container() {
+fn update_and_status_warn_of_an_own_file_without_a_container() {
     let host = host_with(&["podman version 4.3.1"]);
-    assert_eq!(host.cnm_warnings("network create -o isolate=false open"), "");
+    add_own_file(&host, "open", &json!({}));
     assert!(!host.cnm("status").contains("warning"));
 
-    assert!(host.cnm_warnings("network create --internal db").contains("isolate db (internal)"));
     let warnings = host.cnm_warnings("network update open -o allowTo=internet");
     assert!(warnings.contains("isolate open (allowTo)"), "{warnings}");
 
     let status = host.cnm("status");
-    assert!(status.contains("db (internal), open (allowTo)") && !status.contains("in force"), "{status}");
+    assert!(status.contains("open (allowTo)") && !status.contains("in force"), "{status}");
     assert_eq!(host.cnm_json("status")["allowListsIgnoredBy"], json!({"open": ["podman"]}));
+}
+
+#[test]
+fn create_asks_no_runtime_and_status_names_the_one_that_cannot_run_the_network() {
+    let host = host_with(&["podman version 4.3.1"]);
+    let script = host.read_file("/usr/local/sbin/podman").unwrap();
+    host.write_file("/usr/local/sbin/podman", script.replacen('\n', "\n: >/run/asked\n", 1));
+    assert_eq!(host.cnm_warnings("network create -o allowTo=none closed"), "");
+    assert_eq!(host.read_file("/run/asked"), None);
+
+    let status = host.cnm_json("status");
+    assert!(status["warnings"].to_string().contains("cannot start containers in closed"), "{status}");
+    assert!(status["allowListsIgnoredBy"].is_null(), "{status}");
+    assert!(host.read_file("/run/asked").is_some());
 }
 
 /// These tests copy all plugins, which are large without optimisation.

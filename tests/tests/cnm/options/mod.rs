@@ -8,6 +8,7 @@ mod connect;
 mod create;
 mod defaults;
 mod drivers;
+mod protecting;
 mod values;
 mod vm;
 

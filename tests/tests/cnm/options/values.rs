@@ -95,36 +95,3 @@ fn dockers_default_binding_publishes_ports_for_ipv6_too() {
         assert!(outside.query_tcp(address).is_some(), "{address}");
     }
 }
-
-#[test]
-fn an_empty_or_repeated_safety_option_is_refused_or_reported() {
-    let host = TestHost::new();
-    host.assert_refuses("network create -o acceptPublishedPorts= n", "the value is empty");
-    for (options, expected) in [
-        ("-o icc=", "counts as true"),
-        ("-o icc=false -o icc=true", "icc=true replaces icc=false"),
-        ("-o icc=true -o com.docker.network.bridge.enable_icc=false", "the same option"),
-        ("-o gatewayModeIPv4=", "gatewayModeIPv4 of the plugin bridge is empty"),
-    ] {
-        let warnings = host.cnm_warnings(&format!("network create {options} n"));
-        assert!(warnings.contains(expected), "{options}: {warnings}");
-        host.cnm("network rm n");
-    }
-
-    let warnings = host.cnm_warnings("network create -o acceptPublishedPorts -o icc -o icc=1 n");
-    assert!(!warnings.contains("acceptPublishedPorts") && !warnings.contains("icc"), "{warnings}");
-}
-
-#[test]
-fn connect_and_status_report_a_misplaced_safety_key() {
-    let host = TestHost::new();
-    let _one = host.sandbox("one");
-    host.cnm("network create --disable-dns n");
-    let file = "/run/conf/zz-n.conflist";
-    host.write_file(file, host.read_file(file).unwrap().replacen('{', r#"{"acceptPublishedPorts": false,"#, 1));
-
-    let expected = "the key acceptPublishedPorts has no effect beside";
-    for output in [host.cnm_warnings("connect n one"), host.run_cnm("status").text()] {
-        assert!(output.contains(expected), "{output}");
-    }
-}

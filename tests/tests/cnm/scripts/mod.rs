@@ -132,6 +132,7 @@ fn assert_unchanged(host: &Host, directory: &str, outputs: &[Value]) {
     for release in releases {
         let mut golden: Vec<Value> = serde_json::from_slice(&fs::read(&release).unwrap()).unwrap();
         append_portmap_to_built_in_bridge(&mut golden);
+        require_own_plugins(&mut golden);
         assert!(golden.len() <= outputs.len(), "a command was removed from the list");
         for (old, new) in golden.iter().zip(outputs) {
             let path = format!("{}: {}", release.file_stem().unwrap().display(), old["command"]);
@@ -212,6 +213,24 @@ fn append_portmap_to_built_in_bridge(golden: &mut [Value]) {
             && !plugins.contains(&portmap)
         {
             plugins.push(portmap.clone());
+        }
+    }
+}
+
+/// A created network's file calls `tuning` by its second name, so other plugins cannot run it. cnm's outputs keep the
+/// first name.
+fn require_own_plugins(golden: &mut [Value]) {
+    let ignoring = Regex::new(r"would ignore the keys that isolate (\w+) \(.*\)").unwrap();
+    for output in golden.iter_mut().filter_map(|output| output["stdout"].as_object_mut()) {
+        for plugin in output.get_mut("plugins").and_then(Value::as_array_mut).into_iter().flatten() {
+            if plugin["type"] == "tuning" {
+                plugin["type"] = json!("cnm-tuning");
+            }
+        }
+        for warning in output.get_mut("warnings").and_then(Value::as_array_mut).into_iter().flatten() {
+            if let Some(Value::String(msg)) = warning.get_mut("msg") {
+                *msg = ignoring.replace(msg, "cannot start containers in $1").into_owned();
+            }
         }
     }
 }

@@ -15,7 +15,6 @@ use cni_runtime::id::short_id;
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::short_name;
-use installed_runtimes::ignored_keys;
 use networks::cluster::definitions::{self, OverlayRemoval};
 use networks::create::remote_overlays::{self, is_remote_overlay};
 use networks::properties::{driver, scope};
@@ -36,7 +35,6 @@ use crate::template::Format;
 pub(crate) fn create(runtime: &Runtime, arguments: CreateArguments) -> Result<Output, Error> {
     let (new, flags) = arguments.into_request(runtime)?;
     let network = networks::create::create(runtime, new, &flags)?;
-    ignored_keys::warn(runtime, &network);
 
     let NetworkConfig { name, file, metadata, .. } = network;
     Ok(Output::new(format!("{}\n", metadata.id), json!({"id": metadata.id, "name": name, "file": file})))
@@ -303,7 +301,7 @@ fn endpoints_of<'a>(
 }
 
 fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&SavedResult>>, style: Style) -> String {
-    let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.name.as_str()).collect();
+    let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.listed_name()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };
     let file = match network.is_built_in() {
         true if is_remote_overlay(network) => "(on other hosts)".into(),

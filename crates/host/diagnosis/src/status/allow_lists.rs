@@ -7,12 +7,12 @@ use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::endpoint::{Locator, NetnsState};
-use cni_runtime::plugin_chain::network_of;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::views::GatewayMode;
 use linux::Linux;
-use model::{ALL_LINKS, ALLOW_LIST_KEYS, AllowEntry, AllowList, AllowLists, AllowedPeer, Family, Kernel, Netns};
+use model::{ALL_LINKS, ALLOW_LIST_KEYS, AllowList, AllowLists, Family, Kernel, Netns};
 use networks::cni_status::safety_keys::{check_label, check_names};
+use networks::connect::bypass::{Bypass, effective_lists, leads_around};
 use networks::container_plan::check_internal_network;
 
 use super::findings::{Findings, network_problem};
@@ -56,13 +56,8 @@ pub(super) fn examine(
         }
         match find_bypass(runtime, &lists, saved, saved_results) {
             Ok(None) => {}
-            Ok(Some(Bypass { way, key, is_internal })) => {
-                let list = if is_internal { format!("{key}=none") } else { format!("the same {key}") };
-                let advice = format!(
-                    "unless {name} is meant to join both sides, disconnect it there, or give that network {list}"
-                );
-                let warning = Error::config(format!("{name} also has {way}, which leads around {key}"));
-                findings.add_warning(&network.name, warning.with_details(advice));
+            Ok(Some(bypass)) => {
+                findings.add_warning(&network.name, bypass.describe(&name));
             }
             Err(error) => findings.not_examined.push(format!("the other interfaces of {name}: {error}")),
         }
@@ -100,14 +95,6 @@ fn lacks_rules(saved: &SavedResult) -> Result<bool, Error> {
     Ok(saved.result.is_some() && matches!(Locator::default().netns_state(saved), NetnsState::Exists))
 }
 
-/// A container's network or interface that allows more than a list.
-struct Bypass {
-    way: String,
-    /// The list's key.
-    key: &'static str,
-    is_internal: bool,
-}
-
 /// Returns a container's way around one of `lists`.
 fn find_bypass(
     runtime: &Runtime,
@@ -124,14 +111,7 @@ fn find_bypass(
         };
         let (way, other_lists, is_internal) = match saved_results.iter().find(is_of_link) {
             Some(other) => {
-                let mut network = network_of(runtime, other)?;
-                runtime.refresh(&mut network)?;
-                let mut other_lists = runtime.allow_lists(&network)?;
-                // An internal network has no clients, but its containers reach the host.
-                if network.driver_conf().is_internal() {
-                    other_lists.from = Some(AllowList::default());
-                    other_lists.to.get_or_insert(AllowList(vec![AllowEntry { peer: AllowedPeer::Host, ports: None }]));
-                }
+                let (network, mut other_lists) = effective_lists(runtime, other)?;
                 // `allowFrom` also covers these ports in the other network, whose NAT mode admits no other connection.
                 let has_nat = network.ip_subnets().iter().all(|subnet| {
                     network.driver_conf().gateway_mode(Family::of(subnet.addr())) == Some(GatewayMode::Nat)
@@ -152,8 +132,7 @@ fn find_bypass(
         };
 
         for ((key, list), (_, other)) in lists.by_key().into_iter().zip(other_lists.by_key()) {
-            let Some(list) = list else { continue };
-            if other.is_none_or(|other| other.0.iter().any(|entry| list.0.binary_search(entry).is_err())) {
+            if list.is_some_and(|list| leads_around(other, list)) {
                 return Ok(Some(Bypass { way, key, is_internal }));
             }
         }

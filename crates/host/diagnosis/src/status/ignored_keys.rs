@@ -50,7 +50,11 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
         return;
     }
 
-    for ignored in runtime.find_ignored_keys(network) {
+    // No container starts with such a plugin if the network requires cnm's.
+    let required = network.required_plugins();
+    for ignored in
+        runtime.find_ignored_keys(network).into_iter().filter(|ignored| !required.contains(&ignored.keys[0].plugin))
+    {
         let msg = format!(
             "{ignored}; if your runtime uses that binary, this affects the containers that it connects through {}",
             network.file.display()

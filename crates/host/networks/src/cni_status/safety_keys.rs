@@ -1,5 +1,5 @@
 //! Finds the keys that should protect a network, but are empty, repeated or in the wrong place. The plugins cannot
-//! report these mistakes: each sees only its own keys, after the runtime has dropped repeated ones.
+//! report all these mistakes: each sees only its own keys, after the runtime has dropped repeated ones.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use cni_runtime::configuration::{NetworkConfig, Plugin};
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
-use model::keys::{self, macvlan, tuning};
+use model::keys::protecting::{empty_key_error, has_value, is_empty, is_left_to_host};
+use model::keys::{self, Safety, bridge, macvlan, tuning};
 use model::{ACCEPT_PUBLISHED_PORTS, ALLOW_LIST_KEYS};
 use model::{AllowList, AllowLists};
 use system::message::quote;
@@ -21,19 +22,20 @@ use crate::new_network::safety_options::{find_conflicting_names, opening_key};
 /// The objects in a network's or a plugin's configuration into which a key may slip.
 const NESTED_OBJECTS: [&str; 5] = ["args", "capabilities", "dns", "ipam", "runtimeConfig"];
 
-/// Returns the names of the keys that are declared to concern safety, each with the plugins that read it.
-fn safety_keys() -> BTreeMap<&'static str, Vec<&'static str>> {
+/// Returns the names of the keys that concern `safety`, each with the plugins that read it.
+fn safety_keys(safety: Safety) -> BTreeMap<&'static str, Vec<&'static str>> {
     let mut readers = BTreeMap::<_, Vec<_>>::new();
     for (plugin, _) in keys::PLUGINS {
-        for key in keys::read_by(plugin).iter().filter(|key| key.safety.is_some()) {
+        for key in keys::read_by(plugin).iter().filter(|key| key.safety == Some(safety)) {
             readers.entry(key.name).or_default().push(*plugin);
         }
     }
     readers
 }
 
+/// Warns of the mistakes that leave a network more closed than its author has intended.
 pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
-    let mut mistakes = find_mistakes(network);
+    let mut mistakes = find_mistakes_of(network, Safety::Opens);
     if let Ok(lists) = runtime.allow_lists(network) {
         mistakes.extend(check_names(network, &lists).err());
         mistakes.extend(check_internal_network(network, &lists).err());
@@ -43,30 +45,33 @@ pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
     }
 }
 
-/// Fails if a network has `allowTo` or `allowFrom` in a place where nothing enforces it.
-pub(crate) fn refuse_misplaced_allow_lists(network: &NetworkConfig) -> Result<(), Error> {
-    // A network's `bytes` have been parsed before.
-    let document = Json::parse(&network.bytes).unwrap_or(Json::Null);
-    for key in ALLOW_LIST_KEYS {
-        let label = if network.metadata.options.contains_key(key) { None } else { check_label(network, key) };
-        if let Some(error) = check_place(network, &document, key, &["firewall"]).or(label) {
-            return Err(error.context(format!("network {}", network.name)));
-        }
+/// Fails if one of a network's protections would not hold. Call it only for a new network or container: running
+/// containers must keep working.
+pub fn check_protections(network: &NetworkConfig) -> Result<(), Error> {
+    let mut mistakes = find_mistakes_of(network, Safety::Restricts);
+    let missing_lists = ALLOW_LIST_KEYS.into_iter().filter(|key| !network.metadata.options.contains_key(*key));
+    mistakes.extend(missing_lists.filter_map(|key| check_label(network, key)));
+    match mistakes.into_iter().next() {
+        Some(mistake) => Err(mistake.context(format!("network {}", network.name))),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// Returns a message for each of a network's safety keys that is empty, has different values, or is in a place where
 /// nothing reads it.
 pub fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
+    [Safety::Restricts, Safety::Opens].into_iter().flat_map(|safety| find_mistakes_of(network, safety)).collect()
+}
+
+fn find_mistakes_of(network: &NetworkConfig, safety: Safety) -> Vec<Error> {
     // A network's `bytes` have been parsed before.
     let document = Json::parse(&network.bytes).unwrap_or(Json::Null);
 
     let mut mistakes = Vec::new();
-    for (key, readers) in &safety_keys() {
+    for (key, readers) in &safety_keys(safety) {
         mistakes.extend(check_place(network, &document, key, readers));
         for reader in readers {
-            let entries: Vec<&Plugin> = network.plugins.iter().filter(|plugin| plugin.name == *reader).collect();
+            let entries = Vec::from_iter(network.plugins.iter().filter(|plugin| plugin.listed_name() == *reader));
             if *key == tuning::UNREACHABLE.name {
                 // The routes of several entries add up, so the entries may differ.
                 mistakes.extend(entries.chunks(1).find_map(|entry| check_values(entry, reader, key)));
@@ -76,15 +81,19 @@ pub fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
         }
         if let Some([first, second]) = find_conflicting_names(&network.metadata.options, key) {
             let error = Error::config(format!("{first} and {second} are the same option, but have different values"));
-            mistakes
-                .push(error.with_details("create the network again with only one of them, and all its other settings"));
+            mistakes.push(error.with_details("create the network with only one of them"));
         }
     }
+    if safety == Safety::Opens {
+        return mistakes;
+    }
+
     if has_value(&document, "isolate") && is_known(network.main_plugin().kind()) {
         let error = Error::config("the key isolate has no effect beside \"name\"");
         mistakes.push(error.with_details("set \"gatewayModeIPv4\": \"nat\" in the network's first plugin instead"));
     }
     mistakes.extend(check_accept_option(network));
+    mistakes.extend(check_icc_option(network));
     mistakes
 }
 
@@ -93,19 +102,11 @@ const fn is_known(kind: PluginKind) -> bool {
     !matches!(kind, PluginKind::Other | PluginKind::Multus | PluginKind::ForeignMultiHost)
 }
 
-fn is_empty(value: &Json) -> bool {
-    *value == Json::Null || *value == Json::from("")
-}
-
-fn has_value(object: &Json, key: &str) -> bool {
-    !object.values_of(key).into_iter().all(is_empty)
-}
-
 /// Returns a message if `key` is in a place where none of the plugins `readers` sees it.
 fn check_place(network: &NetworkConfig, document: &Json, key: &str, readers: &[&str]) -> Option<Error> {
     let place = find_wrong_place(network, document, key, readers)?;
     let error = Error::config(format!("the key {key} has no effect {place}"));
-    Some(error.with_details(format!("move it beside \"type\" of the plugin {}", readers.join(" or "))))
+    Some(error.with_details(format!("move it beside \"type\" of the plugin {}, or remove it", readers.join(" or "))))
 }
 
 /// Describes a place that has `key`, although only the plugins `readers` read it. `document` is the whole conflist.
@@ -161,9 +162,8 @@ fn check_values(entries: &[&Plugin], reader: &str, key: &str) -> Option<Error> {
         return Some(error.with_details("list the plugin and the key only once"));
     }
     let has_synonym = key == macvlan::PARENT.name && has_value(&entries[0].conf, macvlan::MASTER.name);
-    if is_empty(first) && !has_synonym {
-        let error = Error::config(format!("the key {key} of the plugin {reader} is empty, and so has no effect"));
-        return Some(error.with_details("give it a value, or remove it"));
+    if is_empty(first) && !has_synonym && !is_left_to_host(key, first) {
+        return Some(empty_key_error(reader, key));
     }
     None
 }
@@ -182,6 +182,18 @@ fn check_accept_option(network: &NetworkConfig) -> Option<Error> {
         ),
         _ => None,
     }
+}
+
+/// Returns a message if a network of podman or Docker has an empty option `icc`, which means `true`. These engines do
+/// not pass on whether the option had a `=`.
+fn check_icc_option(network: &NetworkConfig) -> Option<Error> {
+    if !matches!(network.metadata.origin, Origin::Podman | Origin::Docker) {
+        return None;
+    }
+    let is_empty = |name: &&&str| network.metadata.options.get(**name).is_some_and(String::is_empty);
+    let name = bridge::ICC.declaration.option_names.iter().find(is_empty)?;
+    let error = Error::config(format!("the option {name} is empty, which lets the containers reach each other"));
+    Some(error.with_details("create the network with the value true or false"))
 }
 
 /// Fails if a network's `lists` have names, but no resolver would open their addresses.
@@ -236,8 +248,8 @@ mod tests {
 
     #[test]
     fn every_safety_key_is_reported_if_it_is_misplaced_repeated_or_empty() {
-        assert_eq!(safety_keys()["internal"], ["bridge", "vxlan-overlay", "macvlan", "dnsname"]);
-        for (key, readers) in &safety_keys() {
+        assert_eq!(safety_keys(Safety::Restricts)["internal"], ["bridge", "vxlan-overlay", "macvlan", "dnsname"]);
+        for (key, readers) in [Safety::Restricts, Safety::Opens].map(safety_keys).iter().flatten() {
             let plugin = |keys: &str| format!(r#"{{{keys} "type": "{}"}}"#, readers[0]);
             let set = format!(r#""{key}": false,"#);
             let upper = key.to_uppercase();
@@ -251,11 +263,13 @@ mod tests {
                 (String::new(), plugin(&format!(r#""ipam": {{"{key}": false}},"#)), "no effect in \"ipam\""),
                 (String::new(), plugin(&format!(r#"{set} "{upper}": true,"#)), "different values"),
                 (String::new(), plugin(&format!(r#""{key}": "","#)), "is empty"),
-                (String::new(), plugin(&format!(r#""{key}": null,"#)), "is empty"),
             ] {
                 let found = mistakes(&keys, &plugins);
                 assert!(found.len() == 1 && found[0].contains(expected), "{keys} {plugins}: {found:?}");
             }
+
+            let found = mistakes("", &plugin(&format!(r#""{key}": null,"#)));
+            assert_eq!(found.concat().contains("is empty"), *key != ACCEPT_PUBLISHED_PORTS, "{key}: {found:?}");
 
             let found = mistakes("", &format!("{}, {}", plugin(""), plugin(&set)));
             assert_eq!(found.concat().contains("different values"), *key != "unreachable", "{key}: {found:?}");

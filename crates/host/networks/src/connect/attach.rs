@@ -13,6 +13,7 @@ use cni_runtime::runtime::{Runtime, lock_network};
 use cni_runtime::sandbox::{self, Sandbox};
 use model::{Kernel, Link, LockMode, Netns};
 
+use crate::cni_status::safety_keys::check_protections;
 use crate::container_plan::{Container, MisdirectedPorts, Ranking};
 use crate::podman_isolation;
 
@@ -89,6 +90,7 @@ impl<'a> Connector<'a> {
         saved: &SavedResult,
         finish: impl FnOnce(Object) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        check_protections(network)?;
         let has_interface = Sandbox::at(&saved.netns).has_interface(&saved.id.ifname)?;
         let ifname_state = if has_interface { IfnameState::Taken } else { IfnameState::Free };
         let result = attach(self.runtime, network, saved, ifname_state)?;

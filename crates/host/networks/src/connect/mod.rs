@@ -3,6 +3,7 @@
 //! These commands act as a CNI runtime: they call the network's plugins with ADD, DEL or CHECK.
 
 pub mod attach;
+pub mod bypass;
 pub mod endpoint_options;
 pub mod held_ports;
 pub mod host_ports;
@@ -88,7 +89,6 @@ pub fn connect(
     // Find all plugins first, so that ADD does not fail in the middle because one is missing.
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
     unknown_keys::warn(&runtime.for_network(&network), &network);
-    safety_keys::refuse_misplaced_allow_lists(&network)?;
     safety_keys::warn(runtime, &network);
     target.check_container_is_running()?;
 
@@ -116,6 +116,7 @@ pub fn connect(
 
     let connected = connector.connect(&network, &saved, Ok);
     saved.result = Some(connected.map_err(|error| default_bridge::explain(&network, error))?);
+    bypass::warn(runtime, &saved, &connector.saved_results);
     // A container gets `resolv.conf` and `nsswitch.conf` from its runtime, but a bare network namespace has no runtime.
     if target.is_sandbox() {
         name_files::update(runtime, &saved.netns, connector.saved_results.iter().chain([&saved]));

@@ -122,6 +122,7 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
 /// Returns any other problem of the host, such as a stopped daemon. If it persists, the first container's ADD fails.
 pub fn check_configuration(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<Error>, NetworkError> {
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
+    safety_keys::check_protections(network)?;
     safety_keys::warn(runtime, network);
     match check_plugins(runtime, network) {
         Err(error) if is_invalid_configuration(&error) => {

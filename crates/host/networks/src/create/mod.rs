@@ -241,7 +241,7 @@ fn check_host(
     network: &NetworkConfig,
     defaults: &Defaults,
 ) -> Result<bool, NetworkError> {
-    safety_keys::refuse_misplaced_allow_lists(network)?;
+    safety_keys::check_protections(network)?;
 
     let name = &network.name;
     let interface_option = flags.interface_name.as_ref().map(|_| driver.interface_option());

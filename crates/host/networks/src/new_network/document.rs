@@ -11,6 +11,7 @@ use cni_protocol::json::{Json, same_key};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::{CNM, CREATED_BY};
 use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::required_plugins;
 use model::keys::{bridge, host_local, portmap, tuning};
 use serde_json::{Map, Value, json};
 
@@ -85,11 +86,11 @@ impl Conflist {
         NetworkConfig::from_saved(&self.to_bytes(), config_dir)
     }
 
-    /// Whether two conflists have the same plugins and settings, apart from the key `ipam.args.stableAddresses` that
-    /// `mark_created_by_cnm` adds.
+    /// Whether two conflists have the same plugins and settings, apart from what `mark_created_by_cnm` adds.
     pub(crate) fn has_same_plugins(&self, other: &Self) -> bool {
         let mut lists = [self.clone(), other.clone()];
         lists.iter_mut().for_each(Self::enable_stable_addresses);
+        lists.iter_mut().for_each(Self::require_own_plugins);
         lists[0].json["plugins"] == lists[1].json["plugins"]
     }
 
@@ -117,9 +118,19 @@ impl Conflist {
         // disconnect the containers of all other runtimes.
         self.json["disableGC"] = json!(true);
         self.enable_stable_addresses();
+        self.require_own_plugins();
 
         if self.was_created_with_open_ports() && kind_of(self.main_plugin()) == PluginKind::Overlay {
             self.json["args"][OWN_HOST_OPTIONS] = json!(true);
+        }
+    }
+
+    /// Keeps runtimes from running the network with another project's plugins.
+    fn require_own_plugins(&mut self) {
+        // `Json` has no conversion from `Value`, and parses whatever `Value` prints.
+        if let Ok(mut document) = Json::parse(&self.to_bytes()) {
+            required_plugins::require(&mut document);
+            self.json = json!(document);
         }
     }
 

@@ -3,6 +3,7 @@
 //! CNI has no way to ask a plugin for its role. So this module lists the known plugins by role, to refuse a wrong
 //! choice.
 
+use cni_runtime::plugin_kind::CNM_TUNING;
 use cni_runtime::runtime::Runtime;
 
 /// The second name of the plugin `host-local`.
@@ -10,7 +11,7 @@ pub(crate) const HOST_LOCAL_IPAM: &str = "host-local-ipam";
 /// The known IPAM plugins.
 const IPAM_PLUGINS: [&str; 5] = ["host-local", HOST_LOCAL_IPAM, "static", "dhcp", "whereabouts"];
 /// Binaries in the plugin directory that cannot be a driver, because they create no interface for a container.
-const WITHOUT_INTERFACE: [&str; 12] = [
+const WITHOUT_INTERFACE: [&str; 13] = [
     "bandwidth",
     "dnsname",
     "firewall",
@@ -22,6 +23,7 @@ const WITHOUT_INTERFACE: [&str; 12] = [
     "cnm",
     "cnm-plugins",
     "cnm-resolver",
+    CNM_TUNING,
     "overlay-agent",
 ];
 /// Drivers whose packets bypass the host's IP stack, so the host cannot publish their containers' ports. The same is

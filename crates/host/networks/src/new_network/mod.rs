@@ -29,4 +29,4 @@ pub(crate) use ipam::complete_default_routes;
 pub use option_help::option_help;
 pub use options::{INTERFACE_PREFIX, families, option_names};
 pub use routes::Route;
-pub use safety_options::collect_options;
+pub use safety_options::{check_replacement, collect_options};

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use cni_protocol::Error;
+use cni_runtime::plugin_kind::{PluginKind, standard_name};
 use cni_runtime::views::BANDWIDTH_KEYS;
 use model::keys::vxlan_overlay::HOST_PREFIX;
-use model::keys::{Declaration, ValueType};
+use model::keys::{self, Declaration, ValueType};
 use serde_json::{Map, Value, json};
 
 use super::allow_lists;
@@ -13,6 +14,7 @@ use super::driver::Driver;
 use super::error::NetworkError;
 use super::options::Setting::{Chained, Isolate, Key, Metric, NoDefaultRoute, ReadByCnm, Unsupported};
 use super::options::{INTERFACE_PREFIX, OPTIONS, OptionSpec, families, invalid_value, parse_bits, parse_flag};
+use super::safety_options::is_protecting;
 use model::keys::misspelling::most_similar;
 
 /// A new network's `-o` options after parsing, grouped by the plugin that receives them.
@@ -61,7 +63,9 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
         let driver_options = OPTIONS.iter().filter(|option| option.is_for(driver));
         let Some(option) = driver_options.clone().find(|option| option.names.contains(&name.as_str())) else {
             // cnm does not know the keys of an arbitrary CNI plugin, so pass the option on.
-            if let Driver::Plugin(_) = driver {
+            if let Driver::Plugin(plugin) = driver
+                && !would_ignore_protection(plugin, name)
+            {
                 parsed.keys.insert(name.clone(), json_or_text(value));
                 continue;
             }
@@ -106,6 +110,18 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
         add_bursts(limits);
     }
     Ok(parsed)
+}
+
+/// Whether `option` protects the networks of another driver, and is known to be none of the keys of `plugin`.
+fn would_ignore_protection(plugin: &str, option: &str) -> bool {
+    let is_unknown_plugin =
+        matches!(PluginKind::from_name(plugin), PluginKind::Other | PluginKind::Multus | PluginKind::ForeignMultiHost);
+    let may_be_key = if is_unknown_plugin {
+        !option.starts_with("com.docker.")
+    } else {
+        keys::read_by(standard_name(plugin)).iter().any(|key| key.name == option)
+    };
+    is_protecting(option) && !may_be_key
 }
 
 /// The largest burst that the plugin `bandwidth` accepts, in bits.

@@ -9,43 +9,62 @@ use model::ACCEPT_PUBLISHED_PORTS;
 use model::keys::{Safety, ValueType, bridge, dnsname};
 
 use super::driver::Driver;
-use super::options::Setting::{Chained, Key};
+use super::options::Setting::{Chained, Isolate, Key};
 use super::options::{OPTIONS, find_option, parse_flag};
 
 /// Collects the options of a command line, in which the last value of an option counts. A value is `None` if the
 /// option has no `=`.
 ///
-/// Warns of an option with different values, and of an empty value that gives more access. Scripts pass such a value if
-/// a variable is not set.
-///
 /// # Errors
-/// If `acceptPublishedPorts` is empty, because it would override the host's settings.
+/// If an option that concerns safety has different values, or an empty value that gives more access. Scripts pass such
+/// a value if a variable is not set.
 pub fn collect_options(
     runtime: &Runtime,
     arguments: Vec<(String, Option<String>)>,
 ) -> Result<BTreeMap<String, String>, Error> {
     let mut options = BTreeMap::new();
     for (name, value) in arguments {
-        let is_empty = value.as_deref() == Some("");
-        if is_empty && name == ACCEPT_PUBLISHED_PORTS {
+        if value.as_deref() == Some("") && is_permissive_flag(&name) {
             return Err(
                 Error::config(format!("option {name}=: the value is empty")).with_details("write true or false")
             );
         }
-        if is_empty && is_permissive_flag(&name) {
-            runtime.warn(format!("option {name}=: the value is empty, which counts as true; write true or false"));
-        }
 
-        // `cnm status` warns of a stored empty value of this option.
-        let implied = if name == ACCEPT_PUBLISHED_PORTS { "true" } else { "" };
+        // A stored empty value of such an option counts as a mistake.
+        let implied = if is_permissive_flag(&name) && is_protecting(&name) { "true" } else { "" };
         let value = value.unwrap_or_else(|| implied.to_owned());
-        if let Some(earlier) = options.insert(name.clone(), value.clone())
-            && !mean_the_same(&earlier, &value)
-        {
-            runtime.warn(format!("option {name}={value} replaces {name}={earlier}; pass the option only once"));
+        if let Some(earlier) = options.insert(name.clone(), value.clone()) {
+            check_replacement(runtime, &name, &earlier, &value)?;
         }
     }
     Ok(options)
+}
+
+/// Warns if the option `name` has two different values, of which the `later` one counts.
+///
+/// # Errors
+/// If the option concerns safety.
+pub fn check_replacement(runtime: &Runtime, name: &str, earlier: &str, later: &str) -> Result<(), Error> {
+    if mean_the_same(earlier, later) {
+        return Ok(());
+    }
+    let error = Error::config(format!("option {name}={later} replaces {name}={earlier}"));
+    let error = error.with_details("pass the option only once");
+    if is_protecting(name) || is_permissive_flag(name) {
+        return Err(error);
+    }
+    runtime.warn(error);
+    Ok(())
+}
+
+/// Whether an option can protect a network's containers.
+pub(super) fn is_protecting(name: &str) -> bool {
+    let mut options = OPTIONS.iter().filter(|option| option.names.contains(&name));
+    options.any(|option| match option.setting {
+        Key(key) | Chained(_, key) => key.safety == Some(Safety::Restricts),
+        Isolate => true,
+        _ => false,
+    })
 }
 
 /// Whether an option is a boolean that gives more access if it is true, as an empty value makes it.
@@ -53,7 +72,8 @@ fn is_permissive_flag(name: &str) -> bool {
     let mut options = OPTIONS.iter().filter(|option| option.names.contains(&name));
     options.any(|option| match option.setting {
         Key(key) | Chained(_, key) if key.value_type == ValueType::Flag => {
-            key.safety == Some(Safety::Opens) || [bridge::ICC.name, bridge::IP_MASQ.name].contains(&key.name)
+            key.safety == Some(Safety::Opens)
+                || [bridge::ICC.name, bridge::IP_MASQ.name, ACCEPT_PUBLISHED_PORTS].contains(&key.name)
         }
         _ => false,
     })

@@ -6,8 +6,13 @@ use std::path::{Path, PathBuf};
 use cni_protocol::Error;
 use cni_protocol::json::Node;
 use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::own_keys::used_by_plugin;
+use cni_runtime::plugin_kind::CNM_TUNING;
+use cni_runtime::required_plugins::listed_name;
 use cni_runtime::runtime::Runtime;
 use installed_runtimes::{InstalledRuntime, RuntimeKind};
+use model::keys::bridge;
+use model::keys::tuning::CNM_PLUGINS;
 use serde::Serialize;
 
 use super::successors::{Successor, Successors, describe_own_keys};
@@ -57,6 +62,15 @@ pub fn find(
     Ok(dependent)
 }
 
+/// Whether a network has a protection that only cnm's plugins enforce, other than the gateway mode that each new
+/// network gets.
+pub(super) fn has_chosen_protection(network: &NetworkConfig) -> bool {
+    let gateway_modes = [bridge::GATEWAY_MODE_IPV4.name, bridge::GATEWAY_MODE_IPV6.name];
+    let mut keys =
+        network.plugins.iter().flat_map(|plugin| used_by_plugin(plugin.listed_name(), &Node::root(&plugin.conf)));
+    keys.any(|key| key.restricts_traffic && !gateway_modes.contains(&key.name))
+}
+
 impl DependentNetworks {
     /// Adds a network if it depends on cnm.
     fn add(&mut self, successors: &mut Successors<'_>, network: &NetworkConfig, deleted_plugins: &[PathBuf]) {
@@ -83,7 +97,10 @@ impl DependentNetworks {
                     }
                     Successor::Unreadable(reason) => reasons.push(reason),
                     Successor::StillCnm => {
-                        self.with_own_plugins.entry(network.name.clone()).or_default().insert(name.to_owned());
+                        self.with_own_plugins
+                            .entry(network.name.clone())
+                            .or_default()
+                            .insert(listed_name(name).to_owned());
                     }
                     Successor::Unknown => {
                         let mut directories = successors.runtime.path.split(':').map(Path::new);
@@ -95,6 +112,15 @@ impl DependentNetworks {
             }
         }
 
+        let is_replaced = |name: &str| matches!(successors.find(name), Successor::Foreign(_) | Successor::Removed);
+        if network.required_plugins().into_iter().any(is_replaced) {
+            reasons.push(format!(
+                "it starts no container without cnm's plugins; to run it unprotected, write \"tuning\" for \
+                 \"{CNM_TUNING}\" in {}, and remove the key {}",
+                network.file.display(),
+                CNM_PLUGINS.name
+            ));
+        }
         if !outdated_plugins.is_empty() {
             reasons.push(format!(
                 "these plugins lack CNI {} support: {}",

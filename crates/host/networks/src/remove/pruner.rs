@@ -217,7 +217,7 @@ impl<'a> Pruner<'a> {
             request["cni.dev/valid-attachments"] = json!(valid_attachments);
             request["cni.dev/attachments"] = json!(valid_attachments);
             match runtime.call(Command::Gc.as_str(), plugin, &request, &ContainerVariables::default()) {
-                Ok(_) => report.called.push(plugin_name.clone()),
+                Ok(_) => report.called.push(plugin.listed_name().to_owned()),
                 Err(error) => errors.push(error),
             }
         }

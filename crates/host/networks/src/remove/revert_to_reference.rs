@@ -12,15 +12,17 @@
 
 use std::path::Path;
 
-use cni_protocol::json::Node;
+use cni_protocol::json::{Json, Node};
 use cni_protocol::{Command, Error, Version};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::{NetworkConfig, Plugin};
 use cni_runtime::container;
 use cni_runtime::endpoint::{LinkState, Locator, saved_veths};
+use cni_runtime::metadata::Origin;
 use cni_runtime::own_keys::{self, OwnKey};
 use cni_runtime::plugin_chain::{PluginChain, network_of};
 use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::required_plugins;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::views::GatewayMode;
 use ipnet::IpNet;
@@ -66,7 +68,9 @@ pub struct Container {
 /// # Errors
 /// If the containers cannot be listed. A failure to convert one container's rules only appears in the report.
 pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) -> Result<RevertReport, Error> {
-    let saved_results = runtime.saved_results()?;
+    release_networks(runtime)?;
+    let mut saved_results = runtime.saved_results()?;
+    saved_results.iter_mut().try_for_each(|saved| release_container(runtime, saved))?;
     let locator = Locator::default();
     let mut successors = Successors::new(runtime.clone(), removed_directory);
     let mut firewall = HostFirewall::new(linux::is_own_address);
@@ -139,6 +143,33 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
     let networks = dependent_networks::find(runtime, removed_directory, &[])?;
     let (handed_over, to_restart) = containers.into_iter().partition(|container| container.reasons.is_empty());
     Ok(RevertReport { handed_over, to_restart, networks })
+}
+
+/// Lets the successors run the networks that cnm has created, unless the user has chosen a protection that they lack.
+fn release_networks(runtime: &Runtime) -> Result<(), Error> {
+    let mut networks = store::read_networks(runtime)?.networks;
+    networks.retain(|network| {
+        network.metadata.origin == Origin::Cnm
+            && !network.required_plugins().is_empty()
+            && !dependent_networks::has_chosen_protection(network)
+    });
+    for network in networks {
+        let _lock = runtime.lock_configurations()?;
+        store::conflist::edit(&network.file, required_plugins::release)?;
+    }
+    Ok(())
+}
+
+/// Lets the successor of `tuning` get a container's DEL, for which runtimes use the configuration that they have saved.
+fn release_container(runtime: &Runtime, saved: &mut SavedResult) -> Result<(), Error> {
+    let Ok(original) = Json::parse(&saved.config) else { return Ok(()) };
+    let mut config = original.clone();
+    required_plugins::release(&mut config);
+    if config == original {
+        return Ok(());
+    }
+    saved.config = config.to_string().into_bytes();
+    runtime.cache.update(saved)
 }
 
 /// Whether cnm's nftables tables have rules for a container's published ports.

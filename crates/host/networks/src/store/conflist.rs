@@ -1,8 +1,10 @@
-//! Writes the `.conflist` file of a new network, and checks that Kubernetes would not use it as the pod network.
+//! Writes the `.conflist` files of cnm's networks, and checks that Kubernetes would not use it as the pod network.
 
+use std::fs::{self, File};
 use std::path::Path;
 
 use cni_protocol::Error;
+use cni_protocol::json::Json;
 use cni_runtime::configuration::first_file;
 use system::file::{self, Access, Durability};
 
@@ -44,4 +46,19 @@ pub(crate) fn write(path: &Path, conflist: &Conflist) -> Result<(), Error> {
     let text = conflist.to_file_text();
     file::replace(path, &temporary, text.as_bytes(), Access::Public, Durability::Synced)
         .map_err(|error| Error::io("write", path, error))
+}
+
+/// Changes an existing `.conflist` file, and keeps its modification time, which is the network's creation time. The
+/// caller must hold the directory's lock.
+pub(crate) fn edit(link_or_file: &Path, change: fn(&mut Json)) -> Result<(), Error> {
+    let unreadable = |error| Error::io("read", link_or_file, error);
+    let path = fs::canonicalize(link_or_file).map_err(unreadable)?;
+    let created = fs::metadata(&path).and_then(|file| file.modified()).map_err(unreadable)?;
+    let mut document = Json::parse(&fs::read(&path).map_err(unreadable)?)?;
+    change(&mut document);
+
+    let text = format!("{}\n", document.pretty().trim_end());
+    file::rewrite(&path, &path.with_file_name("zz-cnm.new"), text.as_bytes())
+        .and_then(|()| File::open(&path)?.set_modified(created))
+        .map_err(|error| Error::io("write", &path, error))
 }

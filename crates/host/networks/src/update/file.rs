@@ -7,7 +7,9 @@ use cni_protocol::Error;
 use cni_protocol::json::{Json, same_key};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
+use cni_runtime::own_keys::has_own_protection;
 use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::required_plugins;
 use cni_runtime::runtime::Runtime;
 use serde_json::json;
 use system::file;
@@ -41,6 +43,12 @@ impl ChangedFile {
             // Docker's own copy of a label cannot be changed.
             if network.metadata.origin != Origin::Docker {
                 set_label(&mut document, value);
+            }
+        }
+        if network.metadata.origin == Origin::Cnm && document != original {
+            let changed = NetworkConfig::from_saved(document.to_string().as_bytes(), &runtime.config_dir)?;
+            if has_own_protection(&changed) {
+                required_plugins::require(&mut document);
             }
         }
         let new =

@@ -87,7 +87,9 @@ pub fn update(
     }
     match store::network(runtime, &name) {
         Ok(updated) => {
-            ignored_keys::warn(runtime, &updated);
+            if updated.required_plugins().is_empty() {
+                ignored_keys::warn(runtime, &updated);
+            }
             if let Err(error) = runtime.allow_lists(&updated).and_then(|lists| check_internal_network(&updated, &lists))
             {
                 runtime.warn(format!("network {name}: {error}"));
@@ -120,8 +122,8 @@ fn check(runtime: &Runtime, old: &NetworkConfig, new: &NetworkConfig) -> Result<
     let lists = runtime.allow_lists(new)?;
     check_names(new, &lists)?;
     let had_open_dns = runtime.allow_lists(old).is_ok_and(|old| old.to.is_some_and(|list| !list.limits_dns()));
-    if had_open_dns && lists.has_names() && lists.to.is_some_and(|list| list.limits_dns()) {
-        runtime.note("with names and without internet, only listed names resolve; `cnm refused` shows the others");
+    if had_open_dns && lists.to.is_some_and(|list| !list.0.is_empty() && list.limits_dns()) {
+        runtime.note("without internet in allowTo, only listed names resolve; `cnm refused` shows the others");
     }
     let Err(error) = check_plugins(runtime, new) else { return Ok(()) };
     // The agent refuses an overlay that lacks another host's list, which this update may be about to add.

@@ -8,6 +8,9 @@
 pub const POD_PLUGIN_NAMES: [(&str, &str); 4] =
     [("ptp", "cnm-ptp"), ("host-local", "cnm-host-local"), ("portmap", "cnm-portmap"), ("bandwidth", "cnm-bandwidth")];
 
+/// The second name of the plugin `tuning`. No other project has it, so a network that calls it needs cnm.
+pub const CNM_TUNING: &str = "cnm-tuning";
+
 /// Returns the standard name for one of the [`POD_PLUGIN_NAMES`], like `ptp` for `cnm-ptp`. Other names stay the same.
 #[must_use]
 pub fn standard_name(name: &str) -> &str {
@@ -94,7 +97,7 @@ impl PluginKind {
             "ptp" => Self::Ptp,
             "static" => Self::Static,
             "tap" => Self::Tap,
-            "tuning" => Self::Tuning,
+            "tuning" | CNM_TUNING => Self::Tuning,
             "vlan" => Self::Vlan,
             "vxlan-overlay" => Self::Overlay,
             "host-local-ipam" => Self::HostLocalIpam,

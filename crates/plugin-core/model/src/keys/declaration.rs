@@ -89,7 +89,7 @@ pub enum DefaultValue {
     Described(&'static str),
 }
 
-/// How a key decides who can reach the containers or read their packets. cnm warns if such a key is misplaced.
+/// How a key decides who can reach the containers or read their packets. cnm reports such a key if it is misplaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Safety {
     /// The containers are less protected if the key is ignored.

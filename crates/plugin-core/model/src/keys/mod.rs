@@ -7,6 +7,7 @@ mod declaration;
 pub mod help;
 pub mod misspelling;
 mod plugins;
+pub mod protecting;
 mod read;
 
 pub use declaration::{Declaration, DefaultValue, Drivers, Key, Safety, Scope, ValueType, types};

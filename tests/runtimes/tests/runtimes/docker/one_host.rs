@@ -56,6 +56,10 @@ const MISTAKES: [(&str, &str); 12] = [
         "has no effect with Docker; give the host address",
     ),
     (
+        "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 -o icc= shop",
+        "the option icc is empty",
+    ),
+    (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 --subnet 10.95.0.0/16 shop",
         "use one larger subnet",
     ),

@@ -169,7 +169,7 @@ mod slow {
         let hosts = Vec::from_iter(cluster.hosts().map(|host| Docker::start(&**host)));
         for docker in &hosts {
             agents.push(start_agent(docker));
-            let options = "--subnet 10.94.0.0/16 -o ingress --label cnm.allowTo=none";
+            let options = "--subnet 10.94.0.0/16 -o ingress";
             docker.command(&format!("network create -d cnm-overlay --ipam-driver cnm-overlay {options} box"));
         }
         let app = hosts[1].run_container("app", "--network box -p 8080:80");
@@ -181,7 +181,11 @@ mod slow {
         Site { host: docker, cnm: &|line| docker.cnm(line) }.assert_follows(&ACCEPT, cluster.outside(), &port);
 
         assert!(docker.try_cnm(&[], "update box -o allowTo=none").error_text().contains("cannot be enforced"));
-        let status = docker.try_cnm(&[], "status");
-        assert!(!status.status.success() && status.text().contains("the label cnm.allowTo"), "{}", status.text());
+
+        // Docker shows a network's labels to the driver only after it has created the network.
+        let options = "--subnet 10.95.0.0/16 --label cnm.allowTo=none";
+        docker.command(&format!("network create -d cnm-overlay --ipam-driver cnm-overlay {options} labelled"));
+        let refused = docker.try_command("run --rm --network labelled busybox true").error_text();
+        assert!(refused.contains("the label cnm.allowTo"), "{refused}");
     }
 }

@@ -21,4 +21,7 @@ declare_keys! {
     DATA_DIR: Text = key("dataDir").default(Word("/run/cni/tuning"));
     /// Subnets that the container should not reach. It gets an `unreachable` route to each, until DEL.
     UNREACHABLE: List = key("unreachable").type_name("list of subnets").only_cnm().safety(Restricts);
+    /// The network's plugins that [must be cnm's](../install.md#networks-that-need-cnms-plugins). ADD fails if the
+    /// runtime finds another project's plugin under one of these names.
+    CNM_PLUGINS: List = key("cnmPlugins").type_name("list of strings").only_cnm();
 }

@@ -217,6 +217,15 @@ fn the_way_back_is_complete_after_the_reference_plugins_have_removed_containers_
 }
 
 #[test]
+fn the_way_back_is_complete_for_a_network_that_cnm_has_created() {
+    assert_the_way_back_is_complete(
+        "cnm network create --disable-dns own; run --name web --network own",
+        "podman restart --time 0 web; podman rm --force --time 0 web",
+        "true",
+    );
+}
+
+#[test]
 fn the_way_back_is_complete_if_a_container_starts_after_the_uninstallation() {
     assert_the_way_back_is_complete("true", "true", "run -p 8080:80");
 }
@@ -263,12 +272,16 @@ fn an_unused_installation_is_reported_and_removed_beside_a_running_container() {
     let files = host.type_line(LIST_FILES);
     host.make("install");
     let web = run_container(&host, "web", "");
+    let host_veths = host.type_line("ip -o link show type veth").lines().count();
 
-    assert_says(
-        &host.type_line("cnm network create -o allowTo=none closed"),
-        "podman runs the plugins in /usr/lib/cni",
-    );
-    assert_says(&host.type_line("cnm status"), "lists for closed, which podman would ignore");
+    // podman runs the reference plugins, so it starts no container in cnm's network. It still manages that network.
+    host.type_line("cnm network create -o allowTo=none --subnet 10.7.0.0/24 closed");
+    let refused = host.type_line("! podman run --rm --network closed busybox true");
+    assert_says(&refused, "network closed needs cnm's plugins, but /usr/lib/cni/bridge is another project's");
+    assert_eq!(host.type_line("ip -o link show type veth").lines().count(), host_veths);
+    assert_says(&host.type_line("cnm status"), "cannot start containers in closed");
+    assert_says(&host.run("podman network inspect closed"), "10.7.0.0/24");
+    host.run("podman network rm closed");
 
     // podman finds `dnsname` only in cnm's directory, and adds it to new networks.
     host.run("podman network create named");
