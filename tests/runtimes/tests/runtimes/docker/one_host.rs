@@ -10,7 +10,7 @@ use super::{CREATE, address, assert_finds, assert_reaches};
 use crate::{assert_answers, assert_no_answer};
 
 /// Commands that fail, and a part of the error, which is one line.
-const MISTAKES: [(&str, &str); 12] = [
+const MISTAKES: [(&str, &str); 13] = [
     (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 0.0.0.0/24 shop",
         "an overlay needs a subnet that is the same on all hosts",
