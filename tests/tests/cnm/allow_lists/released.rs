@@ -6,6 +6,7 @@ use cnm_tests::connectivity::listed_names::{RESOLVER, assert_names_open};
 
 use super::names::site_with;
 use super::{DRIVERS, Site};
+use crate::test_host::TestHost;
 
 #[test]
 fn the_lists_of_0_9_0_hold_after_the_upgrade_and_end_with_their_containers() {
@@ -51,4 +52,37 @@ fn the_upgrade_of_a_new_host_names_no_earlier_release() {
     let _db = site.connect("back", "db", "");
 
     assert_eq!(site.cnm("upgrade"), site.cnm("repair"));
+}
+
+#[test]
+fn the_installer_and_the_packages_name_the_networks_that_stop_forwarding_queries() {
+    let host = TestHost::new();
+    let release = Plugins::released(Plugins::LAST_RELEASE);
+    for (name, options) in [
+        ("a", "-o allowTo=192.168.7.66:5432"),
+        ("b", "-o allowTo=host:53/udp,10.0.0.0/8,fd00::1,[fd00::/64]:1-9"),
+        ("closed", "-o allowTo=none"),
+        ("named", "-o allowTo=10.0.0.1,1.abc:443"),
+        ("public", "-o allowTo=internet,host"),
+        ("any4", "-o allowTo=0.0.0.0/0:443"),
+        ("any6", "-o allowTo=[::/0]:443"),
+        ("inner", "--internal -o allowTo=host"),
+        ("nameless", "--disable-dns -o allowTo=host"),
+        ("plain", "-o gatewayModeIPv4="),
+    ] {
+        host.run_released_cnm(&release, &format!("create {options} {name}"));
+    }
+    let expected = "whose allowTo has only addresses: a, b\n";
+
+    let environment = format!("PATH={0}:$PATH CNI_PATH={0} NETCONFPATH=/run/conf", release.directory());
+    let check = include_str!("../../../../packaging/check-upgrade");
+    let script = format!("set -e; export {environment}\n{check}\ncheck_upgrade || exit 1");
+    let packages = host.start("sh", &["-c", &script]).finish();
+    assert!(packages.status.success() && packages.error_text().contains(expected), "{}", packages.error_text());
+
+    // The installation fails at its first file, so the warnings come before any change.
+    host.run("mount --mkdir -t tmpfs -o ro none /run/i");
+    let printed = host.cnm_error("install /run/i/cni --bin-dir /run/i/bin --driver-dir /run/i/d --unit-dir /run/i/u");
+    assert!(printed.contains(expected), "{printed}");
+    assert!(printed.contains("connects no further container to network plain: the key gatewayModeIPv4"), "{printed}");
 }

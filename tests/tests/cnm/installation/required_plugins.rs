@@ -78,3 +78,30 @@ fn a_networks_first_protection_makes_it_require_cnms_plugins() {
 
     assert_eq!(find_required(&host).unwrap()["cnmPlugins"], json!(["bridge", "firewall"]));
 }
+
+/// These tests need the binaries of the last release.
+mod released {
+    use super::*;
+
+    #[test]
+    fn the_upgrade_makes_a_protected_network_require_cnms_plugins() {
+        let host = TestHost::new();
+        let release = Plugins::released(Plugins::LAST_RELEASE);
+        let _one = host.sandbox("one");
+        for line in ["create -o allowTo=none web", "create -o isolate=false open", "connect web one"] {
+            host.run_released_cnm(&release, line);
+        }
+        host.add_network("own", "1.0.0", json!([{"type": "bridge", "bridge": "own0", "icc": false}]));
+        host.run(&format!("touch -d 2026-01-02 {FILE}"));
+        let created = host.cnm("inspect --format {{.Created}} web");
+
+        host.cnm("upgrade");
+
+        assert_eq!(find_required(&host).unwrap()["cnmPlugins"], json!(["bridge", "portmap", "firewall", "dnsname"]));
+        assert_eq!(host.run("grep -rl cnm-tuning /run/conf"), format!("{FILE}\n"));
+        assert_eq!(host.cnm("inspect --format {{.Created}} web"), created);
+        for line in ["check web one", "disconnect web one", "connect web one"] {
+            host.cnm(line);
+        }
+    }
+}

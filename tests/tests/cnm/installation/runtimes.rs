@@ -222,6 +222,7 @@ mod slow {
         host.run("/run/archive/cnm install");
 
         host.run("cmp /run/archive/cnm-plugins /usr/local/lib/cni/bridge");
+        host.run("cmp /run/archive/cnm-plugins /usr/local/lib/cni/cnm-tuning");
         host.run("cmp /run/archive/cnm-resolver /usr/local/lib/cni/cnm-resolver");
         assert_eq!(host.read_file("/usr/local/lib/cni/sbr").unwrap(), "another project's plugin");
         host.run("test ! -e /usr/local/lib/cni/vrf");

@@ -11,20 +11,21 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap_complete::Shell;
-use cni_protocol::Error;
+use cni_protocol::{Error, OWN_VERSION};
+use cni_runtime::plugin_kind::CNM_TUNING;
 use cni_runtime::runtime::{DEFAULT_CNI_PATH, Runtime};
 use installed_runtimes::podman::DRIVER_PATH;
 use networks::privileges::require_root;
 use networks::remove::uninstall::STATE_DIRECTORIES;
 use networks::store::podman::DRIVERS;
-use networks::upgrade::before::check_containers_stay_connected;
+use networks::upgrade::before::{check_containers_stay_connected, warn_of_stricter_networks};
 use serde_json::json;
 use system::daemon::has_systemd;
 use system::file::is_same_file;
 
 use super::upgrade::{Caller, upgrade};
 use crate::arguments::{InstallArguments, completion, manual_pages};
-use crate::installation::binaries::Binaries;
+use crate::installation::binaries::{Binaries, read_version};
 use crate::installation::hidden::{self, hiding_files, is_found_first};
 use crate::installation::next_steps::{Installed, RuntimeUse, describe_first_network};
 use crate::installation::units::{self, DEFAULT_UNITS, REPAIR_UNIT, systemctl};
@@ -117,6 +118,10 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
         let remaining = installation.remaining_plugins(directory)?;
         let mut names = plugin_names.clone();
         names.retain(|name| remaining.contains(&directory.join(name)));
+        // A runtime may search only this directory, and cnm's networks need that name.
+        if !names.is_empty() && !names.contains(&CNM_TUNING) {
+            names.push(CNM_TUNING);
+        }
         if names.contains(&"bridge") {
             dirs_in_use.push(directory);
         }
@@ -181,6 +186,9 @@ fn install_and_activate(
     // that `cnm uninstall` deletes them.
     for directory in STATE_DIRECTORIES {
         installation.list_if_missing(Path::new(directory));
+    }
+    if !read_version(&layout.plugin_dir.join("firewall")).is_ok_and(|version| version.as_deref() == Some(OWN_VERSION)) {
+        warn_of_stricter_networks(runtime);
     }
     let backup_dirs = installation.install(files)?;
 

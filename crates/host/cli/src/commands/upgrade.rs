@@ -9,8 +9,8 @@ use cni_runtime::runtime::Runtime;
 use diagnosis::probes::find_cut_off_networks;
 use networks::default_drop::default_drop_chains;
 use networks::repair::mark_endpoints::mark_endpoints;
-use networks::upgrade::before::check_containers_stay_connected;
-use networks::upgrade::{describe_ports, take_over_live_keys};
+use networks::upgrade::before::{check_containers_stay_connected, warn_of_stricter_networks};
+use networks::upgrade::{describe_ports, require_own_plugins, take_over_live_keys};
 use serde_json::json;
 
 use super::repair::repair_containers;
@@ -34,11 +34,18 @@ pub(crate) fn upgrade(runtime: &Runtime, caller: Caller) -> Result<Output, Error
     // After binaries were copied by hand, this is the last chance. `cnm install` has checked before it wrote them.
     if caller == Caller::Upgrade {
         check_containers_stay_connected()?;
+        warn_of_stricter_networks(runtime);
     }
     // Do this first: every repair needs these values, including the new watcher's.
     if let Err(error) = take_over_live_keys(runtime) {
         eprintln!(
             "warning: cannot take over the networks' changed keys: {error}; correct that error, and run `cnm upgrade`"
+        );
+    }
+    if let Err(error) = require_own_plugins(runtime) {
+        eprintln!(
+            "warning: other projects' plugins can still run cnm's networks unprotected: {error}; correct that error, \
+             and run `cnm upgrade`"
         );
     }
     let chains_before = default_drop_chains().map_err(warn).unwrap_or_default();

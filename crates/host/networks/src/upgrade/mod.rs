@@ -3,10 +3,12 @@
 pub mod before;
 pub mod copied_options;
 mod live_keys;
+mod required_plugins;
 mod stop_signals;
 pub mod ufw_rules;
 
 pub use live_keys::take_over_live_keys;
+pub use required_plugins::require_own_plugins;
 pub use stop_signals::save_stop_signals;
 
 use std::collections::HashSet;

@@ -1,0 +1,41 @@
+//! Makes the protected networks that an earlier release has created require cnm's plugins.
+
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
+use cni_runtime::own_keys::has_own_protection;
+use cni_runtime::plugin_chain::join_errors;
+use cni_runtime::plugin_kind::CNM_TUNING;
+use cni_runtime::required_plugins;
+use cni_runtime::runtime::Runtime;
+use installed_runtimes::ignored_keys;
+
+use crate::store;
+
+/// Changes the files of these networks, and warns of each runtime that cannot start their containers any more.
+///
+/// # Errors
+/// If a file cannot be read or written. The call can then be repeated.
+pub fn require_own_plugins(runtime: &Runtime) -> Result<(), Error> {
+    let mut networks = store::read_networks(runtime)?.networks;
+    networks.retain(|network| network.metadata.origin == Origin::Cnm && !network.is_built_in());
+    networks.retain(|network| has_own_protection(network) && network.required_plugins().is_empty());
+    if networks.is_empty() {
+        return Ok(());
+    }
+    if !runtime.has_plugin(CNM_TUNING) {
+        return Err(Error::internal(format!("no directory of CNI_PATH has the plugin {CNM_TUNING}")));
+    }
+
+    let lock = runtime.lock_configurations()?;
+    let edit = |network: &NetworkConfig| store::conflist::edit(&network.file, required_plugins::require);
+    let errors = Vec::from_iter(networks.iter().filter_map(|network| edit(network).err()));
+    drop(lock);
+
+    let mut changed = store::read_networks(runtime)?.networks;
+    changed.retain(|changed| networks.iter().any(|network| network.file == changed.file));
+    for warning in ignored_keys::find(runtime, &changed).warnings {
+        runtime.warn(warning);
+    }
+    join_errors(&errors)
+}
