@@ -59,6 +59,7 @@ runtimeConfig.portMappings: [{hostPort, containerPort, protocol (tcp, udp, sctp)
                 device: device.clone(),
                 has_default_route: previous.routes.iter().any(|route| is_default_route(route, family)),
                 ports: ports.clone(),
+                confined_ports: mappings::confined_ports(&self.mappings),
                 masquerade: self.masquerade,
                 backend: self.backend.unwrap_or(Backend::Nftables),
                 conditions: self.conditions[family as usize].clone(),
@@ -110,6 +111,7 @@ fn close_loopback(mappings: &[Mapping], published: &[Resource]) -> Option<Resour
     Some(Resource::Firewall(Intent::Publish(Publication {
         target: loopback.into(),
         ports,
+        confined_ports: Vec::new(),
         masquerade: Hairpin::Off,
         conditions: Vec::new(),
         ingress: false,

@@ -1,6 +1,6 @@
 //! Parses `runtimeConfig.portMappings`, the ports that the container runtime wants to publish.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use cni_protocol::json::Node;
@@ -17,6 +17,8 @@ pub(crate) struct Mapping {
     pub(crate) port: PublishedPort,
     /// Whether the runtime reserves the port with a socket that also gets connections to `::1`, and never answers.
     pub(crate) closes_loopback: bool,
+    /// Whether the port has its host address from the key `defaultHostIP`.
+    has_default_host: bool,
 }
 
 /// How to handle a port mapping that cannot be published.
@@ -92,7 +94,8 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
         }
         if !same_host_port.contains(&port) {
             same_host_port.push(port.clone());
-            mappings.push(Mapping { index, port, closes_loopback: node.flag("closesLoopback")? });
+            let closes_loopback = node.flag("closesLoopback")?;
+            mappings.push(Mapping { index, port, closes_loopback, has_default_host: host_override.is_some() });
         }
     }
 
@@ -100,6 +103,15 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
     // first matching rule wins.
     mappings.sort_by_key(|mapping| mapping.port.address().is_none());
     Ok(mappings)
+}
+
+/// Returns the [confined ports](model::Publication::confined_ports). A port that another mapping publishes at a wildcard
+/// address is not confined.
+pub(crate) fn confined_ports(mappings: &[Mapping]) -> Vec<PublishedPort> {
+    let at_wildcard = mappings.iter().map(|mapping| &mapping.port).filter(|port| port.address().is_none());
+    let at_wildcard: HashSet<_> = at_wildcard.map(|port| (port.protocol, port.port)).collect();
+    let ports = mappings.iter().filter(|mapping| mapping.has_default_host).map(|mapping| &mapping.port);
+    ports.filter(|port| !at_wildcard.contains(&(port.protocol, port.port))).cloned().collect()
 }
 
 /// Reads `runtimeConfig.hasForwarder` ([`model::Publication::has_forwarder`]).

@@ -17,6 +17,7 @@ use engine_client::podman::internals::is_container_netns;
 use linux::Linux;
 use model::{AttachmentId, KernelNames, LockMode};
 use networks::connect::attach::{Connector, follow_disconnection};
+use networks::connect::host_binding;
 use networks::connect::stable_mac::request_stable_mac;
 use networks::engines::podman_copies::has_copy;
 use networks::ingress::has_ingress;
@@ -104,6 +105,10 @@ fn connect(
     if let Some(stale) = runtime.cache.read_again(saved) {
         connector.remove_stale(&stale)?;
     }
+
+    let mut bound = saved.clone();
+    host_binding::inherit(runtime, network, &mut bound, &connector.saved_results)?;
+    let saved = &bound;
 
     keep_rootless_addresses(runtime, saved);
     let connected = connector.connect(network, saved, |result| {

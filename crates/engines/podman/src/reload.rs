@@ -13,6 +13,7 @@ use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use engine_client::owner::possible_podman_id;
 use engine_client::podman::internals::Caller;
 use model::KernelNames;
+use networks::connect::host_binding;
 use networks::new_network::Driver;
 use networks::repair::{Outcome, repair_attachments};
 use resolver_client::{Directory, change_readiness, read_readiness};
@@ -41,7 +42,10 @@ pub(crate) fn keeps_connected(runtime: &Runtime, request: &Request) -> Result<bo
 
 /// Handles the `setup` of a reload.
 pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<Value, Error> {
-    let requested = container::build_saved_result(driver, netns, request)?;
+    let mut requested = container::build_saved_result(driver, netns, request)?;
+    let network = container::with_current_keys(runtime, &requested)?;
+    let of_container = runtime.cache.read_container(&requested.id.container)?.saved_results;
+    host_binding::inherit(runtime, &network, &mut requested, &of_container)?;
     if let Some(saved) = runtime.cache.try_read_again(&requested)?
         && has_same_settings(runtime, &saved, &requested)?
         && repair(runtime, &saved)?

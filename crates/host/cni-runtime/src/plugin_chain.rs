@@ -325,6 +325,30 @@ pub fn publish_again(runtime: &Runtime, listed: &SavedResult) -> Result<(), Erro
     Ok(())
 }
 
+/// Saves `changed`, which is an attachment with other `portMappings`, and publishes these instead of its present ports.
+/// Does nothing for an attachment that is ending.
+pub fn replace_ports(runtime: &Runtime, changed: &SavedResult) -> Result<(), Error> {
+    let _lock = lock_endpoint(&changed.id)?;
+    let Some(present) = runtime.cache.try_read_again(changed)? else { return Ok(()) };
+    if !matches!(Locator::default().try_locate(&present)?.link_state, LinkState::Marked | LinkState::Foreign) {
+        return Ok(());
+    }
+
+    let network = network_of(runtime, &present)?;
+    let runtime = &runtime.for_network(&network);
+    let send = |command: Command, saved| {
+        let chain = PluginChain::new(runtime, &network, saved)?;
+        for portmap in network.plugins.iter().filter(|plugin| plugin.kind() == PluginKind::Portmap) {
+            chain.send(command.as_str(), portmap, &chain.request(portmap, chain.add_result().as_ref()))?;
+        }
+        Ok(())
+    };
+    // An ADD alone would keep the connections at the former addresses.
+    send(Command::Del, &present)?;
+    runtime.cache.write(changed)?;
+    send(Command::Add, changed)
+}
+
 /// Returns the network configuration that was saved with an attachment, or else the network's current configuration.
 pub fn network_of(runtime: &Runtime, saved: &SavedResult) -> Result<NetworkConfig, Error> {
     let SavedResult { id: AttachmentId { network: name, .. }, config, .. } = saved;

@@ -35,7 +35,8 @@ impl PortMapping {
         list.as_array().into_iter().flatten().filter_map(Self::parse).collect()
     }
 
-    fn parse(entry: &Value) -> Option<Self> {
+    /// Parses one entry of `portMappings`. `None` if it has no valid port numbers.
+    pub fn parse(entry: &Value) -> Option<Self> {
         let port = |key| u16::try_from(find_field(entry, key)?.as_u64()?).ok();
         let text = |key| find_field(entry, key)?.as_str().filter(|text| !text.is_empty());
         Some(Self {

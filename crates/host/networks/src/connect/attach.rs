@@ -14,6 +14,7 @@ use cni_runtime::sandbox::{self, Sandbox};
 use model::{Kernel, Link, LockMode, Netns};
 
 use crate::cni_status::safety_keys::check_protections;
+use crate::connect::host_binding;
 use crate::container_plan::{Container, MisdirectedPorts, Ranking};
 use crate::podman_isolation;
 
@@ -97,7 +98,8 @@ impl<'a> Connector<'a> {
 
         let saved = SavedResult { result: Some(result.clone()), ..saved.clone() };
         let finished = podman_isolation::restore(network, RepairMode::Differences)
-            .and_then(|_| apply_plan(self.runtime, &saved, &self.saved_results))
+            .and_then(|_| host_binding::pass_on(self.runtime, network, &saved, &self.saved_results))
+            .and_then(|others| apply_plan(self.runtime, &saved, &others))
             .and_then(|()| finish(result));
         if finished.is_err() {
             detach(self.runtime, &saved)?;

@@ -6,6 +6,7 @@ pub mod attach;
 pub mod bypass;
 pub mod endpoint_options;
 pub mod held_ports;
+pub mod host_binding;
 pub mod host_ports;
 pub mod mistakes;
 pub mod name_files;
@@ -103,6 +104,7 @@ pub fn connect(
     add_settings(runtime, &network, &options, target.container_name.as_deref(), &mut saved)?;
     stable_mac::request_stable_mac(&network, &mut saved);
     publish::add_ports(&network, &options.publish, &connector.saved_results, &mut saved)?;
+    host_binding::inherit(runtime, &network, &mut saved, &connector.saved_results)?;
     check_addresses(&network, &options.ips, &connector.saved_results)?;
     let mappings = saved.port_mappings();
     if !mappings.is_empty() {

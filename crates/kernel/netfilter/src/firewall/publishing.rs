@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use model::errno::EADDRINUSE;
 use model::{AttachmentId, Backend, Family, Intent, KernelError, KernelNames, OwnerTag, Protocol, Publication};
 use nf_tables::wire::{Nft, Reply};
+use system::user_namespace::is_rootless_podman;
 
 use crate::conntrack;
 use crate::errors::Errors;
@@ -37,12 +38,33 @@ pub(super) fn has_iptables_ports(intents: &[Intent]) -> bool {
     !publications(intents, Backend::Iptables).is_empty()
 }
 
+/// Fails if rootless podman publishes a port without an address in a network with `defaultHostIP`. podman itself listens
+/// at all of the host's addresses then, outside of the namespace that has cnm's rules.
+fn refuse_confined_ports_if_rootless(network: &str, publications: &[&Publication]) -> Result<(), KernelError> {
+    let Some(port) = publications.iter().find_map(|publication| publication.confined_ports.first()) else {
+        return Ok(());
+    };
+    if !is_rootless_podman() {
+        return Ok(());
+    }
+    let option = port.to_string().replace('/', &format!(":{}/", port.target_port));
+    let message = format!(
+        "rootless podman would open it at all addresses, despite the option host_binding_ipv4 of network {network}; \
+         name the address: -p {option}"
+    );
+    Err(KernelError::other(format!("publish port {}", port.port), message))
+}
+
 impl HostFirewall {
     /// Publishes ports, and deletes the conntrack entries that still lead to an old destination.
     pub(super) fn install_ports(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
         let all = all_publications(intents);
         if all.is_empty() {
             return Ok(());
+        }
+        // A repair must still restore a running container's ports.
+        if !self.has_differences {
+            refuse_confined_ports_if_rootless(&attachment.network, &all)?;
         }
         let mut by_nftables = publications(intents, Backend::Nftables);
         let mut by_iptables = Vec::new();

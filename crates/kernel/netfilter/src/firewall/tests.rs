@@ -26,6 +26,7 @@ fn all_intents() -> Vec<Intent> {
             ingress: false,
             may_wait: false,
             has_forwarder: false,
+            confined_ports: Vec::new(),
         }),
         Intent::Vxlan {
             port: 4789,

@@ -25,6 +25,9 @@ pub struct Publication {
     /// The ports to publish. Ports with a specific `hostIP` come first, because iptables uses the first rule that
     /// matches.
     pub ports: Vec<PublishedPort>,
+    /// The *confined* ports among `ports`: those that have their host address from the key `defaultHostIP`. The host
+    /// forwards them at no other address, even if another of the container's networks publishes them at all addresses.
+    pub confined_ports: Vec<PublishedPort>,
     /// Whether the container has a default route through this network.
     ///
     /// This matters if a container is in several networks, and publishes the same port in each. Replies to outside

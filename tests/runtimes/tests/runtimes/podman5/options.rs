@@ -88,9 +88,23 @@ fn ports_are_published_at_the_address_of_the_network() {
     assert_eq!(answers(), [false, false, true]);
     assert!(podman.command("port one").contains("0.0.0.0:8080"));
     podman.command("network connect web one");
-    assert_eq!(answers(), [true, true, true], "the other network publishes them everywhere");
+    assert_eq!(answers(), [false, false, true]);
     drop((server, one));
     podman.remove_container("one");
+
+    // The network `podman` has podman's own driver.
+    for (first, second) in [("web", "admin"), ("podman", "admin"), ("admin", "podman")] {
+        let one = podman.run_container("one", &format!("--network {first} -p 8080:80 -p 198.51.100.1:8082:80"));
+        let server = one.echo_on(80);
+        podman.command(&format!("network connect {second} one"));
+        for _ in ["connected", "reloaded"] {
+            assert!(podman.query_tcp("127.0.0.1:8080").is_some(), "{first} {second}");
+            assert_eq!(answers(), [false, false, true], "{first} {second}");
+            podman.command("network reload one");
+        }
+        drop((server, one));
+        podman.remove_container("one");
+    }
 }
 
 #[test]

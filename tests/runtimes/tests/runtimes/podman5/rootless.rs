@@ -27,15 +27,21 @@ fn a_bridge_network_works_without_root() {
 
 /// The process that forwards the ports does not pass the rules of the network.
 #[test]
-fn host_binding_has_no_effect() {
+fn host_binding_refuses_a_port_without_an_address() {
     let podman = RootlessPodman::new();
     let outside = podman.outside();
     podman.command("network create -d cnm-bridge -o com.docker.network.bridge.host_binding_ipv4=127.0.0.1 web");
-    podman.command("run -d --name one --network web -p 8080:80 local/busybox /bin/busybox httpd -f -p 80 -h /etc");
+    let refused = podman.try_command("run --rm --network web -p 8080:80 local/busybox /bin/busybox true");
+    let error = refused.error_text();
+    assert!(!refused.status.success() && error.contains("name the address: -p 127.0.0.1:8080:80/tcp"), "{error}");
+
+    let server = "local/busybox /bin/busybox httpd -f -p 80 -h /etc";
+    podman.command(&format!("run -d --name one --network web -p 127.0.0.1:8080:80/tcp {server}"));
     eventually("the published port answers", || {
-        let answer = outside.try_run("busybox wget -q -O - http://198.51.100.1:8080/hosts");
+        let answer = podman.try_run("busybox wget -q -O - http://127.0.0.1:8080/hosts");
         if answer.text().contains("localhost") { Ok(()) } else { Err(answer.error_text()) }
     });
+    assert!(outside.query_tcp("198.51.100.1:8080").is_none());
     podman.command("rm --force --time 0 one");
 }
 

@@ -22,6 +22,7 @@ use nf_tables::wire::{DataType, Element, Key};
 
 use crate::nftables::definition::hash_to_key;
 use crate::nftables::port_maps::{PUBLISHERS, maps};
+use crate::nftables::ports::confined;
 use crate::redirection::{HostPort, Redirection};
 
 /// Encodes a list index as the last field of a map key.
@@ -135,6 +136,8 @@ pub(super) struct Entry {
     pub(super) has_default_route: bool,
     /// Whether all hosts of the overlay publish this port. Several containers may then share the port.
     pub(super) ingress: bool,
+    /// Whether the port is one of the [`Publication::confined_ports`].
+    pub(super) is_confined: bool,
     /// The element's comment, which identifies the attachment and its container ([`KernelNames::container_comment`]).
     pub(super) comment: String,
 }
@@ -145,6 +148,8 @@ const CONDITIONAL_FLAG: u32 = 0x100;
 const NO_DEFAULT_ROUTE_FLAG: u32 = 0x200;
 /// The bit in a stored [`Entry`]'s flags that is set for an ingress port.
 const INGRESS_FLAG: u32 = 0x400;
+/// The bit in a stored [`Entry`]'s flags that is set for a confined port.
+const CONFINED_FLAG: u32 = 0x800;
 
 impl Entry {
     /// Returns one entry for each port that an attachment publishes, per address family.
@@ -163,6 +168,7 @@ impl Entry {
         let target = publication.target.addr();
         let family = Family::of(target);
         let comment = attachment.container_comment();
+        let confined_ports: HashSet<&PublishedPort> = publication.confined_ports.iter().collect();
         let entry = |port: &PublishedPort| Self {
             host_port: HostPort { family, protocol: port.protocol, port: port.port },
             host: port.address(),
@@ -174,6 +180,8 @@ impl Entry {
             has_default_route: publication.has_default_route,
             // A port with a hostIP stays out of the routing mesh (`ingress`): only this host publishes it.
             ingress: publication.ingress && port.address().is_none(),
+            // With conditions, other containers may share the port.
+            is_confined: publication.conditions.is_empty() && confined_ports.contains(port),
             comment: comment.clone(),
         };
         publication.ports.iter().filter(|port| port.is_of(family)).map(entry).collect()
@@ -183,11 +191,11 @@ impl Entry {
         OwnerTag::read(&self.comment).as_ref() == Some(tag)
     }
 
-    /// Whether two entries are equal except for `has_default_route`.
+    /// Whether two entries are equal except for `has_default_route` and `is_confined`, which a repair may add.
     ///
     /// COMPAT(0.1.0-beta): that version does not store `has_default_route`.
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        *self == Self { has_default_route: self.has_default_route, ..other.clone() }
+        *self == Self { has_default_route: self.has_default_route, is_confined: self.is_confined, ..other.clone() }
     }
 
     /// Whether two different containers compete for the same host port.
@@ -248,7 +256,8 @@ impl Entry {
         let flags = masquerade
             | if self.conditional { CONDITIONAL_FLAG } else { 0 }
             | if self.has_default_route { 0 } else { NO_DEFAULT_ROUTE_FLAG }
-            | if self.ingress { INGRESS_FLAG } else { 0 };
+            | if self.ingress { INGRESS_FLAG } else { 0 }
+            | if self.is_confined { CONFINED_FLAG } else { 0 };
 
         let data = Key::default().address(self.host.unwrap_or(unspecified)).address(self.target);
         let data = data.bytes(&self.target_port.to_be_bytes()).ifname(&self.device).bytes(&flags.to_ne_bytes());
@@ -274,7 +283,8 @@ impl Entry {
             conditional: flags & CONDITIONAL_FLAG != 0,
             has_default_route: flags & NO_DEFAULT_ROUTE_FLAG == 0,
             ingress: flags & INGRESS_FLAG != 0,
-            masquerade: match flags & !(CONDITIONAL_FLAG | NO_DEFAULT_ROUTE_FLAG | INGRESS_FLAG) {
+            is_confined: flags & CONFINED_FLAG != 0,
+            masquerade: match flags & !(CONDITIONAL_FLAG | NO_DEFAULT_ROUTE_FLAG | INGRESS_FLAG | CONFINED_FLAG) {
                 0 => Hairpin::Off,
                 1 => Hairpin::SameNetwork,
                 _ => Hairpin::All,
@@ -381,6 +391,11 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
         }
         if let Some(element) = entry.masquerade_element() {
             add(element);
+        }
+        // The host's other addresses may belong to another container's port.
+        if entry.is_confined && !active.iter().any(|other| other.host.is_none() && !other.has_same_container(entry)) {
+            let HostPort { family, protocol, port } = entry.host_port;
+            add(Element::new(confined::ports(family), add_port(Key::default(), protocol, port)));
         }
     }
     elements

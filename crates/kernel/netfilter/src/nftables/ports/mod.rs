@@ -13,6 +13,7 @@
 //! traffic once the other container is deleted.
 
 pub(crate) mod conditions;
+mod confined;
 pub(crate) mod direct;
 mod entry;
 mod registry;
@@ -28,6 +29,7 @@ use crate::nftables::port_maps::{BASE, PUBLISHERS, maps};
 use crate::nftables::ports::entry::{Entry, PortRange, preferred, publisher};
 use crate::nftables::ports::registry::{Entries, Registry, derive_elements, look_up_elements, plan_replacement};
 use crate::nftables::required::RequiredObjects;
+use crate::nftables::ruleset;
 use crate::redirection::{HostPort, Redirection};
 
 /// The maximum number of ports that one nftables transaction publishes or deletes. Each port needs about four netlink
@@ -45,6 +47,10 @@ fn wanted_entries(attachment: &AttachmentId, publications: &[&Publication]) -> E
         wanted.entry(entry.host_port).or_default().push(entry);
     }
     wanted
+}
+
+fn has_confined_port(entries: &Entries, tag: &OwnerTag) -> bool {
+    entries.values().flatten().any(|entry| entry.is_confined && entry.is_of(tag))
 }
 
 /// Returns the elements that store the port `ranges` of the attachment `tag` in the map `publishers`.
@@ -69,7 +75,10 @@ pub(crate) fn install(
 ) -> Result<Vec<Redirection>, KernelError> {
     let wanted = wanted_entries(attachment, publications);
     let tag = attachment.tag();
-    let base = RequiredObjects::of_bases(&[&BASE]);
+    let mut base = RequiredObjects::of_bases(&[&BASE]);
+    if has_confined_port(&wanted, &tag) {
+        base.add_base(&confined::BASE);
+    }
     let may_wait = publications.iter().all(|publication| publication.may_wait);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut published = Vec::with_capacity(ports.len());
@@ -384,6 +393,9 @@ pub(crate) fn compare(
     for _ in 0..MAX_COMPARISONS {
         let registry = Registry::read(nft, &RequiredObjects::of_bases(&[&BASE]), &attachment.tag(), 0, &ports)?;
         differences = compare_entries(nft, &wanted, &registry)?;
+        if has_confined_port(&registry.entries, &attachment.tag()) {
+            differences.extend(ruleset::compare(nft, &RequiredObjects::of_bases(&[&confined::BASE]))?);
+        }
         // If the generation has changed, a concurrent transaction may have caused the differences, so compare again.
         if differences.is_empty() || nft.generation()? == registry.snapshot.generation {
             break;

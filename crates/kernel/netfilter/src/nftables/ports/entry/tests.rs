@@ -15,6 +15,7 @@ fn entry(network: &str, container: &str, host: Option<&str>) -> Entry {
         conditional: false,
         has_default_route: true,
         ingress: false,
+        is_confined: false,
         comment: AttachmentId::new(network, container, "eth0").container_comment(),
     }
 }
