@@ -6,7 +6,9 @@ use std::net::IpAddr;
 
 use cni_protocol::json::Node;
 use cni_protocol::{Code, Dns, Error, Request};
-use model::configuration::{MAX_LINK_NAME, MacSource, any_link_name, is_deleting, masquerade_backend, mtu, wanted_mac};
+use model::configuration::{
+    MAX_LINK_NAME, MacSource, any_link_name, is_deleting, is_own_network, masquerade_backend, mtu, wanted_mac,
+};
 use model::interface::Dad;
 use model::keys::types::{Address, Text};
 use model::keys::{Key, bridge as keys};
@@ -98,6 +100,9 @@ pub struct Bridge {
     /// Whether endpoints can reach each other (inter-container communication). The reference plugin does not have this
     /// key.
     pub(crate) icc: bool,
+    /// Whether the network is cnm's own, and not a file for the reference plugin: cnm has created it, or it has a
+    /// gateway mode.
+    pub(crate) is_own: bool,
     pub(crate) other_hosts: OtherHosts,
     pub(crate) ipam: Option<String>,
     /// The key `dns`, which replaces the DNS settings of the IPAM plugin.
@@ -161,6 +166,7 @@ impl Bridge {
             keep_default_vlan: keys::PRESERVE_DEFAULT_VLAN.read(&conf)?,
             internal,
             icc: keys::ICC.read(&conf)?,
+            is_own: is_own_network(&conf) || gateway_modes.iter().any(Option::is_some),
             other_hosts: OtherHosts::None,
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns_override()?,

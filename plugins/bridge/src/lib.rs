@@ -13,7 +13,7 @@ mod sysctls;
 use cni_protocol::{AddResult, Error, Interface, Ip, Request};
 pub use conf::{Bridge, OtherHosts};
 use ipnet::IpNet;
-use model::interface::{Dad, main_address};
+use model::interface::{Dad, main_address, without_slaac};
 use model::plugin_kind::PluginKind;
 use model::{
     Address, AttachmentId, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, KernelNames, LinkKind,
@@ -106,6 +106,10 @@ It also reads the common keys ipam and dns.";
             result.dns.clone_from(dns);
         }
 
+        // Another program's bridge may be connected to a LAN. Like podman, allow SLAAC there only with `unmanaged`.
+        if self.is_own && self.is_gateway && !self.unmanaged {
+            join.on_foreign_bridge.push(without_slaac(&attachment.ifname));
+        }
         if self.ipam.is_some() {
             gateways::add_gateways_and_routes(self, &mut result)?;
             join.network = self.gateway_resources(&result);
@@ -180,6 +184,13 @@ impl Bridge {
     #[must_use]
     pub const fn with_other_hosts(mut self, other_hosts: OtherHosts) -> Self {
         self.other_hosts = other_hosts;
+        self
+    }
+
+    /// Sets whether the network is cnm's own. The host then gets the [`SharedResource::RoutingBlock`].
+    #[must_use]
+    pub const fn with_own(mut self, is_own: bool) -> Self {
+        self.is_own = is_own;
         self
     }
 
@@ -258,7 +269,11 @@ impl Bridge {
             let force = self.force_address;
             resources.push(SharedResource::Address { link, address, force });
             if !self.internal {
-                resources.push(SharedResource::IpForwarding { family: Family::of(gateway.addr()) });
+                let family = Family::of(gateway.addr());
+                if self.is_own {
+                    resources.push(SharedResource::RoutingBlock { family });
+                }
+                resources.push(SharedResource::IpForwarding { family });
             }
         }
         resources

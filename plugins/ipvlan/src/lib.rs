@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use cni_protocol::json::Node;
 use cni_protocol::{AddResult, Command, Dns, Error, Interface, Request};
-use model::configuration::{ignore_error_on_delete, mtu};
-use model::interface::{announced_link_resources, assign_interface};
+use model::configuration::{has_slaac, ignore_error_on_delete, mtu};
+use model::interface::{announced_link_resources, assign_interface, without_slaac};
 use model::keys::types::Text;
 use model::keys::{Key, ipvlan as keys};
 use model::{
@@ -25,6 +25,8 @@ pub struct Ipvlan {
     mode: IpvlanMode,
     flag: IpvlanFlag,
     mtu: Option<u32>,
+    /// Whether containers take IPv6 addresses from router advertisements.
+    has_slaac: bool,
     ipam: Option<String>,
     /// The result of the plugins before this one. Its addresses are used if there is no IPAM plugin.
     previous: AddResult,
@@ -57,6 +59,7 @@ interface, the parent. It also reads the common keys ipam and dns.";
             mode: ignore_error_on_delete(command, parse_word(&conf, &keys::MODE))?.unwrap_or(IpvlanMode::L2),
             flag: ignore_error_on_delete(command, parse_word(&conf, &keys::FLAG))?.unwrap_or(IpvlanFlag::Bridge),
             mtu: ignore_error_on_delete(command, mtu(&conf, &keys::MTU))?,
+            has_slaac: has_slaac(request)?,
             ipam: request.ipam_type()?.map(str::to_owned),
             previous: previous.unwrap_or_default(),
             dns: request.dns()?,
@@ -102,7 +105,9 @@ interface, the parent. It also reads the common keys ipam and dns.";
             if ipam_result.ips.is_empty() && self.ipam.is_none() { self.previous.clone() } else { ipam_result };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
-        Ok(Join { endpoint: announced_link_resources(&attachment.ifname, &result), result, ..Join::default() })
+        let mut endpoint = if self.has_slaac { Vec::new() } else { vec![without_slaac(&attachment.ifname)] };
+        endpoint.extend(announced_link_resources(&attachment.ifname, &result));
+        Ok(Join { endpoint, result, ..Join::default() })
     }
 }
 

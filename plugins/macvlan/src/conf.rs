@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Command, Dns, Error, Request};
-use model::configuration::{MacSource, ignore_error_on_delete, is_deleting, mtu, wanted_mac};
+use model::configuration::{MacSource, has_slaac, ignore_error_on_delete, is_deleting, mtu, wanted_mac};
 use model::keys::macvlan as keys;
 use model::{Context, Mac, MacvlanMode, Netns, Parent};
 
@@ -39,6 +39,8 @@ pub struct Macvlan {
     /// `bclim`: if a multicast frame has more receivers than this number, the kernel queues it instead of delivering it
     /// at once. `None` is the kernel's default.
     pub(crate) broadcast_cutoff: Option<i32>,
+    /// `slaac`: whether containers take IPv6 addresses from router advertisements.
+    pub(crate) has_slaac: bool,
     /// `hostAccess`: whether the host gets an address on the network. The reference plugin does not have this key.
     pub(crate) host_access: bool,
     /// `hostAddress`: the addresses that the host gets on the network if `hostAccess` is set. The key is optional for
@@ -64,6 +66,7 @@ impl Macvlan {
             broadcast_queue: ignore_error_on_delete(command, keys::BCQUEUELEN.get_in(&conf, 0..=u32::MAX))?
                 .filter(|&length| length != 0),
             broadcast_cutoff: ignore_error_on_delete(command, keys::BCLIM.get_in(&conf, -1..=i32::MAX))?,
+            has_slaac: has_slaac(request)?,
             host_access: keys::HOST_ACCESS.read(&conf)?,
             host_addresses: ignore_error_on_delete(command, host_addresses(&conf).map(Some))?.unwrap_or_default(),
             ipam: request.ipam_type()?.map(str::to_owned),

@@ -9,7 +9,9 @@ mod host_access;
 use cni_protocol::{AddResult, Error, Interface, Request};
 pub use conf::Macvlan;
 use conf::Uplink;
-use model::interface::{announced_link_resources, assign_interface, remove_external_routes, sandbox_sysctl};
+use model::interface::{
+    announced_link_resources, assign_interface, remove_external_routes, sandbox_sysctl, without_slaac,
+};
 use model::{
     AttachmentId, Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkLifetime, LinkSpec, Mac, Netns,
     Network, OwnerTag, Parent, Resource, SharedResource, internal_parent, network_group,
@@ -84,6 +86,8 @@ MAC address. It also reads the common keys ipam and dns.";
             // Ignore router advertisements: an internal network has no router, so only another container could send
             // them.
             join.endpoint.push(sandbox_sysctl(&format!("net/ipv6/conf/{link}/accept_ra"), "0"));
+        } else if !self.has_slaac {
+            join.endpoint.push(without_slaac(link));
         }
         if let Some(ipam) = &self.ipam {
             assign_interface(&mut result, Some(ipam), SANDBOX_INTERFACE)?;

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use cni_protocol::{AddResult, Command, Dns, Error, Interface, Ip, Request};
 use ipnet::IpNet;
-use model::configuration::{ignore_error_on_delete, is_deleting, masquerade_backend, mtu};
+use model::configuration::{ignore_error_on_delete, is_deleting, is_own_network, masquerade_backend, mtu};
 use model::interface::{Dad, assign_interface, first_address, has_family, link_resources};
 use model::keys::ptp as keys;
 use model::{
@@ -33,6 +33,8 @@ pub struct Ptp {
     ///
     /// For each subnet, ADD creates a [`Route::unreachable`] on the host.
     unreachable_subnets: Vec<IpNet>,
+    /// Whether cnm has created the network.
+    is_own: bool,
 }
 
 impl Driver for Ptp {
@@ -51,6 +53,7 @@ the containers. It also reads the common keys ipam (required) and dns.";
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns_override()?,
             unreachable_subnets: parse_unreachable_subnets(request)?,
+            is_own: is_own_network(&conf),
         };
 
         if !is_deleting(command) && network.ipam.is_none() {
@@ -94,8 +97,13 @@ the containers. It also reads the common keys ipam (required) and dns.";
             ip.gateway = ip.gateway.or_else(|| first_address(ip.address));
         }
 
-        let families = Family::BOTH.into_iter().filter(|family| has_family(&result.ips, *family));
-        let mut network = Vec::from_iter(families.map(|family| SharedResource::IpForwarding { family }));
+        let mut network = Vec::new();
+        for family in Family::BOTH.into_iter().filter(|family| has_family(&result.ips, *family)) {
+            if self.is_own {
+                network.push(SharedResource::RoutingBlock { family });
+            }
+            network.push(SharedResource::IpForwarding { family });
+        }
         for subnet in &self.unreachable_subnets {
             network.push(SharedResource::Unreachable(Route::unreachable(&attachment.network, *subnet)));
         }

@@ -116,9 +116,10 @@ impl Overlay {
         }
         let has_control_plane = tunnel.peers.control_plane().is_some();
         let other_hosts = if has_control_plane { OtherHosts::ControlPlane } else { OtherHosts::Learn };
-        let bridge = bridge.with_mtu(Some(tunnel.mtu)).with_other_hosts(other_hosts);
-
         let pod_network = keys::POD_NETWORK.read(&conf)?;
+        // A Kubernetes node must stay a router.
+        let bridge = bridge.with_mtu(Some(tunnel.mtu)).with_other_hosts(other_hosts).with_own(!pod_network);
+
         let division = Division {
             local: tunnel.vxlan.local,
             peers: &tunnel.peers.hosts(),

@@ -53,7 +53,9 @@ impl Ruleset {
         let mut objects: BTreeMap<String, Value> = BTreeMap::new();
         for entry in nftables["nftables"].as_array().into_iter().flatten() {
             let Some((what, body)) = entry.as_object().and_then(|object| object.iter().next()) else { continue };
-            if what == "metainfo" {
+            // The routing block belongs to IP forwarding, which outlives all networks.
+            let table = &body[if what == "table" { "name" } else { "table" }];
+            if what == "metainfo" || table == "cnm-forwarding" {
                 continue;
             }
             let body = steady(body);

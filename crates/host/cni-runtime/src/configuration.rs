@@ -20,7 +20,7 @@ use system::file::is_failed_read;
 
 pub use self::directory::{Directory, first_file, read_candidates, read_directory};
 use crate::id::{is_prefix_of, short_id};
-use crate::metadata::Metadata;
+use crate::metadata::{Metadata, Origin, mark_plugin_as_own};
 use crate::plugin_kind::PluginKind;
 
 /// The name that selects the default network in `docker run --network`. No new network can have this name.
@@ -253,6 +253,9 @@ impl Plugin {
         let mut request = json!(self.conf);
         request["name"] = json!(network.name);
         request["cniVersion"] = json!(network.version);
+        if network.metadata.origin != Origin::Other {
+            mark_plugin_as_own(self.kind(), &mut request);
+        }
         request
     }
 }

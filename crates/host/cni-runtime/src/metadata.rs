@@ -5,15 +5,13 @@ use std::collections::BTreeMap;
 
 use cni_protocol::json::{Json, Node};
 use model::AllowLists;
+pub use model::configuration::{CNM, CREATED_BY};
 use model::keys::firewall::ACCEPT_PUBLISHED_PORTS;
 use serde_json::Value;
 
 use crate::id::network_id;
+use crate::plugin_kind::PluginKind;
 
-/// The key that names the creator of a network's file. `cnm network create` sets it to [`CNM`].
-pub const CREATED_BY: &str = "createdBy";
-/// The value of [`CREATED_BY`] in the files that `cnm network create` writes.
-pub const CNM: &str = "cnm";
 /// The configuration key that holds podman 5's id of the network.
 pub const PODMAN_ID: &str = "podmanID";
 /// The configuration key that holds Docker's id of the network.
@@ -97,4 +95,14 @@ impl Metadata {
 fn strings(object: &Value) -> BTreeMap<String, String> {
     let members = object.as_object().into_iter().flatten();
     members.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+}
+
+/// Tells a plugin that cnm has created its network, if the plugin's defaults depend on that. `conf` is the plugin's
+/// configuration or request.
+pub fn mark_plugin_as_own(kind: PluginKind, conf: &mut Value) {
+    let has_own_defaults =
+        matches!(kind, PluginKind::Bridge | PluginKind::Ptp | PluginKind::Macvlan | PluginKind::Ipvlan);
+    if has_own_defaults && matches!(conf.get("args"), None | Some(Value::Null | Value::Object(_))) {
+        conf["args"][CREATED_BY] = CNM.into();
+    }
 }

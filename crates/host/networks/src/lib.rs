@@ -48,6 +48,7 @@ pub mod readable;
 pub mod readiness;
 pub mod remove;
 pub mod repair;
+pub mod routing_block;
 pub mod store;
 pub mod update;
 pub mod upgrade;

@@ -154,6 +154,11 @@ impl Namespace {
         Ok(self.routing_table()?.route(Packet::to(destination))?)
     }
 
+    /// Returns the link through which this namespace's own packets to `destination` leave.
+    pub fn link_towards(&self, destination: IpAddr) -> Result<Option<&Link>, Error> {
+        Ok(self.route_to(destination)?.and_then(|route| self.links.get(route.links.first()?)))
+    }
+
     /// Returns the source address that the kernel chooses for `destination`. `None` if there is no route.
     #[must_use]
     pub fn source_towards(&self, destination: IpAddr) -> Option<IpAddr> {

@@ -27,6 +27,8 @@ pub(super) enum RepairTarget {
     SavedResults,
     /// The task of reading the networks. While it fails, it is unknown which overlays need a check.
     Networks,
+    /// The task of keeping the host from routing between its own interfaces.
+    RoutingBlock,
     /// The task of deleting stale firewall rules.
     StaleRules,
     /// The task of showing the drivers that the watcher runs.

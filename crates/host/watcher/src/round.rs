@@ -28,8 +28,8 @@ use super::foreign_rules::may_belong_to_other_plugin;
 use super::repair_log::{Entry, LONGEST_DEL, RepairLog, RepairedAttachment};
 use super::schedule::RoundOutcome;
 use networks::cluster::definitions::advertise_live_keys;
-use networks::ingress;
 use networks::repair::{Outcome, follow_podman, host, repair_attachments};
+use networks::{ingress, routing_block};
 
 pub(super) struct Round<'a> {
     pub(super) runtime: Runtime,
@@ -45,6 +45,7 @@ impl Round<'_> {
     /// Checks and repairs the containers and networks that may be broken, and retries the failed repairs that are due.
     /// `tracker` has the saved results as of the previous round.
     pub(super) fn run(mut self, tracker: &mut Tracker) -> RoundOutcome {
+        let block_changes = self.repair_routing_block();
         self.repair_host();
         let repaired = self.repair_containers(tracker);
 
@@ -61,6 +62,8 @@ impl Round<'_> {
         self.failures.record(RepairTarget::Networks, "read the networks", listed);
 
         if repaired.is_empty() {
+            // One flush gets one line in the log, and the containers' repair says more.
+            block_changes.into_iter().for_each(log::warn);
             return RoundOutcome::NothingRepaired;
         }
         let are_rules_deleted = self.summary.scope == CheckScope::All && self.summary.has_firewall_changed;
@@ -97,6 +100,20 @@ impl Round<'_> {
             let result = self.delete_stale_rules();
             self.failures.record(RepairTarget::StaleRules, "delete stale firewall rules", result);
         }
+    }
+
+    /// Restores or lifts the routing block, unless only one network is watched. Returns a message for each change.
+    fn repair_routing_block(&mut self) -> Vec<String> {
+        let is_due = self.summary.has_firewall_changed
+            || self.summary.scope != CheckScope::OnlyAffected
+            || self.failures.is_due(&RepairTarget::RoutingBlock);
+        let mut changes = Vec::new();
+        if self.network.is_none() && is_due {
+            let result = routing_block::repair().map(|messages| changes = messages);
+            let task = "keep the host from routing between its own interfaces";
+            self.failures.record(RepairTarget::RoutingBlock, task, result);
+        }
+        changes
     }
 
     fn delete_stale_rules(&self) -> Result<(), Error> {

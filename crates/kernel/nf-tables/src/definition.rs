@@ -11,6 +11,8 @@ pub const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
 pub const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm" };
 /// The name of the host's table that redirects DNS queries to gateways.
 pub const GATEWAY_DNS_TABLE: &str = "cnm-gateway-dns";
+/// The name of the tables that keep the host from routing between its own interfaces, in the families `ip` and `ip6`.
+pub const ROUTING_BLOCK_TABLE: &str = "cnm-forwarding";
 /// The beginning of the names of all tracers' tables. A random number follows.
 pub const TRACE_TABLE_PREFIX: &str = "cnm-trace-";
 

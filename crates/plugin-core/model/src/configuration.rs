@@ -7,7 +7,7 @@ use cni_protocol::json::Node;
 use cni_protocol::{Command, Error, Request};
 
 use crate::keys::types::{Number, Text};
-use crate::keys::{Key, bridge, host_local};
+use crate::keys::{Key, bridge, host_local, macvlan};
 use crate::{Backend, Context, Mac, Route};
 
 /// The MTUs that an Ethernet link can have (`ETH_MIN_MTU`, `ETH_MAX_MTU`), in bytes.
@@ -15,6 +15,12 @@ const VALID_MTUS: RangeInclusive<u32> = 68..=65535;
 
 /// The longest interface name in bytes (`IFNAMSIZ`, without the NUL).
 pub const MAX_LINK_NAME: usize = 15;
+
+/// The key that names the creator of a network. A plugin does not see the keys beside a network's `name`, so it gets
+/// this key in its `args`.
+pub const CREATED_BY: &str = "createdBy";
+/// The value of [`CREATED_BY`] in the networks of `cnm network create` and of cnm's drivers.
+pub const CNM: &str = "cnm";
 
 /// A place in a request where the container's MAC address can be specified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +45,21 @@ pub const fn is_deleting(command: Command) -> bool {
 /// cleanup.
 pub fn ignore_error_on_delete<T>(command: Command, value: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
     if is_deleting(command) { Ok(value.unwrap_or_default()) } else { value }
+}
+
+/// Returns whether cnm has created the network. Such a network need not have the reference plugins' defaults.
+#[must_use]
+pub fn is_own_network(conf: &Node<'_>) -> bool {
+    matches!(conf.object("args"), Ok(Some(args)) if matches!(args.text(CREATED_BY), Ok(Some(CNM))))
+}
+
+/// Parses the key `slaac`, and applies its default.
+///
+/// # Errors
+/// If the value is not a boolean.
+pub fn has_slaac(request: &Request) -> Result<bool, Error> {
+    let conf = request.conf();
+    Ok(ignore_error_on_delete(request.command, macvlan::SLAAC.get(&conf))?.unwrap_or_else(|| !is_own_network(&conf)))
 }
 
 /// Parses the key `mtu`, in bytes. Returns `None` if the key is absent or 0: then the kernel chooses the MTU.

@@ -119,6 +119,13 @@ fn resources(link: &str, ipam_result: &AddResult, dad: Dad, announce: Announce) 
     resources
 }
 
+/// Describes the sysctl that keeps a container's link from taking IPv6 addresses from router advertisements (SLAAC). It
+/// must be set before the link is up.
+#[must_use]
+pub fn without_slaac(link: &str) -> Resource {
+    sandbox_sysctl(&format!("net/ipv6/conf/{link}/autoconf"), "0")
+}
+
 /// Describes a sysctl that ADD sets in the container's namespace.
 #[must_use]
 pub fn sandbox_sysctl(key: &str, value: &str) -> Resource {

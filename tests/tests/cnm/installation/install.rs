@@ -169,6 +169,29 @@ fn units_name_the_directories_and_another_installation_is_reported() {
 }
 
 #[test]
+fn uninstall_switches_its_forwarding_off_unless_another_program_may_need_it() {
+    for other in [None, Some("ip link add virbr0 up type bridge"), Some("iptables -t nat -A PREROUTING -j ACCEPT")] {
+        let host = host_with_other_plugins();
+        let (_outside, _one) = (host.outside(), host.sandbox("one"));
+        host.run(&format!("{CNM} install"));
+        host.run("/usr/local/bin/cnm network create --ipv6 shop");
+        host.run("/usr/local/bin/cnm connect shop one -p 8080:80");
+        host.run("/usr/local/bin/cnm disconnect shop one");
+        if let Some(command) = other {
+            host.run(command);
+        }
+
+        let warnings = host.try_run("/usr/local/bin/cnm uninstall --force").error_text();
+        let tables = host.run("nft list tables");
+        for (key, family) in [("net/ipv4/ip_forward", "ip"), ("net/ipv6/conf/all/forwarding", "ip6")] {
+            let table = format!("table {family} cnm-forwarding");
+            let stays = [host.sysctl(key) == "1", tables.contains(&table), warnings.contains(&table)];
+            assert_eq!(stays, [other.is_some(); 3], "{other:?}: {warnings}");
+        }
+    }
+}
+
+#[test]
 fn uninstall_refuses_while_podman_has_a_network_with_a_driver_of_cnm() {
     let host = host_with_small_plugins();
     host.run(&format!("{CNM} install"));

@@ -6,5 +6,6 @@ mod overlay;
 mod plugin_names;
 mod readiness;
 mod remove;
+mod routing_block;
 mod unknown_keys;
 mod unlisted;

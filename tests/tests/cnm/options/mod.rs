@@ -8,7 +8,9 @@ mod connect;
 mod create;
 mod defaults;
 mod drivers;
+mod host_binding;
 mod protecting;
+mod slaac;
 mod values;
 mod vm;
 

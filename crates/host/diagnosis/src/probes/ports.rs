@@ -126,12 +126,22 @@ impl Prober<'_> {
         with_address(destination.ip()).find(is_same_container).map(|reached| reached.id.network.as_str())
     }
 
+    /// Returns a cause if a port is published at an address that the host lacks.
+    fn explain_missing_address(&self, port: &Redirection) -> Option<Cause> {
+        let address = port.host.filter(|address| self.host.link_with(*address).is_none())?;
+        let text = format!(
+            "the port is published at {address}, which is not an address of this host; add that address, or publish \
+             the port at another one"
+        );
+        Some(Cause::new(CauseKind::Firewall, text))
+    }
+
     /// Returns the reason why the probe for a published port has failed. Returns `None` if the probe has succeeded,
     /// which means that the host would deliver it to a container.
     fn find_cause(&self, port: &Redirection, observation: Observation) -> Option<Cause> {
         let (destination, nat_rule_text, output) = match observation {
             Observation::Passed { destination, redirection, output } => (destination, redirection, output),
-            Observation::Lost(cause) => return Some(cause),
+            Observation::Lost(cause) => return Some(self.explain_missing_address(port).unwrap_or(cause)),
         };
         let address = destination.ip();
         // The routing mesh sends the packets for a container on another host to an address in the reserved range
@@ -162,14 +172,8 @@ impl Prober<'_> {
         {
             return cause;
         }
-        if let Some(host_address) = port.host
-            && self.host.link_with(host_address).is_none()
-        {
-            let text = format!(
-                "the port is published at {host_address}, which is not an address of this host; add that address, \
-                 or publish the port at another one"
-            );
-            return Some(Cause::new(CauseKind::Firewall, text));
+        if let Some(cause) = self.explain_missing_address(port) {
+            return Some(cause);
         }
 
         let mut publishers = self.saved_results.iter().filter(|saved| saved.ips().any(|ip| ip == port.target.ip()));

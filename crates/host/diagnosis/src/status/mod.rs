@@ -338,6 +338,9 @@ impl Report {
     /// Runs the checks that concern the whole host, and adds their results. They look for ignored router
     /// advertisements, firewall chains that drop by default, and rules of deleted containers or networks.
     fn add_host(&mut self) -> Result<(), Error> {
+        for difference in networks::routing_block::find_differences()? {
+            self.findings.add(Problem::error(difference, "run `cnm repair`"));
+        }
         if let Some(names) = host::find_uplinks_without_advertisements()? {
             let msg = format!("router advertisements on {names} are ignored, because cnm has enabled IPv6 forwarding");
             self.findings

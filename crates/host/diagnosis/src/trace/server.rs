@@ -7,6 +7,7 @@ use cni_protocol::Error;
 use cni_runtime::cache::PodDns;
 use cni_runtime::id::is_prefix_of;
 use model::Family;
+use netfilter::HostFirewall;
 use packet_trace::{Cause, CauseKind, Resolution, RootDirectory, Source, StubResolver};
 use system::message::short_list;
 
@@ -332,6 +333,9 @@ pub(super) fn rank_addresses(prober: &Prober<'_>, server: &Server) -> Result<Vec
             if let Some(elsewhere) = refer_to_clients_node(options) {
                 return Err(elsewhere);
             }
+            if let Source::Elsewhere { address: client, .. } = source {
+                check_routing_block(prober, *client, address)?;
+            }
             return Err(Error::config(format!("neither {from} nor {address} is on this host")).with_details(
                 "run the trace on the source's or the destination's host; if NAT forwards the destination address \
                  to this host, replace that address with the word `host`, as in `cnm trace CLIENT host:PORT`",
@@ -345,6 +349,23 @@ pub(super) fn rank_addresses(prober: &Prober<'_>, server: &Server) -> Result<Vec
     addresses
         .retain(|other| *other == address || check_unicast(*other).is_ok() && origin.source_towards(*other).is_some());
     Ok(addresses)
+}
+
+/// Fails if the host would have to route between two other machines, and cnm keeps it from that.
+fn check_routing_block(prober: &Prober<'_>, client: IpAddr, server: IpAddr) -> Result<(), Error> {
+    let Some(blocked) = HostFirewall::blocked_interfaces(Family::of(server))? else { return Ok(()) };
+    let (Some(input), Some(output)) = (prober.host.link_towards(client)?, prober.host.link_towards(server)?) else {
+        return Ok(());
+    };
+    // Two machines behind one interface hardly need this host.
+    if input.index == output.index || !blocked.inputs.contains(&input.name) || !blocked.outputs.contains(&output.name) {
+        return Ok(());
+    }
+    let msg = format!(
+        "this host does not route from {client} ({}) to {server} ({}): cnm has enabled IP forwarding only for containers",
+        input.name, output.name
+    );
+    Err(Error::config(msg).with_details(HostFirewall::advise_routing()))
 }
 
 /// Returns the addresses from which a client may send. Empty for the host, unless the user has named an address.

@@ -9,7 +9,7 @@ use std::path::Path;
 use cni_protocol::Error;
 use cni_protocol::json::{Json, same_key};
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::metadata::{CNM, CREATED_BY};
+use cni_runtime::metadata::{CNM, CREATED_BY, mark_plugin_as_own};
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::required_plugins;
 use model::keys::{bridge, host_local, portmap, tuning};
@@ -91,6 +91,7 @@ impl Conflist {
         let mut lists = [self.clone(), other.clone()];
         lists.iter_mut().for_each(Self::enable_stable_addresses);
         lists.iter_mut().for_each(Self::require_own_plugins);
+        lists.iter_mut().for_each(Self::mark_main_plugin);
         lists[0].json["plugins"] == lists[1].json["plugins"]
     }
 
@@ -99,12 +100,13 @@ impl Conflist {
         !self.main_plugin()["ipam"].is_null()
     }
 
-    /// Returns the main plugin's configuration keys that affect all containers of the network. Omits `capabilities` and
-    /// `dns`, and keeps only `ranges` from the `ipam` object.
+    /// Returns the main plugin's configuration keys that affect all containers of the network. Omits `args`,
+    /// `capabilities` and `dns`, and keeps only `ranges` from the `ipam` object.
     pub(crate) fn network_wide_keys(&self) -> Map<String, Value> {
         let mut keys = self.main_plugin().as_object().cloned().unwrap_or_default();
         keys.remove("capabilities");
         keys.remove("dns");
+        keys.remove("args");
         if let Some(ipam) = keys.remove("ipam") {
             keys.insert(host_local::RANGES.name.to_owned(), ipam[host_local::RANGES.name].clone());
         }
@@ -119,6 +121,7 @@ impl Conflist {
         self.json["disableGC"] = json!(true);
         self.enable_stable_addresses();
         self.require_own_plugins();
+        self.mark_main_plugin();
 
         if self.was_created_with_open_ports() && kind_of(self.main_plugin()) == PluginKind::Overlay {
             self.json["args"][OWN_HOST_OPTIONS] = json!(true);
@@ -132,6 +135,11 @@ impl Conflist {
             required_plugins::require(&mut document);
             self.json = json!(document);
         }
+    }
+
+    /// Tells the main plugin that cnm has created the network, also if another runtime calls the plugin.
+    fn mark_main_plugin(&mut self) {
+        mark_plugin_as_own(kind_of(self.main_plugin()), self.main_plugin_mut());
     }
 
     /// Whether an overlay's options that open ports are known to have been chosen on this host.

@@ -32,7 +32,7 @@ use crate::daemon_socket::Listener;
 use crate::engines::multi_engine;
 use crate::remove::prune::{self, PruneOptions};
 use crate::remove::{IfInUse, remove_network};
-use crate::store;
+use crate::{routing_block, store};
 
 /// The state directories that cnm shares with runtimes and other plugins. cnm creates them on demand.
 ///
@@ -204,6 +204,7 @@ pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
 
     let kept_links = delete_or_disown_links()?;
     remove_resolver()?;
+    routing_block::uninstall(runtime)?;
     remove_dhcp_daemon(runtime)?;
     delete_address_files(runtime)?;
     OWN_STATE.iter().chain(&LOCK_FILES).map(Path::new).try_for_each(delete_path)?;

@@ -1,4 +1,4 @@
-//! Repairs host-wide problems: stale firewall rules, and uplinks that ignore router advertisements.
+//! Repairs host-wide problems: the routing block, stale firewall rules, and uplinks that ignore router advertisements.
 //!
 //! With `accept_ra=1`, an uplink ignores router advertisements once cnm has enabled IPv6 forwarding, so a default route
 //! that it has learned from them expires.
@@ -12,11 +12,13 @@ use model::{Kernel, Netns, RuleOwnerId};
 use netfilter::HostFirewall;
 
 use crate::daemon_socket::Listener;
+use crate::routing_block;
 
-/// Lets uplinks accept router advertisements, upgrades the firewall's rules, and deletes the stale ones. Returns a
-/// message for each change.
+/// Restores the routing block, lets uplinks accept router advertisements, upgrades the firewall's rules, and deletes
+/// the stale ones. Returns a message for each change.
 pub fn repair() -> Result<Vec<String>, Error> {
-    let mut changes = accept_advertisements()?;
+    let mut changes = routing_block::repair()?;
+    changes.extend(accept_advertisements()?);
     changes.extend(upgrade_firewall()?);
     HostFirewall::new(linux::is_own_address).upgrade_accept_rules()?;
     changes.extend(delete_stale_rules(&|_| true)?);
@@ -39,7 +41,7 @@ pub fn plan_repair() -> Result<Vec<String>, Error> {
     let stale = find_stale_rules()?.map(|owners| format!("stale firewall rules would be deleted: {owners}"));
     let has_deferred_rules = HostFirewall::new(linux::is_own_address).has_deferred_rules()?;
     let deferred = has_deferred_rules.then(|| "the containers' accept rules would be added to iptables".to_owned());
-    Ok([uplinks, deferred, stale].into_iter().flatten().collect())
+    Ok([uplinks, deferred, stale].into_iter().flatten().chain(routing_block::find_differences()?).collect())
 }
 
 /// Returns a comma-separated list of the deleted containers and networks that still have firewall rules, or `None` if

@@ -4,11 +4,12 @@
 //! If a rule has dropped the packet, it is the last rule of the last hop.
 
 use cni_protocol::Error;
-use model::keys::{bridge, firewall};
+use model::keys::{bridge, firewall, portmap};
 use model::{Family, Protocol};
-use netfilter::EmptyService;
 use netfilter::commands::Admitted;
 use netfilter::refusal::Refusal;
+use netfilter::{EmptyService, HostFirewall};
+use nf_tables::definition::ROUTING_BLOCK_TABLE;
 
 use super::Diagnosis;
 use crate::path::Hop;
@@ -21,7 +22,7 @@ const SHARE_ADVICE: &str = "connect both containers to the same network";
 
 /// cnm's network options that drop packets on purpose. Each entry has the name prefix of the chain that implements the
 /// option, the option's name, and advice for the user.
-const DROPPING_OPTIONS: [(&str, &str, &str); 8] = [
+const DROPPING_OPTIONS: [(&str, &str, &str); 9] = [
     ("isolate-internal", bridge::INTERNAL.name, INTERNAL_ADVICE),
     ("isolate-all", bridge::INTERNAL.name, INTERNAL_ADVICE),
     ("isolate-icc", "icc=false", ICC_ADVICE),
@@ -29,6 +30,11 @@ const DROPPING_OPTIONS: [(&str, &str, &str); 8] = [
     ("gateway-mode6", bridge::GATEWAY_MODE_IPV6.name, PUBLISH_ADVICE),
     ("ingress-same-bridge", firewall::INGRESS_POLICY.name, SHARE_ADVICE),
     ("ingress-isolated", firewall::INGRESS_POLICY.name, ICC_ADVICE),
+    (
+        "confined-ports",
+        portmap::DEFAULT_HOST_IP.name,
+        "to publish the port at another address, name that address in -p",
+    ),
     ("macspoofchk", bridge::MAC_SPOOF_CHECK.name, "restore the container's original MAC address"),
 ];
 const PUBLISH_ADVICE: &str = "publish the port and use the host's address, or connect the client to the same network";
@@ -62,6 +68,9 @@ pub(super) fn explain(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>
         return Ok(cause);
     } else if let Some((_, key)) = dropping.refusal.allow_list() {
         Cause::new(CauseKind::Option, format!("the network's option {key}"))
+    } else if rule.table_name() == ROUTING_BLOCK_TABLE {
+        let text = format!("cnm keeps the host from routing between its own interfaces, in {place}");
+        Cause::new(CauseKind::Firewall, text).with_advice(HostFirewall::advise_routing())
     } else if let Some((_, option, advice)) = option {
         Cause::new(CauseKind::Option, format!("the network's option {option}, in {location}")).with_advice(*advice)
     } else {

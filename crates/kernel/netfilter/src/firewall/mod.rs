@@ -13,6 +13,7 @@ mod ingress;
 mod publishing;
 mod restricted_ports;
 mod revert_to_reference;
+mod routing_block;
 mod stale;
 mod uninstall;
 mod vxlan_filter;
@@ -24,8 +25,8 @@ use std::net::IpAddr;
 
 use model::errno::EEXIST;
 use model::{
-    AttachmentId, Backend, Firewall, ForwardingBackend, Intent, KernelError, KernelNames, OwnerTag, PluginRules,
-    RuleConflict, RuleOwner, RuleOwnerId,
+    AttachmentId, Backend, BlockedInterfaces, Family, Firewall, ForwardingBackend, Intent, KernelError, KernelNames,
+    OwnerTag, PluginRules, RuleConflict, RuleOwner, RuleOwnerId,
 };
 
 use crate::errors::Errors;
@@ -61,6 +62,14 @@ impl Firewall for HostFirewall {
     fn check_settings(&mut self) -> Result<(), KernelError> {
         FirewallSettings::read()?;
         Ok(())
+    }
+
+    fn block_routing(&mut self, family: Family, interfaces: BlockedInterfaces) -> Result<(), KernelError> {
+        self.create_routing_block(family, interfaces)
+    }
+
+    fn restore_routing_block(&mut self, family: Family) -> Result<(), KernelError> {
+        self.restore_deleted_routing_block(family)
     }
 
     fn find_conflicts(

@@ -12,7 +12,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink::{Message, Netlink};
-use nf_tables::definition::{GATEWAY_DNS_TABLE, INET, TRACE_TABLE_PREFIX};
+use nf_tables::definition::{GATEWAY_DNS_TABLE, INET, ROUTING_BLOCK_TABLE, TRACE_TABLE_PREFIX};
 use nf_tables::wire::{Event, Hook, Nft, Notification};
 use nix::libc::ENOBUFS;
 
@@ -141,7 +141,7 @@ fn damage_of(
     forward_chains: Option<&ForwardChains>,
 ) -> Option<FirewallDamage> {
     let Notification { table, event } = notification;
-    let is_cnm_table = [INET.name, GATEWAY_DNS_TABLE].contains(&table.as_str());
+    let is_cnm_table = [INET.name, GATEWAY_DNS_TABLE, ROUTING_BLOCK_TABLE].contains(&table.as_str());
     let has_marker = |marker: &[u8]| message.payload.windows(marker.len()).any(|bytes| bytes == marker);
     match event {
         // Ignore the temporary tables of `cnm trace`.

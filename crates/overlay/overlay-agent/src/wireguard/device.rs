@@ -163,7 +163,8 @@ impl Device {
 
     /// Lets this host relay packets between hosts behind NAT, by enabling IPv6 forwarding.
     pub(super) fn enable_forwarding(&mut self) -> Result<(), KernelError> {
-        lifecycle::enable_forwarding(&mut self.linux, Family::V6)
+        lifecycle::block_routing(&mut self.linux, Family::V6)
+            .and_then(|()| lifecycle::enable_forwarding(&mut self.linux, Family::V6))
             .map_err(|error| KernelError::other("forward packets between hosts behind NAT", error.to_string()))
     }
 }

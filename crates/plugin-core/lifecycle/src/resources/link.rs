@@ -250,7 +250,7 @@ pub(super) fn repair(
 }
 
 /// Whether cnm has created the link as a shared link of any network.
-pub(super) fn is_created_by_cnm(link: &Link) -> bool {
+pub(crate) fn is_created_by_cnm(link: &Link) -> bool {
     // cnm sets the link group when it creates the link, but the alias only afterwards. So the alias is missing if ADD
     // was killed in between.
     is_network_alias(&link.alias) || (link.alias.is_empty() && is_shared_group(link.group))

@@ -32,7 +32,7 @@ use crate::session::Session;
 use address::OnConflict;
 use bridge::{fdb, neighbours, port, vlans};
 use routing::route::RouteCache;
-use routing::{ip_forwarding, route, rule, source_routing, unreachable, vrf};
+use routing::{ip_forwarding, route, routing_block, rule, source_routing, unreachable, vrf};
 
 /// Creates the resources of an endpoint, in order. Skips the firewall rules, which [`firewall::install`] installs all
 /// at once.
@@ -90,6 +90,10 @@ pub(crate) fn ensure_all(
             }
             SharedResource::Up { link } => up::ensure(session, link)?,
             SharedResource::Sysctl(sysctl) => sysctl::ensure(session, sysctl)?,
+            SharedResource::RoutingBlock { family } => {
+                routing_block::block_routing(session.kernel, *family)?;
+                session.kernel.firewall().restore_routing_block(*family)?;
+            }
             SharedResource::IpForwarding { family } => ip_forwarding::ensure(session, *family)?,
             // Add the rule or route without checking whether it exists. If it does, `session.flush()` ignores the
             // kernel's EEXIST.
@@ -152,6 +156,8 @@ pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedRes
             SharedResource::Up { link } => up::check(session, Netns::Host, link)?,
             SharedResource::Sysctl(sysctl) => sysctl::check(session, sysctl)?,
             SharedResource::IpForwarding { family } => sysctl::check(session, &ip_forwarding::sysctl(*family))?,
+            // The block belongs to the host, so `cnm status` checks it.
+            SharedResource::RoutingBlock { .. } => {}
             SharedResource::Rule(rule) => rule::check(session, rule)?,
             SharedResource::Unreachable(route) => unreachable::check(session, routes, Netns::Host, route)?,
             SharedResource::Fdb { link, entries, floods_only_to_listed } => {

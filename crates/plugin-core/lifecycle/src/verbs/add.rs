@@ -119,6 +119,9 @@ impl<D: Driver> PendingAdd<'_, D> {
             let foreign = resources::link::foreign_links(&mut session, &network.resources, "")?;
             let alias = attachment.full_alias(&addresses, join.name.as_deref(), &foreign);
             session.queue(Netns::Host, Change::Alias(LinkName::Index(link), alias));
+            if !foreign.is_empty() {
+                resources::create_all(&mut session, &join.on_foreign_bridge)?;
+            }
         }
         // The driver may have derived a new MAC address from the IP address. In that case, ask the driver for the
         // endpoint's resources again, because the firewall rule for `macspoofchk` must contain the new MAC address.

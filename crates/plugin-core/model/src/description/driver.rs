@@ -106,6 +106,8 @@ pub struct Join {
     pub network: Vec<SharedResource>,
     /// Objects of the endpoint: addresses, routes, masquerading.
     pub endpoint: Vec<Resource>,
+    /// Objects that ADD creates before `endpoint`, but only if another program has created the network's bridge.
+    pub on_foreign_bridge: Vec<Resource>,
     /// Name of the container's bridge port, if it has one. ADD waits until the port forwards frames, because the first
     /// packets of the container would be lost otherwise.
     pub port: Option<String>,

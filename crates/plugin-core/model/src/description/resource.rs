@@ -71,6 +71,12 @@ pub enum SharedResource {
         /// The address family to forward.
         family: Family,
     },
+    /// The *routing block*: if the host does not forward yet, the firewall keeps it from routing between the interfaces
+    /// that it has. The block outlives the network, like the sysctl. List it before [`SharedResource::IpForwarding`].
+    RoutingBlock {
+        /// The address family whose forwarding is about to be enabled.
+        family: Family,
+    },
     /// A policy routing rule. It is deleted with the network's last endpoint.
     Rule(RoutingRule),
     /// An `unreachable` route to a subnet ([`Route::unreachable`]). It is deleted with the network's last endpoint.

@@ -1,8 +1,11 @@
 //! The trait [`Firewall`], which turns intents into rules. `netfilter::HostFirewall` implements the trait.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::{AttachmentId, Backend, ForwardingBackend, Intent, KernelError, RuleConflict, RuleOwner, RuleOwnerId};
+use crate::{
+    AttachmentId, Backend, Family, ForwardingBackend, Intent, KernelError, RuleConflict, RuleOwner, RuleOwnerId,
+};
 
 /// The plugin to which firewall rules belong.
 ///
@@ -15,6 +18,18 @@ pub enum PluginRules {
     Portmap,
     /// The plugin `firewall`, whose rules filter forwarded packets ([`Intent::Forward`]).
     Firewall,
+}
+
+/// The names of the interfaces between which the [routing block](crate::SharedResource::RoutingBlock) drops new
+/// connections.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BlockedInterfaces {
+    /// The interfaces from which the host must not route to the `outputs`.
+    pub inputs: BTreeSet<String>,
+    /// The interfaces that lead to the host's own networks.
+    pub outputs: BTreeSet<String>,
+    /// The bridges among the `inputs`. The firewall may see their bridged frames as if they were routed.
+    pub bridges: BTreeSet<String>,
 }
 
 /// The firewall of the host's network namespace.
@@ -94,6 +109,17 @@ pub trait Firewall {
     /// # Errors
     /// The first error. Rules that were already installed stay until the caller calls [`Firewall::remove`].
     fn install(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError>;
+
+    /// Creates the [routing block](crate::SharedResource::RoutingBlock), unless the host's settings lift it, or the
+    /// kernel has no nftables.
+    fn block_routing(&mut self, _family: Family, _interfaces: BlockedInterfaces) -> Result<(), KernelError> {
+        Ok(())
+    }
+
+    /// Creates the routing block again if another program has deleted it.
+    fn restore_routing_block(&mut self, _family: Family) -> Result<(), KernelError> {
+        Ok(())
+    }
 
     /// Adds subnets to firewalld zones, if the rules of the preceding [`Firewall::install`] need that. This is a
     /// separate step because firewalld can be slow: the caller releases the [host lock](crate::HostLock) first.

@@ -21,7 +21,7 @@ pub fn enable_forwarding(kernel: &mut dyn Kernel, family: Family) -> Result<(), 
     ensure(&mut Session::new(kernel, &mut CallState::default()), family)
 }
 
-/// Enables the host's IP forwarding for `family`, if it is off. cnm never turns forwarding off again.
+/// Enables the host's IP forwarding for `family`, if it is off. Only `cnm uninstall` turns it off again.
 pub(crate) fn ensure(session: &mut Session<'_>, family: Family) -> Result<(), Error> {
     let sysctl = sysctl(family);
     if session.kernel.sysctl(Netns::Host, &sysctl.key)?.as_ref() == Some(&sysctl.value) {

@@ -2,6 +2,7 @@
 
 pub(crate) mod ip_forwarding;
 pub(crate) mod route;
+pub(crate) mod routing_block;
 pub(crate) mod rule;
 pub(crate) mod source_routing;
 pub(crate) mod unreachable;

@@ -48,7 +48,7 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
             SharedResource::Parent { .. } | SharedResource::Unmanaged { .. } => {}
             // Do not test whether sysctls are writable. `cnm status` may run in a pod whose `/proc/sys` is read-only,
             // whereas the runtime calls ADD on the host.
-            SharedResource::Sysctl(_) | SharedResource::IpForwarding { .. } => {}
+            SharedResource::Sysctl(_) | SharedResource::IpForwarding { .. } | SharedResource::RoutingBlock { .. } => {}
             // These objects cannot conflict: ADD accepts or overwrites an existing one.
             SharedResource::Port { .. }
             | SharedResource::Vlans { .. }

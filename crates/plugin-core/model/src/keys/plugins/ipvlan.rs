@@ -15,4 +15,5 @@ declare_keys! {
     FLAG: Text = key("flag").words(&["bridge", "private", "vepa"]).default(Word("bridge")).only_cnm().safety(Restricts)
         .option(Host).option_names(&["ipvlan_flag", "flag"]);
     use macvlan::MTU;
+    use macvlan::SLAAC;
 }

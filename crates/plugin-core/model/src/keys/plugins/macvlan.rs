@@ -27,6 +27,10 @@ declare_keys! {
     BCLIM: Number = key("bclim").default(Described("the kernel's, `1`")).only_cnm().option(Host);
     /// ADD creates a dummy interface as the parent, so containers reach only each other.
     INTERNAL: Flag = key("internal").default(Off).only_cnm().safety(Restricts);
+    /// Containers also take IPv6 addresses from the LAN's router advertisements ([SLAAC](../../lan.md#ipv6-by-slaac)).
+    /// These addresses may be reachable from the Internet.
+    SLAAC: Flag = key("slaac").default(Described("`true`; `false` in a network that cnm has created")).off_value(On)
+        .only_cnm().safety(Restricts).option(Host);
     /// Lets the host and its containers reach each other, which macvlan normally prevents. The host gets its own
     /// macvlan link with `hostAddress`.
     HOST_ACCESS: Flag = key("hostAccess").default(Off).only_cnm().safety(Opens).option(Host);
