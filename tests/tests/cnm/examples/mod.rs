@@ -1,8 +1,10 @@
 //! The files in `conf-examples`, and the examples in the help texts.
 
 use std::fs;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use cnm_tests::UPLINK;
 use serde_json::{Value, json};
 
 use crate::command_line::output::COMMANDS;
@@ -86,7 +88,7 @@ fn connect_and_disconnect(file: &Path) {
 }
 
 #[test]
-fn the_general_examples_and_the_built_in_bridge_publish_ports() {
+fn the_general_examples_and_the_built_in_bridge_open_only_published_ports() {
     let files = ["bridge", "dual-stack", "limited", "names", "ptp", "overlay", "overlay-peers", "overlay-evpn/overlay"];
     for file in files.map(Some).into_iter().chain([None]) {
         let host = TestHost::new();
@@ -101,8 +103,14 @@ fn the_general_examples_and_the_built_in_bridge_publish_ports() {
         let web = host.sandbox("web");
         let _server = web.echo_on(80);
 
-        let _ = host.run_cnm(&format!("connect {name} web -p 8080:80")).expect_success();
+        let result = host.cnm_json(&format!("connect {name} web -p 8080:80"));
         assert!(outside.query_tcp(("198.51.100.1", 8080)).is_some(), "{file:?}");
+        for ip in result["ips"].as_array().unwrap() {
+            let address: IpAddr = ip["address"].as_str().unwrap().split('/').next().unwrap().parse().unwrap();
+            outside.run(&format!("ip route add {address} via {}", UPLINK[usize::from(address.is_ipv6())]));
+            // `ptp` has no gateway modes.
+            assert_eq!(outside.query_tcp((address, 80)).is_some(), file == Some("ptp"), "{file:?}");
+        }
         host.cnm(&format!("disconnect {name} web"));
     }
 }
