@@ -170,10 +170,7 @@ impl List<'_> {
         if client.is_of_cnitool() || self.model.is_unreliable(client) {
             return;
         }
-        let is_listed_open = self.model.hosts[client.host].lists.port.is_some();
-        let forwards = |network: &Network| {
-            (*network != LISTED || is_listed_open) && (network.has_names() || client.has_hosts_server)
-        };
+        let forwards = |network: &Network| *network != LISTED && (network.has_names() || client.has_hosts_server);
         let note = if client.has_hosts_server { " with the host's server" } else { "" };
         let label = format!("external name: {}{note}", describe(client));
         let expected = Expected::answer_if(list_gateways(client).iter().any(forwards), &ROUTER.to_string());

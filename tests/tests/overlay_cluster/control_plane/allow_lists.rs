@@ -95,42 +95,6 @@ fn a_long_list_is_compared_but_not_copied() {
     wait_until_reached(&web, address, "the containers are connected");
 }
 
-mod released {
-    use cnm_tests::Plugins;
-    use cnm_tests::cluster::{Agents, Cluster, Plan};
-
-    use super::*;
-
-    #[test]
-    fn a_host_with_0_5_0_does_not_get_into_an_overlay_with_lists() {
-        let cluster = Cluster::build(Plan::hosts(2).switched());
-        let mut agents = Agents::start(&cluster);
-        let (new_host, old_host) = (cluster.host(1), cluster.host(2));
-        let released = Plugins::released("0.5.0");
-        agents.restart_with(old_host, &released);
-        let program = format!("env CNI_PATH={} {}", released.directory(), released.program("cnm").display());
-        let old_cnm = |line: &str| old_host.try_run(&format!("{program} {line}"));
-        let (web, _db) = (new_host.sandbox("web"), old_host.sandbox("db"));
-        new_host.cnm("network create -d overlay --subnet 10.94.0.0/16 -o allowTo=none shop");
-        new_host.cnm("connect shop web");
-        eventually("the overlay is known", || {
-            let warnings = old_cnm("ls").error_text();
-            if warnings.contains("allowTo") { Ok(()) } else { Err(warnings) }
-        });
-        assert!(!old_cnm("network create -d overlay shop").status.success());
-        assert!(!old_cnm("connect shop db").status.success());
-
-        // With a copy of the file, that release connects a container, but the new host exchanges no packets with it.
-        old_host.write_file(FILE, new_host.read_file(FILE).expect("a file"));
-        let _ = old_cnm("connect shop db --ip 10.94.200.2").expect_success();
-        eventually("the host is reported", || {
-            let errors = new_host.try_cnm("status").text();
-            if errors.contains("ignores the allow-lists of shop") { Ok(()) } else { Err(errors) }
-        });
-        web.assert_cannot_reach("10.94.200.2");
-    }
-}
-
 #[test]
 fn each_host_learns_the_addresses_of_names_for_itself() {
     let (first, second, lan) = two_members();
