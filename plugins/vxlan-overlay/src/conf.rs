@@ -100,6 +100,17 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Optio
     }
 }
 
+/// Keeps a container from getting an address that another host of an overlay with `peers` or `group` may assign, too.
+fn refuse_shared_addresses(request: &Request, tunnel: &Tunnel) -> Result<(), Error> {
+    let has_other_hosts = tunnel.peers.hosts().iter().any(|host| *host != tunnel.vxlan.local);
+    if !tunnel.peers.learns() || !has_other_hosts {
+        return Ok(());
+    }
+    // Leave an invalid request to the IPAM plugin, which may accept other arguments than `host-local`.
+    let requested = request.requested_addresses().unwrap_or_default();
+    keys::find_shared_addresses(&request.conf(), &requested)?.map_or(Ok(()), Err)
+}
+
 impl Overlay {
     /// Parses the configuration, and determines this host's underlay and the address ranges for its containers.
     pub(crate) fn of_request(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
@@ -129,14 +140,12 @@ impl Overlay {
             claimed: None,
         };
         let mut subnets = division.apply(request)?;
-        if request.command == Command::Add
-            && let Ok(Some(warning)) = keys::find_shared_addresses(&conf)
-        {
-            eprintln!("warning: {warning}");
-        }
         let ingress = keys::INGRESS.read(&conf)?;
         if ingress {
             check_ingress(&conf, &tunnel.peers, &bridge, subnets.as_ref())?;
+        }
+        if request.command == Command::Add {
+            refuse_shared_addresses(request, &tunnel)?;
         }
 
         // So far, `subnets` has been computed without asking `overlay-agent`, which may have reserved other address

@@ -71,6 +71,13 @@ impl Conf {
         self.range_set(json!([{ "subnet": subnet }]))
     }
 
+    /// Like [`Conf::subnet`], but declares the whole subnet as this host's range, which an overlay with `peers` needs.
+    #[must_use]
+    pub fn host_range(self, subnet: &str) -> Self {
+        let network = subnet.split('/').next().unwrap_or_default();
+        self.range_set(json!([{ "subnet": subnet, "rangeStart": format!("{}1", network.trim_suffix('0')) }]))
+    }
+
     /// Adds a range set for host-local.
     #[must_use]
     pub fn range_set(mut self, set: Value) -> Self {

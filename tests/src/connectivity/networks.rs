@@ -80,8 +80,12 @@ pub fn first_port(name: &str) -> u16 {
 }
 
 fn ipam(name: &str) -> Value {
-    let ranges = [[{ json!({ "subnet": format!("10.{}.0.0/24", 11 + number(name)) }) }]];
-    json!({ "type": "host-local", "ranges": ranges, "routes": [{ "dst": "0.0.0.0/0" }] })
+    let mut range = json!({ "subnet": format!("10.{}.0.0/24", 11 + number(name)) });
+    // An overlay with `peers` needs a range for each host.
+    if name == "overlay" {
+        range["rangeStart"] = format!("10.{}.0.1", 11 + number(name)).into();
+    }
+    json!({ "type": "host-local", "ranges": [[range]], "routes": [{ "dst": "0.0.0.0/0" }] })
 }
 
 fn bridge(name: &str) -> Value {

@@ -14,7 +14,8 @@ fn web() -> Conf {
 fn internal() -> [Conf; 2] {
     let overlay = Conf::new("vxlan-overlay", "db").with("bridge", "br-db").with("vni", 42);
     let overlay = overlay.with("underlay", "eth0").with("peers", json!([OUTSIDE[0]]));
-    let subnets = |conf: Conf| conf.subnet("10.1.3.0/24").subnet("fd00:1:3::/64").with_nat().with("internal", true);
+    let subnets =
+        |conf: Conf| conf.host_range("10.1.3.0/24").host_range("fd00:1:3::/64").with_nat().with("internal", true);
     [subnets(Conf::bridge("db")), subnets(overlay)]
 }
 

@@ -32,7 +32,7 @@ fn host_on_lan() -> (Host, Sandbox, Sandbox) {
 /// Returns an overlay network with one peer.
 fn overlay() -> Conf {
     let conf = Conf::new("vxlan-overlay", "blue").version("1.1.0").with("vni", 42).with("underlay", "up0");
-    conf.with("peers", json!([PEER])).subnet("10.1.2.0/24")
+    conf.with("peers", json!([PEER])).host_range("10.1.2.0/24")
 }
 
 /// Creates a VXLAN device in a namespace that sends to the host.

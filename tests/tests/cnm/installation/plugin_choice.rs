@@ -112,7 +112,7 @@ fn an_overlay_gets_no_plugin_of_another_project() {
     let _outside = host.outside();
     host.add_fake_plugin("host-local");
     host.add_fake_plugin("firewall");
-    let ipam = json!({"type": "host-local", "subnet": "10.80.0.0/24"});
+    let ipam = json!({"type": "host-local", "subnet": "10.80.0.0/16", "hostPrefix": 24});
     let overlay = json!({"type": "vxlan-overlay", "vni": 80, "peers": ["198.51.100.1", "198.51.100.2"], "ipam": ipam});
     host.add_network("web", "1.1.0", json!([overlay, {"type": "firewall"}]));
     let _one = host.sandbox("one");

@@ -21,6 +21,14 @@ fn plugin(kind: &str, keys: &Value) -> Value {
     plugin["type"] = kind.into();
     plugin["ipam"] = ipam(&["10.90.0.0/24"]);
     plugin.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+    // An overlay with `peers` needs a range for each host.
+    if kind == "vxlan-overlay"
+        && let Some(sets) = plugin["ipam"].get_mut("ranges").and_then(Value::as_array_mut)
+    {
+        for set in sets {
+            set[0]["rangeStart"] = set[0]["subnet"].as_str().unwrap().replace(".0/24", ".1").replace("/64", "1").into();
+        }
+    }
     plugin
 }
 

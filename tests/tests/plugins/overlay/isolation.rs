@@ -67,7 +67,7 @@ fn an_internal_overlay_cannot_reach_the_outside() {
     site.join_overlay(42, &["10.1.2.99/24"]);
     let internal = minimal_overlay("blue", 42)
         .with("peers", serde_json::json!(["192.0.2.2"]))
-        .subnet(V4)
+        .host_range(V4)
         .with_nat()
         .with("internal", true);
     let (one, result) = site.attach(&internal, "one");

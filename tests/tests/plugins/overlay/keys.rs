@@ -111,7 +111,7 @@ fn the_local_address_is_the_first_of_the_underlay_unless_local_is_set() {
 #[test]
 fn group_joins_a_multicast_group() {
     let site = Site::new();
-    let conf = minimal_overlay("blue", 42).with("group", "239.1.1.1").subnet(super::V4);
+    let conf = minimal_overlay("blue", 42).with("group", "239.1.1.1").host_range(super::V4);
     let (one, _) = site.attach(&conf, "one");
     let data = vxlan(&site, "vx42");
     assert_eq!((&data["group"], &data["link"]), (&json!("239.1.1.1"), &json!("up0")), "{data}");

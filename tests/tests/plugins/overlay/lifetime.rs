@@ -129,7 +129,8 @@ fn a_failed_add_leaves_no_network() {
     site.assert_unchanged(&before);
     one.run("ip link del eth0");
     // The subnet has only one free address.
-    let full = blue().without("ipam").range_set(serde_json::json!([{ "subnet": "10.1.2.0/30" }]));
+    let full =
+        blue().without("ipam").range_set(serde_json::json!([{ "subnet": "10.1.2.0/30", "rangeStart": "10.1.2.1" }]));
     let (two, _) = site.attach(&full, "two");
     site.add(&full, &one).fails().assert_contains(&["10.1.2"]);
     assert!(site.has_link("vx42"), "there is still an endpoint");

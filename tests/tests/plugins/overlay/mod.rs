@@ -15,6 +15,7 @@ mod lifetime;
 mod mtu;
 mod parallel;
 mod ports;
+mod shared_addresses;
 mod smoke;
 mod status;
 
@@ -78,12 +79,12 @@ fn minimal_overlay(name: &str, vni: u32) -> Conf {
 
 /// Returns an overlay with IPv4 and one peer.
 fn blue() -> Conf {
-    minimal_overlay("blue", 42).with("peers", json!([HERE, THERE])).subnet(V4)
+    minimal_overlay("blue", 42).with("peers", json!([HERE, THERE])).host_range(V4)
 }
 
 /// Returns an overlay with IPv4 and IPv6 whose containers reach other networks by NAT.
 fn nat_overlay() -> Conf {
-    blue().subnet(V6).with_nat()
+    blue().host_range(V6).with_nat()
 }
 
 /// Returns the VXLAN parameters of a device, as `ip` prints them.

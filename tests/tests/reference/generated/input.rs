@@ -66,6 +66,11 @@ impl Network {
             Ipam::Dhcp => json!({}),
         };
         entry["ipam"]["type"] = self.ipam_plugin().into();
+        // An overlay with `peers` needs a range for each host.
+        if self.plugin == "vxlan-overlay" && self.ipam == Ipam::DualStack {
+            entry["ipam"]["ranges"][0][0]["rangeStart"] = "10.1.2.1".into();
+            entry["ipam"]["ranges"][1][0]["rangeStart"] = "fd00:1:2::1".into();
+        }
         entry
     }
 }

@@ -60,9 +60,13 @@ impl OverlayConf<'_> {
         keys::PEERS.read(&self.0)?.iter().map(Node::as_ip).collect()
     }
 
-    /// Returns a warning if all `peers` assign the same addresses.
+    /// Returns the error that a container without a requested address gets, if all hosts of an overlay with `peers` or
+    /// `group` would assign the same addresses.
     pub fn find_shared_addresses(&self) -> Option<Error> {
-        keys::find_shared_addresses(&self.0).ok()?
+        if self.peers().ok()?.len() < 2 && keys::GROUP.get(&self.0).ok()?.is_none() {
+            return None;
+        }
+        keys::find_shared_addresses(&self.0, &[]).ok()?
     }
 
     /// Whether the containers are Kubernetes pods.

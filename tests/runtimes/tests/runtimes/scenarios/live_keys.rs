@@ -104,6 +104,7 @@ mod cnm_only {
             let app = host.sandbox("app");
             assert!(try_cnm("connect box app").error_text().contains("without hostPrefix"));
             assert!(try_cnm("status").text().contains("without hostPrefix"));
+            let _ = try_cnm("connect box app --args IgnoreUnknown=1;IP=10.95.0.2").expect_success();
 
             site.assert_follows(&PEERS, &app, "10.95.20.2:80");
             assert!(try_cnm("update box --remove peers=10.1.2.10").error_text().contains("not among the peers"));

@@ -43,5 +43,5 @@ fn sizes_are_not_raised_on_an_overlay_or_on_the_bridge_of_another_program() {
 
     let overlay =
         Conf::new("vxlan-overlay", "shop").with("vni", 7).with("peers", ["198.51.100.1", "198.51.100.2"].as_slice());
-    assert_eq!(attach(&host, &overlay.subnet("10.94.0.0/16"), "two"), [[65536; 2]; 3]);
+    assert_eq!(attach(&host, &overlay.host_range("10.94.0.0/16"), "two"), [[65536; 2]; 3]);
 }

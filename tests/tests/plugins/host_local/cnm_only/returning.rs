@@ -14,7 +14,7 @@ fn networks(number: u8) -> [Conf; 5] {
         Conf::new("tap", "web"),
         Conf::new("vxlan-overlay", "web").with("vni", 42).with("underlay", "eth0").with("peers", json!([UPLINK[0]])),
     ]
-    .map(|conf| conf.subnet(&format!("10.178.{number}.0/24")))
+    .map(|conf| conf.host_range(&format!("10.178.{number}.0/24")))
 }
 
 /// Runs ADD for the container `app` in `sandbox`.

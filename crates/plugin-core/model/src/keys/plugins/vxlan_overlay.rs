@@ -1,11 +1,14 @@
 //! The keys that the plugin `vxlan-overlay` adds to the keys of `bridge`, or gives another default.
 
+use std::net::IpAddr;
+
 use cni_protocol::Error;
 use cni_protocol::json::Node;
 
 use super::bridge;
 use super::host_local;
 use crate::keys::declaration::*;
+use crate::plugin_kind::PluginKind;
 
 declare_keys! {
     /// With `host-local`, the prefix length of the [host subnets](../../overlay.md#host-subnets): the slices of the
@@ -56,24 +59,47 @@ declare_keys! {
     POD_NETWORK: Flag = key("podNetwork").default(Off);
 }
 
-/// Returns a warning if an overlay has several `peers`, and nothing in its `ipam` tells their addresses apart.
-pub fn find_shared_addresses(conf: &Node<'_>) -> Result<Option<Error>, Error> {
+/// For an overlay with `peers` or `group`: returns the error for a subnet in which `host-local` would choose the same
+/// addresses on all hosts. `host-local` chooses nothing from a range set that has one of the `requested` addresses.
+pub fn find_shared_addresses(conf: &Node<'_>, requested: &[IpAddr]) -> Result<Option<Error>, Error> {
     let Some(ipam) = conf.object("ipam")? else { return Ok(None) };
-    if PEERS.read(conf)?.len() < 2 {
+    let kind = ipam.text("type")?.map(PluginKind::from_similar_name);
+    if !matches!(kind, Some(PluginKind::HostLocal | PluginKind::HostLocalIpam)) {
         return Ok(None);
     }
-    let sets = host_local::RANGES.read(&ipam)?;
-    for range in sets.iter().flat_map(|set| set.as_list().unwrap_or_default()).chain([ipam]) {
-        let limits = [HOST_PREFIX.name, host_local::RANGE_START.name, host_local::RANGE_END.name];
-        if let Some(subnet) = host_local::SUBNET.get(&range)?
-            && limits.iter().all(|key| range.value().values_of(key).is_empty())
-        {
-            let prefix = (subnet.prefix_len() + 8).min(subnet.max_prefix_len() - 4);
-            let error = Error::config(format!("without hostPrefix, all peers assign the same addresses in {subnet}"));
-            return Ok(Some(
-                error.with_details(format!("add \"hostPrefix\": {prefix} beside \"subnet\" on each host")),
-            ));
+
+    for set in host_local::RANGES.read(&ipam)? {
+        if let Some(error) = find_undivided_subnet(&set.as_list()?, requested)? {
+            return Ok(Some(error));
         }
     }
-    Ok(None)
+    find_undivided_subnet(&[ipam], requested)
+}
+
+fn find_undivided_subnet(set: &[Node<'_>], requested: &[IpAddr]) -> Result<Option<Error>, Error> {
+    let mut undivided = None;
+    for range in set {
+        let Some(subnet) = host_local::SUBNET.get(range)? else { continue };
+        if requested.iter().any(|address| subnet.contains(address)) {
+            return Ok(None);
+        }
+        let has_bounds = host_local::RANGE_START.get(range)?.is_some() || host_local::RANGE_END.get(range)?.is_some();
+        if !has_bounds && range.get(HOST_PREFIX.name)?.is_none() {
+            undivided = undivided.or(Some(subnet));
+        }
+    }
+
+    Ok(undivided.map(|subnet| {
+        let prefix = (subnet.prefix_len() + 8).min(subnet.max_prefix_len() - 4);
+        let remedy = if prefix > subnet.prefix_len() {
+            format!("add \"hostPrefix\": {prefix} beside \"subnet\" on each host")
+        } else {
+            "give each host its own \"rangeStart\" and \"rangeEnd\" beside \"subnet\"".to_owned()
+        };
+        let msg = format!(
+            "without hostPrefix, all hosts would assign the same addresses in {subnet}, so a container starts only \
+             with a requested address"
+        );
+        Error::config(msg).with_details(remedy)
+    }))
 }
