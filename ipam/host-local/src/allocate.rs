@@ -4,7 +4,8 @@
 //! restarted container gets its earlier address back.
 //!
 //! If the containers are directly on the host's LAN, the host and its router may have addresses in a range, without any
-//! reservation. The code calls these machines *LAN users*, and never assigns their addresses.
+//! reservation. The code calls these machines *LAN users*, and never assigns their addresses. The addresses of
+//! [other known machines](crate::known_machines) are only left out of the automatic choice.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,15 +17,16 @@ use crate::address::Address;
 use crate::error::{Error, join};
 use crate::file_system::FileSystem;
 use crate::holders::{Holder, Holders, Identity, describe_holder};
+use crate::known_machines::KnownMachine;
 use crate::locked_store::LockedStore;
 use crate::range::{self, Range, RangeSet};
-use crate::store::FindLanUser;
+use crate::store::Store;
 
 /// The maximum number of times that ADD searches a range set for a free address. Before each retry, it reads all
 /// reservation files again.
 const ATTEMPTS: usize = 4;
 
-/// The search for a free address skips addresses that the host or its router uses, and gives up after this many.
+/// The search for a free address skips addresses that machines of the LAN use, and gives up after this many.
 /// Without a limit, a route like `local 10.0.0.0/8 dev lo` would make it try millions of the host's addresses.
 const MAX_SKIPPED: usize = 1000;
 
@@ -209,34 +211,41 @@ fn reserve_free<F: FileSystem>(
     preferences: &Preferences,
     attachment: &AttachmentId,
 ) -> Result<(Range, Address), Error> {
-    if let Some(reserved) = reserve_first(store, set, &preferences.earlier, attachment)? {
-        return Ok(reserved);
-    }
-    let avoided = preferences.avoided.iter().copied().collect();
-    match reserve_next(store, set_index, set, &avoided, attachment) {
-        Err(exhausted @ Error::Exhausted { .. }) => {
-            reserve_first(store, set, &preferences.avoided, attachment)?.ok_or(exhausted)
+    for &address in &preferences.earlier {
+        if let Some(range) = reserve_released(store, set, address, attachment)? {
+            return Ok((range, address));
         }
-        reserved => reserved,
     }
+
+    let avoided = preferences.avoided.iter().copied().collect();
+    let exhausted = match reserve_next(store, set_index, set, &avoided, attachment) {
+        Err(exhausted @ Error::Exhausted { .. }) => exhausted,
+        reserved => return reserved,
+    };
+
+    for &address in &preferences.avoided {
+        // A container has had the address, which explains a neighbour entry that may be a container's.
+        if (store.store.find_known_machine)(address.into())? != Some(KnownMachine::Other)
+            && let Some(range) = reserve_released(store, set, address, attachment)?
+        {
+            return Ok((range, address));
+        }
+    }
+    Err(exhausted)
 }
 
-/// Reserves the first of `addresses` that is free and belongs to the range set. Returns `None` if there is none.
-fn reserve_first<F: FileSystem>(
+/// Reserves an address that a container has released, and returns its range. Returns `None` if the address is not free,
+/// or does not belong to the range set.
+fn reserve_released<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     set: &RangeSet,
-    addresses: &[Address],
+    address: Address,
     attachment: &AttachmentId,
-) -> Result<Option<(Range, Address)>, Error> {
-    for &address in addresses {
-        if let Some(range) = set.assignable_range(address)
-            && store.find_lan_user(address)?.is_none()
-            && store.reserve(address, attachment)?
-        {
-            return Ok(Some((range, address)));
-        }
-    }
-    Ok(None)
+) -> Result<Option<Range>, Error> {
+    let Some(range) = set.assignable_range(address) else { return Ok(None) };
+    let is_reserved =
+        store.is_free(address) && store.find_lan_user(address)?.is_none() && store.reserve(address, attachment)?;
+    Ok(is_reserved.then_some(range))
 }
 
 /// Reserves the next free address after the range set's last reserved address. Skips the `avoided` addresses.
@@ -251,7 +260,7 @@ fn reserve_next<F: FileSystem>(
 ) -> Result<(Range, Address), Error> {
     let last = store.last_reserved(set_index);
     for _ in 0..ATTEMPTS {
-        let free = next_free(set, last.address(), store.lan_user_finder(), |from, to| {
+        let free = next_free(set, last.address(), store.store, |from, to| {
             let mut address = store.index.next_free(from, to)?;
             while avoided.contains(&address) {
                 address = store.index.next_free(Address(address.0.checked_add(1)?), to)?;
@@ -274,13 +283,13 @@ fn reserve_next<F: FileSystem>(
     Err(Error::Exhausted { set: set.to_string() })
 }
 
-/// Returns a range set's next free address after `last`. Skips the gateways. Also skips the addresses of LAN users.
+/// Returns a range set's next free address after `last`. Skips the gateways. Also skips what the LAN uses.
 ///
 /// The callback `first_unreserved(from, to)` must return the first address in `from..=to` that has no reservation.
-pub(crate) fn next_free(
+pub(crate) fn next_free<F: FileSystem>(
     set: &RangeSet,
     last: Option<Address>,
-    find_lan_user: FindLanUser,
+    store: &Store<F>,
     mut first_unreserved: impl FnMut(Address, Address) -> Option<Address>,
 ) -> Result<Option<(Range, Address)>, Error> {
     let mut skipped = 0;
@@ -288,7 +297,7 @@ pub(crate) fn next_free(
         let mut from = Some(part.from);
         while let Some(free) = from.and_then(|from| first_unreserved(from, part.to)) {
             if free != part.range.gateway {
-                if find_lan_user(free.into())?.is_none() {
+                if store.may_choose(free)? {
                     return Ok(Some((part.range, free)));
                 }
                 skipped += 1;

@@ -119,8 +119,15 @@ pub(crate) fn wall_clock() -> i64 {
     read_clock(ClockId::CLOCK_REALTIME)
 }
 
+/// Returns a time that is not later than the modification time of any file that is written from now on, in nanoseconds
+/// since 1970. The kernel takes these times from a clock that lags behind the wall clock.
+#[must_use]
+pub fn file_time() -> i64 {
+    read_clock(ClockId::CLOCK_REALTIME_COARSE)
+}
+
 fn read_clock(clock: ClockId) -> i64 {
-    // Cannot fail: every supported kernel has `CLOCK_REALTIME` and `CLOCK_BOOTTIME`.
+    // Cannot fail: every supported kernel has the clocks that this module reads.
     clock_gettime(clock).map_or(0, |time| time.num_nanoseconds())
 }
 

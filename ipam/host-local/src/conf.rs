@@ -10,8 +10,10 @@ use model::plugin_kind::PluginKind;
 use crate::OCCUPIED;
 use crate::address::Address;
 use crate::allocate::NextSearch;
+use crate::known_machines::{self, FindKnownMachine};
 use crate::range::{RangeConf, RangeSet, overlapping};
 use crate::store::{FindLanUser, Paths};
+use crate::used_addresses::ContainerLinks;
 
 /// The settings that ADD, CHECK and STATUS need.
 #[derive(Debug, Clone)]
@@ -28,6 +30,10 @@ pub(crate) struct Conf {
     /// Checks whether the host or its router uses an address, so that no container gets it. The check is active only if
     /// the containers are connected directly to the host's LAN.
     pub(crate) find_lan_user: FindLanUser,
+    /// Checks whether the host knows an address as another machine's. The check is active only on the host's LAN, and
+    /// only with stable addresses, which mark the networks that cnm has created.
+    pub(crate) find_known_machine: FindKnownMachine,
+    pub(crate) container_links: ContainerLinks,
 }
 
 impl Conf {
@@ -60,6 +66,8 @@ impl Conf {
         let mut sets =
             if sets.is_empty() && has_ranges_later { Vec::new() } else { check_sets(&sets, request.version)? };
         exclude_auxiliary_addresses(&ipam, &mut sets, &requested)?;
+        let is_on_lan = is_on_lan(&request.conf())?;
+        let avoids_known_machines = is_on_lan && has_stable_addresses(request);
         Ok(Self {
             sets,
             routes: keys::ROUTES.read(&ipam)?.iter().map(Route::parse).collect::<Result<_, _>>()?,
@@ -70,7 +78,9 @@ impl Conf {
             } else {
                 NextSearch::AfterRequested
             },
-            find_lan_user: if is_on_lan(&request.conf())? { plugin_process::find_lan_user } else { |_| Ok(None) },
+            find_lan_user: if is_on_lan { plugin_process::find_lan_user } else { |_| Ok(None) },
+            find_known_machine: if avoids_known_machines { known_machines::find } else { |_| Ok(None) },
+            container_links: container_links(&request.conf())?,
         })
     }
 }
@@ -104,6 +114,13 @@ fn is_on_lan(conf: &Node<'_>) -> Result<bool, Error> {
         Some(PluginKind::Macvlan | PluginKind::Ipvlan | PluginKind::Vlan | PluginKind::HostDevice) => true,
         Some(PluginKind::Bridge) => !bridge::IS_GATEWAY.read(conf)? && !bridge::IS_DEFAULT_GATEWAY.read(conf)?,
         _ => false,
+    })
+}
+
+fn container_links(conf: &Node<'_>) -> Result<ContainerLinks, Error> {
+    Ok(match conf.text("type")?.map(PluginKind::from_similar_name) {
+        Some(PluginKind::Bridge | PluginKind::Ptp | PluginKind::Overlay) => ContainerLinks::OnHost,
+        _ => ContainerLinks::Anywhere,
     })
 }
 

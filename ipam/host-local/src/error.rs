@@ -30,7 +30,7 @@ pub(crate) enum Error {
     OutsideSubnets { address: String, reason: String },
     #[error("requested IP address {address} is not available in range set {set}: {holder} has it")]
     Taken { address: String, set: String, holder: String, is_own: bool },
-    /// host-local could not ask the kernel whether an address is in use on the host.
+    /// host-local could not find out whether an address is in use without a reservation.
     #[error("{0}")]
     Kernel(#[from] cni_protocol::Error),
     #[error("{action} {path}: {source}")]

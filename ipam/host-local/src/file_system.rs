@@ -78,6 +78,16 @@ pub(crate) trait FileSystem {
         OpenOptions::new().read(true).write(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)
     }
 
+    /// Opens an existing file for appending.
+    fn open_to_append(&self, path: &Path) -> io::Result<File> {
+        OpenOptions::new().append(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)
+    }
+
+    /// Waits until a file or directory is on the disk.
+    fn sync(&self, file: &File) -> io::Result<()> {
+        file.sync_all()
+    }
+
     /// Creates an empty file, or empties an existing one.
     fn create(&self, path: &Path) -> io::Result<File> {
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
@@ -94,7 +104,7 @@ pub(crate) trait FileSystem {
         Ok(content)
     }
 
-    /// Writes to a new file.
+    /// Writes to a new file, or appends to a file.
     fn write(&self, mut file: &File, content: &[u8]) -> io::Result<()> {
         file.write_all(content)
     }

@@ -38,7 +38,7 @@ pub fn merge_holders(data_dir: &Path, network: &str, copy: &Path) -> Result<(), 
     if lines.as_bytes() == copied {
         return Ok(());
     }
-    file::replace(copy, &copy.with_extension("new"), lines.as_bytes(), Access::Private, Durability::Volatile)
+    file::replace(copy, &copy.with_extension("new"), lines.as_bytes(), Access::Private, Durability::Synced)
         .map_err(|error| Error::io("write", copy, error))
 }
 

@@ -2,6 +2,9 @@
 //!
 //! The file `.<network>.ips` lists the holders, and only decides which free address ADD prefers. It reserves nothing,
 //! so a missing or damaged file never makes a CNI call fail.
+//!
+//! The holders must survive a power cut, but a restart should not wait for the disk. So changes are appended, and are
+//! synced only if an address gets a new holder.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -9,6 +12,7 @@ use std::net::IpAddr;
 
 use cni_protocol::Request;
 use model::configuration::NAME_KEYS;
+use system::file::Durability;
 
 use crate::address::Address;
 use crate::file_system::FileSystem;
@@ -16,6 +20,8 @@ use crate::locked_store::LockedStore;
 
 /// The maximum number of released addresses that a network remembers.
 pub(crate) const MAX_RELEASED: usize = 1000;
+/// The number of outdated lines at which the file is replaced, instead of appended to.
+pub(crate) const MAX_OUTDATED_LINES: usize = 200;
 /// The maximum length of a saved container id or name, in characters. Longer values are truncated.
 const MAX_WORD: usize = 255;
 /// The keys of `CNI_ARGS` that distinguish containers with the same name in Kubernetes and Nomad.
@@ -142,6 +148,12 @@ pub(crate) struct Holders {
     pub(crate) reserved: Vec<Holder>,
     /// Whether the file could not be read. It may then have other holders, and must not be replaced.
     is_incomplete: bool,
+    /// The number of lines in the file. `None` if nothing can be appended, because the last line is not complete.
+    line_count: Option<usize>,
+    /// The entries that have changed since the file was read.
+    changes: Vec<Holder>,
+    /// Whether one of the `changes` gives an address a new holder.
+    has_new_holder: bool,
 }
 
 impl Holders {
@@ -166,22 +178,29 @@ impl Holders {
         let mut newest_first: Vec<Holder> = content.lines().rev().filter_map(Holder::parse).collect();
         newest_first.retain(|holder| addresses.insert(holder.address));
         let (released, reserved) = newest_first.into_iter().rev().partition(|holder| holder.is_released);
-        let mut holders = Self { released, reserved, is_incomplete: false };
+        let line_count = content.ends_with('\n').then(|| content.lines().count());
+        let mut holders = Self { released, reserved, line_count, ..Self::default() };
 
         let freed = holders.reserved.extract_if(.., |holder| store.is_free(holder.address.into()));
-        holders.released.extend(freed.map(|holder| Holder { is_released: true, ..holder }));
+        holders.changes.extend(freed.map(|holder| Holder { is_released: true, ..holder }));
+        holders.released.extend_from_slice(&holders.changes);
+        holders.released.drain(..holders.released.len().saturating_sub(MAX_RELEASED));
         holders
     }
 
     /// Makes `identity` the holder of an address that ADD has reserved.
     pub(crate) fn reserve(&mut self, address: IpAddr, identity: &Identity, request_kind: RequestKind) {
-        self.remove(address);
-        self.reserved.push(Holder { address, identity: identity.clone(), request_kind, is_released: false });
+        let earlier = self.remove(address);
+        self.has_new_holder |= earlier.is_none_or(|earlier| earlier.identity != *identity);
+        let holder = Holder { address, identity: identity.clone(), request_kind, is_released: false };
+        self.changes.push(holder.clone());
+        self.reserved.push(holder);
     }
 
     /// Makes `identity` the holder of the reserved `address`, in place of the identity that ADD has stored.
     pub(crate) fn identify(&mut self, address: IpAddr, identity: &Identity) {
-        let request_kind = self.remove(address).map_or(RequestKind::Named, |holder| holder.request_kind);
+        let holder = self.reserved.iter().chain(&self.released).find(|holder| holder.address == address);
+        let request_kind = holder.map_or(RequestKind::Named, |holder| holder.request_kind);
         self.reserve(address, identity, request_kind);
     }
 
@@ -195,6 +214,7 @@ impl Holders {
             Some(holder) if !holder.is_released => Holder { is_released: true, ..holder },
             _ => Holder { address, identity: identity.clone(), request_kind: RequestKind::Named, is_released: true },
         };
+        self.changes.push(holder.clone());
         self.released.push(holder);
     }
 
@@ -205,8 +225,19 @@ impl Holders {
         })
     }
 
-    /// Writes the network's `.ips` file.
+    /// Saves the changes in the network's `.ips` file.
     pub(crate) fn write<F: FileSystem>(&self, store: &mut LockedStore<'_, F>) {
+        let max_lines = self.released.len() + self.reserved.len() + MAX_OUTDATED_LINES;
+        let can_append = self.line_count.is_some_and(|count| count + self.changes.len() <= max_lines);
+        let durability = if self.has_new_holder { Durability::Synced } else { Durability::Volatile };
+        let lines: String = self.changes.iter().map(Holder::to_string).collect();
+        if !can_append || !store.append_holders(&lines, durability) {
+            self.rewrite(store);
+        }
+    }
+
+    /// Replaces the network's `.ips` file.
+    pub(crate) fn rewrite<F: FileSystem>(&self, store: &mut LockedStore<'_, F>) {
         if self.is_incomplete {
             return;
         }

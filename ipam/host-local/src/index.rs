@@ -35,6 +35,11 @@ use crate::reservation::Reservation;
 /// The magic number of the index file. Change it whenever the format changes.
 const MAGIC: u128 = u64::from_le_bytes(*b"cnmIPA\0\x02") as u128;
 
+/// The key of the header's entry with the boot id.
+const BOOT_ID: u128 = 0;
+/// The header's entry that stands for [`Index::has_running_containers`].
+const HAS_RUNNING_CONTAINERS: Entry = [1, 1];
+
 /// The size of a page in the index file. A page has 127 entries and a checksum.
 const PAGE_SIZE: usize = 4096;
 
@@ -79,6 +84,9 @@ pub(crate) struct Index<'a, F> {
     /// The oldest modification time among the containers' reservation files, as of the last rebuild of the index, in
     /// nanoseconds since 1970. It shows whether any reservation may be older than the last boot.
     pub(crate) oldest_mtime: i64,
+    /// Whether the index is known to have the addresses of all running containers. A rebuilt index may lack some,
+    /// because their reservation files may have been deleted.
+    pub(crate) has_running_containers: bool,
     /// Whether the index has changes that are not in its file yet.
     pub(crate) is_changed: bool,
     /// Whether the index may be wrong. A damaged index is not written, so that the next process rebuilds it.
@@ -103,8 +111,17 @@ impl<'a, F: FileSystem> Index<'a, F> {
         let page_count = (reservations.len() as u64 / 16).next_power_of_two().max(16);
         let pages = BTreeMap::new();
         let built_at = wall_clock();
-        let mut index =
-            Self { files, file: None, pages, page_count, built_at, oldest_mtime, is_changed: true, is_damaged: false };
+        let mut index = Self {
+            files,
+            file: None,
+            pages,
+            page_count,
+            built_at,
+            oldest_mtime,
+            has_running_containers: false,
+            is_changed: true,
+            is_damaged: false,
+        };
         // Always write the last page, which sets the file's length. Unwritten pages are holes, and read as empty.
         index.pages.insert(page_count, Vec::new());
         reservations.iter().for_each(|(address, content)| index.insert(*address, content));
@@ -143,7 +160,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
             directory: Stat { device: device as u64, inode: inode as u64, modified: modified as i64, ..*directory },
             boot_time: booted as i64,
             // COMPAT(0.2.0): cnm 0.2.0 wrote no boot id into the header. 0 means that the id is unknown.
-            boot_id: rest.first().map_or(0, |[_, id]| *id),
+            boot_id: rest.iter().find(|[key, _]| *key == BOOT_ID).map_or(0, |[_, id]| *id),
         };
         let index = Self {
             files,
@@ -152,6 +169,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
             page_count: page_count as u64,
             built_at: built_at as i64,
             oldest_mtime: oldest_mtime as i64,
+            has_running_containers: rest.contains(&HAS_RUNNING_CONTAINERS),
             is_changed: false,
             is_damaged: false,
         };
@@ -171,15 +189,16 @@ impl<'a, F: FileSystem> Index<'a, F> {
         for (number, entries) in &self.pages {
             write_page(self.files, file, *number, entries)?;
         }
-        let header = [
+        let mut header = vec![
             [directory.device.into(), directory.inode.into()],
             [directory.modified as u128, boot.time as u128],
             [self.oldest_mtime as u128, self.built_at as u128],
             [MAGIC, self.page_count.into()],
-            // A page stores pairs of numbers, so the boot id is padded with a 0. The padding comes first, because
-            // `write_page` would omit the pair `[boot.id, 0]` as unused.
-            [0, boot.id],
+            [BOOT_ID, boot.id],
         ];
+        if self.has_running_containers {
+            header.push(HAS_RUNNING_CONTAINERS);
+        }
         write_page(self.files, file, 0, &header)
     }
 
@@ -219,6 +238,11 @@ impl<'a, F: FileSystem> Index<'a, F> {
         }
         *self.bitmap(address.0) |= 1 << (address.0 % 128);
         self.is_changed = true;
+    }
+
+    /// Marks `address` as reserved until the index is rebuilt, although it has no reservation file.
+    pub(crate) fn block(&mut self, address: Address) {
+        self.insert(address, "");
     }
 
     /// Removes a container's reservation.

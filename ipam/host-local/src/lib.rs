@@ -16,12 +16,14 @@ mod file_system;
 mod holder_files;
 mod holders;
 mod index;
+mod known_machines;
 mod locked_store;
 mod range;
 mod reservation;
 mod resolv_conf;
 mod status;
 mod store;
+mod used_addresses;
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
@@ -34,6 +36,7 @@ use system::file::file_names;
 
 use crate::address::Address;
 use crate::allocate::{Preferences, allocate};
+use crate::boot::wall_clock;
 use crate::conf::{Conf, has_stable_addresses, paths};
 use crate::file_system::HostFiles;
 use crate::holder_files::delete_persistent_holders;
@@ -41,6 +44,13 @@ use crate::holders::{Holders, describe_holder};
 use crate::locked_store::LockedStore;
 use crate::reservation::Reservation;
 use crate::store::{DATA_DIR, Paths, Store};
+use crate::used_addresses::RunningContainers;
+
+/// The key of a GC request with the [`file_time`], as a string, at which the caller began to list the valid
+/// attachments. GC keeps the later reservations.
+///
+/// `cnm prune` sets the key, because it cannot keep the reference plugins from connecting a container meanwhile.
+pub const LISTED_AT: &str = "cnm.dev/listed-at";
 
 /// Deletes all reservations of a network. The caller must have disconnected its containers. `data_dir` is the value of
 /// the key `dataDir`.
@@ -158,7 +168,7 @@ pub fn forget_ipv6_holders(network: &str, containers: &[&Identity]) -> Result<()
             holder.identity = Identity::default();
         }
     }
-    holders.write(&mut store);
+    holders.rewrite(&mut store);
     Ok(())
 }
 
@@ -183,7 +193,12 @@ fn add_with(
     reserve: impl FnOnce(&mut LockedStore<'_, HostFiles>, &Conf, &AttachmentId) -> Result<Vec<Ip>, Error>,
 ) -> Result<AddResult, Error> {
     let conf = Conf::parse(request)?;
-    let store = Store { find_lan_user: conf.find_lan_user, ..open(request)? };
+    let store = Store {
+        find_lan_user: conf.find_lan_user,
+        find_known_machine: conf.find_known_machine,
+        running_containers: Some(RunningContainers { network: request.network.clone(), links: conf.container_links }),
+        ..open(request)?
+    };
     let dns = match &conf.resolv_conf {
         Some(path) => resolv_conf::read(path)?,
         None => Dns::default(),
@@ -193,6 +208,7 @@ fn add_with(
     Ok(AddResult { ips, routes: conf.routes, dns, ..AddResult::default() })
 }
 
+pub use boot::file_time;
 pub use error::{BROKEN_STORE, DRIFT, DUPLICATE, OCCUPIED, OUT_OF_RANGE};
 pub use holder_files::{delete_all_holders, delete_stale_holders, merge_holders, take_over_holders};
 pub use holders::{Holder, Identity, RequestKind};
@@ -301,7 +317,10 @@ impl Plugin for HostLocal {
         let valid: HashSet<(&str, &str)> =
             valid.iter().map(|attachment| (attachment.container.trim(), attachment.ifname.as_str())).collect();
         let valid_ids: HashSet<&str> = valid.iter().map(|(id, _)| *id).collect();
-        store.retain(&mut |reservation, _| match reservation {
+        let listed_at = request.conf().text(LISTED_AT)?.and_then(|time| time.parse().ok()).unwrap_or(i64::MAX);
+        let since_listing = listed_at..=wall_clock();
+        store.retain(&mut |reservation, modified| match reservation {
+            _ if since_listing.contains(&modified) => true,
             Reservation::Incomplete => false,
             Reservation::Container { id, ifname: "" } => valid_ids.contains(id),
             Reservation::Container { id, ifname } => valid.contains(&(id, ifname)),
@@ -312,7 +331,8 @@ impl Plugin for HostLocal {
 
     fn status(&self, request: &Request) -> Result<(), Error> {
         let conf = Conf::parse(request)?;
-        let store = Store { find_lan_user: conf.find_lan_user, ..open(request)? };
+        let store =
+            Store { find_lan_user: conf.find_lan_user, find_known_machine: conf.find_known_machine, ..open(request)? };
         // Report an exhausted range only if the caller asks for all problems, as `cnm status` does. For runtimes, a
         // failed STATUS would do harm: Nomad would skip DEL, and containerd would report the node as not ready.
         let sets = if request.asks_for_all_problems() { &conf.sets[..] } else { &[] };

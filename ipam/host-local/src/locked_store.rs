@@ -2,12 +2,16 @@
 //!
 //! The reservation files survive a reboot, but the containers do not. So the reservations from before the last boot are
 //! released when the network is first locked after the boot.
+//!
+//! Administrators also delete the files of running containers. That invalidates the index, so whenever the index has
+//! been rebuilt, the next ADD restores the missing reservations from the kernel.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
 use cni_protocol::AttachmentId;
+use system::file::Durability;
 
 use crate::address::Address;
 use crate::boot::wall_clock;
@@ -15,7 +19,8 @@ use crate::error::Error;
 use crate::file_system::{FileSystem, Stat};
 use crate::index::Index;
 use crate::reservation::{Reservation, file_content};
-use crate::store::{FindLanUser, Store};
+use crate::store::Store;
+use crate::used_addresses::UsedAddress;
 
 /// While a range is exhausted, ADD reads all reservation files again to look for a free address. This is the minimum
 /// time between two such scans, in nanoseconds.
@@ -38,13 +43,15 @@ pub(crate) struct OwnedAddresses {
 /// and releases the lock.
 #[derive(Debug)]
 pub(crate) struct LockedStore<'a, F: FileSystem> {
-    store: &'a Store<F>,
+    pub(crate) store: &'a Store<F>,
     directory: Stat,
     pub(crate) index: Index<'a, F>,
     /// The errors from reading or deleting reservation files. If there is any error, `index` is not saved, so the next
     /// process has to read all reservation files again.
     pub(crate) errors: Vec<Error>,
-    _lock: File,
+    /// The file with the holders, if it must be synced to the disk.
+    unsynced_holders: Option<File>,
+    lock: File,
 }
 
 impl<F: FileSystem> Store<F> {
@@ -122,7 +129,34 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
                 store.release_earlier_boot(&directory)?
             }
         };
-        Ok(Self { store, directory, index, errors, _lock: lock })
+        let mut locked = Self { store, directory, index, errors, unsynced_holders: None, lock };
+        locked.restore_reservations()?;
+        Ok(locked)
+    }
+
+    /// Reserves the addresses of running containers again if their files have been deleted.
+    ///
+    /// A concurrent DEL leaves no such reservation behind: it deletes the container's link before it takes the lock.
+    fn restore_reservations(&mut self) -> Result<(), Error> {
+        let Some(containers) = &self.store.running_containers else { return Ok(()) };
+        if self.index.has_running_containers {
+            return Ok(());
+        }
+
+        for UsedAddress { address, attachment } in containers.find_addresses()? {
+            let address = Address::from(address);
+            if !self.is_free(address) {
+                continue;
+            }
+            match attachment {
+                Some(attachment) => _ = self.reserve(address, &attachment)?,
+                // No DEL would release a file that names no container.
+                None => self.index.block(address),
+            }
+        }
+        self.index.has_running_containers = true;
+        self.index.is_changed = true;
+        Ok(())
     }
 
     /// Returns the addresses that are reserved for an attachment. Unreadable files are skipped, and reported in
@@ -158,10 +192,6 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
             }
             self.rebuild_index()?;
         }
-    }
-
-    pub(crate) fn lan_user_finder(&self) -> FindLanUser {
-        self.store.find_lan_user
     }
 
     pub(crate) fn find_lan_user(&self, address: Address) -> Result<Option<&'static str>, cni_protocol::Error> {
@@ -220,7 +250,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     /// The second argument of `keep` is the file's modification time, in nanoseconds since 1970.
     pub(crate) fn retain(&mut self, keep: &mut dyn FnMut(Reservation<'_>, i64) -> bool) -> Result<(), Error> {
         (self.index, self.errors) = self.store.retain(keep).inspect_err(|_| self.index.is_damaged = true)?;
-        Ok(())
+        self.restore_reservations()
     }
 
     /// Tries to free addresses in an exhausted range: reads all reservation files, and deletes the reservations from
@@ -265,23 +295,46 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     /// Reads the lines that list the holders. If an address has several lines, the last one is the newest.
     pub(crate) fn read_holders(&self) -> Result<String, Error> {
         let Store { files, paths, .. } = self.store;
-        let mut content = Vec::new();
+        let mut contents = Vec::new();
         // `write_holders` deletes the file in `dataDir`. So if both files exist, the file in `dataDir` is newer.
         for path in paths.persistent_holders.iter().map(|holders| &holders.path).chain([&paths.holders]) {
-            match files.open(path).and_then(|mut file| file.read_to_end(&mut content)) {
-                Ok(_) => content.push(b'\n'),
+            let mut lines = Vec::new();
+            match files.open(path).and_then(|mut file| file.read_to_end(&mut lines)) {
+                Ok(_) => contents.push(String::from_utf8_lossy(&lines).into_owned()),
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {}
                 Err(error) => return Err(Error::io("read", path, error)),
             }
         }
-        Ok(String::from_utf8_lossy(&content).into_owned())
+        Ok(contents.join("\n"))
     }
 
-    /// Replaces the lines that list the holders.
+    /// Appends to the lines that list the holders, which puts no earlier line at risk in a power cut. Returns `false`
+    /// if the file must be replaced instead.
+    pub(crate) fn append_holders(&mut self, lines: &str, durability: Durability) -> bool {
+        let Store { files, paths, .. } = self.store;
+        let path = match &paths.persistent_holders {
+            // The lines in `dataDir` would override the new lines.
+            Some(_) if !files.stat(&paths.holders).is_err_and(|error| error.kind() == ErrorKind::NotFound) => {
+                return false;
+            }
+            Some(holders) => &holders.path,
+            None => &paths.holders,
+        };
+        let Ok(file) = files.open_to_append(path) else { return false };
+        if files.write(&file, lines.as_bytes()).is_err() {
+            return false;
+        }
+        if durability == Durability::Synced {
+            self.unsynced_holders = Some(file);
+        }
+        true
+    }
+
+    /// Replaces the lines that list the holders, and syncs them to the disk.
     pub(crate) fn write_holders(&mut self, content: &str) -> Result<(), Error> {
         let Store { files, paths, .. } = self.store;
         if let Some(holders) = &paths.persistent_holders {
-            match self.replace_through(&holders.path, &holders.temporary, content) {
+            match self.replace_through(&holders.path, &holders.temporary, content, Durability::Synced) {
                 Ok(()) => {
                     return match files.delete(&paths.holders) {
                         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -296,29 +349,37 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
             }
         }
 
-        // `replace` changes the modification time of the network's directory, which invalidates the saved index. Mark
-        // the index as changed, so that `drop` saves it with the new time.
+        // The temporary file changes the modification time of the network's directory, which invalidates the saved
+        // index. Mark the index as changed, so that `drop` saves it with the new time.
         self.index.is_changed = true;
-        self.replace(&paths.holders, content).map_err(|error| Error::io("write", &paths.holders, error))
+        self.replace_through(&paths.holders, &paths.temporary, content, Durability::Synced)
+            .map_err(|error| Error::io("write", &paths.holders, error))
     }
 
     /// Replaces a file in `dataDir` atomically.
     fn replace(&self, path: &Path, content: &str) -> io::Result<()> {
-        self.replace_through(path, &self.store.paths.temporary, content)
+        self.replace_through(path, &self.store.paths.temporary, content, Durability::Volatile)
     }
 
     /// Writes `temporary` and renames it to `path`, so that a killed process never leaves a partial file.
-    fn replace_through(&self, path: &Path, temporary: &Path, content: &str) -> io::Result<()> {
+    fn replace_through(&self, path: &Path, temporary: &Path, content: &str, durability: Durability) -> io::Result<()> {
         let files = &self.store.files;
         let file = files.create(temporary)?;
-        files.write(&file, content.as_bytes()).and_then(|()| files.rename(temporary, path)).inspect_err(|_| {
+        let mut written = files.write(&file, content.as_bytes());
+        if durability == Durability::Synced {
+            written = written.and_then(|()| files.sync(&file));
+        }
+        written.and_then(|()| files.rename(temporary, path)).inspect_err(|_| {
             let _unfinished = files.delete(temporary);
-        })
-    }
-}
+        })?;
 
-impl<F: FileSystem> Drop for LockedStore<'_, F> {
-    fn drop(&mut self) {
+        match path.parent() {
+            Some(directory) if durability == Durability::Synced => files.sync(&files.open(directory)?),
+            _ => Ok(()),
+        }
+    }
+
+    fn save_index(&self) {
         let Store { files, paths, boot, .. } = self.store;
         if !self.index.is_changed || self.index.is_damaged || !self.errors.is_empty() {
             return;
@@ -334,6 +395,18 @@ impl<F: FileSystem> Drop for LockedStore<'_, F> {
         let _unwritten = files
             .set_modified(&paths.directory, directory.modified)
             .and_then(|()| self.index.write(&paths.index, &directory, boot));
+    }
+}
+
+impl<F: FileSystem> Drop for LockedStore<'_, F> {
+    fn drop(&mut self) {
+        self.save_index();
+        if let Some(holders) = &self.unsynced_holders {
+            // Unlock first, so that other containers do not wait for the disk. Ignore errors: at worst, the container
+            // gets another address after a power cut.
+            let _locked = self.lock.unlock();
+            let _unsynced = self.store.files.sync(holders);
+        }
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
         return Ok(());
     }
 
-    let Store { files, paths, boot, find_lan_user } = store;
+    let Store { files, paths, boot, .. } = store;
     // Read the index only if the network's lock is free. A process that holds the lock may be writing the index.
     let lock = files.open(&paths.lock).ok().filter(|lock| matches!(try_lock_file(lock, LockMode::Shared), Ok(true)));
     let directory = if lock.is_some() { files.stat(&paths.directory).ok() } else { None };
@@ -37,7 +37,7 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
             .is_some_and(|directory| Index::open_from_earlier_boot(files, &paths.index, &directory, boot).is_some())
     };
     for set in sets {
-        let free = next_free(set, None, *find_lan_user, |from, to| index.next_free(from, to))?;
+        let free = next_free(set, None, store, |from, to| index.next_free(from, to))?;
         // A full range set is not always an error: ADD would release the reservations from before the last boot, and
         // try again. Such reservations may exist if the index file or a reservation file is older than the boot. In
         // that case, STATUS succeeds.

@@ -22,7 +22,9 @@ use crate::boot::Boot;
 use crate::error::Error;
 use crate::file_system::{FileSystem, HostFiles};
 use crate::index::Index;
+use crate::known_machines::FindKnownMachine;
 use crate::reservation::Reservation;
+use crate::used_addresses::RunningContainers;
 
 pub(crate) const DATA_DIR: &str = model::keys::host_local::DATA_DIR.default();
 /// The directory for the files that must survive a reboot. podman's `tmpfiles.d` empties [`DATA_DIR`] at each boot.
@@ -103,17 +105,36 @@ pub(crate) struct Store<F> {
     /// The host's last boot. Reservations from before that boot are stale.
     pub(crate) boot: Boot,
     pub(crate) find_lan_user: FindLanUser,
+    pub(crate) find_known_machine: FindKnownMachine,
+    /// The containers whose deleted reservations are restored when the index is rebuilt. Only ADD sets this.
+    pub(crate) running_containers: Option<RunningContainers>,
 }
 
 impl Store<HostFiles> {
-    /// Returns the store at `paths` on this host. It does not look for the addresses of the host and its router: only
-    /// ADD and STATUS need that, and they set `find_lan_user` themselves.
+    /// Returns the store at `paths` on this host. It does not look for addresses that are in use without a reservation:
+    /// only ADD and STATUS need that, and they set these fields themselves.
     pub(crate) fn on_host(paths: Paths) -> Self {
-        Self { files: HostFiles, paths, boot: Boot::of_this_host(), find_lan_user: |_| Ok(None) }
+        Self::new(HostFiles, paths, Boot::of_this_host())
     }
 }
 
 impl<F: FileSystem> Store<F> {
+    pub(crate) fn new(files: F, paths: Paths, boot: Boot) -> Self {
+        Self {
+            files,
+            paths,
+            boot,
+            find_lan_user: |_| Ok(None),
+            find_known_machine: |_| Ok(None),
+            running_containers: None,
+        }
+    }
+
+    /// Whether ADD may choose an address that has no reservation, for a container that has not requested it.
+    pub(crate) fn may_choose(&self, address: Address) -> Result<bool, cni_protocol::Error> {
+        Ok((self.find_lan_user)(address.into())?.is_none() && (self.find_known_machine)(address.into())?.is_none())
+    }
+
     /// Reads the file of an address's reservation. `None` if there is no such file.
     pub(crate) fn read(&self, address: Address) -> Result<Option<String>, Error> {
         Ok(self.open(address)?.map(|(content, _)| content))

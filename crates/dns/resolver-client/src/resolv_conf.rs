@@ -22,6 +22,10 @@ pub struct ResolvConf {
 impl ResolvConf {
     /// The path of the file.
     pub const PATH: &str = "/etc/resolv.conf";
+    /// The host's `resolv.conf`, and the files with the upstream servers of systemd-resolved and NetworkManager's
+    /// dnsmasq.
+    pub const PATHS_WITH_UPSTREAM: [&str; 3] =
+        [Self::PATH, "/run/systemd/resolve/resolv.conf", "/run/NetworkManager/no-stub-resolv.conf"];
 
     /// Reads `/etc/resolv.conf`. Returns empty settings if the file cannot be read.
     #[must_use]

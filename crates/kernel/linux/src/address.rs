@@ -11,7 +11,8 @@ use model::{Address, KernelError, Netns};
 use netlink::{Batch, Message, flags, read_ip, read_u32};
 use nix::libc::{
     self, IFA_ADDRESS, IFA_BROADCAST, IFA_F_DADFAILED, IFA_F_DEPRECATED, IFA_F_NODAD, IFA_F_NOPREFIXROUTE,
-    IFA_F_TEMPORARY, IFA_F_TENTATIVE, IFA_FLAGS, IFA_LOCAL, RT_SCOPE_LINK, RTM_DELADDR, RTM_GETADDR, RTM_NEWADDR,
+    IFA_F_PERMANENT, IFA_F_TEMPORARY, IFA_F_TENTATIVE, IFA_FLAGS, IFA_LOCAL, RT_SCOPE_LINK, RTM_DELADDR, RTM_GETADDR,
+    RTM_NEWADDR,
 };
 
 pub(crate) use self::wait::wait_for;
@@ -20,6 +21,8 @@ use crate::sockets::Sockets;
 
 /// Length of `struct ifaddrmsg`.
 const HEADER: usize = 8;
+/// The attribute that selects another network namespace by its netns ID, since Linux 4.20.
+const IFA_TARGET_NETNSID: u16 = 10;
 
 /// Encodes `struct ifaddrmsg`. In a dump request, the family 0 and the index 0 select all families and links.
 fn header(family: u8, prefix_length: u8, index: u32) -> [u8; HEADER] {
@@ -66,6 +69,27 @@ pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec
 /// Returns the IPv4 and IPv6 addresses of all links, each with the index of its link. The most stable come first.
 pub(crate) fn list_all(sockets: &mut Sockets, netns: Netns) -> Result<Vec<(u32, IpNet)>, KernelError> {
     Ok(dump(sockets, netns, 0)?.into_iter().map(|address| (address.link, address.net)).collect())
+}
+
+/// Returns the permanent addresses in the network namespace `netns_id`, each with the index of its link. Addresses from
+/// SLAAC are not permanent. The list is empty if the namespace is gone, or can never be listed.
+pub(crate) fn list_in_other_netns(sockets: &mut Sockets, netns_id: i32) -> Result<Vec<(u32, IpAddr)>, KernelError> {
+    let request = |batch: &mut Batch| {
+        batch.list(RTM_GETADDR, &header(0, 0, 0));
+        batch.u32(IFA_TARGET_NETNSID, netns_id.cast_unsigned());
+    };
+    let parse_permanent = |message: &Message<'_>| {
+        let (header, attributes) = message.parts(RTM_NEWADDR, HEADER)?;
+        // A kernel that does not know the attribute lists the host's addresses, and does not repeat the attribute.
+        attributes.find(IFA_TARGET_NETNSID)?;
+        let is_permanent = u32::from(header[2]) & IFA_F_PERMANENT != 0;
+        let address = parse(message)?;
+        is_permanent.then_some((address.link, address.net.addr()))
+    };
+    match sockets.dump(Netns::Host, &format!("list the addresses of namespace {netns_id}"), request, parse_permanent) {
+        Err(error) if !error.is_temporary() => Ok(Vec::new()),
+        addresses => addresses,
+    }
 }
 
 /// The flags that make an IPv6 address a poor choice for the host's address, the worst first.

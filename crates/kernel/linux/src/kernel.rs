@@ -61,6 +61,16 @@ impl Linux {
         Ok(rules)
     }
 
+    /// Returns the permanent addresses in the network namespace with this id (nsid), each with the index of its link.
+    pub fn addresses_in_other_netns(&mut self, netns_id: i32) -> Result<Vec<(u32, IpAddr)>, KernelError> {
+        address::list_in_other_netns(&mut self.sockets, netns_id)
+    }
+
+    /// Whether the host's neighbour table has a MAC address for `ip` on the link with this index.
+    pub fn has_neighbour(&mut self, link: u32, ip: IpAddr) -> Result<bool, KernelError> {
+        neighbour::exists(&mut self.sockets, link, ip)
+    }
+
     /// Runs `work` in the sandbox's network namespace.
     pub fn run_in_sandbox<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, KernelError> {
         self.sockets.run_in(Netns::Sandbox, work)

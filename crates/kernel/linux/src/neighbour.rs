@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use model::{FdbEntry, KernelError, Mac, Neighbour, Netns};
 use netlink::{Attributes, Batch, Message, Netlink, Refusal, flags, read_ip, read_u16, read_u32};
+use nix::errno::Errno;
 use nix::libc::{
     NDA_DST, NDA_IFINDEX, NDA_LLADDR, NTF_MASTER, NTF_SELF, NUD_NOARP, NUD_PERMANENT, NUD_REACHABLE, RTM_DELNEIGH,
     RTM_GETNEIGH, RTM_NEWNEIGH,
@@ -209,6 +210,20 @@ pub fn list_all(socket: &mut Netlink) -> Result<Vec<ListedEntry>, Refusal> {
         all.append(&mut socket.dump(request, |entries, message| entries.extend(parse(&message)))?);
     }
     Ok(all)
+}
+
+/// Whether the host knows a MAC address for `ip` on the link with this index. Always false before Linux 5.0, which
+/// cannot look up a single neighbour.
+pub(crate) fn exists(sockets: &mut Sockets, link: u32, ip: IpAddr) -> Result<bool, KernelError> {
+    let request = |batch: &mut Batch| {
+        batch.message(RTM_GETNEIGH, 0, &header(family(ip), link, 0, 0));
+        batch.ip(NDA_DST, ip);
+    };
+    // An entry has no MAC address if nobody has answered for `ip`.
+    let has_mac = |message: &Message<'_>| Some(parse(message).is_some());
+    let absent = [Errno::ENOENT, Errno::ENODEV, Errno::EOPNOTSUPP];
+    let entry = sockets.get(Netns::Host, &|| format!("look up the neighbour {ip}"), &absent, request, has_mac)?;
+    Ok(entry == Some(true))
 }
 
 /// Returns the static entries for a bridge port, in the forwarding tables of the port and of its bridge.

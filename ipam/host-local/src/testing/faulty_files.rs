@@ -69,6 +69,8 @@ impl FileSystem for FaultyFiles {
         set_modified(path: &Path, modified: i64) -> ();
         open(path: &Path) -> File;
         open_to_update(path: &Path) -> File;
+        open_to_append(path: &Path) -> File;
+        sync(file: &File) -> ();
         create(path: &Path) -> File;
         read(file: &File) -> Vec<u8>;
         read_at(file: &File, buffer: &mut [u8], offset: u64) -> ();

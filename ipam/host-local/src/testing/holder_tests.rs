@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use super::add_tests::{DUAL, V4, addresses, conf};
 use super::request;
 use crate::HostLocal;
-use crate::holders::MAX_RELEASED;
+use crate::holders::{MAX_OUTDATED_LINES, MAX_RELEASED};
 
 /// A network in a temporary directory.
 struct TestNetwork {
@@ -134,12 +134,27 @@ fn the_file_is_bounded_and_may_be_damaged() {
     let lines: String = (0..MAX_RELEASED).map(|number| format!("fd00::{number} released named x y\n")).collect();
     fs::write(&file, format!("\0\0\n10.7.0.2 rel\n{lines}")).unwrap();
     let earlier = network.add("1", "api");
-    network.del("1", "api");
-    assert_eq!(fs::read_to_string(&file).unwrap().lines().count(), MAX_RELEASED);
-    assert_eq!(network.add("1", "api"), earlier);
+    for _ in 0..MAX_OUTDATED_LINES {
+        network.del("1", "api");
+        assert!(fs::read_to_string(&file).unwrap().lines().count() <= MAX_RELEASED + 1 + MAX_OUTDATED_LINES);
+        assert_eq!(network.add("1", "api"), earlier);
+    }
 
     fs::remove_file(&file).unwrap();
     fs::create_dir(&file).unwrap();
     network.del("1", "api");
     assert_eq!(network.add("1", "api"), ["10.7.0.3/29"]);
+}
+
+#[test]
+fn a_line_that_a_power_cut_has_torn_costs_no_other_holder() {
+    let network = TestNetwork::new(V4);
+    fs::write(network.data.path().join(".net.ips"), "10.7.0.5 reserved named 1 api\n10.7.0.6 reserved named 2 w")
+        .unwrap();
+    let earlier = network.add("3", "db");
+    fs::remove_dir_all(network.data.path().join("net")).unwrap();
+
+    assert_ne!(network.add("4", "other"), earlier);
+    assert_eq!(network.add("3", "db"), earlier);
+    assert_eq!(network.add("1", "api"), ["10.7.0.5/29"]);
 }

@@ -55,7 +55,7 @@ pub(crate) fn status_request(conf: &str) -> Request {
 /// The store of network `net`.
 pub(crate) fn store<F: FileSystem>(data_dir: &Path, files: F) -> Store<F> {
     let paths = Paths::new(data_dir, "net").expect("a plain name");
-    Store { files, paths, boot: Boot::at(1_000_000_000_000_000_000), find_lan_user: |_| Ok(None) }
+    Store::new(files, paths, Boot::at(1_000_000_000_000_000_000))
 }
 
 /// Reads the reservation files of the network `net`. Returns a map from each file's name (the address) to its content.

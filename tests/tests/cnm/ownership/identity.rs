@@ -99,8 +99,9 @@ fn addresses_are_free_after_a_boot_with_a_clock_that_is_behind() {
     for (is_touched, is_rebooted) in [(false, true), (true, true), (false, false)] {
         let host = TestHost::new();
         add_web(&host);
-        let _sandboxes = [host.sandbox("old"), host.sandbox("new")];
+        let [old, _new] = ["old", "new"].map(|name| host.sandbox(name));
         host.cnm("connect web old --ip 10.80.0.53");
+        host.delete(old);
         host.run("rm -r /var/lib/cni/results");
         let future = "touch -d '+40 minutes' /var/lib/cni/networks/web";
         let script = format!("{future}/10.80.0.53; {}", if is_touched { future } else { "" });

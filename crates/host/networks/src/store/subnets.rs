@@ -21,10 +21,6 @@ use crate::store::unlisted::Unlisted;
 /// default route or stands in for one, like a VPN's route to 0.0.0.0/1.
 pub const MIN_ROUTE_PREFIX: u8 = 4;
 
-/// The host's `resolv.conf`, and the files with the upstream servers of systemd-resolved and NetworkManager's dnsmasq.
-const RESOLV_CONFS: [&str; 3] =
-    [ResolvConf::PATH, "/run/systemd/resolve/resolv.conf", "/run/NetworkManager/no-stub-resolv.conf"];
-
 /// A subnet that a network or the host already uses, so a new network must not overlap it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UsedSubnet {
@@ -101,7 +97,7 @@ pub fn of_host() -> Result<Vec<UsedSubnet>, Error> {
 
 /// Returns the other machines that the host asks for names. Unreadable files are skipped.
 pub fn host_dns_servers() -> BTreeSet<IpAddr> {
-    let files = RESOLV_CONFS.iter().filter_map(|file| ResolvConf::read_at(Path::new(file)).ok());
+    let files = ResolvConf::PATHS_WITH_UPSTREAM.iter().filter_map(|file| ResolvConf::read_at(Path::new(file)).ok());
     let servers = files.flat_map(|file| file.nameservers).filter_map(|server| server.parse::<IpAddr>().ok());
     servers.filter(|server| !server.is_loopback() && linux::is_own_address(*server) != Ok(true)).collect()
 }

@@ -1,6 +1,7 @@
 //! Features that the reference plugin does not have: GC, STATUS, better errors, and addresses that were reserved before
 //! a reboot.
 
+mod deleted_reservations;
 mod returning;
 
 use cnm_tests::{Conf, Host, Plugins};
@@ -33,6 +34,20 @@ fn gc_releases_addresses_that_are_not_listed() {
     assert_eq!(host.reserved_addresses("pool"), ["10.1.2.3"]);
     host.call_plugin("host-local", "GC").conf(&network()).run().succeeds_silently();
     assert_eq!(host.reserved_addresses("pool"), Vec::<String>::new());
+}
+
+#[test]
+fn gc_keeps_the_addresses_that_were_reserved_after_cnm_prune_has_listed_the_containers() {
+    let host = Host::new();
+    for id in ["earlier", "later"] {
+        let _ = add(&host, &network(), id);
+    }
+    let listed_at = host.run(&format!("date -r {STORE}/10.1.2.3 +%s%N"));
+    host.run(&format!("touch -d -1second {STORE}/10.1.2.2"));
+
+    let conf = network().with("cnm.dev/listed-at", listed_at.trim());
+    host.call_plugin("host-local", "GC").conf(&conf).run().succeeds_silently();
+    assert_eq!(host.reserved_addresses("pool"), ["10.1.2.3"]);
 }
 
 #[test]
@@ -192,6 +207,33 @@ fn stable_addresses_survive_a_boot_that_empties_the_data_directory() {
 
     host.run("find /var/lib/cni/networks -mindepth 1 -delete");
     assert_eq!(add_stable(&host, ["new", "running", "stopped"]), ["10.1.2.4", "10.1.2.3", "10.1.2.2"]);
+}
+
+/// Runs a command of [`stable_network`], and returns its calls that sync or replace the holders, like `fsync PATH`.
+fn trace_holders(host: &Host, verb: &str, container: &str) -> Vec<String> {
+    let call = host.call_plugin("host-local", verb).conf(&stable_network()).container(container).ifname("eth0");
+    let strace = "strace -y -o /run/trace -e trace=fsync,fdatasync,/^rename";
+    assert!(call.netns("/run/netns/none").with_wrapper(strace).run().status.success());
+
+    let trace = host.read_file("/run/trace").unwrap();
+    let describe = |line: &str| {
+        let path =
+            line.split(['<', '>', '"']).find(|word| word.starts_with("/var/lib/cni") && !word.contains(STORE))?;
+        Some(format!("{} {path}", if line.starts_with("rename") { "rename" } else { "sync" }))
+    };
+    trace.lines().filter_map(describe).collect()
+}
+
+#[test]
+fn a_new_holder_is_on_the_disk_when_add_returns_and_a_restart_does_not_wait_for_the_disk() {
+    let host = Host::new();
+    let replaced = ["sync /var/lib/cni/.pool.new", "rename /var/lib/cni/.pool.new", "sync /var/lib/cni"];
+    assert_eq!(trace_holders(&host, "ADD", "one"), replaced);
+    assert_eq!(trace_holders(&host, "ADD", "two"), [format!("sync {HOLDERS}")]);
+
+    // A file that is replaced without a sync may be empty after a power cut.
+    assert_eq!(trace_holders(&host, "DEL", "one"), Vec::<String>::new());
+    assert_eq!(trace_holders(&host, "ADD", "one"), Vec::<String>::new());
 }
 
 #[test]
