@@ -124,8 +124,11 @@ pub(crate) fn is_docker_endpoint(network: &NetworkConfig, saved: &SavedResult) -
 /// Disconnects an endpoint for which Docker will not call the driver any more.
 pub(crate) fn disconnect(runtime: &Runtime, network: &NetworkConfig, saved: &SavedResult) -> Result<(), Error> {
     let _locks = (lock_network(&network.name, LockMode::Exclusive)?, lock(&saved.netns)?);
-    // Another process may have disconnected the endpoint during the wait for the locks.
+    // Another process may have disconnected the endpoint during the wait for the locks, or connected it again.
     if let Some(current) = find_in_cache(runtime, &saved.id.container, |current| current.id == saved.id)? {
+        if current.netns != saved.netns || current.result != saved.result {
+            return Ok(());
+        }
         detach(runtime, &current)?;
     }
     before_28::remove_temporary_netns(&saved.id.container)?;

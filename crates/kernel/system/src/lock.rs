@@ -9,6 +9,8 @@
 //! - the hashed name, for a network or an endpoint;
 //! - the inode number, for a sandbox.
 
+pub mod add;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -30,7 +32,7 @@ use crate::user_namespace::run_path;
 /// The lock file for two independent kinds of lock:
 ///
 /// - An flock(2) on the whole file is the host lock.
-/// - A byte-range lock protects a single endpoint, or the allow-lists of a starting container.
+/// - A byte-range lock protects a single endpoint, the allow-lists of a starting container, or [an ADD](add).
 ///
 /// As with `/run/xtables.lock`, only root can open the file. Otherwise any user could take a lock and block all
 /// plugins.
@@ -325,10 +327,15 @@ fn open(path: &str) -> Result<File, KernelError> {
 
 fn open_and_lock(path: &str, lock: Lock) -> Result<File, KernelError> {
     let file = open(path)?;
+    lock_open_file(&file, path, lock)?;
+    Ok(file)
+}
+
+fn lock_open_file(file: &File, path: &str, lock: Lock) -> Result<(), KernelError> {
     let limit = if TIMED_OUT.load(Ordering::Relaxed) { Duration::ZERO } else { timeout() };
-    let locked = acquire(&file, lock, limit);
+    let locked = acquire(file, lock, limit);
     TIMED_OUT.store(locked.is_err(), Ordering::Relaxed);
-    locked.map(|()| file).map_err(|error| KernelError::io(format!("lock {path}"), &error))
+    locked.map_err(|error| KernelError::io(format!("lock {path}"), &error))
 }
 
 fn acquire(file: &File, lock: Lock, limit: Duration) -> io::Result<()> {
@@ -401,48 +408,4 @@ fn describe_locking_process(file: &File) -> Option<String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use nix::fcntl::{Flock, FlockArg};
-
-    use super::*;
-
-    /// `overlay-agent` runs for months, and needs the lock of the DNS server again and again.
-    #[test]
-    fn a_process_waits_again_after_it_has_got_a_lock() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("lock");
-        TIMED_OUT.store(true, Ordering::Relaxed);
-        open_and_lock(path.to_str().unwrap(), Lock::File(LockMode::Exclusive)).unwrap();
-        assert!(!TIMED_OUT.load(Ordering::Relaxed));
-    }
-
-    fn create(path: &std::path::Path) -> File {
-        File::options().read(true).write(true).create(true).truncate(false).open(path).unwrap()
-    }
-
-    /// Released binaries and the reference plugins call flock(2), which ignores the locks of fcntl(2).
-    #[test]
-    fn whole_file_locks_conflict_with_flock() {
-        let path = tempfile::NamedTempFile::new().unwrap();
-        let _held = Flock::lock(create(path.path()), FlockArg::LockShared).unwrap();
-        let file = create(path.path());
-        assert!(!try_lock_file(&file, LockMode::Exclusive).unwrap());
-        let error = acquire(&file, Lock::File(LockMode::Exclusive), Duration::from_millis(20)).unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        assert!(try_lock_file(&file, LockMode::Shared).unwrap());
-    }
-
-    #[test]
-    fn a_waiting_process_gets_the_lock_when_it_is_released() {
-        let path = std::env::temp_dir().join(format!("cnm-lock-released-{}", std::process::id()));
-        let (locker, waiter, other) = (create(&path), create(&path), create(&path));
-        acquire(&locker, Lock::Byte(1, LockMode::Exclusive), TIMEOUT).unwrap();
-        acquire(&other, Lock::Byte(2, LockMode::Exclusive), TIMEOUT).unwrap();
-        std::thread::scope(|scope| {
-            let waiting = scope.spawn(|| acquire(&waiter, Lock::Byte(1, LockMode::Exclusive), TIMEOUT));
-            drop(locker);
-            waiting.join().unwrap().unwrap();
-        });
-        fs::remove_file(path).unwrap();
-    }
-}
+mod tests;

@@ -7,7 +7,8 @@ use lifecycle::{
     ExpectedRules, Failures, add_chained, check_chained, check_needs, del_chained, gc_chained, repair_chained,
 };
 use linux::{Linux, Sandbox};
-use model::{Chained, Isolation};
+use model::{Chained, Isolation, KernelNames};
+use system::lock::add;
 
 use crate::{call, live_keys, repaired};
 
@@ -47,7 +48,13 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         let previous = required_prev_result::<C>(request)?;
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
-        let result = add_chained(&plugin, &mut linux, &request.attachment(), previous)?;
+        let attachment = request.attachment();
+        // A clean-up finds a container by cnm's veth. The link of another project's main plugin may have appeared after
+        // a running clean-up has listed the containers.
+        let host_link = attachment.host_link();
+        let has_cnm_veth = previous.interfaces.iter().any(|interface| interface.name == host_link);
+        let _lock = if has_cnm_veth { None } else { add::begin(&request.network, None)? };
+        let result = add_chained(&plugin, &mut linux, &attachment, previous)?;
         live_keys::save(C::TYPE, request, &result);
         Ok(result)
     }

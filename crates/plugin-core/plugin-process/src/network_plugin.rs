@@ -6,7 +6,8 @@ use std::marker::PhantomData;
 use cni_protocol::{AddResult, AttachmentId, Code, Error, Plugin, Request};
 use lifecycle::{Failures, Ipam, Verbs};
 use linux::{Linux, Sandbox};
-use model::{Driver, Mac};
+use model::{Driver, EndpointLinks, Mac};
+use system::lock::add::{self, Adds};
 use system::lock::lock_endpoint;
 
 use crate::delegate::Delegate;
@@ -82,6 +83,18 @@ pub fn read_driver<D: Driver>(request: &Request) -> Result<D, Error> {
     open(request, None).map(|(_, driver)| driver)
 }
 
+fn has_link<D: Driver>(driver: &D, attachment: &AttachmentId) -> bool {
+    driver.endpoint(attachment, Mac::PLACEHOLDER).link.is_some()
+}
+
+/// Returns the name of the bridge to which the driver connects containers.
+fn bridge_of<D: Driver>(driver: &D) -> Option<String> {
+    match driver.network().endpoint_links {
+        EndpointLinks::OnHost { bridge } => bridge,
+        EndpointLinks::None | EndpointLinks::InSandboxes { .. } => None,
+    }
+}
+
 fn verbs<'a, D>(driver: &'a D, ipam: Option<&'a Delegate<'a>>) -> Verbs<'a, D> {
     Verbs::new(driver, ipam.map(|ipam| ipam as &dyn Ipam))
 }
@@ -109,9 +122,17 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
 
         // A Kubernetes pod must not start before its NetworkPolicies apply. `pod` is `None` for other containers.
         let pod = NewPod::prepare(request, &attachment)?;
+        let lock = if has_link(&driver, &attachment) {
+            add::begin(&request.network, bridge_of(&driver).as_deref())?
+        } else {
+            None
+        };
         let result = verbs
             .add(&mut linux, &attachment, path)
             .or_else(|error| self.add_with_new_ranges(&mut linux, &driver, request, error))?;
+        // From here on, a clean-up finds the container by its link.
+        drop(lock);
+
         if let Some(pod) = pod
             && let Err(error) = pod.admit()
         {
@@ -130,11 +151,10 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let (mut linux, driver) = open::<D>(request, sandbox)?;
 
         let attachment = request.attachment();
-        let has_link = driver.endpoint(&attachment, Mac::PLACEHOLDER).link.is_some();
         // If this DEL deletes the container's link, take the endpoint's lock. A repair takes the same lock, so it
         // cannot restore objects while DEL deletes them. Continue even if the lock cannot be taken: a repair that hangs
         // must not block the removal of a container.
-        let _lock = has_link.then(|| lock_endpoint(&attachment));
+        let _lock = has_link(&driver, &attachment).then(|| lock_endpoint(&attachment));
         // Delete the rules that a repair has restored since the chained plugins' DEL.
         failures.add(repaired::clean_up(&mut linux, &attachment));
 
@@ -170,6 +190,12 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
     fn gc(&self, request: &Request, valid: &[AttachmentId]) -> Result<(), Error> {
         let (mut linux, driver) = open::<D>(request, None)?;
         let ipam = self.permitted_ipam(&driver, request)?;
+        // Without valid attachments, GC deletes the bridge if it has no port. The runtime keeps GC from overlapping
+        // with this network's ADDs, but another network may share the bridge.
+        let _lock = match bridge_of(&driver) {
+            Some(bridge) if valid.is_empty() => Some(add::block(Adds::ToBridge(&bridge))?),
+            _ => None,
+        };
         let mut failures = Failures::default();
         failures.add(repaired::clean_up_invalid(&mut linux, &request.network, valid));
         failures.add(verbs(&driver, ipam.as_ref()).gc(&mut linux, &request.network, valid));

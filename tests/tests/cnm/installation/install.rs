@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use cnm_tests::{Host, eventually};
 use serde_json::{Value, json};
 
+use crate::prune::starting_containers::run_during_add;
 use crate::test_host::TestHost;
 
 #[test]
@@ -189,6 +190,16 @@ fn uninstall_switches_its_forwarding_off_unless_another_program_may_need_it() {
             assert_eq!(stays, [other.is_some(); 3], "{other:?}: {warnings}");
         }
     }
+}
+
+#[test]
+fn uninstall_refuses_while_a_container_is_starting() {
+    let host = host_with_small_plugins();
+    host.run(&format!("{CNM} install"));
+    let conf = cnm_tests::Conf::bridge("web").subnet("10.7.0.0/24").with_nat();
+    let uninstall = || host.try_run("/usr/local/bin/cnm uninstall");
+    let error = run_during_add(&host, &conf, &host.sandbox("one"), uninstall).error_text();
+    assert!(error.contains("cannot uninstall while containers are connected: one in web"), "{error}");
 }
 
 #[test]

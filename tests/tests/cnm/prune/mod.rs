@@ -1,6 +1,7 @@
 //! `cnm prune NETWORK` and `cnm status`.
 
 mod other_runtimes;
+pub(crate) mod starting_containers;
 mod without_configuration;
 
 use serde_json::{Value, json};

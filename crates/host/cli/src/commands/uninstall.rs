@@ -19,6 +19,7 @@ use networks::remove::successors::find_hidden_plugin;
 use networks::remove::uninstall::{self, Cleared};
 use serde_json::json;
 use system::daemon::has_systemd;
+use system::lock::add::{self, Adds};
 use system::programs::is_own_binary;
 use system::running::{self, Signal};
 
@@ -249,6 +250,9 @@ fn clear_host(
 ) -> Result<Cleared, Error> {
     uninstall::check_unused(runtime)?;
     confirm_plan(arguments, &uninstall::plan(runtime)?)?;
+    // A runtime may have started a container since the first check.
+    let _add_lock = add::block(Adds::All)?;
+    uninstall::check_unused(runtime)?;
 
     // Stop cnm's systemd units first. One of them runs `cnm repair --watch`, which would restore what the next steps
     // remove.

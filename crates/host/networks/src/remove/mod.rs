@@ -21,6 +21,7 @@ use cni_runtime::plugin_chain::{detach, network_of};
 use cni_runtime::runtime::{Runtime, lock_network};
 use linux::Linux;
 use model::{AttachmentId, LockMode};
+use system::lock::add::{self, Adds};
 use system::progress;
 
 use crate::cluster::definitions::{self, OverlayRemoval};
@@ -156,12 +157,18 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         pruned => pruned?,
     };
 
+    // Another runtime may have started a container since the first check.
+    let add_lock = add::block(Adds::ToNetwork(name))?;
+    if if_in_use == IfInUse::Refuse {
+        check_unused(runtime, network)?;
+    }
     let data_dir = network.ipam().and_then(|ipam| ipam.data_dir());
     host_local::delete_network(data_dir, name)?;
     if has_pod_routes(network) {
         pod_network::delete_routes()?;
     }
     delete_file(network)?;
+    drop(add_lock);
 
     // Delete the network's remaining links, such as its bridge.
     //

@@ -6,6 +6,7 @@ use linux::Linux;
 use model::{Firewall, LockMode};
 use netfilter::HostFirewall;
 use pod_routes::NETWORK;
+use system::lock::add::{self, Adds};
 use system::lock::lock_host;
 
 use super::pruner::{PruneOptions, Pruner};
@@ -27,6 +28,7 @@ pub fn remove_without_file(runtime: &Runtime, name: &str, if_in_use: IfInUse) ->
     }
     let options = PruneOptions { all: if_in_use == IfInUse::Force, ..PruneOptions::default() };
     Pruner::new(runtime, &options, NETWORK)?.prune_without_configuration(NETWORK)?;
+    let _add_lock = add::block(Adds::ToNetwork(NETWORK))?;
     refuse_connected(NETWORK)?;
     host_local::delete_network(None, NETWORK)?;
     delete_routes()?;

@@ -5,7 +5,12 @@
 //! puts two kinds of attachments on that list: those with a saved result that are still in use, and those that have an
 //! endpoint but no saved result.
 //!
+//! Runtimes start containers meanwhile. So each DEL, and the GC, first blocks the network's ADDs and then looks again.
+//! The ADDs can go on between these steps, and so do not time out behind many DELs.
+//!
 //! If a network's configuration was deleted, GC cannot be called. This module then deletes the network's links itself.
+
+use std::fs::File;
 
 use cni_protocol::{Command, Error};
 use cni_runtime::cache::SavedResult;
@@ -17,8 +22,9 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{ContainerVariables, Runtime, lock_network};
 use cni_runtime::sandbox::lock;
 use linux::Linux;
-use model::{AttachmentId, LockMode};
+use model::{AttachmentId, Link, LockMode};
 use serde_json::{Value, json};
+use system::lock::add::{self, Adds};
 use system::progress;
 
 use crate::cluster::definitions;
@@ -137,14 +143,22 @@ impl<'a> Pruner<'a> {
         network.known_version()?;
         let mut report = Report::new(&network.name);
         let mut errors = self.detach_stale(&mut report);
-        for saved in self.unsaved_attachments() {
-            // This container has no saved CNI result, so cnm cannot call DEL for it. But the GC call below disconnects
-            // every container that is not in `report.kept`. Leave the container out of that list only if the user has
-            // given `--all` and the network's main plugin is one of cnm's.
-            let is_removed = self.options.all
-                && !self.must_keep(&saved)
-                && self.runtime.for_network(network).is_own_plugin(&network.main_plugin().name);
-            if is_removed { report.removed.push(saved) } else { report.kept.push(saved) }
+
+        let _add_lock = if self.options.dry_run { None } else { Some(add::block(Adds::ToNetwork(&network.name))?) };
+        let listed_at = host_local::file_time();
+        let current = Self::new(self.runtime, self.options, &network.name)?;
+        for saved in current.saved_results.iter().cloned().chain(current.unsaved_attachments()) {
+            if report.kept.iter().any(|kept| kept.id == saved.id) {
+                continue;
+            }
+            if current.must_keep(&saved) {
+                report.kept.push(saved);
+            } else if self.options.all && self.saved_results.iter().all(|listed| listed.id != saved.id) {
+                // This container had no saved result, so it got no DEL. GC disconnects it, unless the network's main
+                // plugin is another project's.
+                let is_removed = self.runtime.for_network(network).is_own_plugin(&network.main_plugin().name);
+                if is_removed { report.removed.push(saved) } else { report.kept.push(saved) }
+            }
         }
         if self.options.dry_run {
             return report.or_errors(&errors);
@@ -155,7 +169,8 @@ impl<'a> Pruner<'a> {
         //
         // This happens if a reference plugin has connected the container, and no CNI result was saved. Unlike cnm's
         // plugins, the reference plugins do not write the container id into the alias of the host's veth.
-        if let Some(link) = unknown::find_veth(self.runtime, network, &self.saved_results)?
+        let known_results = [&self.saved_results[..], &current.saved_results].concat();
+        if let Some(link) = unknown::find_veth(self.runtime, network, &known_results)?
             && !self.options.all
         {
             report.note = Some(format!(
@@ -174,13 +189,19 @@ impl<'a> Pruner<'a> {
             }
         }
 
-        errors.extend(self.call_gc(network, &valid_attachments, &mut report));
+        errors.extend(self.call_gc(network, &valid_attachments, listed_at, &mut report));
         report.or_errors(&errors)
     }
 
     /// Calls the GC of a network's plugins, and returns the errors. Records in `report` which plugins were called, and
-    /// why the others were skipped.
-    fn call_gc(&self, network: &NetworkConfig, valid_attachments: &[Value], report: &mut Report) -> Vec<Error> {
+    /// why the others were skipped. `listed_at` is the value of [`host_local::LISTED_AT`].
+    fn call_gc(
+        &self,
+        network: &NetworkConfig,
+        valid_attachments: &[Value],
+        listed_at: i64,
+        report: &mut Report,
+    ) -> Vec<Error> {
         let mut errors = Vec::new();
         let runtime = &self.runtime.for_network(network);
         let mut notes = Vec::new();
@@ -216,6 +237,9 @@ impl<'a> Pruner<'a> {
             // `cni.dev/attachments` since version 1.2.3, so send both keys.
             request["cni.dev/valid-attachments"] = json!(valid_attachments);
             request["cni.dev/attachments"] = json!(valid_attachments);
+            if !self.options.all && runtime.is_own_plugin(plugin_name) {
+                request[host_local::LISTED_AT] = listed_at.to_string().into();
+            }
             match runtime.call(Command::Gc.as_str(), plugin, &request, &ContainerVariables::default()) {
                 Ok(_) => report.called.push(plugin.listed_name().to_owned()),
                 Err(error) => errors.push(error),
@@ -231,17 +255,25 @@ impl<'a> Pruner<'a> {
         let mut report = Report::new(name);
         report.note = Some("its configuration was deleted".into());
         let mut errors = self.detach_stale(&mut report);
-        let mut host = Linux::open(None)?;
-        let links = if self.options.dry_run {
-            lifecycle::unused_links(&mut host, name)
-        } else {
-            lifecycle::delete_unused_links(&mut host, name)
-        };
-        match links {
+        match self.delete_unused_links(name) {
             Ok(links) => report.links = links.into_iter().map(|link| link.name).collect(),
             Err(error) => errors.push(error),
         }
         report.or_errors(&errors)
+    }
+
+    /// Deletes a network's host links if no container uses them, and returns them.
+    fn delete_unused_links(&self, network: &str) -> Result<Vec<Link>, Error> {
+        let mut host = Linux::open(None)?;
+        let links = lifecycle::unused_links(&mut host, network)?;
+        if self.options.dry_run {
+            return Ok(links);
+        }
+        let _add_lock = add::block(Adds::ToNetwork(network))?;
+        // Another network may share the bridge.
+        let _bridge_locks: Vec<File> =
+            links.iter().map(|link| add::block(Adds::ToBridge(&link.name))).collect::<Result<_, _>>()?;
+        lifecycle::delete_unused_links(&mut host, network)
     }
 
     /// Calls DEL for the network's stale attachments. Records the kept and the removed attachments in the report, and
@@ -249,23 +281,40 @@ impl<'a> Pruner<'a> {
     fn detach_stale(&self, report: &mut Report) -> Vec<Error> {
         let mut errors = Vec::new();
         for saved in progress::count("container", &self.saved_results) {
-            if self.must_keep(saved) {
-                report.kept.push(saved.clone());
-            } else if !self.options.dry_run
-                && let Err(error) = self.detach(saved)
-            {
-                errors.push(error);
-            } else {
-                report.removed.push(saved.clone());
+            match self.detach_if_stale(saved) {
+                Ok(true) => report.removed.push(saved.clone()),
+                Ok(false) => report.kept.push(saved.clone()),
+                Err(error) => errors.push(error),
             }
         }
         errors
     }
 
-    fn detach(&self, saved: &SavedResult) -> Result<(), Error> {
+    /// Calls DEL for an attachment, unless it must be kept. Returns whether it is stale.
+    fn detach_if_stale(&self, saved: &SavedResult) -> Result<bool, Error> {
+        if self.must_keep(saved) {
+            return Ok(false);
+        }
+        if self.options.dry_run {
+            return Ok(true);
+        }
+
         let resolved = self.locator.resolve(saved);
-        let _lock = lock(&resolved.netns)?;
-        detach(self.runtime, &resolved)
+        let _sandbox_lock = lock(&resolved.netns)?;
+        let _add_lock = add::block(Adds::ToNetwork(&saved.id.network))?;
+        if !self.options.all && self.has_returned(saved)? {
+            return Ok(false);
+        }
+        detach(self.runtime, &resolved).map(|()| true)
+    }
+
+    /// Whether a runtime has connected the container of a stale attachment again, under the same id.
+    fn has_returned(&self, stale: &SavedResult) -> Result<bool, Error> {
+        if lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(&stale.id.network))?.contains(&stale.id) {
+            return Ok(true);
+        }
+        // Another project's plugin marks no link.
+        Ok(self.runtime.cache.try_read_again(stale)?.is_some_and(|current| current.result != stale.result))
     }
 
     /// Whether `--keep` names the attachment, or its container is still connected and the user has not given `--all`.

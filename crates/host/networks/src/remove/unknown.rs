@@ -63,6 +63,8 @@ pub(super) fn find_veth(
     }
 
     // Several networks can share a bridge, so the veth may belong to a saved result of another network.
-    let saved_results = runtime.saved_results()?;
+    let mut saved_results = runtime.saved_results()?;
+    // A new result of this network is still unknown to the caller.
+    saved_results.retain(|saved| saved.id.network != network.name);
     Ok(network_veths.into_iter().find(|veth| !is_saved_in(veth, &saved_results)).map(|veth| veth.name))
 }
