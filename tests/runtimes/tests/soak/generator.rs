@@ -38,6 +38,8 @@ const OTHER_VERBS: [(&str, usize); 13] = [
     ("upgrade", 25),
     ("downgrade", 2),
 ];
+/// These verbs change nothing in the model. They only accompany concurrent verbs and `jobs`.
+const ACCOMPANYING_VERBS: [&str; 2] = ["prune", "rush"];
 /// The verbs that end a host's daemons.
 const DAEMON_ENDING_VERBS: [&str; 5] = ["slay", "unwatched", "reboot", "crash", "downgrade"];
 
@@ -50,6 +52,8 @@ const FIRST_CONTAINERS: usize = 4;
 
 pub(crate) struct Generator {
     random: Random,
+    /// Chooses the [`ACCOMPANYING_VERBS`], so that they do not affect a seed's other actions.
+    accompaniment: Random,
     model: Model,
     count: usize,
     /// With an even seed, the second host's daemons run until the end, so that their leaks show.
@@ -58,14 +62,16 @@ pub(crate) struct Generator {
 
 /// Returns the verbs of all actions.
 pub(crate) fn list_verbs() -> impl Iterator<Item = &'static str> {
-    CONCURRENT_VERBS.into_iter().chain(OTHER_VERBS).map(|(verb, _)| verb).filter(|verb| *verb != "burst")
+    let verbs = CONCURRENT_VERBS.into_iter().chain(OTHER_VERBS).map(|(verb, _)| verb);
+    verbs.filter(|verb| *verb != "burst").chain(ACCOMPANYING_VERBS)
 }
 
 impl Generator {
     pub(crate) fn new(seed: u64) -> Self {
         // The multiplication makes the first numbers of small seeds differ.
         let random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-        Self { random, model: Model::new(), count: 0, spares_second_host: seed.is_multiple_of(2) }
+        let accompaniment = Random(seed.wrapping_mul(0xc2b2_ae3d_27d4_eb4f) | 1);
+        Self { random, accompaniment, model: Model::new(), count: 0, spares_second_host: seed.is_multiple_of(2) }
     }
 
     fn choose_verb(&mut self, verbs: &[(&'static str, usize)]) -> &'static str {
@@ -77,12 +83,32 @@ impl Generator {
         loop {
             let verb = self.choose_verb(&[CONCURRENT_VERBS, OTHER_VERBS].concat());
             if verb == "burst" {
-                return self.invent_burst();
+                let burst = self.invent_burst();
+                return self.accompany(burst);
             }
             if let Some(action) = self.invent_action(verb) {
-                return action;
+                let is_concurrent = verb == "jobs" || CONCURRENT_VERBS.iter().any(|(other, _)| *other == verb);
+                return if is_concurrent { self.accompany(action) } else { action };
             }
         }
+    }
+
+    /// Lets `cnm prune` run at the same time as about every second step, in one of the networks that the step names or
+    /// in a network of cnitool. In the latter, more containers start meanwhile.
+    fn accompany(&mut self, step: String) -> String {
+        let host = parse(&step).actions[0].host + 1;
+        let is_candidate = |network: &Network| {
+            network.driver == Driver::Cnitool || step.split([' ', ',']).any(|word| word == network.name)
+        };
+        let Network { name, driver, .. } =
+            self.accompaniment.choose(&Vec::from_iter(NETWORKS.into_iter().filter(is_candidate)));
+
+        let mut accompanied = format!("{step} & prune {host} {name}");
+        if driver == Driver::Cnitool {
+            accompanied += &format!(" & rush {host} {name}");
+        }
+        let fits = self.model.clone().apply(&parse(&accompanied));
+        if fits && self.accompaniment.below(2) == 0 { accompanied } else { step }
     }
 
     /// Returns actions whose order does not matter: each fits alone, and they share no container, port or list.

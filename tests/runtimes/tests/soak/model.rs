@@ -187,6 +187,10 @@ impl Model {
             }
             Operation::Heal => _ = self.cut_since.take()?,
             Operation::Jobs(network) => require(self.can_run_jobs(*index, network))?,
+            Operation::Rush(network) => require(network.driver == Driver::Cnitool)?,
+            Operation::Prune(network) => {
+                require(host.is_upgraded && !network.is_foreign() && host.networks.contains(&network))?;
+            }
             Operation::Reboot => self.reboot(*index),
             Operation::Crash(network, _) => {
                 require(self.can_run_jobs(*index, network))?;

@@ -58,6 +58,10 @@ pub(crate) enum Operation {
     Heal,
     /// `jobs 1 br1` runs six short containers at once, which need the network in their first moment.
     Jobs(Network),
+    /// `rush 1 cni1` connects twelve containers with cnitool at once, each of which must keep its address.
+    Rush(Network),
+    /// `prune 1 br1` prunes the network again and again, beside the step's other actions.
+    Prune(Network),
     /// `reboot 1`
     Reboot,
     /// `crash 1 br1 700` cuts the power 700 ms after the start of `jobs`.
@@ -161,6 +165,8 @@ fn parse_action(text: &str) -> Option<Action> {
         ("cut", []) => Operation::Cut,
         ("heal", []) => Operation::Heal,
         ("jobs", [network]) => Operation::Jobs(parse_network(network)?),
+        ("rush", [network]) => Operation::Rush(parse_network(network)?),
+        ("prune", [network]) => Operation::Prune(parse_network(network)?),
         ("reboot", []) => Operation::Reboot,
         ("crash", [network, delay]) => {
             Operation::Crash(parse_network(network)?, Duration::from_millis(delay.parse().ok()?))

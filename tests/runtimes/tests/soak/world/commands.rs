@@ -58,6 +58,11 @@ pub(super) fn write_script(
             "for pid in $(systemctl show --value --property MainPID '{unit}'); do test $pid = 0 || kill -9 $pid || true; done"
         ),
         Operation::Jobs(network) => run_jobs(network),
+        Operation::Rush(network) => rush_containers(network),
+        // The hosts that keep the release are the oracle, which the release's `cnm prune` could damage.
+        Operation::Prune(Network { name, .. }) => {
+            format!("cmp -s /root/old/cnm /root/new/cnm || for i in $(seq 30); do cnm prune {name} || exit 1; done")
+        }
         Operation::Crash(network, delay) => {
             format!("{} >/dev/null 2>&1 & sleep {}", run_jobs(network), delay.as_secs_f32())
         }
@@ -171,4 +176,17 @@ pub(super) fn change_container(container: &Container, change: Change, processes:
 fn run_jobs(network: Network) -> String {
     let connect = format!("bash -c ': </dev/tcp/{EXTERNAL_NAME}/{}'", ROUTER_PORTS[0]);
     format!("seq 6 | xargs -P 6 -I % podman run --rm --network {} {IMAGE} {connect}", network.name)
+}
+
+/// Returns a script that fails unless each of twelve new containers has an address that is reserved for it.
+fn rush_containers(Network { name, .. }: Network) -> String {
+    let for_each = |script: &str| format!("seq 12 | xargs -P 12 -I % sh -ec '{script}'");
+    let cnitool = |verb| format!("CNI_PATH=/opt/cni/bin cnitool {verb} {name} /run/netns/rush%");
+    let address = r"$(ip -n rush% -4 -brief address show eth0 | grep -o 10[.][0-9.]*)";
+    [
+        for_each(&format!("ip netns add rush%; {}", cnitool("add"))),
+        for_each(&format!("test -f /var/lib/cni/networks/{name}/{address}")),
+        for_each(&format!("{}; ip netns delete rush%", cnitool("del"))),
+    ]
+    .join(" && ")
 }
