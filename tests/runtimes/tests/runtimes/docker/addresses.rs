@@ -58,3 +58,21 @@ fn a_container_gets_its_addresses_back_and_no_other_container_takes_them() {
     });
     docker.command("rm --force api db tool");
 }
+
+#[test]
+fn no_container_gets_a_running_ones_address_after_the_reservations_are_deleted() {
+    let docker = Docker::start(Box::new(Host::with_root(&Root::with_docker())));
+    let _outside = docker.outside();
+    docker.command(&format!("{CREATE} --ipv6 --subnet fd00:94::/64"));
+    let run = |name: &str| {
+        let _ = docker.run_container(name, "--network shop --stop-timeout 0");
+        let endpoint = docker.endpoint(name, "shop");
+        ["IPAddress", "GlobalIPv6Address"].map(|key| endpoint[key].as_str().expect("an address").to_owned())
+    };
+    let old = run("old");
+
+    docker.shell("rm -r /var/lib/cni/networks /var/lib/cni/.shop.ips");
+    let new = run("new");
+    assert!(new.iter().all(|address| !old.contains(address)), "{old:?} {new:?}");
+    docker.command("rm --force old new");
+}
