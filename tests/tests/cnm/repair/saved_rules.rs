@@ -75,6 +75,54 @@ fn a_new_container_can_publish_a_port_that_saved_rules_still_contain() {
     }
 }
 
+/// The rules for podman's isolation have their test with podman.
+#[test]
+fn each_kind_of_rule_in_iptables_survives_saving_and_loading() {
+    const WITH_NFT: &str = "{ echo flush ruleset; nft list ruleset; } >/run/saved && nft -f /run/saved";
+    const WITH_IPTABLES: &str = "iptables-save | iptables-restore && ip6tables-save | ip6tables-restore";
+    // Only nft's own tables are taken from nft's file, as the manual advises for a host that uses iptables.
+    const WITH_BOTH: &str = "iptables-save >/run/4 && ip6tables-save >/run/6 && nft list table inet cnm >/run/saved; \
+                             nft flush ruleset && nft -f /run/saved && iptables-restore /run/4 && ip6tables-restore /run/6";
+    for (backend, policy, methods, kinds) in [
+        ("nftables", "ACCEPT", [WITH_NFT, WITH_IPTABLES], &["CNI-FORWARD", "--mark"][..]),
+        ("nftables", "DROP", [WITH_IPTABLES, WITH_BOTH], &["ESTABLISHED", "CNM-INBOUND"]),
+        ("iptables", "DROP", [WITH_IPTABLES, WITH_BOTH], &["MASQUERADE", "CNI-DN-", "*raw", "CNI-ISOLATION-STAGE-2"]),
+    ] {
+        let host = TestHost::new();
+        let outside = host.outside();
+        if policy == "DROP" {
+            host.run("iptables -P FORWARD DROP");
+            host.run("ip6tables -P FORWARD DROP");
+        }
+        let ipam =
+            json!({"type": "host-local", "ranges": [[{"subnet": "10.80.0.0/24"}], [{"subnet": "fd00:80::/64"}]]});
+        let bridge =
+            json!({"type": "bridge", "isDefaultGateway": true, "ipMasq": true, "ipMasqBackend": backend, "ipam": ipam});
+        let portmap = json!({"type": "portmap", "backend": backend, "capabilities": {"portMappings": true}});
+        let firewall =
+            json!({"type": "firewall", "backend": backend, "ingressPolicy": "isolated", "acceptPublishedPorts": true});
+        host.add_network("web", "1.0.0", json!([bridge, portmap, firewall]));
+        let container = connect(&host, "one", 8080);
+        let _second = connect(&host, "two", 8081);
+        let list_rules = || {
+            let saved = host.run("iptables-save") + &host.run("ip6tables-save");
+            let mut lines = Vec::from_iter(saved.lines().filter(|line| line.starts_with(['*', '-'])));
+            lines.sort_unstable();
+            lines.join("\n")
+        };
+        let rules = list_rules();
+        assert!(kinds.iter().all(|kind| rules.contains(kind)), "{backend}, {policy}: {rules}");
+
+        for method in methods {
+            host.write_file("/run/reload", method);
+            host.run("sh /run/reload");
+            assert_eq!(list_rules(), rules, "{backend}, {policy}: {method}");
+            host.cnm("check web one");
+            assert_published(&outside, &container, 8080);
+        }
+    }
+}
+
 /// The new container gets the old container's address, to which the saved rules forward the port.
 #[test]
 fn a_port_in_saved_rules_does_not_lead_to_a_new_container() {

@@ -294,11 +294,17 @@ pub(crate) struct Iptables<'a> {
     program: Program,
     /// The netlink socket. `None` if the binaries of iptables must be run instead.
     nft: Option<&'a mut Nft>,
+    encoding: Encoding,
 }
 
 impl<'a> Iptables<'a> {
     pub(crate) fn new(program: Program, nft: Option<&'a mut Nft>) -> Self {
-        Self { program, nft: if program.variant == Variant::Nft { nft } else { None } }
+        Self { program, nft: if program.variant == Variant::Nft { nft } else { None }, encoding: Encoding::Xtables }
+    }
+
+    /// Sets how new rules are written over netlink.
+    pub(crate) fn with_encoding(self, encoding: Encoding) -> Self {
+        Self { encoding, ..self }
     }
 
     /// Uses the same variant as the host's `iptables` or `ip6tables` command.
@@ -323,13 +329,14 @@ impl<'a> Iptables<'a> {
     /// With netlink, all changes are one atomic transaction. With `iptables-restore`, each table's changes are atomic.
     pub(crate) fn change(&mut self, tables: &[&str], plan: Plan<'_>) -> Result<(), KernelError> {
         let family = self.program.family;
+        let encoding = self.encoding;
         if let Some(nft) = &mut self.nft {
             let mut has_plan_failed = false;
             let result = nft.transact(|nft| {
                 // Read the generation before `plan` runs, so that a concurrent change is detected.
                 let generation = nft.generation()?;
                 let changes = plan(&mut Tables::Netlink { nft, family }).inspect_err(|_| has_plan_failed = true)?;
-                Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes, Encoding::Xtables)?))
+                Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes, encoding)?))
             });
             // An error of the callback `plan` is final. After any other error, try again with `iptables-restore`.
             if result.is_ok() || has_plan_failed {

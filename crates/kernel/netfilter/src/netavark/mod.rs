@@ -4,6 +4,7 @@
 //! sends the packets from its bridges to the same chain, so it need not know podman's networks. Connections in the
 //! other direction are stopped by the gateway mode.
 
+mod exemptions;
 mod iptables;
 mod nftables;
 
@@ -103,6 +104,9 @@ impl HostFirewall {
             errors.add(nftables::remove(nft, is_selected));
         }
         errors.add(iptables::remove(self.nft()?, is_selected));
+        if let Some(nft) = self.nft()? {
+            errors.add(exemptions::remove(nft, is_selected));
+        }
         errors.into_result()
     }
 }

@@ -86,10 +86,17 @@ fn plan_links(nft: &mut Nft, bridge: &Bridge) -> Result<Vec<Step>, KernelError> 
     };
     let wanted =
         Element { comment: comment_of(&bridge.network), ..Element::new(set, Key::default().ifname(&bridge.name)) };
+    steps.extend(plan_element(nft, &SETS, wanted)?);
+    Ok(steps)
+}
+
+/// Plans to make `wanted` the only element of its network in the `sets`.
+pub(super) fn plan_element(nft: &mut Nft, sets: &[&'static Set], wanted: Element) -> Result<Vec<Step>, KernelError> {
     let (matching, others): (Vec<Element>, Vec<Element>) =
-        nft.elements(&SETS)?.into_iter().partition(|element| element.set == set && element.key == wanted.key);
+        nft.elements(sets)?.into_iter().partition(|element| element.set == wanted.set && element.key == wanted.key);
     // The network may have had another bridge or option.
-    steps.extend(others.into_iter().filter(|element| element.comment == wanted.comment).map(Step::DeleteElement));
+    let outdated = others.into_iter().filter(|element| element.comment == wanted.comment);
+    let mut steps = Vec::from_iter(outdated.map(Step::DeleteElement));
     if matching.is_empty() {
         steps.push(Step::AddElement(wanted));
     }

@@ -46,6 +46,9 @@ impl Selector {
     pub const L4PROTO: Self = Self::Meta(16);
     pub const IIFGROUP: Self = Self::Meta(21);
     pub const OIFGROUP: Self = Self::Meta(22);
+    /// `meta iifkind`: the kind of the input interface, such as `bridge`.
+    pub const IIFKIND: Self = Self::Meta(26);
+    pub const OIFKIND: Self = Self::Meta(27);
     pub const CT_STATE: Self = Self::Ct(0);
     pub const CT_DIRECTION: Self = Self::Ct(1);
     pub const CT_STATUS: Self = Self::Ct(2);

@@ -245,7 +245,8 @@ fn the_upgrade_from_0_8_0_isolates_the_networks() {
 mod iptables_driver {
     use super::*;
 
-    const DAMAGES: [&str; 4] = [
+    const DAMAGES: [&str; 5] = [
+        "iptables-save | sed '/-A CNM-ISOLATION/s/-m comment --comment \"[^\"]*\"//' | iptables-restore",
         "ip6tables -F CNM-OPEN",
         "iptables -F CNM-ISOLATION",
         "iptables -D FORWARD -j CNM-ISOLATION",
@@ -257,6 +258,76 @@ mod iptables_driver {
         let site = Site::new(Engine::root(), "iptables");
         assert_all_pairs_follow_podmans_rules(&site, &DAMAGES);
         assert!(!site.run("nft list tables").contains("netavark"));
+    }
+
+    const SAVE_WITH_NFT: &str = "{ echo flush ruleset; nft list ruleset; } >/run/saved && nft -f /run/saved";
+    const SAVE_WITH_IPTABLES: &str = "iptables-save | iptables-restore && ip6tables-save | ip6tables-restore";
+    const LIST: &str = "iptables -S && ip6tables -S";
+
+    /// No repair runs, and podman's own networks start after the load.
+    fn assert_rules_survive_saving_and_loading(option: &str) {
+        let site = Site::new(Engine::root(), "iptables");
+        let cnm = site.start_all("cnm-bridge", &[option], 20);
+        let rules = site.run(LIST);
+        for save_and_load in [SAVE_WITH_NFT, SAVE_WITH_IPTABLES] {
+            site.run(save_and_load);
+            assert_eq!(site.run(LIST), rules, "{save_and_load}");
+            let _ = site.try_cnm("status").expect_success();
+        }
+
+        let own = site.start_all("bridge", &OPTIONS, 30);
+        site.assert_isolation(&cnm, &own);
+        site.remove(cnm);
+        assert!(!site.run("nft list tables").contains("cnm-isolation"));
+    }
+
+    #[test]
+    fn all_pairs_follow_podmans_rules_if_netavark_starts_first() {
+        let site = Site::new(Engine::root(), "iptables");
+        let own = site.start_all("bridge", &OPTIONS, 30);
+        site.assert_isolation(&site.start_all("cnm-bridge", &OPTIONS, 20), &own);
+        assert!(!site.run("nft list tables").contains("cnm-isolation"));
+    }
+
+    #[test]
+    fn the_rules_of_an_open_network_survive_saving_and_loading() {
+        assert_rules_survive_saving_and_loading("false");
+    }
+
+    #[test]
+    fn the_rules_of_an_isolated_network_survive_saving_and_loading() {
+        assert_rules_survive_saving_and_loading("true");
+    }
+
+    #[test]
+    fn the_rules_of_a_strict_network_survive_saving_and_loading() {
+        assert_rules_survive_saving_and_loading("strict");
+    }
+
+    #[test]
+    fn packets_with_another_programs_mark_are_isolated_and_reach_published_ports() {
+        let site = Site::new(Engine::root(), "iptables");
+        let cnm = site.start_all("cnm-bridge", &["true"], 20);
+        let own = site.start_all("bridge", &["true"], 30);
+        site.run("nft 'table inet own { chain early { type filter hook prerouting priority 0; meta mark set 1; }; }'");
+        site.assert_isolation(&cnm, &own);
+    }
+
+    #[test]
+    fn the_upgrade_from_0_9_0_replaces_the_rules_that_iptables_cannot_read() {
+        let site = Site::new(Engine::root(), "iptables");
+        site.run("rm -r /usr/local/libexec/netavark");
+        Plugins::released("0.9.0").copy_to(&site.podman, "/root/old");
+        site.podman.plugins().copy_to(&site.podman, "/root/new");
+        site.run("/root/old/cnm install");
+        let cnm = site.start_all("cnm-bridge", &["true"], 20);
+        site.run(SAVE_WITH_NFT);
+        assert!(!site.podman.try_shell(LIST).status.success());
+
+        site.run(&format!("CONTAINERS_CONF={} /root/new/cnm install", site.podman.file("containers.conf")));
+
+        site.run(LIST);
+        site.assert_isolation(&cnm, &site.start_all("bridge", &["true"], 30));
     }
 
     #[test]
