@@ -37,7 +37,7 @@ pub fn find_missing_cni() -> Result<Option<PathBuf>, Error> {
 
 fn read_backend(program: &Path) -> Result<NetworkBackend, Error> {
     let version = read_version(program)?;
-    let settings = Settings::of_version(version.0)?;
+    let settings = Settings::of_version(version)?;
     settings.check_syntax()?;
 
     let default_dirs = if version < (3, 4) { PLUGIN_DIRS_BEFORE_3_4 } else { PLUGIN_DIRS };

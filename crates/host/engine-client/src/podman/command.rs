@@ -75,12 +75,12 @@ impl Podman {
         self.options.windows(2).find(|pair| pair[0] == "--root").map(|pair| Path::new(&pair[1]))
     }
 
-    /// Returns podman's major version, or `None` if podman is not installed.
-    pub(super) fn major_version(&self) -> Result<Option<u32>, Error> {
+    /// Returns podman's major and minor version, or `None` if podman is not installed.
+    pub(super) fn version(&self) -> Result<Option<(u32, u32)>, Error> {
         let Some(program) = self.find_program() else { return Ok(None) };
         // With this code, callers take what depends on the version as unknown, and not as missing.
         let version = programs::read_version(&program).map_err(|error| Error::new(Code::Io, error.to_string()))?;
-        Ok(Some(version.0))
+        Ok(Some(version))
     }
 
     /// Lists the ids of all containers, running or not.

@@ -32,8 +32,8 @@ struct Assignment {
 
 impl Settings {
     /// Reads `containers.conf` as this version of podman does.
-    pub fn of_version(major_version: u32) -> Result<Self, Error> {
-        Self::read(&CONTAINERS_CONF, FileOrder::of_version(major_version), &[])
+    pub fn of_version(version: (u32, u32)) -> Result<Self, Error> {
+        Self::read(&CONTAINERS_CONF, FileOrder::of_version(version), &[])
     }
 
     /// Returns what `get` finds in `containers.conf`. In a driver, that includes the files of podman's `--module`.
@@ -45,10 +45,13 @@ impl Settings {
         let value_with = |order| Self::read(&CONTAINERS_CONF, order, &modules).map(|settings| get(&settings));
 
         let value = value_with(FileOrder::Podman5)?;
-        if value == value_with(FileOrder::Podman4)? && value == value_with(FileOrder::Podman6)? {
+        if value == value_with(FileOrder::Podman4)?
+            && value == value_with(FileOrder::Podman5_7)?
+            && value == value_with(FileOrder::Podman6)?
+        {
             return Ok(value);
         }
-        match Podman::default().major_version()? {
+        match Podman::default().version()? {
             Some(version) => value_with(FileOrder::of_version(version)),
             None => Ok(value),
         }

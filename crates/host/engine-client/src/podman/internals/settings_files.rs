@@ -33,15 +33,18 @@ pub(super) enum FileOrder {
     Podman4,
     /// The vendor's file, the system's file and drop-in files, and then the user's.
     Podman5,
+    /// Like podman 5, but a rootless user also gets `containers.rootless.conf` and its drop-in files.
+    Podman5_7,
     /// Only one main file, and then the drop-in files of all directories by their names.
     Podman6,
 }
 
 impl FileOrder {
-    pub(super) const fn of_version(major_version: u32) -> Self {
-        match major_version {
-            ..=4 => Self::Podman4,
-            5 => Self::Podman5,
+    pub(super) const fn of_version(version: (u32, u32)) -> Self {
+        match version {
+            (..=4, _) => Self::Podman4,
+            (5, ..=6) => Self::Podman5,
+            (5, _) => Self::Podman5_7,
             _ => Self::Podman6,
         }
     }
@@ -67,8 +70,9 @@ impl Files {
         let personal = personal_directory(user.as_deref())?;
         let mut files = match (variable(self.variable), order) {
             (Some(file), _) => vec![file],
-            (None, FileOrder::Podman4) if user.is_none() => self.list_by_directory(None)?,
-            (None, FileOrder::Podman4 | FileOrder::Podman5) => self.list_by_directory(personal.as_deref())?,
+            (None, FileOrder::Podman4) if user.is_none() => self.list_by_directory(None, None)?,
+            (None, FileOrder::Podman4 | FileOrder::Podman5) => self.list_by_directory(personal.as_deref(), None)?,
+            (None, FileOrder::Podman5_7) => self.list_by_directory(personal.as_deref(), user.as_deref())?,
             (None, FileOrder::Podman6) => self.list_by_name(personal.as_deref(), user.as_deref())?,
         };
 
@@ -82,12 +86,18 @@ impl Files {
         Ok(files)
     }
 
-    fn list_by_directory(&self, personal: Option<&Path>) -> Result<Vec<PathBuf>, Error> {
+    /// With a `user`, the system's files for rootless users are included.
+    fn list_by_directory(&self, personal: Option<&Path>, user: Option<&str>) -> Result<Vec<PathBuf>, Error> {
         let stem = self.stem;
         let mut files = vec![PathBuf::from(format!("{VENDOR_DIRECTORY}/{stem}.conf"))];
-        for directory in [Path::new(SYSTEM_DIRECTORY)].into_iter().chain(personal) {
-            files.push(directory.join(format!("{stem}.conf")));
-            files.extend(list_drop_ins(&directory.join(format!("{stem}.conf.d")))?.into_values());
+        files.extend(list_with_drop_ins(format!("{SYSTEM_DIRECTORY}/{stem}.conf").into())?);
+        if let Some(user) = user {
+            let rootless = format!("{SYSTEM_DIRECTORY}/{stem}.rootless.conf");
+            files.extend(list_with_drop_ins(PathBuf::from(&rootless))?);
+            files.extend(list_drop_ins(format!("{rootless}.d/{user}").as_ref())?.into_values());
+        }
+        if let Some(personal) = personal {
+            files.extend(list_with_drop_ins(personal.join(format!("{stem}.conf")))?);
         }
         Ok(files)
     }
@@ -149,6 +159,12 @@ fn find_first(personal: Option<&Path>, name: &Path) -> Result<Option<PathBuf>, E
         }
     }
     Ok(None)
+}
+
+/// Returns a main file, followed by the files in its directory `FILE.d`.
+fn list_with_drop_ins(file: PathBuf) -> Result<Vec<PathBuf>, Error> {
+    let drop_ins = list_drop_ins(&file.with_added_extension("d"))?;
+    Ok([file].into_iter().chain(drop_ins.into_values()).collect())
 }
 
 /// Returns the drop-in files of a directory by their names.
