@@ -35,7 +35,7 @@ pub use container_line::{Container, RemoteEntry};
 pub use directory::{Directory, read as read_file};
 use directory::{StoredNetwork, file_name};
 pub use network_file::NetworkFile;
-pub use own_servers::OwnServers;
+pub use own_servers::{OwnServers, PENDING_TIMEOUT};
 pub use podman_directories::{add_podman_directory, read_podman_directories};
 pub use request::{OK, PING, PROGRAM, UNKNOWN_REQUEST};
 pub use resolv_conf::ResolvConf;

@@ -16,13 +16,13 @@ use std::rc::{Rc, Weak};
 use model::VIRTUAL_PREFIX;
 use resolver_client::MAX_SERVICES;
 use tokio::net::UdpSocket;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use self::external::ExternalQuery;
 use self::forwarding::{Forwarding, OwnResponse};
 use self::limit::{Client, Limit, Permit};
 use self::lookup::{Lookup, Sender, is_in_virtual_domain, look_up};
-use self::own_servers::{OwnServersReader, POLL_INTERVAL};
+use self::own_servers::{MAX_HOLD, OwnServersReader, POLL_INTERVAL};
 use self::permission::Permission;
 use crate::allow_lists::ListWriter;
 use crate::docker::DockerServer;
@@ -262,6 +262,7 @@ impl Handler {
         arrival: &Arrival,
     ) -> Option<Vec<u8>> {
         let mut podman_name = PodmanName::NotAsked;
+        let start = Instant::now();
         loop {
             match reply {
                 Reply::Nothing => return None,
@@ -278,6 +279,7 @@ impl Handler {
                     None => podman_name = PodmanName::Absent,
                 },
                 Reply::Wait(services, _permit) => services.wait_for_turn().await,
+                Reply::Hold(_) if start.elapsed() > MAX_HOLD => return None,
                 Reply::Hold(_permit) => sleep(POLL_INTERVAL).await,
             }
             reply = self.decide(message, transport, peer, arrival, podman_name);

@@ -3,10 +3,11 @@
 //!
 //! Only an inspection shows `--dns`, and podman keeps the container locked until it has started. So `setup` leaves the
 //! inspection to a background process. Meanwhile, the resolver holds the container's queries for external names. If
-//! podman stays locked, the resolver assumes the servers that are known without an inspection.
+//! podman stays locked, the resolver uses the servers that are known without an inspection, but never the host's.
 
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::lock;
 use engine_client::podman::internals::{Caller, Conmon, Conmons, Settings, is_container_netns};
 use model::KernelNames;
-use resolver_client::{ALTERNATIVE_ADDRESS, Directory, OwnServers, RESOLVER_ADDRESS};
+use resolver_client::{ALTERNATIVE_ADDRESS, Directory, OwnServers, PENDING_TIMEOUT, RESOLVER_ADDRESS};
 use system::daemon::start_in_background;
 use system::log;
 use system::process::own_path;
@@ -29,6 +30,9 @@ const CONMON_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long podman may keep the container locked after it has started conmon.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The pauses after which a failed inspection is repeated.
+const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(2)];
 
 /// Saves a new attachment's DNS servers: copies them from the container's `other_results`, or looks them up. The caller
 /// holds the sandbox's lock.
@@ -52,8 +56,8 @@ pub(crate) fn request(saved: &SavedResult, other_results: &[SavedResult]) -> Res
         return if servers.is_empty() { Ok(()) } else { Ok(OwnServers::Known(servers).write(&saved.id)?) };
     };
 
-    let assumed = [configured.clone(), caller.dns_servers()].concat();
-    OwnServers::Pending(parse_servers(&assumed)).write(&saved.id)?;
+    let first_servers = [configured.clone(), caller.dns_servers()].concat();
+    OwnServers::Pending(parse_servers(&first_servers)).write(&saved.id)?;
     let mut arguments = vec![INSPECT, &saved.netns, &saved.id.container, &caller.pid];
     arguments.extend(configured.iter().map(String::as_str));
     start_in_background("cnm", program, &arguments, &Directory::unlocked().log())
@@ -78,7 +82,13 @@ pub(crate) struct Inspection<'a> {
 impl Inspection<'_> {
     /// Inspects the container, and saves its servers after the `configured` ones.
     pub(crate) fn run(&self, configured: &[&str]) -> Result<(), Error> {
-        let inspected = self.ask_podman();
+        let inspected = thread::scope(|scope| {
+            let (_running, end) = channel();
+            thread::Builder::new()
+                .spawn_scoped(scope, move || self.keep_pending(&end))
+                .map_err(|error| Error::internal(format!("cannot start a thread: {error}")))?;
+            self.ask_podman()
+        });
         if self.attachments()?.is_empty() {
             return Ok(());
         }
@@ -91,6 +101,14 @@ impl Inspection<'_> {
         let _lock = lock(self.netns)?;
         let servers = OwnServers::Known(parse_servers(&servers));
         Ok(self.attachments()?.iter().try_for_each(|saved| servers.write(&saved.id))?)
+    }
+
+    /// Keeps the resolver waiting until the sender of `end` is dropped.
+    fn keep_pending(&self, end: &Receiver<()>) {
+        while end.recv_timeout(PENDING_TIMEOUT / 4) == Err(RecvTimeoutError::Timeout) {
+            // Ignore a failed read: the next attempt comes before `PENDING_TIMEOUT`.
+            self.attachments().iter().flatten().for_each(|saved| OwnServers::keep_pending(&saved.id));
+        }
     }
 
     fn attachments(&self) -> Result<Vec<SavedResult>, Error> {
@@ -116,7 +134,16 @@ impl Inspection<'_> {
             thread::sleep(CONMON_INTERVAL);
         };
 
-        let inspections = podman.inspect(&[self.container], INSPECTION_TIMEOUT)?;
-        Ok(inspections.into_iter().flat_map(|inspection| inspection.host_config.dns).collect())
+        let mut inspections = podman.inspect(&[self.container], INSPECTION_TIMEOUT);
+        for pause in RETRY_PAUSES {
+            // The inspection also fails if the container has been removed.
+            if inspections.is_ok() || self.attachments()?.is_empty() {
+                break;
+            }
+            #[expect(clippy::disallowed_methods, reason = "podman needs time to recover")]
+            thread::sleep(pause);
+            inspections = podman.inspect(&[self.container], INSPECTION_TIMEOUT);
+        }
+        Ok(inspections?.into_iter().flat_map(|inspection| inspection.host_config.dns).collect())
     }
 }

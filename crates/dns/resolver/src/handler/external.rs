@@ -33,6 +33,7 @@ impl Handler {
         let failure = || Reply::Response(query.response(Rcode::SERVFAIL, &[]));
         let own_servers = match self.own_servers.read(&sender.tags()) {
             Ok(Some(servers)) => servers,
+            Ok(None) if external.aardvark.as_ref().is_some_and(|aardvark| aardvark.has_address(&query)) => Vec::new(),
             Ok(None) => return self.waiting.acquire(None).map_or_else(failure, Reply::Hold),
             Err(_) => return failure(),
         };

@@ -10,10 +10,14 @@ use resolver_client::OwnServers;
 /// How often a held query looks for the engine's answer.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long a container's queries are held, from the first one on. Clients give up after five seconds.
-const MAX_HOLD: Duration = Duration::from_secs(4);
+/// How long a query is held. Its client has then repeated it, or has given up.
+pub(super) const MAX_HOLD: Duration = Duration::from_secs(10);
 
-/// Reads one container's servers, and limits how long its queries wait for them.
+/// How long a container's queries wait for its whole list if its first servers are known. Clients give up after five
+/// seconds.
+const MAX_WAIT_FOR_REST: Duration = Duration::from_secs(4);
+
+/// Reads one container's servers, and decides whether its queries wait for them.
 #[derive(Debug, Default)]
 pub(super) struct OwnServersReader {
     held_since: Cell<Option<Instant>>,
@@ -28,10 +32,12 @@ impl OwnServersReader {
                     self.held_since.set(None);
                     return Ok(Some(servers));
                 }
-                Some(OwnServers::Pending(assumed)) => {
+                Some(OwnServers::Pending(first_servers)) => {
                     let held_since = self.held_since.get().unwrap_or_else(Instant::now);
                     self.held_since.set(Some(held_since));
-                    return Ok((held_since.elapsed() >= MAX_HOLD).then_some(assumed));
+                    // Without any server, the query would go to the host's, which must not learn a private name.
+                    let is_usable = !first_servers.is_empty() && held_since.elapsed() >= MAX_WAIT_FOR_REST;
+                    return Ok(is_usable.then_some(first_servers));
                 }
                 None => {}
             }

@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
+use std::sync::mpsc;
 
 use cnm_runtime_tests::{LOOKUP_VOLUME, Machine, Podman, RootlessPodman, install_lookup_programs};
-use cnm_tests::{Host, Lan, Root, eventually};
+use cnm_tests::{DnsReply, Host, Lan, Root, eventually};
 
 use super::engine::Engine;
 
@@ -168,6 +169,37 @@ fn the_same_files_count_as_for_rootless_podmans_bridge() {
     assert_the_same_files_count_as_for_podmans_bridge(&podman, "/home/joe", &|line| podman.command(line));
 }
 
+/// Debian has neither podman 5.7 nor 5.8, so a script reports the version. That podman itself reads none of the files.
+#[test]
+fn the_files_for_rootless_users_count_from_podman_5_7_on() {
+    let podman = RootlessPodman::new();
+    let lan = Lan::new(&podman);
+    let _first = lan.router.start_dns_server(Ipv4Addr::new(192, 0, 2, 1));
+    let _second = lan.station.start_dns_server(Ipv4Addr::new(192, 0, 2, 20));
+    podman.command("network create -d cnm-bridge front");
+    podman.run("cp /usr/bin/podman /opt");
+    let assert_asks = |version: &str, server: u8| {
+        let answer = format!("test \"$1\" != --version || exec echo podman version {version}");
+        podman.run("rm /usr/bin/podman");
+        podman.write_file("/usr/bin/podman", format!("#!/bin/sh\n{answer}\nexec /opt/podman \"$@\""));
+        podman.run("chmod 755 /usr/bin/podman");
+        let printed = podman.command("run --rm --network front local/busybox nslookup -type=a www.example.");
+        assert!(printed.contains(&format!("192.0.2.{server}\n")), "{version}: {printed}");
+    };
+
+    for (file, server) in [
+        ("/etc/containers/containers.conf.d/90-system.conf", 1),
+        ("/etc/containers/containers.rootless.conf", 20),
+        ("/etc/containers/containers.rootless.conf.d/50-rootless.conf", 1),
+        ("/etc/containers/containers.rootless.conf.d/1000/10-user.conf", 20),
+        ("/home/joe/.config/containers/containers.conf.d/00-own.conf", 1),
+    ] {
+        podman.write_file(file, format!("[containers]\ndns_servers = ['10.1.2.{server}']\n"));
+        assert_asks("5.7.0", server);
+        assert_asks("5.6.2", 1);
+    }
+}
+
 /// podman runs a hook while it holds the container's lock. The first one delays the container's process, and the second
 /// one only the inspection.
 #[test]
@@ -194,14 +226,18 @@ fn the_server_holds_after_a_slow_start() {
 
 /// A script holds the inspection back, as the lock of podman's storage does during a long `podman commit`.
 #[test]
-fn external_names_resolve_while_podman_is_locked_and_the_containers_server_follows() {
+fn no_other_server_gets_a_containers_queries_while_podman_is_locked() {
     const LOCKED_PODMAN: &str = r#"#!/bin/sh
 case "$*" in *inspect*) for i in $(seq 1200); do test -e /srv/lock || break; sleep 0.1; done ;; esac
 exec /opt/podman "$@""#;
     let podman = Engine::root();
     install_lookup_programs(&podman);
     let lan = Lan::new(&podman);
-    let _of_network = lan.router.start_dns_server(Ipv4Addr::new(192, 0, 2, 1));
+    let (queries, leaked_queries) = mpsc::channel();
+    let _of_network = lan.router.start_dns_server_with(move |name, _| {
+        queries.send(name.to_owned()).expect("the test runs");
+        DnsReply::NoName
+    });
     let _of_container = lan.station.start_dns_server(Ipv4Addr::new(192, 0, 2, 20));
     podman.command("network create -d cnm-bridge --dns 10.1.2.1 front");
     podman.run("cp /usr/bin/podman /opt");
@@ -214,11 +250,35 @@ exec /opt/podman "$@""#;
     podman.command("start started");
     let look_up = |container: &str| podman.command(&format!("exec {container} /lookup/musl www.example"));
     assert_eq!(look_up("run"), "www.example=192.0.2.20\n");
-    assert_eq!(look_up("started"), "www.example=192.0.2.1\n");
+    // The lookups outlast the time after which an inspection without a sign of life is given up.
+    for _ in 0..5 {
+        assert!(!look_up("started").contains("192.0.2"));
+    }
 
     podman.run("rm /srv/lock");
     eventually("the container's server answers", || match look_up("started") {
         found if found == "www.example=192.0.2.20\n" => Ok(()),
         found => Err(found),
     });
+    assert_eq!(Vec::from_iter(leaked_queries.try_iter()), [""; 0]);
+}
+
+#[test]
+fn a_failed_inspection_is_repeated() {
+    const FAILING_PODMAN: &str = r#"#!/bin/sh
+case "$*" in *inspect*) ! mkdir /srv/failed || exit 125 ;; esac
+exec /opt/podman "$@""#;
+    let podman = Engine::root();
+    install_lookup_programs(&podman);
+    let lan = Lan::new(&podman);
+    let _of_network = lan.router.start_dns_server(Ipv4Addr::new(192, 0, 2, 1));
+    let _of_container = lan.station.start_dns_server(Ipv4Addr::new(192, 0, 2, 20));
+    podman.command("network create -d cnm-bridge --dns 10.1.2.1 front");
+    podman.run("cp /usr/bin/podman /opt");
+    podman.write_file("/usr/bin/podman", FAILING_PODMAN);
+
+    let options = format!("{} {LOOKUP_VOLUME} --network front --dns 10.1.2.20", podman.control_group_option());
+    podman.command(&format!("create --name app {options} local/busybox /lookup/glibc www.example"));
+    assert_eq!(podman.command("start --attach app"), "www.example=192.0.2.20\n");
+    podman.run("rmdir /srv/failed");
 }
