@@ -37,12 +37,12 @@ pub enum RuntimeKind {
 impl RuntimeKind {
     /// Returns when the runtime's newest daemon has started, or `None` if none runs.
     pub fn find_last_start(self) -> Option<SystemTime> {
-        let name = match self {
-            Self::Containerd => containerd::PROGRAM,
-            Self::Crio => crio::PROGRAM,
+        let processes = match self {
+            Self::Containerd => containerd::list_processes(),
+            Self::Crio => processes_named(crio::PROGRAM),
             Self::Podman => return None,
         };
-        processes_named(name).iter().filter_map(|process| start_time(process).ok()).max()
+        processes.iter().filter_map(|process| start_time(process).ok()).max()
     }
 }
 

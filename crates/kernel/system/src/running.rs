@@ -198,8 +198,13 @@ impl RunningProcess {
 
 /// Returns the `/proc/PID` directories of the processes for which [`is_process_named`] is true.
 pub fn processes_named(name: &str) -> Vec<String> {
+    processes_matching(|other| other == name)
+}
+
+/// Like [`processes_named`], for all names that `is_wanted` accepts.
+pub fn processes_matching(is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
     let entries = file_names(Path::new("/proc")).unwrap_or_default();
-    entries.iter().map(|entry| format!("/proc/{entry}")).filter(|process| is_process_named(process, name)).collect()
+    entries.iter().map(|entry| format!("/proc/{entry}")).filter(|process| has_name(process, &is_wanted)).collect()
 }
 
 /// Returns when the process with the directory `/proc/PID` has started.
@@ -222,9 +227,13 @@ pub fn start_time(process: &str) -> io::Result<SystemTime> {
 /// That leaves out rootless container engines, and engines that run inside a container.
 #[must_use]
 pub fn is_process_named(process: &str, name: &str) -> bool {
+    has_name(process, |other| other == name)
+}
+
+fn has_name(process: &str, is_wanted: impl Fn(&str) -> bool) -> bool {
     let inode = |path: &str| fs::metadata(path).ok().map(|metadata| metadata.ino());
     let is_shared = |kind| inode(&format!("{process}/ns/{kind}")) == inode(&format!("/proc/self/ns/{kind}"));
-    fs::read_to_string(format!("{process}/comm")).is_ok_and(|comm| comm.trim_end() == name)
+    fs::read_to_string(format!("{process}/comm")).is_ok_and(|comm| is_wanted(comm.trim_end()))
         && fs::metadata(process).is_ok_and(|metadata| metadata.uid() == 0)
         && is_shared("net")
         && is_shared("user")

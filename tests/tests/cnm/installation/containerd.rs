@@ -49,6 +49,26 @@ mod slow {
     }
 
     #[test]
+    fn the_running_binary_may_have_another_name() {
+        let [_, binary] = list_binaries();
+        for command in ["containerd", "containerd-2.1"] {
+            let host = host_with_network(&["containerd 1.7.24"]);
+            install(&host, &binary, "/run/own/containerd-2.1");
+            host.run("ln -s containerd-2.1 /run/own/containerd");
+            let opt = "[plugins.'io.containerd.internal.v1.opt']\npath = '/run/own/opt'";
+            let main = format!("version = 2\nroot = '/run/own/root'\n{opt}\n{CNI_2}\nbin_dir = '/opt/b'");
+            host.write_file("/run/own/other.toml", main);
+            let line = format!("exec /run/own/{command} -c /run/own/other.toml 2>/run/own/log");
+            let _daemon = host.start("sh", &["-c", &line]);
+            eventually("containerd runs", || match host.read_file("/run/own/log").unwrap_or_default() {
+                log if log.contains("successfully booted") => Ok(()),
+                log => Err(log),
+            });
+            assert_eq!(reported_directory(&host), "/opt/b", "{command}");
+        }
+    }
+
+    #[test]
     fn the_running_binary_is_asked_and_its_unread_imports_are_not_in_force() {
         for binary in list_binaries() {
             let host = host_with_network(&["containerd 1.7.24"]);
