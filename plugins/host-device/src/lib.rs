@@ -4,12 +4,14 @@
 #![forbid(unsafe_code)]
 
 mod device;
+mod interface_network;
 
 use cni_protocol::{AddResult, Command, Dns, Error, Interface, Request};
 use device::Device;
+use interface_network::InterfaceNetwork;
 use model::interface::{Dad, assign_interface, link_resources};
 use model::keys::host_device as keys;
-use model::{AttachmentId, Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Resource};
+use model::{AttachmentId, Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Resource, Route};
 
 /// The plugin `host-device`, with its parsed configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +21,8 @@ pub struct HostDevice {
     name: String,
     /// A program in the container drives the card (DPDK), so the kernel has no interface for it.
     uses_dpdk: bool,
+    /// `None` without `useInterfaceNetwork`. Empty if the command is not ADD: prevResult then has the addresses.
+    interface_network: Option<InterfaceNetwork>,
     ipam: Option<String>,
     dns: Dns,
 }
@@ -45,8 +49,19 @@ It also reads the common keys ipam and dns.";
             Some(device) if request.command == Command::Add && !uses_dpdk => device.find(context.host)?,
             _ => String::new(),
         };
+        let mut interface_network = None;
+        if keys::USE_INTERFACE_NETWORK.read(&request.conf())? {
+            interface_network = Some(match request.command {
+                Command::Add if uses_dpdk => {
+                    return Err(Error::config("useInterfaceNetwork: a DPDK device has no addresses on the host")
+                        .with_details("remove that key"));
+                }
+                Command::Add => InterfaceNetwork::read(context.host, &name)?,
+                _ => InterfaceNetwork::default(),
+            });
+        }
         let ipam = request.ipam_type()?.map(str::to_owned);
-        Ok(Self { name, uses_dpdk, ipam, dns: request.dns()? })
+        Ok(Self { name, uses_dpdk, interface_network, ipam, dns: request.dns()? })
     }
 
     fn ipam(&self) -> Option<&str> {
@@ -63,6 +78,16 @@ It also reads the common keys ipam and dns.";
         let link = &attachment.ifname;
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
+        if let Some(network) = &self.interface_network {
+            // The IPAM plugin may return only routes.
+            result.ips.iter_mut().for_each(|ip| ip.interface = Some(0));
+            // A prevResult has the routes to the gateways after those of the IPAM plugin, which may need them.
+            result.routes.sort_by_key(|route| route.scope != Some(Route::SCOPE_LINK));
+            let endpoint = [network.resources(link), link_resources(link, &result, Dad::Enabled)].concat();
+            network.add_to(&mut result);
+            return Ok(Join { endpoint, result, ..Join::default() });
+        }
+
         if self.ipam.is_some() {
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;
         }

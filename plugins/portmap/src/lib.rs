@@ -128,7 +128,13 @@ fn ingress_resources(attachment: &AttachmentId, previous: &AddResult) -> [Resour
     let sources = ips.iter().map(|ip| Source { address: ip.address, gateway: ip.gateway }).collect();
     // The container's replies to the clients must leave through the overlay's interface, even if the default route
     // leads to another network. Source-based routing ensures that.
-    let routing = SourceRouting { link: attachment.ifname.clone(), sources, table: None, kept: KeptRoutes::All };
+    let routing = SourceRouting {
+        link: attachment.ifname.clone(),
+        sources,
+        table: None,
+        kept: KeptRoutes::All,
+        routes_bound_sockets: false,
+    };
 
     let first = |family: Family| ips.iter().map(|ip| ip.address.addr()).find(|address| Family::of(*address) == family);
     let addresses = Family::BOTH.into_iter().filter_map(first).collect();

@@ -22,6 +22,8 @@ pub struct SourceRouter {
     /// Which of the interface's routes stay in the main table. With `"addSourceHints": true`, the routes to the
     /// interface's subnets stay; otherwise none do.
     kept: KeptRoutes,
+    /// The key `useOriginatingIf`.
+    routes_bound_sockets: bool,
 }
 
 impl Chained for SourceRouter {
@@ -39,6 +41,7 @@ routes are moved there. List sbr after the plugin that creates the interface.";
             table: ignore_error_on_delete(command, keys::TABLE.get_in(&conf, 1..=u32::MAX))?,
             gateways: ignore_error_on_delete(command, parse_gateways(&conf).map(Some))?.unwrap_or_default(),
             kept: if keys::ADD_SOURCE_HINTS.read(&conf)? { KeptRoutes::Subnets } else { KeptRoutes::Nothing },
+            routes_bound_sockets: keys::USE_ORIGINATING_IF.read(&conf)?,
         })
     }
 
@@ -57,6 +60,7 @@ routes are moved there. List sbr after the plugin that creates the interface.";
                 .collect(),
             table: self.table,
             kept: self.kept,
+            routes_bound_sockets: self.routes_bound_sockets,
         };
         Ok(Adjustment { network: Vec::new(), endpoint: vec![Resource::SourceRouting(routing)], result: previous })
     }

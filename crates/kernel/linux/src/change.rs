@@ -125,6 +125,8 @@ fn link_of(change: &Change) -> Option<&LinkName> {
         | Change::DeleteRule(_)
         | Change::AddSourceRule(_)
         | Change::DeleteSourceRule(_)
+        | Change::AddPolicyRule(_)
+        | Change::DeletePolicyRule(_)
         | Change::DeleteGroup(_)
         | Change::DeleteInOtherNetns(..) => None,
     }
@@ -169,6 +171,8 @@ fn encode(batch: &mut Batch, change: &Change, index: u32) {
         Change::AddRule(rule) => rule::add(batch, rule),
         Change::DeleteRule(rule) => rule::delete(batch, rule),
         Change::AddSourceRule(rule) => rule::add_for_source(batch, rule),
+        Change::AddPolicyRule(rule) => rule::add_policy(batch, rule),
+        Change::DeletePolicyRule(rule) => rule::delete_policy(batch, rule),
         Change::DeleteSourceRule(rule) => rule::delete_for_source(batch, rule),
         Change::DeleteLink(_) => _ = link::delete(batch, index),
         Change::DeleteGroup(group) => link::delete_group(batch, *group),

@@ -10,8 +10,9 @@ use std::path::Path;
 use ipnet::IpNet;
 use model::{
     AddressState, Change, CreatedLink, DefaultRoute, DnsServer, FdbEntry, Firewall, IngressTarget, Kernel, KernelError,
-    KernelFeature, Link, LinkInOtherNetns, LinkKind, LinkName, LinkSpec, LockMode, LockableKernel, Mac, Neighbour,
-    Netns, PortVlan, Qdiscs, Route, RouteLookup, RoutingRule, SearchResult, SourceRule, StateFiles,
+    KernelFeature, Link, LinkInOtherNetns, LinkKind, LinkName, LinkNetwork, LinkSpec, LockMode, LockableKernel, Mac,
+    Neighbour, Netns, PolicyRule, PortVlan, Qdiscs, Route, RouteLookup, RoutingRule, SearchResult, SourceRule,
+    StateFiles,
 };
 use netfilter::HostFirewall;
 use nix::libc;
@@ -222,6 +223,14 @@ impl Kernel for Linux {
         let mut rules = rule::list_for_sources(&mut self.sockets)?;
         rules.retain(|rule| rule.ports.is_none());
         Ok(rules)
+    }
+
+    fn policy_rules(&mut self, netns: Netns) -> Result<Vec<PolicyRule>, KernelError> {
+        rule::list_policies(&mut self.sockets, netns)
+    }
+
+    fn link_network(&mut self, link: u32) -> Result<LinkNetwork, KernelError> {
+        crate::link_network::read(&mut self.sockets, link)
     }
 
     fn addresses(&mut self, netns: Netns, link: u32) -> Result<Vec<IpNet>, KernelError> {

@@ -263,7 +263,7 @@ fn parse_default(message: &Message<'_>) -> Vec<DefaultRoute> {
 
 /// Parses one message of a route dump. Returns a `Route` for each next hop whose output link has the interface index
 /// `index`.
-fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
+pub(crate) fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     let Some((header, attributes)) = message.parts(RTM_NEWROUTE, HEADER) else { return Vec::new() };
     let family = header[offset::FAMILY];
     let prefix_length = header[offset::DST_LEN];

@@ -1,15 +1,16 @@
 //! Adds, deletes and lists policy routing rules (`ip rule`) through rtnetlink. The constants are from
 //! `linux/fib_rules.h`.
 //!
-//! There are two kinds of rules:
+//! There are three kinds of rules:
 //!
 //! - A `RoutingRule` is in the host's network namespace. It matches the input interface and the destination.
 //! - A `SourceRule` is in the sandbox. It matches one source address, as in `ip rule add from 10.1.2.3 lookup 100`.
+//! - A `PolicyRule` is any other rule that selects a table.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use model::{KernelError, Netns, RoutingRule, RuleAction, SourceRule};
+use model::{Family, KernelError, Netns, PolicyRule, RoutingRule, RuleAction, SourceRule};
 use netlink::{Batch, Message, flags, read_ip, read_text, read_u32};
 use nix::errno::Errno;
 use nix::libc::{RTM_DELRULE, RTM_GETRULE, RTM_NEWRULE, RTPROT_KERNEL};
@@ -24,12 +25,17 @@ const FRA_SRC: u16 = 2;
 pub(crate) const FRA_IIFNAME: u16 = 3;
 pub(crate) const FRA_PRIORITY: u16 = 6;
 pub(crate) const FRA_FWMARK: u16 = 10;
+const FRA_SUPPRESS_PREFIXLEN: u16 = 14;
 const FRA_TABLE: u16 = 15;
 pub(crate) const FRA_FWMASK: u16 = 16;
+const FRA_OIFNAME: u16 = 17;
 const FRA_PROTOCOL: u16 = 21;
 const FRA_SPORT_RANGE: u16 = 23;
 pub(crate) const FR_ACT_TO_TBL: u8 = 1;
 const FR_ACT_PROHIBIT: u8 = 8;
+/// The offset of the field `tos` in the header.
+const TOS: usize = 3;
+const FIB_RULE_INVERT: u32 = 2;
 
 /// Adds a rule. The kernel refuses it with `EEXIST` if an identical rule exists.
 pub(crate) fn add(batch: &mut Batch, rule: &RoutingRule) {
@@ -134,7 +140,7 @@ fn source_message(batch: &mut Batch, kind: u16, flags: u16, rule: &SourceRule) {
 }
 
 /// Lists the sandbox's IPv4 and IPv6 rules of the form `from ADDRESS lookup TABLE`, whichever program has added them.
-/// Omits rules that match a whole source subnet.
+/// Omits rules that match a whole source subnet, or only a certain mark.
 pub(crate) fn list_for_sources(sockets: &mut Sockets) -> Result<Vec<SourceRule>, KernelError> {
     let request = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
     match sockets.dump(Netns::Sandbox, "list routing rules", request, parse_for_source) {
@@ -154,6 +160,72 @@ fn parse_for_source(message: &Message<'_>) -> Option<SourceRule> {
         .find(FRA_SPORT_RANGE)
         .and_then(|range| Some((u16::from_ne_bytes(*range.first_chunk()?), u16::from_ne_bytes(*range.last_chunk()?))));
     // A mask without a mark matches the packets that have none of its bits.
-    let mask = if attributes.find(FRA_FWMARK).is_none() { attributes.find(FRA_FWMASK) } else { None };
-    is_single.then_some(SourceRule { source, ports, skipped_marks: mask.map_or(0, read_u32), table })
+    let skipped_marks = attributes.find(FRA_FWMASK).map_or(0, read_u32);
+    (is_single && attributes.find(FRA_FWMARK).is_none()).then_some(SourceRule { source, ports, skipped_marks, table })
+}
+
+pub(crate) fn add_policy(batch: &mut Batch, rule: &PolicyRule) {
+    policy_message(batch, RTM_NEWRULE, flags::CREATE | flags::EXCL, rule);
+}
+
+pub(crate) fn delete_policy(batch: &mut Batch, rule: &PolicyRule) {
+    policy_message(batch, RTM_DELRULE, 0, rule);
+}
+
+fn policy_message(batch: &mut Batch, kind: u16, flags: u16, rule: &PolicyRule) {
+    let mut header = [0; HEADER];
+    header[offset::FAMILY] = if rule.family.is_v6() { AF_INET6 } else { AF_INET };
+    header[offset::SRC_LEN] = rule.source.map_or(0, |source| source.prefix_len());
+    header[offset::DST_LEN] = rule.destination.map_or(0, |destination| destination.prefix_len());
+    header[offset::ACTION] = FR_ACT_TO_TBL;
+    batch.message(kind, flags::ACK | flags, &header);
+    for (attribute, subnet) in [(FRA_SRC, rule.source), (FRA_DST, rule.destination)] {
+        if let Some(subnet) = subnet {
+            batch.ip(attribute, subnet.addr());
+        }
+    }
+    if !rule.oif.is_empty() {
+        batch.text(FRA_OIFNAME, &rule.oif);
+    }
+    batch.nonzero_u32(FRA_PRIORITY, rule.priority);
+    batch.nonzero_u32(FRA_FWMARK, rule.mark);
+    batch.u32(FRA_TABLE, rule.table);
+    batch.u8(FRA_PROTOCOL, rule.protocol);
+}
+
+/// Lists the IPv4 and IPv6 rules that select a table, whichever program has added them.
+pub(crate) fn list_policies(sockets: &mut Sockets, netns: Netns) -> Result<Vec<PolicyRule>, KernelError> {
+    match sockets.dump(netns, "list routing rules", |batch| batch.list(RTM_GETRULE, &[0; HEADER]), parse_policy) {
+        // The kernel was built without policy routing.
+        Err(error) if error.errno == Errno::EOPNOTSUPP as i32 => Ok(Vec::new()),
+        other => other,
+    }
+}
+
+fn parse_policy(message: &Message<'_>) -> Option<PolicyRule> {
+    let (header, mut attributes) = message.parts(RTM_NEWRULE, HEADER)?;
+    let family = match (header[offset::FAMILY], header[offset::ACTION]) {
+        (AF_INET, FR_ACT_TO_TBL) => Family::V4,
+        (AF_INET6, FR_ACT_TO_TBL) => Family::V6,
+        _ => return None,
+    };
+    let subnet = |attribute, length| IpNet::new(attributes.find(attribute).and_then(read_ip)?, header[length]).ok();
+    let mut rule = PolicyRule {
+        family,
+        priority: attributes.find(FRA_PRIORITY).map_or(0, read_u32),
+        source: subnet(FRA_SRC, offset::SRC_LEN),
+        destination: subnet(FRA_DST, offset::DST_LEN),
+        oif: attributes.find(FRA_OIFNAME).map(read_text).unwrap_or_default(),
+        mark: attributes.find(FRA_FWMARK).map_or(0, read_u32),
+        has_other_selectors: header[TOS] != 0 || read_u32(&header[offset::FLAGS..]) & FIB_RULE_INVERT != 0,
+        table: attributes.find(FRA_TABLE).map_or(u32::from(header[offset::TABLE]), read_u32),
+        protocol: attributes.find(FRA_PROTOCOL).and_then(<[u8]>::first).copied().unwrap_or(0),
+    };
+    rule.has_other_selectors |= attributes.any(|(attribute, value)| match attribute {
+        FRA_SRC | FRA_DST | FRA_PRIORITY | FRA_OIFNAME | FRA_FWMARK | FRA_TABLE | FRA_PROTOCOL => false,
+        // All bits are set if the mask covers the whole mark, and if no prefix is suppressed.
+        FRA_FWMASK | FRA_SUPPRESS_PREFIXLEN => read_u32(value) != u32::MAX,
+        _ => true,
+    });
+    Some(rule)
 }

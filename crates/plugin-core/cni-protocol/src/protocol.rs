@@ -16,7 +16,7 @@ use crate::{Code, Command, Error, Plugin, REPAIR, Request, Version};
 ///
 /// The plugins print this number as their version. nerdctl reads the version of the plugin `firewall`, and isolates
 /// networks only if that version is at least 1.1.0.
-pub const REFERENCE_VERSION: &str = "1.9.1";
+pub const REFERENCE_VERSION: &str = "1.10.0";
 
 /// The version of cnm's plugins.
 pub const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");

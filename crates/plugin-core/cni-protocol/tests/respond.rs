@@ -99,7 +99,7 @@ fn compact(reply: &Reply) -> String {
 #[test]
 fn without_a_command_the_version_is_printed() {
     let expected = format!(
-        "CNI firewall plugin v1.9.1+cnm{}\nCNI protocol versions supported: 0.1.0, 0.2.0, 0.3.0, 0.3.1, 0.4.0, 1.0.0, 1.1.0\n",
+        "CNI firewall plugin v1.10.0+cnm{}\nCNI protocol versions supported: 0.1.0, 0.2.0, 0.3.0, 0.3.1, 0.4.0, 1.0.0, 1.1.0\n",
         env!("CARGO_PKG_VERSION")
     );
     let empty = call(&Fake::default(), "", &ALL_VARIABLES, "");

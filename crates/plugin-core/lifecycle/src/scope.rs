@@ -63,6 +63,7 @@ fn is_in_sandbox(resource: &Resource) -> bool {
         | Resource::Unreachable(_)
         | Resource::Tuning(_)
         | Resource::SourceRouting(_)
+        | Resource::PolicyRule(_)
         | Resource::VrfPort(_)
         | Resource::OnlyLoopbackLink
         | Resource::OnlyLoopbackAddresses => true,

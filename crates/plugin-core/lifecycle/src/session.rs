@@ -150,7 +150,11 @@ impl<'kernel> Session<'kernel> {
                 match answer {
                     // Ignore EEXIST: an identical route or rule already exists.
                     Err(error)
-                        if error.errno == EEXIST && matches!(change, Change::AddRoute(_) | Change::AddRule(_)) => {}
+                        if error.errno == EEXIST
+                            && matches!(
+                                change,
+                                Change::AddRoute(_) | Change::AddRule(_) | Change::AddPolicyRule(_)
+                            ) => {}
                     // Skip a routing rule if the kernel lacks policy routing or IPv6.
                     Err(error)
                         if [EOPNOTSUPP, EAFNOSUPPORT].contains(&error.errno)

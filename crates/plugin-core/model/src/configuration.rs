@@ -159,7 +159,7 @@ pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
 /// Returns whether the default route `route` may override the container's default route from another network.
 ///
 /// The reference plugins always override it. cnm does so only in two cases:
-/// - The container is a Kubernetes pod.
+/// - The container is a Kubernetes pod, and the route is not copied from the host by `host-device`.
 /// - The user has named the route's gateway in `ipam.routes`.
 ///
 /// To detect the second case, this function reads `ipam.routes` itself. It is not enough that `route` has a gateway,
@@ -169,7 +169,8 @@ pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
     // `K8S_POD_NAME` would not prove that the container is a Kubernetes pod, because podman and `cnm connect` also pass
     // it. So test `K8S_POD_UID`.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_UID"]).unwrap_or_default();
-    if arguments.get("K8S_POD_UID").is_some_and(|uid| !uid.is_empty()) {
+    let may_be_copied = crate::keys::host_device::USE_INTERFACE_NETWORK.read(&request.conf()).is_ok_and(|is_on| is_on);
+    if arguments.get("K8S_POD_UID").is_some_and(|uid| !uid.is_empty()) && !may_be_copied {
         return true;
     }
 

@@ -84,6 +84,7 @@ pub use overlay_agent::{
     OVERLAY_AGENT_SOCKET,
 };
 pub use problem::{Problem, Severity};
+pub use routing::policy_rule::{LinkNetwork, PolicyRule};
 pub use routing::route::{Address, Route};
 pub use routing::rule::{RoutingRule, RuleAction};
 pub use routing::sandbox::{KeptRoutes, Source, SourceRouting, SourceRule, VrfPort};

@@ -9,8 +9,8 @@ use ipnet::IpNet;
 use model::{
     AddressState, AttachmentId, Backend, Change, CreatedLink, DefaultRoute, DnsEntry, DnsServer, FdbEntry, Firewall,
     ForwardingBackend, IngressTarget, Intent, Kernel, KernelError, KernelFeature, Link, LinkInOtherNetns, LinkName,
-    LinkSpec, LockMode, LockableKernel, Mac, Neighbour, Netns, PluginRules, PortVlan, Qdiscs, Route, RouteLookup,
-    RoutingRule, SearchResult, SourceRule, StateFiles,
+    LinkNetwork, LinkSpec, LockMode, LockableKernel, Mac, Neighbour, Netns, PluginRules, PolicyRule, PortVlan, Qdiscs,
+    Route, RouteLookup, RoutingRule, SearchResult, SourceRule, StateFiles,
 };
 
 use crate::EIO;
@@ -251,6 +251,14 @@ impl<K: Kernel> Kernel for FaultyKernel<K> {
 
     fn source_rules(&mut self) -> Result<Vec<SourceRule>, KernelError> {
         self.call("list routing rules in the sandbox".into(), Kernel::source_rules)
+    }
+
+    fn policy_rules(&mut self, netns: Netns) -> Result<Vec<PolicyRule>, KernelError> {
+        self.call(format!("list all routing rules {netns}"), |inner| inner.policy_rules(netns))
+    }
+
+    fn link_network(&mut self, link: u32) -> Result<LinkNetwork, KernelError> {
+        self.call("list the addresses and routes of a link".into(), |inner| inner.link_network(link))
     }
 
     fn addresses(&mut self, netns: Netns, link: u32) -> Result<Vec<IpNet>, KernelError> {

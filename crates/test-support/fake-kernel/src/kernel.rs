@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use ipnet::IpNet;
 use model::{
     AddressState, Change, CreatedLink, DefaultRoute, DnsServer, FdbEntry, Firewall, IngressTarget, Kernel, KernelError,
-    KernelFeature, Link, LinkInOtherNetns, LinkName, LinkSpec, LockMode, LockableKernel, Mac, Neighbour, Netns,
-    PortVlan, Qdiscs, Route, RouteLookup, RoutingRule, SearchResult, SourceRule, StateFiles,
+    KernelFeature, Link, LinkInOtherNetns, LinkName, LinkNetwork, LinkSpec, LockMode, LockableKernel, Mac, Neighbour,
+    Netns, PolicyRule, PortVlan, Qdiscs, Route, RouteLookup, RoutingRule, SearchResult, SourceRule, StateFiles,
 };
 
 use crate::device::{Device, NsId};
@@ -81,6 +81,15 @@ impl FakeKernel {
             Change::DeleteSourceRule(rule) => self.change_namespace(ns, |namespace| {
                 let at = namespace.source_rules.iter().position(|other| other == rule).ok_or((ENOENT, ""))?;
                 namespace.source_rules.remove(at);
+                Ok(())
+            }),
+            Change::AddPolicyRule(rule) => self.change_namespace(ns, |namespace| {
+                namespace.policy_rules.push(rule.clone());
+                Ok(())
+            }),
+            Change::DeletePolicyRule(rule) => self.change_namespace(ns, |namespace| {
+                let at = namespace.policy_rules.iter().position(|other| other == rule).ok_or((ENOENT, ""))?;
+                namespace.policy_rules.remove(at);
                 Ok(())
             }),
             Change::DeleteInOtherNetns(netns_id, index) => {
@@ -242,6 +251,16 @@ impl Kernel for FakeKernel {
 
     fn source_rules(&mut self) -> Result<Vec<SourceRule>, KernelError> {
         Ok(self.namespace(Netns::Sandbox)?.source_rules.clone())
+    }
+
+    fn policy_rules(&mut self, netns: Netns) -> Result<Vec<PolicyRule>, KernelError> {
+        Ok(self.namespace(netns)?.policy_rules.clone())
+    }
+
+    fn link_network(&mut self, link: u32) -> Result<LinkNetwork, KernelError> {
+        let mut routes = self.routes(Netns::Host, link)?;
+        routes.retain(|route| route.gateway.is_some());
+        Ok(LinkNetwork { addresses: self.addresses(Netns::Host, link)?, routes })
     }
 
     fn addresses(&mut self, netns: Netns, link: u32) -> Result<Vec<IpNet>, KernelError> {

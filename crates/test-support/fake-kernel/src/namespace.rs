@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use model::{IngressTarget, LinkKind, LinkName, Mac, Route, RoutingRule, RuleAction, SourceRule};
+use model::{IngressTarget, LinkKind, LinkName, Mac, PolicyRule, Route, RoutingRule, RuleAction, SourceRule};
 
 use crate::device::{Device, NsId};
 use crate::refusal::Refusal;
@@ -32,6 +32,7 @@ pub(crate) struct Namespace {
     pub(crate) rules: Vec<RoutingRule>,
     /// Rules for packets from one address.
     pub(crate) source_rules: Vec<SourceRule>,
+    pub(crate) policy_rules: Vec<PolicyRule>,
     /// The links to which ingress addresses are redirected.
     pub(crate) ingress_targets: Vec<IngressTarget>,
     /// Default routes from router advertisements: (index of the link, router).
@@ -53,6 +54,7 @@ impl Namespace {
             routes: Vec::new(),
             rules: kernel_rules(),
             source_rules: Vec::new(),
+            policy_rules: Vec::new(),
             ingress_targets: Vec::new(),
             routers: Vec::new(),
             sysctls: Sysctls::new(),

@@ -1,4 +1,4 @@
-//! Tests of the plugin `host-device`. They need a network card that nothing else uses, so they run in the virtual
-//! machine only.
+//! Tests of the plugin `host-device`. Those that need a network card run in the virtual machine only.
 
+mod cnm_only;
 mod vm;

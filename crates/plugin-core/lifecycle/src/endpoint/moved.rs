@@ -10,10 +10,10 @@ use std::collections::HashSet;
 
 use cni_protocol::Error;
 use model::configuration::MAX_LINK_NAME;
-use model::errno::{EEXIST, ENODEV};
+use model::errno::{EEXIST, ENODEV, ENOENT};
 use model::{
     ALL_LINKS, AttachmentId, Change, HostLock, HostSettings, Kernel, KernelError, KernelNames, Link, LinkName,
-    LockMode, LockableKernel, Netns, OwnerTag, network_group,
+    LockMode, LockableKernel, Netns, OwnerTag, PolicyRule, network_group,
 };
 
 use crate::errors::{Failures, after_cleanup, apply_all};
@@ -95,6 +95,7 @@ fn give_back_locked(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Resul
                 _ => continue,
             };
             refuse_taken(kernel, &name)?;
+            delete_copied_rules(kernel, &link)?;
             kernel.move_link(Netns::Sandbox, link.index, &name)?;
             // Clear the alias in which the reference plugin has saved the link's name.
             if name == link.alias {
@@ -105,6 +106,20 @@ fn give_back_locked(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Resul
     }
     // The link is back on the host: either it was moved above, or the kernel moved it when the sandbox was deleted.
     restore_host_links(kernel, &|other| *other == tag)
+}
+
+/// Deletes the routing rules that ADD has copied from the host for the addresses of the sandbox's `link`.
+fn delete_copied_rules(kernel: &mut dyn Kernel, link: &Link) -> Result<(), Error> {
+    let addresses = kernel.addresses(Netns::Sandbox, link.index)?;
+    let mut rules = kernel.policy_rules(Netns::Sandbox)?;
+    rules.retain(|rule| {
+        rule.protocol == PolicyRule::OWN_PROTOCOL
+            && !rule.has_other_selectors
+            && rule.source.is_some_and(|source| addresses.iter().any(|address| source.contains(&address.addr())))
+    });
+    let changes = Vec::from_iter(rules.into_iter().map(Change::DeletePolicyRule));
+    // Ignore ENOENT: the rule is already deleted.
+    apply_all(kernel, Netns::Sandbox, &changes, &[ENOENT])
 }
 
 /// Whether the reference plugin `host-device` seems to have moved the link. That plugin stores the link's original name

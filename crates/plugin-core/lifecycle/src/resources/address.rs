@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use model::errno::{EADDRNOTAVAIL, EEXIST};
 use model::{
     Address, AddressState, Change, Join, Kernel, Link, LinkKind, LinkName, Netns, Resource, Route, SharedResource,
+    is_shared_group,
 };
 
 use crate::advice::explain;
@@ -83,7 +84,7 @@ pub(super) fn ensure(
     }
     let change = Change::AddAddress(LinkName::Index(index), address);
     match session.apply(Netns::Host, change.clone()) {
-        Err(error) if error.errno == EEXIST => return Ok(()),
+        Err(error) if error.errno == EEXIST => return pin_foreign_mac(session, name),
         Err(error) => return Err(explain(session.link_of(Netns::Host, &change), Netns::Host, &change, error)),
         Ok(()) => {}
     }
@@ -142,12 +143,21 @@ fn resolve_conflicts(
         apply_all(session.kernel, Netns::Host, &[Change::AddAddress(LinkName::Index(index), address)], &[EEXIST])?;
     }
 
-    // Give the bridge a fixed MAC address. Otherwise the bridge uses the lowest MAC address of its ports, and changes
-    // to 00:00:00:00:00:00 when its last port is deleted. A new bridge needs no change, because cnm creates bridges
-    // with a fixed MAC address.
-    if !is_new_link && matches!(link.kind, LinkKind::Bridge { .. }) {
+    if is_new_link { Ok(()) } else { pin_mac(session, &link) }
+}
+
+/// Pins the MAC address of a bridge that has the gateway address already, unless cnm has created the bridge.
+fn pin_foreign_mac(session: &mut Session<'_>, name: &str) -> Result<(), Error> {
+    let link = session.link(Netns::Host, name)?.unwrap_or_default();
+    if is_shared_group(link.group) { Ok(()) } else { pin_mac(session, &link) }
+}
+
+/// Gives a bridge a fixed MAC address, which cnm's own bridges have from the start. Otherwise a bridge uses the lowest
+/// MAC address of its ports, and changes to 00:00:00:00:00:00 when its last port is deleted.
+fn pin_mac(session: &mut Session<'_>, link: &Link) -> Result<(), Error> {
+    if matches!(link.kind, LinkKind::Bridge { .. }) {
         let mac = link.mac.filter(|mac| mac.is_assignable()).unwrap_or_else(|| session.kernel.random_mac());
-        session.apply(Netns::Host, Change::Mac(LinkName::Index(index), mac))?;
+        session.apply(Netns::Host, Change::Mac(LinkName::Index(link.index), mac))?;
     }
     Ok(())
 }

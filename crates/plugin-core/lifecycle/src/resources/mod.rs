@@ -52,6 +52,7 @@ pub(crate) fn create_all(session: &mut Session<'_>, resources: &[Resource]) -> R
             Resource::Tuning(tuning) => tuning::apply(session, tuning)?,
             Resource::Shaping(shaping) => shaping::apply(session, shaping)?,
             Resource::SourceRouting(routing) => source_routing::create(session, routing)?,
+            Resource::PolicyRule(rule) => session.queue(Netns::Sandbox, Change::AddPolicyRule(rule.clone())),
             Resource::IngressTarget(target) => session.kernel.set_ingress_target(target)?,
             Resource::VrfPort(port) => vrf::join(session, port)?,
             Resource::Dns(entry) => dns::add(session, entry)?,
@@ -134,8 +135,8 @@ fn check(session: &mut Session<'_>, routes: &mut RouteCache, resource: &Resource
         Resource::OnlyLoopbackLink => loopback::check_only_loopback(session)?,
         // Do not check sysctls: the container is allowed to change its own.
         Resource::Sysctl(_) | Resource::ArpNotify { .. } | Resource::Ipv6 { .. } => {}
-        // `OnlyLoopbackAddresses` is a condition only for ADD.
-        Resource::Firewall(_) | Resource::OnlyLoopbackAddresses => {}
+        // `OnlyLoopbackAddresses` and `PolicyRule` concern only ADD.
+        Resource::Firewall(_) | Resource::OnlyLoopbackAddresses | Resource::PolicyRule(_) => {}
     }
     Ok(())
 }

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::{
-    ALL_LINKS, DefaultRoute, Kernel, KernelError, KernelFeature, Link, LinkName, Netns, Route, RouteLookup, RoutingRule,
+    ALL_LINKS, DefaultRoute, Kernel, KernelError, KernelFeature, Link, LinkName, LinkNetwork, Netns, PolicyRule, Route,
+    RouteLookup, RoutingRule,
 };
 
 /// Read-only access to the host's links and routes. A plugin uses it to work out settings that depend on the host, such
@@ -39,6 +40,12 @@ pub trait Host {
 
     /// Lists the policy routing rules that cnm or the kernel has created on the host ([`Kernel::rules`]).
     fn rules(&self) -> Result<Vec<RoutingRule>, KernelError>;
+
+    /// Lists the host's policy routing rules of all programs ([`Kernel::policy_rules`]).
+    fn policy_rules(&self) -> Result<Vec<PolicyRule>, KernelError>;
+
+    /// Reads the configured addresses and routes of the host's link with this index.
+    fn link_network(&self, link: u32) -> Result<LinkNetwork, KernelError>;
 
     /// Returns whether the kernel has a feature ([`Kernel::has_feature`]).
     fn has_feature(&self, feature: KernelFeature) -> Result<bool, KernelError>;
@@ -76,6 +83,14 @@ impl<K: Kernel + ?Sized> Host for RefCell<&mut K> {
 
     fn rules(&self) -> Result<Vec<RoutingRule>, KernelError> {
         self.borrow_mut().rules()
+    }
+
+    fn policy_rules(&self) -> Result<Vec<PolicyRule>, KernelError> {
+        self.borrow_mut().policy_rules(Netns::Host)
+    }
+
+    fn link_network(&self, link: u32) -> Result<LinkNetwork, KernelError> {
+        self.borrow_mut().link_network(link)
     }
 
     fn has_feature(&self, feature: KernelFeature) -> Result<bool, KernelError> {

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use crate::{
-    Address, DnsEntry, Family, FdbEntry, IngressTarget, Intent, LinkSpec, Neighbour, Netns, PortFlags, Route,
-    RoutingRule, Shaping, SourceRouting, Tuning, VlanRange, VrfPort,
+    Address, DnsEntry, Family, FdbEntry, IngressTarget, Intent, LinkSpec, Neighbour, Netns, PolicyRule, PortFlags,
+    Route, RoutingRule, Shaping, SourceRouting, Tuning, VlanRange, VrfPort,
 };
 
 /// An object of the host that the endpoints of a network share. ADD creates a missing object, unless the administrator
@@ -181,6 +181,8 @@ pub enum Resource {
     Shaping(Shaping),
     /// Source-based routing for a link in the sandbox.
     SourceRouting(SourceRouting),
+    /// A routing rule in the sandbox that `host-device` copies from the host. Only ADD knows it.
+    PolicyRule(PolicyRule),
     /// NAT rules in the sandbox for an overlay's routing mesh.
     IngressTarget(IngressTarget),
     /// A link in the sandbox must belong to a VRF.

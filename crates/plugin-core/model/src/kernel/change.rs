@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use crate::{FdbEntry, LinkName, Mac, Neighbour, PortFlags, RoutingRule, SourceRule, VlanRange};
+use crate::{FdbEntry, LinkName, Mac, Neighbour, PolicyRule, PortFlags, RoutingRule, SourceRule, VlanRange};
 
 /// One change to the kernel's network configuration. [`Kernel::apply`](crate::Kernel::apply) sends several in one
 /// batch.
@@ -78,6 +78,10 @@ pub enum Change {
     AddSourceRule(SourceRule),
     /// Deletes the policy routing rule for one source address (`ip rule del from ADDRESS`).
     DeleteSourceRule(SourceRule),
+    /// Adds a policy routing rule with other selectors than one source address.
+    AddPolicyRule(PolicyRule),
+    /// Deletes such a rule.
+    DeletePolicyRule(PolicyRule),
     /// Deletes a link.
     DeleteLink(LinkName),
     /// Deletes all links of a group (`IFLA_GROUP`) in one request. This is faster than deleting them one by one,
@@ -128,6 +132,8 @@ impl fmt::Display for Change {
             Self::AddRule(rule) => write!(f, "create rule {rule}"),
             Self::DeleteRule(rule) => write!(f, "delete rule {rule}"),
             Self::AddSourceRule(rule) => write!(f, "create rule {rule}"),
+            Self::AddPolicyRule(rule) => write!(f, "create rule {rule}"),
+            Self::DeletePolicyRule(rule) => write!(f, "delete rule {rule}"),
             Self::DeleteSourceRule(rule) => write!(f, "delete rule {rule}"),
             Self::DeleteLink(name) => write!(f, "delete {name}"),
             Self::DeleteGroup(group) => write!(f, "delete the links of group {group}"),

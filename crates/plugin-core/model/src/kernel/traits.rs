@@ -7,7 +7,7 @@ use ipnet::IpNet;
 
 use crate::{
     Change, CreatedLink, DnsServer, Family, Firewall, IngressTarget, KernelError, KernelFeature, Link, LinkName,
-    LinkSpec, Mac, Netns, PortVlan, Qdiscs, RoutingRule, SourceRule, StateFiles,
+    LinkNetwork, LinkSpec, Mac, Netns, PolicyRule, PortVlan, Qdiscs, RoutingRule, SourceRule, StateFiles,
 };
 
 /// The `master` argument of [`Kernel::links`] that selects all links, instead of the ports of one bridge or VRF.
@@ -179,6 +179,12 @@ pub trait Kernel {
     /// Lists the container's IPv4 and IPv6 policy routing rules that match a single source address, like
     /// `from 10.1.2.3 lookup 100`.
     fn source_rules(&mut self) -> Result<Vec<SourceRule>, KernelError>;
+
+    /// Lists the IPv4 and IPv6 policy routing rules of all programs that select a table.
+    fn policy_rules(&mut self, netns: Netns) -> Result<Vec<PolicyRule>, KernelError>;
+
+    /// Reads the configured addresses and routes of the host's link with this index.
+    fn link_network(&mut self, link: u32) -> Result<LinkNetwork, KernelError>;
 
     /// Lists the IPv4 and IPv6 addresses of the link with this index. Omits IPv6 link-local addresses.
     ///

@@ -141,3 +141,18 @@ fn check_accepts_more_and_fewer_endpoints() {
         host.check(&conf.clone().prev_result(&result), &one).succeeds_silently();
     }
 }
+
+#[test]
+fn an_existing_bridge_that_has_the_gateway_address_keeps_its_mac_address() {
+    let host = Host::new();
+    host.ip_batch(&["link add br-own up type bridge", "address add 10.1.2.1/24 dev br-own"]);
+    let conf = Conf::bridge("web").subnet("10.1.2.0/24").with("bridge", "br-own").with("isGateway", true);
+    let read_mac = || host.json("ip -j link show br-own")[0]["address"].clone();
+    let (one, _) = host.attach(&conf, "one");
+    let mac = read_mac();
+
+    let _two = host.attach(&conf, "two");
+    host.del(&conf, &one).succeeds_silently();
+    host.run("ip link add low address 00:00:00:00:00:02 master br-own type veth peer name other");
+    assert_eq!(read_mac(), mac);
+}

@@ -78,3 +78,29 @@ fn the_main_table_keeps_only_the_first_network_and_check_finds_moved_routes() {
         call(&host, "CHECK", &conf, &one, &result).succeeds_silently();
     }
 }
+
+#[test]
+fn sockets_that_are_bound_to_the_interface_use_its_table() {
+    let host = Host::new();
+    let (one, result) = container(&host);
+    let conf = sbr().with("useOriginatingIf", true);
+    for _ in 0..2 {
+        call(&host, "ADD", &conf, &one, &result).succeeds();
+    }
+
+    assert_eq!(one.json("ip -j route get 198.51.100.1 oif net1")[0]["gateway"], "10.7.0.1");
+    let rules = one.run("ip rule");
+    let rules = Vec::from_iter(rules.lines().filter(|rule| rule.contains("lookup 100")));
+    assert!(
+        matches!(rules[..], [first, second] if first.contains("10.7.0.2") && second.contains("oif net1")),
+        "{rules:?}"
+    );
+    call(&host, "CHECK", &conf, &one, &result).succeeds_silently();
+
+    one.run("ip rule delete oif net1");
+    assert!(call(&host, "CHECK", &conf, &one, &result).fails().msg.contains("bound to net1"));
+    call(&host, "ADD", &conf, &one, &result).succeeds();
+    one.run("ip link delete net1");
+    call(&host, "DEL", &conf, &one, &result).succeeds_silently();
+    assert!(!(one.run("ip rule") + &one.run("ip -6 rule")).contains("net1"));
+}

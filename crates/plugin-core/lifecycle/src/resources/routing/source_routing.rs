@@ -14,7 +14,8 @@ use cni_protocol::Error;
 use ipnet::IpNet;
 use model::errno::{ENOENT, ESRCH};
 use model::{
-    ALL_LINKS, AttachmentId, Change, KeptRoutes, Kernel, LinkName, Netns, Route, Source, SourceRouting, SourceRule,
+    ALL_LINKS, AttachmentId, Change, Family, KeptRoutes, Kernel, LinkName, Netns, PolicyRule, Route, Source,
+    SourceRouting, SourceRule,
 };
 
 use crate::errors::{apply_all, missing};
@@ -22,6 +23,8 @@ use crate::session::Session;
 
 /// The lowest routing table number that `sbr` allocates, as in the reference plugin.
 const FIRST_TABLE: u32 = 100;
+/// The label of a rule for the sockets that are bound to a link, as in the reference plugin.
+const BOUND_SOCKETS_PROTOCOL: u8 = 253;
 /// The number of the routing table `main` (`RT_TABLE_MAIN`).
 pub(super) const TABLE_MAIN: u32 = 254;
 /// Tables of the kernel: `default`, `main` and `local`.
@@ -35,6 +38,7 @@ pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Resu
     let rules = session.kernel.source_rules()?;
     if let Some(table) = routing.table {
         for source in &routing.sources {
+            add_bound_sockets_rule(session, routing, source, table)?;
             add_rule(session, &rules, source, table);
         }
         return session.flush();
@@ -52,6 +56,7 @@ pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Resu
         used.insert(table);
         assigned_tables.push(table);
 
+        add_bound_sockets_rule(session, routing, source, table)?;
         add_rule(session, &rules, source, table);
         let mut copies = routes_to_copy(routing, source, &routes);
         copies.extend(missing_default_route(source, &routes, table));
@@ -72,6 +77,38 @@ fn add_rule(session: &mut Session<'_>, rules: &[SourceRule], source: &Source, ta
     if !rules.contains(&rule) {
         session.queue(Netns::Sandbox, Change::AddSourceRule(rule));
     }
+}
+
+/// Queues the rule `oif LINK lookup TABLE` if it is configured and missing, and `source` is its family's first address.
+/// The rules for addresses are added later, so the kernel puts them before this rule.
+fn add_bound_sockets_rule(
+    session: &mut Session<'_>,
+    routing: &SourceRouting,
+    source: &Source,
+    table: u32,
+) -> Result<(), Error> {
+    let family = Family::of(source.address.addr());
+    let first = routing.sources.iter().find(|other| Family::of(other.address.addr()) == family);
+    if !routing.routes_bound_sockets || first != Some(source) {
+        return Ok(());
+    }
+
+    let existing = list_bound_sockets_rules(session.kernel, &routing.link)?;
+    if !existing.iter().any(|rule| (rule.family, rule.table) == (family, table)) {
+        let rule = PolicyRule {
+            oif: routing.link.clone(),
+            protocol: BOUND_SOCKETS_PROTOCOL,
+            ..PolicyRule::new(family, table)
+        };
+        session.queue(Netns::Sandbox, Change::AddPolicyRule(rule));
+    }
+    Ok(())
+}
+
+fn list_bound_sockets_rules(kernel: &mut dyn Kernel, link: &str) -> Result<Vec<PolicyRule>, Error> {
+    let mut rules = kernel.policy_rules(Netns::Sandbox)?;
+    rules.retain(|rule| rule.oif == link && rule.protocol == BOUND_SOCKETS_PROTOCOL);
+    Ok(rules)
 }
 
 /// Finds the routing table that an earlier ADD has assigned to the address `source`. That is the table that the
@@ -199,6 +236,14 @@ pub(crate) fn check(session: &mut Session<'_>, routing: &SourceRouting) -> Resul
             let table = rule.table;
             return Err(missing(format!("default route via {gateway} in the container's routing table {table}")));
         }
+
+        if routing.routes_bound_sockets
+            && list_bound_sockets_rules(session.kernel, &routing.link)?
+                .iter()
+                .all(|rule| rule.family != Family::of(address))
+        {
+            return Err(missing(format!("routing rule for the sockets that are bound to {}", routing.link)));
+        }
     }
     Ok(())
 }
@@ -209,6 +254,10 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Resu
     if !kernel.has_sandbox() {
         return Ok(());
     }
+    // These rules name the interface, so they are found without it.
+    let rules = list_bound_sockets_rules(kernel, &attachment.ifname)?;
+    apply_all(kernel, Netns::Sandbox, &Vec::from_iter(rules.into_iter().map(Change::DeletePolicyRule)), &[ENOENT])?;
+
     let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))? else { return Ok(()) };
     let addresses = kernel.addresses(Netns::Sandbox, link.index)?;
 

@@ -13,4 +13,6 @@ declare_keys! {
     PCI_BUS_ID: Text = key("pciBusID");
     /// Declares that a [DPDK program](#dpdk) drives the device from user space. Not needed with a PCI address.
     DPDK_MODE: Flag = key("DPDKMode").default(Off);
+    /// Gives the container the [addresses and routes](#the-devices-own-addresses) that the device has on the host.
+    USE_INTERFACE_NETWORK: Flag = key("useInterfaceNetwork").default(Off);
 }

@@ -13,4 +13,7 @@ declare_keys! {
     /// With `true`, the main table keeps the routes to the interface's subnets, so that programs reach these subnets
     /// without binding to a source address.
     ADD_SOURCE_HINTS: Flag = key("addSourceHints").default(Off);
+    /// With `true`, a socket that is bound to the interface instead of its address also uses the table, as with
+    /// `ping -I net1`. It gets the table of its IP family's first address.
+    USE_ORIGINATING_IF: Flag = key("useOriginatingIf").default(Off);
 }
