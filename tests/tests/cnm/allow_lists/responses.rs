@@ -1,11 +1,13 @@
 //! The routes for a published port's responses, in a container whose other network would take them.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use cnm_tests::connectivity::allow_lists::assert_open;
 use cnm_tests::{Namespace, Plugins, Sandbox, eventually};
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::{Mark, TcpMaxSeg};
 
 use super::Site;
 
@@ -200,6 +202,92 @@ fn large_requests_and_responses_pass_after_the_container_has_lowered_its_mtu() {
     assert_both_pass();
 }
 
+/// Returns the largest segments that the server and the client of a new connection send.
+fn read_segment_sizes(app: &Sandbox, client: &Namespace) -> [u32; 2] {
+    let listener = app.enter(|| TcpListener::bind("0.0.0.0:80")).unwrap();
+    let connection = client.enter(|| TcpStream::connect(PORT)).unwrap();
+    // The kernel subtracts 12 bytes for TCP timestamps.
+    [listener.accept().unwrap().0, connection].map(|socket| getsockopt(&socket, TcpMaxSeg).unwrap() + 12)
+}
+
+/// Connects `app` to a network with jumbo frames, where it publishes its port, and then to a macvlan.
+fn connect_with_jumbo_frames(site: &Site, cnm: impl Fn(&str)) -> Sandbox {
+    site.run("ip link set eth0 mtu 9000");
+    site.around.lan.station.run("ip link set eth0 mtu 9000");
+    cnm("create -o mtu=9000 front");
+    cnm(&format!("create {MACVLAN} lan"));
+    let app = site.sandbox("app");
+    cnm(&format!("connect front app {PUBLISH}"));
+    cnm("connect lan app");
+    app
+}
+
+fn assert_segments_follow_the_interface(site: &Site, app: &Sandbox) {
+    for mtu in [9000, 1400, 1000, 9000] {
+        app.run(&format!("ip link set eth0 mtu {mtu}"));
+        assert_eq!(read_segment_sizes(app, &site.around.lan.station), [mtu - 40; 2]);
+    }
+}
+
+#[test]
+fn tcp_segments_follow_the_mtu_of_the_interface_without_a_repair() {
+    let site = Site::new();
+    let app = connect_with_jumbo_frames(&site, |line| drop(site.cnm(line)));
+    assert_segments_follow_the_interface(&site, &app);
+
+    site.cnm("disconnect lan app");
+    assert_eq!(app.run("cat /proc/sys/net/ipv4/tcp_fwmark_accept").trim(), "0");
+}
+
+#[test]
+fn udp_responses_fit_a_lowered_mtu_and_pass_a_hop_with_a_smaller_one() {
+    let site = Site::new();
+    let app = connect_app(&site, NEIGHBOURS[0], |line| drop(site.cnm(line)));
+    let router = &site.around.lan.router;
+    let far_client = add_vpn_client(&site, router, 7);
+    let server = app.enter(|| UdpSocket::bind("10.95.0.9:80")).unwrap();
+    let assert_response_arrives = |client: &Namespace| {
+        let socket = client.enter(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        socket.send_to(b"?", PORT).unwrap();
+        server.send_to(&[0; 1450], server.recv_from(&mut [0]).unwrap().1).unwrap();
+        assert_eq!(socket.recv(&mut [0; 2000]).unwrap(), 1450);
+    };
+
+    router.run("ip route replace 10.7.0.0/24 dev wg7 mtu lock 1300");
+    assert_response_arrives(&far_client);
+
+    app.run("ip link set eth0 mtu 1400");
+    // With br_netfilter, the host would send the fragments on as one packet.
+    let _ = site.try_run("sysctl net.bridge.bridge-nf-call-iptables=0");
+    router.run("nft add table inet path ; add chain inet path small { type filter hook forward priority 0 ; }");
+    router.run("nft add rule inet path small meta length > 1400 drop");
+    assert_response_arrives(&far_client);
+}
+
+#[test]
+fn large_responses_pass_a_hop_with_a_smaller_mtu_despite_a_strict_reverse_path_filter() {
+    let site = Site::new();
+    let app = connect_app(&site, NEIGHBOURS[1], |line| drop(site.cnm(line)));
+    app.set_sysctl("net/ipv4/conf/all/rp_filter", "1");
+    let router = &site.around.lan.router;
+    let client = add_vpn_client(&site, router, 7);
+    router.run("ip route replace 10.7.0.0/24 dev wg7 mtu lock 1300");
+    assert!(gets_large_response(&app, &client, PORT));
+}
+
+/// A transparent proxy needs that.
+#[test]
+fn the_sockets_of_other_ports_inherit_no_mark() {
+    let site = Site::new();
+    let app = connect_app(&site, NEIGHBOURS[0], |line| drop(site.cnm(line)));
+    app.run("nft add table inet own ; add chain inet own early { type filter hook prerouting priority 0 ; }");
+    app.run("nft add rule inet own early meta mark set 1");
+    let listener = app.enter(|| TcpListener::bind("0.0.0.0:81")).unwrap();
+    let _connection = site.enter(|| TcpStream::connect("10.95.0.9:81")).unwrap();
+    assert_eq!(getsockopt(&listener.accept().unwrap().0, Mark).unwrap(), 0);
+}
+
 #[test]
 fn the_port_answers_with_outdated_routes_and_a_repair_restores_them() {
     let site = Site::new();
@@ -210,6 +298,7 @@ fn the_port_answers_with_outdated_routes_and_a_repair_restores_them() {
     let _server = app.echo_on(80);
     for damage in [
         "ip netns exec app nft delete table inet cnm-clients",
+        "ip -n app rule delete fwmark 0x2000000",
         "ip link set br-front address 02:00:00:00:00:07",
         "ip -n app link set eth0 mtu 1300",
     ] {
@@ -230,10 +319,10 @@ fn check_finds_damaged_routes_and_a_repair_restores_them() {
     site.cnm("connect box app -p 8080:80/udp");
     let _server = app.echo_on(80);
     let rules = app.run("ip rule");
-    let rule = rules.lines().find(|line| line.contains("10.94.0.2")).unwrap();
+    let rule = rules.lines().find(|line| line.contains("sport 80")).unwrap();
     let table = rule.split_whitespace().skip_while(|word| *word != "lookup").nth(1).unwrap();
     for damage in [
-        "ip rule delete from 10.94.0.2",
+        &format!("ip rule delete from 10.94.0.2 lookup {table}"),
         &format!("ip route delete default table {table}"),
         "nft flush chain inet cnm-responses responses",
         "nft delete table inet cnm-responses",
@@ -276,6 +365,18 @@ fn a_container_with_a_user_namespace_gets_what_its_kernel_allows() {
 
 mod released {
     use super::*;
+
+    #[test]
+    fn tcp_segments_follow_the_mtu_of_the_interface_after_the_upgrade_from_0_9_0() {
+        let released = Plugins::released("0.9.0");
+        let site = Site::new();
+        let app = connect_with_jumbo_frames(&site, |line| drop(site.run_released_cnm(&released, line)));
+        assert_eq!(read_segment_sizes(&app, &site.around.lan.station)[1], 1240);
+        site.cnm("check front app");
+
+        site.cnm("upgrade");
+        assert_segments_follow_the_interface(&site, &app);
+    }
 
     #[test]
     fn a_container_with_a_rule_for_its_address_is_intact_after_the_upgrade() {

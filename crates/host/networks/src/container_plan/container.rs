@@ -15,6 +15,7 @@ use netfilter::client_marks::Server;
 use netfilter::{HostFirewall, response_sources};
 
 use super::attachment::{Attachment, HostPort, Reach};
+use super::path_mtu;
 use super::plan::{DefaultRoute, Plan, Ranking, plan};
 use super::response_routes::{self, RoutedAddress};
 use super::unusable_entries::{self, KnownAddresses};
@@ -148,7 +149,10 @@ impl<'a> Container<'a> {
         let needed = self.list_needed_response_routes(&plan, &misdirected);
         let wanted = self.read_routed_addresses(&(&existing | &needed))?;
         let are_routes_intact = response_routes::are_intact(&mut self.kernel, &wanted)?;
-        if are_routes_intact && response_routes::are_current(&mut self.kernel, &wanted)? {
+        if are_routes_intact
+            && response_routes::are_current(&mut self.kernel, &wanted)?
+            && path_mtu::is_intact(&mut self.kernel, &wanted)?
+        {
             return Ok(Comparison::Intact);
         }
         let Some(&(index, _)) = needed.first().or(existing.first()) else {
@@ -216,8 +220,9 @@ impl<'a> Container<'a> {
                 .runtime
                 .warn(format!("published ports may not answer, because this kernel lacks policy routing: {error}")),
             Err(error) => return Err(error.into()),
-            Ok(()) => response_routes::restore_marks(&mut self.kernel, &routed).unwrap_or_else(|error| {
-                self.runtime.warn(format!("published ports may not answer clients behind a VPN: {error}"));
+            Ok(()) => path_mtu::restore(&mut self.kernel, &routed).unwrap_or_else(|error| {
+                self.runtime
+                    .warn(format!("published ports may not answer clients behind a VPN or a smaller MTU: {error}"));
             }),
         }
 
@@ -367,7 +372,9 @@ impl<'a> Container<'a> {
             link: saved.id.ifname.clone(),
             address,
             ports: public_ports().map(|port| port.container_port).collect(),
+            has_tcp_ports: public_ports().any(|port| port.host_port.protocol == Protocol::Tcp),
             gateway_mac,
+            unlocked_gateway: None,
         };
         let udp_ports = udp_ports.map(|port| port.container_port).collect();
         Some(RoutedAddress { link, server, udp_ports, routes: attachment.routes.clone() })

@@ -13,6 +13,7 @@
 
 mod attachment;
 mod container;
+mod path_mtu;
 mod plan;
 mod response_routes;
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //!
 //! Each range of ports gets a rule like `from 10.89.0.2 sport 80 lookup TABLE`, and the table gets a copy of the
 //! network's routes. The container's own connections have other ports, and so follow the routes that it may have set
-//! for a VPN. So do the responses that [`client_marks`] marks, because their client has not come through the host.
+//! for a VPN. So do the responses that [`netfilter::client_marks`] marks, because their client has not come through the host.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,15 +11,15 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use linux::Linux;
 use model::{Change, Family, Kernel, KernelError, LinkName, Mac, Netns, Route, SourceRule};
-use netfilter::client_marks::{self, DIRECT_CLIENT_MARK, Server};
+use netfilter::client_marks::{DIRECT_CLIENT_MARK, Server};
 use netfilter::response_sources::{self, ResponseSource};
 
 /// The upper bits of a table's number, by which cnm recognises its rules. The lower bits are the interface's index.
 const TABLE_BASE: u32 = 0x3C90_0000;
-const INDEX_MASK: u32 = 0x000F_FFFF;
+pub(super) const INDEX_MASK: u32 = 0x000F_FFFF;
 pub(super) const TABLE_MAIN: u32 = 254;
 /// The TCP segment that fits the MTU 1280. A locked MTU does not follow the interface if the container lowers that MTU,
-/// and the interface would drop larger requests.
+/// and the interface would drop larger requests. It concerns only the sockets that [`super::path_mtu`] has not marked.
 const SAFE_MSS: u32 = 1280 - IP_AND_TCP_HEADERS;
 const IP_AND_TCP_HEADERS: u32 = 40;
 
@@ -35,11 +35,11 @@ pub(super) struct RoutedAddress {
 }
 
 impl RoutedAddress {
-    fn ip(&self) -> IpAddr {
+    pub(super) fn ip(&self) -> IpAddr {
         self.server.address.addr()
     }
 
-    const fn table(&self) -> u32 {
+    pub(super) const fn table(&self) -> u32 {
         table_of(self.link)
     }
 
@@ -133,7 +133,7 @@ const fn table_of(link: u32) -> u32 {
     TABLE_BASE | link & INDEX_MASK
 }
 
-fn is_in_table(route: &Route, table: u32, address: IpAddr) -> bool {
+pub(super) fn is_in_table(route: &Route, table: u32, address: IpAddr) -> bool {
     route.table == Some(table) && Family::of(route.dst.addr()) == Family::of(address)
 }
 
@@ -183,11 +183,9 @@ fn list_sources(addresses: &[RoutedAddress]) -> Vec<ResponseSource> {
     addresses.iter().filter(|address| !address.udp_ports.is_empty()).map(to_source).collect()
 }
 
-/// Whether the marks and the routes' MTU are up to date, on which only some clients depend.
+/// Whether the routes' locked MTU fits their interfaces.
 pub(super) fn are_current(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<bool, KernelError> {
-    let servers = list_servers(addresses);
-    Ok(plan_mtu_updates(kernel, addresses)?.is_empty()
-        && kernel.run_in_sandbox(|| client_marks::are_intact(&servers))??)
+    Ok(plan_mtu_updates(kernel, addresses)?.is_empty())
 }
 
 fn plan_mtu_updates(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<Vec<Change>, KernelError> {
@@ -196,16 +194,6 @@ fn plan_mtu_updates(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<V
         changes.extend(address.plan_mtu_update(kernel)?);
     }
     Ok(changes)
-}
-
-/// Restores the rules that mark the responses to the direct clients of `addresses`.
-pub(super) fn restore_marks(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<(), KernelError> {
-    let servers = list_servers(addresses);
-    kernel.run_in_sandbox(|| client_marks::restore(&servers))?
-}
-
-fn list_servers(addresses: &[RoutedAddress]) -> Vec<Server> {
-    addresses.iter().map(|address| address.server.clone()).filter(|server| !server.ports.is_empty()).collect()
 }
 
 /// Lists cnm's rules for ports.
@@ -243,7 +231,7 @@ fn plan_changes(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<Vec<C
 }
 
 /// Returns the changes that delete the routes for the address `source`, unless they are gone with their interface.
-fn plan_emptying(kernel: &mut Linux, source: IpAddr, table: u32) -> Result<Vec<Change>, KernelError> {
+pub(super) fn plan_emptying(kernel: &mut Linux, source: IpAddr, table: u32) -> Result<Vec<Change>, KernelError> {
     let addresses = kernel.all_addresses(Netns::Sandbox)?;
     let Some((link, _)) = addresses.into_iter().find(|(_, address)| address.addr() == source) else {
         return Ok(Vec::new());
