@@ -105,8 +105,8 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
     Ok(mappings)
 }
 
-/// Returns the [confined ports](model::Publication::confined_ports). A port that another mapping publishes at a wildcard
-/// address is not confined.
+/// Returns the [confined ports](model::Publication::confined_ports). A port that another mapping publishes at a
+/// wildcard address is not confined.
 pub(crate) fn confined_ports(mappings: &[Mapping]) -> Vec<PublishedPort> {
     let at_wildcard = mappings.iter().map(|mapping| &mapping.port).filter(|port| port.address().is_none());
     let at_wildcard: HashSet<_> = at_wildcard.map(|port| (port.protocol, port.port)).collect();

@@ -160,6 +160,23 @@ fn receives_large_message(mut connection: TcpStream) -> bool {
 }
 
 #[test]
+fn fragmented_requests_pass_a_strict_reverse_path_check() {
+    let site = Site::new();
+    site.cnm("create --subnet 10.96.0.0/24 neighbour");
+    let app = site.sandbox("app");
+    app.set_sysctl("net/ipv4/conf/all/rp_filter", "1");
+    site.cnm("connect neighbour app");
+    site.cnm(&format!("connect other app {PUBLISH}"));
+
+    let server = app.enter(|| UdpSocket::bind("0.0.0.0:80")).unwrap();
+    server.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    let client = site.around.lan.station.enter(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
+    client.send_to(&[0; 4000], PORT).unwrap();
+    assert_eq!(server.recv(&mut [0; 4000]).unwrap(), 4000);
+    assert_eq!(app.sysctl("net/ipv4/conf/eth1/rp_filter"), "2");
+}
+
+#[test]
 fn large_responses_pass_a_hop_with_a_smaller_mtu() {
     for neighbour in NEIGHBOURS {
         let site = Site::new();

@@ -362,7 +362,8 @@ fn check_routing_block(prober: &Prober<'_>, client: IpAddr, server: IpAddr) -> R
         return Ok(());
     }
     let msg = format!(
-        "this host does not route from {client} ({}) to {server} ({}): cnm has enabled IP forwarding only for containers",
+        "this host does not route from {client} ({}) to {server} ({}): cnm has enabled IP forwarding only for \
+         containers",
         input.name, output.name
     );
     Err(Error::config(msg).with_details(HostFirewall::advise_routing()))

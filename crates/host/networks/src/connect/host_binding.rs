@@ -37,8 +37,8 @@ pub fn inherit(
     Ok(())
 }
 
-/// Passes the host addresses of the connected attachment `saved` on to the same ports in the container's other networks.
-/// Returns the saved results of these networks, as they are afterwards.
+/// Passes the host addresses of the connected attachment `saved` on to the same ports in the container's other
+/// networks. Returns the saved results of these networks, as they are afterwards.
 pub(super) fn pass_on(
     runtime: &Runtime,
     network: &NetworkConfig,

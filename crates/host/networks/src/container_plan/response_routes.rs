@@ -170,8 +170,27 @@ pub(super) fn have_old_rules(kernel: &mut Linux) -> Result<bool, KernelError> {
 pub(super) fn restore(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<(), KernelError> {
     let changes = [plan_mtu_updates(kernel, addresses)?, plan_changes(kernel, addresses)?].concat();
     kernel.apply(Netns::Sandbox, &changes).into_iter().collect::<Result<(), _>>()?;
+    for address in addresses.iter().filter(|address| address.ip().is_ipv4()) {
+        loosen_reverse_path_check(kernel, &address.server.link)?;
+    }
     let sources = list_sources(addresses);
     kernel.run_in_sandbox(|| response_sources::restore(&sources))?
+}
+
+/// Replaces a strict `rp_filter` with the loose one, which podman gives every interface. The strict check finds the
+/// routes by a packet's ports, so it would drop fragments, which have none.
+fn loosen_reverse_path_check(kernel: &mut Linux, link: &str) -> Result<(), KernelError> {
+    let key = |name: &str| format!("net/ipv4/conf/{name}/rp_filter");
+    // The kernel uses the higher of the two values.
+    let value = kernel.sysctl(Netns::Sandbox, &key("all"))?.max(kernel.sysctl(Netns::Sandbox, &key(link))?);
+    if value.as_deref() != Some("1") {
+        return Ok(());
+    }
+    match kernel.set_sysctl(Netns::Sandbox, &key(link), "2") {
+        // Ignore a read-only `/proc/sys`: all other packets pass.
+        Err(error) if error.errno == model::errno::EROFS => Ok(()),
+        result => result,
+    }
 }
 
 fn list_sources(addresses: &[RoutedAddress]) -> Vec<ResponseSource> {

@@ -38,8 +38,8 @@ pub(super) fn has_iptables_ports(intents: &[Intent]) -> bool {
     !publications(intents, Backend::Iptables).is_empty()
 }
 
-/// Fails if rootless podman publishes a port without an address in a network with `defaultHostIP`. podman itself listens
-/// at all of the host's addresses then, outside of the namespace that has cnm's rules.
+/// Fails if rootless podman publishes a port without an address in a network with `defaultHostIP`. podman itself
+/// listens at all of the host's addresses then, outside of the namespace that has cnm's rules.
 fn refuse_confined_ports_if_rootless(network: &str, publications: &[&Publication]) -> Result<(), KernelError> {
     let Some(port) = publications.iter().find_map(|publication| publication.confined_ports.first()) else {
         return Ok(());

@@ -1,8 +1,8 @@
 //! Keeps [confined ports](model::Publication::confined_ports) closed at the host's other addresses.
 //!
-//! A runtime passes a port to each of a container's networks. Another network, perhaps of another driver, then redirects
-//! the port at all addresses. So these rules recognise a connection by its destination before DNAT, and drop it if
-//! anything has redirected it. Programs of the host can still listen at the other addresses.
+//! A runtime passes a port to each of a container's networks. Another network, perhaps of another driver, then
+//! redirects the port at all addresses. So these rules recognise a connection by its destination before DNAT, and drop
+//! it if anything has redirected it. Programs of the host can still listen at the other addresses.
 
 use model::Family;
 use nf_tables::definition::{Chain, INET, set};
