@@ -1,5 +1,5 @@
-//! The key `useInterfaceNetwork`: gives the container the addresses, routes and routing rules that its device has on the
-//! host.
+//! The key `useInterfaceNetwork`: gives the container the addresses, routes and routing rules that its device has on
+//! the host.
 
 use cni_protocol::{AddResult, Error, Ip};
 use model::interface::{Dad, link_resources};
@@ -43,7 +43,7 @@ impl InterfaceNetwork {
         routes.sort_by_key(|route| route.gateway.is_some());
         for route in &mut routes {
             route.link = 0;
-            // Only a default route without a table is ranked against those of the container's other networks.
+            // Only a default route without a table is ranked against the container's other default routes.
             route.table = route.table.filter(|table| *table != TABLE_MAIN);
         }
         let ips = addresses.into_iter().map(|address| Ip { address, gateway: None, interface: Some(0) }).collect();

@@ -81,7 +81,7 @@ It also reads the common keys ipam and dns.";
         if let Some(network) = &self.interface_network {
             // The IPAM plugin may return only routes.
             result.ips.iter_mut().for_each(|ip| ip.interface = Some(0));
-            // A prevResult has the routes to the gateways after those of the IPAM plugin, which may need them.
+            // A prevResult has the routes to the gateways after the IPAM plugin's routes, which may need them.
             result.routes.sort_by_key(|route| route.scope != Some(Route::SCOPE_LINK));
             let endpoint = [network.resources(link), link_resources(link, &result, Dad::Enabled)].concat();
             network.add_to(&mut result);

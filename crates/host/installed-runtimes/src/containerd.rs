@@ -192,7 +192,7 @@ impl Syntax {
                 if tables.any(|table| table.0.contains_key("bin_dir") || table.0.contains_key("bin_dirs")) {
                     syntax.overriding_files.push(file);
                 }
-                // containerd may refuse an imported file with a higher version than that of the main file.
+                // containerd may refuse an imported file whose version is higher than the main file's.
                 if main_settings.0.is_empty() {
                     syntax.version = syntax.version.max(settings.get("version")?.unwrap_or(1));
                 }

@@ -230,7 +230,7 @@ impl Kernel for Linux {
     }
 
     fn link_network(&mut self, link: u32) -> Result<LinkNetwork, KernelError> {
-        crate::link_network::read(&mut self.sockets, link)
+        link::network::read(&mut self.sockets, link)
     }
 
     fn addresses(&mut self, netns: Netns, link: u32) -> Result<Vec<IpNet>, KernelError> {

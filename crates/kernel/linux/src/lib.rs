@@ -12,7 +12,6 @@ mod dhcp_socket;
 mod kernel;
 mod kernel_feature;
 mod link;
-mod link_network;
 mod monitor;
 pub mod named_netns;
 pub mod neighbour;

@@ -1,8 +1,9 @@
 //! Lets the IPv4 responses of published ports follow the MTU of their interface and of their path.
 //!
-//! The routes of [`super::response_routes`] have a locked MTU, which follows neither. So a second table has the same routes
-//! without the lock, and a rule selects it for the packets with [`RESPONSE_MARK`]. A TCP socket inherits that mark from
-//! its request, so that the kernel finds the socket's route without the ports, and can store a path MTU there.
+//! The [response routes](super::response_routes) have a locked MTU, which follows neither. So a second table has the
+//! same routes without the lock, and a rule selects it for the packets with [`RESPONSE_MARK`]. A TCP socket inherits
+//! that mark from its request, so that the kernel finds the socket's route without the ports, and can store a path MTU
+//! there.
 
 use std::net::IpAddr;
 
@@ -68,7 +69,9 @@ fn plan(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<Plan, KernelE
 
     for rule in unwanted {
         changes.push(Change::DeletePolicyRule(rule.clone()));
-        if let Some(source) = rule.source.filter(|_| !tables.contains(&rule.table)) {
+        if let Some(source) = rule.source
+            && !tables.contains(&rule.table)
+        {
             changes.extend(plan_emptying(kernel, source.addr(), rule.table)?);
         }
     }

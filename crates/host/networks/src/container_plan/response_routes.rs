@@ -3,7 +3,8 @@
 //!
 //! Each range of ports gets a rule like `from 10.89.0.2 sport 80 lookup TABLE`, and the table gets a copy of the
 //! network's routes. The container's own connections have other ports, and so follow the routes that it may have set
-//! for a VPN. So do the responses that [`netfilter::client_marks`] marks, because their client has not come through the host.
+//! for a VPN. So do the responses that [`netfilter::client_marks`] marks, because their client has not come through the
+//! host.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

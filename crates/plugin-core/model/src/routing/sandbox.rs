@@ -23,7 +23,7 @@ pub struct SourceRouting {
     pub table: Option<u32>,
     /// Which of the link's routes stay in the table `main` after they are copied to the link's own table.
     pub kept: KeptRoutes,
-    /// Whether the sockets that are bound to the link also get a rule. It selects the table of a family's first address.
+    /// Whether the sockets that are bound to the link get a rule for the table of their family's first address.
     pub routes_bound_sockets: bool,
 }
 
