@@ -58,7 +58,11 @@ fn create_connect_and_status_print_the_command_that_opens_a_port() {
         let container = site.host.sandbox("one");
         let _server = container.echo_on(80);
 
-        let texts = [site.host.cnm("connect web one -p 8080:80"), site.host.run_cnm("status").text()];
+        let texts = [
+            site.host.cnm_warnings("network create other"),
+            site.host.cnm("connect web one -p 8080:80"),
+            site.host.run_cnm("status").text(),
+        ];
 
         for text in &texts {
             assert!(text.contains(chain) && text.contains("every client"), "{text}");
@@ -69,6 +73,7 @@ fn create_connect_and_status_print_the_command_that_opens_a_port() {
         site.assert_port_is("open", "after the remedy");
         container.assert_reaches(OUTSIDE[0]);
         assert!(site.host.read_file(SETTINGS).unwrap().contains("inet vpn"));
+        assert!(!site.host.cnm_warnings("network create later").contains(chain));
     }
 }
 
@@ -79,6 +84,8 @@ fn a_decision_to_keep_ports_closed_ends_the_advice() {
     let _container = site.start("one", 8080);
 
     assert!(!site.host.run_cnm("status").text().contains(SETTINGS));
+    assert!(!site.host.cnm_warnings("network create -o acceptPublishedPorts=false closed").contains(SETTINGS));
+    assert!(!site.host.cnm_warnings("network create --internal inner").contains(SETTINGS));
 }
 
 #[test]

@@ -17,6 +17,7 @@ use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::short_name;
 use networks::cluster::definitions::{self, OverlayRemoval};
 use networks::create::remote_overlays::{self, is_remote_overlay};
+use networks::default_drop::find_undecided_chains;
 use networks::properties::{driver, scope};
 use networks::readable::Readable;
 use networks::remove::{IfInUse, check_has_no_file, check_removable, pod_network, remove_network, remove_without_file};
@@ -35,6 +36,13 @@ use crate::template::Format;
 pub(crate) fn create(runtime: &Runtime, arguments: CreateArguments) -> Result<Output, Error> {
     let (new, flags) = arguments.into_request(runtime)?;
     let network = networks::create::create(runtime, new, &flags)?;
+    // Only root can read the firewall.
+    if is_root() {
+        match find_undecided_chains(&network) {
+            Ok(warnings) => warnings.into_iter().for_each(|(_, warning)| runtime.warn(warning.to_string())),
+            Err(error) => runtime.warn(format!("cannot check whether a firewall blocks the network: {error}")),
+        }
+    }
 
     let NetworkConfig { name, file, metadata, .. } = network;
     Ok(Output::new(format!("{}\n", metadata.id), json!({"id": metadata.id, "name": name, "file": file})))
