@@ -16,7 +16,7 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::state_directory;
 use model::{Family, Protocol, ingress_addresses};
 use netfilter::commands::Admitted;
-use netfilter::permission::Permission;
+use netfilter::settings::permission::Permission;
 use netfilter::settings::{ALLOWED_TABLES, FILE};
 use netfilter::{DefaultDropChain, HostFirewall, Redirection};
 use serde::{Serialize, Serializer};

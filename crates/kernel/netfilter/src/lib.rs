@@ -23,7 +23,7 @@ pub use conntrack::{Connection, Conntrack, IsOwnAddress, TrackedConnection};
 pub use firewall::{HostFirewall, ListRules};
 pub use foreign::default_drop::DefaultDropChain;
 pub use foreign::kube_proxy::EmptyService;
-pub use foreign::{commands, permission, refusal, settings};
+pub use foreign::{commands, refusal, settings};
 pub use iptables::interfaces::ListLinks;
 pub use monitor::host::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use monitor::notifications::{NFTABLES_GROUP, concerns_published_ports};

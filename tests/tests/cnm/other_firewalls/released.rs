@@ -9,7 +9,7 @@ use super::{BANNED, Firewall, SETTINGS, Site, run_script};
 const INSTALL: &str = "install /run/i/cni --bin-dir /run/i/bin --driver-dir /run/i/drivers --unit-dir /run/i/units";
 const CHECK_OF_PACKAGES: &str = include_str!("../../../../packaging/check-upgrade");
 
-/// Connects a container by the last release. `options` are those of `cnm connect`.
+/// Connects a container by the last release. `options` are for `cnm connect`.
 fn start_with_release(site: &Site, options: &str) -> (EchoServer, Sandbox) {
     let container = site.host.sandbox("one");
     site.host.run_released_cnm(&Plugins::released(Plugins::LAST_RELEASE), &format!("connect web one {options}"));

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::input::{Input, Ipam};
 
 /// Parts of the paths of `host-local`'s files that stay after DEL.
-const KEPT_FILES: [&str; 4] = ["/lock", "/last_reserved_ip.", ".idx", ".ips"];
+const KEPT_FILES: [&str; 5] = ["/run/cnm-forwarding/", "/lock", "/last_reserved_ip.", ".idx", ".ips"];
 
 pub(super) struct Site<'a> {
     /// The DHCP server and the plugin's daemon, which must end before the host is deleted.

@@ -60,7 +60,6 @@ pub(crate) mod iptables_standby;
 pub(crate) mod kube_proxy;
 pub(crate) mod marker_chains;
 pub(crate) mod other_tables;
-pub mod permission;
 pub mod refusal;
 pub(crate) mod response_marks;
 pub mod settings;

@@ -3,8 +3,8 @@
 //!
 //! cnm's rules belong just before the chain's default, so that the host's explicit rules decide first.
 //!
-//! Only the tables in the setting `allowedTables` get the rules. A chain's default is the administrator's decision, too:
-//! it may admit only some clients, or be a VPN's kill switch.
+//! Only the tables in the setting `allowedTables` get the rules. A chain's default is the administrator's decision,
+//! too: it may admit only some clients, or be a VPN's kill switch.
 
 use model::{Family, KernelError};
 use nf_tables::definition::INET;

@@ -9,7 +9,7 @@ use crate::foreign::commands::{Admitted, FirewallCommand};
 use crate::foreign::forward_accept::DOCKER_CHAIN;
 use crate::foreign::marker_chains::existing_accepts;
 use crate::foreign::other_tables::{can_hold_native_rules, read_chain};
-use crate::foreign::permission::Permission;
+use crate::foreign::settings::permission::Permission;
 use crate::foreign::settings::{FirewallSettings, table_name};
 use crate::nftables::features::allow_lists::parse_allow_list_chain;
 

@@ -9,6 +9,8 @@
 //!
 //! These settings are not in `cnm.toml`, because the plugins have no TOML parser.
 
+pub mod permission;
+
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -42,8 +44,8 @@ pub struct FirewallSettings {
     /// forwarding.
     pub routes_between_interfaces: bool,
     /// The tables are named as in the file: `inet filter`.
-    pub(super) allowed_tables: Vec<String>,
-    pub(super) forbidden_tables: Vec<String>,
+    allowed_tables: Vec<String>,
+    forbidden_tables: Vec<String>,
     /// A warning for each key that has no value, or several different values.
     pub mistakes: Vec<Error>,
 }
@@ -72,7 +74,7 @@ impl FirewallSettings {
     }
 
     /// Reads one file. Returns the defaults if the file does not exist, or if a rootless runtime may not read it.
-    pub(super) fn read_file(path: &str) -> Result<Self, KernelError> {
+    fn read_file(path: &str) -> Result<Self, KernelError> {
         let what = || format!("read {path}");
         match text::read(path) {
             Ok(text) => {

@@ -14,7 +14,7 @@ use crate::foreign::default_drop::DefaultDropChain;
 use crate::foreign::forward_accept::{ForwardAccept, InboundConnections};
 use crate::foreign::marker_chains::parse_comment;
 use crate::foreign::other_tables::ForwardChain;
-use crate::foreign::permission::{Decision, Permission, command_to_decide};
+use crate::foreign::settings::permission::{Decision, Permission, command_to_decide};
 use crate::foreign::settings::{FirewallSettings, table_name};
 
 impl HostFirewall {

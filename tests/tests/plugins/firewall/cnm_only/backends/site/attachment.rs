@@ -34,6 +34,8 @@ pub(crate) struct Attachment {
     mappings: Vec<Value>,
     /// Further keys. All plugins get them, and each ignores the other plugins' keys.
     keys: Map<String, Value>,
+    /// The gateway mode of both address families.
+    gateway_mode: Option<&'static str>,
     /// The client that portmap's conditions exclude.
     excluded_client: Option<&'static str>,
 }
@@ -41,7 +43,15 @@ pub(crate) struct Attachment {
 /// Returns an interface in the network `front`.
 pub(crate) fn front(name: &'static str) -> Attachment {
     let subnets = vec!["10.1.2.0/24", "fd00:1:2::/64"];
-    Attachment { name, network: "front", subnets, mappings: Vec::new(), keys: Map::new(), excluded_client: None }
+    Attachment {
+        name,
+        network: "front",
+        subnets,
+        mappings: Vec::new(),
+        keys: Map::new(),
+        gateway_mode: None,
+        excluded_client: None,
+    }
 }
 
 /// Returns an interface in the network `back`.
@@ -83,8 +93,8 @@ impl Attachment {
         self
     }
 
-    pub(crate) fn gateway_mode(self, mode: &str) -> Self {
-        self.keys(&json!({ "gatewayModeIPv4": mode, "gatewayModeIPv6": mode }))
+    pub(crate) fn gateway_mode(self, mode: &'static str) -> Self {
+        Self { gateway_mode: Some(mode), ..self }
     }
 
     /// Makes ADD fail if a port is in use.
@@ -104,7 +114,10 @@ impl Attachment {
     /// Returns the configurations of `bridge`, `portmap` and `firewall`.
     pub(super) fn confs(&self, backends: Backends) -> [Conf; 3] {
         let bridge = self.subnets.iter().fold(Conf::bridge(self.network), |conf, subnet| conf.subnet(subnet));
-        let bridge = bridge.with_nat().with("hairpinMode", true).with("ipMasqBackend", backends.masquerade);
+        let mut bridge = bridge.with_nat().with("hairpinMode", true).with("ipMasqBackend", backends.masquerade);
+        if let Some(mode) = self.gateway_mode {
+            bridge = bridge.with("gatewayModeIPv4", mode).with("gatewayModeIPv6", mode);
+        }
 
         let mut portmap = Conf::new("portmap", self.network).with("backend", backends.portmap);
         portmap = portmap.with("runtimeConfig", json!({ "portMappings": self.mappings }));
