@@ -17,7 +17,7 @@ use model::Family;
 use nf_tables::wire::Step;
 use system::user_namespace::is_in_user_namespace;
 
-use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN};
+use crate::foreign::forward_accept::{CNI_FORWARD, DEFAULT_ADMIN_CHAIN, ISOLATION_CHAIN};
 use crate::foreign::iptables_inbound::{INBOUND, IptablesForward};
 use crate::foreign::subnet_chain::Responses;
 use crate::iptables::nf_tables_variant::nft_table;
@@ -42,7 +42,7 @@ pub(crate) fn standby_responses() -> Responses {
 
 /// Whether `FORWARD` drops by default, or has other rules than cnm's jumps.
 fn is_filtering(forward: &IptablesForward) -> bool {
-    let is_own = |jump| matches!(jump, Some(CNI_FORWARD | INBOUND));
+    let is_own = |jump| matches!(jump, Some(CNI_FORWARD | INBOUND | ISOLATION_CHAIN));
     forward.default.refuses || !forward.rules.iter().all(|listed| is_own(listed.rule.jump()))
 }
 

@@ -267,7 +267,7 @@ mod iptables_driver {
     /// No repair runs, and podman's own networks start after the load.
     fn assert_rules_survive_saving_and_loading(option: &str) {
         let site = Site::new(Engine::root(), "iptables");
-        let cnm = site.start_all("cnm-bridge", &[option], 20);
+        let cnm = site.start_all("cnm-bridge", &[option, "none"], 20);
         let rules = site.run(LIST);
         for save_and_load in [SAVE_WITH_NFT, SAVE_WITH_IPTABLES] {
             site.run(save_and_load);
