@@ -36,6 +36,8 @@ pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
         return Ok(Tuner { directory, ..Tuner::default() });
     }
 
+    // `plugin-process` enforces this key before ADD. Here, the other commands refuse an invalid value, too.
+    conf.strings(keys::CNM_PLUGINS.name)?;
     let args = request.args_cni()?;
     let sources: Vec<&Node<'_>> = std::iter::once(&conf).chain(&args).collect();
     let entries = select_allowed(request, sysctl_entries(&sources)?)?;
