@@ -19,6 +19,7 @@ fn apply(site: &Site<'_>, report: &Value) {
 #[test]
 fn a_repair_is_advised_for_what_it_restores() {
     let host = Host::new();
+    host.allow_accept_rules(&[]);
     let site = bridge_site(&host);
     for (arguments, damage, kind, words) in [
         (INBOUND, "nft flush ruleset", "server", "server publishes port 8080"),
@@ -282,6 +283,7 @@ fn each_spelling_of_a_default_drop_gets_the_plugin_as_its_remedy() {
         r#"{"cniVersion": "1.0.0", "name": "plain", "plugins": [{"type": "bridge", "isDefaultGateway": true,
             "ipMasq": true, "ipam": {"type": "host-local", "subnet": "10.22.0.0/24"}}]}"#,
     );
+    host.allow_accept_rules(&["inet guard"]);
     shell.run("cnm sandbox create web; cnm connect plain web");
     for (ending, is_default) in [
         ("policy drop", true),
