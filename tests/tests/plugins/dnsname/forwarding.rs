@@ -72,6 +72,19 @@ fn a_server_without_a_route_from_the_container_is_asked_from_the_host_unless_the
 }
 
 #[test]
+fn the_host_does_not_ask_a_server_that_the_lan_of_a_macvlan_does_not_reach() {
+    let host = Host::new();
+    let outside = host.outside();
+    let server = UpstreamServer::start(&outside, cnm_tests::OUTSIDE[0]);
+    let mut web = macvlan_with_server(&host, cnm_tests::OUTSIDE[0]);
+    web.bridge = web.bridge.routes(&["192.0.2.0/24"]);
+    web.dns = web.dns.with("internal", false);
+
+    assert_response(&web.attach(&host, "app", &[]).sandbox, "www.example.com", TYPE::A, "ServerFailure");
+    assert!(server.clients().is_empty(), "{:?}", server.clients());
+}
+
+#[test]
 fn a_default_route_via_a_container_does_not_make_the_host_forward_for_an_internal_network() {
     let (host, server) = host_with_server();
     for (name, number, internal) in [("closed", 1, true), ("open", 2, false)] {

@@ -59,6 +59,9 @@ impl Handler {
         }
         let servers = configured.iter().map(|ip| SocketAddr::new(*ip, DNS_PORT)).chain(host_servers);
 
+        // The host must not send queries by its own uplink for a container whose packets never take it, as in a macvlan.
+        let is_routed_by_host = forwarding.iter().any(|network| !network.gateways.is_empty());
+
         let mut attempts = Vec::new();
         let mut fallbacks = Vec::new();
         for (rank, server) in servers.enumerate() {
@@ -84,7 +87,7 @@ impl Handler {
                 attempts.push(attempt(Origin::Sandbox(listening_socket.clone()), Rc::clone(&health)));
                 // The container may be unable to reach the server, for example if its network does not masquerade. So
                 // until the server has answered in the container's namespace, also plan a fallback query from the host.
-                if !is_internal_only && !health.is_reachable.get() {
+                if is_routed_by_host && !health.is_reachable.get() {
                     fallbacks.push(attempt(Origin::HostFallback(health), self.upstream.health.get(server)));
                 }
             } else if !is_internal_only || is_gateway {
