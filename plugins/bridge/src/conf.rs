@@ -247,6 +247,11 @@ impl Bridge {
         self.is_gateway && self.gateway_modes[family as usize] != Some(GatewayMode::Isolated)
     }
 
+    /// Returns whether an address family has the gateway mode `isolated`.
+    pub(crate) fn has_isolated_mode(&self) -> bool {
+        self.gateway_modes.contains(&Some(GatewayMode::Isolated))
+    }
+
     /// Returns the filter for connections from outside of the network. The filter depends on the gateway mode of
     /// `family`. Without a mode, there is none.
     pub(crate) fn inbound(&self, family: Family) -> Option<Inbound> {

@@ -43,7 +43,7 @@ It also reads the common keys ipam and dns.";
             master: self.vrf.clone(),
             up: true,
             promisc: self.promisc,
-            initial_sysctls: sysctls::gateway_sysctls(&self.bridge, dad),
+            initial_sysctls: self.initial_sysctls(&self.bridge, dad),
             ..LinkSpec::new(&self.bridge, LinkKind::Bridge { vlan_filtering: self.vlan_filtering })
         };
 
@@ -255,6 +255,16 @@ impl Bridge {
         }
     }
 
+    /// Returns the sysctls for a new host link of the network: the bridge, or the gateway interface of its VLAN.
+    fn initial_sysctls(&self, link: &str, dad: Dad) -> Vec<(String, String)> {
+        let mut initial = sysctls::gateway_sysctls(link, dad);
+        // Containers would reach the host at its link-local address. An IPv6 gateway address enables IPv6 again.
+        if self.has_isolated_mode() && link == self.gateway_device() {
+            initial.push((sysctls::disable_ipv6_key(link), "1".to_owned()));
+        }
+        initial
+    }
+
     /// Returns the resources that make the host the network's gateway: the gateway addresses, and IP forwarding.
     fn gateway_resources(&self, ipam_result: &AddResult) -> Vec<SharedResource> {
         if !self.is_gateway {
@@ -264,6 +274,9 @@ impl Bridge {
         let device = self.gateway_device();
         let mut resources = if self.vlan == 0 { Vec::new() } else { self.vlan_gateway_resources(&device) };
         for gateway in ipam_result.ips.iter().filter_map(gateways::gateway_address) {
+            if self.has_isolated_mode() && gateway.addr().is_ipv6() {
+                resources.push(sysctls::enable_ipv6(&device));
+            }
             let address = Address::new(gateway, self.dad);
             let link = device.clone();
             let force = self.force_address;
@@ -291,7 +304,7 @@ impl Bridge {
         let pair = LinkSpec {
             mtu: self.mtu,
             master: Some(self.bridge.clone()),
-            initial_sysctls: sysctls::gateway_sysctls(device, self.dad),
+            initial_sysctls: self.initial_sysctls(device, self.dad),
             ..LinkSpec::veth(&port, peer)
         };
 

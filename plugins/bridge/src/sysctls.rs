@@ -1,7 +1,7 @@
 //! The IPv6 sysctls for a bridge network's interfaces: the host's gateway interface, and each container's interface.
 
-use model::Resource;
 use model::interface::{Dad, sandbox_sysctl};
+use model::{Netns, Resource, SharedResource, Sysctl};
 
 /// Returns the sysctls to set when the host link with the gateway address, usually the bridge, is created.
 ///
@@ -25,4 +25,14 @@ pub(crate) fn sandbox_sysctls(link: &str, dad: Dad) -> Vec<Resource> {
     } else {
         vec![sysctl("accept_dad", "0")]
     }
+}
+
+/// Returns the name of the sysctl that switches IPv6 off on a host link.
+pub(crate) fn disable_ipv6_key(link: &str) -> String {
+    format!("net/ipv6/conf/{link}/disable_ipv6")
+}
+
+/// Returns the sysctl that lets a host link have IPv6 addresses.
+pub(crate) fn enable_ipv6(link: &str) -> SharedResource {
+    SharedResource::Sysctl(Sysctl::optional(Netns::Host, &disable_ipv6_key(link), "0"))
 }

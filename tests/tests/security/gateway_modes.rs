@@ -114,6 +114,25 @@ fn with_isolated_the_host_has_no_address_in_an_internal_network() {
     let (two, _) = host.attach(&conf, "two");
     two.assert_reaches(first.ip());
     one.assert_cannot_reach("10.1.2.1");
-    assert!(!host.run("ip -o -4 address show dev br-web").contains("inet"));
+    assert!(!host.run("ip -o address show dev br-web").contains("inet"));
     host.check(&conf.prev_result(&first), &one).succeeds_silently();
+}
+
+#[test]
+fn with_isolated_the_host_has_a_link_local_address_only_as_the_ipv6_gateway() {
+    for (ipv6_mode, is_gateway) in [("isolated", false), ("nat", true)] {
+        let host = Host::new();
+        let conf = Conf::bridge("web").subnet("10.1.2.0/24").subnet("fd00:1:2::/64").with_nat().with("internal", true);
+        let conf = conf.with("gatewayModeIPv4", "isolated").with("gatewayModeIPv6", ipv6_mode);
+        let (one, first) = host.attach(&conf, "one");
+        let (two, _) = host.attach(&conf, "two");
+        two.assert_reaches(first.addresses()[1].addr());
+
+        let addresses = host.run("ip -o -6 address show dev br-web");
+        assert_eq!(addresses.contains("fe80::"), is_gateway, "{addresses}");
+        if is_gateway {
+            one.assert_reaches("fd00:1:2::1");
+        }
+        host.check(&conf.prev_result(&first), &one).succeeds_silently();
+    }
 }
