@@ -243,8 +243,10 @@ fn reserve_released<F: FileSystem>(
     attachment: &AttachmentId,
 ) -> Result<Option<Range>, Error> {
     let Some(range) = set.assignable_range(address) else { return Ok(None) };
-    let is_reserved =
-        store.is_free(address) && store.find_lan_user(address)?.is_none() && store.reserve(address, attachment)?;
+    let is_reserved = store.is_free(address)
+        && !store.store.other_networks.have_reserved(address)?
+        && store.find_lan_user(address)?.is_none()
+        && store.reserve(address, attachment)?;
     Ok(is_reserved.then_some(range))
 }
 

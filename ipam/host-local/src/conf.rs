@@ -33,6 +33,8 @@ pub(crate) struct Conf {
     /// Checks whether the host knows an address as another machine's. The check is active only on the host's LAN, and
     /// only with stable addresses, which mark the networks that cnm has created.
     pub(crate) find_known_machine: FindKnownMachine,
+    /// Whether ADD avoids the addresses of [other networks](crate::other_networks), in the same cases.
+    pub(crate) shares_lan: bool,
     pub(crate) container_links: ContainerLinks,
 }
 
@@ -80,6 +82,7 @@ impl Conf {
             },
             find_lan_user: if is_on_lan { plugin_process::find_lan_user } else { |_| Ok(None) },
             find_known_machine: if avoids_known_machines { known_machines::find } else { |_| Ok(None) },
+            shares_lan: avoids_known_machines,
             container_links: container_links(&request.conf())?,
         })
     }

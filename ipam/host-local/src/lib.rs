@@ -18,6 +18,7 @@ mod holders;
 mod index;
 mod known_machines;
 mod locked_store;
+mod other_networks;
 mod range;
 mod reservation;
 mod resolv_conf;
@@ -193,7 +194,7 @@ fn add_with(
     reserve: impl FnOnce(&mut LockedStore<'_, HostFiles>, &Conf, &AttachmentId) -> Result<Vec<Ip>, Error>,
 ) -> Result<AddResult, Error> {
     let conf = Conf::parse(request)?;
-    let store = Store {
+    let mut store = Store {
         find_lan_user: conf.find_lan_user,
         find_known_machine: conf.find_known_machine,
         running_containers: Some(RunningContainers { network: request.network.clone(), links: conf.container_links }),
@@ -204,6 +205,9 @@ fn add_with(
         None => Dns::default(),
     };
     let attachment = request.attachment();
+    if conf.shares_lan {
+        store.lock_other_networks()?;
+    }
     let ips = reserve(&mut store.lock()?, &conf, &attachment)?;
     Ok(AddResult { ips, routes: conf.routes, dns, ..AddResult::default() })
 }

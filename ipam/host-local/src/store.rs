@@ -23,6 +23,7 @@ use crate::error::Error;
 use crate::file_system::{FileSystem, HostFiles};
 use crate::index::Index;
 use crate::known_machines::FindKnownMachine;
+use crate::other_networks::OtherNetworks;
 use crate::reservation::Reservation;
 use crate::used_addresses::RunningContainers;
 
@@ -106,6 +107,8 @@ pub(crate) struct Store<F> {
     pub(crate) boot: Boot,
     pub(crate) find_lan_user: FindLanUser,
     pub(crate) find_known_machine: FindKnownMachine,
+    /// The networks whose addresses ADD does not choose.
+    pub(crate) other_networks: OtherNetworks,
     /// The containers whose deleted reservations are restored when the index is rebuilt. Only ADD sets this.
     pub(crate) running_containers: Option<RunningContainers>,
 }
@@ -126,13 +129,24 @@ impl<F: FileSystem> Store<F> {
             boot,
             find_lan_user: |_| Ok(None),
             find_known_machine: |_| Ok(None),
+            other_networks: OtherNetworks::default(),
             running_containers: None,
         }
     }
 
+    /// Makes ADD avoid the addresses of the other networks in `dataDir`. Call it before [`Store::lock`].
+    pub(crate) fn lock_other_networks(&mut self) -> Result<(), Error> {
+        let directory = &self.paths.directory;
+        self.files.create_directory(directory).map_err(|source| Error::io("create", directory, source))?;
+        self.other_networks = OtherNetworks::lock(directory)?;
+        Ok(())
+    }
+
     /// Whether ADD may choose an address that has no reservation, for a container that has not requested it.
     pub(crate) fn may_choose(&self, address: Address) -> Result<bool, cni_protocol::Error> {
-        Ok((self.find_lan_user)(address.into())?.is_none() && (self.find_known_machine)(address.into())?.is_none())
+        Ok(!self.other_networks.have_reserved(address)?
+            && (self.find_lan_user)(address.into())?.is_none()
+            && (self.find_known_machine)(address.into())?.is_none())
     }
 
     /// Reads the file of an address's reservation. `None` if there is no such file.

@@ -76,3 +76,23 @@ fn the_neighbour_entry_of_an_ended_container_does_not_use_up_its_address() {
 
     assert_eq!(host.attach(&conf, "two").1.ip().to_string(), "10.1.2.64");
 }
+
+#[test]
+fn two_networks_of_cnm_on_one_lan_choose_different_addresses() {
+    let host = Host::new();
+    let _lan = Lan::new(&host);
+    let [shop, blog] =
+        ["shop", "blog"].map(|name| network_from(name, 64).ipam("args", json!({"stableAddresses": true})));
+
+    let (one, first) = host.attach(&shop, "one");
+    assert_eq!(first.ip().to_string(), "10.1.2.64");
+    assert_eq!(
+        Vec::from_iter(host.attach(&blog, "two").1.addresses().iter().map(ToString::to_string)),
+        ["10.1.2.65/24", "fd00:1:2::65/64"]
+    );
+
+    // A container does not get its earlier address back while the other network has it.
+    host.del(&shop, &one).succeeds_silently();
+    let _three = host.attach(&blog.with("runtimeConfig", json!({"ips": ["10.1.2.64"]})), "three");
+    assert_eq!(host.add(&shop, &one).result().ip().to_string(), "10.1.2.66");
+}
