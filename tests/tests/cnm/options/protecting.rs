@@ -20,6 +20,7 @@ fn create_refuses_an_option_that_is_empty_or_contradictory_or_not_the_drivers() 
         ("-o allowTo=none -o allowTo=internet", "allowTo=internet replaces allowTo=none"),
         ("-o icc=true -o com.docker.network.bridge.enable_icc=false", "the same option"),
         ("-d ptp -o internal=true", "internal has no effect in the plugin ptp"),
+        ("-d ipvlan --internal", "an ipvlan network cannot be cut off from the LAN"),
         ("-d ptp -o icc=false", "the driver ptp has no option icc"),
         ("-d ptp -o isolate=true", "the driver ptp has no option isolate"),
         ("-d ptp -o com.docker.network.bridge.gateway_mode_ipv4=nat", "the driver ptp has no option"),
@@ -65,6 +66,30 @@ fn connect_refuses_a_mistake_in_the_file_and_a_running_container_with_it_keeps_w
             assert!(!host.cnm_warnings(line).contains("error"), "{key}: {line}");
         }
     }
+}
+
+#[test]
+fn connect_refuses_a_misspelt_key_only_if_a_protection_is_lost() {
+    let host = TestHost::new();
+    let _job = host.sandbox("job");
+    let write = |mut bridge: Value| {
+        bridge["type"] = json!("bridge");
+        host.add_network("net", "1.0.0", json!([bridge]));
+    };
+    for (keys, meant) in [
+        (json!({"interal": true}), "internal"),
+        (json!({"gatewayMode": "nat"}), "gatewayModeIPv4"),
+        (json!({"gateway_mode_ipv6": "nat"}), "gatewayModeIPv6"),
+        (json!({"isolate": true}), "gatewayModeIPv4"),
+        (json!({"enable_icc": false}), "icc"),
+        (json!({"macspofchk": true}), "macspoofchk"),
+    ] {
+        write(keys);
+        host.assert_refuses("connect net job", &format!("did you mean {meant}?\n  correct the key"));
+    }
+
+    write(json!({"interface": "eth0", "isolate": false, "enable_icc": true, "interal": true, "internal": true}));
+    host.cnm_warnings("connect net job");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 pub(crate) mod default_bridge;
 pub(crate) mod host_addresses;
+mod misspelt_keys;
 pub mod safety_keys;
 pub(crate) mod unknown_keys;
 

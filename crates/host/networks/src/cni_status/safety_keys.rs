@@ -15,6 +15,7 @@ use model::{ACCEPT_PUBLISHED_PORTS, ALLOW_LIST_KEYS};
 use model::{AllowList, AllowLists};
 use system::message::quote;
 
+use crate::cni_status::misspelt_keys;
 use crate::container_plan::check_internal_network;
 use crate::new_network::allow_lists::NAMES_NEED_DNS;
 use crate::new_network::safety_options::{find_conflicting_names, opening_key};
@@ -92,6 +93,7 @@ fn find_mistakes_of(network: &NetworkConfig, safety: Safety) -> Vec<Error> {
         let error = Error::config("the key isolate has no effect beside \"name\"");
         mistakes.push(error.with_details("set \"gatewayModeIPv4\": \"nat\" in the network's first plugin instead"));
     }
+    mistakes.extend(network.plugins.iter().filter(|plugin| is_known(plugin.kind())).flat_map(misspelt_keys::find));
     mistakes.extend(check_accept_option(network));
     mistakes.extend(check_icc_option(network));
     mistakes

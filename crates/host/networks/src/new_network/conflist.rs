@@ -59,6 +59,14 @@ impl NewNetwork {
         }
         let options = parsed_options::parse(self.driver, &self.options)?;
         self.check_gateway_modes(&options)?;
+        if self.driver == Driver::Ipvlan && self.internal && !options.keys.contains_key(macvlan::MASTER.name) {
+            return Err(Error::config("--internal: an ipvlan network cannot be cut off from the LAN")
+                .with_details(
+                    "use the driver macvlan or bridge. If it is enough that containers get no default route, name \
+                     the LAN's interface with -o parent",
+                )
+                .into());
+        }
 
         let mut driver_plugin = self.driver_plugin(&options, ipam)?;
         if !self.dns_servers.is_empty() {

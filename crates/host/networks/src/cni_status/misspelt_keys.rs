@@ -1,0 +1,58 @@
+//! Finds the unknown keys of a plugin that are meant to be one of its protecting keys.
+
+use cni_protocol::json::{Json, Node, same_key};
+use cni_protocol::{COMMON_KEYS, Error};
+use cni_runtime::configuration::Plugin;
+use model::ALLOW_LIST_KEYS;
+use model::keys::bridge::GATEWAY_MODE_IPV4;
+use model::keys::protecting::{has_value, is_empty};
+use model::keys::{self, Declaration, DefaultValue, Safety};
+
+/// Returns an error for each unknown key of `plugin` that resembles a protecting key which the plugin lacks. The
+/// allow-lists have their own check.
+pub(super) fn find(plugin: &Plugin) -> Vec<Error> {
+    let plugin_name = plugin.listed_name();
+    let declared = keys::read_by(plugin_name);
+    let mut missing = Vec::from_iter(declared.iter().filter(|key| key.safety == Some(Safety::Restricts)));
+    missing.retain(|key| !has_value(&plugin.conf, key.name) && !ALLOW_LIST_KEYS.contains(&key.name));
+    let known = Vec::from_iter(declared.iter().map(|key| key.name).chain(COMMON_KEYS.iter().copied()));
+
+    let mut mistakes = Vec::new();
+    for (name, _) in Node::root(&plugin.conf).entries().unwrap_or_default() {
+        if known.iter().any(|known| same_key(name, known)) {
+            continue;
+        }
+        let Some(key) = missing
+            .iter()
+            .filter(|key| resembles(name, key))
+            .max_by_key(|key| key.name.chars().last() == name.chars().last())
+        else {
+            continue;
+        };
+        let unprotected = Json::Bool(matches!(key.default, DefaultValue::On));
+        if plugin.conf.values_of(name).into_iter().any(|value| !is_empty(value) && *value != unprotected) {
+            let error =
+                Error::config(format!("the plugin {plugin_name} has no key {name}; did you mean {}?", key.name));
+            mistakes.push(error.with_details("correct the key, or remove it"));
+        }
+    }
+    mistakes
+}
+
+/// Whether `name` differs by at most one letter from the name of `key`, or from the name of an option that sets it.
+///
+/// The warnings about unknown keys suggest less similar names, too. An error must not do that: `interface` is no
+/// misspelling of `internal`.
+fn resembles(name: &str, key: &Declaration) -> bool {
+    /// Shorter names differ by one letter from too many other words.
+    const MIN_LENGTH_FOR_TYPOS: usize = 5;
+    let simplify = |name: &str| name.rsplit('.').next().unwrap_or(name).replace(['_', '-'], "").to_ascii_lowercase();
+
+    let mut spellings = [&[key.name], key.option_names].concat();
+    if key.name == GATEWAY_MODE_IPV4.name {
+        spellings.extend(["gatewayMode", "isolate"]);
+    }
+    spellings.into_iter().map(simplify).any(|spelling| {
+        strsim::osa_distance(&simplify(name), &spelling) <= usize::from(spelling.len() >= MIN_LENGTH_FOR_TYPOS)
+    })
+}
