@@ -35,7 +35,6 @@ Examples:
   cnm network create -d macvlan -o parent=eth0 --subnet 192.168.7.0/24 office
   cnm network create -d macvlan -o parent=eth0 --ipam-driver dhcp home
   cnm network create -o com.docker.network.bridge.host_binding_ipv4=127.0.0.1 admin
-  cnm network create -d ptp -o ipMasq=true direct
   cnm network create -d overlay cluster      # the same command on each host
   cnm network create -d overlay --subnet 10.128.0.0/14 -o hostPrefix=26 many";
 
