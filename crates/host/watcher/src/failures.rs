@@ -29,6 +29,8 @@ pub(super) enum RepairTarget {
     Networks,
     /// The task of keeping the host from routing between its own interfaces.
     RoutingBlock,
+    /// The task of keeping containers from the host's loopback addresses.
+    LoopbackFilter,
     /// The task of deleting stale firewall rules.
     StaleRules,
     /// The task of showing the drivers that the watcher runs.

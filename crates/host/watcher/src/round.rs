@@ -45,9 +45,10 @@ impl Round<'_> {
     /// Checks and repairs the containers and networks that may be broken, and retries the failed repairs that are due.
     /// `tracker` has the saved results as of the previous round.
     pub(super) fn run(mut self, tracker: &mut Tracker) -> RoundOutcome {
-        let block_changes = self.repair_routing_block();
+        let mut host_changes = self.repair_routing_block();
         self.repair_host();
         let repaired = self.repair_containers(tracker);
+        host_changes.extend(self.close_loopback());
 
         let new_overlays = self.follow_podman();
         let mut listed =
@@ -63,7 +64,7 @@ impl Round<'_> {
 
         if repaired.is_empty() {
             // One flush gets one line in the log, and the containers' repair says more.
-            block_changes.into_iter().for_each(log::warn);
+            host_changes.into_iter().for_each(log::warn);
             return RoundOutcome::NothingRepaired;
         }
         let are_rules_deleted = self.summary.scope == CheckScope::All && self.summary.has_firewall_changed;
@@ -114,6 +115,17 @@ impl Round<'_> {
             self.failures.record(RepairTarget::RoutingBlock, task, result);
         }
         changes
+    }
+
+    /// Restores the rules that guard the host's loopback addresses, unless only one network is watched.
+    fn close_loopback(&mut self) -> Option<String> {
+        let is_due = self.summary.has_firewall_changed || self.failures.is_due(&RepairTarget::LoopbackFilter);
+        let mut change = None;
+        if self.network.is_none() && is_due {
+            let result = host::close_loopback().map(|message| change = message);
+            self.failures.record(RepairTarget::LoopbackFilter, "keep containers from the host's 127.0.0.1", result);
+        }
+        change
     }
 
     fn delete_stale_rules(&self) -> Result<(), Error> {

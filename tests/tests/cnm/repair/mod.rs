@@ -3,6 +3,7 @@
 mod damaged_state;
 mod faults;
 mod log;
+mod loopback;
 mod podman_files;
 mod saved_rules;
 mod unused_iptables;

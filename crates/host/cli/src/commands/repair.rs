@@ -95,6 +95,11 @@ pub(super) fn repair_containers(
         ),
     }
     let outcomes = repair::repair(runtime, network, mode)?;
+    if network.is_none() && !dry_run {
+        host_text.extend(repair::host::close_loopback()?.map(|change| change + "\n"));
+    } else if network.is_none() && outcomes.iter().all(|(_, outcome)| matches!(outcome, Outcome::Intact)) {
+        host_text.extend(repair::host::find_open_loopback()?.map(|difference| difference + "\n"));
+    }
 
     let failed_count = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Failed(_))).count();
     if failed_count > 0 {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use cni_protocol::Error;
 use dns_tables::GatewayRedirection;
 use linux::Linux;
-use model::{Kernel, Netns, RuleOwnerId};
+use model::{Kernel, Netns, RuleOwnerId, is_shared_group};
 use netfilter::HostFirewall;
 
 use crate::daemon_socket::Listener;
@@ -42,6 +42,32 @@ pub fn plan_repair() -> Result<Vec<String>, Error> {
     let has_deferred_rules = HostFirewall::new(linux::is_own_address).has_deferred_rules()?;
     let deferred = has_deferred_rules.then(|| "the containers' accept rules would be added to iptables".to_owned());
     Ok([uplinks, deferred, stale].into_iter().flatten().chain(routing_block::find_differences()?).collect())
+}
+
+/// Returns a message if containers can reach the host's loopback addresses, because a bridge has kept `route_localnet`
+/// from a published port, and the rules that guard it are gone.
+pub fn find_open_loopback() -> Result<Option<String>, Error> {
+    let mut host = Linux::open(None)?;
+    for link in host.select_links(&|link| is_shared_group(link.group))? {
+        let value = host.sysctl(Netns::Host, &format!("net/ipv4/conf/{}/route_localnet", link.name))?;
+        if value.as_deref() == Some("1") {
+            let is_open = HostFirewall::new(linux::is_own_address).lacks_loopback_filter()?;
+            return Ok(
+                is_open.then(|| "the rules that keep containers from the host's 127.0.0.1 are missing".to_owned())
+            );
+        }
+    }
+    Ok(None)
+}
+
+/// Repairs what [`find_open_loopback`] finds, and returns a message then. Call it after the containers' repair, which
+/// restores the rules with the backend of their ports.
+pub fn close_loopback() -> Result<Option<String>, Error> {
+    if find_open_loopback()?.is_none() {
+        return Ok(None);
+    }
+    HostFirewall::new(linux::is_own_address).restore_loopback_filter()?;
+    Ok(Some("restored the rules that keep containers from the host's 127.0.0.1".to_owned()))
 }
 
 /// Returns a comma-separated list of the deleted containers and networks that still have firewall rules, or `None` if

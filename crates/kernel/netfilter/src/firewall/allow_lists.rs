@@ -170,6 +170,15 @@ impl HostFirewall {
         let Some(restriction) = find_restriction(intents) else { return Ok(()) };
         let nft = self.nft_for_allow_lists()?;
         let wanted = WantedLists::look_up(nft, &attachment.network, restriction)?;
+        // A runtime may keep a copy of the network's file, as Nomad does. Its ADD must not undo a change.
+        if !is_repair
+            && !wanted.is_applied
+            && let Some(lists) = state_files::find_narrowed(&wanted.id, &restriction.lists)?
+        {
+            drop(wanted);
+            let in_force = Intent::Restrict(Restriction { lists, ..restriction.clone() });
+            return self.install_allow_lists(attachment, &[in_force]);
+        }
         if let Some(bypass) = &restriction.bypass
             && state_files::read_lists(&wanted.id)?.is_none()
         {
@@ -196,6 +205,9 @@ impl HostFirewall {
         match new_objects {
             Some(objects) => {
                 let has_running_containers = is_repair || state_files::read_lists(&wanted.id)?.is_some();
+                if is_repair {
+                    state_files::mark_replaced(&wanted.id, &restriction.lists)?;
+                }
                 wanted.apply(nft, &objects, &restriction.lists)?;
                 if has_running_containers {
                     resets::provoke_packets(&Vec::from_iter(wanted.subnets(restriction)))?;

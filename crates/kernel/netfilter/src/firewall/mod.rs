@@ -10,6 +10,7 @@
 mod allow_lists;
 pub(crate) mod host;
 mod ingress;
+mod loopback_filter;
 mod publishing;
 mod restricted_ports;
 mod revert_to_reference;

@@ -7,6 +7,7 @@ use model::{AttachmentId, Intent, KernelError, KernelNames, RuleAction};
 
 use crate::conntrack::Conntrack;
 use crate::firewall::host::HostFirewall;
+use crate::iptables;
 use crate::nftables::features::allow_lists::ALLOWED_LABEL;
 use crate::nftables::features::allow_lists::host_ports::{self, HostPortRules, PORTS_BASE};
 use crate::nftables::{RequiredObjects, ports, ruleset};
@@ -81,6 +82,9 @@ impl HostFirewall {
                 Intent::Restrict(restriction) if restriction.lists.from.is_some() => {
                     device = Some(&restriction.device);
                     redirections = ports::unconditional_redirections(self.required_nft()?, &attachment.tag())?;
+                    if redirections.is_empty() {
+                        redirections = iptables::host_ports::list_of_attachment(self.nft()?, attachment)?;
+                    }
                 }
                 _ => {}
             }

@@ -214,6 +214,26 @@ pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirec
     Ok(redirections)
 }
 
+/// Whether a variant of iptables has the chain that all published ports share.
+pub(crate) fn has_shared_chain(nft: &mut Nft) -> Result<bool, KernelError> {
+    super::tables::has_chain(Some(nft), NAT, HOSTPORT_DNAT)
+}
+
+/// Lists the DNAT rules of one attachment's published ports.
+pub(crate) fn list_of_attachment(
+    mut nft: Option<&mut Nft>,
+    attachment: &AttachmentId,
+) -> Result<Vec<Redirection>, KernelError> {
+    let name = dnat_chain(attachment);
+    let mut redirections = Vec::new();
+    for program in find_iptables_variants(nft.as_deref_mut(), NAT, Some(&name))? {
+        let mut iptables = Iptables::new(program, nft.as_deref_mut());
+        let chain = iptables.read(&[NAT], |tables| ContainerChain::read(tables, &name))?;
+        redirections.extend(chain.ports.into_iter().map(|port| port.redirection));
+    }
+    Ok(redirections)
+}
+
 /// Returns the redirections of one container's `attachments`, in the order in which other machines meet them.
 pub(crate) fn list_in_order(
     mut nft: Option<&mut Nft>,

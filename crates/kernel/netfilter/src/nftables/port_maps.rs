@@ -107,6 +107,9 @@ const PUBLISH: &str = "publish";
 /// The chain with the rules for ports that have portmap's `conditionsV4` or `conditionsV6`.
 pub(crate) const CONDITIONAL_CHAIN: &str = "publish-conditional";
 
+/// The chain that drops other machines' packets to the host's loopback addresses.
+pub(crate) const LOOPBACK_INPUT_CHAIN: &str = "publish-loopback-input";
+
 /// The sets and chains that the published ports of all containers share.
 pub(crate) static BASE: Base = Base {
     table: INET,
@@ -170,7 +173,7 @@ pub(crate) static BASE: Base = Base {
                 Hook::nat(HookPoint::Prerouting, -102),
                 vec![drop_forged(Rule::default().daddr(LOOPBACK))],
             ),
-            Chain::with_hook("publish-loopback-input", Hook::filter(HookPoint::Input, -300), input_rules()),
+            Chain::with_hook(LOOPBACK_INPUT_CHAIN, Hook::filter(HookPoint::Input, -300), input_rules()),
         ]
     },
 };

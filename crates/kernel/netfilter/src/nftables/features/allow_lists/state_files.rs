@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `ID` | Both allow-lists. The first line has their hash, and the rest has them as JSON. |
 //! | `ID.key.NAME` | The value of the key `NAME`, as JSON. |
+//! | `ID.replaced` | The hashes of the lists that a repair or `cnm network update` has replaced, one in each line. |
 //! | `ID.learned` | The addresses of the names in `allowTo`. The module `learned` writes this file. |
 //! | `ID.none`, `ID.names.none` | Nothing. They keep the resolver of 0.6.0 from forwarding the network's queries. |
 
@@ -33,6 +34,7 @@ pub const ALLOW_LISTS_DIRECTORY: &str = "/run/cnm-allow-lists";
 const NO_FORWARDING_SUFFIX: &str = ".none";
 /// COMPAT(0.6.0): the same for a list with names. That release's repair keeps this file.
 const NO_FORWARDING_WITH_NAMES_SUFFIX: &str = ".names.none";
+const REPLACED_SUFFIX: &str = ".replaced";
 const KEY_SEPARATOR: &str = ".key.";
 /// The suffix of a file that is being written.
 const TEMPORARY_SUFFIX: &str = ".new";
@@ -150,6 +152,44 @@ fn format_lists(lists: &AllowLists, version: &str) -> String {
 /// Whether a network's file has the lists with this [`AllowLists::hash`].
 pub(crate) fn has_hash(id: &ListsId, hash: &str) -> Result<bool, KernelError> {
     Ok(read_lists(id)?.is_some_and(|content| content.starts_with(hash.as_bytes())))
+}
+
+/// Notes that a network's saved lists are outdated, unless they are `new`. The caller holds the host lock exclusively.
+pub(crate) fn mark_replaced(id: &ListsId, new: &AllowLists) -> Result<(), KernelError> {
+    let content = read_lists(id)?.unwrap_or_default();
+    let Some(old_hash) = String::from_utf8_lossy(&content).lines().next().map(str::to_owned) else { return Ok(()) };
+    let mut hashes = read_replaced(id)?;
+    if old_hash == new.hash() || !hashes.insert(old_hash) {
+        return Ok(());
+    }
+
+    let path = replaced_path(id);
+    let temporary = path.with_file_name(format!("{}{REPLACED_SUFFIX}{TEMPORARY_SUFFIX}", id.0));
+    let content = Vec::from_iter(hashes).join("\n");
+    file::replace(&path, &temporary, content.as_bytes(), Access::Public, Durability::Volatile)
+        .map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
+}
+
+/// Returns a network's saved lists, if they have replaced `outdated`, which has an entry that they lack.
+pub(crate) fn find_narrowed(id: &ListsId, outdated: &AllowLists) -> Result<Option<AllowLists>, KernelError> {
+    if !read_replaced(id)?.contains(&outdated.hash()) {
+        return Ok(None);
+    }
+    let Some(SavedLists { lists, .. }) = SavedLists::read_by_id(id)? else { return Ok(None) };
+    let is_narrowed = [(&lists.to, &outdated.to), (&lists.from, &outdated.from)].into_iter().any(|pair| match pair {
+        (Some(saved), Some(outdated)) => outdated.0.iter().any(|entry| saved.0.binary_search(entry).is_err()),
+        (saved, _) => saved.is_some(),
+    });
+    Ok(is_narrowed.then_some(lists))
+}
+
+fn replaced_path(id: &ListsId) -> PathBuf {
+    run_path(ALLOW_LISTS_DIRECTORY).join(format!("{}{REPLACED_SUFFIX}", id.0))
+}
+
+fn read_replaced(id: &ListsId) -> Result<BTreeSet<String>, KernelError> {
+    let content = read_file(&replaced_path(id))?.unwrap_or_default();
+    Ok(String::from_utf8_lossy(&content).lines().map(str::to_owned).collect())
 }
 
 /// Returns the bytes of a network's file of allow-lists. `None` if it does not exist.

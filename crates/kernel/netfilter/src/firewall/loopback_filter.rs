@@ -1,0 +1,30 @@
+//! Checks and restores the rules that keep containers from the host's loopback addresses.
+//!
+//! `portmap` installs them with a port, and sets the bridge's `route_localnet`. That sysctl outlives the port, so the
+//! host needs the rules even if no container's repair would restore them.
+
+use model::KernelError;
+use nf_tables::definition::INET;
+use nf_tables::modules;
+
+use crate::firewall::host::HostFirewall;
+use crate::iptables;
+use crate::nftables::port_maps::{BASE, LOOPBACK_INPUT_CHAIN};
+use crate::nftables::{RequiredObjects, ruleset};
+
+impl HostFirewall {
+    /// Whether neither backend has the rules, and [`Self::restore_loopback_filter`] can install them.
+    pub fn lacks_loopback_filter(&mut self) -> Result<bool, KernelError> {
+        let Some(nft) = self.nft()? else { return Ok(false) };
+        Ok(!modules::is_old_kernel()
+            && nft.rules(INET, LOOPBACK_INPUT_CHAIN)?.is_empty()
+            && !iptables::host_ports::has_shared_chain(nft)?)
+    }
+
+    /// Installs the rules with nftables.
+    pub fn restore_loopback_filter(&mut self) -> Result<(), KernelError> {
+        let mut required = RequiredObjects::of_bases(&[&BASE]);
+        required.lists_rules = true;
+        ruleset::install(self.required_nft()?, &required).map(drop)
+    }
+}
