@@ -18,6 +18,7 @@ use linux::Linux;
 use model::{AttachmentId, KernelNames, LockMode};
 use networks::connect::attach::{Connector, follow_disconnection};
 use networks::connect::host_binding;
+use networks::connect::publish::refuse_unguarded_ports;
 use networks::connect::stable_mac::request_stable_mac;
 use networks::engines::podman_copies::has_copy;
 use networks::ingress::has_ingress;
@@ -30,7 +31,7 @@ use serde_json::{Value, json};
 use system::wait::wait_until;
 
 use crate::messages::{Request, status_block};
-use crate::ports::{Ipv6Loopback, NetworkPorts};
+use crate::ports::{Ipv6Loopback, NetworkPorts, PortMapping};
 use crate::rootless::refuse_rootless_overlay;
 use crate::{dns_servers, stale};
 
@@ -52,6 +53,7 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     saved.config.clone_from(&network.bytes);
     request_stable_mac(&network, &mut saved);
 
+    refuse_unguarded_ports(runtime, &network, request.port_mappings.iter().flatten().flat_map(PortMapping::to_cni))?;
     warn_of_skipped_ports(runtime, request);
     if saved.capabilities.contains_key(HAS_FORWARDER) {
         warn_if_refused(runtime, &network)?;

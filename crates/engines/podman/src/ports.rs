@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv6Addr};
 
+use cni_runtime::port_mapping;
 use cni_runtime::runtime::is_rootless_podman;
 use networks::new_network::IpamDriver;
 use networks::store::podman::PodmanNetwork;
@@ -97,6 +98,18 @@ impl PortMapping {
             }
             _ => true,
         }
+    }
+
+    /// Returns one CNI mapping for each port of the range.
+    pub(crate) fn to_cni(&self) -> impl Iterator<Item = port_mapping::PortMapping> {
+        self.split().filter_map(|port| {
+            Some(port_mapping::PortMapping {
+                host_port: port.host_port.try_into().ok()?,
+                container_port: port.container_port.try_into().ok()?,
+                protocol: port.protocol.to_owned(),
+                host_ip: Some(self.host_ip.clone()).filter(|host| !host.is_empty()),
+            })
+        })
     }
 
     fn is_at(&self, address: Ipv6Addr) -> bool {

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use cnm_tests::connectivity::allow_lists::{ALLOW_FROM, assert_open, assert_refused};
 use cnm_tests::connectivity::{Connection, NamedServer, keep_connections_opened_during, open_connections_during};
-use cnm_tests::{Sandbox, Watcher, eventually};
+use cnm_tests::{Conf, Sandbox, Watcher, eventually};
 use serde_json::json;
 
 use super::{DRIVERS, FILE, Site};
+use crate::test_host::cnm_program;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const ORDERS: [[&str; 2]; 2] = [["box", "other"], ["other", "box"]];
@@ -81,6 +82,58 @@ fn a_port_follows_a_changed_list_and_is_free_after_its_container() {
         site.cnm("disconnect box app");
         assert_open(router, &PORTS);
     }
+}
+
+#[test]
+fn allow_from_guards_the_ports_in_iptables_of_a_networks_first_container() {
+    let site = Site::new();
+    let app = site.sandbox("app");
+    let ports = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}]});
+    // Call the plugins as a CNI runtime does: `cnm connect` would publish the port again.
+    for (network, subnet, ifname) in [("front", "10.96.0.0/24", "eth0"), ("office", "10.97.0.0/24", "eth1")] {
+        let add = |conf: &Conf| site.call("ADD", conf, &app).ifname(ifname).run().result();
+        let mut bridge = Conf::bridge(network).subnet(subnet).with("isGateway", true);
+        let mut firewall = Conf::new("firewall", network);
+        if network == "front" {
+            bridge = bridge.with_nat();
+        } else {
+            firewall = firewall.with("allowFrom", json!(["10.1.2.20"]));
+        }
+        let result = add(&bridge);
+        let portmap = Conf::new("portmap", network).with("backend", "iptables").with("runtimeConfig", ports.clone());
+        add(&portmap.prev_result(&result));
+        add(&firewall.prev_result(&result));
+    }
+    let rules = site.run("nft list map inet cnm allow_tcp_ports");
+    assert!(rules.contains("8080"), "{rules}");
+
+    let _server = app.echo_on(80);
+    assert_refused(&site.around.lan.router, &["10.1.2.10:8080"]);
+}
+
+#[test]
+fn a_port_that_allow_from_cannot_guard_for_lack_of_its_family_is_refused() {
+    let site = Site::new();
+    let _app = site.sandbox("app");
+    site.cnm("create --subnet 10.96.0.0/24 -o allowFrom=10.1.2.20 office");
+    site.assert_refuses("connect office app -p [::]:8081:80", "cannot guard port 8081 at ::");
+
+    site.write_file(
+        "/run/request",
+        json!({
+            "container_id": "app", "container_name": "app", "network_options": {"interface_name": "eth0"},
+            "port_mappings": [{"host_ip": "fd00:1:2::10", "host_port": 8081, "container_port": 80}],
+            "network": {"name": "shop", "id": "1".repeat(64), "subnets": [{"subnet": "10.97.0.0/24"}],
+                "options": {"allowFrom": "10.1.2.20"}},
+        })
+        .to_string(),
+    );
+    site.run(&format!("ln -s {} /run/cnm-bridge", cnm_program()));
+    let line = format!("CNI_PATH={} /run/cnm-bridge setup /run/netns/app </run/request", site.plugins().directory());
+    let output = site.start("sh", &["-c", &line]).finish().text();
+    assert!(output.contains("cannot guard port 8081 at fd00:1:2::10"), "{output}");
+
+    site.cnm_warnings("connect office app -p 0.0.0.0:8081:80 -p [::]:8081:80");
 }
 
 #[test]

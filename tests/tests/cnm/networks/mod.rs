@@ -1,5 +1,6 @@
 //! Creating, configuring and removing networks.
 
+mod built_in;
 mod create;
 mod later_uplink;
 mod overlay;

@@ -82,8 +82,13 @@ pub fn connect(
     // Read the network under its lock: another command may be removing it.
     let network = match store::network_in_file(runtime, &target.network) {
         Some(network) => network,
-        None => store::network_or_suggest_create(runtime, &target.network)?,
+        None => {
+            let network = store::network_or_suggest_create(runtime, &target.network)?;
+            store::refuse_ignored_file(runtime, &network)?;
+            network
+        }
     };
+    default_bridge::check_subnet_is_free(&network, &options.ips)?;
     let network = driver_options.apply(runtime, network, options.gw_priority)?;
     // Fail early if the network has an unknown `cniVersion`.
     network.known_version()?;
@@ -108,6 +113,7 @@ pub fn connect(
     check_addresses(&network, &options.ips, &connector.saved_results)?;
     let mappings = saved.port_mappings();
     if !mappings.is_empty() {
+        publish::refuse_unguarded_ports(runtime, &network, mappings.iter().cloned())?;
         let rivals = held_ports::with_same_ports(&connector.saved_results, &mappings);
         let mut held = held_ports::list(runtime, &rivals)?;
         // A container does not conflict with itself, so ignore its own ports. Ignore all ports if the network lets

@@ -1,13 +1,14 @@
 //! Parses the option `--publish` of `cnm connect`, which has the same syntax as in `docker run`.
 
 use std::collections::HashSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::port_mapping::PortMapping;
+use cni_runtime::runtime::Runtime;
 use linux::Linux;
 use model::{Kernel, Netns};
 
@@ -169,6 +170,42 @@ pub(super) fn add_ports(
         }
     }
     Ok(())
+}
+
+/// Fails if a network's `allowFrom` cannot guard one of a container's ports, because the network lacks the family of
+/// the port's address. Another of the container's networks would publish that port for all clients.
+pub fn refuse_unguarded_ports(
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    mappings: impl Iterator<Item = PortMapping>,
+) -> Result<(), Error> {
+    if !network.has_allow_lists() || network.driver_conf().is_internal() {
+        return Ok(());
+    }
+    let subnets = network.ip_subnets();
+    let has_family = |host: IpAddr| subnets.iter().any(|subnet| subnet.addr().is_ipv4() == host.is_ipv4());
+
+    // The guard of a port at all addresses holds for both families.
+    let mut guarded = HashSet::new();
+    let mut unpublished = Vec::new();
+    for PortMapping { host_port, protocol, host_ip, .. } in mappings {
+        let host = host_ip.and_then(|host| host.parse().ok()).unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+        let host = host.to_canonical();
+        if host == Ipv4Addr::UNSPECIFIED || (host.is_unspecified() && has_family(host)) {
+            guarded.insert((host_port, protocol));
+        } else if !subnets.is_empty() && !has_family(host) && !host.is_loopback() {
+            unpublished.push((host, (host_port, protocol)));
+        }
+    }
+
+    let Some((host, (port, _))) = unpublished.iter().find(|(_, port)| !guarded.contains(port)) else { return Ok(()) };
+    if runtime.allow_lists(network)?.from.is_none() {
+        return Ok(());
+    }
+    let family = if host.is_ipv6() { "IPv6" } else { "IPv4" };
+    let name = &network.name;
+    Err(Error::config(format!("allowFrom of network {name} cannot guard port {port} at {host}: it has no {family}"))
+        .with_details(format!("publish the port without an address, or give the network an {family} subnet")))
 }
 
 /// Returns the requested host ports. `None` if cnm must choose one, or if they are too many to search files for each.

@@ -97,6 +97,27 @@ pub(crate) fn network_in_file(runtime: &Runtime, name: &str) -> Option<NetworkCo
     networks.into_iter().find(|network| network.name == name && invalid_files.is_empty())
 }
 
+/// Fails if another definition of `network` would be used in place of an invalid file, or of a file that restricts
+/// its containers.
+pub(crate) fn refuse_ignored_file(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+    let name = &network.name;
+    for (file, reason) in read_candidates(&runtime.config_dir, name)?.invalid_files {
+        if !guess_network_names(&file).contains(name) {
+            continue;
+        }
+        let bytes = fs::read(&file).unwrap_or_default();
+        let may_restrict = match NetworkConfig::from_saved(&bytes, &runtime.config_dir) {
+            Ok(ignored) if !network.is_built_in() => ignored.has_allow_lists() || ignored.driver_conf().is_internal(),
+            _ => true,
+        };
+        if may_restrict {
+            return Err(Error::config(format!("network {name}: its file {} cannot be used: {reason}", file.display()))
+                .with_details("correct the error, or delete that file"));
+        }
+    }
+    Ok(())
+}
+
 /// Returns the network with this name or id, like [`network_or_suggest_create`]. In addition, it finds networks that
 /// have no configuration file, by searching the saved results (see [`results`]).
 pub fn network_from_file_or_results(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
