@@ -1,12 +1,14 @@
 //! Implements `create`, the command of cnm's network driver that podman runs during `podman network create`. The
 //! command validates the new network, and fills in the settings that the user has left out.
 
+use std::collections::BTreeMap;
+
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::{Metadata, Origin};
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use ipnet::IpNet;
-use model::keys::bridge::{BRIDGE, MTU};
+use model::keys::bridge::{BRIDGE, GATEWAY_MODE_IPV4, GATEWAY_MODE_IPV6, MTU};
 use model::{ALLOW_LIST_KEYS, AllowList};
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
@@ -49,6 +51,10 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
     // `document` is podman's raw JSON, which becomes the response. `network` is the same JSON in parsed form, which is
     // validated below. So each added option must go into both.
     let mut document = NetworkDocument::new(request);
+    if network.implies_dhcp(driver) {
+        network.use_dhcp();
+        document.use_dhcp();
+    }
     for (label, value) in network.labels.iter().flatten() {
         if let Some(option) = label.strip_prefix(OPTION_LABEL_PREFIX) {
             document.set_option(option, value);
@@ -75,8 +81,15 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
             .with_details("set the name per container: podman run --network NETWORK:interface_name=net0"));
     }
 
+    let driver_with_mode = driver.with_mode(&options)?;
+    if driver_with_mode == Driver::Bridge && needs_no_gateway(&network, &options) {
+        for key in [GATEWAY_MODE_IPV4.name, GATEWAY_MODE_IPV6.name] {
+            options.insert(key.to_owned(), "isolated".to_owned());
+        }
+    }
+
     let choices = Choices {
-        driver: driver.with_mode(&options)?,
+        driver: driver_with_mode,
         internal: network.internal,
         dhcp: network.ipam_driver() == IpamDriver::Dhcp,
         other_ipam: None,
@@ -86,6 +99,19 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
     document.set_options(&options);
     network.options = Some(options);
     validate_and_complete(runtime, driver, &network, document).map_err(|error| defaults.explain(error))
+}
+
+fn wants_dns(network: &PodmanNetwork) -> bool {
+    network.dns_enabled || network.labels.as_ref().is_some_and(|labels| labels.contains_key(COMPOSE_LABEL))
+}
+
+/// Whether the host gets no address in a new bridge network. As with podman's own driver, that is so with `--internal`
+/// and `--disable-dns`, unless the user has chosen a gateway. A gateway mode or an allow-list is such a choice, too.
+fn needs_no_gateway(network: &PodmanNetwork, options: &BTreeMap<String, String>) -> bool {
+    let mode_names = [GATEWAY_MODE_IPV4.declaration.option_names, GATEWAY_MODE_IPV6.declaration.option_names].concat();
+    let has_option = mode_names.iter().chain(&ALLOW_LIST_KEYS).any(|name| options.contains_key(*name));
+    let has_gateway = network.subnets.iter().flatten().any(|subnet| subnet.gateway.is_some());
+    network.internal && !wants_dns(network) && !has_option && !has_gateway
 }
 
 /// Validates a new network, and returns `document` with the subnets, the MTU, `internal` and `dns_enabled` filled in.
@@ -128,8 +154,7 @@ fn validate_and_complete(
         document.set_subnets(&new.subnets);
     }
 
-    let wants_dns = network.dns_enabled || new.labels.contains_key(COMPOSE_LABEL);
-    new.dns = wants_dns && has_dns(runtime);
+    new.dns = wants_dns(network) && has_dns(runtime);
     document.set_flags(&new);
     if driver == Driver::Bridge && !definitions::MTU_OPTION_NAMES.iter().any(|name| new.options.contains_key(*name)) {
         // Save the MTU as 0, which means "choose it later". When `setup` connects the first container, it derives the
@@ -219,7 +244,7 @@ fn choose_subnets(
         Err(NetworkError { error, cause: Cause::SubnetInUse }) if is_on_lan && !new.subnets.is_empty() => {
             if new.subnets.iter().any(|subnet| may_share_addresses(subnet, networks)) {
                 runtime.warn(format!(
-                    "{}, so two containers can get the same address; on one LAN, give each network its own --ip-range",
+                    "{}, so a container can request an address that is in use; on one LAN, give each network its own --ip-range",
                     error.msg
                 ));
             }

@@ -40,6 +40,10 @@ impl NetworkDocument {
         self.0["subnets"] = subnets.iter().map(subnet_json).collect();
         // Tell podman that the IPAM driver is `dhcp`, although `host-local` assigns the addresses. Otherwise podman
         // would assign addresses itself, without knowing which addresses other hosts and runtimes use.
+        self.use_dhcp();
+    }
+
+    pub(crate) fn use_dhcp(&mut self) {
         self.0["ipam_options"] = json!({IPAM_DRIVER: "dhcp"});
     }
 }

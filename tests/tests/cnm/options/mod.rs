@@ -9,6 +9,7 @@ mod create;
 mod defaults;
 mod drivers;
 mod host_binding;
+mod podman_defaults;
 mod protecting;
 mod slaac;
 mod values;

@@ -87,7 +87,7 @@ impl PodmanRoute {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct Subnet {
     pub subnet: IpNet,
-    gateway: Option<IpAddr>,
+    pub gateway: Option<IpAddr>,
     lease_range: Option<LeaseRange>,
 }
 
@@ -108,6 +108,19 @@ impl PodmanNetwork {
     pub fn ipam_driver(&self) -> IpamDriver {
         let name = self.ipam_options.as_ref().and_then(|options| options.get(IPAM_DRIVER));
         name.map(|name| IpamDriver::from_name(name)).unwrap_or_default()
+    }
+
+    /// Whether a new network takes its addresses by DHCP without `--ipam-driver dhcp`, as podman's own macvlan does
+    /// without `--subnet`.
+    pub fn implies_dhcp(&self, driver: Driver) -> bool {
+        let ipam_driver = self.ipam_options.as_ref().and_then(|options| options.get(IPAM_DRIVER));
+        let has_subnets = self.subnets.iter().flatten().next().is_some();
+        driver == Driver::Macvlan && ipam_driver.is_none_or(String::is_empty) && !has_subnets && !self.internal
+    }
+
+    /// Sets `--ipam-driver dhcp`.
+    pub fn use_dhcp(&mut self) {
+        self.ipam_options.get_or_insert_default().insert(IPAM_DRIVER.to_owned(), "dhcp".to_owned());
     }
 
     /// Returns the user's choice of address families. podman only has the flag `--ipv6`, and no way to disable a

@@ -198,6 +198,8 @@ impl Observations {
             }
         }
 
+        let is_macvlan_without_subnet = case.contains("-o parent") && !case.contains("--subnet");
+        let uses_dhcp = case.contains("dhcp") || is_macvlan_without_subnet;
         let mut prefixes = Vec::new();
         for container in containers {
             for (_, ip, _) in &container.addresses {
@@ -207,7 +209,7 @@ impl Observations {
                     self.add("subnet", if ip.is_ipv4() { "IPv4" } else { "IPv6" }, prefix.replace(['.', ':'], "-"));
                     prefixes.push(prefix.to_owned());
                 }
-                if case.contains("start ") || case.contains("dhcp") {
+                if case.contains("start ") || uses_dhcp {
                     for value in self.values.values_mut() {
                         let words = value.split(' ').map(|word| if word == address { &container.name } else { word });
                         *value = Vec::from_iter(words).join(" ");
