@@ -17,7 +17,7 @@
 //! | [`readiness`] | saves the health of containers, and drains them |
 //! | [`cni_status`] | CNI's STATUS: whether containers can be connected to a network |
 //! | [`container_plan`] | the gateway of a container with several networks, and where its ports lead |
-//! | `podman_isolation` | isolates the networks of podman's drivers from podman's own networks |
+//! | [`routing_block`] | repairs and removes the rules that keep the host from routing between its own interfaces |
 //! | [`default_drop`] | which networks and published ports are blocked by firewalls that drop by default |
 //! | [`ingress`] | sets up an overlay's links and rules on a host that has no container in the overlay |
 //! | [`engines`] | the overlay configurations that `cnm`, podman and Docker each store, and Docker's container names |
@@ -41,7 +41,6 @@ pub mod default_drop;
 pub mod engines;
 pub mod ingress;
 pub mod new_network;
-mod podman_isolation;
 pub mod privileges;
 pub mod properties;
 pub mod readable;

@@ -59,7 +59,7 @@ impl Handler {
         }
         let servers = configured.iter().map(|ip| SocketAddr::new(*ip, DNS_PORT)).chain(host_servers);
 
-        // The host must not send queries by its own uplink for a container whose packets never take it, as in a macvlan.
+        // The host's uplink must not carry the queries of a container whose packets never take it, as in a macvlan.
         let is_routed_by_host = forwarding.iter().any(|network| !network.gateways.is_empty());
 
         let mut attempts = Vec::new();

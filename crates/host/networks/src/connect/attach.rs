@@ -1,7 +1,6 @@
 //! Connects a sandbox to a network: the sequence that `cnm connect` and the drivers of podman and Docker share.
 
 use std::fs::File;
-use std::iter::once;
 
 use cni_protocol::Error;
 use cni_runtime::cache::{Object, SavedResult};
@@ -14,9 +13,9 @@ use cni_runtime::sandbox::{self, Sandbox};
 use model::{Kernel, Link, LockMode, Netns};
 
 use crate::cni_status::safety_keys::check_protections;
-use crate::connect::host_binding;
+use crate::connect::attachments::attachments_of;
+use crate::connect::{host_binding, podman_isolation};
 use crate::container_plan::{Container, MisdirectedPorts, Ranking};
-use crate::podman_isolation;
 
 /// Connects a container to a network, while it holds the locks of the network and of the sandbox. As long as a
 /// `Connector` exists, no other cnm process removes the network, or connects or disconnects the container.
@@ -132,13 +131,4 @@ pub fn follow_disconnection(runtime: &Runtime, saved: &SavedResult, host_results
     if let Err(error) = applied {
         runtime.warn(format!("the container's ports may not answer in its other networks: {error}; run `cnm repair`"));
     }
-}
-
-/// Returns `saved`, followed by the other saved results of its container.
-pub(crate) fn attachments_of<'a>(saved: &'a SavedResult, host_results: &'a [SavedResult]) -> Vec<&'a SavedResult> {
-    let sandbox = Sandbox::at(&saved.netns);
-    let is_other = |other: &&SavedResult| {
-        sandbox.is_at(&other.netns) && other.id.ifname != saved.id.ifname && !other.is_loopback()
-    };
-    once(saved).chain(host_results.iter().filter(is_other)).collect()
 }

@@ -14,7 +14,7 @@ use cni_runtime::port_mapping::{PORT_MAPPINGS, PortMapping};
 use cni_runtime::runtime::Runtime;
 use serde_json::{Value, json};
 
-use super::attach::attachments_of;
+use super::attachments::attachments_of;
 
 /// The host address to which a network binds each port, by the port's protocol and number.
 type Bindings = HashMap<(String, u16), IpAddr>;

@@ -3,47 +3,48 @@
 //! These commands act as a CNI runtime: they call the network's plugins with ADD, DEL or CHECK.
 
 pub mod attach;
+mod attachments;
 pub mod bypass;
+mod check;
+mod disconnect;
 pub mod endpoint_options;
 pub mod held_ports;
 pub mod host_binding;
 pub mod host_ports;
 pub mod mistakes;
 pub mod name_files;
+pub(crate) mod podman_isolation;
 pub mod publish;
 pub mod stable_mac;
 pub mod target;
 
 use std::net::IpAddr;
-use std::path::Path;
 
 use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::{self, POD_NAME};
-use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
-use cni_runtime::plugin_chain::{PluginChain, detach, network_of};
+use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::port_mapping::PORT_MAPPINGS;
 use cni_runtime::runtime::Runtime;
-use cni_runtime::sandbox::lock;
 use model::{LockMode, Mac};
-use netfilter::HostFirewall;
 use serde_json::json;
 
-use crate::cni_status::host_addresses::check_host_addresses;
 use crate::cni_status::{default_bridge, safety_keys, unknown_keys};
-use crate::connect::attach::{Connector, attachments_of, follow_disconnection};
+use crate::connect::attach::Connector;
 use crate::connect::endpoint_options::DriverOptions;
 use crate::connect::host_ports::check_host_ports;
 use crate::connect::publish::Publish;
 use crate::connect::target::{ResolvedSelector, Selector};
-use crate::container_plan::{Comparison, Container, Ranking};
 use crate::create::remote_overlays;
 use crate::new_network::INTERFACE_PREFIX;
-use crate::properties::DEFAULT_IFNAME;
 use crate::store;
 use model::keys::misspelling::most_similar;
+
+pub use check::{Checked, check};
+pub use disconnect::{DisconnectOptions, Disconnected, disconnect};
 
 /// The options of `cnm connect`, which are modelled on `docker network connect`.
 #[derive(Debug, Clone, Default)]
@@ -329,132 +330,4 @@ fn remove_earlier_attachment(
         runtime.note(format!("replaced an earlier connection to {network}, whose interface {ifname} no longer exists"));
     }
     Ok(())
-}
-
-/// The options of [`disconnect`].
-#[derive(Debug, Clone, Copy)]
-pub struct DisconnectOptions {
-    /// Delete the saved result even if a plugin fails.
-    pub force: bool,
-    /// Skip the checks that the network and the sandbox exist, as cnitool's `del` does.
-    pub may_be_deleted: bool,
-}
-
-/// The result of [`disconnect`].
-#[derive(Debug)]
-pub struct Disconnected {
-    /// The attachment for which DEL was called.
-    pub saved: SavedResult,
-    /// Whether cnm had a saved result for the sandbox. If not, DEL was called anyway, to remove any stale state.
-    pub is_saved: bool,
-}
-
-/// Disconnects a sandbox from a network by calling the plugins' DEL. DEL is called even if the sandbox is not
-/// connected, to remove any stale state.
-///
-/// # Errors
-/// If there is no such container or sandbox, or a plugin fails. After a failure, the saved result is kept, so that the
-/// command can be repeated.
-pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOptions) -> Result<Disconnected, Error> {
-    let target = ResolvedSelector::new(runtime, selector)?;
-    let _lock = lock(&target.sandbox.path)?;
-    let saved_results = target.read_saved_results(runtime, &[])?;
-    let (saved, is_saved) = match target.find_saved_result(&saved_results, "disconnect")? {
-        Some(saved) => (saved, true),
-        None => (unsaved_attachment(runtime, &target, &saved_results, options)?, false),
-    };
-
-    match detach(runtime, &Locator::default().resolve(&saved)) {
-        Err(error) if options.force => {
-            runtime.warn(format!("{error}; --force ignores this, so an address or firewall rules may be left behind"));
-            runtime.cache.remove(&saved)?;
-        }
-        detached => detached?,
-    }
-    // Another project's `portmap` may have replaced cnm's `portmap` since the ports were published. That plugin's DEL
-    // leaves cnm's nftables rules in place, so delete them here.
-    if !saved.port_mappings().is_empty() && !runtime.is_own_plugin("portmap") {
-        HostFirewall::new(linux::is_own_address).delete_ports_in_nftables(&saved.id)?;
-    }
-    follow_disconnection(runtime, &saved, &saved_results);
-    if target.is_sandbox() {
-        let is_other = |other: &&SavedResult| other.id != saved.id;
-        name_files::update(runtime, &saved.netns, saved_results.iter().filter(is_other));
-    }
-    Ok(Disconnected { saved, is_saved })
-}
-
-/// Builds a `SavedResult` to pass to DEL when there is none for this sandbox and network. DEL can then still remove
-/// stale state.
-fn unsaved_attachment(
-    runtime: &Runtime,
-    target: &ResolvedSelector<'_>,
-    saved_results: &[SavedResult],
-    options: DisconnectOptions,
-) -> Result<SavedResult, Error> {
-    let must_exist = !options.force && !options.may_be_deleted;
-    let config = match store::network(runtime, &target.network) {
-        Ok(network) => network.bytes,
-        Err(error) if must_exist => return Err(error),
-        Err(_) => Vec::new(),
-    };
-    let ifname = target.selector.ifname.as_deref().unwrap_or(DEFAULT_IFNAME);
-    if let Some(other) = target.find_by_interface(saved_results, ifname) {
-        // The interface belongs to another network, and DEL would delete it.
-        return Err(target.not_connected(ifname).with_details(format!("it is connected to {}", other.id.network)));
-    }
-
-    // Fail for an unknown sandbox name, which is probably a typo. Accept a path (it contains `/`) even if it does not
-    // exist, because the namespace may have been deleted.
-    let sandbox = &target.selector.sandbox;
-    if must_exist && !sandbox.contains('/') && !Path::new(&target.sandbox.path).exists() {
-        return Err(Error::new(Code::UnknownContainer, format!("there is no container or sandbox {sandbox}"))
-            .with_details("`cnm prune` removes the stale state of deleted containers and sandboxes"));
-    }
-    Ok(SavedResult { config, ..target.new_saved_result(ifname) })
-}
-
-/// The result of [`check`].
-#[derive(Debug)]
-pub struct Checked {
-    /// The attachment that the command line has selected for the check.
-    pub saved: SavedResult,
-    /// The attachment's network.
-    pub network: NetworkConfig,
-    /// Whether the plugins were called. They are not called if the network has `disableCheck`.
-    pub is_checked: bool,
-}
-
-/// Calls CHECK for the attachment that the user names.
-///
-/// # Errors
-/// Fails with the first difference that a plugin finds. If the sandbox is not connected to the network, fails with
-/// [`Code::UnknownContainer`].
-pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
-    let target = ResolvedSelector::new(runtime, selector)?;
-    let saved_results = target.read_saved_results(runtime, &[])?;
-    let Some(saved) = target.find_saved_result(&saved_results, "check")? else {
-        let ifname = selector.ifname.as_deref().unwrap_or(DEFAULT_IFNAME);
-        let command = format!("cnm connect {} {} --ifname {ifname}", target.network, selector.sandbox);
-        return Err(target.not_connected(ifname).with_details(format!("connect it with `{command}`")));
-    };
-
-    let mut network = network_of(runtime, &saved)?;
-    if let Some(mistake) = runtime.refresh(&mut network)?.mistake {
-        return Err(mistake);
-    }
-    let located = saved.with_netns(&Locator::default().path(&saved));
-    let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;
-    // Like a repair, leave the containers of other projects' plugins to their runtime.
-    if is_checked
-        && located.netns == saved.netns
-        && Locator::default().try_locate(&saved)?.link_state == LinkState::Marked
-        && let Some(mut container) = Container::read(runtime, &attachments_of(&saved, &saved_results))?
-        && let Comparison::Different(difference) = container.compare(Ranking::BestIfNothingIsLost)?
-    {
-        return Err(difference.with_details("`cnm repair` restores the container's routes and ports"));
-    }
-
-    check_host_addresses(&network)?;
-    Ok(Checked { saved: SavedResult { netns: target.sandbox.path, ..saved }, network, is_checked })
 }

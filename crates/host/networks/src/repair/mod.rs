@@ -31,8 +31,9 @@ use self::plans::Plans;
 use crate::cluster::definitions;
 use crate::connect::endpoint_options::saved_options;
 use crate::connect::held_ports;
+use crate::connect::podman_isolation;
 use crate::engines::podman_copies;
-use crate::{daemon_socket, ingress, podman_isolation, store};
+use crate::{daemon_socket, ingress, store};
 use system::message::quote;
 
 /// The outcome of checking and repairing one attachment.
