@@ -244,7 +244,8 @@ fn choose_subnets(
         Err(NetworkError { error, cause: Cause::SubnetInUse }) if is_on_lan && !new.subnets.is_empty() => {
             if new.subnets.iter().any(|subnet| may_share_addresses(subnet, networks)) {
                 runtime.warn(format!(
-                    "{}, so a container can request an address that is in use; on one LAN, give each network its own --ip-range",
+                    "{}, so a container can request an address that is in use; on one LAN, give each network its \
+                     own --ip-range",
                     error.msg
                 ));
             }

@@ -5,6 +5,7 @@ mod changes;
 mod explanations;
 mod forgery;
 mod names;
+mod old_copies;
 mod refusals;
 mod released;
 mod resets;
