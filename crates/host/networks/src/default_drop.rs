@@ -14,9 +14,11 @@ use cni_runtime::cache::{Cache, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::state_directory;
+use cni_runtime::views::GatewayMode;
 use model::{Family, Protocol, ingress_addresses};
 use netfilter::commands::Admitted;
-use netfilter::settings::permission::Permission;
+use netfilter::refusal::Refusal;
+use netfilter::settings::permission::{Applier, Permission};
 use netfilter::settings::{ALLOWED_TABLES, FILE};
 use netfilter::{DefaultDropChain, HostFirewall, Redirection};
 use serde::{Serialize, Serializer};
@@ -90,8 +92,8 @@ pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
                 && chain.remedy.is_none()
                 && !kept_closed.iter().any(|subnet| subnet.contains(&address))
             {
-                let is_pod = pod_addresses.contains(&address);
-                chain.remedy = Some(if is_pod { permission.to_remedy_for_pods()? } else { permission.to_remedy()? });
+                let applier = if pod_addresses.contains(&address) { Applier::Pod } else { Applier::Repair };
+                chain.remedy = Some(firewall.advise_granting(permission, applier)?);
             }
         }
         chains.push(chain);
@@ -106,13 +108,26 @@ pub fn has_accept_rules(network: &NetworkConfig, family: Family) -> bool {
         || has_pod_routes(network)
 }
 
+/// Whether a network's gateway mode lets other machines connect to its containers' own addresses.
+pub fn is_reached_directly(network: &NetworkConfig) -> bool {
+    let mut modes = Family::BOTH.into_iter().filter_map(|family| network.driver_conf().gateway_mode(family));
+    modes.any(|mode| matches!(mode, GatewayMode::NatUnprotected | GatewayMode::Routed))
+}
+
+/// Returns the remedy that lists a refusal's table in `allowedTables`, if cnm would then accept the packets from
+/// `source`.
+pub fn advise_allowing_table(refusal: &Refusal, source: IpAddr) -> Result<Option<String>, Error> {
+    Ok(HostFirewall::new(linux::is_own_address).advise_allowing_table(refusal, source)?)
+}
+
 /// Returns a warning for each chain that blocks a network's containers or their published ports, because the host's
 /// settings do not decide about that chain. The chain's own rules may accept the packets, which only a probe can show.
 pub fn find_undecided_chains(network: &NetworkConfig) -> Result<Vec<(Permission, Error)>, Error> {
     if forwarding_device(network).is_none() {
         return Ok(Vec::new());
     }
-    let mut chains = HostFirewall::new(linux::is_own_address).default_drop_chains()?;
+    let mut firewall = HostFirewall::new(linux::is_own_address);
+    let mut chains = firewall.default_drop_chains()?;
     chains.retain(|chain| has_family(network, chain.family) && has_accept_rules(network, chain.family));
 
     let mut warnings: Vec<(Permission, Error)> = Vec::new();
@@ -121,13 +136,17 @@ pub fn find_undecided_chains(network: &NetworkConfig) -> Result<Vec<(Permission,
         let effect = match permission {
             Permission::Table(_) => format!("{ALLOWED_TABLES} does not list that table, so containers are cut off"),
             Permission::PublishedPorts if network.accept_published_ports().is_some() => continue,
+            Permission::PublishedPorts if is_reached_directly(network) => {
+                "cnm opens no ports there, so other machines cannot reach the containers".to_owned()
+            }
             Permission::PublishedPorts => "cnm opens no ports there, so published ports are closed".to_owned(),
         };
         if warnings.iter().any(|(known, _)| *known == permission) {
             continue;
         }
         let msg = format!("{name} drops by default, and {effect} unless your own rules accept their packets");
-        let remedy = if has_pod_routes(network) { permission.to_remedy_for_pods()? } else { permission.to_remedy()? };
+        let applier = if has_pod_routes(network) { Applier::Pod } else { Applier::Repair };
+        let remedy = firewall.advise_granting(&permission, applier)?;
         warnings.push((permission, Error::new(Code::LimitedConnectivity, msg).with_details(remedy)));
     }
     Ok(warnings)

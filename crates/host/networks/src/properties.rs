@@ -61,7 +61,7 @@ pub fn has_family(network: &NetworkConfig, family: Family) -> bool {
 /// Whether the network asks for masquerading of the IPv4 packets that leave it.
 pub fn masquerades_ipv4(network: &NetworkConfig) -> bool {
     let conf = network.driver_conf();
-    let is_routed = conf.gateway_mode(Family::V4) == Some(GatewayMode::WithoutNat);
+    let is_routed = conf.gateway_mode(Family::V4) == Some(GatewayMode::Routed);
     conf.masquerades() == Ok(true) && !is_routed && !conf.is_internal()
 }
 

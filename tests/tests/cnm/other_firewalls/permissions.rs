@@ -78,6 +78,48 @@ fn create_connect_and_status_print_the_command_that_opens_a_port() {
 }
 
 #[test]
+fn each_printed_command_opens_all_chains() {
+    let host = TestHost::new();
+    let outside = host.outside();
+    for table in ["ip own", "ip6 own"] {
+        host.run(&format!(
+            "nft add table {table} ; add chain {table} gate {{ type filter hook forward priority 0 ; policy drop ; }}"
+        ));
+    }
+    host.run("iptables -P FORWARD DROP");
+
+    let warnings = host.cnm_warnings("network create --subnet 10.80.0.0/24 --subnet fd00:80::/64 web");
+    let container = connect(&host, "one", 8080);
+    let _server = container.echo_on(80);
+
+    let remedies = Vec::from_iter(warnings.lines().filter(|line| line.contains(", run: ")));
+    assert_eq!(remedies.len(), 3, "{warnings}");
+    for remedy in remedies {
+        follow_remedy(&host, remedy);
+        OUTSIDE.iter().for_each(|to| container.assert_reaches(to));
+        assert!(UPLINK.iter().all(|address| outside.query_tcp((*address, 8080)).is_some()), "{remedy}");
+    }
+}
+
+#[test]
+fn status_names_the_chain_that_closes_a_network_without_published_ports() {
+    let host = TestHost::new();
+    let outside = host.outside();
+    outside.run(&format!("ip route add 10.80.0.0/24 via {}", UPLINK[0]));
+    host.cnm("network create --subnet 10.80.0.0/24 -o gatewayModeIPv4=nat-unprotected web");
+    host.run("iptables -P FORWARD DROP");
+    let _container = host.sandbox("one");
+    host.cnm("connect web one");
+    outside.assert_cannot_reach("10.80.0.2");
+
+    let status = host.run_cnm("status").text();
+
+    assert!(status.contains("FORWARD of iptables") && status.contains("cannot reach the containers"), "{status}");
+    follow_remedy(&host, &status);
+    outside.assert_reaches("10.80.0.2");
+}
+
+#[test]
 fn a_decision_to_keep_ports_closed_ends_the_advice() {
     let site = Site::new(Firewall::Iptables, json!({"acceptPublishedPorts": false}));
     site.drop_by_administrators_policy();

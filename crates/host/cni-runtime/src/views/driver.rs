@@ -22,8 +22,10 @@ pub enum GatewayMode {
     Nat,
     /// `nat-unprotected`: other machines reach all ports.
     NatUnprotected,
-    /// Any other gateway mode, such as `routed` or `isolated`.
-    WithoutNat,
+    /// `routed`: other machines reach all ports, and nothing is masqueraded.
+    Routed,
+    /// `isolated`: the host has no address in the network.
+    Isolated,
 }
 
 impl Plugin {
@@ -112,7 +114,8 @@ impl<'a> DriverConf<'a> {
         Some(match key.get(&self.0).ok()?? {
             "nat" => GatewayMode::Nat,
             "nat-unprotected" => GatewayMode::NatUnprotected,
-            _ => GatewayMode::WithoutNat,
+            "isolated" => GatewayMode::Isolated,
+            _ => GatewayMode::Routed,
         })
     }
 

@@ -14,7 +14,9 @@ use netfilter::commands::{accept_in_nftables, to_remedy};
 use netfilter::refusal::RefusalKind;
 use netfilter::settings::permission::Permission;
 use netfilter::settings::{ALLOWED_TABLES, FILE, FirewallSettings};
-use networks::default_drop::{ChainPorts, default_drop_chains, find_undecided_chains, has_accept_rules};
+use networks::default_drop::{
+    ChainPorts, advise_allowing_table, default_drop_chains, find_undecided_chains, has_accept_rules,
+};
 use networks::properties::{forwarding_device, has_pod_routes};
 use packet_trace::{Cause, CauseKind, DroppingRule};
 
@@ -82,7 +84,7 @@ fn find_obstacle<'a>(loss: &Loss<'a>, kind: RefusalKind) -> Result<Obstacle<'a>,
         _ if loss.way_out.is_added_by_engine => Obstacle::EngineInterface,
         _ if kind != RefusalKind::Default => Obstacle::Other,
         Some(rule) if rule.refusal.find_unlisted_table()?.is_some() => {
-            Obstacle::UnlistedTable(rule, rule.refusal.advise_allowing_table(loss.way_out.address.addr())?)
+            Obstacle::UnlistedTable(rule, advise_allowing_table(&rule.refusal, loss.way_out.address.addr())?)
         }
         _ if is_forbidden => Obstacle::ForbiddenIptables(table),
         _ if has_pod_routes(loss.network) => Obstacle::MissingPodRules,
@@ -145,7 +147,7 @@ fn advise(&Loss { network, way_out, to, cause, .. }: &Loss<'_>, obstacle: &Obsta
 pub(super) fn advise_for_pods(cause: &Cause, subnet: IpNet) -> String {
     // After a failed read, the general advice below is still right.
     if let Some(rule) = &cause.rule
-        && let Ok(Some(remedy)) = rule.refusal.advise_allowing_table(subnet.addr())
+        && let Ok(Some(remedy)) = advise_allowing_table(&rule.refusal, subnet.addr())
     {
         return remedy;
     }

@@ -7,6 +7,7 @@ use cni_protocol::Error;
 use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::Runtime;
 use model::{Family, ingress_addresses};
+use networks::default_drop::advise_allowing_table;
 use networks::repair::{Outcome, repair_attachments};
 use packet_trace::{Namespace, Protocol, Report, Request, Source, Translator};
 
@@ -82,7 +83,7 @@ impl Prober<'_> {
             table_remedy: cause
                 .rule
                 .as_ref()
-                .and_then(|rule| rule.refusal.advise_allowing_table(rule.host_packet?.source.ip()).ok().flatten()),
+                .and_then(|rule| advise_allowing_table(&rule.refusal, rule.host_packet?.source.ip()).ok().flatten()),
         };
         if let Some(cause) = causes::explain(&Failure { facts: &facts, ..failure }) {
             report.cause = Some(cause);

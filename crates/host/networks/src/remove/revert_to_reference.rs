@@ -245,7 +245,8 @@ fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, saved: &Sa
     // a fixed outbound address or a gateway mode without NAT, because they would override that setting.
     let has_custom_nat = driver.kind() == PluginKind::Bridge
         && Family::BOTH.into_iter().any(|family| {
-            conf.outbound_address(family).is_some() || conf.gateway_mode(family) == Some(GatewayMode::WithoutNat)
+            conf.outbound_address(family).is_some()
+                || matches!(conf.gateway_mode(family), Some(GatewayMode::Routed | GatewayMode::Isolated))
         });
     if !is_connected_by_cnm || !conf.masquerades()? || has_custom_nat {
         return Ok(());

@@ -3,6 +3,7 @@
 //! Such a chain blocks containers and their published ports unless an earlier rule accepts their packets. The list says
 //! for which subnets cnm has added accept rules to each chain, and which permission it lacks for the others.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -14,8 +15,8 @@ use crate::foreign::forward_accept::{FORWARD, ForwardAccept, UFW6_CHAIN};
 use crate::foreign::iptables_inbound::{ForwardManager, IptablesForward};
 use crate::foreign::marker_chains::{existing_accepts, parse_comment, with_settings};
 use crate::foreign::other_tables::{ForwardChain, RULES_WITHOUT_INBOUND};
-use crate::foreign::refusal::RefusalKind;
-use crate::foreign::settings::permission::Permission;
+use crate::foreign::refusal::{Refusal, RefusalKind};
+use crate::foreign::settings::permission::{Applier, Permission, to_remedy};
 use crate::foreign::settings::{FirewallSettings, table_name};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{Program, Variant};
@@ -56,6 +57,14 @@ impl HostFirewall {
         self.list_default_drop_chains(&FirewallSettings::read)
     }
 
+    /// Returns the remedy that grants `permission`, and the permissions that the host's other chains lack. A command
+    /// replaces the whole file, so separate commands would undo each other.
+    pub fn advise_granting(&mut self, permission: &Permission, applier: Applier) -> Result<String, KernelError> {
+        let undecided = self.default_drop_chains()?.into_iter().filter_map(|chain| chain.undecided);
+        let permissions = BTreeSet::from_iter(undecided.chain([permission.clone()]));
+        to_remedy(&Vec::from_iter(permissions), applier)
+    }
+
     /// Does the work of [`Self::default_drop_chains`]. The settings are read only if a chain drops by default.
     pub(crate) fn list_default_drop_chains(
         &mut self,
@@ -91,6 +100,16 @@ impl HostFirewall {
             })?;
         }
         Ok(chains)
+    }
+
+    /// Returns the remedy that lists a refusal's table in `allowedTables`, if cnm would then accept the packets from
+    /// `source`.
+    pub fn advise_allowing_table(&mut self, refusal: &Refusal, source: IpAddr) -> Result<Option<String>, KernelError> {
+        let Some(table) = refusal.find_unlisted_table()? else { return Ok(None) };
+        let accepts = existing_accepts(self.required_nft()?)?;
+        let Some(accept) = accepts.iter().find(|accept| accept.subnet.contains(&source)) else { return Ok(None) };
+        let applier = if accept.is_for_routed_pods() { Applier::Pod } else { Applier::Repair };
+        self.advise_granting(&Permission::Table(table), applier).map(Some)
     }
 
     /// Returns the subnets whose ports stay closed because their network or the host has `acceptPublishedPorts: false`.

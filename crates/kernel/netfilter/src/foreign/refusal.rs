@@ -1,15 +1,11 @@
 //! Classifies the firewall rule that has refused a traced packet, and chooses the commands that admit such packets.
 
-use std::net::IpAddr;
-
 use model::{Family, KernelError};
 use nf_tables::wire::{Effect, HookPoint, Nft, Table, TableFamily};
 
 use crate::foreign::commands::{Admitted, FirewallCommand};
 use crate::foreign::forward_accept::DOCKER_CHAIN;
-use crate::foreign::marker_chains::existing_accepts;
 use crate::foreign::other_tables::{can_hold_native_rules, read_chain};
-use crate::foreign::settings::permission::Permission;
 use crate::foreign::settings::{FirewallSettings, table_name};
 use crate::nftables::features::allow_lists::parse_allow_list_chain;
 
@@ -92,17 +88,6 @@ impl Refusal {
         }
         let table = table_name(self.table);
         Ok((FirewallSettings::read()?.allows_rules_in(&table) != Some(true)).then_some(table))
-    }
-
-    /// Returns the remedy that lists the table in `allowedTables`, if cnm would then accept the packets from `source`.
-    pub fn advise_allowing_table(&self, source: IpAddr) -> Result<Option<String>, KernelError> {
-        let Some(table) = self.find_unlisted_table()? else { return Ok(None) };
-        let (mut nft, _) = Nft::open(&[])?;
-        match existing_accepts(&mut nft)?.iter().find(|accept| accept.subnet.contains(&source)) {
-            Some(accept) if accept.is_for_routed_pods() => Permission::Table(table).to_remedy_for_pods().map(Some),
-            Some(_) => Permission::Table(table).to_remedy().map(Some),
-            None => Ok(None),
-        }
     }
 
     fn chain(&self) -> &str {

@@ -8,7 +8,7 @@ use system::message::quote;
 use crate::foreign::settings::{FILE, FirewallSettings};
 
 /// Accept rules that cnm adds only if the host's settings ask for them.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Permission {
     /// All accept rules in an nftables table like `inet filter`: `allowedTables`.
     Table(String),
@@ -25,34 +25,40 @@ pub enum Decision {
     Deny,
 }
 
-impl Permission {
-    /// Returns the remedy that grants the permission, and applies it to the running containers. The remedy says what
-    /// it opens, and ends with its command.
-    pub fn to_remedy(&self) -> Result<String, KernelError> {
-        Ok(format!("to {}, run: {} && cnm repair", self.describe_effect()?, self.command_to_grant()?))
-    }
+/// Who applies changed settings to the running containers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Applier {
+    /// `cnm repair`.
+    Repair,
+    /// cnm's pod on a Kubernetes node, which notices the change by itself.
+    Pod,
+}
 
-    /// Like [`Self::to_remedy`], for the pod network of Kubernetes. cnm's pod applies the settings by itself.
-    pub fn to_remedy_for_pods(&self) -> Result<String, KernelError> {
-        Ok(format!(
-            "to {}, change the chart's value `firewall` for all nodes, or run on this node: {}",
-            self.describe_effect()?,
-            self.command_to_grant()?
-        ))
-    }
+/// Returns the remedy that grants `permissions`. It says what it opens, and ends with its command.
+pub(crate) fn to_remedy(permissions: &[Permission], applier: Applier) -> Result<String, KernelError> {
+    let effect = describe_effect(permissions)?;
+    let command = command_to_decide(permissions, Decision::Grant)?;
+    Ok(match applier {
+        Applier::Repair => format!("to {effect}, run: {command} && cnm repair"),
+        Applier::Pod => {
+            format!("to {effect}, change the chart's value `firewall` for all nodes, or run on this node: {command}")
+        }
+    })
+}
 
-    fn command_to_grant(&self) -> Result<String, KernelError> {
-        command_to_decide(std::slice::from_ref(self), Decision::Grant)
-    }
+fn describe_effect(permissions: &[Permission]) -> Result<String, KernelError> {
+    const OPEN_PORTS: &str = "open published ports to every client that no rule of yours refuses";
 
-    fn describe_effect(&self) -> Result<String, KernelError> {
-        const OPEN_PORTS: &str = "open published ports to every client that no rule of yours refuses";
-
-        let Self::Table(table) = self else { return Ok(OPEN_PORTS.into()) };
-        let let_out = format!("let containers out through table {table}, even past a VPN's kill switch");
-        let keeps_ports_closed = FirewallSettings::read()?.accepts_published == Some(false);
-        Ok(if keeps_ports_closed { let_out } else { format!("{let_out}, and to {OPEN_PORTS}") })
+    let tables = Vec::from_iter(permissions.iter().filter_map(|permission| match permission {
+        Permission::Table(table) => Some(format!("table {table}")),
+        Permission::PublishedPorts => None,
+    }));
+    if tables.is_empty() {
+        return Ok(OPEN_PORTS.into());
     }
+    let let_out = format!("let containers out through {}, even past a VPN's kill switch", tables.join(" and "));
+    let keeps_ports_closed = FirewallSettings::read()?.accepts_published == Some(false);
+    Ok(if keeps_ports_closed { let_out } else { format!("{let_out}, and to {OPEN_PORTS}") })
 }
 
 /// Returns the shell command that writes a `decision` into the host's settings, and keeps their other values.
