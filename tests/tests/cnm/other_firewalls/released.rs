@@ -126,6 +126,24 @@ fn the_upgrade_from_0_9_0_passes_a_saved_ruleset_without_containers() {
 }
 
 #[test]
+fn the_upgrade_from_0_9_0_stops_for_an_ingress_port_on_a_host_without_containers() {
+    let site = Site::new(Firewall::Nftables, json!({}));
+    let release = Plugins::released(Plugins::LAST_RELEASE);
+    reject_by_administrators_rule(&site);
+    let _container = site.host.sandbox("one");
+    for line in ["network create -d overlay -o ingress --disable-dns shop", "connect shop one", "disconnect shop one"] {
+        site.host.run_released_cnm(&release, line);
+    }
+    assert!(!do_packages_stop(&site));
+
+    // overlay-agent adds such an element for another host's container.
+    site.host.run("nft add chain inet cnm remote ; add element inet cnm ingress_ports { tcp . 8080 : jump remote }");
+
+    assert!(do_packages_stop(&site));
+    site.host.assert_refuses(INSTALL, "table inet filter");
+}
+
+#[test]
 fn the_upgrade_from_0_9_0_reads_settings_as_windows_saves_them() {
     let site = Site::new(Firewall::Nftables, json!({}));
     reject_by_administrators_rule(&site);

@@ -15,10 +15,12 @@ use crate::cni_status::safety_keys::check_protections;
 /// Fails if the upgrade would cut running containers off, unless the host's settings ask for that.
 pub fn check_containers_stay_connected() -> Result<(), Error> {
     let links = Linux::open(None)?.links(Netns::Host, ALL_LINKS)?;
-    if !links.iter().any(|link| is_endpoint_group(link.group)) {
+    let mut firewall = HostFirewall::new(linux::is_own_address);
+    // An ingress port may lead to the containers of other hosts.
+    if !links.iter().any(|link| is_endpoint_group(link.group)) && firewall.ingress_ports()?.is_empty() {
         return Ok(());
     }
-    HostFirewall::new(linux::is_own_address).check_accept_rules_are_decided(&FirewallSettings::read()?)
+    firewall.check_accept_rules_are_decided(&FirewallSettings::read()?)
 }
 
 /// Warns of the networks for which this version is stricter than 0.9.0. `packaging/check-upgrade` repeats the warning
