@@ -90,8 +90,8 @@ pub(super) fn repair_containers(
     match host_changes {
         Ok(changes) => host_text.extend(changes.iter().map(|change| escape_control_characters(change) + "\n")),
         Err(error) => eprintln!(
-            "warning: cannot clean up stale firewall rules or check the `accept_ra` sysctls of this host: {error}; \
-             correct that error, and run `cnm repair`"
+            "warning: cannot clean up stale firewall rules, or check this host's routing block and `accept_ra` \
+             sysctls: {error}; correct that error, and run `cnm repair`"
         ),
     }
     let outcomes = repair::repair(runtime, network, mode)?;

@@ -189,12 +189,14 @@ fn read_record_in_force(family: Family) -> Result<Option<BlockedInterfaces>, Ker
 /// Reads a record. It has three lines with interface names: the inputs, the outputs and the bridges.
 fn read_record(family: Family) -> Result<Option<BlockedInterfaces>, KernelError> {
     let path = record_path(family)?;
-    let text = match fs::read_to_string(&path) {
-        Ok(text) => text,
+    let text = match fs::read(&path) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(KernelError::io(format!("read {}", path.display()), &error)),
     };
-    let mut lines = text.lines().map(|line| line.split_whitespace().map(str::to_owned).collect());
+    // A damaged record must not keep containers from starting.
+    let is_name = |word: &&str| word.len() < nix::libc::IFNAMSIZ;
+    let mut lines = text.lines().map(|line| line.split_whitespace().filter(is_name).map(str::to_owned).collect());
     let mut next_line = || lines.next().unwrap_or_default();
     Ok(Some(BlockedInterfaces { inputs: next_line(), outputs: next_line(), bridges: next_line() }))
 }
