@@ -13,6 +13,8 @@ fn create_refuses_an_option_that_is_empty_or_contradictory_or_not_the_drivers() 
     for (options, expected) in [
         ("-o acceptPublishedPorts=", "the value is empty"),
         ("-o icc=", "the value is empty"),
+        ("-d macvlan -o slaac=", "the value is empty"),
+        ("-d macvlan -o parent=", "the value is empty"),
         ("-o gatewayModeIPv4=", "gatewayModeIPv4 of the plugin bridge is empty"),
         ("-o com.docker.network.bridge.host_binding_ipv4=", "defaultHostIP of the plugin portmap is empty"),
         ("-o icc=false -o icc=true", "icc=true replaces icc=false"),
@@ -40,6 +42,8 @@ fn connect_refuses_a_mistake_in_the_file_and_a_running_container_with_it_keeps_w
     for (parent, key, value, expected) in [
         ("", "internal", json!(true), "internal has no effect beside"),
         ("", "acceptPublishedPorts", json!(false), "acceptPublishedPorts has no effect beside"),
+        ("", "internl", json!(true), "did you mean internal?"),
+        ("", "allow_to", json!(["none"]), "did you mean allowTo?"),
         ("/plugins/0", "gatewayModeIPv6", json!(""), "gatewayModeIPv6 of the plugin bridge is empty"),
         ("/plugins/1", "defaultHostIP", json!(""), "defaultHostIP of the plugin portmap is empty"),
         ("/plugins/1", "icc", json!(false), "icc has no effect in the plugin portmap"),
@@ -90,6 +94,25 @@ fn connect_refuses_a_misspelt_key_only_if_a_protection_is_lost() {
 
     write(json!({"interface": "eth0", "isolate": false, "enable_icc": true, "interal": true, "internal": true}));
     host.cnm_warnings("connect net job");
+}
+
+#[test]
+fn status_names_the_hosts_addresses_in_an_isolated_network() {
+    let host = TestHost::new();
+    let one = host.sandbox("one");
+    host.cnm("network create --subnet 10.80.0.0/24 --internal -o gatewayModeIPv4=isolated -o bridge=web0 web");
+    host.cnm("connect web one");
+    assert!(!host.cnm("status").contains("isolated"));
+    host.run("ip address add 10.80.0.1/24 dev web0");
+    host.set_sysctl("net/ipv6/conf/all/disable_ipv6", "0");
+    one.assert_reaches("10.80.0.1");
+
+    let status = host.run_cnm("status").text();
+
+    let (_, remedy) = status.split_once("addresses, run: ").unwrap_or_else(|| panic!("{status}"));
+    let _ = host.start("sh", &["-c", remedy.lines().next().unwrap()]).finish().expect_success();
+    assert_eq!(host.run("ip -o address show dev web0"), "");
+    assert!(!host.cnm("status").contains("isolated"));
 }
 
 #[test]

@@ -4,12 +4,16 @@ use cni_protocol::Error;
 use cni_protocol::json::Json;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_kind::PluginKind;
-use model::{ACCEPT_PUBLISHED_PORTS, Family, Problem};
+use cni_runtime::views::GatewayMode;
+use linux::Linux;
+use model::{ACCEPT_PUBLISHED_PORTS, Family, Kernel, LinkName, Netns, Problem};
 use netfilter::settings::{FILE, FirewallSettings};
+use system::message::quote;
 
 use super::findings::Findings;
 use crate::cluster::Coverage;
 use networks::cni_status::safety_keys;
+use networks::properties::has_family;
 use networks::store::podman::find_wrong_parent;
 use networks::upgrade::copied_options::find_copied_options;
 use networks::upgrade::ufw_rules::OverridableRules;
@@ -19,6 +23,11 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], cover
     for network in networks {
         for mistake in safety_keys::find_mistakes(network).into_iter().chain(find_copied_options(network)) {
             findings.add_warning(&network.name, mistake);
+        }
+        match find_address_in_isolated_network(network) {
+            Ok(None) => {}
+            Ok(Some(problem)) => findings.add_warning(&network.name, problem),
+            Err(error) => findings.not_examined.push(format!("the bridge of network {}: {error}", network.name)),
         }
         match find_wrong_parent(network) {
             Ok(None) => {}
@@ -45,6 +54,33 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], cover
     if let Err(error) = checked {
         findings.not_examined.push(format!("ufw's source restrictions: {error}"));
     }
+}
+
+/// Returns a message if the host has an address on a network's bridge, although its gateway mode is `isolated`. The
+/// reference plugin leaves one there, and so does `net.ipv6.conf.all.disable_ipv6=0`.
+fn find_address_in_isolated_network(network: &NetworkConfig) -> Result<Option<Error>, Error> {
+    let is_isolated = |family| network.driver_conf().gateway_mode(family) == Some(GatewayMode::Isolated);
+    let Some(name) = network.primary_bridge_name().filter(|_| Family::BOTH.into_iter().any(is_isolated)) else {
+        return Ok(None);
+    };
+    let mut host = Linux::open(None)?;
+    let Some(bridge) = host.link(Netns::Host, &LinkName::Name(name.clone()))? else { return Ok(None) };
+
+    let needs_no_address = |family| is_isolated(family) || !has_family(network, family);
+    let mut commands = Vec::new();
+    let has_ipv4_address = host.addresses(Netns::Host, bridge.index)?.iter().any(|address| address.addr().is_ipv4());
+    if needs_no_address(Family::V4) && has_ipv4_address {
+        commands.push(format!("ip -4 address flush dev {}", quote(&name)));
+    }
+    // With IPv6, the bridge has at least a link-local address.
+    let disable_ipv6 = format!("net/ipv6/conf/{name}/disable_ipv6");
+    if needs_no_address(Family::V6) && host.sysctl(Netns::Host, &disable_ipv6)?.as_deref() == Some("0") {
+        commands.push(format!("sysctl {}=1", quote(&disable_ipv6)));
+    }
+
+    let msg = format!("containers reach the host at its addresses on {name}, although the gateway mode is isolated");
+    let remedy = format!("to remove these addresses, run: {}", commands.join(" && "));
+    Ok((!commands.is_empty()).then(|| Error::config(msg).with_details(remedy)))
 }
 
 /// Warns of each `"acceptPublishedPorts": true` that opens ports to the clients that a source restriction of ufw leaves

@@ -12,13 +12,33 @@ use model::keys::{self, Declaration, DefaultValue, Safety};
 /// allow-lists have their own check.
 pub(super) fn find(plugin: &Plugin) -> Vec<Error> {
     let plugin_name = plugin.listed_name();
-    let declared = keys::read_by(plugin_name);
+    let mut misspellings = find_in(&plugin.conf, plugin);
+    misspellings.retain(|(_, key)| !ALLOW_LIST_KEYS.contains(key));
+    let to_error = |(name, key)| {
+        Error::config(format!("the plugin {plugin_name} has no key {name}; did you mean {key}?"))
+            .with_details("correct the key, or remove it")
+    };
+    misspellings.into_iter().map(to_error).collect()
+}
+
+/// Like [`find`], for the keys beside "name" in the `conflist` that has `plugin`.
+pub(super) fn find_beside_name(conflist: &Json, plugin: &Plugin) -> Vec<Error> {
+    let to_error = |(name, key)| {
+        Error::config(format!("the key {name} has no effect beside \"name\"; did you mean {key}?"))
+            .with_details(format!("put {key} beside \"type\" of the plugin {}, or remove {name}", plugin.listed_name()))
+    };
+    find_in(conflist, plugin).into_iter().map(to_error).collect()
+}
+
+/// Returns each key of `object` that resembles a protecting key which `plugin` lacks, with that protecting key.
+fn find_in<'a>(object: &'a Json, plugin: &Plugin) -> Vec<(&'a str, &'static str)> {
+    let declared = keys::read_by(plugin.listed_name());
     let mut missing = Vec::from_iter(declared.iter().filter(|key| key.safety == Some(Safety::Restricts)));
-    missing.retain(|key| !has_value(&plugin.conf, key.name) && !ALLOW_LIST_KEYS.contains(&key.name));
+    missing.retain(|key| !has_value(&plugin.conf, key.name));
     let known = Vec::from_iter(declared.iter().map(|key| key.name).chain(COMMON_KEYS.iter().copied()));
 
-    let mut mistakes = Vec::new();
-    for (name, _) in Node::root(&plugin.conf).entries().unwrap_or_default() {
+    let mut misspellings = Vec::new();
+    for (name, _) in Node::root(object).entries().unwrap_or_default() {
         if known.iter().any(|known| same_key(name, known)) {
             continue;
         }
@@ -30,13 +50,11 @@ pub(super) fn find(plugin: &Plugin) -> Vec<Error> {
             continue;
         };
         let unprotected = Json::Bool(matches!(key.default, DefaultValue::On));
-        if plugin.conf.values_of(name).into_iter().any(|value| !is_empty(value) && *value != unprotected) {
-            let error =
-                Error::config(format!("the plugin {plugin_name} has no key {name}; did you mean {}?", key.name));
-            mistakes.push(error.with_details("correct the key, or remove it"));
+        if object.values_of(name).into_iter().any(|value| !is_empty(value) && *value != unprotected) {
+            misspellings.push((name, key.name));
         }
     }
-    mistakes
+    misspellings
 }
 
 /// Whether `name` differs by at most one letter from the name of `key`, or from the name of an option that sets it.

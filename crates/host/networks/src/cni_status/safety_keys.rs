@@ -93,7 +93,10 @@ fn find_mistakes_of(network: &NetworkConfig, safety: Safety) -> Vec<Error> {
         let error = Error::config("the key isolate has no effect beside \"name\"");
         mistakes.push(error.with_details("set \"gatewayModeIPv4\": \"nat\" in the network's first plugin instead"));
     }
-    mistakes.extend(network.plugins.iter().filter(|plugin| is_known(plugin.kind())).flat_map(misspelt_keys::find));
+    for plugin in network.plugins.iter().filter(|plugin| is_known(plugin.kind())) {
+        mistakes.extend(misspelt_keys::find(plugin));
+        mistakes.extend(misspelt_keys::find_beside_name(&document, plugin));
+    }
     mistakes.extend(check_accept_option(network));
     mistakes.extend(check_icc_option(network));
     mistakes

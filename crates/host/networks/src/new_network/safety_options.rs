@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
-use model::keys::{Safety, ValueType, bridge, dnsname};
+use model::keys::{Safety, ValueType, bridge, dnsname, macvlan};
 
 use super::driver::Driver;
 use super::options::Setting::{Chained, Isolate, Key};
@@ -28,6 +28,10 @@ pub fn collect_options(
             return Err(
                 Error::config(format!("option {name}=: the value is empty")).with_details("write true or false")
             );
+        }
+        if value.as_deref().is_none_or(str::is_empty) && name == macvlan::PARENT.name {
+            return Err(Error::config(format!("option {name}: the value is empty"))
+                .with_details("name an interface, or leave the option out for the interface of the default route"));
         }
 
         // A stored empty value of such an option counts as a mistake.
@@ -73,7 +77,8 @@ fn is_permissive_flag(name: &str) -> bool {
     options.any(|option| match option.setting {
         Key(key) | Chained(_, key) if key.value_type == ValueType::Flag => {
             key.safety == Some(Safety::Opens)
-                || [bridge::ICC.name, bridge::IP_MASQ.name, ACCEPT_PUBLISHED_PORTS].contains(&key.name)
+                || [bridge::ICC.name, bridge::IP_MASQ.name, macvlan::SLAAC.name, ACCEPT_PUBLISHED_PORTS]
+                    .contains(&key.name)
         }
         _ => false,
     })
