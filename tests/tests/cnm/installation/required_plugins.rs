@@ -79,6 +79,20 @@ fn a_networks_first_protection_makes_it_require_cnms_plugins() {
     assert_eq!(find_required(&host).unwrap()["cnmPlugins"], json!(["bridge", "firewall"]));
 }
 
+#[test]
+fn an_update_does_not_require_a_plugin_again_that_the_user_has_removed() {
+    let host = TestHost::new();
+    host.cnm("network create web");
+    let mut network: Value = serde_json::from_str(&host.read_file(FILE).unwrap()).unwrap();
+    let tuning = network["plugins"].as_array_mut().unwrap().iter_mut().find(|plugin| plugin["type"] == "cnm-tuning");
+    tuning.unwrap()["cnmPlugins"] = json!(["bridge", "firewall"]);
+    host.write_file(FILE, network.to_string());
+
+    host.cnm("network update web -o allowTo=internet");
+
+    assert_eq!(find_required(&host).unwrap()["cnmPlugins"], json!(["bridge", "firewall"]));
+}
+
 /// These tests need the binaries of the last release.
 mod released {
     use super::*;

@@ -47,7 +47,9 @@ impl ChangedFile {
         }
         if network.metadata.origin == Origin::Cnm && document != original {
             let changed = NetworkConfig::from_saved(document.to_string().as_bytes(), &runtime.config_dir)?;
-            if has_own_protection(&changed) {
+            // The user may have removed the name of a plugin, to use another project's.
+            let required = changed.required_plugins();
+            if has_own_protection(&changed) && values.iter().any(|value| !required.contains(&value.plugin)) {
                 required_plugins::require(&mut document);
             }
         }
