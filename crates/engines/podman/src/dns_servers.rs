@@ -6,6 +6,7 @@
 //! podman stays locked, the resolver uses the servers that are known without an inspection, but never the host's.
 
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
@@ -31,8 +32,8 @@ const CONMON_INTERVAL: Duration = Duration::from_millis(10);
 /// How long podman may keep the container locked after it has started conmon.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The pauses after which a failed inspection is repeated.
-const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(2)];
+/// The pause after which a failed inspection is repeated. It doubles with each failure, up to the end of the range.
+const RETRY_PAUSE: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(10);
 
 /// Saves a new attachment's DNS servers: copies them from the container's `other_results`, or looks them up. The caller
 /// holds the sandbox's lock.
@@ -134,16 +135,20 @@ impl Inspection<'_> {
             thread::sleep(CONMON_INTERVAL);
         };
 
-        let mut inspections = podman.inspect(&[self.container], INSPECTION_TIMEOUT);
-        for pause in RETRY_PAUSES {
-            // The inspection also fails if the container has been removed.
-            if inspections.is_ok() || self.attachments()?.is_empty() {
-                break;
+        let mut pause = *RETRY_PAUSE.start();
+        loop {
+            match podman.inspect(&[self.container], INSPECTION_TIMEOUT) {
+                Ok(inspections) => return Ok(inspections.into_iter().flat_map(|one| one.host_config.dns).collect()),
+                // The inspection also fails if the container has ended.
+                Err(error) if self.attachments()?.is_empty() || !Path::new(self.netns).exists() => return Err(error),
+                Err(error) if pause == *RETRY_PAUSE.start() => {
+                    log::warn(format!("the DNS queries of container {:.12} wait for podman: {error}", self.container));
+                }
+                Err(_) => {}
             }
             #[expect(clippy::disallowed_methods, reason = "podman needs time to recover")]
             thread::sleep(pause);
-            inspections = podman.inspect(&[self.container], INSPECTION_TIMEOUT);
+            pause = (pause * 2).min(*RETRY_PAUSE.end());
         }
-        Ok(inspections?.into_iter().flat_map(|inspection| inspection.host_config.dns).collect())
     }
 }

@@ -9,9 +9,11 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::name_or_sandbox;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::metadata::Origin;
-use model::{Problem, is_shared_group};
+use model::{KernelNames, Problem, is_shared_group};
 use networks::store::subnets::{describe_hidden_dns_server, host_dns_servers};
 use packet_trace::{Answer, Container, Namespace, ask};
+use resolver_client::{Directory, OwnServers};
+use system::wait::try_wait_until;
 
 use super::findings::Findings;
 use crate::trace::aardvark;
@@ -19,10 +21,15 @@ use crate::trace::aardvark;
 /// How long to wait for a DNS server of the host.
 const WAIT: Duration = Duration::from_secs(2);
 
-/// Reports the DNS servers of the host that one of the `networks` hides, and a silent aardvark-dns.
+/// How long podman may take to name the servers of a container that it is starting.
+const WAIT_FOR_PODMAN: Duration = Duration::from_secs(5);
+
+/// Reports the DNS servers of the host that one of the `networks` hides, a silent aardvark-dns, and the containers
+/// whose servers podman does not name.
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], saved_results: &[SavedResult]) {
     let examined = Namespace::host().and_then(|host| {
         examine_host_servers(findings, &host, networks, saved_results);
+        examine_pending_servers(findings, networks, saved_results)?;
         examine_aardvark(findings, &host, networks, saved_results)
     });
     findings.not_examined.extend(examined.err().map(|error| format!("other programs' DNS servers: {error}")));
@@ -40,6 +47,27 @@ fn examine_host_servers(findings: &mut Findings, host: &Namespace, networks: &[N
             findings.add_warning(&network.name, describe_hidden_dns_server(server));
         }
     }
+}
+
+/// Warns of the first container whose queries the resolver holds, because podman has not named its servers.
+fn examine_pending_servers(
+    findings: &mut Findings,
+    networks: &[NetworkConfig],
+    all: &[SavedResult],
+) -> Result<(), Error> {
+    for saved in networks.iter().flat_map(|network| attached_to(all, &network.name)) {
+        let tag = saved.id.tag().to_string();
+        let is_known = || OwnServers::read(&tag).map(|servers| !matches!(servers, Some(OwnServers::Pending(_))));
+        if !try_wait_until(WAIT_FOR_PODMAN, Duration::from_millis(50), is_known)? {
+            let container = name_or_sandbox(saved);
+            let msg = format!("the DNS queries of {container} wait, because podman has not named its DNS servers");
+            let log = Directory::unlocked().log();
+            let advice = format!("`podman inspect {container}` must work; {} has its error, if any", log.display());
+            findings.add_warning(&saved.id.network, Error::internal(msg).with_details(advice));
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// A query without a response takes seconds. So a problem ends the search, and a warning ends it for its network.

@@ -264,9 +264,9 @@ exec /opt/podman "$@""#;
 }
 
 #[test]
-fn a_failed_inspection_is_repeated() {
+fn a_failed_inspection_is_reported_and_repeated() {
     const FAILING_PODMAN: &str = r#"#!/bin/sh
-case "$*" in *inspect*) ! mkdir /srv/failed || exit 125 ;; esac
+case "$*" in *inspect*) ! test -e /srv/broken || exit 125 ;; esac
 exec /opt/podman "$@""#;
     let podman = Engine::root();
     install_lookup_programs(&podman);
@@ -278,7 +278,18 @@ exec /opt/podman "$@""#;
     podman.write_file("/usr/bin/podman", FAILING_PODMAN);
 
     let options = format!("{} {LOOKUP_VOLUME} --network front --dns 10.1.2.20", podman.control_group_option());
-    podman.command(&format!("create --name app {options} local/busybox /lookup/glibc www.example"));
-    assert_eq!(podman.command("start --attach app"), "www.example=192.0.2.20\n");
-    podman.run("rmdir /srv/failed");
+    podman.write_file("/srv/broken", "");
+    podman.command(&format!("create --name app {options} local/busybox sleep 1000"));
+    podman.command("start app");
+    let look_up = || podman.command("exec app /lookup/musl www.example");
+
+    assert!(!look_up().contains("192.0.2"));
+    let status = podman.try_run("cnm status").text();
+    assert!(status.contains("the DNS queries of app wait"), "{status}");
+
+    podman.run("rm /srv/broken");
+    eventually("the container's server answers", || match look_up() {
+        found if found == "www.example=192.0.2.20\n" => Ok(()),
+        found => Err(found),
+    });
 }
