@@ -20,7 +20,6 @@ use crate::holders::{Holder, Holders, Identity, describe_holder};
 use crate::known_machines::KnownMachine;
 use crate::locked_store::LockedStore;
 use crate::range::{self, Range, RangeSet};
-use crate::store::Store;
 
 /// The maximum number of times that ADD searches a range set for a free address. Before each retry, it reads all
 /// reservation files again.
@@ -231,7 +230,14 @@ fn reserve_free<F: FileSystem>(
             return Ok((range, address));
         }
     }
-    Err(exhausted)
+
+    let unreserved = next_free(set, None, |_| Ok(true), |from, to| store.index.next_free(from, to))?;
+    match unreserved {
+        Some((_, address)) if (store.store.find_known_machine)(address.into())?.is_some() => {
+            Err(Error::OnlyKnownMachines { set: set.to_string(), address: address.to_string() })
+        }
+        _ => Err(exhausted),
+    }
 }
 
 /// Reserves an address that a container has released, and returns its range. Returns `None` if the address is not free,
@@ -262,13 +268,18 @@ fn reserve_next<F: FileSystem>(
 ) -> Result<(Range, Address), Error> {
     let last = store.last_reserved(set_index);
     for _ in 0..ATTEMPTS {
-        let free = next_free(set, last.address(), store.store, |from, to| {
-            let mut address = store.index.next_free(from, to)?;
-            while avoided.contains(&address) {
-                address = store.index.next_free(Address(address.0.checked_add(1)?), to)?;
-            }
-            Some(address)
-        })?;
+        let free = next_free(
+            set,
+            last.address(),
+            |address| store.store.may_choose(address),
+            |from, to| {
+                let mut address = store.index.next_free(from, to)?;
+                while avoided.contains(&address) {
+                    address = store.index.next_free(Address(address.0.checked_add(1)?), to)?;
+                }
+                Some(address)
+            },
+        )?;
         match free {
             Some((range, address)) if store.reserve(address, attachment)? => {
                 store.set_last_reserved(&last, address);
@@ -285,13 +296,13 @@ fn reserve_next<F: FileSystem>(
     Err(Error::Exhausted { set: set.to_string() })
 }
 
-/// Returns a range set's next free address after `last`. Skips the gateways. Also skips what the LAN uses.
+/// Returns a range set's next free address after `last`. Skips the gateways, and what `may_choose` refuses.
 ///
 /// The callback `first_unreserved(from, to)` must return the first address in `from..=to` that has no reservation.
-pub(crate) fn next_free<F: FileSystem>(
+pub(crate) fn next_free(
     set: &RangeSet,
     last: Option<Address>,
-    store: &Store<F>,
+    may_choose: impl Fn(Address) -> Result<bool, cni_protocol::Error>,
     mut first_unreserved: impl FnMut(Address, Address) -> Option<Address>,
 ) -> Result<Option<(Range, Address)>, Error> {
     let mut skipped = 0;
@@ -299,7 +310,7 @@ pub(crate) fn next_free<F: FileSystem>(
         let mut from = Some(part.from);
         while let Some(free) = from.and_then(|from| first_unreserved(from, part.to)) {
             if free != part.range.gateway {
-                if store.may_choose(free)? {
+                if may_choose(free)? {
                     return Ok(Some((part.range, free)));
                 }
                 skipped += 1;

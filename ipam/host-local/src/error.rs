@@ -24,6 +24,11 @@ pub(crate) enum Error {
     Duplicate { address: String, container: String },
     #[error("no IP addresses available in range set: {set}")]
     Exhausted { set: String },
+    #[error(
+        "no IP addresses available in range set: {set}: {address} has no container, but is the host's DNS server, in \
+         /etc/hosts, or in `ip neigh`; a container gets such an address only on request, as with --ip"
+    )]
+    OnlyKnownMachines { set: String, address: String },
     #[error("requested ip {address} is subnet's {purpose}")]
     Unassignable { address: String, purpose: &'static str },
     #[error("failed to allocate all requested IPs: {address}: {reason}")]
@@ -69,7 +74,7 @@ impl Error {
         match self {
             Self::Duplicate { .. } => DUPLICATE,
             // A retry can succeed, because addresses become free when other containers are deleted.
-            Self::Exhausted { .. } => Code::TryAgain,
+            Self::Exhausted { .. } | Self::OnlyKnownMachines { .. } => Code::TryAgain,
             Self::Unassignable { .. } | Self::OutsideSubnets { .. } => OUT_OF_RANGE,
             Self::Taken { is_own: true, .. } => OCCUPIED,
             Self::Taken { is_own: false, .. } => Code::AddressOfOther,

@@ -37,7 +37,7 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
             .is_some_and(|directory| Index::open_from_earlier_boot(files, &paths.index, &directory, boot).is_some())
     };
     for set in sets {
-        let free = next_free(set, None, store, |from, to| index.next_free(from, to))?;
+        let free = next_free(set, None, |address| store.may_choose(address), |from, to| index.next_free(from, to))?;
         // A full range set is not always an error: ADD would release the reservations from before the last boot, and
         // try again. Such reservations may exist if the index file or a reservation file is older than the boot. In
         // that case, STATUS succeeds.

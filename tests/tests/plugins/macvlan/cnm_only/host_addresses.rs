@@ -59,7 +59,11 @@ fn the_hosts_dns_server_keeps_its_requested_and_remembered_address() {
 
     let (pi_hole, _) = host.attach(&conf.clone().with("runtimeConfig", json!({"ips": ["10.1.2.53"]})), "pi-hole");
     host.del(&conf, &pi_hole).succeeds_silently();
-    host.add(&conf, &host.sandbox("other")).fails().assert_contains(&["no IP addresses available"]);
+    host.add(&conf, &host.sandbox("other")).fails().assert_contains(&[
+        "no IP addresses available",
+        "10.1.2.53 has no",
+        "--ip",
+    ]);
     assert_eq!(host.add(&conf, &pi_hole).result().ip().to_string(), "10.1.2.53");
 }
 
