@@ -49,6 +49,8 @@ impl Neighbour for DockerRules {
         host.write_file("/run/docker.v4", IPV4);
         host.run("iptables-restore --noflush /run/docker.v4");
         host.run("ip6tables -P FORWARD DROP");
+        host.run("ip6tables -N DOCKER-USER");
+        host.run("ip6tables -A FORWARD -j DOCKER-USER");
         let container = host.sandbox("docker");
         host.ip_batch(&[
             "link add docker0 type bridge",

@@ -23,6 +23,7 @@ struct FinalReject;
 
 impl Neighbour for FinalReject {
     fn start(stage: &Stage<'_>) -> Self {
+        stage.host.allow_accept_rules(&["inet filter"]);
         stage.host.write_file("/run/rules.nft", RULES);
         stage.host.run("nft -f /run/rules.nft");
         Self

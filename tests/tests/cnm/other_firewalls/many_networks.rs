@@ -72,7 +72,8 @@ fn count_rules(networks: u16, options: &str, firewall: &[&str]) -> (Counts, Coun
     let mut script = String::new();
     for rule in list_rules(&host) {
         let [family, table, chain] = ["family", "table", "chain"].map(|key| rule[key].as_str().unwrap());
-        if LISTS.iter().any(|(list, _)| *list == chain) && !rule.to_string().contains("CNI-ADMIN") {
+        let is_list = table != "cnm-forwarding" && LISTS.iter().any(|(list, _)| *list == chain);
+        if is_list && !rule.to_string().contains("CNI-ADMIN") {
             assert!(rule["expr"][0]["match"]["left"].to_string().contains("payload"), "{rule}");
         }
         let counter = format!("udp length {} counter comment passed", 8 + PAYLOAD.len());

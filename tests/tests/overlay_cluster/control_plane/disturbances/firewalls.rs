@@ -89,6 +89,7 @@ fn accept_published_ports_holds_for_ingress_on_a_host_without_a_container() {
     let entry = cluster.host(1);
     let other = cluster.host(2);
     entry.run("iptables -A FORWARD -j REJECT");
+    entry.run("iptables -N DOCKER-USER");
     let _agents = Agents::start(&cluster);
     entry.cnm("network create -d overlay -o ingress -o acceptPublishedPorts=false --subnet 10.94.0.0/16 shop");
     other.cnm("network create -d overlay -o ingress --subnet 10.94.0.0/16 shop");

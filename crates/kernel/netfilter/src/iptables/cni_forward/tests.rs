@@ -93,7 +93,7 @@ fn chains_and_their_order_are_those_of_the_reference() {
 #[test]
 fn the_rule_for_published_ports_is_missing_only_for_our_attachments() {
     let attachment = AttachmentId::new("web", "c0ffee", "eth0");
-    let open = forwarding(&["10.1.2.3/24"], Ingress::Open);
+    let open = Forwarding { accepts_published: Some(true), ..forwarding(&["10.1.2.3/24"], Ingress::Open) };
     let mut tables = Tables::parse("*filter\n:FORWARD DROP [0:0]\nCOMMIT\n");
     create(&mut tables, &attachment, &open);
     assert!(!of_family(&open).is_by_reference(&mut tables).unwrap());
@@ -122,8 +122,8 @@ fn rules_of_an_older_reference_plugin_are_used_and_deleted() {
          -A CNI-ISOLATION-STAGE-2 -m comment --comment \"CNI firewall plugin rules (ingressPolicy: same-bridge)\" -j RETURN\n\
          COMMIT\n";
     let attachment = AttachmentId::new("web", "a", "eth0");
-    let (first, second) =
-        (forwarding(&["10.1.2.3/24"], Ingress::SameBridge), forwarding(&["10.1.2.4/24"], Ingress::SameBridge));
+    let first = forwarding(&["10.1.2.3/24"], Ingress::SameBridge);
+    let second = Forwarding { accepts_published: Some(true), ..forwarding(&["10.1.2.4/24"], Ingress::SameBridge) };
     let mut tables = Tables::parse(saved);
     let old = all(&mut tables);
     assert!(of_family(&first).is_by_reference(&mut tables).unwrap());
