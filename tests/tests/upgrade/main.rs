@@ -129,10 +129,13 @@ fn assert_upgrade(old: &Plugins, networks: &[Chain], corrected: &[&str]) {
         assert_ne!(problems.len(), count, "nothing differs any more: {text}");
     }
     let expected = without_upgrade(networks);
-    // Ignore `accept_ra`, which cnm sets only if it enables forwarding itself. Here, the old plugins have enabled it.
-    let [expected, left] = [expected, left].map(|one| {
-        one.without(&["host sysctl net/ipv6/conf/eth0/accept_ra", "host sysctl net/ipv6/conf/lo/accept_ra"])
-    });
+    // Ignore what cnm does only if it enables forwarding itself. Here, the old plugins have enabled it.
+    let with_forwarding = [
+        "host sysctl net/ipv6/conf/eth0/accept_ra",
+        "host sysctl net/ipv6/conf/lo/accept_ra",
+        "file /run/cnm-forwarding/",
+    ];
+    let [expected, left] = [expected, left].map(|one| one.without(&with_forwarding));
     problems.extend(expected.compare(&left).err().map(|error| format!("left after the upgrade: {error}")));
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
