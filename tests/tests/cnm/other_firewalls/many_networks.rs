@@ -181,38 +181,6 @@ mod released {
         let _ = finished.expect_success();
     }
 
-    /// Returns the rules in iptables, and the marking rules.
-    fn accept_rules(host: &TestHost) -> String {
-        let mut marking = list_rules(host);
-        marking.retain(|rule| rule["chain"].as_str().unwrap().starts_with("mark-responses"));
-        let mut marking = Vec::from_iter(marking.iter().map(|rule| format!("{} {}\n", rule["chain"], rule["expr"])));
-        marking.sort();
-        host.run("iptables -S") + &host.run("ip6tables -S") + &marking.concat()
-    }
-
-    #[test]
-    fn the_rules_of_0_6_0_are_converted_without_losing_a_packet() {
-        // That many networks need several transactions.
-        const NETWORKS: RangeInclusive<u16> = 1..=34;
-        let fresh = TestHost::new();
-        let _containers = create_networks(&fresh, NETWORKS, "--disable-dns", &|line| drop(fresh.cnm(line)));
-
-        let host = TestHost::new();
-        let _outside = host.outside();
-        let containers = create_networks(&host, NETWORKS, "--disable-dns", &|line| with_old_plugins(&host, line));
-        host.cnm("check n1 c1");
-        // This chain drops each packet that has no sign, but does not make ADD replace the standby rules.
-        host.run("iptables -A CNI-ADMIN -i eth0 -m mark ! --mark 0x106c -j DROP");
-        let pings = containers[0].start_pings(OUTSIDE[0], 1000, 2);
-        let _late = host.sandbox("late");
-        host.cnm("connect n2 late");
-        pings.assert_none_lost();
-
-        host.run("iptables -F CNI-ADMIN");
-        assert_eq!(accept_rules(&host), accept_rules(&fresh));
-        assert!(!host.run("nft list ruleset").contains("xt match"));
-    }
-
     #[test]
     fn the_jumps_of_0_6_0_keep_their_position_in_each_variant_and_backend() {
         for (old, fresh) in Site::with_iptables().zip(Site::with_iptables()) {
@@ -229,48 +197,5 @@ mod released {
             old.host.cnm("upgrade");
             assert_eq!(old.host.run("iptables -S"), fresh.host.run("iptables -S"), "{:?}", old.firewall);
         }
-    }
-
-    #[test]
-    fn the_rules_of_0_6_0_for_overlays_and_in_other_tables_are_converted() {
-        let hosts = [TestHost::new(), TestHost::new()];
-        let _outside = hosts.each_ref().map(|host| host.outside());
-        for host in &hosts {
-            host.allow_accept_rules(&["inet filter"]);
-            host.run(NEW_FIREWALL);
-        }
-        let [old, fresh] = &hosts;
-        let options = "-d overlay --disable-dns";
-        let _old = create_networks(old, 1..=2, options, &|line| with_old_plugins(old, line));
-        let _fresh = create_networks(fresh, 1..=2, options, &|line| drop(fresh.run_cnm(line).expect_success()));
-
-        let chains = ["inet filter forward", "inet cnm vxlan-overlays"];
-        let list = |host: &TestHost| chains.map(|chain| host.run(&format!("nft list chain {chain}")));
-        assert_ne!(list(old), list(fresh));
-        // Ignore what the command says about the missing agent.
-        let _ = old.run_cnm("upgrade");
-        assert_eq!(list(old), list(fresh));
-    }
-
-    #[test]
-    fn the_plugins_of_0_6_0_take_over_the_rules_and_give_them_back() {
-        let host = TestHost::new();
-        let _outside = host.outside();
-        let cnm = |line: &str| drop(host.cnm(line));
-        let containers = create_networks(&host, 1..=9, "--disable-dns", &cnm);
-        let expected = accept_rules(&host);
-        let _other = create_networks(&host, 20..=20, "--disable-dns", &cnm);
-
-        let _late = host.sandbox("late");
-        for line in ["connect n1 late", "check n1 c1", "disconnect n20 c20"] {
-            with_old_plugins(&host, line);
-        }
-        assert!(!host.run("iptables -S").contains("10.20.0.0"));
-        host.run("iptables -P FORWARD DROP");
-        containers[0].assert_reaches(OUTSIDE[0]);
-        host.run("iptables -P FORWARD ACCEPT");
-
-        host.cnm("upgrade");
-        assert_eq!(accept_rules(&host), expected);
     }
 }

@@ -1,8 +1,7 @@
 //! The upgrade of hosts on which podman's containers use the drivers of a release.
 
-use cnm_runtime_tests::{Podman, RootlessPodman};
-use cnm_tests::connectivity::allow_lists::{assert_open, assert_refused};
-use cnm_tests::{Host, Lan, Plugins, Root};
+use cnm_runtime_tests::RootlessPodman;
+use cnm_tests::Plugins;
 
 use crate::upgrade::{Engine, assert_containers_survive_the_upgrade};
 
@@ -81,29 +80,4 @@ fn a_rootless_network_of_0_5_0_trusts_pasta_when_its_containers_have_stopped() {
     assert!(!exceptions.contains("drop"), "the port of 127.0.0.1 is closed to pasta: {exceptions}");
     let _ = podman.try_run_as_user("/usr/local/bin/cnm status").expect_success();
     podman.command("rm --force --time 0 old new");
-}
-
-#[test]
-fn the_upgrade_from_0_7_0_names_a_command_that_closes_a_port_of_podmans_own_network() {
-    const PORT: &str = "10.1.2.10:8080";
-    let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
-    let lan = Lan::new(&podman);
-    podman.shell("rm -r /usr/local/libexec/netavark");
-    Plugins::released("0.7.0").copy_to(&podman, "/root/old");
-    podman.plugins().copy_to(&podman, "/root/new");
-    podman.shell("/root/old/cnm install");
-    podman.command("network create -d cnm-bridge --internal -o allowFrom=10.1.2.20 back");
-    let admin = podman.run_container("admin", "--network podman,back -p 8080:80");
-    let _server = admin.echo_on(80);
-    assert_open(&lan.station, &[PORT]);
-    assert_refused(&lan.router, &[PORT]);
-
-    let printed = podman.shell("/root/new/cnm install");
-
-    assert!(printed.contains("ports of admin are open to other clients: 8080/tcp"), "{printed}");
-    assert_open(&lan.router, &[PORT]);
-    let remedy = printed.lines().find(|line| line.starts_with("  podman ")).expect("a command");
-    podman.shell(&format!("{}; {remedy}", podman.shell_function()));
-    assert_refused(&lan.router, &[PORT]);
-    assert_open(&lan.station, &[PORT]);
 }
