@@ -136,7 +136,8 @@ fn the_upgrade_from_0_9_0_stops_for_an_ingress_port_on_a_host_without_containers
     }
     assert!(!do_packages_stop(&site));
 
-    // overlay-agent adds such an element for another host's container.
+    // overlay-agent adds such a map for another host's container.
+    site.host.run("nft add map inet cnm ingress_ports { type inet_proto . inet_service : verdict ; }");
     site.host.run("nft add chain inet cnm remote ; add element inet cnm ingress_ports { tcp . 8080 : jump remote }");
 
     assert!(do_packages_stop(&site));

@@ -284,7 +284,7 @@ exec /opt/podman "$@""#;
     let look_up = || podman.command("exec app /lookup/musl www.example");
 
     assert!(!look_up().contains("192.0.2"));
-    let status = podman.try_run("cnm status").text();
+    let status = podman.try_cnm(&[], "status").text();
     assert!(status.contains("the DNS queries of app wait"), "{status}");
 
     podman.run("rm /srv/broken");
