@@ -9,6 +9,21 @@ use crate::prune::starting_containers::run_during_add;
 use crate::test_host::TestHost;
 
 #[test]
+fn root_installs_and_upgrades_without_the_right_to_read_the_firewall() {
+    let host = TestHost::new();
+    host.plugins().copy_to(&host, "/run/new");
+    for directory in ["/opt", "/usr/local", "/usr/lib/cni"] {
+        host.run(&format!("mount -t tmpfs tmpfs {directory}"));
+    }
+
+    for command in ["/run/new/cnm install", "/usr/local/bin/cnm upgrade"] {
+        host.run(&format!("setpriv --bounding-set=-net_admin {command}"));
+    }
+
+    assert!(host.run("/opt/cni/bin/portmap --plugins").contains("portmap"));
+}
+
+#[test]
 fn the_programs_of_cargo_are_installed_by_one_command() {
     const CNM: &str = "/run/cargo/cnm";
     let host = TestHost::new();

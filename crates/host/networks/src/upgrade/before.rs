@@ -8,6 +8,7 @@ use linux::Linux;
 use model::{ALL_LINKS, Kernel, Netns, is_endpoint_group};
 use netfilter::HostFirewall;
 use netfilter::settings::FirewallSettings;
+use nix::libc::EPERM;
 
 use super::all_networks;
 use crate::cni_status::safety_keys::check_protections;
@@ -16,9 +17,14 @@ use crate::cni_status::safety_keys::check_protections;
 pub fn check_containers_stay_connected() -> Result<(), Error> {
     let links = Linux::open(None)?.links(Netns::Host, ALL_LINKS)?;
     let mut firewall = HostFirewall::new(linux::is_own_address);
-    // An ingress port may lead to the containers of other hosts.
-    if !links.iter().any(|link| is_endpoint_group(link.group)) && firewall.ingress_ports()?.is_empty() {
-        return Ok(());
+    if !links.iter().any(|link| is_endpoint_group(link.group)) {
+        // An ingress port may lead to the containers of other hosts.
+        match firewall.ingress_ports() {
+            Ok(ports) if ports.is_empty() => return Ok(()),
+            // Without the right to change the firewall, as in the build of an image, the upgrade deletes no rule.
+            Err(error) if error.errno == EPERM => return Ok(()),
+            ports => _ = ports?,
+        }
     }
     firewall.check_accept_rules_are_decided(&FirewallSettings::read()?)
 }
