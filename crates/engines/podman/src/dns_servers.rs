@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
-use cni_protocol::Error;
+use cni_protocol::{Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::lock;
@@ -139,6 +139,8 @@ impl Inspection<'_> {
         loop {
             match podman.inspect(&[self.container], INSPECTION_TIMEOUT) {
                 Ok(inspections) => return Ok(inspections.into_iter().flat_map(|one| one.host_config.dns).collect()),
+                // cnm may not run this host's podman, so waiting would end the DNS of all such containers.
+                Err(error) if error.code == Code::InvalidConfig => return Err(error),
                 // The inspection also fails if the container has ended.
                 Err(error) if self.attachments()?.is_empty() || !Path::new(self.netns).exists() => return Err(error),
                 Err(error) if pause == *RETRY_PAUSE.start() => {
