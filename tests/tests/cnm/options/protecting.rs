@@ -14,7 +14,8 @@ fn create_refuses_an_option_that_is_empty_or_contradictory_or_not_the_drivers() 
         ("-o acceptPublishedPorts=", "the value is empty"),
         ("-o icc=", "the value is empty"),
         ("-d macvlan -o slaac=", "the value is empty"),
-        ("-d macvlan -o parent=", "the value is empty"),
+        ("-d macvlan -o parent=", "the option parent is empty"),
+        ("-d macvlan --internal -o master=", "the option master is empty"),
         ("-o gatewayModeIPv4=", "gatewayModeIPv4 of the plugin bridge is empty"),
         ("-o com.docker.network.bridge.host_binding_ipv4=", "defaultHostIP of the plugin portmap is empty"),
         ("-o icc=false -o icc=true", "icc=true replaces icc=false"),
@@ -113,6 +114,11 @@ fn status_names_the_hosts_addresses_in_an_isolated_network() {
     let _ = host.start("sh", &["-c", remedy.lines().next().unwrap()]).finish().expect_success();
     assert_eq!(host.run("ip -o address show dev web0"), "");
     assert!(!host.cnm("status").contains("isolated"));
+
+    // The host may need its addresses on a bridge to a LAN.
+    host.ip_batch(&["tuntap add card mode tap", "link set card master web0", "address add 10.80.0.1/24 dev web0"]);
+    let status = host.run_cnm("status").text();
+    assert!(status.contains("a bridge of its own") && !status.contains("flush"), "{status}");
 }
 
 #[test]
@@ -146,6 +152,24 @@ fn podmans_driver_refuses_to_create_and_to_connect() {
     network["options"] = json!({"icc": "false"});
     network["labels"] = json!({"cnm.icc": "true"});
     assert_refused("create", &network, "icc=true replaces icc=false");
+}
+
+#[test]
+fn podmans_macvlan_driver_refuses_an_empty_parent_and_an_empty_slaac() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    host.run(&format!("ln -s {} /run/cnm-macvlan", cnm_program()));
+    for option in ["parent", "slaac"] {
+        let network = json!({"name": "lan", "id": "1".repeat(64), "driver": "cnm-macvlan", "internal": true,
+            "subnets": [{"subnet": "10.89.0.0/24"}], "ipv6_enabled": false, "dns_enabled": false, "options": {option: ""}});
+        host.write_file("/run/request", network.to_string());
+
+        let line = format!("CNI_PATH={} /run/cnm-macvlan create </run/request", host.plugins().directory());
+        let output = host.start("sh", &["-c", &line]).finish();
+
+        let expected = format!("the option {option} is empty");
+        assert!(!output.status.success() && output.text().contains(&expected), "{}", output.text());
+    }
 }
 
 #[test]

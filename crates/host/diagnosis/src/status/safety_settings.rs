@@ -6,7 +6,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::views::GatewayMode;
 use linux::Linux;
-use model::{ACCEPT_PUBLISHED_PORTS, Family, Kernel, LinkName, Netns, Problem};
+use model::{ACCEPT_PUBLISHED_PORTS, Family, Kernel, LinkKind, LinkName, Netns, Problem};
 use netfilter::settings::{FILE, FirewallSettings};
 use system::message::quote;
 
@@ -78,9 +78,17 @@ fn find_address_in_isolated_network(network: &NetworkConfig) -> Result<Option<Er
         commands.push(format!("sysctl {}=1", quote(&disable_ipv6)));
     }
 
+    if commands.is_empty() {
+        return Ok(None);
+    }
+
+    let other_ports = host.select_links(&|link| link.master == bridge.index && link.kind != LinkKind::Veth)?;
+    let remedy = match other_ports.first() {
+        Some(port) => format!("the host may need them for {}, so give the network a bridge of its own", port.name),
+        None => format!("to remove these addresses, run: {}", commands.join(" && ")),
+    };
     let msg = format!("containers reach the host at its addresses on {name}, although the gateway mode is isolated");
-    let remedy = format!("to remove these addresses, run: {}", commands.join(" && "));
-    Ok((!commands.is_empty()).then(|| Error::config(msg).with_details(remedy)))
+    Ok(Some(Error::config(msg).with_details(remedy)))
 }
 
 /// Warns of each `"acceptPublishedPorts": true` that opens ports to the clients that a source restriction of ufw leaves

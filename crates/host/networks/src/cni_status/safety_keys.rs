@@ -98,7 +98,8 @@ fn find_mistakes_of(network: &NetworkConfig, safety: Safety) -> Vec<Error> {
         mistakes.extend(misspelt_keys::find_beside_name(&document, plugin));
     }
     mistakes.extend(check_accept_option(network));
-    mistakes.extend(check_icc_option(network));
+    mistakes.extend(check_empty_flags(network));
+    mistakes.extend(check_empty_parent(network));
     mistakes
 }
 
@@ -189,16 +190,29 @@ fn check_accept_option(network: &NetworkConfig) -> Option<Error> {
     }
 }
 
-/// Returns a message if a network of podman or Docker has an empty option `icc`, which means `true`. These engines do
-/// not pass on whether the option had a `=`.
-fn check_icc_option(network: &NetworkConfig) -> Option<Error> {
+/// Returns a message if a network of podman or Docker has an empty option `icc` or `slaac`, which means `true`. These
+/// engines do not pass on whether the option had a `=`.
+fn check_empty_flags(network: &NetworkConfig) -> Option<Error> {
     if !matches!(network.metadata.origin, Origin::Podman | Origin::Docker) {
         return None;
     }
-    let is_empty = |name: &&&str| network.metadata.options.get(**name).is_some_and(String::is_empty);
-    let name = bridge::ICC.declaration.option_names.iter().find(is_empty)?;
-    let error = Error::config(format!("the option {name} is empty, which lets the containers reach each other"));
+    let (name, effect) = match find_empty_option(network, bridge::ICC.declaration.option_names) {
+        Some(name) => (name, "lets the containers reach each other"),
+        None => (find_empty_option(network, &[macvlan::SLAAC.name])?, "gives the containers IPv6 addresses by SLAAC"),
+    };
+    let error = Error::config(format!("the option {name} is empty, which {effect}"));
     Some(error.with_details("create the network with the value true or false"))
+}
+
+/// Returns a message if a network was created with an empty option `parent`. Even an internal one is then on the LAN.
+fn check_empty_parent(network: &NetworkConfig) -> Option<Error> {
+    let name = find_empty_option(network, macvlan::MASTER.declaration.option_names)?;
+    let error = Error::config(format!("the option {name} is empty, which selects the interface of the default route"));
+    Some(error.with_details("create the network with an interface's name, or without the option"))
+}
+
+fn find_empty_option(network: &NetworkConfig, names: &[&'static str]) -> Option<&'static str> {
+    names.iter().copied().find(|name| network.metadata.options.get(*name).is_some_and(String::is_empty))
 }
 
 /// Fails if a network's `lists` have names, but no resolver would open their addresses.

@@ -29,10 +29,6 @@ pub fn collect_options(
                 Error::config(format!("option {name}=: the value is empty")).with_details("write true or false")
             );
         }
-        if value.as_deref().is_none_or(str::is_empty) && name == macvlan::PARENT.name {
-            return Err(Error::config(format!("option {name}: the value is empty"))
-                .with_details("name an interface, or leave the option out for the interface of the default route"));
-        }
 
         // A stored empty value of such an option counts as a mistake.
         let implied = if is_permissive_flag(&name) && is_protecting(&name) { "true" } else { "" };
