@@ -108,10 +108,9 @@ pub fn has_accept_rules(network: &NetworkConfig, family: Family) -> bool {
         || has_pod_routes(network)
 }
 
-/// Whether a network's gateway mode lets other machines connect to its containers' own addresses.
-pub fn is_reached_directly(network: &NetworkConfig) -> bool {
-    let mut modes = Family::BOTH.into_iter().filter_map(|family| network.driver_conf().gateway_mode(family));
-    modes.any(|mode| matches!(mode, GatewayMode::NatUnprotected | GatewayMode::Routed))
+/// Whether a network's gateway mode lets other machines connect to its containers' own addresses of a `family`.
+fn is_reached_directly(network: &NetworkConfig, family: Family) -> bool {
+    matches!(network.driver_conf().gateway_mode(family), Some(GatewayMode::NatUnprotected | GatewayMode::Routed))
 }
 
 /// Returns the remedy that lists a refusal's table in `allowedTables`, if cnm would then accept the packets from
@@ -123,20 +122,37 @@ pub fn advise_allowing_table(refusal: &Refusal, source: IpAddr) -> Result<Option
 /// Returns a warning for each chain that blocks a network's containers or their published ports, because the host's
 /// settings do not decide about that chain. The chain's own rules may accept the packets, which only a probe can show.
 pub fn find_undecided_chains(network: &NetworkConfig) -> Result<Vec<(Permission, Error)>, Error> {
-    if forwarding_device(network).is_none() {
+    find_undecided_chains_of(network, &Family::BOTH)
+}
+
+/// Returns the warning of [`find_undecided_chains`] for a chain that closes the unpublished ports which a network's
+/// gateway mode opens.
+pub fn find_chain_that_closes_direct_access(network: &NetworkConfig) -> Result<Option<Error>, Error> {
+    let families = Vec::from_iter(Family::BOTH.into_iter().filter(|family| is_reached_directly(network, *family)));
+    let mut warnings = find_undecided_chains_of(network, &families)?.into_iter();
+    let Some((_, warning)) = warnings.find(|(permission, _)| *permission == Permission::PublishedPorts) else {
+        return Ok(None);
+    };
+    let msg = format!("{}; if they do, \"acceptPublishedPorts\": false ends this warning", warning.msg);
+    Ok(Some(Error { msg, ..warning }))
+}
+
+fn find_undecided_chains_of(network: &NetworkConfig, families: &[Family]) -> Result<Vec<(Permission, Error)>, Error> {
+    if families.is_empty() || forwarding_device(network).is_none() {
         return Ok(Vec::new());
     }
     let mut firewall = HostFirewall::new(linux::is_own_address);
     let mut chains = firewall.default_drop_chains()?;
+    chains.retain(|chain| families.contains(&chain.family));
     chains.retain(|chain| has_family(network, chain.family) && has_accept_rules(network, chain.family));
 
     let mut warnings: Vec<(Permission, Error)> = Vec::new();
-    for DefaultDropChain { name, undecided, .. } in chains {
+    for DefaultDropChain { name, family, undecided, .. } in chains {
         let Some(permission) = undecided else { continue };
         let effect = match permission {
             Permission::Table(_) => format!("{ALLOWED_TABLES} does not list that table, so containers are cut off"),
             Permission::PublishedPorts if network.accept_published_ports().is_some() => continue,
-            Permission::PublishedPorts if is_reached_directly(network) => {
+            Permission::PublishedPorts if is_reached_directly(network, family) => {
                 "cnm opens no ports there, so other machines cannot reach the containers".to_owned()
             }
             Permission::PublishedPorts => "cnm opens no ports there, so published ports are closed".to_owned(),

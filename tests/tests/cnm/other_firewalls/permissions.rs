@@ -78,7 +78,7 @@ fn create_connect_and_status_print_the_command_that_opens_a_port() {
 }
 
 #[test]
-fn each_printed_command_opens_all_chains() {
+fn the_command_for_a_table_opens_both_address_families_and_published_ports() {
     let host = TestHost::new();
     let outside = host.outside();
     for table in ["ip own", "ip6 own"] {
@@ -94,10 +94,33 @@ fn each_printed_command_opens_all_chains() {
 
     let remedies = Vec::from_iter(warnings.lines().filter(|line| line.contains(", run: ")));
     assert_eq!(remedies.len(), 3, "{warnings}");
-    for remedy in remedies {
+    assert!(remedies[2].contains("run only one such command"), "{warnings}");
+    for remedy in &remedies[..2] {
         follow_remedy(&host, remedy);
         OUTSIDE.iter().for_each(|to| container.assert_reaches(to));
         assert!(UPLINK.iter().all(|address| outside.query_tcp((*address, 8080)).is_some()), "{remedy}");
+    }
+}
+
+#[test]
+fn the_command_for_another_chain_leaves_a_kill_switch_closed() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    host.run(NEW_FIREWALL);
+    host.run(
+        "nft add table inet vpn ; add chain inet vpn gate { type filter hook forward priority 0 ; policy drop ; }",
+    );
+    host.run("iptables -P FORWARD DROP");
+
+    let warnings = host.cnm_warnings("network create --subnet 10.80.0.0/24 web");
+    let container = connect(&host, "one", 8080);
+
+    let remedies =
+        Vec::from_iter(warnings.lines().filter(|line| line.contains(", run: ") && !line.contains("inet vpn")));
+    assert_eq!(remedies.len(), 2, "{warnings}");
+    for remedy in remedies {
+        follow_remedy(&host, remedy);
+        container.assert_cannot_reach(OUTSIDE[0]);
     }
 }
 

@@ -18,8 +18,7 @@ use super::outside_addresses::{INTERNET, find_outside_addresses};
 use super::way_out::{self, WayOut};
 use super::{ProbedConnection, Prober, inconclusive};
 use crate::probes::routed::routed_addresses;
-use netfilter::settings::permission::Permission;
-use networks::default_drop::{find_undecided_chains, is_reached_directly};
+use networks::default_drop::find_chain_that_closes_direct_access;
 use networks::properties::{forwarding_device, masquerades_ipv4};
 
 /// The destination port of the test packets. A firewall that limits outgoing connections most likely allows HTTPS.
@@ -43,10 +42,10 @@ impl Prober<'_> {
         }
 
         // No probe tests the incoming connections to unpublished ports.
-        if !addresses.is_empty() && is_reached_directly(network) {
-            let mut undecided = find_undecided_chains(network)?;
-            undecided.retain(|(permission, _)| *permission == Permission::PublishedPorts);
-            self.results.warnings.extend(undecided.into_iter().map(|(_, warning)| (name.clone(), warning)));
+        if !addresses.is_empty()
+            && let Some(warning) = find_chain_that_closes_direct_access(network)?
+        {
+            self.results.warnings.push((name.clone(), warning));
         }
 
         let probed_before = self.results.outbound.len();

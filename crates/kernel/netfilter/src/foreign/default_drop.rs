@@ -57,12 +57,13 @@ impl HostFirewall {
         self.list_default_drop_chains(&FirewallSettings::read)
     }
 
-    /// Returns the remedy that grants `permission`, and the permissions that the host's other chains lack. A command
-    /// replaces the whole file, so separate commands would undo each other.
+    /// Returns the remedy that grants `permission`, together with the undecided permissions that it
+    /// [implies](Permission::implies).
     pub fn advise_granting(&mut self, permission: &Permission, applier: Applier) -> Result<String, KernelError> {
         let undecided = self.default_drop_chains()?.into_iter().filter_map(|chain| chain.undecided);
-        let permissions = BTreeSet::from_iter(undecided.chain([permission.clone()]));
-        to_remedy(&Vec::from_iter(permissions), applier)
+        let (granted, others): (BTreeSet<_>, BTreeSet<_>) =
+            undecided.chain([permission.clone()]).partition(|other| permission.implies(other));
+        to_remedy(&Vec::from_iter(granted), !others.is_empty(), applier)
     }
 
     /// Does the work of [`Self::default_drop_chains`]. The settings are read only if a chain drops by default.

@@ -16,6 +16,18 @@ pub enum Permission {
     PublishedPorts,
 }
 
+impl Permission {
+    /// Whether an administrator who grants this permission also means `other`. A table like `ip filter` implies
+    /// `ip6 filter` and published ports, but no table with another name, which may be a VPN's kill switch.
+    pub(crate) fn implies(&self, other: &Self) -> bool {
+        match (self, other) {
+            (_, Self::PublishedPorts) => true,
+            (Self::PublishedPorts, Self::Table(_)) => false,
+            (Self::Table(own), Self::Table(other)) => own.split(' ').skip(1).eq(other.split(' ').skip(1)),
+        }
+    }
+}
+
 /// The administrator's decision about a [`Permission`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
@@ -35,8 +47,17 @@ pub enum Applier {
 }
 
 /// Returns the remedy that grants `permissions`. It says what it opens, and ends with its command.
-pub(crate) fn to_remedy(permissions: &[Permission], applier: Applier) -> Result<String, KernelError> {
-    let effect = describe_effect(permissions)?;
+///
+/// The command replaces the whole file. So if other chains have commands, too, it outdates these.
+pub(crate) fn to_remedy(
+    permissions: &[Permission],
+    has_other_chains: bool,
+    applier: Applier,
+) -> Result<String, KernelError> {
+    let mut effect = describe_effect(permissions)?;
+    if has_other_chains {
+        effect += " (run only one such command; `cnm status` then prints the next one)";
+    }
     let command = command_to_decide(permissions, Decision::Grant)?;
     Ok(match applier {
         Applier::Repair => format!("to {effect}, run: {command} && cnm repair"),
