@@ -60,9 +60,10 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], cover
 /// reference plugin leaves one there, and so does `net.ipv6.conf.all.disable_ipv6=0`.
 fn find_address_in_isolated_network(network: &NetworkConfig) -> Result<Option<Error>, Error> {
     let is_isolated = |family| network.driver_conf().gateway_mode(family) == Some(GatewayMode::Isolated);
-    let Some(name) = network.primary_bridge_name().filter(|_| Family::BOTH.into_iter().any(is_isolated)) else {
+    if !Family::BOTH.into_iter().any(is_isolated) {
         return Ok(None);
-    };
+    }
+    let Some(name) = network.primary_bridge_name() else { return Ok(None) };
     let mut host = Linux::open(None)?;
     let Some(bridge) = host.link(Netns::Host, &LinkName::Name(name.clone()))? else { return Ok(None) };
 

@@ -37,7 +37,7 @@ pub enum Decision {
     Deny,
 }
 
-/// Who applies changed settings to the running containers.
+/// The program that applies changed settings to the running containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Applier {
     /// `cnm repair`.
