@@ -57,8 +57,7 @@ impl HostFirewall {
         self.list_default_drop_chains(&FirewallSettings::read)
     }
 
-    /// Returns the remedy that grants `permission`, together with the undecided permissions that it
-    /// [implies](Permission::implies).
+    /// Returns the remedy that grants `permission`, together with the undecided permissions that it implies.
     pub fn advise_granting(&mut self, permission: &Permission, applier: Applier) -> Result<String, KernelError> {
         let undecided = self.default_drop_chains()?.into_iter().filter_map(|chain| chain.undecided);
         let (granted, others): (BTreeSet<_>, BTreeSet<_>) =
