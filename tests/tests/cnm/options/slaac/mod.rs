@@ -1,5 +1,7 @@
 //! Whether containers take IPv6 addresses from the LAN's router advertisements.
 
+mod vm;
+
 use cnm_tests::{Sandbox, eventually};
 use serde_json::json;
 
@@ -56,15 +58,5 @@ fn a_bridge_of_the_lan_has_slaac_only_if_it_is_unmanaged() {
         host.ip_batch(&["link add br0 type bridge", "link set eth0 master br0", "link set br0 up"]);
         host.cnm(&format!("network create -o bridge=br0 --subnet 10.7.0.0/24 {options} lan"));
         assert_eq!(gets_address(&host, &router), expected, "{options}");
-    }
-}
-
-mod vm {
-    use cnm_tests::{Feature, require_features};
-
-    #[test]
-    fn an_ipvlan_has_slaac_only_with_the_option() {
-        require_features(&[Feature::Ipvlan]);
-        super::check_driver("ipvlan");
     }
 }
