@@ -90,17 +90,23 @@ impl Inspection<'_> {
                 .map_err(|error| Error::internal(format!("cannot start a thread: {error}")))?;
             self.ask_podman()
         });
-        if self.attachments()?.is_empty() {
-            return Ok(());
-        }
+        let Some(attachment) = self.attachments()?.pop() else { return Ok(()) };
 
-        let mut servers = Vec::from_iter(configured.iter().map(ToString::to_string));
-        match inspected {
-            Ok(inspected) => servers.extend(inspected),
-            Err(error) => log::warn(format!("the container {:.12} does not get its --dns: {error}", self.container)),
-        }
+        let servers = match inspected {
+            Ok(inspected) => {
+                parse_servers(&Vec::from_iter(configured.iter().map(ToString::to_string).chain(inspected)))
+            }
+            Err(error) => {
+                log::warn(format!("the container {:.12} may not get its --dns: {error}", self.container));
+                // Keep the servers that are known without an inspection.
+                match OwnServers::read(&attachment.id.tag().to_string())? {
+                    Some(OwnServers::Pending(servers) | OwnServers::Known(servers)) => servers,
+                    None => Vec::new(),
+                }
+            }
+        };
         let _lock = lock(self.netns)?;
-        let servers = OwnServers::Known(parse_servers(&servers));
+        let servers = OwnServers::Known(servers);
         Ok(self.attachments()?.iter().try_for_each(|saved| servers.write(&saved.id))?)
     }
 

@@ -293,3 +293,26 @@ exec /opt/podman "$@""#;
         found => Err(found),
     });
 }
+
+#[test]
+fn containers_of_a_podman_that_cnm_may_not_run_keep_the_servers_that_are_known() {
+    let podman = Engine::root();
+    install_lookup_programs(&podman);
+    let lan = Lan::new(&podman);
+    let _of_network = lan.router.start_dns_server(Ipv4Addr::new(192, 0, 2, 1));
+    let _of_container = lan.station.start_dns_server(Ipv4Addr::new(192, 0, 2, 20));
+    podman.command("network create -d cnm-bridge --dns 10.1.2.1 front");
+    podman.run("mv /usr/bin/podman /opt");
+    let Engine::Root(root) = &podman else { unreachable!() };
+    let run_moved = |line: &str| root.shell(&format!("PATH=/opt:$PATH; {}; podman {line}", root.shell_function()));
+    let options = format!("{} {LOOKUP_VOLUME} --network front", podman.control_group_option());
+    let look_up = "local/busybox /lookup/glibc www.example";
+
+    let with_own_server = run_moved(&format!("run {options} --dns 10.1.2.20 {look_up}"));
+    run_moved(&format!("create --name app {options} {look_up}"));
+    let started = run_moved("start --attach app");
+
+    podman.run("mv /opt/podman /usr/bin");
+    assert_eq!(with_own_server, "www.example=192.0.2.20\n");
+    assert_eq!(started, "www.example=192.0.2.1\n");
+}
