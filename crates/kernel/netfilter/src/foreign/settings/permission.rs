@@ -68,7 +68,8 @@ pub(crate) fn to_remedy(
 }
 
 fn describe_effect(permissions: &[Permission]) -> Result<String, KernelError> {
-    const OPEN_PORTS: &str = "open published ports to every client that no rule of yours refuses";
+    const OPEN_PORTS: &str =
+        "open published ports, and routed or unprotected networks, to every client that no rule of yours refuses";
 
     let tables = Vec::from_iter(permissions.iter().filter_map(|permission| match permission {
         Permission::Table(table) => Some(format!("table {table}")),
