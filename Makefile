@@ -190,7 +190,7 @@ soak: needs-root all ## random steps beside the last release, for MINUTES=10 (ro
 	scripts/debian-root sid
 	@scripts/tool --install cnitool
 	$(WITH_RELEASE) CNM_SOAK_SEED='$(SEED)' CNM_SOAK_MINUTES='$(MINUTES)' CNM_SOAK_LENGTH='$(LENGTH)' \
-		CNM_SOAK_STEPS='$(abspath $(STEPS))' CNM_SOAK_SHORTEN="$${SHORTEN-}" CNM_SOAK_RELEASE='$(RELEASE)' \
+		CNM_SOAK_STEPS='$(abspath $(STEPS))' CNM_SOAK_SHORTEN="$${SHORTEN-}" \
 		$(CARGO) test --quiet $(ALL_TESTS) --test soak -- --nocapture main_path::
 
 # Run the tests with podman 5 on Debian 13.

@@ -1,6 +1,6 @@
 # docs/kubernetes.md explains these settings.
 
-# vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.
+# vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard.
 mode: ""
 # true or false. Empty: a new cluster enforces NetworkPolicies, and an upgraded cluster keeps its behaviour.
 networkPolicy: ""

@@ -12,13 +12,6 @@ metadata:
   name: cnm
   namespace: cnm
 ---
-# Only the overlay of 0.2.0 has a key in it. Applying this file again keeps it.
-apiVersion: v1
-kind: Secret
-metadata:
-  name: cnm
-  namespace: cnm
----
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: cnm}
@@ -42,7 +35,6 @@ metadata:
   name: cnm
   namespace: cnm
 rules:
-- {apiGroups: [""], resources: [secrets], resourceNames: [cnm], verbs: [list, watch, patch]}
 - {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -96,6 +88,7 @@ spec:
         volumeMounts:
         - {name: plugins, mountPath: /opt/cni/bin}
         - {name: settings, mountPath: /etc/cni, readOnly: true}
+        - {name: networks, mountPath: /etc/cni/net.d, readOnly: true}
         - {name: socket, mountPath: /run/cnm}
 
       containers:
@@ -103,7 +96,7 @@ spec:
         image: localhost/cnm:0.10.0
         args: [run]
         env:
-        # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.
+        # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard.
         - {name: MODE, value: ""}
         # true or false. Empty: a new cluster enforces NetworkPolicies, and an upgraded cluster keeps its behaviour.
         - {name: NETWORK_POLICY, value: ""}

@@ -6,20 +6,12 @@ metadata:
   name: cnm
   namespace: {{ .Release.Namespace }}
 ---
-# Only the overlay of 0.2.0 has a key in it. Applying this file again keeps it.
-apiVersion: v1
-kind: Secret
-metadata:
-  name: cnm
-  namespace: {{ .Release.Namespace }}
----
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: cnm
   namespace: {{ .Release.Namespace }}
 rules:
-- {apiGroups: [""], resources: [secrets], resourceNames: [cnm], verbs: [list, watch, patch]}
 - {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -101,7 +93,8 @@ spec:
           capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN]}
         volumeMounts:
         - {name: plugins, mountPath: /opt/cni/bin}
-        - {name: settings, mountPath: /etc/cni, readOnly: true}
+        - {name: settings, mountPath: /etc/cni, readOnly: {{ eq .Values.directories.networks "/etc/cni/net.d" }}}
+        - {name: networks, mountPath: /etc/cni/net.d, readOnly: true}
         - {name: socket, mountPath: /run/cnm}
 
       containers:
@@ -112,7 +105,7 @@ spec:
         {{- end }}
         args: [run]
         env:
-        # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.
+        # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard.
         - {name: MODE, value: {{ quote .Values.mode }}}
         # true or false. Empty: a new cluster enforces NetworkPolicies, and an upgraded cluster keeps its behaviour.
         - {name: NETWORK_POLICY, value: "{{ .Values.networkPolicy }}"}

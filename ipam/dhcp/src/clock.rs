@@ -1,7 +1,5 @@
 //! The clock for lease times, and the exponential back-off after failures.
 
-use std::time::SystemTime;
-
 use nix::sys::time::TimeValLike;
 use nix::time::{ClockId, clock_gettime};
 use system::log;
@@ -13,11 +11,6 @@ const LOG_INTERVAL: i64 = 600;
 /// Unlike the wall clock, it cannot be set.
 pub(crate) fn now() -> i64 {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.num_seconds())
-}
-
-/// Returns the boot time in seconds since 1970. The value changes when the wall clock is set.
-pub(crate) fn boot_time() -> i64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed() - now()
 }
 
 /// Counts the consecutive failures of one task, for exponential back-off.

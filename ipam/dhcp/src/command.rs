@@ -32,9 +32,6 @@ dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it 
 struct Arguments {
     settings: DaemonSettings,
     pid_file: Option<PathBuf>,
-    /// COMPAT(0.1.0): the descriptor of an inherited listening socket (`-listener`). The `dhcp` plugin of 0.1.0 opens
-    /// the daemon's socket itself, and passes it with this argument when it starts the daemon.
-    listener: Option<i32>,
 }
 
 /// Runs the daemon. `arguments` are the words after `dhcp daemon`.
@@ -59,11 +56,11 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 fn serve(arguments: Arguments) -> io::Result<()> {
-    let Arguments { settings, pid_file, listener } = arguments;
+    let Arguments { settings, pid_file } = arguments;
     if let Some(file) = pid_file {
         fs::write(file, std::process::id().to_string())?;
     }
-    let listener = match listener.or_else(systemd_listener) {
+    let listener = match systemd_listener() {
         Some(descriptor) => UnixListener::from(inherited_descriptor(descriptor)?),
         None => match listen(&settings.socket) {
             // A plugin has started this daemon, but another daemon already listens on the socket. So this one is not
@@ -90,7 +87,7 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
         Timeouts { reply: Duration::from_secs(10), max_pause: Duration::from_secs(62), total: Duration::from_secs(60) };
     let started_by_plugin = system::daemon::is_started_on_demand();
     let settings = DaemonSettings { socket: default_socket(), host_prefix: String::new(), timeouts, started_by_plugin };
-    let mut parsed = Arguments { settings, pid_file: None, listener: None };
+    let mut parsed = Arguments { settings, pid_file: None };
 
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
@@ -111,11 +108,6 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
             "timeout" => settings.timeouts.reply = time()?,
             "resendmax" => settings.timeouts.max_pause = time()?,
             "resendtimeout" => settings.timeouts.total = time()?,
-            // COMPAT(0.1.0): only the plugin of 0.1.0 passes `-listener`.
-            "listener" => {
-                parsed.listener = Some(value.parse().map_err(|_| format!("{argument}: expected a number"))?);
-                settings.started_by_plugin = true;
-            }
             _ => return Err(format!("unknown argument {argument}")),
         }
     }

@@ -129,7 +129,7 @@ impl DaemonClient<'_> {
 }
 
 /// Starts `dhcp daemon`, and waits until it listens on the socket.
-pub fn start_daemon(program: &Path, socket: &Path) -> io::Result<()> {
+fn start_daemon(program: &Path, socket: &Path) -> io::Result<()> {
     let arguments = ["daemon", "-socketpath", &socket.to_string_lossy()];
     Daemon { name: "cni-dhcp", program, arguments: &arguments, log: &log_file(socket) }
         .start(|| UnixStream::connect(socket).is_ok())

@@ -64,9 +64,7 @@ pub(crate) struct Lease {
     /// mount namespace, as in a systemd unit with `PrivateTmp=yes`.
     pub(crate) has_private_mount: bool,
     /// The index and MAC address of the container's interface.
-    ///
-    /// COMPAT(0.1.0): that release does not save them, so its lease files give `None`.
-    pub(crate) link: Option<LinkIdentity>,
+    pub(crate) link: LinkIdentity,
     /// The metric of the routes that the DHCP server provides, from the configuration key `ipam.priority`.
     pub(crate) priority: u32,
     /// The DHCP options that the client sends in each message.

@@ -1,6 +1,4 @@
 //! The JSON format of the file in which `dhcp daemon` saves a lease, to keep renewing it after a restart.
-//!
-//! COMPAT(0.1.0): the fields with `#[serde(default)]` are optional, because lease files written by cnm 0.1.0 lack them.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -12,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::binding::Binding;
 use crate::client::Server;
-use crate::clock::{boot_time, now};
+use crate::clock::now;
 use crate::hex_options;
 use crate::lease::{FormerConfig, Lease, LinkIdentity, State};
 use crate::message::Options;
@@ -28,15 +26,11 @@ struct LeaseFile {
     inode: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     private_mount: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    link: Option<u32>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    mac: Option<String>,
-    #[serde(default)]
+    link: u32,
+    mac: String,
     priority: u32,
     #[serde(with = "hex_options")]
     sent: Options,
-    #[serde(default)]
     state: State,
     address: Ipv4Addr,
     /// The DHCP options that the server has sent.
@@ -45,13 +39,8 @@ struct LeaseFile {
     /// The address of the DHCP server.
     server: Ipv4Addr,
     server_mac: String,
-    /// The start of the lease in seconds since 1970. Used only if `since_boot` is missing, because the wall clock can
-    /// jump.
-    since: u64,
-    /// The start of the lease in seconds since the boot.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    since_boot: Option<u64>,
-    #[serde(default)]
+    /// The start of the lease in seconds since the boot, because the wall clock can jump.
+    since_boot: i64,
     changed: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     former: Option<SavedFormer>,
@@ -100,8 +89,8 @@ impl Lease {
             netns: lease.netns,
             inode: lease.inode,
             private_mount: lease.has_private_mount,
-            link: lease.link.map(|link| link.index),
-            mac: lease.link.map(|link| link.mac.to_string()),
+            link: lease.link.index,
+            mac: lease.link.mac.to_string(),
             priority: lease.priority,
             sent: lease.sent,
             state: lease.state,
@@ -109,8 +98,7 @@ impl Lease {
             received: lease.binding.options,
             server: lease.server.ip,
             server_mac: lease.server.mac.to_string(),
-            since: u64::try_from(boot_time() + lease.since).unwrap_or_default(),
-            since_boot: u64::try_from(lease.since).ok(),
+            since_boot: lease.since,
             changed: lease.has_changed,
             former: lease.former.map(|FormerConfig { binding, routes }| SavedFormer {
                 address: binding.address,
@@ -123,16 +111,13 @@ impl Lease {
     pub(crate) fn parse(content: &[u8]) -> serde_json::Result<Self> {
         let file: LeaseFile = serde_json::from_str(&String::from_utf8_lossy(content))?;
         let parse_mac = |mac: &str| mac.parse::<Mac>().map_err(serde_json::Error::custom);
-        let signed = |seconds: u64| i64::try_from(seconds).unwrap_or(i64::MAX);
-        let since = file.since_boot.map_or_else(|| signed(file.since).saturating_sub(boot_time()), signed);
-        let mac = file.mac.as_deref().map(parse_mac).transpose()?;
 
         Ok(Self {
             attachment: AttachmentId::new(file.network, file.container, file.ifname),
             netns: file.netns,
             inode: file.inode,
             has_private_mount: file.private_mount,
-            link: file.link.zip(mac).map(|(index, mac)| LinkIdentity { index, mac }),
+            link: LinkIdentity { index: file.link, mac: parse_mac(&file.mac)? },
             priority: file.priority,
             sent: file.sent,
             state: file.state,
@@ -140,7 +125,7 @@ impl Lease {
             server: Server { ip: file.server, mac: parse_mac(&file.server_mac)? },
             // A lease cannot have started in the future, so limit its start to the current time. Both values are
             // seconds since the boot.
-            since: since.min(now()),
+            since: file.since_boot.min(now()),
             has_changed: file.changed,
             former: file.former.map(|SavedFormer { address, received, routes }| FormerConfig {
                 binding: Binding { address, options: received },
@@ -154,10 +139,8 @@ impl Lease {
 mod tests {
     use super::*;
 
-    // The released daemons have written these files.
-    const BOUND_0_1_0: &str = include_str!("../tests/golden/0.1.0/bound.json");
-    const BOUND_0_2_0: &str = include_str!("../tests/golden/0.2.0/bound.json");
-    const ENDED_0_2_0: &str = include_str!("../tests/golden/0.2.0/ended.json");
+    const BOUND: &str = include_str!("../tests/golden/bound.json");
+    const ENDED: &str = include_str!("../tests/golden/ended.json");
 
     /// Returns the file's content with the value of `key` replaced by `number`.
     fn with_number(file: &str, key: &str, number: i64) -> String {
@@ -166,32 +149,18 @@ mod tests {
         format!("{before}{key}{number}{}", after.trim_start_matches(|digit: char| digit.is_ascii_digit()))
     }
 
-    /// Returns a lease file of 0.1.0, whose one-hour lease began at `since`.
-    fn released_file(since: i64) -> String {
-        with_number(BOUND_0_1_0, "since", since)
-    }
-
     #[test]
-    fn files_of_0_2_0_are_written_as_they_were_read() {
-        for file in [BOUND_0_2_0, ENDED_0_2_0] {
+    fn files_are_written_as_they_were_read() {
+        for file in [BOUND, ENDED] {
             let file = with_number(file, "sinceBoot", 1);
             let written = Lease::parse(file.as_bytes()).unwrap().to_json().unwrap();
-            assert_eq!(with_number(&written, "since", 0), with_number(&file, "since", 0));
+            assert_eq!(written, file);
         }
     }
 
     #[test]
-    fn a_file_of_0_1_0_is_read_with_its_time_of_day() {
-        let started_before = |seconds| Lease::parse(released_file(boot_time() + now() - seconds).as_bytes()).unwrap();
-        let lease = started_before(3000);
-        assert!(lease.is_valid() && lease.renews_at() < now() && lease.link.is_none(), "{lease:?}");
-        assert!(!started_before(3700).is_valid());
-        assert!(started_before(-9000).expires_at() <= now() + 3600, "the clock was set back");
-    }
-
-    #[test]
-    fn a_lease_is_read_from_its_file_whatever_the_time_of_day() {
-        let released = Lease::parse(released_file(0).as_bytes()).unwrap();
+    fn a_lease_is_read_from_its_file() {
+        let released = Lease::parse(BOUND.as_bytes()).unwrap();
         let route = Route {
             link: 2,
             table: Some(100),
@@ -201,9 +170,9 @@ mod tests {
         };
         for routes in [None, Some(Vec::new()), Some(vec![route])] {
             let former = Some(FormerConfig { binding: released.binding.clone(), routes });
-            let link = Some(LinkIdentity { index: 2, mac: Mac([2, 0, 0, 0, 0, 7]) });
+            let link = LinkIdentity { index: 2, mac: Mac([2, 0, 0, 0, 0, 7]) };
             let lease = Lease { link, state: State::Ended, since: 1, has_changed: true, former, ..released.clone() };
-            let file = with_number(&lease.to_json().unwrap(), "since", 5);
+            let file = lease.to_json().unwrap();
             assert_eq!(Lease::parse(file.as_bytes()).unwrap(), lease);
         }
         assert!(Lease::parse(b"{}").is_err() && Lease::parse(b"").is_err());

@@ -211,7 +211,7 @@ impl Leases {
             netns: request.netns.clone(),
             inode,
             has_private_mount,
-            link: Some(link),
+            link,
             priority: request.priority,
             sent,
             state,
@@ -278,7 +278,6 @@ impl Leases {
         let target = self.open_target(&request.lease, None)?;
         let mut interface = Interface::open(&target.netns, &target.request.attachment.ifname, None)?;
         if request.wait {
-            // COMPAT(0.1.0): bring the interface up, because that release brought it down when a lease ended.
             interface.bring_up()?;
         }
 

@@ -34,7 +34,6 @@ use model::interface::addresses_of;
 
 use crate::conf::{DhcpConf, socket};
 use crate::daemon_client::DaemonClient;
-pub use crate::daemon_client::start_daemon;
 use crate::protocol::{DaemonRequest, LeaseRequest, RepairRequest};
 
 pub use command::run as run_daemon;
@@ -82,10 +81,8 @@ fn previous_addresses(request: &Request) -> Result<Vec<Ip>, Error> {
 
 /// Fails if the leased address in the daemon's response is not among the addresses in prevResult.
 fn compare_address(response: &Json, previous_ips: &[Ip], ifname: &str) -> Result<(), Error> {
-    let Some(address) = Node::root(response).ip("address")? else {
-        // COMPAT(0.1.0): the daemon of 0.1.0 responds without the address, so there is nothing to compare.
-        return Ok(());
-    };
+    let address = Node::root(response).ip("address")?;
+    let address = address.ok_or_else(|| Error::internal("dhcp: the daemon has responded without an address"))?;
     let Some(first) = previous_ips.first() else { return Ok(()) };
     if previous_ips.iter().any(|ip| ip.address.addr() == address) {
         return Ok(());

@@ -53,9 +53,6 @@ pub(crate) struct LeaseRequest {
     #[serde(with = "hex_options")]
     pub(crate) options: Options,
     /// The metric for the routes that the DHCP lease provides.
-    ///
-    /// COMPAT(0.1.0): the key is optional and defaults to 0, because the `dhcp` plugin of 0.1.0 does not send it.
-    #[serde(default)]
     pub(crate) priority: u32,
 }
 
@@ -125,16 +122,9 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_0_2_0_are_written_as_they_were_read() {
-        for line in include_str!("../tests/golden/0.2.0/requests.jsonl").lines() {
+    fn requests_are_written_as_they_were_read() {
+        for line in include_str!("../tests/golden/requests.jsonl").lines() {
             assert_eq!(write_again(line), line);
-        }
-    }
-
-    #[test]
-    fn requests_of_0_1_0_lack_only_the_priority() {
-        for line in include_str!("../tests/golden/0.1.0/requests.jsonl").lines() {
-            assert_eq!(write_again(line).replace(r#","priority":0"#, ""), line);
         }
     }
 

@@ -49,8 +49,7 @@ impl Renewal {
     pub(crate) fn new(lease: Lease, netns: Option<File>) -> Self {
         let request_at = if lease.state == State::Bound { lease.renews_at() } else { now() };
         // Schedule an immediate update of the interface and the lease file, unless both are up to date.
-        // COMPAT(0.1.0): that release did not save `link`, so the update adds it to the lease file.
-        let is_applied = lease.state == State::Bound && lease.former.is_none() && lease.link.is_some();
+        let is_applied = lease.state == State::Bound && lease.former.is_none();
         let apply_at = if is_applied { None } else { Some(now()) };
         Self {
             lease,
@@ -243,7 +242,7 @@ impl Renewal {
     /// saved.
     fn apply(&mut self, settings: &DaemonSettings) -> Result<(), Error> {
         let is_ended = self.lease.state == State::Ended;
-        if !is_ended && self.lease.former.is_none() && self.lease.link.is_some() {
+        if !is_ended && self.lease.former.is_none() {
             return store::save(&settings.socket, &self.lease);
         }
 
@@ -277,8 +276,8 @@ impl Renewal {
         let lease = &mut self.lease;
         let netns = self.netns.clone().map_or_else(|| settings.open_netns_of(lease).map(Arc::new), Ok);
         let netns = netns.map_err(|error| Error::internal(format!("cannot open {}: {error}", lease.netns)))?;
-        let interface = Interface::open(&netns, &lease.attachment.ifname, lease.link)?;
-        lease.link = Some(interface.identity());
+        let interface = Interface::open(&netns, &lease.attachment.ifname, Some(lease.link))?;
+        lease.link = interface.identity();
         Ok(interface)
     }
 

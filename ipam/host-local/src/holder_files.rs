@@ -1,4 +1,4 @@
-//! Moves, copies and deletes the files in which networks list their holders.
+//! Copies and deletes the files in which networks list their holders.
 
 use std::path::Path;
 use std::{fs, io};
@@ -8,18 +8,6 @@ use system::file::{self, Access, Durability, file_names};
 
 use crate::holders::Holders;
 use crate::store::{DATA_DIR, PERSISTENT_DIR, Paths, Store};
-
-/// Moves each network's file out of the default `dataDir`, so that the next boot does not delete it.
-// COMPAT(0.4.0): that release keeps the file in `dataDir`. ADD and DEL move it, too, but none may precede the boot.
-pub fn take_over_holders() -> Result<(), Error> {
-    for paths in list_networks(DATA_DIR)? {
-        let store = Store::on_host(paths);
-        let Some(mut store) = store.lock_existing()? else { continue };
-        let content = store.read_holders()?;
-        store.write_holders(&content)?;
-    }
-    Ok(())
-}
 
 /// Merges the holders of a network in `data_dir` with those in the file `copy`, and writes the result to both places.
 /// That keeps the holders of a `dataDir` that does not last.
@@ -82,7 +70,7 @@ pub(crate) fn delete_persistent_holders(paths: &Paths) -> Result<(), Error> {
 }
 
 /// Returns the paths of each network that has a file `.NETWORK.ips` in `directory`.
-fn list_networks(directory: &str) -> Result<Vec<Paths>, Error> {
+pub(crate) fn list_networks(directory: &str) -> Result<Vec<Paths>, Error> {
     let names = file_names(Path::new(directory)).map_err(|error| Error::io("list", directory, error))?;
     let networks = names.iter().filter_map(|name| name.strip_circumfix('.', ".ips"));
     Ok(networks.filter_map(|network| Paths::new(Path::new(DATA_DIR), network)).collect())

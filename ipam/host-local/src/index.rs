@@ -159,7 +159,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
             // The header does not store the link count, so take that field from the current `directory`.
             directory: Stat { device: device as u64, inode: inode as u64, modified: modified as i64, ..*directory },
             boot_time: booted as i64,
-            // COMPAT(0.2.0): cnm 0.2.0 wrote no boot id into the header. 0 means that the id is unknown.
+            // The boot id is optional. 0 means that it is unknown.
             boot_id: rest.iter().find(|[key, _]| *key == BOOT_ID).map_or(0, |[_, id]| *id),
         };
         let index = Self {

@@ -24,6 +24,7 @@ mod reservation;
 mod resolv_conf;
 mod status;
 mod store;
+mod stored;
 mod used_addresses;
 
 use std::collections::{BTreeSet, HashSet};
@@ -214,8 +215,9 @@ fn add_with(
 
 pub use boot::file_time;
 pub use error::{BROKEN_STORE, DRIFT, DUPLICATE, OCCUPIED, OUT_OF_RANGE};
-pub use holder_files::{delete_all_holders, delete_stale_holders, merge_holders, take_over_holders};
+pub use holder_files::{delete_all_holders, delete_stale_holders, merge_holders};
 pub use holders::{Holder, Identity, RequestKind};
+pub use stored::take_over_holders;
 
 /// The IPAM plugin `host-local`.
 #[derive(Debug, Clone, Copy, Default)]

@@ -96,12 +96,8 @@ fn collect_names(request: &Request, domain: Option<&str>) -> Result<Vec<String>,
     names.extend(normalize_name(id));
     let mut names = with_domain(names, domain);
 
-    // COMPAT(0.2.0): leave out the names from `nomad_names` during CHECK, because a container that was connected by
-    // that release does not have them. A repair is also a `Command::Check`, but it must register these names, like ADD.
-    if request.command != Command::Check || request.is_repair {
-        let allocation_names = nomad_names(request)?.iter().filter_map(|name| normalize_name(name)).collect();
-        names.extend(with_domain(allocation_names, domain));
-    }
+    let allocation_names = nomad_names(request)?.iter().filter_map(|name| normalize_name(name)).collect();
+    names.extend(with_domain(allocation_names, domain));
 
     let mut unique = Vec::with_capacity(names.len());
     for name in names {

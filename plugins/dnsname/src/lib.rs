@@ -120,8 +120,6 @@ fn is_internal(
         return Ok(host.link(&LinkName::Name(internal_parent(&attachment.network)))?.is_some());
     }
     // The container has no route out of the network, and the host is not its gateway, so treat the network as internal.
-    // COMPAT(0.1.0): that release did not set `internal` for `dnsname` when it created an internal network. Such
-    // networks rely on this default.
     Ok(true)
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn parse(request: &Request, context: &Context<'_>) -> Result<Firewall
         firewall.foreign_port = match (request.command, filters_bridged_packets(context)) {
             (Command::Add, false) => ForeignPort::Isolated,
             (Command::Add, true) | (_, false) => ForeignPort::IsolatedIfKnown,
-            // The reference plugin and earlier releases set no flag. Their containers pass CHECK as long as the
+            // The reference plugin sets no flag. Its containers pass CHECK as long as the
             // firewall rules isolate them.
             (_, true) => ForeignPort::Unchanged,
         };

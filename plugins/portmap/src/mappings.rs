@@ -205,8 +205,7 @@ pub(crate) fn select(
                 .with_details(format!(
                     "use an {container_family} address of the host, or give the network an {host_family} subnet"
                 ));
-                // COMPAT(0.2.0): cnm 0.2.0 accepts `::` as `hostIP` even if the container has no IPv6 address. Such a
-                // container must still start after an upgrade, so only warn about the mapping.
+                // `::` asks for all IPv6 addresses, so a container without one still starts.
                 let handling = match on_unusable_port {
                     OnUnusablePort::Refuse if host.is_unspecified() => OnUnusablePort::Warn,
                     handling => handling,

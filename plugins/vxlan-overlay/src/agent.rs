@@ -20,7 +20,6 @@ use model::{Context, LinkName, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, 
 
 use crate::errors::kernel_error;
 use crate::subnet::{HostSubnets, Subnets};
-use crate::upgrade;
 
 /// The advice for a host that belongs to a cluster, but whose agent has stopped or hangs.
 const RESTART_AGENT: &str = "run: systemctl restart overlay-agent";
@@ -42,14 +41,10 @@ pub(crate) struct LocalSettings<'a> {
 pub(crate) struct Response {
     /// Whether the agent has answered. If not, the other fields are from its state file.
     pub(crate) has_answered: bool,
-    /// COMPAT(0.1.0-beta): whether the agent is from an old release ([`upgrade::has_old_firewall_layout`]).
-    pub(crate) has_old_firewall_layout: bool,
     /// The host subnets that the agent has reserved for this host's containers.
     ///
     /// `None` if there is no reservation, for example because the agent has never run. The plugin then uses the ranges
     /// in the configuration, or derives ranges from this host's tunnel address.
-    ///
-    /// COMPAT(0.1.0-beta): an agent of that release reserves no ranges, so its response always yields `None`.
     pub(crate) host_subnets: Option<HostSubnets>,
 }
 
@@ -79,7 +74,7 @@ impl LocalSettings<'_> {
             Err(reason) => {
                 let host_subnets = self.read_saved_host_subnets(request, context, reason)?;
                 report_missing_agent(request, context, reason)?;
-                return Ok(Response { has_answered: false, has_old_firewall_layout: false, host_subnets });
+                return Ok(Response { has_answered: false, host_subnets });
             }
         };
 
@@ -87,8 +82,7 @@ impl LocalSettings<'_> {
             let [msg, details] = ["msg", "details"].map(|key| error.text(key).ok().flatten().unwrap_or_default());
             return Err(Error::config(msg).with_details(details));
         }
-        let has_old_firewall_layout = upgrade::has_old_firewall_layout(&response);
-        Ok(Response { has_answered: true, has_old_firewall_layout, host_subnets: parse_host_subnets(&response)? })
+        Ok(Response { has_answered: true, host_subnets: parse_host_subnets(&response)? })
     }
 
     /// Returns the subnets that are divided between the hosts, each with the prefix length of its host subnets.
@@ -153,19 +147,13 @@ impl LocalSettings<'_> {
             return Ok(file.and_then(|(_, content)| parse_saved_host_subnets(&content).ok()?));
         }
 
-        if let Some((path, content)) = file {
-            if !self.has_moved(context, &content)?
-                && let Some(saved) =
-                    parse_saved_host_subnets(&content).map_err(|error| error.context(path.display().to_string()))?
-                && divided.iter().all(|(subnet, _)| saved.has_range_in(*subnet))
-            {
-                return Ok(Some(saved));
-            }
-        } else if upgrade::uses_unclaimed_subnets(context, self.vxlan, divided) {
-            // COMPAT(0.1.0-beta): that release derived the host's address ranges from its tunnel address, and saved no
-            // reservation. The bridge still uses these ranges, and the other hosts treat them as taken. So return
-            // `None`, which makes the caller derive the same ranges again.
-            return Ok(None);
+        if let Some((path, content)) = file
+            && !self.has_moved(context, &content)?
+            && let Some(saved) =
+                parse_saved_host_subnets(&content).map_err(|error| error.context(path.display().to_string()))?
+            && divided.iter().all(|(subnet, _)| saved.has_range_in(*subnet))
+        {
+            return Ok(Some(saved));
         }
 
         // A missing reservation is an error only for ADD and STATUS.

@@ -38,7 +38,7 @@ pub struct Overlay {
     /// The interfaces on which the firewall expects VXLAN packets:
     ///
     /// - In an encrypted network, the WireGuard device.
-    /// - With EVPN, or with `overlay-agent` 0.1.0-beta, the underlay's interfaces.
+    /// - With EVPN, the underlay's interfaces.
     /// - In all other networks, none.
     ///
     /// At first, the firewall accepts any sender on these interfaces. Once `overlay-agent` has listed the overlay's
@@ -156,7 +156,7 @@ impl Overlay {
             subnets = Division { claimed, ..division }.apply(request)?;
         }
 
-        let sender_devices = tunnel.sender_devices(&conf, response.as_ref())?;
+        let sender_devices = tunnel.sender_devices(&conf)?;
         let Underlay { named_device, local_device, vpn_subnets, .. } = tunnel.underlay;
         Ok(Self {
             bridge,
@@ -302,16 +302,13 @@ impl Tunnel {
     }
 
     /// Returns the value of [`Overlay::sender_devices`].
-    fn sender_devices(&self, conf: &Node<'_>, response: Option<&Response>) -> Result<Vec<String>, Error> {
+    fn sender_devices(&self, conf: &Node<'_>) -> Result<Vec<String>, Error> {
         let interfaces = &self.underlay.interfaces;
-        // COMPAT(0.1.0-beta): that release's agent writes the allowed VXLAN senders to nftables sets that the current
-        // rules do not read. With such an agent, accept VXLAN packets by their incoming interface instead.
-        let has_old_agent = response.is_some_and(|response| response.has_old_firewall_layout);
         match self.peers.control_plane() {
             // In an encrypted network, VXLAN packets always arrive on the WireGuard device. So the firewall can check
             // their incoming interface instead of doing the usual reverse path check. That is faster, because the
             // reverse path check looks up the route back to each packet's sender.
-            Some(ControlPlane::OverlayAgent) if self.underlay_conf.encrypted || has_old_agent => Ok(interfaces.clone()),
+            Some(ControlPlane::OverlayAgent) if self.underlay_conf.encrypted => Ok(interfaces.clone()),
             Some(ControlPlane::Evpn) if interfaces.is_empty() => Err(conf.missing(
                 keys::UNDERLAY.name,
                 "expected the interface on which VXLAN packets from the other hosts arrive",
@@ -330,9 +327,7 @@ fn parse_vni(conf: &Node<'_>) -> Result<u32, Error> {
 /// Parses the keys that an overlay shares with the plugin `bridge`.
 fn parse_bridge(request: &Request, context: &Context<'_>, vni: u32) -> Result<Bridge, Error> {
     let bridge = Bridge::of_request(request, context, &format!("ov{vni}"))?;
-    // COMPAT(0.1.0-beta): `hairpinMode` defaults to true in an overlay, but that release and 0.1.0-alpha may have
-    // connected containers without hairpin mode. Apply the default only in ADD, so that CHECK accepts those containers.
-    if request.command == Command::Add && keys::HAIRPIN_MODE.read(&request.conf())? {
+    if keys::HAIRPIN_MODE.read(&request.conf())? {
         return Ok(bridge.with_hairpin());
     }
     Ok(bridge)

@@ -20,7 +20,6 @@ mod peers;
 mod port;
 mod subnet;
 mod underlay;
-mod upgrade;
 
 use cni_protocol::json::Json;
 use cni_protocol::{AddResult, Error, Request};

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use cni_protocol::{Code, Error, Request};
-use model::{Context, Link, LinkKind, Vxlan};
+use model::{Context, Link, LinkKind, ListedSocket, Vxlan};
 
 use crate::errors::kernel_error;
 
@@ -59,6 +59,5 @@ fn is_bound(context: &Context<'_>, vxlan: &Vxlan) -> Result<bool, Error> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         sockets => sockets.map_err(|error| Error::io("read", table, error))?,
     };
-    let port = format!(":{:04X}", vxlan.port);
-    Ok(sockets.lines().filter_map(|line| line.split_whitespace().nth(1)).any(|address| address.ends_with(&port)))
+    Ok(ListedSocket::parse_table(&sockets).any(|socket| socket.local.port() == vxlan.port))
 }

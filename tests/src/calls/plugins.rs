@@ -65,16 +65,16 @@ impl Plugins {
         Self { directory: directory.into() }
     }
 
-    /// Returns the binaries of a release such as `0.2.0`, from the directory `$CNM_RELEASED/<version>`.
+    /// Returns the binaries of the last release, from the directory `$CNM_RELEASED/<version>`.
     ///
     /// # Panics
     /// If `CNM_RELEASED` is not set.
     #[must_use]
     #[track_caller]
-    pub fn released(version: &str) -> Self {
+    pub fn last_release() -> Self {
         let releases = env::var_os("CNM_RELEASED")
             .expect("CNM_RELEASED is not set: a test with released binaries belongs in a module `released`, which `make test-slow` runs");
-        Self { directory: Path::new(&releases).join(version) }
+        Self { directory: Path::new(&releases).join(Self::LAST_RELEASE) }
     }
 
     /// Copies the binaries to a directory of a host, as `cargo install` leaves them.
@@ -94,12 +94,6 @@ impl Plugins {
     #[must_use]
     pub fn is_reference(&self) -> bool {
         self.directory == Path::new(REFERENCE)
-    }
-
-    /// Whether these are the binaries of a [release](Self::released).
-    #[must_use]
-    pub fn is_released(&self) -> bool {
-        env::var_os("CNM_RELEASED").is_some_and(|releases| self.directory.parent() == Some(Path::new(&releases)))
     }
 
     /// Returns the directory, for `CNI_PATH`.

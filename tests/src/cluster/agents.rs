@@ -8,7 +8,6 @@ use serde_json::Value;
 
 use super::daemon::Daemon;
 use super::{Cluster, Family, Node};
-use crate::process::{CONDITION_TIMEOUT, repeat};
 use crate::{Plugins, ServiceManager, eventually};
 
 /// The numbers of the seed hosts, through which the other hosts join the cluster.
@@ -104,8 +103,7 @@ impl Agents {
         let command = format!("{variable} {program} --config /run/overlay-agent.toml 2>>/run/overlay-agent.log");
         self.hosts.insert(host.number(), Daemon::start_program(host, &command));
 
-        let started = if plugins.is_released() { wait_for_answer(host) } else { manager.wait_until_ready() };
-        started.unwrap_or_else(|error| {
+        manager.wait_until_ready().unwrap_or_else(|error| {
             let log = host.read_file("/run/overlay-agent.log").unwrap_or_default();
             panic!("the agent of {} is not ready: {error}\n{log}", host.label())
         });
@@ -214,16 +212,6 @@ impl Agents {
     fn problems(&self, host: &Node) -> Vec<String> {
         self.status(host)["problems"].as_array().expect("a list of problems").iter().map(Value::to_string).collect()
     }
-}
-
-/// Waits until the agent answers, because agents before 0.3.0 do not signal readiness. They listen earlier, while the
-/// kernel still loads the modules for them.
-fn wait_for_answer(host: &Node) -> Result<(), String> {
-    let command = format!("{} overlay --json", host.plugins().program("cnm").display());
-    repeat(CONDITION_TIMEOUT, || match host.try_run(&command) {
-        answer if answer.status.success() => Ok(()),
-        failure => Err(failure.error_text()),
-    })
 }
 
 /// Returns the path of the agent.

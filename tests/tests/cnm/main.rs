@@ -19,5 +19,6 @@ mod prune;
 mod repair;
 mod scripts;
 mod status;
+mod stored;
 mod test_host;
 mod trace;

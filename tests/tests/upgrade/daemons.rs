@@ -70,6 +70,40 @@ fn a_query_that_waits_for_an_upstream_server_survives_an_upgrade() {
     host.run("/usr/local/bin/cnm disconnect web web");
 }
 
+#[test]
+fn a_release_before_the_last_is_replaced_only_without_containers() {
+    let host = host_with(&Plugins::under_test());
+    host.run("mkdir /run/bin");
+    // A plugin that says it is cnm 0.8.0, and a command that says so, too.
+    let marker = "/run/cnm.lock, /run/cnm-dns, /run/overlay-agent.sock";
+    let plugin = format!("#!/bin/sh\n# {marker}\necho CNI firewall plugin v1.9.1+cnm0.8.0 >&2\n");
+    host.write_file("/run/bin/cnm", "#!/bin/sh\ntest $1 = --version && echo cnm 0.8.0 || /usr/local/bin/cnm \"$@\"\n");
+    host.run("chmod 755 /run/bin/cnm");
+    let check = format!("PATH=/run/bin:$PATH\n{}\ncheck_upgrade", include_str!("../../../packaging/check-upgrade"));
+    host.run("ip link add lan up type veth peer name lan-peer");
+
+    let _web = host.sandbox("web");
+    for options in ["", "-d macvlan -o parent=lan --subnet 10.7.0.0/24"] {
+        host.run(&format!("/usr/local/bin/cnm create --disable-dns {options} web"));
+        host.run("/usr/local/bin/cnm connect web web");
+        host.run("rm /opt/cni/bin/firewall");
+        host.write_file("/opt/cni/bin/firewall", &plugin);
+        host.run("chmod 755 /opt/cni/bin/firewall");
+
+        for refused in [host.try_run("/run/old/cnm install"), host.start("sh", &["-c", &check]).finish()] {
+            let error = refused.error_text().to_lowercase();
+            let names_both_ways = error.contains("stop the containers, or install cnm 0.9.0 first");
+            assert!(!refused.status.success() && error.contains("cnm 0.8.0") && names_both_ways, "{error}");
+        }
+        assert_eq!(host.read_file("/opt/cni/bin/firewall").as_ref(), Some(&plugin));
+
+        host.run(&format!("env CNI_PATH={} /usr/local/bin/cnm rm --force web", host.plugins().directory()));
+        let _ = host.start("sh", &["-c", &check]).finish().expect_success();
+        host.run("/run/old/cnm install");
+        host.run("cmp /run/old/cnm-plugins /opt/cni/bin/firewall");
+    }
+}
+
 /// Creates a host on which these binaries are installed.
 fn host_with(binaries: &Plugins) -> Host {
     let host = Host::new();
@@ -126,42 +160,4 @@ pub(super) fn assert_daemons_are_replaced(old: &Plugins) {
     assert_eq!(host.run(&format!("readlink /proc/{}/exe", resolver.trim())), "/opt/cni/bin/cnm-resolver\n");
     host.run(&format!("kill {resolver}"));
     host.kill_processes("overlay-agent");
-}
-
-/// Installs `old` over the binaries under test, while containers use all daemons.
-pub(super) fn assert_goes_back_to(old: &Plugins) {
-    let host = host_with(&Plugins::under_test());
-    let users = DaemonUsers::new(&host);
-    let cnm = |line: &str| host.run(&format!("/usr/local/bin/cnm {line}"));
-    let _agent = host.start("/usr/local/bin/overlay-agent", &["--config", "/etc/cni/overlay-agent.toml"]);
-    eventually("the agent answers", || match host.try_run("/usr/local/bin/cnm overlay") {
-        finished if finished.status.success() => Ok(()),
-        finished => Err(finished.error_text()),
-    });
-    users.connect(cnm);
-    let [before, after] = ["before", "after"].map(|name| host.sandbox(name));
-    cnm("connect web before -p 8080:80");
-    let _servers = [&before, &after].map(|sandbox| sandbox.echo_on(80));
-
-    old.copy_to(&host, "/run/earlier");
-    // The old version's resolver opens the sockets again, so a query of that moment can be lost.
-    host.run("/run/earlier/cnm install");
-    assert_eq!(
-        list_daemons(&host.processes()),
-        [("cnm-resolver", false), ("dhcp daemon", false), ("overlay-agent", false)]
-    );
-
-    cnm(r#"connect web after --cap {"portMappings":[{"hostPort":8081,"containerPort":80}]}"#);
-    for (sandbox, port) in [(&before, 8080), (&after, 8081)] {
-        assert!(host.query_tcp(("10.1.2.10", port)).is_some(), "port {port}");
-        sandbox.assert_reaches("198.51.100.2");
-        assert_eq!(sandbox.resolve_in_order([127, 0, 0, 11].into(), "web").map(|addresses| addresses.len()), Ok(1));
-    }
-    for connection in ["web before", "web after", "web web", "office office", "shop shop"] {
-        cnm(&format!("check {connection}"));
-        cnm(&format!("disconnect {connection}"));
-    }
-    assert!(!host.run("nft list ruleset").contains("808"));
-    host.kill_processes("overlay-agent");
-    host.kill_processes("dhcp daemon");
 }

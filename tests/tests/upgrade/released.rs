@@ -1,6 +1,5 @@
-//! The upgrade from earlier releases.
+//! The upgrade from the last release.
 
-mod firewall;
 mod scale;
 
 use cnm_tests::cluster::{Agents, Cluster, Node, Plan};
@@ -10,127 +9,14 @@ use serde_json::json;
 
 use super::assert_upgrade;
 
-/// Wrong results of 0.1.0-beta that are corrected: a container in an overlay did not reach its own published port.
-const CORRECTED: [&str; 1] = ["X is new: overlay: X to port at 198.51.100.1"];
-
 #[test]
-fn containers_of_0_1_0_beta_stay_connected() {
-    assert_upgrade(&Plugins::released("0.1.0-beta"), &all_networks(), &CORRECTED);
+fn containers_of_the_last_release_stay_connected() {
+    assert_upgrade(&Plugins::last_release(), &all_networks(), &[]);
 }
 
 #[test]
-fn containers_of_0_1_0_stay_connected() {
-    assert_upgrade(&Plugins::released("0.1.0"), &all_networks(), &[]);
-}
-
-#[test]
-fn containers_of_0_2_0_stay_connected() {
-    assert_upgrade(&Plugins::released("0.2.0"), &all_networks(), &[]);
-}
-
-#[test]
-fn containers_of_0_3_0_stay_connected() {
-    assert_upgrade(&Plugins::released("0.3.0"), &all_networks(), &[]);
-}
-
-#[test]
-fn containers_of_0_4_0_stay_connected() {
-    assert_upgrade(&Plugins::released("0.4.0"), &all_networks(), &[]);
-}
-
-#[test]
-fn containers_of_0_5_0_stay_connected() {
-    assert_upgrade(&Plugins::released("0.5.0"), &all_networks(), &[]);
-}
-
-#[test]
-fn containers_of_0_6_0_stay_connected() {
-    assert_upgrade(&Plugins::released("0.6.0"), &all_networks(), &[]);
-}
-
-#[test]
-fn containers_of_0_7_0_stay_connected() {
-    assert_upgrade(&Plugins::released("0.7.0"), &all_networks(), &[]);
-}
-
-#[test]
-fn containers_of_0_9_0_stay_connected() {
-    assert_upgrade(&Plugins::released("0.9.0"), &all_networks(), &[]);
-}
-
-#[test]
-fn install_replaces_the_daemons_of_0_2_0() {
-    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.2.0"));
-}
-
-#[test]
-fn install_replaces_the_daemons_of_0_3_0() {
-    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.3.0"));
-}
-
-#[test]
-fn install_replaces_the_daemons_of_0_4_0() {
-    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.4.0"));
-}
-
-#[test]
-fn install_replaces_the_daemons_of_0_5_0() {
-    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.5.0"));
-}
-
-#[test]
-fn install_replaces_the_daemons_of_0_6_0() {
-    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.6.0"));
-}
-
-#[test]
-fn install_replaces_the_daemons_of_0_7_0() {
-    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.7.0"));
-}
-
-#[test]
-fn install_replaces_the_daemons_of_0_9_0() {
-    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.9.0"));
-}
-
-#[test]
-fn installing_0_2_0_downgrades_the_daemons() {
-    super::daemons::assert_goes_back_to(&Plugins::released("0.2.0"));
-}
-
-#[test]
-fn installing_0_3_0_downgrades_the_daemons() {
-    super::daemons::assert_goes_back_to(&Plugins::released("0.3.0"));
-}
-
-#[test]
-fn installing_0_4_0_downgrades_the_daemons() {
-    super::daemons::assert_goes_back_to(&Plugins::released("0.4.0"));
-}
-
-#[test]
-fn installing_0_5_0_downgrades_the_daemons() {
-    super::daemons::assert_goes_back_to(&Plugins::released("0.5.0"));
-}
-
-#[test]
-fn installing_0_6_0_downgrades_the_daemons() {
-    super::daemons::assert_goes_back_to(&Plugins::released("0.6.0"));
-}
-
-#[test]
-fn installing_0_7_0_downgrades_the_daemons() {
-    super::daemons::assert_goes_back_to(&Plugins::released("0.7.0"));
-}
-
-#[test]
-fn installing_0_8_0_downgrades_the_daemons() {
-    super::daemons::assert_goes_back_to(&Plugins::released("0.8.0"));
-}
-
-#[test]
-fn install_replaces_the_daemons_of_0_1_0() {
-    super::daemons::assert_daemons_are_replaced(&Plugins::released("0.1.0"));
+fn install_replaces_the_daemons_of_the_last_release() {
+    super::daemons::assert_daemons_are_replaced(&Plugins::last_release());
 }
 
 /// Attaches a container on each host.
@@ -157,52 +43,8 @@ fn wait_until_connected(containers: &[(Sandbox, AddResult)]) {
 }
 
 #[test]
-fn overlays_of_0_1_0_beta_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("0.1.0-beta");
-}
-
-#[test]
-fn overlays_of_0_1_0_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("0.1.0");
-}
-
-#[test]
-fn overlays_of_0_2_0_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("0.2.0");
-}
-
-#[test]
-fn overlays_of_0_3_0_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("0.3.0");
-}
-
-#[test]
-fn overlays_of_0_4_0_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("0.4.0");
-}
-
-#[test]
-fn overlays_of_0_5_0_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("0.5.0");
-}
-
-#[test]
-fn overlays_of_0_6_0_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("0.6.0");
-}
-
-#[test]
-fn overlays_of_0_7_0_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("0.7.0");
-}
-
-#[test]
-fn overlays_of_0_9_0_work_before_and_after_the_agent_is_restarted() {
-    assert_overlays_work("0.9.0");
-}
-
-fn assert_overlays_work(version: &str) {
-    let (old, new) = (Plugins::released(version), Plugins::under_test());
+fn overlays_of_the_last_release_work_before_and_after_the_agent_is_restarted() {
+    let (old, new) = (Plugins::last_release(), Plugins::under_test());
     let cluster = Cluster::build_with_plugins(Plan::hosts(2).loopback(), old.clone());
     let mut agents = Agents::start(&cluster);
     let first = attach(&cluster, "shop", 94, "one", &old);
@@ -219,39 +61,5 @@ fn assert_overlays_work(version: &str) {
     for host in cluster.hosts() {
         let chains = host.run("nft list chains");
         assert!(!chains.contains("chain vxlan {") && chains.contains("chain vxlan-4789-94 "), "{chains}");
-    }
-}
-
-/// Hosts of 0.1.0-beta do not claim their host subnet: their address selects it.
-#[test]
-fn old_and_new_hosts_get_different_host_subnets() {
-    let (old, new) = (Plugins::released("0.1.0-beta"), Plugins::under_test());
-    // On a routed underlay, the address of each host ends with 1.
-    let cluster = Cluster::build_with_plugins(Plan::hosts(3), new.clone());
-    let mut agents = Agents::configure(&cluster);
-    for (number, plugins) in [(1, &new), (2, &old), (3, &new)] {
-        agents.restart_with(cluster.host(number), plugins);
-    }
-    eventually("the hosts know each other", || {
-        let status = agents.status(cluster.host(1));
-        if status["hosts"].as_array().is_some_and(|hosts| hosts.len() == 2) { Ok(()) } else { Err(status.to_string()) }
-    });
-    let conf = Conf::new("vxlan-overlay", "shop").version("1.0.0").with("vni", 94).with_nat();
-    let conf = conf.range_set(json!([{ "subnet": "10.94.0.0/16" }]));
-    let attach = |number: usize, name: &str, plugins: &Plugins| {
-        let sandbox = cluster.host(number).sandbox(name);
-        let result = cluster.host(number).call("ADD", &conf, &sandbox).with_plugins(plugins).run().result();
-        (sandbox, result)
-    };
-    let mut containers = vec![attach(1, "one", &new), attach(2, "two", &old), attach(3, "three", &new)];
-    let address = |container: &(Sandbox, AddResult)| container.1.ip().to_string();
-    assert_eq!(containers.iter().map(address).collect::<Vec<_>>(), ["10.94.2.2", "10.94.1.2", "10.94.3.2"]);
-    // After its upgrade, the second host keeps its host subnet.
-    agents.restart_with(cluster.host(2), &new);
-    containers.push(attach(2, "four", &new));
-    assert_eq!(address(&containers[3]), "10.94.1.3");
-    for (sandbox, own) in &containers {
-        let others = containers.iter().filter(|(_, other)| other.ip() != own.ip());
-        others.for_each(|(_, other)| sandbox.assert_reaches(other.ip()));
     }
 }

@@ -23,7 +23,6 @@ use model::{Readiness, ReadinessCauses, is_domain_name};
 pub(crate) const REMOTE_PREFIX: char = '@';
 const CAUSE_SEPARATOR: char = '!';
 const ROUND_TRIP_SEPARATOR: char = '+';
-// COMPAT(0.5.0): this suffix has the form of a cause, because that release ignores unknown causes.
 pub(crate) const PREFER_LOCAL: &str = "!preferLocal";
 
 /// A container on another host of an overlay.

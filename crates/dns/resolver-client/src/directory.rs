@@ -4,7 +4,8 @@
 //!   internal network, the file is called `NAME%int`.
 //! - `domains/NAME` has the network's DNS domain.
 //! - `vip/NAME` is empty, and exists if the network's aliases resolve to virtual addresses.
-//! - `hosts/NAME/ADDRESS` lists the DNS names of an overlay's containers on the remote host with that address.
+//! - `hosts/NAME/ADDRESS` lists the DNS names of an overlay's remote containers in the block with that address.
+//! - `former/NAME` lists the names of the containers that have left the network.
 //! - `sandboxes/TAG`, a sandbox file, says which network namespace an attachment is in.
 //! - `intercepted/TAG` is empty, and exists if the resolver answers in front of the runtime's DNS server.
 //! - `servers/TAG` lists a container's own upstream servers.
@@ -32,9 +33,6 @@ const ROOT: &str = "/run/cnm-dns";
 /// The file name suffix that marks an internal network. If a container is only in internal networks, the host does not
 /// forward the container's DNS queries to upstream servers.
 const INTERNAL_SUFFIX: &str = "%int";
-/// COMPAT(0.1.0-beta): the PID file that aardvark-dns, the DNS server of that release, writes to the directory of the
-/// network files.
-pub(crate) const AARDVARK_PID_FILE: &str = "aardvark.pid";
 /// The longest network name that is used as a file name. Longer names are hashed, because Linux limits file names to
 /// 255 bytes.
 const MAX_NAME: usize = 200;
@@ -133,8 +131,7 @@ impl Directory {
     /// networks.
     pub fn list_networks(&self) -> Result<Vec<String>, KernelError> {
         let name = |file: String| file.strip_suffix(INTERNAL_SUFFIX).map(str::to_owned).unwrap_or(file);
-        // COMPAT(0.1.0-beta): skip the PID file that aardvark-dns, that release's DNS server, writes to `networks/`.
-        Ok(list(&self.networks())?.into_iter().filter(|file| file != AARDVARK_PID_FILE).map(name).collect())
+        Ok(list(&self.networks())?.into_iter().map(name).collect())
     }
 
     /// Lists the file names in `sandboxes/`.
@@ -161,8 +158,6 @@ impl Directory {
 
     pub(crate) fn write_sandbox(&self, tag: &str, file: &SandboxFile) -> Result<(), KernelError> {
         replace(&self.sandboxes().join(tag), &self.temporary(), &file.to_string())?;
-        // COMPAT(0.4.0): a resolver of that release, which runs for a moment after an upgrade, cannot parse a sandbox
-        // file with a further line. So the interception has a file of its own.
         if file.runtime_resolver == RuntimeResolver::Second {
             replace(&self.interception_path(tag), &self.temporary(), "")?;
         }
@@ -198,9 +193,6 @@ impl Directory {
     }
 
     /// Returns the saved DNS domain of a network. An empty string means that the network has no domain.
-    ///
-    /// COMPAT(0.1.0): cnm 0.1.0 and earlier did not save the domain. For a network that such a release has set up, the
-    /// result is `None` until the first ADD after the upgrade saves the domain.
     pub fn read_domain(&self, name: &str) -> Result<Option<String>, KernelError> {
         Ok(read(&self.domains().join(name))?.map(|text| text.trim_end().to_owned()))
     }

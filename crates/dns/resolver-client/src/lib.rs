@@ -3,8 +3,7 @@
 //!
 //! The module `directory` lists the files.
 //!
-//! Two earlier DNS servers may still run: the dnsmasq of podman's own `dnsname` plugin, and the aardvark-dns of cnm
-//! 0.1.0-beta. ADD takes over the DNS names that they serve, and stops both servers.
+//! The dnsmasq of podman's own `dnsname` plugin may still run. ADD takes over the names that it serves, and stops it.
 
 #![forbid(unsafe_code)]
 
@@ -13,6 +12,7 @@ mod container_line;
 mod cost;
 mod directory;
 mod dnsmasq;
+mod former_names;
 mod network_file;
 mod own_servers;
 mod podman_directories;
@@ -23,7 +23,6 @@ mod resolver;
 mod sandbox_file;
 mod services;
 mod stale_redirection;
-mod upgrade;
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -37,9 +36,9 @@ use directory::{StoredNetwork, file_name};
 pub use network_file::NetworkFile;
 pub use own_servers::{OwnServers, PENDING_TIMEOUT};
 pub use podman_directories::{add_podman_directory, read_podman_directories};
-pub use request::{OK, PING, PROGRAM, UNKNOWN_REQUEST};
+pub use request::{OK, PING, PROGRAM};
 pub use resolv_conf::ResolvConf;
-pub use resolver::{close_deleted_sandboxes, start_resolver, wait_for_virtual_addresses};
+pub use resolver::{close_deleted_sandboxes, wait_for_virtual_addresses};
 pub use sandbox_file::SandboxFile;
 pub use services::{MAX_SERVICES, SavedService, ServiceRole};
 
@@ -151,12 +150,6 @@ impl DnsServer for HostDns {
         // addresses.
         let check = if has_sandbox_file { format!("check {tag}") } else { "check".into() };
         let response = request::ask(&directory, &check)?;
-        // COMPAT(0.1.0): containers that 0.1.0 or 0.1.0-beta connected may send their DNS queries to the gateway
-        // address, and have no sandbox file. Their DNS works as long as the old release's server still listens on that
-        // address.
-        if !has_sandbox_file && upgrade::serves_gateways(&directory, response.as_deref())? {
-            return Ok(None);
-        }
         Ok(match response.as_deref() {
             Some(OK) => None,
             Some(_) => response,
@@ -337,12 +330,16 @@ fn remove_locked(
             // The network may still have a second, stale file, which must be deleted.
             directory.remove_stale_network_file(name, network)?;
         } else {
+            if !network.file.is_unused() || directory.hosts_of(&file_name(name)).exists() {
+                directory.save_former_names(name, before.containers_missing_in(&network.file));
+            }
             directory.write(name, network)?;
         }
     }
     let is_unused = network.is_none_or(|network| network.file.is_unused());
     if is_unused {
         directory.remove_settings(name)?;
+        directory.remove_unused_former_names(&file_name(name))?;
     }
 
     let mut removed = Vec::new();
@@ -354,13 +351,8 @@ fn remove_locked(
 
     let was_last_container = is_unused && directory.list_networks()?.is_empty();
     if was_last_container {
-        // COMPAT(0.1.0-beta): that release's aardvark-dns may still run.
-        upgrade::stop_aardvark(directory)?;
         directory::remove(&directory.log())?;
         directory::remove(&directory.podman_directories_path())?;
-    } else {
-        // COMPAT(0.1.0-beta): if that release's aardvark-dns still runs, it must read the changed files.
-        upgrade::reload_aardvark(directory)?;
     }
     // Even if nothing was removed, make the resolver look for changed files: an earlier DEL may have been killed after
     // it changed the files, but before it notified the resolver.

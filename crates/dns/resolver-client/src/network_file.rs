@@ -1,5 +1,4 @@
-//! Parses and prints a network's file, from which the resolver learns the DNS names of the network's containers. The
-//! format comes from aardvark-dns (cnm 0.1.0-beta).
+//! Parses and prints a network's file, from which the resolver learns the DNS names of the network's containers.
 //!
 //! The first line is `GATEWAYS UPSTREAM_SERVERS`. The upstream servers are optional, and replace the host's DNS
 //! servers. Every further line is one container (module `container_line`).
@@ -11,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use model::{AttachmentId, DnsEntry, KernelNames, ReadinessCauses, is_domain_name};
 
 use crate::container_line::{
-    Container, PREFER_LOCAL, REMOTE_PREFIX, endpoint_hash, format_line, join, parse_addresses, read_causes, with_causes,
+    Container, PREFER_LOCAL, endpoint_hash, format_line, join, parse_addresses, read_causes, with_causes,
 };
 
 /// The placeholder in a line that was imported from podman's own `dnsname` plugin. That plugin stores only addresses
@@ -27,10 +26,6 @@ pub struct NetworkFile {
     pub upstream_servers: Vec<IpAddr>,
     /// The lines of containers on this host.
     local: Vec<String>,
-    /// COMPAT(0.1.0-beta): the lines of containers on other hosts. Normally this list is empty, because these lines are
-    /// stored in separate files, one per host. But aardvark-dns reads only the network's main file. So while
-    /// aardvark-dns runs, cnm copies the lines into the main file.
-    pub(crate) remote: Vec<String>,
 }
 
 impl NetworkFile {
@@ -40,18 +35,22 @@ impl NetworkFile {
         let mut lines = text.lines();
         let first = lines.next().unwrap_or_default();
         let (gateways, upstream_servers) = first.split_once(' ').unwrap_or((first, ""));
-        let (remote, local) = lines.map(str::to_owned).partition(|line| line.starts_with(REMOTE_PREFIX));
         Self {
             gateways: parse_addresses(gateways).collect(),
             upstream_servers: parse_addresses(upstream_servers).collect(),
-            local,
-            remote,
+            local: lines.map(str::to_owned).collect(),
         }
     }
 
-    /// Returns the network's local and remote containers.
+    /// Returns the network's containers on this host.
     pub fn containers(&self) -> impl Iterator<Item = Container> {
-        self.local.iter().chain(&self.remote).map(|line| Container::parse(line))
+        self.local.iter().map(|line| Container::parse(line))
+    }
+
+    /// Returns the containers that `later` lacks. It has the same lines in the same order, except for removed ones.
+    pub(crate) fn containers_missing_in(&self, later: &Self) -> impl Iterator<Item = Container> {
+        let mut kept = later.local.iter().peekable();
+        self.local.iter().filter(move |line| kept.next_if_eq(line).is_none()).map(|line| Container::parse(line))
     }
 
     /// Adds a container that podman's own `dnsname` plugin has connected. `hosts` is a line like in `/etc/hosts`.
@@ -109,8 +108,7 @@ impl NetworkFile {
     pub(crate) fn contains(&self, entry: &DnsEntry) -> bool {
         let expected = local_line(entry);
         let hash = entry.attachment.tag().endpoint;
-        // Compare only the start of the stored line, because further DNS names may follow the expected names. For
-        // example, ADD stores a Nomad container's job name, but CHECK does not expect that name.
+        // Compare only the start of the stored line, because further DNS names may follow the expected names.
         let start = expected.trim_suffix(&hash);
         let is_same = |line: &String| {
             endpoint_hash(line) == hash && with_causes(line, ReadinessCauses::default()).starts_with(start)
@@ -166,7 +164,7 @@ impl NetworkFile {
     #[must_use]
     pub fn local_containers(&self) -> BTreeMap<IpAddr, Container> {
         let mut by_address = BTreeMap::new();
-        for container in self.containers().filter(|container| container.is_local) {
+        for container in self.containers() {
             by_address.extend(container.addresses.iter().map(|address| (*address, container.clone())));
         }
         by_address
@@ -177,7 +175,7 @@ impl fmt::Display for NetworkFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let separator = if self.upstream_servers.is_empty() { "" } else { " " };
         writeln!(f, "{}{separator}{}", join(&self.gateways), join(&self.upstream_servers))?;
-        self.local.iter().chain(&self.remote).try_for_each(|line| writeln!(f, "{line}"))
+        self.local.iter().try_for_each(|line| writeln!(f, "{line}"))
     }
 }
 
@@ -267,15 +265,13 @@ mod tests {
     }
 
     #[test]
-    fn the_file_has_the_format_of_aardvark_dns() {
+    fn the_file_has_a_line_for_each_container() {
         let mut file = NetworkFile::default();
         file.set(&entry("c0ffee", "eth0", &["10.1.0.2", "fd00::2"]));
         file.set(&entry("beef", "eth0", &["fd00::3"]));
-        file.remote.extend(remote("cafe", &["web-1"]).line());
         let text = "10.1.0.1,fd00::1\n\
             c0ffee 10.1.0.2 fd00::2 db,db.dns.podman,a9bcd915bbe82469\n\
-            beef  fd00::3 db,db.dns.podman,f55741b053c40991\n\
-            @192.0.2.2/cafe 10.1.2.2  web-1\n";
+            beef  fd00::3 db,db.dns.podman,f55741b053c40991\n";
         assert_eq!(file.to_string(), text);
         assert_eq!(NetworkFile::parse(text), file);
     }
@@ -334,7 +330,6 @@ mod tests {
     fn names_on_this_host_are_found_by_address() {
         let mut file = NetworkFile::default();
         file.set(&entry("c0ffee", "eth0", &["10.1.0.2", "fd00::2"]));
-        file.remote.extend(remote("cafe", &["web-1"]).line());
         let names = file.local_containers();
         assert_eq!(names.len(), 2);
         assert_eq!(names[&"fd00::2".parse::<IpAddr>().unwrap()].names, ["db", "db.dns.podman"]);

@@ -36,6 +36,6 @@ pub fn add_podman_directory(path: &Path, rootful: &str) -> Result<(), KernelErro
         text += &format!("{}\n", listed.display());
     }
     replace(&directory.podman_directories_path(), &directory.temporary(), &text)?;
-    // The response does not matter: the resolver repeats a failed update, and an earlier release needs none.
+    // The response does not matter: the resolver repeats a failed update.
     ask(&directory, "podman").map(drop)
 }

@@ -5,9 +5,6 @@
 //! A network's local containers are listed in its [`NetworkFile`]. Its remote containers are listed in one file for
 //! each *block* of 256 addresses, so that a change rewrites few lines, however many containers a host has. These files
 //! need no lock, because only `overlay-agent` writes them.
-//!
-//! COMPAT(0.4.0): that release has a file for each host, named by the host's tunnel address. A block's file is named by
-//! an address, too. So each release's resolver reads the other's files, and each agent replaces them with its own.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +15,6 @@ use model::KernelError;
 use crate::container_line::{Container, REMOTE_PREFIX, RemoteEntry, host_of, split_id};
 use crate::directory::{Directory, file_name, list, read, remove_with};
 use crate::network_file::NetworkFile;
-use crate::upgrade;
 
 /// The lines of one file, by their [`key`].
 type Lines = BTreeMap<String, String>;
@@ -69,6 +65,8 @@ impl Directory {
             blocks.entry(block).or_default().extend(lines);
         }
 
+        self.save_former_names(network, list_removed(&files, &blocks));
+
         for (block, lines) in &blocks {
             if files.get(block) != Some(lines) {
                 self.write_remote_file(network, *block, &format_entries(lines))?;
@@ -78,14 +76,14 @@ impl Directory {
         for file in files.keys().filter(|file| !blocks.contains_key(file)) {
             self.write_remote_file(network, *file, "")?;
         }
-        // COMPAT(0.1.0-beta): that release's aardvark-dns does not read these files.
-        upgrade::copy_remote_for_aardvark(self, network)
+        Ok(())
     }
 
     /// Removes the remote containers `old` from a network, and adds the remote containers `new`.
     pub fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError> {
         let old = group_by_block(old);
         let new = group_by_block(new);
+        self.save_former_names(network, list_removed(&old, &new));
         // First write the files that gain entries, then the files that only lose entries. If a container has moved to
         // another host, its name then resolves at all times.
         let none = Lines::new();
@@ -93,12 +91,6 @@ impl Directory {
             let text = read(&self.remote_path(network, *block))?.unwrap_or_default();
             let text = replace_lines(&text, old.get(block).unwrap_or(&none), new.get(block).unwrap_or(&none));
             self.write_remote_file(network, *block, &text)?;
-        }
-        // COMPAT(0.1.0-beta): if aardvark-dns has exited, `copy_remote_for_aardvark` deletes the entries that it has
-        // copied into the network file. So call it whenever an entry is removed, even without aardvark-dns. Otherwise,
-        // a leftover copy would keep the removed name resolvable.
-        if !old.is_empty() || upgrade::is_aardvark_running(self)? {
-            upgrade::copy_remote_for_aardvark(self, network)?;
         }
         Ok(())
     }
@@ -109,6 +101,7 @@ impl Directory {
         for name in list(&self.hosts())? {
             if !keep.contains(&name) {
                 remove_with(|path| fs::remove_dir_all(path), &self.hosts_of(&name))?;
+                self.remove_unused_former_names(&name)?;
             }
         }
         Ok(())
@@ -137,6 +130,15 @@ fn group_by_block(entries: &[RemoteEntry]) -> BTreeMap<IpAddr, Lines> {
         }
     }
     blocks
+}
+
+/// Returns the containers that only the `old` blocks have.
+fn list_removed(old: &BTreeMap<IpAddr, Lines>, new: &BTreeMap<IpAddr, Lines>) -> impl Iterator<Item = Container> {
+    old.iter().flat_map(|(block, lines)| {
+        let kept = new.get(block);
+        let removed = lines.iter().filter(move |(key, _)| kept.is_none_or(|kept| !kept.contains_key(*key)));
+        removed.map(|(_, line)| Container::parse(line))
+    })
 }
 
 /// Returns the content of a file without the lines `old`, and with the lines `new`.
@@ -210,20 +212,6 @@ mod tests {
     }
 
     #[test]
-    fn the_files_of_hosts_are_regrouped_by_block_without_losing_a_line() {
-        in_new_directory(|directory| {
-            let of_host = "@192.0.2.2/one 10.1.2.2  a\n@192.0.2.2/two 10.1.3.2 fd00::2 b\n";
-            directory.write_remote_file("web", HOSTS[0].parse().unwrap(), of_host).unwrap();
-            directory.set_remote("web", &[entry(1, "three", "10.1.3.200", "c")], |_| true).unwrap();
-
-            let mut files = list(&directory.hosts_of("web")).unwrap();
-            files.sort();
-            assert_eq!(files, ["10.1.2.0", "10.1.3.0"]);
-            assert_eq!(lines(directory).join("\n"), format!("{of_host}@fd00:2::3/three 10.1.3.200  c"));
-        });
-    }
-
-    #[test]
     fn changed_containers_replace_their_earlier_lines() {
         in_new_directory(|directory| {
             let first =
@@ -266,10 +254,12 @@ mod tests {
             let new = [entry(1, "three", "10.1.3.3", "c")];
             directory.set_remote("web", &new, |host| host == new[0].host).unwrap();
             assert_eq!(lines(directory), ["@fd00:2::3/three 10.1.3.3  c", "@fd00:2::3/two 10.1.3.2  b"]);
+            assert_eq!(["a", "b"].map(|name| directory.has_former_name("web", name).unwrap()), [true, false]);
             directory.remove_remote_except(["web"]).unwrap();
             assert_eq!(lines(directory).len(), 2);
             directory.remove_remote_except(["other"]).unwrap();
             assert_eq!(list(&directory.hosts()).unwrap(), [""; 0]);
+            assert!(!directory.has_former_name("web", "a").unwrap());
         });
     }
 }

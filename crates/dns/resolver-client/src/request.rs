@@ -13,8 +13,7 @@
 //! - `podman`: examines again in which of podman's own networks the containers are.
 //! - `ready`: responds when the DNS sockets in all sandboxes are open.
 //!
-//! COMPAT(0.1.0): `add TAG` is a synonym of `update TAG`, and `version` is a synonym of `ready`. The resolver of 0.1.0
-//! rejects both synonyms with `unknown request`, so callers send them to detect that old resolver and replace it.
+//! The plugins of 0.9.0 send `add TAG` for `update TAG`, and `version` for `ready`.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -27,12 +26,10 @@ use crate::directory::Directory;
 
 /// The name of the resolver's binary.
 pub const PROGRAM: &str = "cnm-resolver";
-/// A request without side effects that the resolvers of all releases understand.
+/// A request without side effects.
 pub const PING: &str = "ready";
 /// The resolver's response to a successful request.
 pub const OK: &str = "ok";
-/// The prefix of the response to a request that the resolver does not know.
-pub const UNKNOWN_REQUEST: &str = "unknown request";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a request to the resolver, and returns its response. Returns `None` if the resolver is not running, or exits

@@ -17,6 +17,8 @@ pub struct ResolvConf {
     pub ndots: Option<usize>,
     /// All words of the `options` lines, like `timeout:2`.
     pub options: Vec<String>,
+    /// The lines with settings, as they are written.
+    pub lines: Vec<String>,
 }
 
 impl ResolvConf {
@@ -42,15 +44,16 @@ impl ResolvConf {
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut conf = Self::default();
-        for line in text.lines() {
+        for line in text.split('\n') {
             let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
             match words.next() {
                 Some("nameserver") => conf.nameservers.extend(words.next().map(str::to_owned)),
                 // The last `search` or `domain` line wins. systemd-resolved writes `search .` for no domain.
                 Some("search" | "domain") => conf.search = words.filter(|word| *word != ".").map(Into::into).collect(),
                 Some("options") => conf.options.extend(words.map(str::to_owned)),
-                _ => {}
+                _ => continue,
             }
+            conf.lines.push(line.to_owned());
         }
         conf.ndots = conf.options.iter().rev().find_map(|word| word.strip_prefix("ndots:")?.parse().ok());
         conf
@@ -69,6 +72,6 @@ mod tests {
         );
         assert_eq!(conf.nameservers, ["192.0.2.53", "fe80::1%lo"]);
         assert_eq!(conf.search, ["a.example", "b.example"]);
-        assert_eq!(ResolvConf::parse("search .\n"), ResolvConf::default());
+        assert_eq!(ResolvConf::parse("search .\n").search, [""; 0]);
     }
 }

@@ -1,7 +1,7 @@
 //! Starts `cnm-resolver`, and notifies it when its input files have changed.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use model::KernelError;
 use system::daemon::Daemon;
@@ -9,8 +9,7 @@ use system::process::own_path;
 use system::programs;
 
 use crate::directory::{Directory, file_name};
-use crate::request::{OK, PROGRAM, UNKNOWN_REQUEST, ask};
-use crate::upgrade::{self, ask_unless_outdated};
+use crate::request::{OK, PING, PROGRAM, ask};
 
 /// Finds the binary `cnm-resolver`: in the plugin's directory, or else in `PATH` and the usual system directories.
 pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
@@ -30,25 +29,22 @@ pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
 /// Normally, the plugin that changes a file also notifies the resolver. This function makes up for a notification that
 /// was never sent, because an earlier plugin process was killed between the two steps.
 pub(crate) fn catch_up(directory: &Directory) -> Result<bool, KernelError> {
-    // COMPAT(0.1.0): that version's resolver rejects the request `catch-up`, so `update_outdated` sends it `update`.
-    Ok(ask_unless_outdated(directory, "catch-up")?.is_some() || upgrade::update_outdated(directory)?)
+    Ok(ask(directory, "catch-up")?.is_some())
 }
 
 /// Starts the resolver if none is running.
 pub(crate) fn start_unless_running(directory: &Directory) -> Result<(), KernelError> {
-    if catch_up(directory)? { Ok(()) } else { start_resolver(&find_program()?) }
+    if catch_up(directory)? { Ok(()) } else { start_resolver(directory) }
 }
 
 /// Makes the resolver open its DNS sockets in the sandbox of the attachment `tag`.
 ///
 /// Starts the resolver first if none is running.
 pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError> {
-    let request = format!("add {tag}");
-    // COMPAT(0.1.0): that version's resolver rejects the request `add`. `ask_unless_outdated` then returns `None` as if
-    // no resolver were running, so the current resolver is started.
-    let mut response = ask_unless_outdated(directory, &request)?;
+    let request = format!("update {tag}");
+    let mut response = ask(directory, &request)?;
     if response.is_none() {
-        start_resolver(&find_program()?)?;
+        start_resolver(directory)?;
         response = ask(directory, &request)?;
     }
     match response.as_deref() {
@@ -62,14 +58,10 @@ pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError
     }
 }
 
-/// Starts the resolver, and waits until it accepts requests. If the DNS server of an earlier release is running, the
-/// new resolver replaces it.
-pub fn start_resolver(program: &Path) -> Result<(), KernelError> {
-    let directory = Directory::unlocked();
-    // COMPAT(0.1.0-beta): that version's aardvark-dns may still be running.
-    upgrade::stop_aardvark(&directory)?;
-    Daemon { name: PROGRAM, program, arguments: &[], log: &directory.log() }
-        .start(|| matches!(ask_unless_outdated(&directory, "version"), Ok(Some(_))))
+/// Starts the resolver, and waits until it accepts requests.
+fn start_resolver(directory: &Directory) -> Result<(), KernelError> {
+    Daemon { name: PROGRAM, program: &find_program()?, arguments: &[], log: &directory.log() }
+        .start(|| matches!(ask(directory, PING), Ok(Some(_))))
         .map_err(|error| KernelError::io(format!("start {PROGRAM}"), &error))
 }
 
@@ -91,8 +83,6 @@ pub fn wait_for_virtual_addresses(network: &str) -> Result<(), KernelError> {
     let failure = |reason: &str| Err(KernelError::other("update the virtual addresses", reason));
     match ask(&directory, &format!("follow {}", file_name(network)))?.as_deref() {
         Some(OK) => Ok(()),
-        // COMPAT(0.5.0): that release's resolver follows the files, too, but does not say when it is done.
-        Some(error) if error.starts_with(UNKNOWN_REQUEST) => Ok(()),
         Some(error) => failure(error),
         None => failure(&format!("{PROGRAM} is not running")),
     }

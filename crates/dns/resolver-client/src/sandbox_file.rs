@@ -26,8 +26,6 @@ pub struct SandboxFile {
     pub inode: u64,
     /// The network namespace's unique id (`SO_NETNS_COOKIE`). The kernel reuses inodes, but not cookies. `None` before
     /// Linux 5.14.
-    ///
-    /// COMPAT(0.1.0): also `None` in the files of that release.
     pub cookie: Option<u64>,
     /// The name of the network's file in `/run/cnm-dns/networks`: the network's name, or a hash of a very long name.
     pub network: String,

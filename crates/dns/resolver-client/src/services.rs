@@ -1,6 +1,6 @@
 //! The files in `/run/cnm-dns/services`. Each lists the virtual addresses that one attachment's container has asked
 //! for, so that a restarted resolver and a repair can restore them. A service has a line `NAME IPV4_ADDRESS`, and may
-//! have a line like `default=IPV4_ADDRESS` for its [`ServiceRole`]. 0.5.0 ignores the second kind of line.
+//! have a line like `default=IPV4_ADDRESS` for its [`ServiceRole`].
 //!
 //! Only the resolver writes the file of a connected attachment, so it needs no lock for it.
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use resolver_client::{Directory, OK, UNKNOWN_REQUEST};
+use resolver_client::{Directory, OK};
 use system::daemon::watch_binary;
 use system::log;
 use system::socket::{Replace, listen};
@@ -29,8 +29,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::forward::pending;
 use crate::inherited_sockets::InheritedSockets;
+use crate::retry;
 use crate::sandboxes::Sandboxes;
-use crate::{retry, upgrade};
 
 /// How long the resolver waits for a CNI plugin to send its request on the control socket.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -112,9 +112,6 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
                 }
 
                 let sandboxes = sandboxes.borrow();
-                // COMPAT(0.1.0): that release's resolver cannot reuse inherited sockets. So on a downgrade to 0.1.0,
-                // execute the binary here, without passing the sockets to it.
-                upgrade::downgrade_if_0_1_0(&binary, sandboxes.paths())?;
                 // Pass the sockets, the lock and the unanswered queries to the new binary. `execute` returns only if it
                 // fails. The queries are not worth a failed upgrade.
                 let queries = pending::save().ok();
@@ -157,7 +154,6 @@ async fn handle_request(mut stream: UnixStream, sandboxes: Rc<RefCell<Sandboxes>
 async fn execute(request: &str, plugin_pid: Option<i32>, sandboxes: &RefCell<Sandboxes>) -> Result<(), String> {
     let first_error = |errors: Vec<String>| errors.into_iter().next().map_or(Ok(()), Err);
     let line = request.trim();
-    // COMPAT(0.1.0): the requests `add` and `version` let a caller detect a resolver of 0.1.0, which rejects them.
     match line.split_once(' ') {
         Some(("add" | "update", tag)) => {
             let changed_services = sandboxes.borrow_mut().update(tag, plugin_pid)?;
@@ -186,7 +182,7 @@ async fn execute(request: &str, plugin_pid: Option<i32>, sandboxes: &RefCell<San
             Ok(())
         }
         None if line == "check" => sandboxes.borrow_mut().check_gateways(),
-        _ => Err(format!("{UNKNOWN_REQUEST} {request:?}")),
+        _ => Err(format!("unknown request {request:?}")),
     }
 }
 

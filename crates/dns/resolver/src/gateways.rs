@@ -4,7 +4,6 @@
 //! gateway addresses serve the remaining clients:
 //! - the host itself;
 //! - Kata Containers' virtual machines;
-//! - containers that an earlier release of cnm has connected;
 //! - containers that use another host's gateway as their DNS server.
 //!
 //! The sockets normally bind `REDIRECTED_PORT`, and nftables rules redirect the queries for port 53 to it. This leaves
@@ -24,7 +23,6 @@ use crate::handler::{Handler, SocketLocation};
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::{Listener, REDIRECTED_PORT, Sockets};
 use crate::networks::Networks;
-use crate::upgrade;
 use crate::upstream::{DNS_PORT, Upstream};
 
 /// Maps each gateway address to the networks that use it. A network is identified by the name of its file in
@@ -90,11 +88,6 @@ impl Gateways {
         match redirection.set(clients) {
             Ok(()) => {
                 self.has_redirected |= !self.listeners.is_empty();
-                for (&gateway, names) in &networks_by_gateway {
-                    // COMPAT(0.1.0): that release's resolver listens on port 53 itself. After an upgrade from it,
-                    // answer the queries that still wait in the inherited sockets.
-                    upgrade::drain_port_53(gateway, inherited, || self.handler(names));
-                }
                 Ok(())
             }
             Err(error) if self.has_redirected || error.is_temporary() => Err(error),

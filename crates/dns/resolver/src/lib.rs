@@ -22,7 +22,6 @@
 //! | `forward` | decides when each upstream server is queried, and which response the client gets |
 //! | `privileges` | drops the capabilities that are not needed |
 //! | `inherited_sockets` | takes over the sockets of the resolver that ran before an upgrade |
-//! | `upgrade` | upgrades from the resolver of 0.1.0, and downgrades to it |
 
 #![forbid(unsafe_code)]
 
@@ -45,7 +44,6 @@ mod sandboxes;
 mod services;
 #[cfg(test)]
 mod testing;
-mod upgrade;
 mod upstream;
 mod worker;
 
@@ -126,7 +124,7 @@ fn take_lock(file: &File) -> io::Result<bool> {
 }
 
 fn run() -> io::Result<()> {
-    let mut descriptors = retry("list the inherited sockets", system::process::take_inherited_descriptors)?;
+    let descriptors = retry("list the inherited sockets", system::process::take_inherited_descriptors)?;
     // Raise `RLIMIT_NOFILE`: the resolver needs four sockets for each container, and the usual limit is 1,024. In a
     // user namespace, even root cannot raise the hard limit. In that case, raise only the soft limit, up to the hard
     // limit.
@@ -136,9 +134,6 @@ fn run() -> io::Result<()> {
 
     let directory = Directory::unlocked();
     retry("create the resolver's directory", || directory.create())?;
-    // COMPAT(0.1.0): if a resolver of 0.1.0 is running, copy its sockets and stop it. Unlike later versions, it cannot
-    // pass on its sockets by executing the new binary.
-    descriptors.extend(upgrade::replace_0_1_0(&directory)?);
     let mut inherited = InheritedSockets::new(descriptors);
     let lock_file = match inherited.lock.take() {
         Some(file) => file,

@@ -236,9 +236,7 @@ impl WatchedNetwork {
         let text = read_file(&path)?.ok_or_else(missing)?;
         let (first_line, lines) = text.split_once('\n').unwrap_or((&text, ""));
         let settings = NetworkFile::parse(first_line);
-        // COMPAT(0.1.0): releases up to 0.1.0 did not save the network's DNS domain. Infer a missing domain from the
-        // containers' names.
-        let domain = directory.read_domain(name)?.or_else(|| NetworkFile::parse(&text).domain_of_earlier_release());
+        let domain = directory.read_domain(name)?;
         let endpoint_mode = directory.read_endpoint_mode(name)?;
 
         let network = Rc::make_mut(&mut self.network);

@@ -393,10 +393,6 @@ impl Sandboxes {
         // A network's cached data may lack a new gateway or container.
         self.needs_retry |= self.networks.has_failed();
     }
-
-    pub(crate) fn paths(&self) -> impl Iterator<Item = String> {
-        self.served.values().filter_map(|sandbox| find_netns_path(&sandbox.file, None).ok().flatten())
-    }
 }
 
 #[cfg(test)]

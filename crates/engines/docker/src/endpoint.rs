@@ -18,7 +18,7 @@ use linux::named_netns;
 use model::{LockMode, Mac};
 use networks::connect::attach::Connector;
 use networks::connect::endpoint_options::{IFNAME, SYSCTLS, with_sysctls};
-use networks::store::docker::{self as docker_store, DockerNetwork, GATEWAY_ONLY, INTERCEPT_DNS, IPV4_ONLY};
+use networks::store::docker::{self as docker_store, GATEWAY_ONLY, INTERCEPT_DNS, IPV4_ONLY};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -194,8 +194,7 @@ fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl Int
 /// the network's first container.
 pub(crate) fn read_network(runtime: &Runtime, request: &EndpointRequest) -> Result<NetworkConfig, Error> {
     let id = &request.network_id;
-    let network =
-        docker_store::read::<DockerNetwork>(&docker_store::path(id))?.filter(|network| network.name.is_some());
+    let network = docker_store::read_network(&docker_store::path(id))?.filter(|network| network.name.is_some());
     let missing = || {
         Error::new(Code::InvalidConfig, format!("the driver {DRIVER} has no saved settings for the network {id}"))
             .with_details("remove the network with `docker network rm`, and create it again with the same options")

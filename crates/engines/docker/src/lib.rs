@@ -24,7 +24,6 @@ mod network_checks;
 mod requester;
 #[cfg(test)]
 mod tests;
-mod upgrade;
 
 use std::io;
 use std::os::fd::AsFd;
@@ -43,7 +42,6 @@ pub use network::{learn_names, remove_forgotten};
 use networks::connect::mistakes::missing_cluster_advice;
 use networks::ingress;
 use serde_json::{Value, json};
-pub use upgrade::find_live_restore_risks;
 
 /// Serves one call from Docker. stdin is the connected socket.
 pub fn run() -> ExitCode {

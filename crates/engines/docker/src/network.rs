@@ -65,7 +65,6 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         internal,
         dns: has_dns(runtime),
         options: options.clone(),
-        upgraded_to_prefer_local: Some(false),
         labels: BTreeMap::new(),
     };
 
@@ -122,7 +121,7 @@ fn find_overlay_with<'a>(networks: &'a [NetworkConfig], subnets: &[IpNet]) -> Op
 /// If Docker does not report the name, the network conflicts with another one, or its links cannot be created. The
 /// driver then tries again when the first container starts, and at that point the user sees the error.
 pub(crate) fn announce(runtime: &Runtime, request: &NetworkRequest) -> Result<(), Error> {
-    let Some(network) = docker_store::read::<DockerNetwork>(&docker_store::path(&request.id))? else { return Ok(()) };
+    let Some(network) = docker_store::read_network(&docker_store::path(&request.id))? else { return Ok(()) };
     // Poll, because Docker does not notify the driver when it has finished creating the network.
     try_wait_until(CREATION_TIME, CREATION_INTERVAL, || {
         Ok::<_, Error>(!network.file().exists() || api::network(&network.id, api::TIMEOUT)?.is_some())
@@ -146,7 +145,7 @@ pub(crate) fn announce(runtime: &Runtime, request: &NetworkRequest) -> Result<()
 pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Value, Error> {
     let file = docker_store::path(&request.id);
     let _lock = runtime.lock_configurations()?;
-    match docker_store::read::<DockerNetwork>(&file) {
+    match docker_store::read_network(&file) {
         Ok(Some(network)) => remove(runtime, &network)?,
         Ok(None) => {}
         // The file may be intact, and a later clean-up needs it.
@@ -256,7 +255,7 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
     }
     let info = api::network(&network.id, api::TIMEOUT)?;
     let _lock = runtime.lock_configurations()?;
-    if let Some(saved) = docker_store::read::<DockerNetwork>(&network.file())?.filter(|saved| saved.name.is_some()) {
+    if let Some(saved) = docker_store::read_network(&network.file())?.filter(|saved| saved.name.is_some()) {
         // Another driver process has saved the network's name while this process waited for the lock.
         return saved.to_cni(&runtime.config_dir);
     }
@@ -311,8 +310,8 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
 /// Fetches the missing names of saved Docker networks from Docker's API, and saves each name that `is_wanted` accepts.
 /// Ignores errors, because Docker may be stopped.
 ///
-/// The saved settings lack the name for a moment after `docker network create`. They also lack it if a cnm version
-/// before 0.4.0 created the network, and no container has used the network since.
+/// The saved settings lack the name for a moment after `docker network create`. They lack it for longer if
+/// Docker did not answer then.
 pub fn learn_names(runtime: &Runtime, is_wanted: impl Fn(&str) -> bool) {
     let unnamed = docker_store::read_all()
         .into_iter()

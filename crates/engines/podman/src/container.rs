@@ -25,7 +25,7 @@ use networks::ingress::has_ingress;
 use networks::new_network::{Conflist, Driver};
 use networks::readiness::is_health_followed;
 use networks::store::holders;
-use networks::store::podman::{HAS_FORWARDER, configuration, share_directory_with_resolver, warn_if_refused};
+use networks::store::podman::{HAS_FORWARDER, configuration, share_directory_with_resolver};
 use resolver_client::{RESOLVER_ADDRESS, attachment_address, revive_resolver};
 use serde_json::{Value, json};
 use system::wait::wait_until;
@@ -55,9 +55,6 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
 
     refuse_unguarded_ports(runtime, &network, request.port_mappings.iter().flatten().flat_map(PortMapping::to_cni))?;
     warn_of_skipped_ports(runtime, request);
-    if saved.capabilities.contains_key(HAS_FORWARDER) {
-        warn_if_refused(runtime, &network)?;
-    }
 
     let connect = || connect(runtime, driver, request, &network, &saved, host_ifname);
     let mut ended =

@@ -8,8 +8,8 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::{Metadata, Origin};
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use ipnet::IpNet;
+use model::ALLOW_LIST_KEYS;
 use model::keys::bridge::{BRIDGE, GATEWAY_MODE_IPV4, GATEWAY_MODE_IPV6, MTU};
-use model::{ALLOW_LIST_KEYS, AllowList};
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
 use networks::create::checks::{check_bursts, check_configuration, check_conflicts, complete_subnets, has_dns};
@@ -67,15 +67,6 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
     }
 
     let mut options = network.options.clone().unwrap_or_default();
-    for (key, value) in &mut options {
-        // COMPAT(0.7.0): that release takes neither comments nor spaces between entries.
-        if ALLOW_LIST_KEYS.contains(&key.as_str())
-            && value.contains(|character: char| character == '#' || character.is_whitespace())
-            && let Ok(list) = AllowList::parse_option(key, value)
-        {
-            *value = list.to_strings().join(",");
-        }
-    }
     if options.contains_key(INTERFACE_PREFIX) {
         return Err(Error::config(format!("option {INTERFACE_PREFIX}: podman chooses the names of interfaces"))
             .with_details("set the name per container: podman run --network NETWORK:interface_name=net0"));

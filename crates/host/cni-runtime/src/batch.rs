@@ -70,8 +70,7 @@ impl Batch {
 
 /// Starts a plugin as a process that handles many requests.
 ///
-/// Returns `None` for a script, because it may be a wrapper that must see each call, and if the plugin refuses
-/// [`BATCH_ARGUMENT`].
+/// Returns `None` for a script, because it may be a wrapper that must see each call.
 fn start(program: &Path) -> Option<Coprocess> {
     let mut magic = [0; 4];
     File::open(program).ok()?.read_exact(&mut magic).ok()?;
@@ -79,12 +78,5 @@ fn start(program: &Path) -> Option<Coprocess> {
         return None;
     }
 
-    let call = Call { arguments: &[BATCH_ARGUMENT], ..Call::new(program) };
-    // COMPAT(0.1.0): cnm's plugins up to that release do not support `--batch`. To detect them, run the plugin once
-    // with that argument and no requests. A plugin that supports `--batch` exits successfully.
-    let probe = system::process::run(&call).ok()?;
-    if !probe.status.success() {
-        return None;
-    }
-    Coprocess::start(&call).ok()
+    Coprocess::start(&Call { arguments: &[BATCH_ARGUMENT], ..Call::new(program) }).ok()
 }

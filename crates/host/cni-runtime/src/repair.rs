@@ -27,8 +27,8 @@ pub enum RepairMode {
     /// Calls a plugin's REPAIR only if its CHECK has failed.
     #[default]
     Differences,
-    /// Calls REPAIR of cnm's plugins even if CHECK succeeds. An upgrade needs this: CHECK accepts the state that an
-    /// older version has created, and only REPAIR converts that state.
+    /// Calls REPAIR of cnm's plugins even if CHECK succeeds. An upgrade needs this: CHECK accepts the state that the
+    /// last release has created, and only REPAIR converts that state.
     Everything,
     /// Checks only the state in the host's network namespace, and calls only cnm's plugins. A plugin gets REPAIR only
     /// if its CHECK has failed.

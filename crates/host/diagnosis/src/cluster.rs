@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use agent_protocol::Vni;
-use agent_protocol::status::{Host, Status, ignores_allow_lists};
+use agent_protocol::status::{Host, Status};
 use cni_runtime::configuration::NetworkConfig;
 use model::{Problem, Severity};
 use networks::cluster::definitions;
@@ -116,14 +116,6 @@ pub(crate) fn list_unused_closed_paths(
 fn list_host_problems(status: &Status, networks: &[NetworkConfig], coverage: Coverage) -> Vec<Problem> {
     let overlays = list_overlays(networks);
     let mut problems = Vec::new();
-    let restricted = Vec::from_iter(networks.iter().filter(|network| network.has_allow_lists()).cloned());
-    for host in status.hosts.iter().filter(|host| ignores_allow_lists(host.version.as_deref())) {
-        for (_, name) in list_overlays(&restricted).iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)) {
-            let msg = format!("the version of cnm on {} ignores the allow-lists of {name}", host.name);
-            let problem = Problem::error(msg, "upgrade cnm on that host, or remove the network there");
-            problems.push(Problem { network: Some((*name).clone()), host: Some(host.name.clone()), ..problem });
-        }
-    }
 
     for host in status.hosts.iter().filter(|host| !host.alive) {
         let common_overlays =

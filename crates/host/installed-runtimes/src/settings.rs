@@ -1,7 +1,6 @@
 //! Reads a runtime's settings from its TOML files and its command line.
 
 use std::fmt::Display;
-use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -78,8 +77,7 @@ pub(super) fn matching_files(pattern: &Path) -> Result<Vec<PathBuf>, Error> {
 /// Returns the words in `cmdline` or `environ` of the process with the directory `/proc/PID`.
 pub(super) fn read_words(process: &str, file: &str) -> Result<Vec<String>, Error> {
     let file = Path::new(process).join(file);
-    let bytes = fs::read(&file).map_err(|error| Error::io("read", &file, error))?;
-    Ok(String::from_utf8_lossy(&bytes).split('\0').map(str::to_owned).collect())
+    system::running::read_words(&file).map_err(|error| Error::io("read", &file, error))
 }
 
 /// Returns the value of a Go program's flag, which may have one dash or two, and `=` before its value.

@@ -8,7 +8,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`upgrade`] | `cnm upgrade`: migrates firewall settings, and reports the effect on published ports |
+//! | [`upgrade`] | the steps of the upgrade from the last release |
 //! | [`update`] | `cnm network update`: changes the keys that reach running containers |
 //! | [`repair`] | restores containers' links, addresses, routes and firewall rules that other programs have changed |
 //! | [`connect`] | `cnm connect`, `cnm disconnect` and `cnm check` |

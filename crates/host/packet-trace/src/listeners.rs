@@ -23,14 +23,14 @@ impl Namespace {
     /// Lists the listeners of both address families. ICMP has none.
     #[must_use]
     pub fn listeners(&self, protocol: Protocol) -> Vec<Listener> {
-        let mut listeners = Vec::new();
-        if protocol != Protocol::Icmp {
-            for suffix in ["", "6"] {
-                let table = self.read_proc(&format!("thread-self/net/{protocol}{suffix}"));
-                listeners.extend(table.lines().filter_map(Listener::parse));
-            }
+        if protocol == Protocol::Icmp {
+            return Vec::new();
         }
-        listeners
+        let sockets = self.run(|| linux::list_sockets(&protocol.to_string()).unwrap_or_default()).unwrap_or_default();
+        let without_peer = sockets.into_iter().filter(|socket| !socket.has_peer());
+        without_peer
+            .map(|socket| Listener { address: socket.local, waiting: socket.waiting, inode: socket.inode })
+            .collect()
     }
 }
 
@@ -39,22 +39,6 @@ impl Listener {
     #[must_use]
     pub const fn at(address: SocketAddr) -> Self {
         Self { address, waiting: 0, inode: 0 }
-    }
-
-    /// Parses a line of `/proc/net/tcp` or `/proc/net/udp`. Returns `None` if the socket has a peer.
-    fn parse(line: &str) -> Option<Self> {
-        let columns = Vec::from_iter(line.split_whitespace());
-        let [_, local, remote, _state, queues, _timer, _retransmits, _user, _timeout, inode, ..] = columns[..] else {
-            return None;
-        };
-        if !remote.ends_with(":0000") {
-            return None;
-        }
-        Some(Self {
-            address: linux::parse_socket_address(local)?,
-            waiting: u32::from_str_radix(queues.split_once(':')?.1, 16).ok()?,
-            inode: inode.parse().ok()?,
-        })
     }
 
     /// Whether the socket's address matches a packet's destination. A socket on `::` usually also gets IPv4 packets.

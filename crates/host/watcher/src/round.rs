@@ -92,7 +92,7 @@ impl Round<'_> {
     }
 
     /// Cleans up after another program has changed the firewall, because that program may have restored an old ruleset.
-    /// Converts cnm's tables to the current layout, and deletes stale rules.
+    /// Replaces cnm's tables if their layout is unknown, and deletes stale rules.
     ///
     /// This affects the whole host, so it is skipped if the user has limited the watcher to one network.
     fn repair_host(&mut self) {
@@ -129,9 +129,7 @@ impl Round<'_> {
     }
 
     fn delete_stale_rules(&self) -> Result<(), Error> {
-        // COMPAT(0.5.0): the rules may be an earlier release's, also because `nft -f` has restored them. CHECK does not
-        // report that as damage.
-        host::upgrade_firewall()?.into_iter().for_each(log::info);
+        host::replace_unknown_layout(&self.runtime, &[])?.into_iter().for_each(log::warn);
 
         // Keep the rules that another project's plugin may be responsible for deleting, also if that is unknown.
         let failure = Cell::new(None);

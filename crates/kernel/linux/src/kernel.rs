@@ -35,15 +35,20 @@ pub struct Linux {
     lock: Option<File>,
 }
 
+/// Returns the host's firewall, which can look up the host's addresses, links and routing rules.
+pub fn host_firewall() -> HostFirewall {
+    HostFirewall::new(route::is_own_address)
+        .with_links(link::list_all)
+        .with_routing_rules(|| rule::list(&mut Sockets::open(None)?))
+}
+
 impl Linux {
     /// Opens the netlink connection to the kernel for one call of a plugin. The calling thread must be in the host's
     /// network namespace.
     pub fn open(sandbox: Option<Sandbox>) -> Result<Self, KernelError> {
         Ok(Self {
             sockets: Sockets::open(sandbox)?,
-            firewall: HostFirewall::new(route::is_own_address)
-                .with_links(link::list_group)
-                .with_routing_rules(|| rule::list(&mut Sockets::open(None)?)),
+            firewall: host_firewall(),
             state_files: HostStateFiles,
             dns_server: None,
             lock: None,

@@ -29,13 +29,13 @@ mod tc;
 
 pub use address::{prefer_stable_source, stable_source};
 pub use dhcp_socket::DhcpSocket;
-pub use kernel::Linux;
+pub use kernel::{Linux, host_firewall};
 pub use link::{Injector, add_alternative_name, set_tunnel_address};
 pub use monitor::{HostChange, HostMonitor, open_address_monitor};
 pub use netns::{
     Sandbox, SandboxError, netns_cookie, netns_of_socket, netns_paths_of_processes, run_in_netns, run_in_netns_of,
 };
-pub use proc_net::parse_socket_address;
+pub use proc_net::list_sockets;
 pub use route::{find_lan_user, is_own_address, outside_address};
 pub use router_solicitation::solicit_routers;
 

@@ -1,16 +1,20 @@
-//! Parses the socket tables in `/proc/net`, such as `tcp` and `udp6`.
+//! Reads the socket tables in `/proc/net`.
 
-use std::net::SocketAddr;
+use std::{fs, io};
 
-/// Parses a socket's address and port. The kernel prints each four bytes of the address as a number in host byte order.
-#[must_use]
-pub fn parse_socket_address(text: &str) -> Option<SocketAddr> {
-    let (digits, port) = text.split_once(':')?;
-    let mut octets = Vec::new();
-    for start in (0..digits.len()).step_by(8) {
-        octets.extend(u32::from_str_radix(digits.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
+use model::{KernelError, ListedSocket};
+
+/// Lists the sockets of both address families in the calling thread's network namespace. `protocol` is `tcp` or `udp`.
+pub fn list_sockets(protocol: &str) -> Result<Vec<ListedSocket>, KernelError> {
+    let mut sockets = Vec::new();
+    for suffix in ["", "6"] {
+        let path = format!("/proc/thread-self/net/{protocol}{suffix}");
+        match fs::read_to_string(&path) {
+            Ok(table) => sockets.extend(ListedSocket::parse_table(&table)),
+            // The kernel has no IPv6.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(KernelError::io(format!("read {path}"), &error)),
+        }
     }
-    // An IPv6 socket shows an IPv4 connection with addresses like `::ffff:10.244.0.2`.
-    let address = netlink::read_ip(&octets)?.to_canonical();
-    Some(SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?))
+    Ok(sockets)
 }

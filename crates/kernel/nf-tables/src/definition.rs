@@ -2,7 +2,6 @@
 //!
 //! Methods like [`Chain::create`] do not change the kernel. They return [`Step`]s, which the caller commits.
 
-use crate::former_comments::former_comment;
 use crate::wire::{DataType, Hook, Rule, Set, Step, Table, TableFamily, Value};
 
 /// cnm's table for IP packets.
@@ -53,10 +52,7 @@ impl Chain {
 
     /// Returns the steps that add the rules to the empty chain.
     pub fn add_rules(&self) -> impl Iterator<Item = Step> {
-        self.rules.iter().cloned().map(|mut rule| {
-            rule.former_comment = former_comment(&rule.comment);
-            Step::AddRule(self.table, self.name.clone(), rule)
-        })
+        self.rules.iter().map(|rule| Step::AddRule(self.table, self.name.clone(), rule.clone()))
     }
 
     /// Returns the steps that replace all rules of the existing chain.

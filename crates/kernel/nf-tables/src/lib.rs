@@ -2,9 +2,9 @@
 
 pub mod balancing;
 pub mod definition;
-pub mod former_comments;
 pub mod modules;
 pub mod private_table;
+pub mod references;
 pub mod socket;
 #[cfg(test)]
 mod testing;

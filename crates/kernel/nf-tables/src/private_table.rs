@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 use model::KernelError;
 
 use crate::definition::Chain;
-use crate::former_comments::has_comment;
 use crate::wire::{ChainState, Element, MAX_STEPS, Nft, Reply, Request, Set, Step, Table, Value};
 
 /// The desired content of a private table, or of a part of it.
@@ -185,7 +184,7 @@ fn has_rules(nft: &mut Nft, chain: &Chain) -> Result<bool, KernelError> {
     let listed = nft.rules(chain.table, &chain.name)?;
     let mut pairs = chain.rules.iter().zip(&listed);
     Ok(listed.len() == chain.rules.len()
-        && pairs.all(|(rule, listed)| has_comment(listed, rule) && listed.verdict.as_ref() == rule.last_verdict()))
+        && pairs.all(|(rule, listed)| listed.comment == rule.comment && listed.verdict.as_ref() == rule.last_verdict()))
 }
 
 /// Returns the steps that give the `existing_sets`, and the sets that are about to be created, the `wanted` elements.

@@ -196,8 +196,6 @@ fn wait_until_ready(mut command: Child, is_ready: &mut impl FnMut() -> bool) -> 
 #[derive(Debug)]
 pub struct NewBinary {
     path: PathBuf,
-    /// The first line of the new binary's `--version` output.
-    pub version: String,
 }
 
 /// Starts a thread that calls `notify` once, when this process's binary has been replaced by a working cnm binary.
@@ -224,7 +222,7 @@ pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
             // The test of a good binary can fail, too, so repeat it with pauses that double. Warn only once.
             if iterations.is_power_of_two() {
                 match test_new_binary(&path) {
-                    Ok(version) => return notify(NewBinary { path, version }),
+                    Ok(()) => return notify(NewBinary { path }),
                     Err(warning) if iterations == 1 => log::warn(warning),
                     Err(_) => {}
                 }
@@ -236,11 +234,11 @@ pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
     }
 }
 
-/// Returns the version of the new binary `program`, or else a warning that says why it cannot be executed.
-fn test_new_binary(program: &Path) -> Result<String, String> {
+/// Fails with a warning that says why the new binary `program` cannot be executed.
+fn test_new_binary(program: &Path) -> Result<(), String> {
     let path = program.display();
     match programs::try_is_own_daemon(program) {
-        Ok(true) => read_version(program).ok_or_else(|| {
+        Ok(true) => prints_version(program).ok_or_else(|| {
             format!(
                 "{path} was replaced, but the new binary does not work; the old binary keeps running. Run \
                  `{path} --version` to see why, and reinstall cnm"
@@ -254,16 +252,11 @@ fn test_new_binary(program: &Path) -> Result<String, String> {
     }
 }
 
-/// Returns the first line of `PROGRAM --version`, or `None` if that fails, for example because the binary is incomplete
-/// or for another architecture.
-fn read_version(program: &Path) -> Option<String> {
+/// Whether `PROGRAM --version` succeeds. It fails if the binary is incomplete, or for another architecture.
+fn prints_version(program: &Path) -> bool {
     let limits = Limits { time: Some(START_TIMEOUT), ..Limits::default() };
-    let output = process::run(&Call { arguments: &["--version"], limits, ..Call::new(program) }).ok()?;
-    if !output.status.success() {
-        return None;
-    }
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    text.lines().next().map(str::to_owned)
+    process::run(&Call { arguments: &["--version"], limits, ..Call::new(program) })
+        .is_ok_and(|output| output.status.success())
 }
 
 impl NewBinary {
@@ -271,7 +264,7 @@ impl NewBinary {
     /// only if exec fails.
     #[must_use]
     pub fn execute(&self, descriptors: &[BorrowedFd<'_>]) -> io::Error {
-        log::info(format!("executing the new {}: {}", self.path.display(), self.version));
+        log::info(format!("executing the new {}", self.path.display()));
         for descriptor in descriptors {
             // Clear `FD_CLOEXEC`, so that the descriptor survives exec.
             if let Err(errno) = fcntl(descriptor.as_fd(), FcntlArg::F_SETFD(FdFlag::empty())) {

@@ -13,8 +13,8 @@
 //! | [`socket`] | the Unix socket of a daemon, and requests to it |
 //! | [`log`] | the log of a daemon |
 //! | [`message`] | shortens long lists in messages |
+//! | [`release`] | the oldest release with which this version works together |
 //! | [`running`] | finds and signals processes that are not children of this process |
-//! | [`upgrade`] | restarts a daemon that is too old to notice an upgrade itself |
 //! | [`file`](mod@file) | replaces files atomically, deletes and lists them |
 //! | [`text`] | reads configuration files in any usual encoding |
 //! | [`lock`] | file locks with a timeout |
@@ -36,10 +36,10 @@ pub mod notify;
 pub mod process;
 pub mod programs;
 pub mod progress;
+pub mod release;
 pub mod running;
 pub mod socket;
 pub mod text;
 pub mod trace;
-pub mod upgrade;
 pub mod user_namespace;
 pub mod wait;

@@ -222,7 +222,6 @@ pub fn is_watcher_running() -> Result<bool, KernelError> {
 fn watcher_offset() -> Result<libc::off_t, KernelError> {
     const NAMESPACE: &str = "/proc/thread-self/ns/net";
     let inode = fs::metadata(NAMESPACE).map_err(|error| KernelError::io(format!("stat {NAMESPACE}"), &error))?.ino();
-    // COMPAT(0.5.0): the plugins of that release leave out their rules in iptables if `watcher {inode}` is locked.
     Ok(byte_offset(network_group(&format!("health checks {inode}")).into()))
 }
 

@@ -20,7 +20,7 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The severity of a log message. The values are syslog's priorities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Level {
+enum Level {
     /// Something has failed.
     Error = 3,
     /// Something is wrong, and the daemon goes on.
@@ -57,9 +57,16 @@ pub fn info(message: impl Display) {
     write(Level::Info, message);
 }
 
+/// Logs a detail for developers, if the environment variable `RUST_LOG` asks for `debug` or `trace`.
+pub fn debug(message: impl Display) {
+    if std::env::var("RUST_LOG").is_ok_and(|level| level.contains("debug") || level.contains("trace")) {
+        write(Level::Debug, message);
+    }
+}
+
 /// Writes a message to stderr, without a timestamp, because the journal adds one. Write errors are ignored, because
 /// they cannot be reported anywhere.
-pub fn write(level: Level, message: impl Display) {
+fn write(level: Level, message: impl Display) {
     if let Ok(name) = std::env::var(DAEMON_NAME)
         && let Ok(file) = io::stderr().as_fd().try_clone_to_owned().map(File::from)
         && let Some(metadata) = file.metadata().ok().filter(|metadata| metadata.is_file())

@@ -1,10 +1,8 @@
 //! Finds, inspects and signals processes that are not children of this process.
 
-use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -50,6 +48,11 @@ pub fn find_by_arguments(arguments: &[&str]) -> io::Result<Vec<RunningProcess>> 
     Ok(processes)
 }
 
+/// Reads `/proc/PID/cmdline` or `/proc/PID/environ`: the command line with the program's name, or each `NAME=VALUE`.
+pub fn read_words(path: impl AsRef<Path>) -> io::Result<Vec<String>> {
+    Ok(String::from_utf8_lossy(&fs::read(path)?).split_terminator('\0').map(str::to_owned).collect())
+}
+
 /// Converts the outcome of examining a process to `None` if the process has ended, or is hidden from this process. Only
 /// a temporary error stays an error.
 fn unless_out_of_reach<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
@@ -90,14 +93,12 @@ impl RunningProcess {
 
     /// Returns the process's arguments, without `argv[0]`. The list is empty if they cannot be read.
     #[must_use]
-    pub fn arguments(&self) -> Vec<OsString> {
+    pub fn arguments(&self) -> Vec<String> {
         self.read_arguments().unwrap_or_default()
     }
 
-    pub(crate) fn read_arguments(&self) -> io::Result<Vec<OsString>> {
-        let line = fs::read(self.path("cmdline"))?;
-        let words = line.strip_suffix(b"\0").unwrap_or(&line).split(|byte| *byte == 0);
-        Ok(words.skip(1).map(|word| OsStr::from_bytes(word).to_owned()).collect())
+    pub(crate) fn read_arguments(&self) -> io::Result<Vec<String>> {
+        Ok(read_words(self.path("cmdline"))?.into_iter().skip(1).collect())
     }
 
     fn has_arguments(&self, first: &[&str]) -> io::Result<bool> {
@@ -143,19 +144,6 @@ impl RunningProcess {
             .filter_map(|line| line.rsplit('/').next())
             .find(|name| name.ends_with(".service"))
             .map(Into::into)
-    }
-
-    /// Duplicates one of the process's file descriptors with pidfd_getfd(2).
-    ///
-    /// # Errors
-    /// If the descriptor does not exist, or the caller lacks ptrace permission.
-    pub fn descriptor(&self, number: RawFd) -> io::Result<OwnedFd> {
-        // SAFETY: the call takes a descriptor that is open, and integers. A result that is not negative is a new
-        // descriptor that nothing else owns.
-        unsafe {
-            let copy = Errno::result(libc::syscall(libc::SYS_pidfd_getfd, self.pidfd.as_raw_fd(), number, 0))?;
-            Ok(OwnedFd::from_raw_fd(RawFd::try_from(copy).map_err(io::Error::other)?))
-        }
     }
 
     /// Sends a signal. It is no error if the process has ended.

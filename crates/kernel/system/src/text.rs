@@ -1,29 +1,27 @@
-//! Reads hand-edited configuration files, which may be in UTF-16 or Latin-1, or contain typographic characters that
-//! were copied from a web page.
+//! Reads hand-edited configuration files, which may be in UTF-16, or contain typographic characters that were copied
+//! from a web page.
 
 use std::fs;
 use std::io;
 use std::path::Path;
 
-/// Reads a file in UTF-8, UTF-16 or Latin-1, with or without a byte order mark.
+/// Reads a file, and [decodes](decode) it.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
-    fs::read(path).map(decode)
+    decode(&fs::read(path)?)
 }
 
-fn decode(bytes: Vec<u8>) -> String {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
-    };
-    let text = match bytes[..] {
-        // Without a BOM, detect UTF-16 by the NUL byte of the first ASCII character.
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(u16::from_be_bytes),
-        _ => {
-            // Read invalid UTF-8 as Latin-1, in which each byte is its own code point.
-            String::from_utf8(bytes).unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect())
-        }
-    };
-    text.trim_start_matches('\u{feff}').to_owned()
+/// Decodes UTF-8, or UTF-16 with a byte order mark.
+///
+/// # Errors
+/// If a line has other bytes, unless they are in a comment after `#`.
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    let is_garbled = |line: &str| line.chars().take_while(|c| *c != '#').any(|c| c == '\u{fffd}' || c == '\0');
+    if let Some(index) = text.lines().position(is_garbled) {
+        let message = format!("line {} is not text in UTF-8; save the file as UTF-8", index + 1);
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+    }
+    Ok(text.into_owned())
 }
 
 /// Parses text that a person has typed or pasted. If that fails, parses it again with ASCII characters in place of
@@ -56,14 +54,21 @@ mod tests {
     const TEXT: &str = "# Büro\nkey = 1\n";
 
     #[test]
-    fn the_usual_encodings_are_read() {
-        for text in [TEXT.to_owned(), format!("\u{feff}{TEXT}")] {
-            assert_eq!(decode(text.clone().into_bytes()), TEXT);
-            assert_eq!(decode(text.encode_utf16().flat_map(u16::to_le_bytes).collect()), TEXT);
-            assert_eq!(decode(text.encode_utf16().flat_map(u16::to_be_bytes).collect()), TEXT);
+    fn files_are_read_as_windows_saves_them() {
+        let with_mark = format!("\u{feff}{TEXT}");
+        let little_endian = Vec::from_iter(with_mark.encode_utf16().flat_map(u16::to_le_bytes));
+        let big_endian = Vec::from_iter(with_mark.encode_utf16().flat_map(u16::to_be_bytes));
+        for bytes in [TEXT.as_bytes(), with_mark.as_bytes(), &little_endian, &big_endian] {
+            assert_eq!(decode(bytes).unwrap(), TEXT);
         }
-        assert_eq!(decode(b"# B\xfcro\nkey = 1\n".to_vec()), TEXT);
-        assert_eq!(decode(Vec::new()), "");
+        assert!(decode(b"# B\xfcro\nkey = 1\n").unwrap().ends_with("\nkey = 1\n"));
+    }
+
+    #[test]
+    fn a_value_in_another_encoding_is_an_error() {
+        let error = decode(b"key = 1\nname = 'B\xfcro'\n").unwrap_err();
+        assert_eq!(error.to_string(), "line 2 is not text in UTF-8; save the file as UTF-8");
+        assert!(decode(b"k\0=\x001\0").is_err(), "UTF-16 without a byte order mark");
     }
 
     #[test]

@@ -69,16 +69,15 @@ pub enum ApiEvent<K> {
     CaughtUp,
 }
 
-/// Lists all objects, or only the object `name`, and then reports each change. The stream never ends.
+/// Lists all objects, and then reports each change. The stream never ends.
 ///
 /// Without a `page_size`, the list is fetched by a single request.
-pub fn watch<K>(api: Api<K>, name: Option<&str>, page_size: Option<u32>) -> BoxStream<'static, ApiEvent<K>>
+pub fn watch<K>(api: Api<K>, page_size: Option<u32>) -> BoxStream<'static, ApiEvent<K>>
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
     let watch = Watch {
         api,
-        field_selector: name.map(|name| format!("metadata.name={name}")),
         page_size,
         next_page: None,
         version: None,
@@ -96,7 +95,6 @@ where
 
 struct Watch<K> {
     api: Api<K>,
-    field_selector: Option<String>,
     page_size: Option<u32>,
     /// The token for the next page of an incomplete list.
     next_page: Option<String>,
@@ -143,12 +141,8 @@ where
     }
 
     async fn read_page(&mut self) -> anyhow::Result<()> {
-        let parameters = ListParams {
-            field_selector: self.field_selector.clone(),
-            limit: self.page_size,
-            continue_token: self.next_page.clone(),
-            ..ListParams::default()
-        };
+        let parameters =
+            ListParams { limit: self.page_size, continue_token: self.next_page.clone(), ..ListParams::default() };
         let page = timeout(PAGE_TIMEOUT, self.api.list(&parameters)).await.ok().context(NO_RESPONSE)??;
         let version = page.metadata.resource_version.context("the API server's list has no resourceVersion")?;
         self.failures = 0;
@@ -207,11 +201,7 @@ where
 
     async fn start_request(&mut self, version: String) -> anyhow::Result<WatchRequest<K>> {
         let seconds = if self.failures == 0 { WATCH_SECONDS } else { CATCH_UP_SECONDS };
-        let parameters = WatchParams {
-            field_selector: self.field_selector.clone(),
-            timeout: Some(seconds),
-            ..WatchParams::default()
-        };
+        let parameters = WatchParams { timeout: Some(seconds), ..WatchParams::default() };
         let sent_at = Instant::now();
         let events =
             timeout(ACCEPT_TIMEOUT, self.api.watch(&parameters, &version)).await.ok().context(NO_RESPONSE)??;

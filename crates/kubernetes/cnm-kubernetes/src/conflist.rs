@@ -9,16 +9,8 @@ use cni_runtime::plugin_kind::{POD_PLUGIN_NAMES, PluginKind, standard_name};
 use ipnet::IpNet;
 use model::keys::host_local::{RANGES, RESOLV_CONF, SUBNET};
 use model::keys::ptp::MTU;
-use model::keys::vxlan_overlay::ENCRYPTED;
-use pod_routes::{NETWORK, OverlaySettings};
+use pod_routes::NETWORK;
 use serde_json::{Map, Value};
-
-/// The only keys that [`merge`] may delete from the installed CNI configuration.
-///
-/// Each entry is a JSON pointer and a key. For example, `("/plugins/0", "mtu")` is the first plugin's key `mtu`.
-///
-/// COMPAT(0.3.0): that release wrote `cniVersions`. With that key, Multus returns a result that containerd 1.6 refuses.
-const OPTIONAL_KEYS: [(&str, &str); 2] = [("", "cniVersions"), ("/plugins/0", "mtu")];
 
 /// Returns the network's name.
 pub(crate) fn network_name(configuration: &Value) -> Option<&str> {
@@ -105,27 +97,10 @@ pub(crate) fn valid_subnets(configuration: &Value) -> Option<Vec<IpNet>> {
     Some(subnets(configuration)?.iter().filter_map(|subnet| subnet.parse().ok()).collect())
 }
 
-/// Parses the overlay's settings from a node's CNI configuration. `None` if the network is not an overlay.
-#[must_use]
-pub fn parse_overlay_settings(configuration: &Value) -> Option<OverlaySettings> {
-    let plugin = &configuration["plugins"][0];
-    if plugin_kind(plugin) != PluginKind::Overlay {
-        return None;
-    }
-    let subnets = valid_subnets(configuration)?;
-    let mtu = plugin_mtu(plugin).and_then(|mtu| mtu.try_into().ok());
-    Some(OverlaySettings { subnets, encrypted: plugin[ENCRYPTED.name] == true, mtu })
-}
-
 /// Whether the main plugins of two configurations have the same IPAM ranges.
 pub(crate) fn has_same_ranges(old: &Value, new: &Value) -> bool {
     let pointer = "/plugins/0/ipam/ranges";
     old.pointer(pointer) == new.pointer(pointer)
-}
-
-/// Whether the main plugins of two configurations have the same `mtu` and `encrypted`.
-pub(crate) fn has_same_link_settings(old: &Value, new: &Value) -> bool {
-    ["/plugins/0/mtu", "/plugins/0/encrypted"].into_iter().all(|pointer| old.pointer(pointer) == new.pointer(pointer))
 }
 
 /// Searches a JSON value, at any depth, for an embedded copy of cnm's pod network configuration. For example, Multus
@@ -144,7 +119,7 @@ pub(crate) fn find_copy(value: &Value) -> Option<&Value> {
 /// The values in `wanted` take precedence. Additional keys and plugins in `installed` are kept, so that other programs'
 /// edits survive. There are two exceptions:
 ///
-/// - A key in [`OPTIONAL_KEYS`] is deleted if `wanted` does not have it.
+/// - The main plugin's `mtu` is deleted if `wanted` does not have it.
 /// - If `installed` is broken or has a different main plugin, the result is just `wanted`.
 pub(crate) fn merge(installed: &Value, wanted: &Value) -> Value {
     let mut plugins = installed["plugins"].as_array().cloned().unwrap_or_default();
@@ -168,12 +143,10 @@ pub(crate) fn merge(installed: &Value, wanted: &Value) -> Value {
     let mut merged = installed.clone();
     overwrite(&mut merged, wanted);
     merged["plugins"] = plugins.into();
-    for (pointer, key) in OPTIONAL_KEYS {
-        if wanted.pointer(&format!("{pointer}/{key}")).is_none()
-            && let Some(Value::Object(object)) = merged.pointer_mut(pointer)
-        {
-            object.remove(key);
-        }
+    if wanted["plugins"][0][MTU.name].is_null()
+        && let Some(Value::Object(plugin)) = main_plugin_mut(&mut merged)
+    {
+        plugin.remove(MTU.name);
     }
     merged
 }

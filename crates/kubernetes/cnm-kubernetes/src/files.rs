@@ -1,8 +1,6 @@
 //! The files that the daemon `cnm-kubernetes` writes, and the readiness and liveness probes that read its state file.
 //!
 //! `/run/pod` is a volume of the daemon's pod, and survives the restart of a container.
-//!
-//! Some files are used only in the mode `overlay`, the pod network of clusters that were installed with cnm 0.2.0.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -13,18 +11,6 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 use system::file::{Access, Durability};
 
-/// The configuration of `overlay-agent`.
-pub const AGENT_CONFIG: &str = "/run/pod/overlay-agent.toml";
-/// A new configuration for `overlay-agent`. `overlay-agent --check` validates it here before it is written to
-/// `AGENT_CONFIG`.
-pub const UNCHECKED_AGENT_CONFIG: &str = "/run/pod/unchecked.toml";
-/// A copy of the last valid cluster key, from which the Kubernetes Secret is restored if it becomes empty.
-pub const KEY: &str = "/run/pod/key";
-/// The CNI configuration that is waiting to be installed on the node. Used only in the mode `overlay`.
-///
-/// The process `cnm-kubernetes agent` generates the configuration, but lacks the privileges to install it. So it writes
-/// this file, and a more privileged process copies the file to `INSTALLED_CONFLIST`.
-pub const DESIRED_CONFLIST: &str = "/run/pod/network.json";
 /// The daemon's state file, which the probes read. It contains the reason why the node is not ready, and is empty while
 /// the node is ready.
 const STATE: &str = "/run/pod/state";

@@ -7,8 +7,8 @@ use std::{fs, io};
 use anyhow::Context;
 use model::plugin_kind::POD_PLUGIN_NAMES;
 
-/// The plugins that are installed under their standard names. containerd calls `loopback` for each pod. The mode
-/// `overlay`, the files of earlier releases and users' own files name the others.
+/// The plugins that are installed under their standard names. containerd calls `loopback` for each pod. Users' own
+/// files name the others.
 const STANDARD_PLUGINS: [&str; 7] =
     ["bandwidth", "firewall", "host-local", "loopback", "portmap", "ptp", "vxlan-overlay"];
 
@@ -19,10 +19,8 @@ const STANDARD_PLUGINS: [&str; 7] =
 /// `cp` would replace them all.
 pub fn install(source: &Path, target: &Path) -> anyhow::Result<()> {
     let temporary = target.join(".cnm-copy");
-    // COMPAT(0.3.0): if that release's installer was killed, these temporary files remain as hard links to an installed
-    // plugin. Delete them, because copying to a hard link would overwrite the plugin in place.
+    // A killed installer may have left the temporary file.
     system::file::remove(&temporary)?;
-    system::file::remove(&target.join(".cnm-link"))?;
 
     // Give all copies the same modification time. Before a plugin calls `host-local`, it compares that file's size and
     // modification time with its own executable. If they match, it runs `host-local` in-process instead of starting a
@@ -57,7 +55,7 @@ mod tests {
         for name in ["cnm", "cnm-plugins"] {
             fs::write(image.path().join(name), name).unwrap();
         }
-        for name in ["bridge", "portmap", ".cnm-link"] {
+        for name in ["bridge", "portmap", ".cnm-copy"] {
             fs::write(node.path().join(name), "old").unwrap();
         }
 

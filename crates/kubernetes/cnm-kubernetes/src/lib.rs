@@ -1,5 +1,4 @@
-//! Sets up the Kubernetes pod network on one node. Most clusters use [`routed`]; [`upgrade`] has the mode `overlay`,
-//! for clusters that were installed with cnm 0.2.0.
+//! Sets up the Kubernetes pod network on one node.
 //!
 //! The binary `cnm-kubernetes` runs as a daemon on each node, and connects this library to the Kubernetes API. The
 //! library can be tested without a cluster.
@@ -18,4 +17,4 @@ mod outage;
 pub mod policy;
 pub mod routed;
 pub mod settings;
-pub mod upgrade;
+pub mod stored;

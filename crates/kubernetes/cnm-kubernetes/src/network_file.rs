@@ -16,8 +16,8 @@ use anyhow::Context;
 use serde_json::Value;
 use system::file::{self, Access};
 
-use crate::conflist::{self, parse_overlay_settings};
 use crate::files::{self, INSTALLED_CONFLIST};
+use crate::{conflist, stored};
 
 /// The directory of the stamp.
 const STAMP_DIRECTORY: &str = "/var/lib/kubelet/cnm";
@@ -38,14 +38,7 @@ fn write(mut wanted: Value, prepare_stamp: fn(&str) -> anyhow::Result<()>) -> an
     let resolv_conf = conflist::resolv_conf(&installed);
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
-    // Point `resolvConf` at the stamp, except in these cases:
-    // - Somebody else has already set `resolvConf`.
-    // - COMPAT(0.3.0): `STAMP_DIRECTORY` is missing. The manifests of 0.3.0 and earlier do not mount it.
-    // - COMPAT(0.3.0): the network is an overlay. After a rollback to 0.3.0, that release would mistake the added
-    //   `resolvConf` for a change of the podCIDR.
-    let has_stamp_directory =
-        Path::new(STAMP_DIRECTORY).try_exists().with_context(|| format!("cannot examine {STAMP_DIRECTORY}"))?;
-    if has_stamp_directory && !has_foreign_resolv_conf && parse_overlay_settings(&wanted).is_none() {
+    if !has_foreign_resolv_conf {
         let name = stamp_name(&conflist::subnets(&wanted).unwrap_or_default());
         let stamp = format!("{STAMP_DIRECTORY}/{name}");
         prepare_stamp(&stamp)?;
@@ -53,7 +46,7 @@ fn write(mut wanted: Value, prepare_stamp: fn(&str) -> anyhow::Result<()>) -> an
         conflist::set_resolv_conf(&mut wanted, &stamp);
     }
 
-    let merged = conflist::merge(&installed, &wanted);
+    let merged = conflist::merge(&stored::without_former_keys(installed.clone()), &wanted);
     if merged == installed {
         return Ok(());
     }

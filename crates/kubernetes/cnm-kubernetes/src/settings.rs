@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, bail, ensure};
 use ipnet::IpNet;
-use pod_routes::{Mode, Node, Nodes, OverlaySettings};
+use pod_routes::{Mode, Node, Nodes};
 
 /// The maximum number of subnets in `NO_MASQUERADE`. Each subnet needs a rule, and all rules must fit into one nftables
 /// transaction.
@@ -41,12 +41,6 @@ pub struct Settings {
     pub metrics: SocketAddr,
     /// `KUBERNETES_PORT_443_TCP_ADDR`, which kubelet sets: the cluster IP by which pods reach the API server.
     pub api_service: Option<IpAddr>,
-    /// COMPAT(0.2.0): `POD_SUBNETS`, the subnets of all pods. Only that release's pod network (the mode `overlay`) uses
-    /// them.
-    pub subnets: Vec<IpNet>,
-    /// COMPAT(0.2.0): `ENCRYPTED`, a variable in that release's manifest. It says whether WireGuard encrypts pods'
-    /// packets.
-    pub encrypted: Option<bool>,
 }
 
 impl Settings {
@@ -64,13 +58,14 @@ impl Settings {
             text => Some(
                 serde_json::from_value(text.into())
                     .ok()
-                    .with_context(|| format!("MODE: expected vxlan, direct, wireguard or overlay, not {text:?}"))?,
+                    .with_context(|| format!("MODE: expected vxlan, direct or wireguard, not {text:?}"))?,
             ),
         };
-        let encrypted = parse_flag("ENCRYPTED", &value("ENCRYPTED"))?;
-        if let (Some(mode @ (Mode::Vxlan | Mode::Direct)), Some(true)) = (mode, encrypted) {
-            bail!("ENCRYPTED: the mode {mode} does not encrypt; set MODE to wireguard");
-        }
+        let asks_for_encryption = parse_flag("ENCRYPTED", &value("ENCRYPTED"))? == Some(true);
+        ensure!(
+            !asks_for_encryption || mode == Some(Mode::Wireguard),
+            "ENCRYPTED has no effect; set MODE to wireguard"
+        );
         let mtu = match &*value("MTU") {
             "" => None,
             text => Some(
@@ -89,7 +84,6 @@ impl Settings {
 
         let vxlan_port = parse_port("VXLAN_PORT", &value("VXLAN_PORT"))?;
         let wireguard_port = parse_port("WIREGUARD_PORT", &value("WIREGUARD_PORT"))?;
-        let subnets = parse_subnets("POD_SUBNETS", &value("POD_SUBNETS"))?;
         let unmasqueraded = IpNet::aggregate(&parse_subnets("NO_MASQUERADE", &value("NO_MASQUERADE"))?);
         ensure!(
             unmasqueraded.len() <= MAX_UNMASQUERADED,
@@ -107,19 +101,15 @@ impl Settings {
             wireguard_port,
             metrics,
             api_service: value("KUBERNETES_PORT_443_TCP_ADDR").parse().ok(),
-            subnets,
-            encrypted,
         })
     }
 
-    /// Returns the settings for the routed modes: `vxlan`, `direct` and `wireguard`.
+    /// Returns the settings of the routes.
     #[must_use]
     pub fn routed(&self) -> pod_routes::Settings {
-        // COMPAT(0.2.0): that release's manifest requests WireGuard with `ENCRYPTED` instead of `MODE`.
-        let default = if self.encrypted == Some(true) { Mode::Wireguard } else { Mode::Vxlan };
         pod_routes::Settings {
             node: self.node.clone(),
-            mode: self.mode.unwrap_or(default),
+            mode: self.mode.unwrap_or_default(),
             mtu: self.mtu.map(u32::from),
             unmasqueraded: self.unmasqueraded.clone(),
             vxlan_port: self.vxlan_port,
@@ -135,7 +125,6 @@ impl Settings {
     ///
     /// - This node has published the mode `wireguard` in its Node annotation.
     /// - This node has no annotation yet, and another node has published the mode `wireguard`.
-    /// - `ENCRYPTED` is true.
     #[must_use]
     pub fn mode_among(&self, nodes: &Nodes) -> Mode {
         let mode_of = |name| Some(nodes.get(name)?.advertisement.as_ref()?.mode);
@@ -158,28 +147,7 @@ impl Settings {
         let enforces = |node: &Node| Some(node.advertisement.as_ref()?.network_policy);
         let any_node_enforces = nodes.values().filter_map(enforces).max();
         let advertised = nodes.get(&self.node).and_then(enforces).or(any_node_enforces);
-        // COMPAT(0.3.0): that release's manifest does not grant the permission to read NetworkPolicies. So with that
-        // manifest, do not enforce policies by default. An empty `POD_NAME` shows that the manifest is from 0.3.0.
-        self.network_policy.or(if self.pod_name.is_empty() { Some(false) } else { advertised })
-    }
-
-    /// COMPAT(0.2.0): returns the settings for the mode `overlay`, which is that release's pod network.
-    ///
-    /// `current` has the overlay's settings if the overlay is already running. Each setting is chosen as follows:
-    ///
-    /// - Subnets: `POD_SUBNETS`, or else the current subnets. If there are neither, the function returns `None`.
-    /// - Encryption: `ENCRYPTED`, or else the current setting.
-    /// - MTU: `MTU`, or else the current MTU. However, the current MTU is kept only if `POD_SUBNETS` is not set. With
-    ///   `POD_SUBNETS`, the default is the largest MTU that fits into the tunnel, as in cnm 0.2.0.
-    #[must_use]
-    pub fn overlay(&self, current: Option<OverlaySettings>) -> Option<OverlaySettings> {
-        let was_encrypted = current.as_ref().is_some_and(|current| current.encrypted);
-        let (subnets, mtu) = match current {
-            _ if !self.subnets.is_empty() => (self.subnets.clone(), self.mtu),
-            Some(current) => (current.subnets, self.mtu.or(current.mtu)),
-            None => return None,
-        };
-        Some(OverlaySettings { subnets, encrypted: self.encrypted.unwrap_or(was_encrypted), mtu })
+        self.network_policy.or(advertised)
     }
 }
 
@@ -207,10 +175,10 @@ fn parse_subnets(name: &str, list: &str) -> anyhow::Result<Vec<IpNet>> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
 
-    pub(crate) fn parse(values: &[(&str, &str)]) -> anyhow::Result<Settings> {
+    fn parse(values: &[(&str, &str)]) -> anyhow::Result<Settings> {
         let all = values.iter().chain(&[("NODE_NAME", "node1")]);
         Settings::parse(|name| all.clone().find(|(key, _)| *key == name).map_or("", |(_, value)| value).into())
     }
@@ -227,11 +195,8 @@ pub(crate) mod tests {
 
     #[test]
     fn encryption_is_never_dropped_in_silence() {
-        assert_eq!(parse(&[("ENCRYPTED", "true")]).unwrap().routed().mode, Mode::Wireguard);
-        let error = parse(&[("ENCRYPTED", "true"), ("MODE", "direct")]).unwrap_err();
-        assert!(error.to_string().contains("the mode direct does not encrypt"), "{error}");
-        let current = OverlaySettings { subnets: Vec::new(), encrypted: true, mtu: None };
-        assert!(parse(&[("POD_SUBNETS", "10.0.0.0/8")]).unwrap().overlay(Some(current)).unwrap().encrypted);
+        let error = parse(&[("ENCRYPTED", "true")]).unwrap_err();
+        assert!(error.to_string().contains("set MODE to wireguard"), "{error}");
     }
 
     #[test]
@@ -248,9 +213,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_cluster_keeps_enforcing_or_ignoring_policies_until_the_variable_is_set() {
-        let decide = |value, nodes: &Nodes| {
-            parse(&[("POD_NAME", "cnm-1"), ("NETWORK_POLICY", value)]).unwrap().network_policy_among(nodes)
-        };
+        let decide = |value, nodes: &Nodes| parse(&[("NETWORK_POLICY", value)]).unwrap().network_policy_among(nodes);
         for (name, network_policy) in [("node1", false), ("node1", true), ("node2", false), ("node2", true)] {
             let advertisement = Some(pod_routes::Advertisement { network_policy, ..Default::default() });
             let nodes = Nodes::from([(name.to_owned(), Node { advertisement, ..Node::default() })]);
@@ -266,7 +229,7 @@ pub(crate) mod tests {
     fn errors_name_the_variable() {
         for (name, value) in [
             ("NODE_NAME", ""),
-            ("POD_SUBNETS", "10.244.0.0"),
+            ("MODE", "overlay"),
             ("NO_MASQUERADE", "all"),
             ("ENCRYPTED", "ture"),
             ("NETWORK_POLICY", "calico"),

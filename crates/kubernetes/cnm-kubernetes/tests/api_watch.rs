@@ -79,7 +79,7 @@ async fn assert_events(script: Vec<(&'static str, Response)>, expected: &[&str])
 
     let client = api_watch::create_client(config).unwrap();
     let api = Api::<DynamicObject>::all_with(client, &ApiResource::erase::<Namespace>(&()));
-    let mut events = api_watch::watch(api, None, Some(1));
+    let mut events = api_watch::watch(api, Some(1));
     for expected in expected {
         let event = match events.next().await.unwrap() {
             ApiEvent::Listed(object) => format!("Listed {}", object.name_any()),

@@ -29,7 +29,7 @@ use crate::node::{Advertisement, Mode, Node, TUNNEL_ADDRESS_ANNOTATION};
 pub(crate) const OWNER: &str = "cluster-nodes";
 pub(crate) const VXLAN_DEVICE: &str = "vxpods";
 pub(crate) const WIREGUARD_DEVICE: &str = "wgpods";
-/// The VNI of the pods' VXLAN device. It differs from 244, the VNI that `cnm-kubernetes` uses in the mode `overlay`.
+/// The VNI of the pods' VXLAN device.
 pub(crate) const VNI: u32 = 245;
 const WIREGUARD_PORT: u16 = 4796;
 

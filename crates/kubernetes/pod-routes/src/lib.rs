@@ -43,7 +43,7 @@ pub use accept::accepted_subnet;
 pub use configuration::{NETWORK, configuration};
 pub use diversion::{advise_exception, find_diversion};
 pub use entries::routed_pod_cidrs;
-pub use node::{Advertisement, Mode, Node, Nodes, OverlaySettings, TUNNEL_ADDRESS_ANNOTATION};
+pub use node::{Advertisement, Mode, Node, Nodes, TUNNEL_ADDRESS_ANNOTATION};
 pub use peer::{Path, Peer};
 pub use router::{Router, Settings, Update, has_state, has_tunnel, remove};
 pub use underlay::PodCidrOverlap;

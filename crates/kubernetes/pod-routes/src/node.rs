@@ -23,9 +23,6 @@ pub enum Mode {
     Direct,
     /// Pod traffic between nodes goes through a WireGuard tunnel.
     Wireguard,
-    /// COMPAT(0.2.0): all pods are bridged into one `vxlan-overlay` network. Clusters that were installed with that
-    /// release use this mode. This crate does not implement it.
-    Overlay,
 }
 
 impl fmt::Display for Mode {
@@ -54,20 +51,6 @@ pub struct Advertisement {
     /// Whether the node enforces NetworkPolicies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub network_policy: bool,
-    /// In the mode `overlay`: the settings that a new node needs to join.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub overlay: Option<OverlaySettings>,
-}
-
-/// COMPAT(0.2.0): the settings of the mode `overlay`, the pod network of clusters installed with that release.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OverlaySettings {
-    /// The subnets of all pods.
-    pub subnets: Vec<IpNet>,
-    /// Whether WireGuard encrypts the packets between the nodes.
-    pub encrypted: bool,
-    /// The MTU of the pods. `None`: the largest MTU that fits into the tunnel.
-    pub mtu: Option<u16>,
 }
 
 /// The fields of a Kubernetes Node that the pod network needs.

@@ -177,7 +177,6 @@ fn find_mode_conflict(local_mode: Mode, name: &str, remote: &Advertisement) -> O
     let is_compatible = match remote.mode {
         Mode::Vxlan | Mode::Direct => local_mode != Mode::Wireguard,
         Mode::Wireguard => local_mode == Mode::Wireguard && remote.public_key.is_some(),
-        Mode::Overlay => false,
     };
     if is_compatible {
         return None;

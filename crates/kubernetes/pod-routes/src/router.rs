@@ -30,8 +30,7 @@ const IPV6_MIN_MTU: u32 = 1280;
 pub struct Settings {
     /// The name of this node.
     pub node: String,
-    /// How packets get to other nodes. This is never [`Mode::Overlay`], because this crate does not implement that
-    /// mode.
+    /// How packets get to other nodes.
     pub mode: Mode,
     /// The MTU of the pods. The default is the largest MTU that fits into the tunnel.
     pub mtu: Option<u32>,
@@ -98,8 +97,7 @@ impl Router {
 
     /// Records which `podCIDRs` are in the CNI configuration that is already installed on this node.
     ///
-    /// COMPAT(0.3.0): [`Router::synchronize`] only warns if such a `podCIDR` lies inside the subnet of the nodes' LAN,
-    /// which that release accepted.
+    /// [`Router::synchronize`] only warns if such a `podCIDR` lies inside the subnet of the nodes' LAN.
     pub fn set_installed_pod_cidrs(&mut self, pod_cidrs: Vec<IpNet>) {
         self.installed_pod_cidrs = pod_cidrs;
     }
@@ -314,7 +312,7 @@ impl Router {
             Mode::Direct if is_behind_nat => {}
             Mode::Direct => advertisement.addresses.clone_from(&uplink.addresses),
             Mode::Wireguard => advertisement.public_key = Some(device::configure_wireguard(self.settings.port())?),
-            Mode::Vxlan | Mode::Overlay => {}
+            Mode::Vxlan => {}
         }
 
         let mut peers = BTreeMap::new();

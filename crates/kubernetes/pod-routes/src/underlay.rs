@@ -29,7 +29,7 @@ impl PodCidrOverlap {
         format!("this node's podCIDR {} overlaps {}, which the nodes themselves use", self.pod_cidr, self.network)
     }
 
-    /// COMPAT(0.3.0): returns the warning for a `podCIDR` that lies inside a larger LAN subnet.
+    /// Returns the warning for a `podCIDR` that lies inside a larger LAN subnet.
     fn to_warning(&self) -> Problem {
         Problem::warning(
             self.message(),
@@ -118,9 +118,8 @@ pub(crate) fn check_pod_cidrs(
     for &pod_cidr in &local.pod_cidrs {
         let Some(network) = underlay.find_overlap(pod_cidr) else { continue };
         let overlap = PodCidrOverlap { pod_cidr, network };
-        // COMPAT(0.3.0): cnm 0.3.0 accepted a `podCIDR` inside a larger LAN subnet, such as 10.244.1.0/24 in
-        // 10.0.0.0/8. Such clusters work, and an upgrade must not break them. So accept the `podCIDR` with a warning if
-        // both of these hold:
+        // A `podCIDR` inside a larger LAN subnet, such as 10.244.1.0/24 in 10.0.0.0/8, can work. Accept it with a
+        // warning if both of these hold:
         // - The node's CNI configuration already has this `podCIDR`.
         // - The `podCIDR` contains no address or subnet of the underlay.
         if installed.contains(&pod_cidr) && underlay.find_within(pod_cidr).is_none() {

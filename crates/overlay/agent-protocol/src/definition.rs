@@ -45,32 +45,28 @@ pub struct OverlayDefinition {
     /// Whether ports of containers are published on every host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ingress: bool,
-    /// Whether containers are cut off from other networks. Read it with [`OverlayDefinition::is_internal`].
-    // COMPAT(0.2.0): versions before 0.3.0 omit the field.
+    /// Whether containers are cut off from other networks. `None` if that is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub internal: Option<bool>,
     /// The driver options that must be the same on all hosts and have no field of their own, such as `icc`. Options
     /// with their default value are omitted.
     ///
-    /// `None` for a network from a hand-written configuration file, or from a cnm version before 0.3.0.
+    /// `None` for a network from a hand-written configuration file, or while `cnm` has not sent them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<BTreeMap<String, String>>,
     /// The revision of these settings, by which hosts tell which of two definitions is newer. It rises each time a host
     /// creates the network again with different settings.
-    // COMPAT(0.2.0): versions before 0.3.0 omit the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
     /// The program that created the network. `None` in these cases:
     /// - The network's configuration file was written or edited by hand.
     /// - The network was created with a flag that suits only one host, such as `--ip-range`.
-    /// - Version 0.1.0 created the network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub creator: Option<Creator>,
     /// When the network was created on the host that advertises this definition (Unix time).
     ///
     /// When a network is removed from the cluster, hosts compare this time with the time of the removal. A network of
     /// the same name that was created later is not affected.
-    // COMPAT(0.3.0): versions before 0.4.0 omit the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<u64>,
 }
@@ -128,8 +124,7 @@ impl OverlayDefinition {
     /// Whether the network was created by a command: `cnm network create`, `podman network create` or
     /// `docker network create`.
     ///
-    /// False for a network from a hand-written configuration file, which can change without the agent's knowledge. Also
-    /// false for any network that was created before cnm 0.3.0.
+    /// False for a network from a hand-written configuration file, which can change without the agent's knowledge.
     #[must_use]
     pub const fn is_from_command(&self) -> bool {
         self.options.is_some()
@@ -144,7 +139,7 @@ impl OverlayDefinition {
     #[must_use]
     pub fn conflict(&self, other: &Self) -> Option<Difference> {
         self.link_conflict(other)
-            .or_else(|| Difference::of_values("option `internal`", &self.is_internal()?, &other.is_internal()?))
+            .or_else(|| Difference::of_values("option `internal`", &self.internal?, &other.internal?))
             .or_else(|| Difference::of_maps("option", "the default", &self.safety_options()?, &other.safety_options()?))
     }
 
@@ -188,7 +183,7 @@ impl OverlayDefinition {
     /// Whether this definition lacks a protection that `other` has. The two protections are encryption and `internal`.
     #[must_use]
     pub fn lacks_protection_of(&self, other: &Self) -> bool {
-        (other.encrypted && !self.encrypted) || (other.is_internal() == Some(true) && self.is_internal() == Some(false))
+        (other.encrypted && !self.encrypted) || (other.internal == Some(true) && self.internal == Some(false))
     }
 
     /// Returns the first setting in which two definitions differ. A setting that is unknown in either definition is
@@ -220,18 +215,8 @@ impl OverlayDefinition {
             })
             .or_else(|| Difference::of_values("option `encrypted`", encrypted, &other.encrypted))
             .or_else(|| Difference::of_values("option `ingress`", ingress, &other.ingress))
-            .or_else(|| Difference::of_values("option `internal`", &self.is_internal()?, &other.is_internal()?))
+            .or_else(|| Difference::of_values("option `internal`", &self.internal?, &other.internal?))
             .or_else(|| Difference::of_maps("option", "the default", options.as_ref()?, other.options.as_ref()?))
-    }
-
-    /// Whether containers are cut off from other networks, or `None` if this definition does not say.
-    #[must_use]
-    pub const fn is_internal(&self) -> Option<bool> {
-        match (self.internal, &self.creator) {
-            // COMPAT(0.2.0): versions before 0.3.0 omit the field `internal`, so use the flag `--internal` instead.
-            (None, Some(Creator::Cnm(flags))) => Some(flags.internal),
-            (internal, _) => internal,
-        }
     }
 }
 

@@ -51,7 +51,6 @@ pub struct LinkSettings {
     /// The overlay's subnets. Empty if the overlay has no addresses on this host yet.
     pub subnets: BTreeSet<IpNet>,
     /// Whether WireGuard encrypts the packets between the hosts.
-    // COMPAT(0.1.0-beta): that version cannot encrypt, and omits the field.
     #[serde(default)]
     pub encrypted: bool,
 }
@@ -67,7 +66,6 @@ pub struct EndpointDetails {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ports: BTreeSet<IngressPort>,
     /// Whether the container is not ready. Use [`EndpointDetails::readiness`] instead.
-    // COMPAT(0.4.0): that version sets the field only for `cnm drain`, and its routing mesh obeys only this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drained: bool,
     /// The name of the container's [`Readiness`], unless that is `Ready` or `Drained`.
@@ -197,7 +195,6 @@ pub struct AdmitRequest {
     /// This host's tunnel address.
     pub local: IpAddr,
     /// How the plugin has chosen the tunnel address `local`.
-    // COMPAT(0.1.0): that version omits the field.
     #[serde(default)]
     pub local_source: Option<LocalSource>,
     /// The host subnets from which the plugin intends to assign addresses to this host's containers.
@@ -207,7 +204,6 @@ pub struct AdmitRequest {
     #[serde(rename = "parts")]
     pub host_subnets: Vec<IpNet>,
     /// The subnets that are divided between the hosts, each with the prefix length of a host subnet.
-    // COMPAT(0.1.0-beta): that version omits the field, and always assigns addresses from `host_subnets`.
     #[serde(default)]
     pub host_prefixes: BTreeMap<IpNet, u8>,
     /// The static IP addresses that were requested for the container.
@@ -226,7 +222,6 @@ pub struct AdmitRequest {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ingress: bool,
     /// Whether containers are cut off from other networks.
-    // COMPAT(0.2.0): versions before 0.3.0 omit the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub internal: Option<bool>,
 }
@@ -292,9 +287,7 @@ pub enum Response {
     /// This host can take part in the network.
     #[serde(rename_all = "camelCase")]
     Accepted {
-        /// The agent writes nftables sets that the plugin's rules read, such as the set of hosts that may send VXLAN
-        /// packets. This number is the version of the sets' format. If it is lower than the plugin's `FIREWALL_LAYOUT`,
-        /// the agent is outdated.
+        /// Always [`model::FIREWALL_LAYOUT`].
         firewall_layout: u32,
         /// The host subnets of this host in the network, if there are any.
         #[serde(rename = "hostParts", skip_serializing_if = "Option::is_none")]
@@ -337,10 +330,6 @@ pub enum Response {
         /// The agent sends `None` if it knows a host whose VXLAN address differs from the address of that host's agent.
         /// Such a cluster may use one underlay network for the agents and another for VXLAN, so this agent's address
         /// could be in the wrong network.
-        ///
-        /// COMPAT(0.1.0): the agent also sends `None` if a host runs a version before 0.2.0, and its VXLAN address is
-        /// not known yet. Those versions always take an address of the default route's interface, which may differ from
-        /// their agent's address.
         address: Option<IpAddr>,
     },
     /// The response to [`Request::Remove`] and [`Request::Leave`].

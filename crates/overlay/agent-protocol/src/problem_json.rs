@@ -13,7 +13,6 @@ pub struct ProblemJson {
     host: Option<String>,
     msg: String,
     details: String,
-    // COMPAT(0.2.0): agents of that release and earlier ones do not send `warning`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     warning: bool,
 }

@@ -14,20 +14,14 @@ use crate::{LinkSettings, Vni, problem_json};
 #[serde(rename_all = "camelCase", default)]
 pub struct Status {
     /// The version of the agent on this host.
-    // COMPAT(0.1.0): versions before 0.2.0 omit the field.
     pub version: Option<String>,
     /// The name of this host.
-    // COMPAT(0.1.0): that version omits `name`, `address` and `subnets`.
     pub name: Option<String>,
     /// The UDP address of the agent on this host.
     pub address: Option<SocketAddr>,
     /// The host subnets of this host.
     pub subnets: BTreeSet<IpNet>,
     /// The format version of the nftables sets in which the agent lists the hosts that may send VXLAN packets.
-    ///
-    /// The `cnm` command compares this number with its own constant `FIREWALL_LAYOUT`. If the agent's number is lower,
-    /// the agent has not been restarted since an upgrade.
-    // COMPAT(0.1.0-beta): that version omits the field.
     pub firewall_layout: u32,
     /// The other hosts.
     pub hosts: Vec<Host>,
@@ -65,9 +59,6 @@ pub struct Host {
     #[serde(default)]
     pub down: bool,
     /// The version of the host's agent, if known.
-    ///
-    /// COMPAT(0.1.0): a status from an old agent may lack this field. An agent of 0.1.0-beta omits it for all hosts. An
-    /// agent of 0.1.0 omits it for the hosts that run 0.1.0-beta.
     #[serde(default)]
     pub version: Option<String>,
     /// Time since the last heartbeat of the host's agent arrived, directly or relayed by other hosts.
@@ -75,7 +66,6 @@ pub struct Host {
     /// Round trip time of a ping. `None` if the host has not answered.
     pub round_trip_seconds: Option<f64>,
     /// Whether container traffic to the host is encrypted. `None` if the two hosts have no network in common.
-    // COMPAT(0.1.0-beta): that version omits the field.
     #[serde(default)]
     pub encryption: Option<Encryption>,
     /// The host's tunnel address for each network.
@@ -90,8 +80,7 @@ pub struct Host {
     /// The subnets that the host has claimed, in all networks.
     #[serde(default)]
     pub subnets: BTreeSet<IpNet>,
-    /// The results of testing the host's VXLAN ports. Only `Request::Examine` runs this test, and only against hosts
-    /// with version 0.2.0 or later.
+    /// The results of testing the host's VXLAN ports. Only `Request::Examine` runs this test.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<TestedPort>,
     /// Whether the host's agent has not acknowledged that test, although its heartbeats arrive.
@@ -156,16 +145,4 @@ pub struct EndpointStatus {
     /// The endpoint's IP addresses, and its container's names and published ports.
     #[serde(flatten)]
     pub endpoint: crate::EndpointDetails,
-}
-
-/// COMPAT(0.5.0): whether a host whose agent advertises this version ignores `allowTo` and `allowFrom`.
-#[must_use]
-pub fn ignores_allow_lists(version: Option<&str>) -> bool {
-    matches!(version, None | Some("0.1.0" | "0.2.0" | "0.3.0" | "0.4.0" | "0.5.0"))
-}
-
-/// COMPAT(0.6.0): whether a host whose agent advertises this version has 0.6.0 or an earlier release.
-#[must_use]
-pub fn is_before_0_7_0(version: Option<&str>) -> bool {
-    ignores_allow_lists(version) || version == Some("0.6.0")
 }

@@ -21,8 +21,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent_protocol::{Request, Response};
+use system::log;
 use tokio::time::Instant;
-use tracing::warn;
 
 use crate::api::status;
 use crate::problem::Problem;
@@ -87,7 +87,7 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
                 Err(error) => {
                     let reason = format!("{error:#}");
                     if reason != logged {
-                        warn!("{reason}; waiting for an address");
+                        log::warn(format!("{reason}; waiting for an address"));
                         logged = reason;
                     }
                     pause_without_address(process, &logged).await

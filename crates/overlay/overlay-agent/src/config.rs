@@ -12,7 +12,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
-use tracing::warn;
+use system::log;
 
 use crate::transport::{KEY_SIZE, Keys};
 use crate::wireguard::PresharedKeys;
@@ -109,12 +109,14 @@ impl Config {
         // If parsing fails, `parse_typed` tries again with ASCII in place of typographic quotes and no-break spaces.
         let config = system::text::parse_typed(&text, Self::parse)
             .with_context(|| format!("{} is not valid", path.display()))?;
-        config.seed_errors.iter().for_each(|error| warn!("{}: {error}", path.display()));
+        config.seed_errors.iter().for_each(|error| log::warn(format!("{}: {error}", path.display())));
 
         let mode = std::fs::metadata(path).map_or(0, |data| data.permissions().mode());
         if mode & 0o077 != 0 && !config.insecure {
             let path = path.display();
-            warn!("other users can read the key in {path} and use it to change the overlays; run: chmod 600 {path}");
+            log::warn(format!(
+                "other users can read the key in {path} and use it to change the overlays; run: chmod 600 {path}"
+            ));
         }
         Ok(config)
     }

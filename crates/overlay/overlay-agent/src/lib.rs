@@ -22,5 +22,4 @@ pub mod probe;
 mod problem;
 pub mod program;
 mod transport;
-mod upgrade;
 mod wireguard;

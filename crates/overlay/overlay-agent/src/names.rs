@@ -17,11 +17,10 @@ use model::{KernelError, Readiness};
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use resolver_client::{Container, Directory, RemoteEntry};
+use system::log;
 use tokio::sync::Notify;
-use tracing::warn;
 
 use crate::networks::{EndpointChanges, LocalNetworks, RemoteEndpoint, RemoteNetworks};
-use crate::upgrade;
 
 /// The threshold for changes in a host's round-trip time. A stored time is updated only if the measured time differs
 /// from it by more than `JITTER` plus 2 % of the stored time.
@@ -99,10 +98,10 @@ impl RoundTrips {
 pub(crate) fn watch_files() -> Arc<Notify> {
     let changed = Arc::new(Notify::new());
     if let Err(error) = start_watch(Arc::clone(&changed)) {
-        warn!(
+        log::warn(format!(
             "cannot watch the container DNS files for changes: {error}; other hosts may need up to ten seconds longer \
              to resolve a new container's name"
-        );
+        ));
     }
     changed
 }
@@ -110,8 +109,6 @@ pub(crate) fn watch_files() -> Arc<Notify> {
 fn start_watch(changed: Arc<Notify>) -> io::Result<()> {
     let directory = Directory::unlocked();
     directory.create()?;
-    // COMPAT(0.1.0-beta): that release stores the remote names in one file per network instead of one per host.
-    upgrade::migrate_dns_names(&directory)?;
 
     let inotify = Inotify::init(InitFlags::IN_CLOEXEC)?;
     // Plugins replace a file by renaming a temporary file, so watch for IN_MOVED_TO instead of writes.

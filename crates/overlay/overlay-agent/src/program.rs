@@ -1,6 +1,5 @@
 //! The entry point of `overlay-agent`: its command line, its log and systemd's watchdog.
 
-use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -8,11 +7,8 @@ use agent_protocol::token::{self, Token};
 use anyhow::{Context, ensure};
 use clap::Parser;
 use system::daemon::watch_binary;
-use system::log::{self, Level};
+use system::log;
 use tokio::sync::oneshot;
-use tracing::{Metadata, error, info};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::MakeWriter;
 
 use crate::agent::signals::Signals;
 use crate::agent::{self, own_address};
@@ -64,10 +60,6 @@ pub async fn main() -> ExitCode {
     if arguments.new_key {
         return print_new_key();
     }
-    // Hide the warnings of chitchat: they report normal events, like a full resync of a host.
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "info,chitchat=error".into());
-    let format = tracing_subscriber::fmt().with_ansi(false).without_time().with_target(false).with_level(false);
-    format.with_env_filter(filter).with_writer(Log(Level::Info)).init();
 
     // Watch for an upgrade that replaces the agent's binary on disk. The channel passes the new binary to the `select!`
     // below, which executes it in this process.
@@ -82,7 +74,7 @@ pub async fn main() -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            error!("{error:#}");
+            log::error(format!("{error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -94,41 +86,7 @@ async fn notify_watchdog() -> ! {
     let Some(interval) = system::notify::watchdog_interval() else { std::future::pending().await };
     loop {
         tokio::time::sleep(interval).await;
-        system::notify::alive().unwrap_or_else(|error| error!("cannot notify the watchdog: {error}"));
-    }
-}
-
-/// A writer that passes `tracing` events to `system::log`, so that the agent logs in the same way as cnm's other
-/// daemons. The events include the messages of chitchat.
-///
-/// Each event gets its own writer, which holds the event's log level.
-struct Log(Level);
-
-impl MakeWriter<'_> for Log {
-    type Writer = Self;
-
-    fn make_writer(&self) -> Self {
-        Self(self.0)
-    }
-
-    fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
-        Self(match *event.level() {
-            tracing::Level::ERROR => Level::Error,
-            tracing::Level::WARN => Level::Warn,
-            tracing::Level::INFO => Level::Info,
-            _ => Level::Debug,
-        })
-    }
-}
-
-impl io::Write for Log {
-    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        log::write(self.0, String::from_utf8_lossy(event).trim());
-        Ok(event.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        system::notify::alive().unwrap_or_else(|error| log::error(format!("cannot notify the watchdog: {error}")));
     }
 }
 
@@ -153,7 +111,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         // `--check` must also fail for malformed seeds. `Config::read` rejects all other invalid settings, but only
         // logs malformed seeds and lists them in `seed_errors`.
         ensure!(config.seed_errors.is_empty(), "{} is not valid: correct `seeds`", arguments.config.display());
-        info!("{} is valid", arguments.config.display());
+        log::info(format!("{} is valid", arguments.config.display()));
         return Ok(());
     }
     if arguments.token {

@@ -30,7 +30,7 @@ pub const MAX_INPUT: usize = 8 << 20;
 /// - STATUS then also reports problems that let ADD succeed but limit the connectivity of containers.
 /// - CHECK then reports every difference for a Nomad container, too. Without the key, it checks only the essentials,
 ///   because Nomad kills a container whose CHECK fails.
-/// - CHECK then also reports missing firewall rules that an earlier release has not created.
+/// - CHECK then also reports missing firewall rules that the reference plugins or the last release have not created.
 pub const ALL_PROBLEMS: &str = "cnm.dev/all-problems";
 
 /// Configuration key that limits CHECK and REPAIR to the host's network namespace. `cnm repair --watch` sends it;

@@ -14,7 +14,6 @@
 //! | `scope` | whether CHECK and REPAIR look into the sandbox |
 //! | `session` | caches links and batches changes during one call |
 //! | `stale_rules` | finds and deletes the firewall rules of endpoints that do not exist any more |
-//! | `upgrade` | lets CHECK accept networks that cnm 0.1.0-alpha or 0.1.0-beta has created |
 
 #![forbid(unsafe_code)]
 
@@ -31,7 +30,6 @@ mod scope;
 mod session;
 mod stale_rules;
 mod unused;
-mod upgrade;
 mod verbs;
 mod veth;
 

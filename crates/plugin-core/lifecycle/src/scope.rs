@@ -36,10 +36,10 @@ impl Scope {
 /// The firewall rules that CHECK expects a container to have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpectedRules {
-    /// Only the rules that every release creates. A runtime may replace a container whose CHECK fails, so the
-    /// containers of earlier releases must pass.
-    OfEveryRelease,
-    /// All rules that ADD creates. `cnm repair` asks for them, and so gives older containers the rules that they lack.
+    /// Only the rules that the reference plugins create, too. A runtime may replace a container whose CHECK fails, so
+    /// the containers of those plugins must pass.
+    OfReference,
+    /// All rules that ADD creates. `cnm repair` asks for them, and so gives such containers the rules that they lack.
     All,
 }
 
@@ -47,7 +47,7 @@ impl ExpectedRules {
     /// Returns the rules that the caller of CHECK asks for.
     #[must_use]
     pub fn of_request(request: &Request) -> Self {
-        if request.asks_for_all_problems() { Self::All } else { Self::OfEveryRelease }
+        if request.asks_for_all_problems() { Self::All } else { Self::OfReference }
     }
 }
 

@@ -25,7 +25,6 @@ mod problem;
 mod routing;
 mod shaping;
 mod tuning;
-mod upgrade;
 
 pub use addressing::arithmetic::{address_bits, offset_address};
 pub use addressing::family::Family;
@@ -63,6 +62,7 @@ pub use kernel::errno;
 pub use kernel::error::KernelError;
 pub use kernel::feature::KernelFeature;
 pub use kernel::netns::Netns;
+pub use kernel::socket_table::ListedSocket;
 pub use kernel::state_files::StateFiles;
 pub use kernel::traits::{
     ALL_LINKS, AddressState, DefaultRoute, HostLock, Kernel, LinkInOtherNetns, LockMode, LockableKernel, RouteLookup,
@@ -80,8 +80,7 @@ pub use link::{
     Parent, Peer, PortFlags, PortVlan, Tap, VlanRange, Vxlan,
 };
 pub use overlay_agent::{
-    ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_POD_SOCKET,
-    OVERLAY_AGENT_SOCKET,
+    ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKET,
 };
 pub use problem::{Problem, Severity};
 pub use routing::policy_rule::{LinkNetwork, PolicyRule};

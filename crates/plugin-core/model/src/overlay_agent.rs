@@ -3,8 +3,7 @@
 /// The format version of the nftables sets that `overlay-agent` writes, such as the set of hosts that may send VXLAN
 /// packets.
 ///
-/// The firewall rules of the plugin `vxlan-overlay` read these sets, so the plugin and the agent must use the same
-/// format. After an upgrade, an old agent may still run. The agent therefore reports its format version to the plugin.
+/// The agent reports it as `firewallLayout`, which the plugin and the command of 0.9.0 require.
 ///
 /// Do not confuse this number with the layout version of cnm's nftables tables, which is in `nftables/definition.rs` of
 /// the crate `netfilter`.
@@ -12,10 +11,6 @@ pub const FIREWALL_LAYOUT: u32 = 2;
 
 /// Path of the Unix socket at which `overlay-agent` accepts requests.
 pub const OVERLAY_AGENT_SOCKET: &str = "/run/overlay-agent.sock";
-
-/// Path of `overlay-agent`'s socket when the agent runs in a Kubernetes pod. It is in a subdirectory, so that the pod
-/// need not mount all of `/run`.
-pub const OVERLAY_AGENT_POD_SOCKET: &str = "/run/cnm/overlay-agent.sock";
 
 /// The name of the WireGuard device that `overlay-agent` creates. It carries the VXLAN packets of encrypted overlays.
 pub const ENCRYPTED_UNDERLAY: &str = "cnmwg";

@@ -60,14 +60,10 @@ impl RateLimit {
         let one_second = u32::try_from(self.rate).unwrap_or(UNSET_BURST).min(UNSET_BURST);
         let is_unset = matches!(self.burst, UNSET_BURST | UNSET_BURST_OF_CRI_O);
         let limit = if is_unset { Self { burst: one_second, ..self } } else { self };
-        limit.literal_bucket()
-    }
 
-    /// Returns the token bucket for exactly `self.burst`, even if that is a runtime's placeholder.
-    fn literal_bucket(self) -> TokenBucket {
-        let bucket = self.reference_bucket();
+        let bucket = limit.reference_bucket();
         let capacity = self.rate.saturating_mul(bucket.buffer.into()) / TICKS_PER_SECOND;
-        if self.overflows() && capacity < LARGEST_PACKET {
+        if limit.overflows() && capacity < LARGEST_PACKET {
             return TokenBucket { buffer: u32::MAX, ..bucket };
         }
         bucket
@@ -114,9 +110,7 @@ impl RateLimit {
         }
         // Some kernels cap the burst duration at `LONGEST_BUFFER`, so accept the capped value, too.
         let is_same = |buffer: u32| have.buffer == buffer || have.buffer == buffer.min(LONGEST_BUFFER);
-        // COMPAT(0.3.0): that release used CRI-O's placeholder as the real burst size. So also accept `literal_bucket`,
-        // which computes the token bucket in that way.
-        if !is_same(want.buffer) && !is_same(reference.buffer) && !is_same(self.literal_bucket().buffer) {
+        if !is_same(want.buffer) && !is_same(reference.buffer) {
             return Err(format!(
                 "has a burst duration of {} ticks, not {} (one tick is 64 ns)",
                 have.buffer, want.buffer

@@ -13,7 +13,7 @@ use cni_protocol::{Code, Error, Request};
 use lifecycle::{Failures, Problems, Scope};
 use linux::{Linux, Sandbox, SandboxError};
 use model::errno::is_temporary;
-use model::{Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET};
+use model::{Context, Isolation, Kernel, OVERLAY_AGENT_SOCKET};
 use resolver_client::HostDns;
 use system::socket::{self, Framing};
 
@@ -57,8 +57,7 @@ const OVERLAY_AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If the agent does not run, or does not answer within five seconds.
 pub fn ask_overlay_agent(request: &str) -> io::Result<String> {
-    let stream = UnixStream::connect(OVERLAY_AGENT_SOCKET)
-        .or_else(|error| UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).map_err(|_| error))?;
+    let stream = UnixStream::connect(OVERLAY_AGENT_SOCKET)?;
     match socket::ask(&stream, request, Framing::Line, OVERLAY_AGENT_TIMEOUT) {
         Ok(response) if response.is_empty() => Err(io::ErrorKind::UnexpectedEof.into()),
         outcome => outcome,

@@ -259,8 +259,6 @@ impl Ipam for Delegate<'_> {
             None => self.execute(REPAIR).map(drop),
         };
         // An IPAM plugin that does not support REPAIR fails with a message like "unknown CNI_COMMAND: REPAIR".
-        // COMPAT(0.1.0): the DHCP daemon of cnm 0.1.0 does not support REPAIR either. Its error message also begins
-        // with "unknown" and ends with "REPAIR".
         match outcome {
             Err(error) if error.msg.starts_with("unknown") && error.msg.ends_with(REPAIR) => None,
             outcome => Some(outcome),

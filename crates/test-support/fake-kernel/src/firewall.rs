@@ -25,8 +25,6 @@ pub struct FakeFirewall {
     ports: PublishedPorts,
     /// Backends that this host does not have.
     missing: Vec<Backend>,
-    /// The networks whose rules 0.1.0-alpha or 0.1.0-beta has created.
-    outdated: BTreeSet<String>,
     /// The host lock, if the caller holds it.
     pub(crate) lock: Option<LockMode>,
 }
@@ -148,11 +146,6 @@ impl FakeFirewall {
         *self = Self { missing, lock, ..Self::default() };
     }
 
-    /// Marks a network's rules as created by 0.1.0-alpha or 0.1.0-beta, so that CHECK accepts missing rules.
-    pub fn make_outdated(&mut self, network: &str) {
-        self.outdated.insert(network.to_owned());
-    }
-
     /// Deletes the rules of one intent, as an administrator could with `nft`. Returns whether there were any.
     pub fn tamper(&mut self, attachment: &AttachmentId, intent: &Intent) -> bool {
         let before = self.clone();
@@ -248,16 +241,11 @@ impl Firewall for FakeFirewall {
         }
     }
 
-    fn has_outdated_rules(&mut self, network: &str) -> Result<bool, KernelError> {
-        Ok(self.outdated.contains(network))
-    }
-
     /// Installs the nftables elements first, because they are one transaction.
     fn install(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
         if self.lock.is_none() {
             return Err(KernelError::other("install firewall elements", "the caller does not hold the host lock"));
         }
-        self.outdated.remove(&attachment.network);
         for by_iptables in [false, true] {
             for intent in intents {
                 match storage_of(intent) {
@@ -292,9 +280,6 @@ impl Firewall for FakeFirewall {
     }
 
     fn compare(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        if self.outdated.contains(&attachment.network) {
-            return Ok(Vec::new());
-        }
         let missing = intents.iter().filter(|intent| !self.has(attachment, intent));
         Ok(missing.map(|intent| format!("{} is missing", describe(intent, |mac| mac.to_string()))).collect())
     }

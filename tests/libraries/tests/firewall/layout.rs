@@ -1,5 +1,6 @@
-//! The layout of cnm's tables as a whole: its version, and the upgrade from the one before.
+//! The layout of cnm's tables as a whole: its version, and the replacement of an unknown one.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use model::{
@@ -74,9 +75,6 @@ fn all_endpoints() -> Vec<(AttachmentId, Vec<Intent>)> {
     networks.into_iter().map(endpoint).collect()
 }
 
-/// Networks with rules that layout 1 (0.1.0-alpha, 0.1.0-beta) does not have.
-const NEWER: [&str; 2] = ["trusted", "mail"];
-
 fn connect_all(firewall: &mut HostFirewall) {
     for (attachment, intents) in all_endpoints() {
         firewall.install(&attachment, &intents).unwrap();
@@ -107,7 +105,7 @@ mod smoke {
     mod real_root {
         use super::*;
 
-        /// The golden file of each released version stays as it is. `UPDATE_GOLDEN=1` writes the file of a new version.
+        /// `UPDATE_GOLDEN=1` writes the file of a new layout. The earlier files stand for saved rulesets.
         #[test]
         fn a_change_of_a_rule_needs_a_new_version_of_the_layout() {
             in_namespace(|| {
@@ -130,62 +128,58 @@ mod smoke {
     }
 }
 
-/// Loads what the first released version creates for [`all_endpoints`], but the chain `vxlan`: newer versions of nft
-/// refuse its name. Before that version, some sets were called `veiled`.
-pub(crate) fn load_first_layout(masqueraded: &str) {
-    run(&format!("sed 's/masqueraded/{masqueraded}/' '{}' | nft -f -", file("layout-1.nft").display()));
-}
-
 fn assert_check_accepts_all() {
     let before = our_tables();
     let mut firewall = HostFirewall::new(linux::is_own_address);
-    for (attachment, intents) in
-        all_endpoints().into_iter().filter(|(attachment, _)| !NEWER.contains(&attachment.network.as_str()))
-    {
+    for (attachment, intents) in all_endpoints() {
         assert_eq!(firewall.compare(&attachment, &intents).unwrap(), Vec::<String>::new(), "{attachment:?}");
     }
     assert_eq!(our_tables(), before, "CHECK changes nothing");
 }
 
+/// Loads the rules that an earlier layout has for [`all_endpoints`], with rules of the administrator.
+fn load_layout(layout: u8) {
+    run(&format!("nft -f '{}'", file(&format!("layout-{layout}.nft")).display()));
+    run("nft 'add set inet cnm banned { type ipv4_addr; elements = { 192.0.2.66 }; }; add chain inet cnm mine; \
+         add rule inet cnm mine ip saddr @banned drop; add rule inet cnm admin jump mine'");
+}
+
 #[test]
-fn add_upgrades_an_older_layout_for_all_networks() {
-    for masqueraded in ["masqueraded", "veiled"] {
+fn add_replaces_an_unknown_layout_and_keeps_the_administrators_rules() {
+    for layout in 1..=4 {
         in_namespace(move || {
-            load_first_layout(masqueraded);
-            run("nft add chain inet cnm mine; nft add rule inet cnm admin jump mine");
-            assert_check_accepts_all();
-            let new = [masquerade_on("cni8", "10.8.8.3/24")];
-            let attachment = AttachmentId::new("new", "c0ffee", "eth0");
-            HostFirewall::new(linux::is_own_address).install(&attachment, &new).unwrap();
-            // The other networks may lack what newer versions create, until their next ADD.
-            assert_check_accepts_all();
-            assert!(our_tables().contains("from an older version, net: web"), "{}", our_tables());
-            let mut firewall = HostFirewall::new(linux::is_own_address);
+            load_layout(layout);
+            let mut firewall = linux::host_firewall();
+            let (attachment, intents) = all_endpoints().remove(0);
+            assert!(firewall.compare(&attachment, &intents).unwrap()[0].contains("unknown layout"));
+
             connect_all(&mut firewall);
-            firewall.remove_shared("new").unwrap();
-            run(
-                "nft delete rule inet cnm admin handle $(nft -a list chain inet cnm admin | sed -n 's/.*mine # handle //p')",
-            );
-            run("nft delete chain inet cnm mine");
-            let golden = only_layout(&std::fs::read_to_string(file("layout-5.nft")).unwrap());
-            assert!(listed_layout() == golden, "{}", our_tables());
+            assert_check_accepts_all();
+            assert!(run("nft list chain inet cnm admin").contains("jump mine"));
+            assert!(run("nft list chain inet cnm mine").contains("@banned drop"));
+            run("nft 'flush chain inet cnm admin; delete chain inet cnm mine; delete set inet cnm banned'");
+            let sorted = |tables: &str| BTreeSet::from_iter(tables.lines().map(str::to_owned));
+            let golden = sorted(&only_layout(&std::fs::read_to_string(file("layout-5.nft")).unwrap()));
+            let listed = sorted(&listed_layout());
+            assert_eq!(Vec::from_iter(listed.symmetric_difference(&golden)), [""; 0], "layout {layout}");
         });
     }
 }
 
 #[test]
-fn add_upgrades_the_rules_of_layouts_2_to_4_and_keeps_all_elements() {
-    for layout in 2..=4 {
+fn del_and_gc_succeed_with_an_unknown_layout() {
+    for layout in 1..=4 {
         in_namespace(move || {
-            run(&format!("nft -f '{}'", file(&format!("layout-{layout}.nft")).display()));
-            assert_check_accepts_all();
-
-            let mut firewall = HostFirewall::new(linux::is_own_address);
-            let new = [masquerade_on("cni8", "10.8.8.3/24")];
-            firewall.install(&AttachmentId::new("new", "c0ffee", "eth0"), &new).unwrap();
-            firewall.remove_shared("new").unwrap();
-            let golden = only_layout(&std::fs::read_to_string(file("layout-5.nft")).unwrap());
-            assert!(listed_layout() == golden, "layout {layout}: {}", our_tables());
+            load_layout(layout);
+            for (attachment, intents) in all_endpoints() {
+                let mut firewall = linux::host_firewall();
+                for plugin in [PluginRules::Portmap, PluginRules::Firewall, PluginRules::Driver] {
+                    firewall.remove(plugin, &attachment, Some(&intents)).unwrap();
+                    firewall.remove_invalid(plugin, &attachment.network, &[]).unwrap();
+                }
+                firewall.remove_shared(&attachment.network).unwrap();
+            }
+            assert!(run("nft list chain inet cnm admin").contains("jump mine"));
         });
     }
 }
@@ -205,96 +199,6 @@ fn the_repair_of_one_network_keeps_all_rules_of_the_forward_filter() {
         assert_eq!(differences, ["chain firewall-forward of table inet cnm has lost rules"]);
         firewall.install(&attachment, &intents).unwrap();
         assert_eq!(our_tables(), complete);
-    });
-}
-
-#[test]
-fn del_and_gc_delete_what_an_older_version_has_created() {
-    for by_gc in [false, true] {
-        in_namespace(move || {
-            load_first_layout("masqueraded");
-            for (attachment, intents) in all_endpoints() {
-                let mut firewall = HostFirewall::new(linux::is_own_address);
-                for plugin in [PluginRules::Portmap, PluginRules::Firewall, PluginRules::Driver] {
-                    let removed = if by_gc {
-                        firewall.remove_invalid(plugin, &attachment.network, &[])
-                    } else {
-                        firewall.remove(plugin, &attachment, Some(&intents))
-                    };
-                    removed.unwrap();
-                }
-                firewall.remove_shared(&attachment.network).unwrap();
-            }
-            let left = our_tables();
-            assert!(!left.contains("elements") && !left.contains("cni"), "{left}");
-        });
-    }
-}
-
-/// A plugin of 0.1.0-alpha or 0.1.0-beta may still run while a newer one upgrades the tables.
-#[test]
-fn gc_upgrades_what_an_older_version_has_created_after_the_upgrade() {
-    in_namespace(|| {
-        load_first_layout("masqueraded");
-        let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&AttachmentId::new("new", "c0ffee", "eth0"), &[masquerade_on("cni8", "10.8.8.3/24")]).unwrap();
-        run("nft 'add map inet cnm masq_members { type mark . mark . mark . mark : verdict; }; \
-             add chain inet cnm outside-cni7-10.7.7.0/24; add rule inet cnm outside-cni7-10.7.7.0/24 masquerade; \
-             add element inet cnm masq_members { 1 . 2 . 3 . 4 comment \"cbead8fe640f4d4a-0000000000000000, net: web\" : \
-             goto outside-cni7-10.7.7.0/24 }'");
-        firewall.remove_invalid(PluginRules::Driver, "other", &[]).unwrap();
-        let listed = our_tables();
-        assert!(listed.contains("\"cni7\" . 10.7.7.0/24 : goto ipmasq-cni7-10.7.7.0/24"), "{listed}");
-        assert!(!listed.contains("masq_members") && !listed.contains("chain outside"), "{listed}");
-    });
-}
-
-/// An overlay whose hosts `overlay-agent` finds, and how 0.1.0-beta stores it. The agent goes on writing there until it
-/// is restarted.
-#[test]
-fn the_overlays_of_a_running_agent_stay_until_it_is_restarted() {
-    let from = VxlanSenders::Dynamic { control_plane: ControlPlane::OverlayAgent, devices: Vec::new() };
-    let intents = [Intent::Vxlan { port: 4789, vni: 45, from }];
-    let attachment = AttachmentId::new("agents", "c0ffee", "eth0");
-    let load = {
-        let (attachment, intents) = (attachment.clone(), intents.clone());
-        move || {
-            HostFirewall::new(linux::is_own_address).install(&attachment, &intents).unwrap();
-            let listed = run("nft list set inet cnm vxlan_overlays");
-            let comment = listed.split('"').nth(1).unwrap().to_owned();
-            let tag = comment.split(' ').next().unwrap();
-            run("nft delete table inet cnm");
-            load_first_layout("masqueraded");
-            run(&format!(
-                "nft 'add element inet cnm vxlan_networks {{ 4789 . 45 comment \"{comment}\" }}; \
-                 add element inet cnm vxlan_hosts4 {{ 4789 . 45 . 192.0.2.5 comment \"{tag}, net: agents\" }}'"
-            ));
-            HostFirewall::new(linux::is_own_address)
-        }
-    };
-    let host = "4789 . 0x2d . 192.0.2.5";
-    let (with_agent, without) = (load.clone(), load);
-    let (of_agent, of_del) = ((attachment.clone(), intents.clone()), attachment);
-    in_namespace(move || {
-        let (attachment, intents) = of_agent;
-        with_agent().install(&attachment, &intents).unwrap();
-        let listed = our_tables();
-        assert!(listed.contains(host) && !listed.contains("vxlan-4789"), "{listed}");
-        assert_check_accepts_all();
-        let mut agent = HostFirewall::new(linux::is_own_address);
-        assert_eq!(agent.compare(&attachment, &intents).unwrap(), Vec::<String>::new());
-        agent.upgrade_overlays().unwrap();
-        assert_eq!(agent.compare(&attachment, &intents).unwrap(), Vec::<String>::new());
-        assert!(run("nft list set inet cnm vxlan_4789_45_hosts4").contains("{ 192.0.2.5 }"));
-        connect_all(&mut agent);
-        agent.remove_shared("agents").unwrap();
-        let golden = only_layout(&std::fs::read_to_string(file("layout-5.nft")).unwrap());
-        assert!(listed_layout() == golden, "{}", our_tables());
-    });
-    in_namespace(move || {
-        without().remove_shared(&of_del.network).unwrap();
-        let listed = our_tables();
-        assert!(!listed.contains(host) && !listed.contains("net: agents"), "{listed}");
     });
 }
 

@@ -9,13 +9,6 @@ use cnm_tests::connectivity::{Connection, NamedServer, ask_patiently, watch_conn
 use cnm_tests::daemons::list_daemons;
 use cnm_tests::{Finished, Host, Lan, Namespace, Plugins, Root, Sandbox, eventually};
 
-/// The systemd units of 0.1.0 that the test needs. That release's `cnm install` writes none.
-const UNITS: [(&str, &str); 3] = [
-    ("overlay-agent.service", "[Service]\nExecStart=overlay-agent\nStateDirectory=cni/overlay-agent\n"),
-    ("cnm-overlay.socket", include_str!("../../../../packaging/systemd/cnm-overlay.socket")),
-    ("cnm-overlay@.service", include_str!("../../../../packaging/systemd/cnm-overlay@.service")),
-];
-
 /// The links of a host that cnm has not created.
 const OTHER_LINKS: [&str; 4] = ["lo", "eth0", "docker0", "docker_gwbridge"];
 
@@ -47,17 +40,11 @@ struct Container<'a> {
 
 impl EngineHost {
     /// Installs a release, starts the daemons, and creates the overlay. The host's address is 10.1.2.`number`.
-    fn start(host: Host, number: u8, engine: Engine, version: &str) -> Self {
-        Plugins::released(version).copy_to(&host, "/root/old");
+    fn start(host: Host, number: u8, engine: Engine) -> Self {
+        Plugins::last_release().copy_to(&host, "/root/old");
         host.plugins().copy_to(&host, "/root/new");
         host.write_file("/etc/overlay-agent.toml", format!("seeds = [\"10.1.2.10\"]\nkey = \"{AGENT_KEY}\"\n"));
         host.run("chmod 600 /etc/overlay-agent.toml");
-        if version == "0.1.0" {
-            host.run("install -t /usr/local/bin /root/old/cnm /root/old/overlay-agent");
-            for (name, content) in UNITS {
-                host.write_file(&format!("/usr/local/lib/systemd/system/{name}"), content);
-            }
-        }
         let systemd = Systemd::with_engines(host, &format!("h{number}"));
         systemd.run("/root/old/cnm install");
         systemd.run("systemctl start overlay-agent");
@@ -69,9 +56,7 @@ impl EngineHost {
         let (driver, run_options) = match engine {
             Engine::Docker => {
                 systemd.run("systemctl start cnm-overlay.socket docker");
-                // 0.1.0 answers DNS queries only at the gateway address.
-                let dns = if version == "0.1.0" { format!("10.94.{number}.1") } else { "169.254.53.53".to_owned() };
-                ("-d cnm-overlay --ipam-driver cnm-overlay", format!("--dns {dns}"))
+                ("-d cnm-overlay --ipam-driver cnm-overlay", "--dns 169.254.53.53".to_owned())
             }
             Engine::Podman => ("-d overlay", String::new()),
         };
@@ -184,7 +169,7 @@ fn assert_answers(connection: &Connection<'_>) {
 
 /// Upgrades two hosts from a release, while their containers keep their connections, published ports and names. The new
 /// drivers then connect further containers, restart an old one, and remove everything.
-pub(crate) fn assert_containers_survive_the_upgrade(engine: Engine, version: &str) {
+pub(crate) fn assert_containers_survive_the_upgrade(engine: Engine) {
     let root = match engine {
         Engine::Docker => Root::with_docker(),
         Engine::Podman => Root::with_podman(),
@@ -193,8 +178,8 @@ pub(crate) fn assert_containers_survive_the_upgrade(engine: Engine, version: &st
     let lan = Lan::new(&first);
     lan.connect(&second, 11);
     second.run("ip route add default via 10.1.2.1");
-    let first = EngineHost::start(first, 10, engine, version);
-    let second = EngineHost::start(second, 11, engine, version);
+    let first = EngineHost::start(first, 10, engine);
+    let second = EngineHost::start(second, 11, engine);
 
     let web = first.run_container("web", "shop", 8080);
     let store = second.run_container("store", "shop", 8080);

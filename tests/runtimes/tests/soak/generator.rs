@@ -23,7 +23,7 @@ const CONCURRENT_VERBS: [(&str, usize); 13] = [
     ("slay", 5),
 ];
 /// These verbs run alone. `burst` stands for several concurrent verbs.
-const OTHER_VERBS: [(&str, usize); 13] = [
+const OTHER_VERBS: [(&str, usize); 12] = [
     ("burst", 14),
     ("create", 8),
     ("remove", 2),
@@ -36,12 +36,11 @@ const OTHER_VERBS: [(&str, usize); 13] = [
     ("reboot", 2),
     ("crash", 2),
     ("upgrade", 25),
-    ("downgrade", 2),
 ];
 /// These verbs change nothing in the model. They only accompany concurrent verbs and `jobs`.
 const ACCOMPANYING_VERBS: [&str; 2] = ["prune", "rush"];
 /// The verbs that end a host's daemons.
-const DAEMON_ENDING_VERBS: [&str; 5] = ["slay", "unwatched", "reboot", "crash", "downgrade"];
+const DAEMON_ENDING_VERBS: [&str; 4] = ["slay", "unwatched", "reboot", "crash"];
 
 const BURST_LENGTH: usize = 4;
 /// How often arguments are chosen for a verb before another verb gets its turn.
@@ -81,7 +80,7 @@ impl Generator {
 
     fn invent_step(&mut self) -> String {
         loop {
-            let verb = self.choose_verb(&[CONCURRENT_VERBS, OTHER_VERBS].concat());
+            let verb = self.choose_verb(&[&CONCURRENT_VERBS[..], &OTHER_VERBS].concat());
             if verb == "burst" {
                 let burst = self.invent_burst();
                 return self.accompany(burst);

@@ -9,15 +9,13 @@ const CORRECTIONS: &str = include_str!("../../../soak-corrections");
 const REASON: &str = "[corrected wrong result] ";
 
 pub(crate) struct Judge {
-    release: String,
     /// The labels of the probes that the release gets wrong.
     corrections: Vec<Regex>,
 }
 
 impl Judge {
-    pub(crate) fn new(release: &str) -> Self {
-        let list = if release == Plugins::LAST_RELEASE { CORRECTIONS } else { "" };
-        Self { release: release.to_owned(), corrections: parse_corrections(list) }
+    pub(crate) fn new() -> Self {
+        Self { corrections: parse_corrections(CORRECTIONS) }
     }
 
     /// Describes what is wrong with an outcome. `of_release` is `None` if that outcome is unknown.
@@ -39,7 +37,7 @@ impl Judge {
         };
 
         let Probe { label, expected, .. } = probe;
-        let release = &self.release;
+        let release = Plugins::LAST_RELEASE;
         match of_release.filter(|of_release| !is_corrected && !is_as_good(outcome, of_release)) {
             Some(other) if follows_model && *expected != Expected::AsRelease && !is_milder(other, outcome) => {
                 Some(format!("UNLISTED CORRECTION {label}: {outcome}, but {other} with {release}"))
@@ -82,7 +80,7 @@ mod tests {
     use crate::probe::Question;
 
     fn judge(label: &str, expected: Expected, outcome: &Outcome, of_release: &Outcome) -> Option<String> {
-        let judge = Judge { release: "1.0".into(), corrections: parse_corrections(&format!("{REASON}Why.\n^listed")) };
+        let judge = Judge { corrections: parse_corrections(&format!("{REASON}Why.\n^listed")) };
         let question = Question::Continue(String::new());
         let probe = Probe { label: label.into(), question, expected, has_host_with_release: false, connection: None };
         let violation = judge.find_violation(&probe, outcome, Some(of_release))?;

@@ -30,8 +30,6 @@ mod world;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use cnm_tests::Plugins;
-
 use self::generator::Generator;
 use self::run::{Checks, Run};
 use self::step::Step;
@@ -78,16 +76,15 @@ mod slow {
 
         #[test]
         fn random_steps_follow_the_model_and_the_last_release() {
-            let release = read_setting("RELEASE").unwrap_or_else(|| Plugins::LAST_RELEASE.to_owned());
             let (steps, origin) = choose_steps();
-            println!("# {origin} RELEASE={release}");
+            println!("# {origin}");
             if let Some(text) = read_setting("SHORTEN") {
-                let shortest = shorten::find_fewest_steps(steps.collect(), &release, &text);
+                let shortest = shorten::find_fewest_steps(steps.collect(), &text);
                 println!("# These steps still show it:\n{}", Step::print_lines(&shortest));
                 return;
             }
 
-            let mut run = Run::start(&release);
+            let mut run = Run::start();
             for step in steps {
                 run.take(&step, Checks::All);
                 if run.has_stopped() {
@@ -97,7 +94,7 @@ mod slow {
             let report = run.finish();
             assert!(
                 report.violations.is_empty(),
-                "{origin} RELEASE={release}:\n{}\n\nTo replay these steps, save them, and run: make soak STEPS=FILE\n{}",
+                "{origin}:\n{}\n\nTo replay these steps, save them, and run: make soak STEPS=FILE\n{}",
                 report.violations.join("\n"),
                 Step::print_lines(&report.steps),
             );

@@ -196,9 +196,9 @@ impl Model {
                 require(self.can_run_jobs(*index, network))?;
                 self.reboot(*index);
             }
-            Operation::Upgrade | Operation::Downgrade => {
-                require(host.is_upgraded == matches!(operation, Operation::Downgrade))?;
-                host.is_upgraded = !host.is_upgraded;
+            Operation::Upgrade => {
+                require(!host.is_upgraded)?;
+                host.is_upgraded = true;
             }
         }
         Some(())

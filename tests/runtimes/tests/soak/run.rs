@@ -52,13 +52,13 @@ pub(crate) struct Report {
 }
 
 impl Run {
-    pub(crate) fn start(release: &str) -> Self {
-        let old = Plugins::released(release);
+    pub(crate) fn start() -> Self {
+        let old = Plugins::last_release();
         Self {
             model: Model::new(),
             probes: Vec::new(),
             worlds: in_parallel([Plugins::under_test(), old.clone()], |new| World::start(&old, &new)),
-            judge: Judge::new(release),
+            judge: Judge::new(),
             wrong_labels: BTreeSet::new(),
             has_stopped: false,
             started: Instant::now(),

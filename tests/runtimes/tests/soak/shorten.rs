@@ -7,11 +7,11 @@ use crate::run::{Checks, Run};
 use crate::step::Step;
 
 /// Removes ever shorter runs of steps, as long as a probe whose label has `text` is still wrong.
-pub(crate) fn find_fewest_steps(steps: Vec<Step>, release: &str, text: &str) -> Vec<Step> {
-    let steps = replay(steps, release, text).unwrap_or_else(|| panic!("no wrong probe has `{text}` in its label"));
+pub(crate) fn find_fewest_steps(steps: Vec<Step>, text: &str) -> Vec<Step> {
+    let steps = replay(steps, text).unwrap_or_else(|| panic!("no wrong probe has `{text}` in its label"));
     let actions = Step::parse_lines(&Step::print_lines(&steps).replace(" & ", "\n")).expect("each action is a step");
-    let steps = if actions.len() > steps.len() { replay(actions, release, text).unwrap_or(steps) } else { steps };
-    remove_runs(steps, |candidate| replay(candidate, release, text))
+    let steps = if actions.len() > steps.len() { replay(actions, text).unwrap_or(steps) } else { steps };
+    remove_runs(steps, |candidate| replay(candidate, text))
 }
 
 /// `replay` returns the steps up to the violation, or `None` if there is none.
@@ -32,7 +32,7 @@ fn remove_runs<T: Clone>(mut steps: Vec<T>, replay: impl Fn(Vec<T>) -> Option<Ve
     steps
 }
 
-fn replay(candidate: Vec<Step>, release: &str, text: &str) -> Option<Vec<Step>> {
+fn replay(candidate: Vec<Step>, text: &str) -> Option<Vec<Step>> {
     // Many candidates never get such a probe, which the model shows without a host.
     let mut model = Model::new();
     let mut steps = Vec::new();
@@ -53,7 +53,7 @@ fn replay(candidate: Vec<Step>, release: &str, text: &str) -> Option<Vec<Step>> 
     }
 
     println!("# trying {useful_length} steps");
-    let mut run = Run::start(release);
+    let mut run = Run::start();
     for (index, step) in steps[..useful_length].iter().enumerate() {
         run.take(step, Checks::Matching(text));
         if run.violations().iter().any(|violation| violation.contains(text)) {

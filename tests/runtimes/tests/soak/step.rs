@@ -68,8 +68,6 @@ pub(crate) enum Operation {
     Crash(Network, Duration),
     /// `upgrade 1` installs the binaries under test.
     Upgrade,
-    /// `downgrade 1` installs the release again.
-    Downgrade,
 }
 
 /// What happens to an existing container.
@@ -172,7 +170,6 @@ fn parse_action(text: &str) -> Option<Action> {
             Operation::Crash(parse_network(network)?, Duration::from_millis(delay.parse().ok()?))
         }
         ("upgrade", []) => Operation::Upgrade,
-        ("downgrade", []) => Operation::Downgrade,
         (_, [name, arguments @ ..]) => Operation::Change(find(&NAMES, name)?, parse_change(verb, arguments)?),
         _ => return None,
     };

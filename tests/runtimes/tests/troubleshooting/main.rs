@@ -1,5 +1,5 @@
 //! `cnm trace` and `cnm status` on hosts with real engines and firewalls. All tests belong to `make test-slow`.
 
+mod docker_interception;
 mod outages;
-mod released;
 mod user_mistakes;

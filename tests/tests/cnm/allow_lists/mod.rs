@@ -12,6 +12,7 @@ mod resets;
 mod responses;
 mod traffic;
 mod two_networks;
+mod unknown_layout;
 mod update;
 
 use std::ops::Deref;

@@ -1,10 +1,7 @@
-//! Containers with lists that an earlier release has connected.
+//! Containers with lists that the last release has connected.
 
 use cnm_tests::Plugins;
-use cnm_tests::connectivity::allow_lists::{assert_open, assert_refused};
-use cnm_tests::connectivity::listed_names::{RESOLVER, assert_names_open};
 
-use super::names::site_with;
 use super::{DRIVERS, Site};
 use crate::test_host::TestHost;
 
@@ -13,7 +10,7 @@ fn the_lists_of_0_9_0_hold_after_the_upgrade_and_end_with_their_containers() {
     for driver in DRIVERS {
         let site = Site::with_driver(driver);
         let app = site.sandbox("app");
-        site.run_released_cnm(&Plugins::released("0.9.0"), "connect box app -p 8080:80");
+        site.run_released_cnm(&Plugins::last_release(), "connect box app -p 8080:80");
 
         site.cnm("check box app");
         let peer = site.connect("box", "peer", "");
@@ -31,33 +28,20 @@ fn the_lists_of_0_9_0_hold_after_the_upgrade_and_end_with_their_containers() {
 }
 
 #[test]
-fn after_a_flush_0_6_0_restores_the_list_without_its_names() {
-    let released = Plugins::released("0.6.0");
-    let (site, server, app) = site_with("h5.test,10.1.2.20");
-    assert_names_open(&app, &["h5.test:80"]);
-    site.run("nft flush ruleset");
-    site.kill_processes("cnm-resolver");
-    // The repair also reports the network's file as invalid.
-    let _ = site.try_run(&format!("env NETCONFPATH=/run/conf CNI_PATH={0} {0}/cnm repair", released.directory()));
-    assert_open(&app, &["10.1.2.20:80"]);
-    assert_refused(&app, &["198.51.100.5:80", "198.51.100.6:80"]);
-    assert_eq!(app.resolve(RESOLVER, "secret.test"), Ok(Vec::new()));
-    assert!(!server.was_asked_for("secret"));
-}
-
-#[test]
 fn the_upgrade_of_a_new_host_names_no_earlier_release() {
     let site = Site::new();
     site.cnm("create --internal -o allowFrom=10.1.2.20 back");
     let _db = site.connect("back", "db", "");
 
-    assert_eq!(site.cnm("upgrade"), site.cnm("repair"));
+    site.cnm("create -o allowTo=10.1.2.20 front");
+    let upgraded = site.run_cnm_with(&["upgrade"], |_| {});
+    assert_eq!((upgraded.text(), upgraded.error_text()), (site.cnm("repair"), String::new()));
 }
 
 #[test]
 fn the_installer_and_the_packages_name_the_networks_that_stop_forwarding_queries() {
     let host = TestHost::new();
-    let release = Plugins::released(Plugins::LAST_RELEASE);
+    let release = Plugins::last_release();
     for (name, options) in [
         ("a", "-o allowTo=192.168.7.66:5432"),
         ("b", "-o allowTo=host:53/udp,10.0.0.0/8,fd00::1,[fd00::/64]:1-9"),

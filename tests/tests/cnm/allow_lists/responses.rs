@@ -385,7 +385,7 @@ mod released {
 
     #[test]
     fn tcp_segments_follow_the_mtu_of_the_interface_after_the_upgrade_from_0_9_0() {
-        let released = Plugins::released("0.9.0");
+        let released = Plugins::last_release();
         let site = Site::new();
         let app = connect_with_jumbo_frames(&site, |line| drop(site.run_released_cnm(&released, line)));
         assert_eq!(read_segment_sizes(&app, &site.around.lan.station)[1], 1240);
@@ -397,7 +397,7 @@ mod released {
 
     #[test]
     fn a_container_with_a_rule_for_its_address_is_intact_after_the_upgrade() {
-        let released = Plugins::released("0.8.0");
+        let released = Plugins::last_release();
         let site = Site::new();
         let app = site.connect("other", "app", "");
         site.run_released_cnm(&released, "connect box app -p 8080:80");
@@ -410,8 +410,9 @@ mod released {
         assert_open(&site.around.lan.station, &[PORT]);
     }
 
-    fn assert_own_routes_are_in_force_after_the_upgrade(version: &str) {
-        let released = Plugins::released(version);
+    #[test]
+    fn the_containers_own_routes_are_in_force_after_the_upgrade() {
+        let released = Plugins::last_release();
         for neighbour in NEIGHBOURS {
             let site = Site::new();
             let old_cnm = |line: &str| drop(site.run_released_cnm(&released, line));
@@ -420,23 +421,8 @@ mod released {
             let vpn_clients = add_vpn_clients(&site, &app);
             site.cnm("check other app");
 
-            for _ in 0..2 {
-                site.cnm("upgrade");
-                assert_all_clients_get_answers(&site, &vpn_clients, &format!("{neighbour:?}"));
-                old_cnm("upgrade");
-                old_cnm("check other app");
-                assert_open(&site.around.lan.station, &[PORT]);
-            }
+            site.cnm("upgrade");
+            assert_all_clients_get_answers(&site, &vpn_clients, &format!("{neighbour:?}"));
         }
-    }
-
-    #[test]
-    fn the_containers_own_routes_are_in_force_after_the_upgrade_from_0_7_0() {
-        assert_own_routes_are_in_force_after_the_upgrade("0.7.0");
-    }
-
-    #[test]
-    fn the_containers_own_routes_are_in_force_after_the_upgrade_from_0_8_0() {
-        assert_own_routes_are_in_force_after_the_upgrade("0.8.0");
     }
 }

@@ -248,12 +248,15 @@ fn the_json_flag_prints_errors_as_json() {
 #[test]
 fn a_closed_pipe_is_no_error() {
     let host = TestHost::new();
-    let (reader, writer) = std::io::pipe().unwrap();
-    drop(reader);
-    let output = host.run_cnm_with(&["help"], |command| {
-        command.stdout(Stdio::from(writer));
-    });
-    assert!(output.status.success(), "{}", output.error_text());
+    // `help` is printed by clap, and `ls` by cnm.
+    for command in ["help", "ls"] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let output = host.run_cnm_with(&[command], |command| {
+            command.stdout(Stdio::from(writer));
+        });
+        assert_eq!((output.status.code(), output.error_text().as_str()), (Some(0), ""), "{command}");
+    }
 }
 
 #[test]

@@ -100,7 +100,7 @@ mod released {
     #[test]
     fn the_upgrade_makes_a_protected_network_require_cnms_plugins() {
         let host = TestHost::new();
-        let release = Plugins::released(Plugins::LAST_RELEASE);
+        let release = Plugins::last_release();
         let _one = host.sandbox("one");
         for line in ["create -o allowTo=none web", "create -o isolate=false open", "connect web one"] {
             host.run_released_cnm(&release, line);

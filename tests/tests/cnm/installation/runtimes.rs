@@ -214,7 +214,7 @@ mod slow {
     #[test]
     fn an_upgrade_reaches_cnms_files_in_all_directories_and_no_others() {
         let host = host_with(&["podman version 4.3.1"]);
-        Plugins::released("0.7.0").copy_to(&host, "/run/old");
+        Plugins::last_release().copy_to(&host, "/run/old");
         host.run("/run/old/cnm install /usr/local/lib/cni");
         host.write_file("/usr/local/lib/cni/sbr", "another project's plugin");
         host.run("rm /usr/local/lib/cni/vrf");

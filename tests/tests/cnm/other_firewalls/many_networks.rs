@@ -166,36 +166,3 @@ fn the_map_of_the_marking_rules_is_repaired_and_goes_with_the_last_network() {
     let table = host.run("nft list table inet cnm");
     assert!(!table.contains("responses4") && !table.contains("responses6"), "{table}");
 }
-
-mod released {
-    use cnm_tests::Plugins;
-
-    use super::super::Site;
-    use super::*;
-
-    fn with_old_plugins(host: &TestHost, line: &str) {
-        let plugins = Plugins::released("0.6.0");
-        let finished = host.run_cnm_with(&Vec::from_iter(line.split_whitespace()), |command| {
-            command.env("CNI_PATH", plugins.directory());
-        });
-        let _ = finished.expect_success();
-    }
-
-    #[test]
-    fn the_jumps_of_0_6_0_keep_their_position_in_each_variant_and_backend() {
-        for (old, fresh) in Site::with_iptables().zip(Site::with_iptables()) {
-            let _containers = [&old, &fresh].map(|site| site.host.sandbox("one"));
-            old.drop_by_policy();
-            fresh.drop_by_policy();
-            with_old_plugins(&old.host, "connect web one -p 8080:80");
-            fresh.host.cnm("connect web one -p 8080:80");
-            for site in [&old, &fresh] {
-                site.run("-A CNI-FORWARD -p udp -j DROP", "");
-            }
-            assert_ne!(old.host.run("iptables -S"), fresh.host.run("iptables -S"));
-
-            old.host.cnm("upgrade");
-            assert_eq!(old.host.run("iptables -S"), fresh.host.run("iptables -S"), "{:?}", old.firewall);
-        }
-    }
-}

@@ -1,9 +1,9 @@
 //! Explicit rules of other firewalls take precedence over cnm's accept rules.
 
-use cnm_tests::{OUTSIDE, UPLINK, Watcher, eventually};
+use cnm_tests::{OUTSIDE, UPLINK, Watcher};
 use serde_json::json;
 
-use super::{BANNED, Firewall, Site};
+use super::{Firewall, Site};
 
 #[test]
 fn a_host_rule_takes_precedence_whenever_it_was_added() {
@@ -155,53 +155,6 @@ fn status_and_upgrade_name_the_ports_that_are_open_against_a_default_of_drop() {
         for command in ["upgrade", "status"] {
             let text = site.host.cnm(command);
             assert!(text.contains("refuse a client): 8080/tcp") && text.contains("acceptPublishedPorts"), "{text}");
-        }
-    }
-}
-
-/// These tests need the binaries of earlier releases.
-mod released {
-    use std::io::{Read, Write};
-    use std::net::{TcpListener, TcpStream};
-
-    use cnm_tests::Plugins;
-
-    use super::*;
-
-    #[test]
-    fn upgrade_moves_the_accept_rules_and_keeps_allowed_connections() {
-        let old = Plugins::released("0.2.0");
-        for site in Site::all() {
-            site.drop_by_policy();
-            site.ban();
-            let container = site.host.sandbox("one");
-            let ports = [(8080, 80), (8081, 81)].map(|(port, to)| json!({"hostPort": port, "containerPort": to}));
-            let ports = json!({"portMappings": ports}).to_string();
-            let connected = site.host.run_cnm_with(&["connect", "web", "one", "--cap", &ports], |command| {
-                command.env("CNI_PATH", old.directory());
-            });
-            let _ = connected.expect_success();
-            let _server = container.echo_on(80);
-            assert!(site.is_open_to(BANNED) && site.is_open_to(OUTSIDE[0]), "{}", site.rules());
-            site.host.cnm("check web one");
-            let saved = site.host.run("nft list ruleset");
-
-            let listener = container.enter(|| TcpListener::bind("0.0.0.0:81")).unwrap();
-            let mut client = site.outside.enter(|| TcpStream::connect((UPLINK[0], 8081))).unwrap();
-            let (mut server, _) = listener.accept().unwrap();
-            site.host.cnm("upgrade");
-            site.assert_only_the_ban_holds("upgrade");
-            client.write_all(b"?").unwrap();
-            server.set_nonblocking(true).unwrap();
-            eventually("the connection goes on", || server.read(&mut [0]).map_err(|error| error.to_string()));
-
-            // nft lists iptables rules in its own syntax, but the iptables backend needs their comments.
-            if site.firewall != Firewall::Legacy && !saved.contains("CNM-FORWARD") {
-                site.host.write_file("/run/saved.nft", format!("flush ruleset\n{saved}"));
-                site.host.run("nft -f /run/saved.nft");
-                site.host.cnm("repair");
-                assert_eq!([OUTSIDE[0], BANNED].map(|client| site.is_open_to(client)), [true, false]);
-            }
         }
     }
 }

@@ -12,7 +12,7 @@ const CHECK_OF_PACKAGES: &str = include_str!("../../../../packaging/check-upgrad
 /// Connects a container by the last release. `options` are for `cnm connect`.
 fn start_with_release(site: &Site, options: &str) -> (EchoServer, Sandbox) {
     let container = site.host.sandbox("one");
-    site.host.run_released_cnm(&Plugins::released(Plugins::LAST_RELEASE), &format!("connect web one {options}"));
+    site.host.run_released_cnm(&Plugins::last_release(), &format!("connect web one {options}"));
     (container.echo_on(80), container)
 }
 
@@ -22,7 +22,7 @@ fn reject_by_administrators_rule(site: &Site) {
 }
 
 fn do_packages_stop(site: &Site) -> bool {
-    let release = Plugins::released(Plugins::LAST_RELEASE);
+    let release = Plugins::last_release();
     let environment = format!("PATH={0}:$PATH CNI_PATH={0} NETCONFPATH=/run/conf", release.directory());
 
     let finished =
@@ -119,7 +119,7 @@ fn the_upgrade_from_0_9_0_passes_a_saved_ruleset_without_containers() {
     reject_by_administrators_rule(&site);
     let _container = start_with_release(&site, "-p 8080:80");
     site.host.write_file("/run/saved.nft", site.host.run("nft list table inet filter"));
-    site.host.run_released_cnm(&Plugins::released(Plugins::LAST_RELEASE), "disconnect web one");
+    site.host.run_released_cnm(&Plugins::last_release(), "disconnect web one");
     site.host.run("nft -f /run/saved.nft");
 
     assert_upgrade_passes(&site);
@@ -128,7 +128,7 @@ fn the_upgrade_from_0_9_0_passes_a_saved_ruleset_without_containers() {
 #[test]
 fn the_upgrade_from_0_9_0_stops_for_an_ingress_port_on_a_host_without_containers() {
     let site = Site::new(Firewall::Nftables, json!({}));
-    let release = Plugins::released(Plugins::LAST_RELEASE);
+    let release = Plugins::last_release();
     reject_by_administrators_rule(&site);
     let _container = site.host.sandbox("one");
     for line in ["network create -d overlay -o ingress --disable-dns shop", "connect shop one", "disconnect shop one"] {

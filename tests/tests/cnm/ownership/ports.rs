@@ -2,7 +2,7 @@
 
 use std::net::{TcpListener, TcpStream};
 
-use cnm_tests::{Lan, Plugins, Sandbox, Watcher, eventually, find_tool};
+use cnm_tests::{Lan, Sandbox, Watcher, eventually, find_tool};
 use serde_json::json;
 
 use crate::test_host::TestHost;
@@ -79,18 +79,6 @@ fn a_port_stays_at_the_ipv4_gateway_if_ipv6_has_another_one() {
     host.run("nft flush ruleset");
     host.cnm("repair");
     lan.station.enter(|| TcpStream::connect(PORT)).unwrap();
-}
-
-mod released {
-    use super::*;
-
-    #[test]
-    fn a_port_that_0_8_0_has_moved_stays_there_after_the_upgrade_and_a_flush() {
-        let released = Plugins::released("0.8.0");
-        for damage in ["true", "nft flush ruleset"] {
-            assert_moved_port_stays(|host, line| drop(host.run_released_cnm(&released, line)), damage, "upgrade");
-        }
-    }
 }
 
 /// Modules with this name belong to `make test-slow`, which installs cnitool.

@@ -340,32 +340,3 @@ fn firewalld_gets_the_subnet_again() {
     let _new = connect(&host, "new", 8080);
     assert_eq!(host.run("firewall-cmd --zone=trusted --list-sources").trim(), "10.80.0.0/24");
 }
-
-/// These tests need the binaries of earlier releases.
-mod released {
-    use super::*;
-
-    #[test]
-    fn files_that_older_versions_have_saved_are_replaced_too() {
-        for version in ["0.1.0-beta", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"] {
-            let (host, outside) = new_host("nftables");
-            let (plugins, _old) = (Plugins::released(version), host.sandbox("old"));
-            let ports = [8080, 18080].map(|port| json!({"hostPort": port, "containerPort": 80, "protocol": "tcp"}));
-            let ports = json!({"portMappings": ports}).to_string();
-            let connected = host.run_cnm_with(&["connect", "web", "old", "--cap", &ports], |command| {
-                command.env("CNI_PATH", plugins.directory());
-            });
-            let _ = connected.expect_success();
-            reboot(&host, "web");
-
-            let new = connect(&host, "new", 8080);
-            assert_published(&outside, &new, 8080);
-            assert!(!all_rules(&host).contains("18080"), "{version}: {}", all_rules(&host));
-            host.cnm("check web new");
-
-            let _watcher = Watcher::start(&host, "/run/conf");
-            load(&host);
-            assert_published(&outside, &new, 8080);
-        }
-    }
-}

@@ -2,7 +2,7 @@
 //!
 //! `golden/VERSION.json` has what the binaries of a release print for `commands.txt`, and `golden-two-hosts` has that
 //! for `two_hosts.txt`. A later version may add keys to JSON objects and lines to lists, and may change nothing else.
-//! At a release, this creates its files: `UPDATE_GOLDEN=1 CNM_TEST_BIN=$PWD/bin make test T='test(/^scripts::/)'`
+//! A release replaces the files by its own: `UPDATE_GOLDEN=1 CNM_TEST_BIN=$PWD/bin make test T='test(/^scripts::/)'`
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -131,7 +131,6 @@ fn assert_unchanged(host: &Host, directory: &str, outputs: &[Value]) {
     assert!(!releases.is_empty());
     for release in releases {
         let mut golden: Vec<Value> = serde_json::from_slice(&fs::read(&release).unwrap()).unwrap();
-        append_portmap_to_built_in_bridge(&mut golden);
         require_own_plugins(&mut golden);
         assert!(golden.len() <= outputs.len(), "a command was removed from the list");
         for (old, new) in golden.iter().zip(outputs) {
@@ -204,19 +203,6 @@ fn link_programs(host: &Host) {
     }
 }
 
-/// Corrects what `cnm inspect bridge` has printed before 0.8.0, when that network could not publish ports.
-fn append_portmap_to_built_in_bridge(golden: &mut [Value]) {
-    let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
-    for network in golden.iter_mut().filter_map(|output| output["stdout"].as_array_mut()).flatten() {
-        if network["Name"] == "bridge"
-            && let Some(Value::Array(plugins)) = network.get_mut("Plugins")
-            && !plugins.contains(&portmap)
-        {
-            plugins.push(portmap.clone());
-        }
-    }
-}
-
 /// A created network's file calls `tuning` by its second name, so other plugins cannot run it. cnm's outputs keep the
 /// first name.
 fn require_own_plugins(golden: &mut [Value]) {
@@ -246,7 +232,6 @@ fn run_commands(host: &Host) -> Vec<Value> {
     host.run("chmod 600 /run/agent.toml /run/other.toml");
     link_programs(host);
     let _agent = host.start("/run/bin/overlay-agent", &["--config", "/run/agent.toml"]);
-    // The agents of 0.1.0 and 0.2.0, which write their golden files here, do not signal that they are ready.
     eventually("the agent answers", || match run(host, "? cnm overlay") {
         output if output["status"] == 0 => Ok(()),
         output => Err(output.to_string()),

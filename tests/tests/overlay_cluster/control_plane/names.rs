@@ -44,17 +44,6 @@ impl Hosts {
         container
     }
 
-    /// Marks the only container of a host as unhealthy, as the watcher does.
-    #[track_caller]
-    pub(super) fn set_unhealthy(&self, host: usize) {
-        const FILE: &str = "/run/cnm-dns/networks/overlay";
-        let host = self.fabric.host(host);
-        let text = host.read_file(FILE).expect("the names");
-        let (settings, line) = text.split_once('\n').expect("two lines");
-        host.write_file("/run/cnm-dns/test", format!("{settings}\n{}", line.replacen(' ', "!unhealthy ", 1)));
-        host.run(&format!("mv /run/cnm-dns/test {FILE}"));
-    }
-
     #[track_caller]
     pub(super) fn detach(&self, host: usize, container: Container) {
         self.fabric.host(host).del(&self.dns, &container.sandbox).succeeds_silently();
@@ -136,33 +125,6 @@ fn names_of_a_host_that_has_left_the_network_during_a_restart_are_removed() {
     hosts.fabric.plane.restart(hosts.fabric.cluster.host(1));
     hosts.assert_resolves(1, &one.sandbox, "two.dns.podman", &[]);
     hosts.detach(1, one);
-}
-
-/// The earlier version's DNS server, aardvark-dns, reads only the networks' files, and only after SIGHUP.
-#[test]
-fn containers_of_an_earlier_version_find_new_ones_on_other_hosts() {
-    let hosts = Hosts::new();
-    let one = hosts.attach(1, "one", "web");
-    let first = hosts.fabric.host(1);
-    one.sandbox.run("nft flush ruleset");
-    first.kill_processes("cnm-resolver");
-    first.run("nft delete table inet cnm-gateway-dns");
-    first.run("rm -r /run/cnm-dns/sandboxes");
-    first.write_file("/run/cnm-dns/server.lock", "");
-    first.run("/usr/lib/podman/aardvark-dns --config /run/cnm-dns/networks --port 53 run");
-    // Wait until aardvark-dns answers: before that, SIGHUP would kill it.
-    hosts.assert_resolves(1, &one.sandbox, "web", &[one.ip]);
-    let two = hosts.attach(2, "two", "db");
-    hosts.assert_resolves(1, &one.sandbox, "db", &[two.ip]);
-    // The first new container starts the resolver instead.
-    let new = hosts.attach(1, "new", "web");
-    for container in [&one, &new] {
-        hosts.assert_resolves(1, &container.sandbox, "db", &[two.ip]);
-    }
-    hosts.detach(2, two);
-    hosts.assert_resolves(1, &one.sandbox, "two.dns.podman", &[]);
-    hosts.detach(1, one);
-    hosts.detach(1, new);
 }
 
 /// A plugin holds the lock for a second or more when it starts the DNS server.

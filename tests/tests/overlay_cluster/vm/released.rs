@@ -6,10 +6,10 @@ use cnm_tests::{AddResult, Feature, Plugins, Sandbox, require_features};
 
 use super::encrypted::{assert_no_clear_text, shop};
 
-/// A container with a server on port 80, which answers with the version that has connected the container.
+/// A container with a server on port 80, which answers with its name.
 struct Container<'a> {
     host: &'a Node,
-    version: &'static str,
+    name: &'static str,
     sandbox: Sandbox,
     result: AddResult,
     _server: NamedServer,
@@ -17,48 +17,33 @@ struct Container<'a> {
 
 impl<'a> Container<'a> {
     #[track_caller]
-    fn connect(host: &'a Node, version: &'static str) -> Self {
+    fn connect(host: &'a Node, name: &'static str) -> Self {
         let sandbox = host.sandbox("old");
-        let result = host.call("ADD", &shop(), &sandbox).with_plugins(&Plugins::released(version)).run().result();
-        let server = NamedServer::start(&sandbox, 80, version);
-        Self { host, version, sandbox, result, _server: server }
+        let result = host.call("ADD", &shop(), &sandbox).with_plugins(&Plugins::last_release()).run().result();
+        let server = NamedServer::start(&sandbox, 80, name);
+        Self { host, name, sandbox, result, _server: server }
     }
 }
 
 #[test]
-fn an_encrypted_overlay_survives_the_upgrade_from_0_3_0_and_earlier() {
-    assert_connections_stay_and_are_encrypted(["0.1.0", "0.2.0", "0.3.0"]);
-}
-
-#[test]
-fn an_encrypted_overlay_survives_the_upgrade_from_0_4_0_and_0_5_0() {
-    assert_connections_stay_and_are_encrypted(["0.4.0", "0.5.0"]);
-}
-
-#[test]
-fn an_encrypted_overlay_survives_the_upgrade_from_later_releases() {
-    assert_connections_stay_and_are_encrypted(["0.6.0", "0.7.0", "0.8.0"]);
-}
-
-/// Upgrades one host with each version. With more than three emulated hosts, the agents miss their timeouts.
-fn assert_connections_stay_and_are_encrypted<const HOSTS: usize>(versions: [&'static str; HOSTS]) {
+fn an_encrypted_overlay_survives_the_upgrade() {
+    let names = ["one", "two"];
     require_features(&[Feature::WireGuard]);
-    let cluster = Cluster::build(Plan::hosts(versions.len()).switched());
+    let cluster = Cluster::build(Plan::hosts(names.len()).switched());
     let mut agents = Agents::configure(&cluster);
-    for (host, version) in cluster.hosts().zip(versions) {
-        agents.restart_with(host, &Plugins::released(version));
+    for host in cluster.hosts() {
+        agents.restart_with(host, &Plugins::last_release());
     }
-    cluster.hosts().for_each(|host| agents.wait_for_hosts(host, versions.len() - 1));
+    cluster.hosts().for_each(|host| agents.wait_for_hosts(host, names.len() - 1));
     let mut capture = cluster.router().capture();
-    let containers: Vec<_> =
-        cluster.hosts().zip(versions).map(|(host, version)| Container::connect(host, version)).collect();
+    let containers: Vec<_> = cluster.hosts().zip(names).map(|(host, name)| Container::connect(host, name)).collect();
 
     // Each container connects to the next one.
     let mut connections = Vec::new();
     for (client, server) in containers.iter().zip(containers.iter().cycle().skip(1)) {
         client.sandbox.assert_reaches(server.result.ip());
         let target = (server.result.ip(), 80).into();
-        connections.push(Connection { client: &client.sandbox, target, server: server.version });
+        connections.push(Connection { client: &client.sandbox, target, server: server.name });
     }
     let ((), failures) = watch_connections(&connections, || {
         for container in &containers {

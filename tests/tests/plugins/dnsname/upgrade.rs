@@ -1,77 +1,12 @@
-//! Containers that an older version has connected keep their names. They ask the gateway, where aardvark-dns answered.
+//! cnm's DNS beside podman's aardvark-dns, and the switch from podman's own plugin `dnsname`.
 
-use cnm_tests::{AddResult, Host, Sandbox, eventually};
+use cnm_tests::{AddResult, Host, Sandbox};
 use serde_json::json;
 
-use super::{Network, RESOLVER, servers};
+use super::{Network, RESOLVER};
 
-const DIRECTORY: &str = "/run/cnm-dns/networks";
-
-/// Starts aardvark-dns as the older version did, with the names of a container that has none of cnm's sockets.
-fn start_older_server(host: &Host, web: &Network, name: &str) -> super::Container {
-    let one = web.attach(host, name, &[]);
-    let names = host.read_file(&format!("{DIRECTORY}/web")).expect("the names");
-    for file in host.list_directory("/run/cnm-dns/sandboxes") {
-        host.run(&format!("rm /run/cnm-dns/sandboxes/{file}"));
-    }
-    one.sandbox.run("nft flush ruleset");
-    super::server::kill_servers(host);
-    host.run("nft delete table inet cnm-gateway-dns");
-    host.write_file(&format!("{DIRECTORY}/web"), names);
-    host.write_file("/run/cnm-dns/server.lock", "");
-    host.run(&format!("/usr/lib/podman/aardvark-dns --config {DIRECTORY} --port 53 run"));
-    // Wait until aardvark-dns answers: before that, SIGHUP would kill it.
-    one.sandbox.assert_resolves(web.servers[0], name, &one.addresses());
-    one
-}
-
-fn older_servers(host: &Host) -> usize {
+fn count_aardvarks(host: &Host) -> usize {
     host.processes().iter().filter(|(_, line)| line.contains("aardvark-dns")).count()
-}
-
-#[test]
-fn the_next_container_starts_the_resolver_for_all() {
-    let (host, web) = (Host::new(), Network::new("web", 1));
-    let one = start_older_server(&host, &web, "one");
-    one.sandbox.assert_resolves(web.servers[0], "one", &one.addresses());
-    // CHECK of an old container succeeds, otherwise a runtime would replace it.
-    web.check(&host, &one).succeeds_silently();
-    let two = web.attach(&host, "two", &[]);
-    assert_eq!((older_servers(&host), servers(&host).len()), (0, 1));
-    for server in web.servers {
-        one.sandbox.assert_resolves(server, "two", &two.addresses());
-    }
-    two.sandbox.assert_resolves(RESOLVER, "one", &one.addresses());
-    web.check(&host, &one).succeeds_silently();
-    web.detach(&host, &one);
-    web.detach(&host, &two);
-}
-
-#[test]
-fn repair_rewrites_the_sandbox_file_of_0_1_0_and_keeps_the_sockets() {
-    let (host, web) = (Host::new(), Network::new("web", 1));
-    let one = web.attach(&host, "one", &[]);
-    super::server::kill_servers(&host);
-    for file in host.list_directory("/run/cnm-dns/sandboxes") {
-        host.run(&format!("sed -i /^cookie/d /run/cnm-dns/sandboxes/{file}"));
-    }
-    let two = web.attach(&host, "two", &[]);
-
-    one.sandbox.run("nft flush ruleset");
-    web.call(&host, "REPAIR", &one.dns, &one.sandbox).run().succeeds_silently();
-    one.sandbox.assert_resolves(RESOLVER, "two", &two.addresses());
-}
-
-#[test]
-fn the_last_old_container_ends_the_older_server() {
-    let (host, web) = (Host::new(), Network::new("web", 1));
-    let one = start_older_server(&host, &web, "one");
-    web.detach(&host, &one);
-    eventually("aardvark-dns ends", || match older_servers(&host) {
-        0 => Ok(()),
-        count => Err(format!("{count} processes")),
-    });
-    assert_eq!(host.list_directory(DIRECTORY), [""; 0]);
 }
 
 #[test]
@@ -83,7 +18,7 @@ fn podmans_aardvark_dns_is_not_affected() {
     let one = web.attach(&host, "one", &[]);
     one.sandbox.assert_resolves(RESOLVER, "one", &one.addresses());
     web.detach(&host, &one);
-    assert_eq!(older_servers(&host), 1);
+    assert_eq!(count_aardvarks(&host), 1);
     host.assert_resolves("10.9.0.1".parse().expect("an address"), "db", &["10.9.0.2".parse().expect("an address")]);
     host.kill_processes("aardvark-dns");
 }

@@ -1,5 +1,5 @@
 //! Virtual addresses on one host: the rules in the client, and what happens to them when replicas and the resolver
-//! change. These tests use the name `vip.NAME` of 0.5.0, and the submodules use `NAME.vip.internal`.
+//! change. These tests use the name `vip.NAME`, and the submodules use `NAME.vip.internal`.
 
 mod clients;
 mod names;
@@ -100,6 +100,26 @@ fn connections_are_balanced_and_keep_the_clients_address() {
     // A container's own firewall may save and restore the rules.
     client.sandbox.write_file("/run/saved.nft", format!("flush ruleset\n{}", client.sandbox.run("nft list ruleset")));
     client.sandbox.run("nft --check --file /run/saved.nft");
+}
+
+#[test]
+fn the_name_of_a_former_service_is_not_forwarded() {
+    let (host, shop) = (Host::new(), Network::new("shop", 1));
+    host.write_file("/etc/resolv.conf", "nameserver 127.0.0.53\n");
+    let upstream = UpstreamServer::start(&host, "127.0.0.53");
+    let _neighbour = shop.attach(&host, "neighbour", &[]);
+    shop.detach(&host, &start_replica(&host, &shop, "a").container);
+    kill_servers(&host);
+
+    // Neither this client nor this resolver has seen the service.
+    let client = shop.attach(&host, "client", &[]);
+    let addresses = resolve(&client.sandbox, "vip.api");
+    assert_eq!(resolve(&client.sandbox, "vip.api.shop"), addresses);
+    assert!(!upstream.was_asked_for("api"));
+    assert_response(&client.sandbox, "vip.example", TYPE::A, "127.0.0.53");
+
+    let _b = start_replica(&host, &shop, "b");
+    assert_answers(&client.sandbox, addresses[0], &["b"]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! 25 hosts, most of them with released versions at first.
+//! 25 hosts, most of them with the last release at first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,8 +16,7 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
     let seed = std::env::var("OVERLAY_SEED").map_or(1, |text| text.parse().expect("OVERLAY_SEED is a number"));
     eprintln!("OVERLAY_SEED={seed}");
     let mut random = Random(seed);
-    let releases =
-        ["0.1.0-beta", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"].map(Plugins::released);
+    let old = Plugins::last_release();
     let new = Plugins::under_test();
     let cluster = Cluster::build_with_plugins(Plan::hosts(MOST_HOSTS).switched(), new.clone());
     let mut agents = Agents::configure(&cluster);
@@ -27,7 +26,7 @@ fn random_changes_and_upgrades_end_with_exact_tables_and_no_address_twice() {
         // Without `address`, the agent follows the host's address.
         let text = format!("name = {:?}\nseeds = {seeds:?}\nkey = {AGENT_KEY:?}\n", host.label());
         host.write_file("/run/overlay-agent.toml", text);
-        let plugins = releases.get(host.number() % (releases.len() + 1)).unwrap_or(&new);
+        let plugins = if host.number() % 5 == 0 { &new } else { &old };
         versions.insert(host.number(), plugins);
         agents.restart_with(host, plugins);
     }

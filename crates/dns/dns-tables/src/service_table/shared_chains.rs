@@ -1,7 +1,4 @@
 //! The chains that all services of a container share.
-//!
-//! COMPAT(0.5.0): that release knows only the chains of [`translating`], and their sets. After a downgrade, it deletes
-//! the other chains and sets, which would fail if its own chains used them.
 
 use model::{Family, Protocol};
 use nf_tables::definition::Chain;

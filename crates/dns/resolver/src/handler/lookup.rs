@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use model::{EndpointMode, VIRTUAL_DOMAIN, VIRTUAL_PREFIX, is_domain_name, service_of_virtual_name};
 use rand::seq::SliceRandom;
-use resolver_client::ServiceRole;
+use resolver_client::{Directory, ServiceRole};
 
 use crate::message::{A, AAAA, ANY, PTR, Query, Rcode, Record, reverse_address};
 use crate::network::{Address, NetworkIndex, most_ready};
@@ -186,8 +186,8 @@ fn choose_service<'a>(
 /// Finds the service whose virtual address `name` stands for, given that no container has that name. `name` is
 /// `vip.NAME`, or an alias in a network with `endpoint_mode=vip`.
 ///
-/// A service without replicas exists only for a container that has asked for it before. For other containers, a name
-/// like `vip.example` may be a public one.
+/// A service without replicas exists only if the container has asked for it before, or if the name has the prefix and
+/// the network has had a replica. Otherwise a name like `vip.example` may be a public one.
 fn find_known_service<'a>(
     name: &'a str,
     networks: &'a [Rc<NetworkIndex>],
@@ -201,17 +201,24 @@ fn find_known_service<'a>(
             network.service_names(rest).filter(move |service| *service != rest || !network.is_public_alias(rest))
         });
         let plain = (network.endpoint_mode == EndpointMode::VirtualAddress).then(|| network.service_names(name));
-        for service in prefixed.chain(plain.into_iter().flatten()) {
+        let plain = plain.into_iter().flatten().map(|service| (service, false));
+        for (service, has_prefix) in prefixed.map(|service| (service, true)).chain(plain) {
             let wanted = WantedService { name: service, network, role: ServiceRole::Named };
             if !network.replicas(service).is_empty() {
                 return Some(wanted);
             }
-            if services.is_some_and(|services| services.role_of(network, service).is_some()) {
+            let was_asked_for = services.is_some_and(|services| services.role_of(network, service).is_some());
+            if was_asked_for || (has_prefix && has_had_replica(network, service)) {
                 without_replicas = without_replicas.or(Some(wanted));
             }
         }
     }
     without_replicas
+}
+
+/// Whether a container named `service` has left the network. If that is unknown, the name must not be forwarded either.
+fn has_had_replica(network: &NetworkIndex, service: &str) -> bool {
+    !service.contains('.') && Directory::unlocked().has_former_name(&network.file_name, service).unwrap_or(true)
 }
 
 fn is_asked_for(query: &Query, ip: IpAddr) -> bool {

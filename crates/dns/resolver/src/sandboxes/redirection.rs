@@ -18,7 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::ops::RangeInclusive;
-use std::path::Path;
 
 use dns_tables::{DnsMethod, DnsRedirection, DnsTargets};
 use linux::{Linux, Sandbox};
@@ -248,7 +247,7 @@ impl Redirection {
     /// Deletes the DNS redirection rules from the sandbox at `path`. Also deletes the route to the resolver's
     /// alternative address, if the sandbox uses that address.
     pub(crate) fn remove(&self, path: &str) -> Result<(), String> {
-        delete_rules(path, |_| true)?;
+        delete_rules(path)?;
         if self.has_foreign_resolver { delete_route(path) } else { Ok(()) }
     }
 
@@ -281,10 +280,10 @@ fn open_sandbox(path: &str) -> Result<Sandbox, String> {
     Sandbox::open(path).map_err(|error| format!("cannot open {path}: {error}"))
 }
 
-/// Deletes the DNS redirection rules in the sandbox at `path`, if `is_selected` returns true for their kind.
-pub(crate) fn delete_rules(path: &str, is_selected: fn(DnsMethod) -> bool) -> Result<(), String> {
+/// Deletes the DNS redirection rules in the sandbox at `path`.
+fn delete_rules(path: &str) -> Result<(), String> {
     let mut rules = in_sandbox(path, DnsRedirection::open)?.map_err(|error| error.to_string())?;
-    if rules.method().is_some_and(is_selected) {
+    if rules.method().is_some() {
         rules.delete().map_err(|error| error.to_string())?;
         close_in_background(rules);
     }
@@ -338,17 +337,10 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 /// - cnm's rules already redirect the queries for 127.0.0.11. cnm's resolver then serves that address, so the socket is
 ///   assumed to belong to a DNS client.
 pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> Result<bool, KernelError> {
-    // The second and third columns of `/proc/net/udp` are the local and the remote `ADDRESS:PORT`, in hexadecimal. An
-    // unconnected socket has only zeros in the remote column.
     let is_foreign = |local: SocketAddr| {
         local.ip() == RESOLVER_ADDRESS && !LISTEN_PORTS.contains(&local.port()) && local.port() != INTERCEPTION_PORT
     };
-    let sockets = resolver_client::read_file(Path::new("/proc/thread-self/net/udp"))?.unwrap_or_default();
-    let has_socket = sockets.lines().any(|line| {
-        let mut columns = line.split_whitespace().skip(1);
-        columns.next().and_then(linux::parse_socket_address).is_some_and(is_foreign)
-            && columns.next() == Some("00000000:0000")
-    });
+    let has_socket = linux::list_sockets("udp")?.iter().any(|socket| !socket.has_peer() && is_foreign(socket.local));
 
     if !has_socket || inherited.has_socket_at((RESOLVER_ADDRESS, DNS_PORT).into()) {
         return Ok(false);

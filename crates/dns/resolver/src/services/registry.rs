@@ -150,7 +150,6 @@ impl Registry {
     /// Returns the name for a reverse lookup of a virtual address.
     pub(super) fn name_of(&self, ip: IpAddr) -> Option<String> {
         let (_, service) = self.services.iter().find(|(address, _)| address.ip(Family::of(ip)) == ip)?;
-        // COMPAT(0.5.0): programs may compare this name, so it keeps that release's form.
         Some(if service.has_network() {
             format!("{VIRTUAL_PREFIX}{}", service.qualified_name())
         } else {

@@ -410,7 +410,7 @@ pub(crate) fn complete() {
 
 /// Returns the file name and the roff source of each command's manual page.
 pub(crate) fn manual_pages() -> Vec<(String, String)> {
-    // COMPAT(0.7.0): `man cnm-update` keeps working.
+    // The hidden command has a page, too: `man cnm-update`.
     let root = command_with_all_help().mut_subcommand("update", |update| update.hide(false));
     let mut root = root.disable_help_subcommand(true);
     root.build();

@@ -97,23 +97,22 @@ fn start_advice(program: &Path) -> String {
 fn read_token(argument: Option<String>) -> Result<Token, Error> {
     let mut text = argument.filter(|text| text != "-").unwrap_or_default();
     if text.is_empty() {
-        let read = if io::stdin().is_terminal() {
-            eprint!("token: ");
-            io::stdin().read_line(&mut text)
-        } else {
-            // A token file that was saved on Windows may be in UTF-16. A token has only ASCII characters, and UTF-16
-            // pads each of them with a NUL byte, so dropping the NUL bytes decodes the token.
-            let mut bytes = Vec::new();
-            let read = io::stdin().take(MAX_TOKEN_BYTES).read_to_end(&mut bytes);
-            text = bytes.into_iter().filter(|byte| *byte != 0).map(char::from).collect();
-            read
-        };
-        read.map_err(|error| Error::new(Code::Io, format!("cannot read the token: {error}")))?;
+        text = read_input().map_err(|error| Error::new(Code::Io, format!("cannot read the token: {error}")))?;
     }
     text.parse().map_err(|reason| {
         Error::config(format!("the token is not valid: {reason}"))
             .with_details("to get the token, run `cnm cluster token` on a host of the cluster")
     })
+}
+
+fn read_input() -> io::Result<String> {
+    if io::stdin().is_terminal() {
+        eprint!("token: ");
+        return io::stdin().lines().next().unwrap_or(Ok(String::new()));
+    }
+    let mut bytes = Vec::new();
+    io::stdin().take(MAX_TOKEN_BYTES).read_to_end(&mut bytes)?;
+    system::text::decode(&bytes)
 }
 
 /// Joins the cluster of `token`. Then reports, for each of the other hosts, whether VXLAN packets pass between that

@@ -25,11 +25,11 @@ use system::file::is_same_file;
 
 use super::upgrade::{Caller, upgrade};
 use crate::arguments::{InstallArguments, completion, manual_pages};
-use crate::installation::binaries::{Binaries, read_version};
+use crate::installation::binaries::Binaries;
 use crate::installation::hidden::{self, hiding_files, is_found_first};
 use crate::installation::next_steps::{Installed, RuntimeUse, describe_first_network};
 use crate::installation::units::{self, DEFAULT_UNITS, REPAIR_UNIT, systemctl};
-use crate::installation::{Installation, Item, share_directory, warn};
+use crate::installation::{Installation, Item, previous, share_directory, warn};
 use crate::output::Output;
 
 const BIN_DIR: &str = "/usr/local/bin";
@@ -58,7 +58,6 @@ pub(crate) fn install(
     let is_for_this_host = arguments.root.is_none();
     if is_for_this_host {
         require_root()?;
-        check_containers_stay_connected()?;
     }
     let binaries = Binaries::find()?;
     let plugin_names = binaries.list_plugins()?;
@@ -175,6 +174,13 @@ fn install_and_activate(
     layout: &Layout<'_>,
     files: &[Item<'_>],
 ) -> Result<Output, Error> {
+    let versions = previous::read_versions(layout.other_plugin_dirs.iter().chain([&layout.plugin_dir]))?;
+    previous::check_can_be_replaced(runtime, &versions)?;
+    check_containers_stay_connected()?;
+    if versions.iter().any(|version| version != OWN_VERSION) {
+        warn_of_stricter_networks(runtime);
+    }
+
     // Save the systemd units that `start_units` must enable. Save only new units: the administrator may have
     // disabled an existing one.
     for unit in DEFAULT_UNITS {
@@ -186,9 +192,6 @@ fn install_and_activate(
     // that `cnm uninstall` deletes them.
     for directory in STATE_DIRECTORIES {
         installation.list_if_missing(Path::new(directory));
-    }
-    if !read_version(&layout.plugin_dir.join("firewall")).is_ok_and(|version| version.as_deref() == Some(OWN_VERSION)) {
-        warn_of_stricter_networks(runtime);
     }
     let backup_dirs = installation.install(files)?;
 

@@ -85,7 +85,7 @@ pub(super) fn repair_containers(
     } else if dry_run {
         repair::host::plan_repair()
     } else {
-        repair::host::repair()
+        repair::host::repair(runtime)
     };
     match host_changes {
         Ok(changes) => host_text.extend(changes.iter().map(|change| escape_control_characters(change) + "\n")),

@@ -7,7 +7,6 @@ use cni_runtime::runtime::Runtime;
 use diagnosis::probes::{ProbedConnection, Probes};
 use diagnosis::status::{self, Findings, ListsInForce, NetworkReport, NetworkStatus};
 use docker_driver::Containers;
-use model::Problem;
 use networks::default_drop;
 use serde_json::json;
 use system::process::is_root;
@@ -21,12 +20,6 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     // Fetch the names and ports of new Docker containers from Docker's API, because the checks need them.
     docker_driver::catch_up(runtime, Containers::New);
     let mut report = status::examine_host(runtime)?;
-    match docker_driver::find_live_restore_risks(runtime) {
-        Ok(risks) => {
-            report.findings.warnings.extend(risks.into_iter().map(|risk| Problem::warning(risk.msg, risk.details)))
-        }
-        Err(error) => report.findings.not_examined.push(format!("Docker's live restore: {error}")),
-    }
     report.networks.sort_by_cached_key(|network| sort_key(&network.name));
 
     let daemons: Vec<_> = report.daemons.iter().map(|daemon| [daemon.name, daemon.state].map(str::to_owned)).collect();

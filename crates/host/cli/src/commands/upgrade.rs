@@ -10,7 +10,7 @@ use diagnosis::probes::find_cut_off_networks;
 use networks::default_drop::default_drop_chains;
 use networks::repair::mark_endpoints::mark_endpoints;
 use networks::upgrade::before::{check_containers_stay_connected, warn_of_stricter_networks};
-use networks::upgrade::{describe_ports, require_own_plugins, take_over_live_keys};
+use networks::upgrade::{describe_ports, has_networks_of_last_release, require_own_plugins};
 use serde_json::json;
 
 use super::repair::repair_containers;
@@ -34,13 +34,9 @@ pub(crate) fn upgrade(runtime: &Runtime, caller: Caller) -> Result<Output, Error
     // After binaries were copied by hand, this is the last chance. `cnm install` has checked before it wrote them.
     if caller == Caller::Upgrade {
         check_containers_stay_connected()?;
-        warn_of_stricter_networks(runtime);
-    }
-    // Do this first: every repair needs these values, including the new watcher's.
-    if let Err(error) = take_over_live_keys(runtime) {
-        eprintln!(
-            "warning: cannot take over the networks' changed keys: {error}; correct that error, and run `cnm upgrade`"
-        );
+        if has_networks_of_last_release(runtime).map_err(warn).unwrap_or_default() {
+            warn_of_stricter_networks(runtime);
+        }
     }
     if let Err(error) = require_own_plugins(runtime) {
         eprintln!(

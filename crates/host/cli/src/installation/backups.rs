@@ -2,19 +2,18 @@
 //! directory's subdirectory `replaced-by-cnm` until `cnm uninstall` restores it.
 
 use std::collections::HashMap;
-use std::fs::{self, FileType, Metadata};
+use std::fs::{self, FileType};
 use std::io;
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
-use cni_runtime::runtime::UNIQUE_PLUGIN;
 use networks::repair::mark_endpoints::REPLACED;
 use system::file::{self, copy_identity};
 use system::programs::is_own_binary;
 
-use super::transaction::{Content, Transaction, find_metadata, parent};
+use super::stored::is_linked_plugin;
+use super::transaction::{Content, Transaction, find_metadata, is_link_of, parent};
 
 pub(super) fn backup_path(plugin: &Path) -> PathBuf {
     parent(plugin).join(REPLACED).join(plugin.file_name().unwrap_or_default())
@@ -26,12 +25,7 @@ pub(super) fn find_foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Err
     let mut foreign = Vec::new();
     for path in paths {
         let Some(metadata) = find_metadata(path)? else { continue };
-        // COMPAT(0.2.0): a hard link of `UNIQUE_PLUGIN` belongs to cnm, whatever its content is.
-        //
-        // Releases up to 0.2.0 install all plugins as hard links to one file. So if somebody copies another project's
-        // `bridge` over cnm's `bridge`, all of cnm's plugins get that content. They must not be backed up as if the
-        // other project had installed them.
-        if metadata.nlink() > 1 && is_link_of(&metadata, &path.with_file_name(UNIQUE_PLUGIN)) {
+        if is_linked_plugin(path, &metadata) {
             continue;
         }
 
@@ -46,11 +40,6 @@ pub(super) fn find_foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Err
         }
     }
     Ok(foreign)
-}
-
-/// Whether `path` is a hard link of the file with the metadata `file`. Symbolic links are not followed.
-fn is_link_of(file: &Metadata, path: &Path) -> bool {
-    path.symlink_metadata().is_ok_and(|other| (other.dev(), other.ino()) == (file.dev(), file.ino()))
 }
 
 /// Whether a plugin and its backup are hard links to the same file. That is the case if `cnm install` was interrupted

@@ -9,6 +9,8 @@ pub(crate) mod binaries;
 pub(crate) mod daemons;
 pub(crate) mod hidden;
 pub(crate) mod next_steps;
+pub(crate) mod previous;
+mod stored;
 mod transaction;
 pub(crate) mod units;
 
@@ -28,9 +30,6 @@ use transaction::{Content, Transaction, delete_staging, find_metadata, parent, r
 
 /// The path of the [`Manifest`] relative to the `share` directory.
 const MANIFEST: &str = "cnm/installed.json";
-/// COMPAT(0.2.0): the directory of network configurations, which `cnm uninstall` must keep although the
-/// `installed.json` of 0.2.0 lists it for deletion. containerd 2 exits if this directory disappears.
-const NETWORK_DIRECTORY: &str = "/etc/cni/net.d";
 
 /// A file, or a group of files, to install.
 pub(crate) enum Item<'a> {
@@ -58,6 +57,7 @@ struct Manifest {
     /// The installed files other than plugins and drivers.
     files: BTreeSet<PathBuf>,
     /// The directories that did not exist before the installation.
+    #[serde(deserialize_with = "stored::read_directories")]
     directories: BTreeSet<PathBuf>,
     /// The systemd units that `cnm install` still has to enable.
     #[serde(rename = "pendingUnits", skip_serializing_if = "BTreeSet::is_empty")]
@@ -298,7 +298,7 @@ impl Installation {
     /// Deletes the directories that `cnm install` has created, if they are empty.
     fn remove_directories(&self) -> Result<(), Error> {
         // Iterate in reverse order, so that each directory is deleted before its parent.
-        let directories = self.manifest.directories.iter().rev().filter(|path| *path != Path::new(NETWORK_DIRECTORY));
+        let directories = self.manifest.directories.iter().rev();
         directories.map(|path| self.locate(path)).try_for_each(|path| remove_if_empty(&path))
     }
 }
@@ -311,8 +311,6 @@ impl Item<'_> {
             Self::Plugins { source, directory, names } => {
                 names.iter().try_for_each(|name| transaction.stage(&directory.join(name), Content::Binary(source)))
             }
-            // COMPAT(0.3.0): install the drivers as hard links, not as symlinks, because the user may go back to 0.3.0.
-            // That release's `cnm install` and `cnm uninstall` would mistake a symlink for another project's file.
             Self::Drivers { source, directory, names } => names
                 .iter()
                 .try_for_each(|name| transaction.stage(&directory.join(name), Content::SharedBinary(source))),

@@ -15,8 +15,6 @@ use system::file;
 
 /// The staging subdirectory. It holds the new files, and the old files for a rollback.
 const STAGING: &str = ".cnm-install";
-/// COMPAT(0.2.0): the names of the temporary files that cnm 0.2.0 leaves behind if `cnm install` is killed.
-const EARLIER_STAGING: [&str; 2] = [".cnm-new", ".cnm-link"];
 /// The errors that mean that a hard link is impossible. A file system without hard links returns EPERM or EOPNOTSUPP.
 const CANNOT_LINK: [ErrorKind; 4] =
     [ErrorKind::CrossesDevices, ErrorKind::PermissionDenied, ErrorKind::TooManyLinks, ErrorKind::Unsupported];
@@ -223,9 +221,13 @@ pub(super) fn find_metadata(path: &Path) -> Result<Option<Metadata>, Error> {
     }
 }
 
+/// Whether `path` is a hard link of the file with the metadata `file`. Symbolic links are not followed.
+pub(super) fn is_link_of(file: &Metadata, path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|other| (other.dev(), other.ino()) == (file.dev(), file.ino()))
+}
+
 /// Deletes the temporary files in a directory, including any that a killed installation has left.
 pub(super) fn delete_staging(directory: &Path) -> io::Result<()> {
-    EARLIER_STAGING.iter().try_for_each(|name| file::remove(&directory.join(name)))?;
     let staging = directory.join(STAGING);
     if staging.exists() { fs::remove_dir_all(staging) } else { Ok(()) }
 }

@@ -1,7 +1,7 @@
 //! The values that live keys keep while a network has no valid file: what the last ADD or repair has applied.
 
+use cni_protocol::Error;
 use cni_protocol::json::Json;
-use cni_protocol::{Code, Error};
 use model::plugin_kind::PluginKind;
 use model::{ALLOW_LIST_KEYS, keys};
 
@@ -13,11 +13,7 @@ pub(super) fn read(runtime: &Runtime, network: &NetworkConfig, plugin: &str, key
     let bridge = network.primary_bridge_name();
     if ALLOW_LIST_KEYS.contains(&key) {
         let applied = netfilter::applied_allow_lists(&network.name, bridge.as_deref())?;
-        return match applied.map_or_else(|| runtime.allow_lists(network), Ok) {
-            // COMPAT(0.6.0): the container has started with a misspelt list, and so without one.
-            Err(error) if error.code == Code::InvalidConfig && !network.has_allow_lists() => Ok(None),
-            lists => Ok(lists?.to_json(key)),
-        };
+        return Ok(applied.map_or_else(|| runtime.allow_lists(network), Ok)?.to_json(key));
     }
     if !network.has_plugin(PluginKind::from_name(plugin)) {
         return Ok(None);

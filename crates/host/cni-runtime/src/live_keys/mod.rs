@@ -9,7 +9,7 @@ mod last_known;
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Code, Error};
 use model::keys::vxlan_overlay::PEERS;
-use model::{ALLOW_LIST_KEYS, AllowLists, keys, misspelt_allow_list_key};
+use model::{ALLOW_LIST_KEYS, AllowLists, keys};
 
 pub(crate) use self::last_known::save_applied;
 pub use crate::batch::LiveValues;
@@ -112,10 +112,6 @@ impl Runtime {
 
         // Give the lists to every `firewall` plugin: one without them would delete the others' rules.
         for (plugin, kind) in network.plugins.iter_mut().zip(kinds) {
-            // COMPAT(0.6.0): that release starts containers whose list is misspelt.
-            if let (PluginKind::Firewall, Json::Object(members)) = (kind, &mut plugin.conf) {
-                members.retain(|(name, _)| misspelt_allow_list_key(name).is_none());
-            }
             let is_renamed = plugin.kind() != kind;
             for (_, key) in keys::live().filter(|(owner, _)| PluginKind::from_name(owner) == kind) {
                 match value_of(key.name) {

@@ -23,7 +23,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use ipnet::IpNet;
 use networks::properties::has_pod_routes;
-use networks::upgrade::all_networks;
+use networks::store::all_networks;
 use packet_trace::{Cause, CauseKind, HostProbes, Namespace, Protocol, Verdict};
 use serde::Serialize;
 

@@ -321,8 +321,8 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     let status = definitions::is_agent_overlay(&network).then(agent::examine_hosts).transpose()?;
     let probes =
         cluster::examine_and_probe(&mut findings, status.as_ref(), networks, &saved_results, Coverage::OnlyNetworks);
-    // COMPAT(0.3.0): if a firewall's policy or catch-all rule drops the network's packets, fail with
-    // `Code::LimitedConnectivity` instead of returning a report. 0.3.0 does that, and scripts may rely on it.
+    // If a firewall's policy or catch-all rule drops the network's packets, fail with `Code::LimitedConnectivity`
+    // instead of returning a report.
     if findings.problems.is_empty()
         && let Some(cut_off) = probes.cut_off.iter().find(|cut_off| cut_off.is_default_drop)
     {
@@ -340,6 +340,9 @@ impl Report {
     fn add_host(&mut self) -> Result<(), Error> {
         for difference in networks::routing_block::find_differences()? {
             self.findings.add(Problem::error(difference, "run `cnm repair`"));
+        }
+        for difference in linux::host_firewall().find_unknown_layout()? {
+            self.findings.add(Problem::error(difference, "run `cnm repair`, and save the ruleset again"));
         }
         if let Some(names) = host::find_uplinks_without_advertisements()? {
             let msg = format!("router advertisements on {names} are ignored, because cnm has enabled IPv6 forwarding");

@@ -13,15 +13,14 @@ use system::message::quote;
 use super::findings::Findings;
 use crate::cluster::Coverage;
 use networks::cni_status::safety_keys;
+use networks::default_drop::ufw_rules::OverridableRules;
 use networks::properties::has_family;
 use networks::store::podman::find_wrong_parent;
-use networks::upgrade::copied_options::find_copied_options;
-use networks::upgrade::ufw_rules::OverridableRules;
 
 /// Checks the settings of `networks`, and the host's firewall settings.
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], coverage: Coverage) {
     for network in networks {
-        for mistake in safety_keys::find_mistakes(network).into_iter().chain(find_copied_options(network)) {
+        for mistake in safety_keys::find_mistakes(network) {
             findings.add_warning(&network.name, mistake);
         }
         match find_address_in_isolated_network(network) {

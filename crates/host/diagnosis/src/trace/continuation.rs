@@ -3,7 +3,6 @@
 //! A trace can follow its test packet only on this host. If the packet leaves for another host and fails there, only a
 //! trace on that host can show why.
 
-use agent_protocol::status::is_before_0_7_0;
 use packet_trace::{CauseKind, Departure, Fault, Protocol, Report};
 use serde::Serialize;
 
@@ -30,18 +29,13 @@ pub(super) fn find(prober: &Prober<'_>, report: &Report) -> Option<Continuation>
         return None;
     }
     let departure = report.departure?;
-    let Departure { mut source, mut destination, .. } = departure;
+    let Departure { source, mut destination, .. } = departure;
     let member = prober.inventory.cluster.host_with(departure.tunnel_peer.unwrap_or(destination.ip()));
 
     let mut via = String::new();
     if let Some(target) = prober.find_ingress_target(destination) {
         let gateway = prober.host.source_towards(target.ip())?;
-        // COMPAT(0.6.0): that version has no --via, and can only trace from this host's own address.
-        if member.is_some_and(|member| is_before_0_7_0(member.version.as_deref())) {
-            source = gateway;
-        } else {
-            via = format!(" --via {gateway},{}", destination.ip());
-        }
+        via = format!(" --via {gateway},{}", destination.ip());
         destination = target;
     }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use agent_protocol::status::Status;
 use agent_protocol::{CONFIG_FILE, NO_CLUSTER_ADVICE, ProblemJson, Request};
 use cni_protocol::{Code, Error};
-use model::{FIREWALL_LAYOUT, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKET, Problem};
+use model::{OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKET, Problem};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use system::daemon::has_systemd;
@@ -61,21 +61,8 @@ pub fn examine_hosts() -> Result<Status, Error> {
     Ok(status)
 }
 
-/// Parses the agent's status. Adds a problem to the status and to its JSON if the agent is outdated.
-fn parse_status(mut json: Value) -> Result<(Status, Value), Error> {
-    // `firewallLayout` is the format version of the nftables sets that the agent writes. If it is lower than this
-    // binary's version of the format, the agent was not restarted after an upgrade.
-    // COMPAT(0.1.0-beta): that release's agent omits the field, so a missing field counts as 0.
-    if json["firewallLayout"].as_u64().unwrap_or_default() < FIREWALL_LAYOUT.into()
-        && let Some(problems) = json["problems"].as_array_mut()
-    {
-        problems.push(json!({
-            "vni": null,
-            "host": null,
-            "msg": "overlay-agent still runs the version from before the upgrade",
-            "details": "restart it with: systemctl restart overlay-agent; containers stay connected",
-        }));
-    }
+/// Returns the agent's status, and its JSON.
+fn parse_status(json: Value) -> Result<(Status, Value), Error> {
     Ok((serde_json::from_value(json.clone()).map_err(invalid_response)?, json))
 }
 
@@ -162,10 +149,8 @@ pub(crate) fn run_binary(arguments: &[&str]) -> Result<String, Error> {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }
 
-    // COMPAT(0.2.0): that version's TOML errors quote a line of the file (`1 | …`). Drop such lines, because they may
-    // contain the cluster key.
     let log = String::from_utf8_lossy(&output.stderr);
-    let lines: Vec<&str> = log.lines().filter(|line| !line.is_empty() && !line.contains(" |")).collect();
+    let lines: Vec<&str> = log.lines().filter(|line| !line.is_empty()).collect();
     // Drop the log level, because cnm prints its own `error:`.
     Err(Error::config(lines.join(": ").trim_start_matches("ERROR ")))
 }

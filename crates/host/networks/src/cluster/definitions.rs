@@ -126,7 +126,7 @@ fn find_binding(name: &str) -> Result<Option<OverlayDefinition>, Error> {
 /// Fills in the default `hostPrefix` for each subnet that has none, so that an omitted value compares equal to an
 /// explicit default.
 ///
-/// A definition from a hand-written configuration file, or from cnm before 0.3.0, is returned unchanged. If it has no
+/// A definition from a hand-written configuration file is returned unchanged. If it has no
 /// `hostPrefix` at all, the setting is "unknown" rather than "default", and [`OverlayDefinition::difference`] skips it.
 fn with_default_host_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     if !network.is_from_command() {
@@ -171,7 +171,7 @@ pub fn is_claimed(name: &str) -> bool {
 }
 
 /// Whether the state files of `overlay-agent` contain the driver options of this host's overlay `name`. The options are
-/// missing if the overlay was created while the agent was not running, or by a cnm before 0.3.0.
+/// missing if the overlay was created while the agent was not running.
 pub(crate) fn has_agent_saved_options(name: &str) -> bool {
     agent_files::claimed_options().contains_key(name)
 }
@@ -197,13 +197,12 @@ pub(crate) fn to_new_network(network: &OverlayDefinition) -> NewNetwork {
 
 /// Fills in the settings that the user has omitted in `new` from `network`, the definition of an existing overlay.
 pub(crate) fn copy_missing_settings(new: &mut NewNetwork, network: OverlayDefinition) {
-    new.internal |= network.is_internal() == Some(true);
+    new.internal |= network.internal == Some(true);
     let custom_host_prefix =
         network.host_prefixes.iter().find(|(subnet, prefix)| default_host_prefix(**subnet) != **prefix);
     let mut options = network.options;
     if let Some(Creator::Cnm(flags)) = network.creator {
-        // COMPAT(0.2.0): a definition from a version before 0.3.0 has no field `options`. Take the options from
-        // `flags`.
+        // A definition may lack `options`. Take them from `flags` then.
         options.get_or_insert_with(|| cluster_options(&flags.options));
         new.dns &= !flags.disable_dns;
         if new.dns_servers.is_empty() {

@@ -199,9 +199,7 @@ fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
     }
 
     let Some(seeds) = agent_files::seeds_if_unedited(current_token) else { return Ok(false) };
-    // COMPAT(0.2.0): in that version, `cnm cluster init` does not mark its configuration file with a comment, so the
-    // file looks as if `join` had written it. Check `seeds` to tell the difference: only `join` lists another host
-    // there.
+    // Only `join` lists another host in `seeds`.
     Ok(!are_own_addresses(&seeds)?)
 }
 

@@ -75,8 +75,7 @@ fn find_listener(protocol: &str, host_ip: Option<IpAddr>, port: u16) -> Result<O
     {
         return Ok(None);
     }
-    // COMPAT(0.1.0-beta): `cnm-resolver` listens on port 53 of the gateway addresses, for containers that were
-    // connected by 0.1.0-beta. Those sockets are not a conflict.
+    // `cnm-resolver` may listen on port 53 of the gateway addresses. Those sockets are not a conflict.
     let resolver_addresses = if port == DNS_PORT { resolver_client::gateways()? } else { Vec::new() };
     // A listener is a conflict only at an address where the port will be published. For example, a listener at
     // 127.0.0.53 is harmless.

@@ -35,9 +35,9 @@ pub enum Comparison {
     /// The container is as planned.
     Intact,
     /// A published port has never had its response routes (policy routing for its responses), because another runtime
-    /// or an earlier release has connected the container. That is no drift, and the port may answer.
+    /// has connected the container. That is no drift, and the port may answer.
     Incomplete(Error),
-    /// The response routes lack the marks for direct clients, or the interface's MTU. Most clients get an answer.
+    /// The response routes do not fit the interface's MTU. Most clients get an answer.
     Outdated(Error),
     /// Something has changed.
     Different(Error),
@@ -159,7 +159,7 @@ impl<'a> Container<'a> {
             // Only the rules of a network that the container has left remain, and match no packet.
             return Ok(Comparison::Intact);
         };
-        if are_routes_intact || response_routes::have_old_rules(&mut self.kernel)? {
+        if are_routes_intact {
             let msg = format!("the routes for the responses of the ports in {} are outdated", self.name(index));
             return Ok(Comparison::Outdated(Error::new(Code::DRIFT, msg)));
         }
@@ -189,14 +189,6 @@ impl<'a> Container<'a> {
             }
         }
         Ok(false)
-    }
-
-    /// COMPAT(0.8.0): saves the order of the ports if that release may have moved them.
-    pub fn take_over_port_order(&mut self) -> Result<(), Error> {
-        let plan = plan(&self.attachments, &self.routes, Ranking::Unchanged);
-        // After a flush, only the response routes show that the container has had a plan.
-        let is_known = !self.read_shared_ports(&plan)?.is_empty() || response_routes::have_old_rules(&mut self.kernel)?;
-        if is_known && self.find_misdirected_ports(&plan)?.is_empty() { self.save_port_order(&plan) } else { Ok(()) }
     }
 
     /// Orders the ages of the saved results like the plan's ports. A repair publishes the oldest one first.

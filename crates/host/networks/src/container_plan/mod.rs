@@ -7,7 +7,6 @@
 //! | `container` | reads a container, compares it with its plan, and applies the plan |
 //! | `response_routes` | the routing rules that send responses back by the network of their request |
 //! | `unusable_entries` | the entries of allow-lists that cannot work under a plan |
-//! | `upgrade` | the ports that an upgrade from 0.7.0 opens |
 //!
 //! `docs/design/several-networks.md` gives the reasons.
 

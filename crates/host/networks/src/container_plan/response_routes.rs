@@ -104,8 +104,7 @@ impl RoutedAddress {
         let link_mtu = self.read_link_mtu(kernel)?;
         let mut copies = kernel.routes(Netns::Sandbox, self.link)?;
         copies.retain(|copy| is_in_table(copy, self.table(), self.ip()) && needs_locked_mtu(copy));
-        // COMPAT(0.8.0): the copies of that release have only the values of the network's routes, and no lock.
-        copies.retain(|copy| copy.mtu > link_mtu || copy.mtu == 0 || copy.advmss == 0);
+        copies.retain(|copy| copy.mtu > link_mtu);
         Ok(copies.into_iter().flat_map(|copy| [Change::DeleteRoute(copy.clone()), plan_copy(copy, link_mtu)]).collect())
     }
 
@@ -160,11 +159,6 @@ pub(super) fn are_intact(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Res
     let sources = list_sources(addresses);
     Ok(plan_changes(kernel, addresses)?.is_empty()
         && kernel.run_in_sandbox(|| response_sources::are_intact(&sources))??)
-}
-
-/// COMPAT(0.8.0): whether the container has the rules of that release, which also take the responses to direct clients.
-pub(super) fn have_old_rules(kernel: &mut Linux) -> Result<bool, KernelError> {
-    Ok(list_rules(kernel)?.iter().any(|rule| rule.skipped_marks == 0))
 }
 
 /// Creates the missing rules and routes for `addresses`, and deletes the rules of all other addresses.

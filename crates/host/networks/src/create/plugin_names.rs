@@ -1,7 +1,7 @@
 //! Accepts the plugins' names `vxlan-overlay` and `host-local-ipam` for the drivers `overlay` and `host-local`.
 //!
-//! COMPAT(0.7.0): that release takes these names for arbitrary plugins, whose keys the user writes with `-o` and
-//! `--ipam-opt`. A command that works only in that way keeps its meaning.
+//! These names also stand for the plugins themselves, whose keys the user writes with `-o` and `--ipam-opt`. A command
+//! that works only in that way has that meaning.
 
 use cni_protocol::Error;
 use model::keys::host_local::{RANGES, SUBNET};

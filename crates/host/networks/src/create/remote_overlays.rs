@@ -93,7 +93,7 @@ pub fn definition_for_creation(name: &str) -> Result<OverlayDefinition, Error> {
     if network.subnets.iter().any(|subnet| subnet.addr().is_ipv6()) {
         flags += " --ipv6";
     }
-    if network.is_internal() == Some(true) {
+    if network.internal == Some(true) {
         flags += " --internal";
     }
 

@@ -15,7 +15,6 @@ use cni_runtime::required_plugins;
 use model::keys::{bridge, host_local, portmap, tuning};
 use serde_json::{Map, Value, json};
 
-use super::safety_options::opening_key;
 use crate::readable::Readable;
 
 /// The key in a conflist's `args` object that stores a container's `--gw-priority`.
@@ -25,10 +24,6 @@ const GATEWAY_PRIORITY: &str = "gateway_priority";
 /// The sysctls are applied by the plugin `tuning`, but its configuration mixes them with the network's sysctls. This
 /// key shows which of them belong to the container.
 const ENDPOINT_SYSCTLS: &str = "endpoint_sysctls";
-/// The key in an overlay's `args` object that says that the options which open ports were chosen on this host.
-///
-/// COMPAT(0.4.0): `cnm connect` of that release and earlier ones copies such options from other hosts.
-pub const OWN_HOST_OPTIONS: &str = "own_host_options";
 
 /// The editable JSON of a `.conflist`. Code outside the module `new_network` edits it only through methods.
 #[derive(Debug, Clone)]
@@ -122,10 +117,6 @@ impl Conflist {
         self.enable_stable_addresses();
         self.require_own_plugins();
         self.mark_main_plugin();
-
-        if self.was_created_with_open_ports() && kind_of(self.main_plugin()) == PluginKind::Overlay {
-            self.json["args"][OWN_HOST_OPTIONS] = json!(true);
-        }
     }
 
     /// Keeps runtimes from running the network with another project's plugins.
@@ -140,16 +131,6 @@ impl Conflist {
     /// Tells the main plugin that cnm has created the network, also if another runtime calls the plugin.
     fn mark_main_plugin(&mut self) {
         mark_plugin_as_own(kind_of(self.main_plugin()), self.main_plugin_mut());
-    }
-
-    /// Whether an overlay's options that open ports are known to have been chosen on this host.
-    pub fn has_own_host_options(&self) -> bool {
-        self.json["args"][OWN_HOST_OPTIONS] == true || !self.was_created_with_open_ports()
-    }
-
-    fn was_created_with_open_ports(&self) -> bool {
-        let mut options = self.json["args"]["podman_options"].as_object().into_iter().flatten();
-        options.any(|(name, value)| opening_key(name, value.as_str().unwrap_or_default()).is_some())
     }
 
     /// Sets `ipam.args.stableAddresses`, with which `host-local` gives a restarted container its previous address.
@@ -219,13 +200,6 @@ impl Conflist {
         if !interfaces.as_array().is_some_and(|names| names.contains(&json!(name))) {
             push(interfaces, json!(name));
         }
-    }
-
-    /// Takes over `trustedInterfaces` from the conflist that was saved with a container's CNI result.
-    pub(crate) fn copy_trusted_interfaces(&mut self, saved: &[u8]) {
-        let saved: Value = serde_json::from_slice(saved).unwrap_or_default();
-        let interfaces = saved["plugins"][0][bridge::TRUSTED_INTERFACES.name].as_array().into_iter().flatten();
-        interfaces.filter_map(Value::as_str).for_each(|name| self.add_trusted_interface(name));
     }
 
     /// Keeps `vxlan-overlay` from setting `net.ipv4.ip_forward`.

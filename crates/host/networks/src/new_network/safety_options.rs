@@ -109,7 +109,6 @@ pub(crate) fn is_outbound_address(name: &str) -> bool {
 }
 
 /// Whether a host advertises an option of its overlay to the other hosts.
-// COMPAT(0.4.0): hosts with that release or an earlier one copy every option that is advertised.
 pub(crate) fn is_advertised(name: &str, value: &str) -> bool {
     opening_key(name, value).is_none() && name != dnsname::PREFER_LOCAL.name
 }

@@ -49,14 +49,12 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
 ///
 /// The list omits the lock files in [`LOCK_FILES`]. It also omits the files of the host's cluster membership, which are
 /// deleted when the host leaves the cluster.
-const OWN_STATE: [&str; 13] = [
+const OWN_STATE: [&str; 12] = [
     "/var/lib/cnm",
     "/run/cnm-repaired",
     "/var/lib/cni/repaired",
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",
-    // COMPAT(0.7.0): the values of live keys.
-    "/run/cnm-published-ports",
     netfilter::ALLOW_LISTS_DIRECTORY,
     netfilter::refusals::DIRECTORY,
     "/run/overlay-agent.drained",

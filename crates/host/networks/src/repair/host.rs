@@ -1,4 +1,4 @@
-//! Repairs host-wide problems: the routing block, stale firewall rules, and uplinks that ignore router advertisements.
+//! Repairs host-wide problems: the routing block, unknown tables, stale firewall rules, and uplinks that ignore router advertisements.
 //!
 //! With `accept_ra=1`, an uplink ignores router advertisements once cnm has enabled IPv6 forwarding, so a default route
 //! that it has learned from them expires.
@@ -6,32 +6,44 @@
 use std::collections::BTreeSet;
 
 use cni_protocol::Error;
+use cni_runtime::cache::SavedResult;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::endpoint::saved_veths;
+use cni_runtime::runtime::Runtime;
 use dns_tables::GatewayRedirection;
 use linux::Linux;
+use model::errno::EPROTO;
 use model::{Kernel, Netns, RuleOwnerId, is_shared_group};
 use netfilter::HostFirewall;
 
 use crate::daemon_socket::Listener;
 use crate::routing_block;
 
-/// Restores the routing block, lets uplinks accept router advertisements, upgrades the firewall's rules, and deletes
-/// the stale ones. Returns a message for each change.
-pub fn repair() -> Result<Vec<String>, Error> {
+/// Restores the routing block, lets uplinks accept router advertisements, and deletes stale firewall rules. Returns a message for each change.
+pub fn repair(runtime: &Runtime) -> Result<Vec<String>, Error> {
     let mut changes = routing_block::repair()?;
     changes.extend(accept_advertisements()?);
-    changes.extend(upgrade_firewall()?);
-    HostFirewall::new(linux::is_own_address).upgrade_accept_rules()?;
+    changes.extend(replace_unknown_layout(runtime, &[])?);
     changes.extend(delete_stale_rules(&|_| true)?);
     Ok(changes)
 }
 
-/// COMPAT(0.5.0): converts the firewall rules of an earlier release, also for containers without a saved result.
-/// Returns a message if the host has got rules in iptables.
-pub fn upgrade_firewall() -> Result<Option<String>, Error> {
-    let mut firewall = HostFirewall::new(linux::is_own_address);
-    let has_added_rules = firewall.add_deferred_rules()?;
-    firewall.upgrade()?;
-    Ok(has_added_rules.then(|| "added the containers' accept rules to iptables".to_owned()))
+/// Replaces cnm's tables if their layout is unknown, and returns a message for each. The caller repairs the containers
+/// of `restored` afterwards. A table stays if another container would lose its rules, which each REPAIR then reports.
+pub fn replace_unknown_layout(runtime: &Runtime, restored: &[SavedResult]) -> Result<Vec<String>, Error> {
+    let mut firewall = linux::host_firewall();
+    if firewall.find_unknown_layout()?.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let is_repaired = |saved: &&SavedResult| {
+        NetworkConfig::from_saved(&saved.config, &runtime.config_dir).is_ok_and(|network| !network.disable_check)
+    };
+    let links = restored.iter().filter(is_repaired).flat_map(saved_veths).map(str::to_owned);
+    match firewall.replace_unknown_layout(&Vec::from_iter(links)) {
+        Err(error) if error.errno == EPROTO => Ok(Vec::new()),
+        changes => Ok(changes?),
+    }
 }
 
 /// Returns a message for each change that [`repair`] would make.
@@ -39,9 +51,8 @@ pub fn plan_repair() -> Result<Vec<String>, Error> {
     let uplinks = find_uplinks_without_advertisements()?
         .map(|names| format!("accept_ra=2 would be set on {names}, so that IPv6 router advertisements are accepted"));
     let stale = find_stale_rules()?.map(|owners| format!("stale firewall rules would be deleted: {owners}"));
-    let has_deferred_rules = HostFirewall::new(linux::is_own_address).has_deferred_rules()?;
-    let deferred = has_deferred_rules.then(|| "the containers' accept rules would be added to iptables".to_owned());
-    Ok([uplinks, deferred, stale].into_iter().flatten().chain(routing_block::find_differences()?).collect())
+    let layout = linux::host_firewall().find_unknown_layout()?;
+    Ok([uplinks, stale].into_iter().flatten().chain(layout).chain(routing_block::find_differences()?).collect())
 }
 
 /// Returns a message if containers can reach the host's loopback addresses, because a bridge has kept `route_localnet`

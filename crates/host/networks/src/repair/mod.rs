@@ -22,9 +22,6 @@ use cni_runtime::plugin_chain::network_of;
 use cni_runtime::repair::{RepairMode, RepairReport};
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{lock, short_name};
-use engine_client::owner::possible_podman_id;
-use linux::Linux;
-use model::Kernel;
 use serde_json::json;
 
 use self::plans::Plans;
@@ -77,10 +74,6 @@ pub fn repair(
     saved_results.retain(|saved| !ingress::is_empty_sandbox(saved));
     let host_results = saved_results.clone();
     saved_results.retain(|saved| network.map_or(!saved.is_loopback(), |name| saved.id.network == name));
-    // COMPAT(0.7.0): that release's drivers did not pass podman's directory to the resolver.
-    if mode != RepairMode::DryRun && saved_results.iter().any(|saved| possible_podman_id(saved).is_some()) {
-        store::podman::share_directory_with_resolver().unwrap_or_else(|error| runtime.warn(error));
-    }
     let outcomes = repair_attachments(runtime, &saved_results, &host_results, mode);
 
     if mode != RepairMode::DryRun {
@@ -99,11 +92,12 @@ pub fn repair_attachments(
     mode: RepairMode,
 ) -> Vec<Outcome> {
     let runtime = &runtime.batched();
-    // COMPAT(0.2.0): firewall rules from that release or an earlier one pass CHECK, but only REPAIR converts them to
-    // the current format. So every container of a network with such rules gets a REPAIR, even if its CHECK succeeds.
-    //
-    // Find these networks before repairing anything. Once one container is repaired, its whole network looks converted.
-    let outdated = if mode == RepairMode::Differences { outdated_networks(saved_results) } else { HashSet::new() };
+    if mode != RepairMode::DryRun && !saved_results.is_empty() {
+        match host::replace_unknown_layout(runtime, saved_results) {
+            Ok(changes) => changes.into_iter().for_each(|change| runtime.warn(change)),
+            Err(error) => runtime.warn(error),
+        }
+    }
 
     let plans = Plans::prepare(runtime, saved_results, host_results, mode);
 
@@ -126,7 +120,6 @@ pub fn repair_attachments(
     let locator = Locator::default();
     let repair_one = |runtime: &Runtime, &index: &usize| {
         let saved = &saved_results[index];
-        let mode = if outdated.contains(saved.id.network.as_str()) { RepairMode::Everything } else { mode };
         match repair_attachment(runtime, &locator, saved, mode) {
             // A DEL has removed the attachment during the repair. That explains any differences or errors, so ignore
             // them.
@@ -166,20 +159,10 @@ impl From<RepairReport> for Outcome {
     }
 }
 
-/// COMPAT(0.2.0): returns the networks whose firewall rules still come from that release or an earlier one.
-fn outdated_networks(saved_results: &[SavedResult]) -> HashSet<&str> {
-    let mut networks: HashSet<&str> = saved_results.iter().map(|saved| saved.id.network.as_str()).collect();
-    // Ignore errors: if the rules cannot be read, the plugins report that during the repair.
-    if let Ok(mut host) = Linux::open(None) {
-        networks.retain(|network| host.firewall().has_outdated_rules(network).unwrap_or(false));
-    }
-    networks
-}
-
 /// Sends `overlay-agent` any missing definitions of this host's overlays, so that the agent can advertise them to the
 /// cluster.
 ///
-/// The agent lacks a definition if the overlay was created while the agent was not running, or by cnm before 0.3.0.
+/// The agent lacks a definition if the overlay was created while the agent was not running.
 fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
     let mut missed_overlays = store::read_networks(runtime)?.networks;
     missed_overlays.retain(|network| {

@@ -30,7 +30,6 @@ struct PlannedContainer<'a> {
 
 impl<'a> Plans<'a> {
     /// Finds the containers of `saved_results`, before they are repaired. `host_results` has their other attachments.
-    /// In an upgrade, also saves the order of their ports.
     pub(super) fn prepare(
         runtime: &'a Runtime,
         saved_results: &[SavedResult],
@@ -51,12 +50,7 @@ impl<'a> Plans<'a> {
                 RepairMode::DryRun | RepairMode::HostOnly => None,
                 RepairMode::Differences | RepairMode::Everything => match Container::read(runtime, &saved_results) {
                     Ok(None) => continue,
-                    Ok(Some(mut container)) => {
-                        if mode == RepairMode::Everything {
-                            container.take_over_port_order().unwrap_or_else(|error| runtime.warn(error));
-                        }
-                        Some(container.count_default_routes())
-                    }
+                    Ok(Some(container)) => Some(container.count_default_routes()),
                     // `repair_container` reads the container again, and reports the error.
                     Err(_) => None,
                 },

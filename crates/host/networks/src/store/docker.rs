@@ -17,12 +17,12 @@ use cni_runtime::metadata::DOCKER_ID;
 use cni_runtime::plugin_kind::PluginKind;
 use engine_client::files::{list_json_files, read_error};
 use ipnet::IpNet;
-use model::keys::dnsname::PREFER_LOCAL;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use system::file::{self, Access, Durability};
 
+use super::stored;
 use crate::new_network::{Driver, NewNetwork, NewSubnet};
 
 const DIRECTORY: &str = "/var/lib/cnm/docker";
@@ -32,7 +32,6 @@ const METRIC: &str = "4096";
 /// A CNI capability of the plugin `dnsname`. It says that Docker's embedded DNS server occupies 127.0.0.11.
 pub const GATEWAY_ONLY: &str = "gatewayOnly";
 /// A CNI capability of the plugin `dnsname`. It puts cnm's resolver in front of Docker's embedded DNS server.
-// COMPAT(0.4.0): containers that this release has connected lack the capability, and keep asking Docker first.
 pub const INTERCEPT_DNS: &str = "interceptDns";
 /// A CNI capability of the plugin `vxlan-overlay`. If it is true, ADD assigns no IPv6 address. The driver sets it when
 /// Docker has requested no IPv6 address, because the container may then have IPv6 switched off.
@@ -64,10 +63,6 @@ pub struct DockerNetwork {
     pub dns: bool,
     /// The options of the driver.
     pub options: BTreeMap<String, String>,
-    /// Whether an upgrade has given the network the option `preferLocal`. `None` if a release before 0.6.0 has created
-    /// the network, and no upgrade has.
-    // COMPAT(0.5.0): the option is not in `options`, because that release refuses a network with an unknown option.
-    pub upgraded_to_prefer_local: Option<bool>,
     /// The labels from `docker network create --label`.
     pub labels: BTreeMap<String, String>,
 }
@@ -105,9 +100,6 @@ impl DockerNetwork {
     /// Converts the Docker network to a CNI configuration. Fails if its settings are invalid.
     pub fn to_cni(&self, config_dir: &Path) -> Result<NetworkConfig, Error> {
         let mut new = self.to_new_network();
-        if self.upgraded_to_prefer_local == Some(true) {
-            new.options.insert(PREFER_LOCAL.name.into(), "true".into());
-        }
         let options = new.options.clone();
         new.options.entry("metric".into()).or_insert_with(|| METRIC.into());
         let mut conflist = new.conflist()?;
@@ -163,12 +155,21 @@ pub fn delete_endpoints(network: &str, is_selected: impl Fn(&str) -> bool) -> Re
 /// # Errors
 /// [`Code::Decoding`] if the file is damaged, and [`Code::Io`] if its content is unknown.
 pub fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Error> {
-    let damaged = |error: serde_json::Error| Error { code: Code::Decoding, ..Error::io("read", file, error) };
     match fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(read_error(file, &error)),
-        Ok(text) => serde_json::from_slice(&text).map(Some).map_err(damaged),
+        Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|error| damaged(file, error)),
     }
+}
+
+/// Reads the file of a network, like [`read`].
+pub fn read_network(file: &Path) -> Result<Option<DockerNetwork>, Error> {
+    let Some(document) = read(file)? else { return Ok(None) };
+    serde_json::from_value(stored::docker_network(document)).map(Some).map_err(|error| damaged(file, error))
+}
+
+fn damaged(file: &Path, error: serde_json::Error) -> Error {
+    Error { code: Code::Decoding, ..Error::io("read", file, error) }
 }
 
 /// Replaces a JSON file of Docker's driver atomically, and syncs it to disk.
@@ -202,7 +203,7 @@ pub fn read_all() -> Vec<(PathBuf, Result<DockerNetwork, Error>)> {
         Err(error) => return vec![(directory.to_owned(), Err(read_error(directory, &error)))],
     };
     // Skip a file that another process has deleted since it was listed.
-    files.into_iter().filter_map(|file| read(&file).transpose().map(|network| (file, network))).collect()
+    files.into_iter().filter_map(|file| read_network(&file).transpose().map(|network| (file, network))).collect()
 }
 
 /// Adds the saved Docker networks to `directory`. Leaves out the networks whose names cnm has not yet fetched from

@@ -10,6 +10,7 @@ pub mod holders;
 pub mod podman;
 pub mod results;
 pub mod stop_signals;
+mod stored;
 pub mod subnets;
 pub(crate) mod unlisted;
 
@@ -31,6 +32,13 @@ use system::process::is_root;
 use model::keys::misspelling::most_similar;
 
 const LIST_ADVICE: &str = "`cnm network ls` lists all networks";
+
+/// Returns the networks that have a file or a container.
+pub fn all_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
+    let mut networks = read_networks(runtime)?.networks;
+    results::add_networks(runtime, &mut networks, &runtime.saved_results()?);
+    Ok(networks)
+}
 
 /// Returns all networks, and warns of each file that cannot be used.
 pub fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
@@ -82,7 +90,7 @@ pub fn read_engine_network(runtime: &Runtime, saved: &NetworkConfig) -> Result<O
             Ok(Some(network)) if network.overlay().is_some() && network.is_same_network(saved) => Ok(Some(network)),
             Err(error) if error.code == Code::Io => Err(error),
             _ => {
-                let network = docker::read::<docker::DockerNetwork>(&docker::path(id))?;
+                let network = docker::read_network(&docker::path(id))?;
                 network.map(|network| network.to_cni(&runtime.config_dir)).transpose()
             }
         },

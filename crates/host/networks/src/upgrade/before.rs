@@ -10,8 +10,8 @@ use netfilter::HostFirewall;
 use netfilter::settings::FirewallSettings;
 use nix::libc::EPERM;
 
-use super::all_networks;
 use crate::cni_status::safety_keys::check_protections;
+use crate::store::all_networks;
 
 /// Fails if the upgrade would cut running containers off, unless the host's settings ask for that.
 pub fn check_containers_stay_connected() -> Result<(), Error> {

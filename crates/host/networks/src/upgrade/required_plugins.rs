@@ -1,4 +1,4 @@
-//! Makes the protected networks that an earlier release has created require cnm's plugins.
+//! Makes the protected networks that 0.9.0 has created require cnm's plugins.
 
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
@@ -17,9 +17,7 @@ use crate::store;
 /// # Errors
 /// If a file cannot be read or written. The call can then be repeated.
 pub fn require_own_plugins(runtime: &Runtime) -> Result<(), Error> {
-    let mut networks = store::read_networks(runtime)?.networks;
-    networks.retain(|network| network.metadata.origin == Origin::Cnm && !network.is_built_in());
-    networks.retain(|network| has_own_protection(network) && network.required_plugins().is_empty());
+    let networks = list_unguarded_networks(runtime)?;
     if networks.is_empty() {
         return Ok(());
     }
@@ -38,4 +36,16 @@ pub fn require_own_plugins(runtime: &Runtime) -> Result<(), Error> {
         runtime.warn(warning);
     }
     join_errors(&errors)
+}
+
+/// Whether the host has a network that [`require_own_plugins`] must still change.
+pub fn has_networks_of_last_release(runtime: &Runtime) -> Result<bool, Error> {
+    Ok(!list_unguarded_networks(runtime)?.is_empty())
+}
+
+fn list_unguarded_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
+    let mut networks = store::read_networks(runtime)?.networks;
+    networks.retain(|network| network.metadata.origin == Origin::Cnm && !network.is_built_in());
+    networks.retain(|network| has_own_protection(network) && network.required_plugins().is_empty());
+    Ok(networks)
 }

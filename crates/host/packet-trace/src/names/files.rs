@@ -91,9 +91,8 @@ impl RootDirectory {
     /// Returns the environment variables by which a process overrides `resolv.conf`, as lines of that file.
     pub(super) fn resolver_variables(&self) -> String {
         let Self::Process(id) = self else { return String::new() };
-        let environment = fs::read(format!("/proc/{id}/environ")).unwrap_or_default();
         let mut lines = String::new();
-        for variable in String::from_utf8_lossy(&environment).split('\0') {
+        for variable in system::running::read_words(format!("/proc/{id}/environ")).unwrap_or_default() {
             match variable.split_once('=') {
                 Some(("RES_OPTIONS", options)) => lines += &format!("options {options}\n"),
                 Some(("LOCALDOMAIN", domains)) => lines += &format!("search {domains}\n"),

@@ -156,7 +156,7 @@ impl<'a> StubResolver<'a> {
         };
         let conf = ResolvConf::parse(&text);
         if from_hosts.is_none()
-            && let Some(oddity) = find_oddity(&self.resolv_conf, &conf)
+            && let Some(oddity) = find_oddity(&conf)
         {
             return Resolution::Unknown(format!("its /etc/resolv.conf has {oddity}, on which the C libraries differ"));
         }
@@ -235,17 +235,15 @@ fn servers_of(conf: &ResolvConf) -> Vec<IpAddr> {
     if servers.is_empty() { vec![Ipv4Addr::LOCALHOST.into()] } else { servers }
 }
 
-/// Describes the first thing in a `resolv.conf` that is not ordinary. `conf` has its settings.
-fn find_oddity(text: &str, conf: &ResolvConf) -> Option<String> {
-    for line in text.split('\n') {
-        let mut words = line.split_whitespace();
-        let is_odd = match words.next() {
-            Some("nameserver") => {
-                let address = words.next().and_then(|word| word.split('%').next());
+/// Describes the first thing in a `resolv.conf` that is not ordinary.
+fn find_oddity(conf: &ResolvConf) -> Option<String> {
+    for line in &conf.lines {
+        let is_odd = match line.strip_prefix("nameserver") {
+            Some(rest) => {
+                let address = rest.trim_start().split([' ', '\t', '%']).next();
                 address.is_none_or(|address| address.parse::<IpAddr>().is_err())
             }
-            Some("search" | "domain" | "options") => line.contains(['#', ';']),
-            _ => continue,
+            None => line.contains(['#', ';']),
         };
         if line.len() > MAX_LINE {
             return Some(format!("a line of more than {MAX_LINE} characters"));

@@ -32,7 +32,7 @@ use podman::PodmanEngine;
 
 /// Starts the threads.
 pub(super) fn start(runtime: &Runtime) -> io::Result<()> {
-    if let Err(error) = take_over_stop_signals(runtime) {
+    if let Err(error) = delete_stale_stop_signals(runtime) {
         log::warn(format!("cannot find out which containers were stopping: {error}"));
     }
     start_follower(runtime, DockerEngine::default())?;
@@ -50,7 +50,7 @@ fn start_follower<E: Engine + Send + 'static>(runtime: &Runtime, engine: E) -> i
 }
 
 /// Deletes the stop signals of the containers that have ended while no watcher ran.
-fn take_over_stop_signals(runtime: &Runtime) -> Result<(), Error> {
+fn delete_stale_stop_signals(runtime: &Runtime) -> Result<(), Error> {
     let saved_results = runtime.cache.read()?;
     saved_results.check_complete()?;
     let saved_results = saved_results.saved_results;
@@ -59,5 +59,5 @@ fn take_over_stop_signals(runtime: &Runtime) -> Result<(), Error> {
             stop_signals::remove(&id)?;
         }
     }
-    networks::upgrade::save_stop_signals(&saved_results)
+    Ok(())
 }

@@ -44,9 +44,9 @@ pub(crate) fn select(sockets: &mut Sockets, is_selected: &dyn Fn(&Link) -> bool)
     Ok(list(sockets, Netns::Host, ALL_LINKS)?.into_iter().filter(is_selected).collect())
 }
 
-/// Returns the links of the calling thread's network namespace whose `IFLA_GROUP` is `group`.
-pub(crate) fn list_group(group: u32) -> Result<Vec<Link>, KernelError> {
-    select(&mut Sockets::open(None)?, &|link| link.group == group)
+/// Returns the links of the calling thread's network namespace.
+pub(crate) fn list_all() -> Result<Vec<Link>, KernelError> {
+    select(&mut Sockets::open(None)?, &|_| true)
 }
 
 /// Adds a dump request for the ports of the bridge `master` to `batch`, or for all links if `master` is `ALL_LINKS`.

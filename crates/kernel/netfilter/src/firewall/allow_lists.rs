@@ -5,7 +5,7 @@ use std::fs::File;
 
 use ipnet::IpNet;
 use model::errno::{EEXIST, ENOENT, EOPNOTSUPP};
-use model::{AllowLists, AttachmentId, Intent, KernelError, KernelNames, OwnerTag, Restriction, network_group};
+use model::{AllowLists, AttachmentId, Intent, KernelError, KernelNames, Link, OwnerTag, Restriction, network_group};
 use nf_tables::definition::INET;
 use nf_tables::modules;
 use nf_tables::private_table::{PrivateTable, Rewrite, plan_deletions};
@@ -16,7 +16,7 @@ use crate::conntrack::{Conntrack, resets};
 use crate::firewall::host::HostFirewall;
 use crate::foreign::backends::{delete_accepts, forwardings};
 use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
-use crate::nftables::features::allow_lists::chains::{ExistingSources, Release};
+use crate::nftables::features::allow_lists::chains::ExistingSources;
 use crate::nftables::features::allow_lists::learned::{AddressRecord, RecordFile};
 use crate::nftables::features::allow_lists::outer_host::OuterHost;
 use crate::nftables::features::allow_lists::{ALLOWED_LABEL, BASE, ListsId, MARKER, chains, refusal_sets, state_files};
@@ -88,23 +88,15 @@ impl WantedLists {
         self.sources.subnets.iter().chain(&restriction.subnets).copied().collect()
     }
 
-    fn describe(&self, restriction: &Restriction, release: Release) -> Result<PrivateTable, KernelError> {
+    fn describe(&self, restriction: &Restriction) -> Result<PrivateTable, KernelError> {
         let subnets = self.subnets(restriction);
         let records = self.read_records(&restriction.lists)?;
-        chains::describe(
-            &self.id,
-            &self.version,
-            &restriction.lists,
-            subnets,
-            self.outer_host.as_ref(),
-            &records,
-            release,
-        )
+        chains::describe(&self.id, &self.version, &restriction.lists, subnets, self.outer_host.as_ref(), &records)
     }
 
     /// Whether the kernel has exactly the wanted rules and elements.
     fn is_intact(&self, nft: &mut Nft, restriction: &Restriction) -> Result<bool, KernelError> {
-        Ok(self.is_applied && self.describe(restriction, Release::Current)?.is_intact(nft)?)
+        Ok(self.is_applied && self.describe(restriction)?.is_intact(nft)?)
     }
 
     /// Whether the lists are applied to the endpoint's subnets, and not flushed. Comparing them is too slow for ADD.
@@ -194,7 +186,7 @@ impl HostFirewall {
 
         let is_current =
             if is_repair { wanted.is_intact(nft, restriction)? } else { wanted.is_installed(nft, restriction)? };
-        let new_objects = if is_current { None } else { Some(wanted.describe(restriction, Release::Current)?) };
+        let new_objects = if is_current { None } else { Some(wanted.describe(restriction)?) };
 
         // The marker comes first, so that DEL finds the other objects even if this call is killed.
         let mut required = RequiredObjects::for_allow_lists(attachment, restriction, &wanted.id);
@@ -243,18 +235,13 @@ impl HostFirewall {
         let wanted = WantedLists::look_up(nft, &attachment.network, restriction)?;
         let required = RequiredObjects::for_allow_lists(attachment, restriction, &wanted.id);
         let mut differences = Vec::from_iter(restriction.bypass.clone());
-        let mut is_outdated = false;
         if !wanted.is_intact(nft, restriction)? {
-            is_outdated = wanted.is_applied && wanted.describe(restriction, Release::Former)?.is_intact(nft)?;
-            if !is_outdated {
-                differences.push("the rules for allowTo and allowFrom differ from the network's configuration".into());
-            }
+            differences.push("the rules for allowTo and allowFrom differ from the network's configuration".into());
         }
         if wanted.is_device_taken || !wanted.device_steps.is_empty() {
             differences.push(format!("the rules for allowTo and allowFrom do not apply to {}", restriction.device));
         }
         differences.extend(ruleset::compare(nft, &required)?);
-        self.has_outdated_lists = is_outdated;
         Ok(differences)
     }
 
@@ -273,8 +260,9 @@ impl HostFirewall {
     /// After a flush, running containers have no lists in the kernel, and a repair may need the files. So they stay
     /// while cnm has a link for one of the network's containers. The last DEL of cnm's main plugin deletes them.
     pub(super) fn delete_unused_list_files(&mut self, network: &str) -> Result<(), KernelError> {
+        let is_endpoint = |link: &Link| link.group == network_group(network);
         for id in state_files::list_ids(network)? {
-            if !self.has_lists(&id)? && (self.list_links)(network_group(network))?.is_empty() {
+            if !self.has_lists(&id)? && !(self.list_links)()?.iter().any(is_endpoint) {
                 state_files::delete(&id.0)?;
             }
         }

@@ -7,7 +7,6 @@
 
 use model::errno::{EAFNOSUPPORT, ENOENT, EOPNOTSUPP};
 use model::{AttachmentId, Backend, Family, Intent, KernelError, RoutingRule, RuleConflict};
-use nf_tables::definition::INET;
 use nf_tables::modules;
 use nf_tables::wire::{Nft, Reply, cache};
 
@@ -23,11 +22,7 @@ use crate::foreign::settings::FirewallSettings;
 use crate::iptables::interfaces::ListLinks;
 use crate::iptables::programs;
 use crate::nftables::ruleset::InstallFindings;
-use crate::nftables::{RequiredObjects, ruleset, upgrade};
-use crate::upgrade::accepts::upgrade_accepts;
-use crate::upgrade::deferral;
-use crate::upgrade::standby::{add_deferred_rules, add_skip_rules, complete_standby_rules, convert_to_standby};
-use crate::upgrade::subnet_lookup::convert_to_lookups;
+use crate::nftables::{RequiredObjects, layout, ruleset};
 
 /// Returns the host's policy routing rules.
 pub type ListRules = fn() -> Result<Vec<RoutingRule>, KernelError>;
@@ -45,11 +40,8 @@ pub struct HostFirewall {
     /// have had the agent's filter.
     pub(super) agent_overlays: Vec<String>,
     nft: Option<Result<Nft, KernelError>>,
-    /// COMPAT(0.2.0): the kernel's replies to [`upgrade::REQUESTS`], which show whether cnm's tables still have an
-    /// earlier release's chains and sets. Empty after [`HostFirewall::upgrade`] has used the replies.
-    layout_replies: Vec<Reply>,
-    /// COMPAT(0.5.0): the address families whose accept rules in iptables are still deferred.
-    deferred_families: Vec<Family>,
+    /// Whether one of cnm's tables had an unknown layout when the socket was opened, or at the last `compare`.
+    pub(super) has_unknown_layout: bool,
     /// The result of checking that the kernel has the modules for cnm's rules. `None` until the first check.
     has_modules: Option<Result<(), KernelError>>,
     /// Whether `compare` has found that a subnet or interface is missing from its firewalld zone.
@@ -64,8 +56,6 @@ pub struct HostFirewall {
     /// that ADD normally skips: it repairs cnm's rules in other programs' nftables tables, and it searches for chains
     /// from the network's earlier configuration.
     pub(crate) has_differences: bool,
-    /// COMPAT(0.6.0): whether `compare` has found that release's allow-lists, which a runtime's CHECK accepts.
-    pub(crate) has_outdated_lists: bool,
     /// Whether `install` has found rules that may have been restored from a saved ruleset, for example by `nft -f`.
     /// Such rules can belong to deleted containers.
     pub(crate) has_found_restored_rules: bool,
@@ -95,18 +85,16 @@ impl HostFirewall {
         Self {
             agent_overlays: Vec::new(),
             nft: None,
-            layout_replies: Vec::new(),
-            deferred_families: Vec::new(),
+            has_unknown_layout: false,
             has_modules: None,
             is_missing_from_zone: false,
             planned_members: Vec::new(),
             has_differences: false,
-            has_outdated_lists: false,
             has_found_restored_rules: false,
             has_new_owners: false,
             has_changed_accept_setting: false,
             is_own_address,
-            list_links: |_| Ok(Vec::new()),
+            list_links: || Ok(Vec::new()),
             list_rules: || Ok(Vec::new()),
             has_firewalld: None,
         }
@@ -130,93 +118,21 @@ impl HostFirewall {
 
     /// Returns the socket for nf_tables. Fails if this kernel has no nf_tables.
     pub(crate) fn required_nft(&mut self) -> Result<&mut Nft, KernelError> {
-        let Self { nft, layout_replies, deferred_families, has_modules, .. } = self;
+        let Self { nft, has_unknown_layout, has_modules, .. } = self;
         nft.take_if(|opened| opened.as_ref().is_err_and(KernelError::is_temporary));
         let open = || {
-            let requests = [&upgrade::REQUESTS[..], &modules::REQUESTS, &deferral::REQUESTS].concat();
-            let (mut nft, view) = Nft::open(&requests)?;
+            let (mut nft, view) = Nft::open(&[&layout::REQUESTS[..], &modules::REQUESTS].concat())?;
             nft.has_cache = cache::is_enabled();
-            *layout_replies = view.replies;
-            let deferral_chains = layout_replies.split_off(requests.len() - deferral::REQUESTS.len());
-            let deferred = Family::BOTH.into_iter().zip(deferral_chains).filter(|(_, chain)| chain.exists());
-            *deferred_families = deferred.map(|(family, _)| family).collect();
+            let (layout_replies, nat_chains) = view.replies.split_at(layout::REQUESTS.len());
+            *has_unknown_layout = !layout::unknown_tables(layout_replies).is_empty();
 
             // The replies to `modules::REQUESTS` say whether cnm's NAT chains exist. If one exists, the kernel
             // evidently has the modules that cnm's rules need. `check_backend` can then skip its test for these
             // modules, which takes about 10 ms.
-            let nat_chains = layout_replies.split_off(upgrade::REQUESTS.len());
             *has_modules = nat_chains.iter().any(Reply::exists).then_some(Ok(()));
             Ok(nft)
         };
         nft.get_or_insert_with(open).as_mut().map_err(|error| error.clone())
-    }
-
-    /// Converts the rules of an earlier release to the current ones. ADD, DEL and GC call this before they read the
-    /// tables; CHECK does not.
-    pub fn upgrade(&mut self) -> Result<(), KernelError> {
-        self.upgrade_layout()?;
-        // Ignore an error, because returning it would make every DEL fail. The next process tries again.
-        let _ = self.add_deferred_rules();
-        Ok(())
-    }
-
-    /// COMPAT(0.8.0): converts the accept rules of 0.5.0 to 0.8.0, which [`Self::upgrade`] does not notice.
-    pub fn upgrade_accept_rules(&mut self) -> Result<(), KernelError> {
-        let Some(nft) = self.nft()? else { return Ok(()) };
-        complete_standby_rules(nft)?;
-        convert_to_lookups(nft)?;
-        add_skip_rules(nft)
-    }
-
-    /// COMPAT(0.5.0): whether [`Self::add_deferred_rules`] would add rules.
-    pub fn has_deferred_rules(&mut self) -> Result<bool, KernelError> {
-        self.nft()?;
-        Ok(!self.deferred_families.is_empty())
-    }
-
-    /// COMPAT(0.5.0): adds the accept rules that this release has left to its watcher. Returns whether there were any.
-    pub fn add_deferred_rules(&mut self) -> Result<bool, KernelError> {
-        // Opening the socket fills `self.deferred_families`.
-        self.nft()?;
-        let families = std::mem::take(&mut self.deferred_families);
-        for family in &families {
-            add_deferred_rules(self.required_nft()?, *family)?;
-        }
-        Ok(!families.is_empty())
-    }
-
-    /// COMPAT(0.4.0): converts cnm's nftables tables to the current chains and sets, if they were created by 0.4.0 or
-    /// an earlier release.
-    fn upgrade_layout(&mut self) -> Result<(), KernelError> {
-        // Opening the socket fills `self.layout_replies`.
-        self.nft()?;
-        let layout_replies = std::mem::take(&mut self.layout_replies);
-        let Some(nft) = self.nft()? else { return Ok(()) };
-        let outdated: Vec<_> = upgrade::outdated_tables(&layout_replies).collect();
-        for table in outdated {
-            if table == INET {
-                // Upgrade cnm's accept rules in other programs' firewalls first, and cnm's own table second. The
-                // outdated table is the only sign that an upgrade is due. If the table came first and the process were
-                // then killed, the accept rules would stay outdated forever.
-                //
-                // Ignore an error, because returning it would make every DEL fail. CHECK reports accept rules that are
-                // still outdated.
-                let _ = upgrade_accepts(nft);
-            }
-            if let Err(error) = upgrade::upgrade(nft, table) {
-                // Let the next call try again, because a daemon keeps its `HostFirewall`.
-                if error.is_temporary() {
-                    self.layout_replies = layout_replies;
-                }
-                return Err(error);
-            }
-            if table == INET {
-                // The standby rules need a chain of the new layout. Ignore an error: the old rules keep working.
-                let _ = convert_to_standby(nft);
-                let _ = convert_to_lookups(nft);
-            }
-        }
-        Ok(())
     }
 
     /// Checks that the host supports `backend`. The iptables backend needs the iptables binaries. The nftables backend
@@ -274,14 +190,13 @@ impl HostFirewall {
 
         // Create cnm's own rules and the accept rules in iptables-nft in one transaction. `install_with` plans cnm's
         // own rules. For the accept rules, it sends `requests` to the kernel, and calls the closure with the replies.
-        let depth = if self.has_differences { Depth::Rules } else { Depth::UseCounts };
+        let is_repair = self.has_differences;
         let mut last_replies = Vec::new();
-        let mut has_old_jumps = false;
-        let mut plan_iptables_accepts = |nft: &mut Nft, replies: &[Reply]| {
+        let mut plan_iptables_accepts = |nft: &mut Nft, replies: &[Reply], findings: InstallFindings| {
             last_replies = replies.to_vec();
-            let creation = iptables_accept::create(nft, &accepts, replies, admin_chain, depth)?;
-            has_old_jumps = creation.has_old_jumps;
-            Ok(creation.steps)
+            // A saved ruleset may have other rules with the same use counts.
+            let depth = if is_repair || findings.had_loaded_owners { Depth::Rules } else { Depth::UseCounts };
+            iptables_accept::create(nft, &accepts, replies, admin_chain, depth)
         };
         let nft = self.required_nft()?;
         let mut result = ruleset::install_with(nft, &required, &requests, &mut plan_iptables_accepts);
@@ -293,10 +208,6 @@ impl HostFirewall {
         }
 
         let findings = result.map_err(|error| explain_missing_feature(error, nft))?;
-        if has_old_jumps {
-            // COMPAT(0.6.0): ignore an error, because the old rules keep working. The next ADD tries again.
-            let _ = convert_to_lookups(nft);
-        }
         self.remember_findings(findings);
         self.has_changed_accept_setting |= is_firewall_plugin && has_other_accept_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
@@ -344,10 +255,8 @@ impl HostFirewall {
         }
 
         self.required_nft()?;
-        // COMPAT(0.2.0): in a table that 0.2.0 or an earlier release has created, the keys of the sets may have a
-        // different format. Such a table can be searched only after an upgrade. This function must not change anything,
-        // so it reports no conflicts instead.
-        if upgrade::outdated_tables(&self.layout_replies).any(|table| table == INET) {
+        // Only a replacement makes such a table searchable, and this function must not change anything.
+        if self.has_unknown_layout {
             return Ok(Vec::new());
         }
         ruleset::find_conflicts(self.required_nft()?, &required, attachment, intents)

@@ -12,6 +12,7 @@ use crate::nftables::ingress::addresses_chain;
 use crate::nftables::ingress::hosts::{self, IngressHost};
 use crate::nftables::ingress::ports;
 use crate::nftables::ingress::targets::IngressPorts;
+use crate::nftables::layout;
 use crate::nftables::ports::{HeldPort, list};
 
 impl HostFirewall {
@@ -39,8 +40,7 @@ impl HostFirewall {
     /// If a container has stopped serving a port since that call, also deletes the conntrack entries that still lead
     /// the port's clients to this container.
     pub fn set_ingress_ports(&mut self, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
-        // COMPAT(0.2.0): first convert the nftables tables, if that release or an older one has created them.
-        self.upgrade()?;
+        layout::require_known(self.required_nft()?)?;
         let mut changed = ports::set(self.required_nft()?, earlier, wanted)?;
         changed.extend(earlier.keys().chain(wanted.keys()).filter(|port| earlier.get(port) != wanted.get(port)));
         conntrack::delete_without_target(&changed, earlier, wanted, self.is_own_address)
@@ -51,8 +51,7 @@ impl HostFirewall {
     /// A client may connect to host A while the container runs on host B. With these maps, the overlay's bridge on B
     /// sends the container's responses back to A, because only A can undo its DNAT.
     pub fn set_ingress_hosts(&mut self, hosts: &[IngressHost]) -> Result<(), KernelError> {
-        // COMPAT(0.2.0): first convert the nftables tables, if that release or an older one has created them.
-        self.upgrade()?;
+        layout::require_known(self.required_nft()?)?;
         hosts::set(self.required_nft()?, hosts)
     }
 }

@@ -10,7 +10,7 @@ use nf_tables::modules;
 use crate::firewall::host::HostFirewall;
 use crate::iptables;
 use crate::nftables::port_maps::{BASE, LOOPBACK_INPUT_CHAIN};
-use crate::nftables::{RequiredObjects, ruleset};
+use crate::nftables::{RequiredObjects, layout, ruleset};
 
 impl HostFirewall {
     /// Whether neither backend has the rules, and [`Self::restore_loopback_filter`] can install them.
@@ -23,6 +23,7 @@ impl HostFirewall {
 
     /// Installs the rules with nftables.
     pub fn restore_loopback_filter(&mut self) -> Result<(), KernelError> {
+        layout::require_known(self.required_nft()?)?;
         let mut required = RequiredObjects::of_bases(&[&BASE]);
         required.lists_rules = true;
         ruleset::install(self.required_nft()?, &required).map(drop)

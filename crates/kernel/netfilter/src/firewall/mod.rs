@@ -10,6 +10,7 @@
 mod allow_lists;
 pub(crate) mod host;
 mod ingress;
+mod layout;
 mod loopback_filter;
 mod publishing;
 mod restricted_ports;
@@ -36,7 +37,7 @@ use crate::foreign::settings::FirewallSettings;
 use crate::foreign::{backends, zones};
 use crate::iptables::interfaces::{Interfaces, ListLinks};
 use crate::iptables::masquerade::{self, Masqueraded};
-use crate::nftables::upgrade::{find_lost_versions, has_outdated_rules, overlays, upgrade_all};
+use crate::nftables::layout::compare as compare_layout;
 use crate::nftables::vxlan::Overlay;
 use crate::nftables::{RequiredObjects, reference, ruleset, vxlan_senders};
 
@@ -90,14 +91,8 @@ impl Firewall for HostFirewall {
             || self.may_run_iptables_binaries(intents)
     }
 
-    fn has_outdated_rules(&mut self, network: &str) -> Result<bool, KernelError> {
-        let Some(nft) = self.nft()? else { return Ok(false) };
-        has_outdated_rules(nft, network)
-    }
-
     fn install(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
-        // COMPAT(0.2.0): if that release or an earlier one has created cnm's nftables tables, upgrade them first.
-        self.upgrade()?;
+        self.replace_unknown_layout(&[attachment.host_link()])?;
         if self.has_differences
             && let Some(nft) = self.nft()?
         {
@@ -144,10 +139,11 @@ impl Firewall for HostFirewall {
     }
 
     fn compare(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        // COMPAT(0.1.0-beta): that release and earlier ones created fewer rules. If the network's rules are still from
-        // such a release, report no differences. The next ADD or repair adds the missing rules.
-        if self.has_outdated_rules(&attachment.network)? {
-            return Ok(Vec::new());
+        let unknown_layouts = self.nft()?.map_or(Ok(Vec::new()), compare_layout)?;
+        if !unknown_layouts.is_empty() {
+            self.has_unknown_layout = true;
+            self.has_differences = true;
+            return Ok(unknown_layouts);
         }
         if has_accept_rules(intents)
             && let Err(error) = FirewallSettings::read()
@@ -159,7 +155,6 @@ impl Firewall for HostFirewall {
         }
         let intents = self.resolve_auto_backends(intents);
         let contradictions = self.find_contradictions(attachment, &intents)?;
-        self.has_outdated_lists = false;
         let mut differences = self.compare_allow_lists(attachment, &intents)?;
         differences.extend(self.compare_port_restrictions(attachment, &intents)?);
 
@@ -194,13 +189,10 @@ impl Firewall for HostFirewall {
     }
 
     fn compare_additions(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        // `compare` explains why these two cases are skipped.
+        // `compare` explains why this case is skipped.
         let has_invalid_settings = has_accept_rules(intents) && FirewallSettings::read().is_err();
         if has_invalid_settings {
             return Ok(Vec::new());
-        }
-        if self.has_outdated_rules(&attachment.network)? {
-            return find_lost_versions(self.required_nft()?);
         }
         let intents = self.resolve_auto_backends(intents);
         let mut differences = self.compare_filter_beside_iptables(attachment, &intents)?;
@@ -209,9 +201,6 @@ impl Firewall for HostFirewall {
         }
         differences.extend(self.compare_forwarding_additions(attachment, &intents)?);
         differences.extend(self.compare_port_additions(attachment, &intents)?);
-        if self.has_outdated_lists {
-            differences.push("the rules for allowTo or allowFrom are incomplete, as after an upgrade".into());
-        }
         self.has_differences |= !differences.is_empty();
         Ok(differences)
     }
@@ -222,8 +211,7 @@ impl Firewall for HostFirewall {
         attachment: &AttachmentId,
         known: Option<&[Intent]>,
     ) -> Result<(), KernelError> {
-        self.upgrade()?;
-        match plugin {
+        let deletion = match plugin {
             PluginRules::Driver => {
                 let mut interfaces = Interfaces::new(&attachment.network, self.list_links);
                 let mut errors = Errors::default();
@@ -239,11 +227,11 @@ impl Firewall for HostFirewall {
                 errors.into_result()
             }
             PluginRules::Portmap => self.remove_ports(attachment),
-            PluginRules::Firewall => {
-                self.remove_forwarding(attachment, known.unwrap_or_default())?;
-                self.delete_unused_list_files(&attachment.network)
-            }
-        }
+            PluginRules::Firewall => self
+                .remove_forwarding(attachment, known.unwrap_or_default())
+                .and_then(|()| self.delete_unused_list_files(&attachment.network)),
+        };
+        self.allow_for_unknown_layout(deletion)
     }
 
     fn save_refusals(&mut self, network: &str, container: &str, addresses: &[IpAddr]) {
@@ -252,13 +240,13 @@ impl Firewall for HostFirewall {
     }
 
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError> {
-        self.upgrade()?;
         self.save_refusals_of(network, &|source| Some(source.to_owned()));
         let isolation = self.remove_isolation(network);
         let Some(nft) = self.nft()? else { return isolation };
         let is_network_tag = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
-        ruleset::delete_owners(nft, &is_network_tag, &backends::delete_accepts(network))?;
-        vxlan_senders::delete(nft, network)?;
+        let deletion = ruleset::delete_owners(nft, &is_network_tag, &backends::delete_accepts(network))
+            .and_then(|()| vxlan_senders::delete(nft, network));
+        self.allow_for_unknown_layout(deletion)?;
         self.delete_list_files(network).and(isolation)
     }
 
@@ -272,18 +260,13 @@ impl Firewall for HostFirewall {
         network: &str,
         valid: &[AttachmentId],
     ) -> Result<(), KernelError> {
-        self.upgrade()?;
         let tags: HashSet<OwnerTag> = valid.iter().map(AttachmentId::tag).collect();
-        match plugin {
+        let deletion = match plugin {
             PluginRules::Driver => {
                 let mut interfaces = Interfaces::new(network, self.list_links);
                 let mut errors = Errors::default();
                 let mut nft = errors.ok_or_store(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
-                    // COMPAT(0.1.0-beta): a plugin of that release or an earlier one may have created old-style chains
-                    // after the tables were upgraded. `self.upgrade()` above misses such chains, because it skips
-                    // tables that already have the current version. `upgrade_all` examines every table.
-                    errors.add(nft.once_per_generation("upgrade", upgrade_all));
                     errors.add(ruleset::remove_invalid(nft, network, &tags, &backends::delete_accepts(network)));
                     // Deleting a network's rules only marks its subnets and interfaces for removal from firewalld's
                     // zones. Call firewalld to remove them.
@@ -295,10 +278,10 @@ impl Firewall for HostFirewall {
             }
             PluginRules::Portmap => self.remove_invalid_ports(network, valid, &tags),
             PluginRules::Firewall => {
-                self.remove_invalid_forwarding(network, &tags)?;
-                self.delete_unused_list_files(network)
+                self.remove_invalid_forwarding(network, &tags).and_then(|()| self.delete_unused_list_files(network))
             }
-        }
+        };
+        self.allow_for_unknown_layout(deletion)
     }
 
     fn has_found_restored_rules(&self) -> bool {
@@ -310,7 +293,8 @@ impl Firewall for HostFirewall {
     }
 
     fn remove_rule_owners(&mut self, owners: &[RuleOwnerId]) -> Result<(), KernelError> {
-        self.delete_owners(owners)
+        let deletion = self.delete_owners(owners);
+        self.allow_for_unknown_layout(deletion)
     }
 }
 
@@ -333,17 +317,7 @@ impl HostFirewall {
     /// Returns the VNIs of the overlays that `overlay-agent` does not manage, because they use another control plane,
     /// such as EVPN.
     pub fn overlays_of_other_control_planes(&mut self) -> Result<Vec<u32>, KernelError> {
-        self.upgrade()?;
         vxlan_senders::of_other_control_planes(self.required_nft()?)
-    }
-
-    /// COMPAT(0.1.0-beta): upgrades the nftables rules and sets that cnm 0.1.0-beta has created for overlays.
-    ///
-    /// Only the new `overlay-agent` calls this function, when it starts. If an overlay uses the agent, the sets cannot
-    /// be upgraded sooner, because the old agent keeps writing to them for as long as it runs.
-    pub fn upgrade_overlays(&mut self) -> Result<(), KernelError> {
-        self.upgrade()?;
-        self.nft()?.map_or(Ok(()), |nft| overlays::upgrade(nft, overlays::Caller::OverlayAgent))
     }
 
     /// Makes the firewall accept an overlay's VXLAN packets only from `hosts`.
@@ -351,7 +325,6 @@ impl HostFirewall {
     /// The call has an effect only if the overlay's hosts are discovered at run time, for example by `overlay-agent`
     /// (`VxlanSenders::Dynamic`). The caller need not hold the host lock.
     pub fn set_vxlan_hosts(&mut self, network: &str, port: u16, vni: u32, hosts: &[IpAddr]) -> Result<(), KernelError> {
-        self.upgrade()?;
         vxlan_senders::set_hosts(self.required_nft()?, network, Overlay { port, vni }, hosts)
     }
 

@@ -220,20 +220,18 @@ impl HostFirewall {
         Ok(differences)
     }
 
-    /// Like [`Self::compare_ports`], for the rules that the reference plugin or an earlier release does not create.
+    /// Like [`Self::compare_ports`], for the rules that the reference plugin does not create.
     pub(super) fn compare_port_additions(
         &mut self,
         attachment: &AttachmentId,
         intents: &[Intent],
     ) -> Result<Vec<String>, KernelError> {
         let mut differences = Vec::new();
-        let by_nftables = publications(intents, Backend::Nftables);
         let all = all_publications(intents);
         if !all.is_empty()
             && let Some(nft) = self.nft()?
         {
             differences.extend(DirectPorts::new(attachment, &all).compare(nft)?);
-            differences.extend(nftables::ports::conditions::find_outdated_rule(nft, attachment, &by_nftables)?);
         }
         for publication in publications(intents, Backend::Iptables) {
             let missing = iptables::host_ports::compare_additions(self.nft()?, attachment, publication)?;

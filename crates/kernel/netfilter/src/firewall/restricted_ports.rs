@@ -9,7 +9,7 @@ use crate::conntrack::Conntrack;
 use crate::firewall::host::HostFirewall;
 use crate::iptables;
 use crate::nftables::features::allow_lists::ALLOWED_LABEL;
-use crate::nftables::features::allow_lists::host_ports::{self, HostPortRules, PORTS_BASE};
+use crate::nftables::features::allow_lists::host_ports::{HostPortRules, PORTS_BASE};
 use crate::nftables::{RequiredObjects, ports, ruleset};
 use crate::redirection::Redirection;
 
@@ -17,8 +17,7 @@ impl HostFirewall {
     pub(super) fn restrict_ports(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
         let Some(rules) = self.describe_port_rules(attachment, intents)? else { return Ok(()) };
         if self.is_internal(&rules.device)? {
-            // COMPAT(0.7.0): that release installs the rules for an internal network, too.
-            return host_ports::delete(self.required_nft()?, |tag| *tag == attachment.tag());
+            return Ok(());
         }
         let is_repair = self.has_differences;
         let nft = self.required_nft()?;
@@ -45,14 +44,9 @@ impl HostFirewall {
     ) -> Result<Vec<String>, KernelError> {
         let Some(rules) = self.describe_port_rules(attachment, intents)? else { return Ok(Vec::new()) };
         if self.is_internal(&rules.device)? {
-            self.has_outdated_lists |= rules.has_any_entry(self.required_nft()?)?;
             return Ok(Vec::new());
         }
         let nft = self.required_nft()?;
-        if !rules.has_chain(nft)? {
-            self.has_outdated_lists = true;
-            return Ok(Vec::new());
-        }
         if !rules.is_installed(nft)? {
             return Ok(vec!["the rules that apply allowFrom to the published ports are missing".into()]);
         }

@@ -13,16 +13,12 @@ use crate::nftables::ports;
 impl HostFirewall {
     /// Whether any port of `attachment` is published through `table inet cnm`.
     pub fn has_ports_in_nftables(&mut self, attachment: &AttachmentId) -> Result<bool, KernelError> {
-        // COMPAT(0.2.0): if that release or an earlier one has created the table, first convert it to the current
-        // layout.
-        self.upgrade()?;
         let Some(nft) = self.nft()? else { return Ok(false) };
         Ok(ports::exist(nft, &attachment.tag())? || ports::direct::has_chain(nft, &attachment.tag())?)
     }
 
     /// Deletes an attachment's published ports from `table inet cnm`. Keeps its iptables rules and conntrack entries.
     pub fn delete_ports_in_nftables(&mut self, attachment: &AttachmentId) -> Result<(), KernelError> {
-        self.upgrade()?;
         let Some(nft) = self.nft()? else { return Ok(()) };
         ports::delete(nft, &attachment.tag())?;
         ports::direct::remove(nft, &attachment.tag())

@@ -14,9 +14,9 @@ use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::backends::{delete_accepts, forwardings};
 use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
+use crate::foreign::iptables_accept;
 use crate::foreign::marker_chains::{existing_accepts, parse_comment};
 use crate::foreign::other_tables::{self, ForwardChain};
-use crate::foreign::{iptables_accept, response_marks};
 use crate::iptables::interfaces::Interfaces;
 use crate::iptables::tables::{FILTER, Iptables, NAT, find_iptables_variants};
 use crate::iptables::{cni_forward, host_ports, masquerade};
@@ -61,9 +61,6 @@ impl HostFirewall {
     /// Deletes all rules of the given networks, endpoints, containers and subnets. Implements
     /// [`Firewall::remove_rule_owners`].
     pub(super) fn delete_owners(&mut self, rule_owners: &[RuleOwnerId]) -> Result<(), KernelError> {
-        // COMPAT(0.2.0): if that release or an older one has created cnm's nftables tables, first convert them to the
-        // current layout.
-        self.upgrade()?;
         let mut errors = Errors::default();
         let mut redirections = Vec::new();
         for rule_owner in rule_owners {
@@ -75,7 +72,7 @@ impl HostFirewall {
                 }
                 RuleOwnerId::Container(attachment) => {
                     // The whole container is gone, so it has no other interfaces whose rules would have to stay.
-                    let mut interfaces = Interfaces::new(&attachment.network, |_| Ok(Vec::new()));
+                    let mut interfaces = Interfaces::new(&attachment.network, || Ok(Vec::new()));
                     errors.add(host_ports::remove(self.nft()?, attachment, &mut interfaces, &mut redirections));
                     errors.add(masquerade::remove(self.nft()?, attachment, &[], &mut interfaces));
                 }
@@ -166,8 +163,6 @@ fn list_unmarked_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec
     for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::can_hold_native_rules) {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));
     }
-    // COMPAT(0.6.0): after a downgrade to that release or an earlier one, DEL leaves the marking rules.
-    comments.extend(response_marks::list_comments(nft)?);
     let marked = existing_accepts(nft)?;
     let marked_comments: HashSet<&str> = marked.iter().map(|accept| accept.comment.as_str()).collect();
 

@@ -7,7 +7,7 @@ use model::{
 };
 
 use super::HostFirewall;
-use crate::nftables::vxlan_senders;
+use crate::nftables::{layout, vxlan_senders};
 
 impl HostFirewall {
     /// Whether [`Self::restore_vxlan_filter`] has found an intact filter for `overlay-agent` in an overlay.
@@ -33,7 +33,7 @@ impl HostFirewall {
         vxlan: Vxlan,
         uses_agent: bool,
     ) -> Result<(), KernelError> {
-        self.upgrade()?;
+        layout::require_known(self.required_nft()?)?;
         let was_intact = self.is_agent_overlay(network);
         if !vxlan_senders::needs_install(self.required_nft()?, network, &[filter_intent(vxlan, Vec::new())])? {
             if !was_intact {

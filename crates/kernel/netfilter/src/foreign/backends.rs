@@ -161,8 +161,7 @@ impl HostFirewall {
             marker_chains.retain(|chain| chain.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
             in_iptables = accepts(&marker_chains);
             let replies = nft.ask(&iptables_accept::requests(&in_iptables))?.replies;
-            let creation = iptables_accept::create(nft, &in_iptables, &replies, &forwarding.admin_chain, Depth::Rules)?;
-            steps.extend(creation.steps);
+            steps.extend(iptables_accept::create(nft, &in_iptables, &replies, &forwarding.admin_chain, Depth::Rules)?);
             Ok((Some(generation), steps))
         })?;
         iptables_legacy::create(nft, &in_iptables, &forwarding.admin_chain, SubnetState::Known)
@@ -214,8 +213,7 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(cni_forward::compare(self.nft()?, forwarding)?);
             if let Some(nft) = self.nft()? {
-                // COMPAT(0.1.0-beta): compare only the accept rules in other programs' tables. ADD also creates marker
-                // chains named `nftaccept-…`. Do not require those chains, because 0.1.0-beta did not create them.
+                // The marker chains `nftaccept-…` are left to `compare_forwarding_additions`.
                 let accepts = RequiredObjects::beside_iptables(attachment, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_configured = forwarding.accepts_published.is_some();

@@ -36,9 +36,6 @@ pub(crate) const ADMIN_COMMENT: &str = "CNI firewall plugin admin overrides";
 /// chain.
 pub(crate) const COMMENT_PREFIX: &str = "cnm ";
 
-/// The number of subnets or addresses whose accept rules fit into one transaction, and so into the socket's buffer.
-pub(crate) const SUBNETS_PER_TRANSACTION: usize = 32;
-
 /// The rules that let one subnet's packets through another program's firewall. All containers in the subnet share these
 /// rules.
 #[derive(Debug, Clone, PartialEq, Eq)]

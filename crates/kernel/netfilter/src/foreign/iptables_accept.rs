@@ -20,11 +20,9 @@ use model::{Family, KernelError};
 use nf_tables::definition::INET;
 use nf_tables::wire::{Nft, Reply, Request, Step};
 
-use crate::foreign::forward_accept::{
-    CNI_FORWARD, DEFAULT_ADMIN_CHAIN, DOCKER_CHAIN, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN,
-};
+use crate::foreign::forward_accept::{CNI_FORWARD, DOCKER_CHAIN, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
 use crate::foreign::iptables_inbound::{self, ForwardManager, INBOUND, IptablesForward, is_forbidden};
-use crate::foreign::iptables_standby::{self, choose_responses, standby_responses};
+use crate::foreign::iptables_standby::{self, choose_responses};
 use crate::foreign::marker_chains::{setting_requests, with_settings_from_replies};
 use crate::foreign::response_marks;
 use crate::foreign::subnet_chain::{self, Responses, SubnetChain};
@@ -34,7 +32,6 @@ use crate::iptables::nf_tables_variant::{self, Encoding, nft_table};
 use crate::iptables::programs::{self, Program, Variant};
 use crate::iptables::tables::{FILTER, Iptables, RequiredRule, Tables};
 use crate::nftables::features::forward_filter::MARK_CHAIN;
-use crate::upgrade::deferral::deferral_chain;
 
 /// Groups accept rules by address family, and omits a family without rules.
 pub(super) fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&ForwardAccept>)> {
@@ -81,7 +78,6 @@ struct FamilyState {
     /// The subnets whose chains were read and are complete, each with the form of its chain.
     complete: Vec<(ForwardAccept, Responses)>,
     differences: Vec<String>,
-    has_old_jumps: bool,
 }
 
 /// Compares the accept rules in `iptables-nft` with the rules that the host needs. `replies` are the kernel's replies
@@ -130,12 +126,12 @@ fn examine(
         let responses = choose_responses(&forward, admin_chain);
 
         let trusts_counts = depth == Depth::UseCounts && !has_new_subnet;
-        let Findings { mut differences, complete, has_old_jumps } =
+        let Findings { mut differences, complete } =
             find_differences(tables, &forward, &family_accepts, use_counts, trusts_counts.then_some(responses))?;
         differences.extend(compare_marking(nft, &complete)?);
 
         let accepts = family_accepts.into_iter().cloned().collect();
-        states.push(FamilyState { family, accepts, responses, complete, differences, has_old_jumps });
+        states.push(FamilyState { family, accepts, responses, complete, differences });
     }
     Ok(states)
 }
@@ -161,26 +157,10 @@ pub(crate) fn compare(
 ) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for state in examine(nft, accepts, replies, admin_chain, Depth::Rules)? {
-        // COMPAT(0.5.0): the deferred rules are not missed until `FORWARD` filters, and the upgrade adds them.
-        let may_be_deferred = !state.differences.is_empty() && state.responses != Responses::Tracked;
-        if may_be_deferred && nft.ask(&[Request::Chain(INET, deferral_chain(state.family))])?.replies[0].exists() {
-            continue;
-        }
         let table = nft_table(state.family, FILTER);
         differences.extend(state.differences.iter().map(|difference| format!("{table}: {difference}")));
     }
     Ok(differences)
-}
-
-/// COMPAT(0.5.0): returns the subnets that still have the standby rules of that release.
-pub(crate) fn with_old_standby_rules(
-    nft: &mut Nft,
-    accepts: &[ForwardAccept],
-) -> Result<Vec<ForwardAccept>, KernelError> {
-    let replies = nft.ask(&requests(accepts))?.replies;
-    let states = examine(nft, accepts, &replies, DEFAULT_ADMIN_CHAIN, Depth::Rules)?;
-    let old = states.into_iter().flat_map(|state| state.complete).filter(|(_, form)| *form < standby_responses());
-    Ok(old.map(|(accept, _)| accept).collect())
 }
 
 /// The result of [`find_differences`].
@@ -190,7 +170,6 @@ pub(super) struct Findings {
     pub(super) differences: Vec<String>,
     /// See [`FamilyState::complete`].
     complete: Vec<(ForwardAccept, Responses)>,
-    has_old_jumps: bool,
 }
 
 /// Examines the accept rules in one iptables variant (nft or legacy) and address family.
@@ -205,7 +184,7 @@ pub(super) fn find_differences(
     trusted_form: Option<Responses>,
 ) -> Result<Findings, KernelError> {
     let mut findings = Findings::default();
-    let Findings { differences, complete, has_old_jumps } = &mut findings;
+    let Findings { differences, complete } = &mut findings;
     if is_forbidden(accepts[0].family())? {
         // The host's setting `forbiddenTables` keeps cnm out of the table `filter`, so report any remaining accept
         // rules.
@@ -226,10 +205,6 @@ pub(super) fn find_differences(
         }
         match SubnetChain::read(tables, accept, use_count)? {
             SubnetChain::Complete(responses) => complete.push(((*accept).clone(), responses)),
-            SubnetChain::WithOldJump(responses) => {
-                complete.push(((*accept).clone(), responses));
-                *has_old_jumps = true;
-            }
             SubnetChain::Faulty(problem) => {
                 differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
             }
@@ -237,14 +212,6 @@ pub(super) fn find_differences(
     }
     differences.extend(forward.plan_correction(tables, accepts)?.differences);
     Ok(findings)
-}
-
-/// The result of [`create`].
-#[derive(Default)]
-pub(crate) struct Creation {
-    pub(crate) steps: Vec<Step>,
-    /// COMPAT(0.6.0): whether a subnet has the jump of that release, which `steps` leave as it is.
-    pub(crate) has_old_jumps: bool,
 }
 
 /// Returns the nf_tables changes that create the missing accept rules in `iptables-nft`. `replies` are the kernel's
@@ -255,10 +222,9 @@ pub(crate) fn create(
     replies: &[Reply],
     admin_chain: &str,
     depth: Depth,
-) -> Result<Creation, KernelError> {
-    let mut creation = Creation::default();
+) -> Result<Vec<Step>, KernelError> {
+    let mut steps = Vec::new();
     for state in examine(nft, accepts, replies, admin_chain, depth)? {
-        creation.has_old_jumps |= state.has_old_jumps;
         let needs_conversion = state.complete.iter().any(|(_, responses)| *responses < state.responses);
         if state.differences.is_empty() && !needs_conversion {
             continue;
@@ -273,13 +239,13 @@ pub(crate) fn create(
         } else if responses != Responses::Tracked {
             accepts.retain(|accept| !has_conntrack(accept));
         }
-        creation.steps.extend(plan_family(nft, state.family, &accepts, responses, admin_chain)?);
+        steps.extend(plan_family(nft, state.family, &accepts, responses, admin_chain)?);
     }
-    Ok(creation)
+    Ok(steps)
 }
 
 /// Returns the nf_tables changes that give the subnets of one address family their rules.
-pub(crate) fn plan_family(
+fn plan_family(
     nft: &mut Nft,
     family: Family,
     accepts: &[&ForwardAccept],
@@ -327,7 +293,7 @@ pub(super) fn plan_creation(
 ///
 /// - From `FORWARD` to `CNI-FORWARD`.
 /// - From `CNI-FORWARD` to the chain for the administrator's own rules, by default `CNI-ADMIN`.
-pub(crate) fn plan_correction(
+fn plan_correction(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],
     responses: Responses,

@@ -14,7 +14,7 @@
 use std::slice::Iter;
 
 use ipnet::IpNet;
-use model::{AttachmentId, Family, Forwarding, Ingress, KernelError, KernelNames, OwnerTag, ingress_addresses};
+use model::{AttachmentId, Forwarding, Ingress, KernelError, KernelNames, OwnerTag, ingress_addresses};
 use nf_tables::definition::INET;
 use nf_tables::wire::{Element, Key, Nft, Reply, Request};
 
@@ -170,14 +170,6 @@ pub(crate) fn accept_with_subnet_chain(chain: &SharedChain) -> Option<ForwardAcc
         return None;
     }
     accept_of(chain).filter(|accept| accept.precedes_host_rules)
-}
-
-/// Returns the result of [`accept_with_subnet_chain`] for all marker chains of one address family.
-pub(crate) fn accepts_with_subnet_chain(nft: &mut Nft, family: Family) -> Result<Vec<ForwardAccept>, KernelError> {
-    let chains = nft.chains(Some(INET))?;
-    let markers = chains.iter().filter_map(|chain| SharedChain::parse(&chain.name, &ACCEPT_KINDS));
-    let accepts = markers.filter_map(|marker| accept_with_subnet_chain(&marker));
-    Ok(accepts.filter(|accept| accept.family() == family).collect())
 }
 
 /// Returns the chains that the `firewall` plugin's iptables backend needs for an attachment: a marker chain for each

@@ -1,7 +1,7 @@
 //! The rules in `inet cnm` that tag responses (by packet mark or TTL) for the [standby rules](super::iptables_standby).
 //!
-//! The rules of a few subnets are in the chain `mark-responses`. With more than [`MAX_LISTED`], that chain looks the
-//! output interface up in a map, so that a packet passes the rules of one network only:
+//! The chain `mark-responses` looks the output interface up in a map, so that a packet passes the rules of one network
+//! only:
 //!
 //! ```text
 //! chain mark-responses { meta nfproto ipv4 oifname vmap @mark_responses4 }
@@ -9,7 +9,7 @@
 //! chain mark-responses4-cni0 { the rules of each subnet on cni0 }
 //! ```
 //!
-//! The rules of a subnet without an interface stay in `mark-responses`. Each address family has its own objects,
+//! The rules of a subnet without an interface are in `mark-responses`. Each address family has its own objects,
 //! because a host often filters only IPv4. They are deleted with the family's last subnet.
 
 use std::collections::BTreeSet;
@@ -21,14 +21,9 @@ use nf_tables::wire::{
 };
 
 use crate::foreign::forward_accept::ForwardAccept;
-use crate::foreign::marker_chains::parse_comment;
 use crate::foreign::subnet_chain::{RESPONSE_MARK, Responses};
 use crate::nftables::definition::escape;
 use crate::nftables::features::forward_filter::MARK_CHAIN;
-
-/// The most subnets of one family that do without the map. A short list costs about as much as the look-up, and 0.5.0
-/// and 0.6.0 can delete it after a downgrade.
-const MAX_LISTED: usize = 8;
 
 static CHAINS_BY_OUTPUT4: Set = map("mark_responses4", &[DataType::Ifname]);
 static CHAINS_BY_OUTPUT6: Set = map("mark_responses6", &[DataType::Ifname]);
@@ -46,7 +41,7 @@ fn lookup_rule(family: Family) -> Rule {
     rule.comment(&format!("find the chain that marks the IPv{} responses to this interface", version(family)))
 }
 
-/// Returns the name of the chain that has a subnet's rules if the map is used.
+/// Returns the name of the chain that has a subnet's rules.
 fn chain_of(accept: &ForwardAccept) -> String {
     match &accept.device {
         Some(device) => format!("{MARK_CHAIN}{}-{}", version(accept.family()), escape(device)),
@@ -132,51 +127,15 @@ pub(crate) fn are_complete(nft: &mut Nft, accept: &ForwardAccept, responses: Res
         && has_lookup_rule(nft, accept.family())?)
 }
 
-/// COMPAT(0.8.0): whether a subnet has marking rules without the [`skip_rule`], as that release writes them.
-pub(crate) fn lacks_skip_rule(nft: &mut Nft, accept: &ForwardAccept) -> Result<bool, KernelError> {
-    let mut rules = find_in_shared_chain(nft, &accept.comment)?;
-    rules.extend(nft.rules(INET, &chain_of(accept))?.into_iter().filter(|rule| rule.comment == accept.comment));
-    Ok(accept.device.is_some() && !rules.is_empty() && !rules.iter().any(is_skip_rule))
-}
-
-/// Returns the steps that replace the rules of these subnets. If the list gets too long, its subnets move to the map.
+/// Returns the steps that replace the rules of these subnets.
 pub(crate) fn plan_replacement(
     nft: &mut Nft,
     family: Family,
     accepts: &[&ForwardAccept],
     responses: Responses,
 ) -> Result<Vec<Step>, KernelError> {
-    if accepts.is_empty() {
-        return Ok(Vec::new());
-    }
-    let mut others = listed_subnets(nft, family)?;
-    others.retain(|other| other.device.is_some() && accepts.iter().all(|accept| accept.comment != other.comment));
-    if others.len() + accepts.len() > MAX_LISTED || exists(nft, Request::Set(chains_by_output(family)))? {
-        let all = accepts.iter().copied().chain(others.iter().take(MAX_LISTED));
-        return plan_with_map(nft, family, &Vec::from_iter(all), responses);
-    }
-
     let mut steps = plan_rule_deletion(nft, accepts)?;
-    let rules = accepts.iter().flat_map(|accept| subnet_rules(accept, responses));
-    steps.extend(rules.map(|rule| Step::AddRule(INET, MARK_CHAIN.into(), rule)));
-    Ok(steps)
-}
-
-/// Returns the subnets whose rules are in `mark-responses` itself.
-fn listed_subnets(nft: &mut Nft, family: Family) -> Result<Vec<ForwardAccept>, KernelError> {
-    let comments = BTreeSet::from_iter(nft.rules(INET, MARK_CHAIN)?.into_iter().map(|rule| rule.comment));
-    let accepts = comments.iter().filter_map(|comment| parse_comment(comment));
-    Ok(accepts.filter(|accept| accept.family() == family).collect())
-}
-
-fn plan_with_map(
-    nft: &mut Nft,
-    family: Family,
-    accepts: &[&ForwardAccept],
-    responses: Responses,
-) -> Result<Vec<Step>, KernelError> {
-    let mut steps = plan_rule_deletion(nft, accepts)?;
-    if !has_lookup_rule(nft, family)? {
+    if accepts.iter().any(|accept| accept.device.is_some()) && !has_lookup_rule(nft, family)? {
         steps.push(Step::AddSet(chains_by_output(family)));
         steps.push(Step::AddRule(INET, MARK_CHAIN.into(), lookup_rule(family)));
     }
@@ -240,13 +199,4 @@ pub(crate) fn plan_deletion(
         steps.push(Step::DeleteSet(INET, map.name.into()));
     }
     Ok(steps)
-}
-
-/// Returns the comments of all marking rules.
-pub(crate) fn list_comments(nft: &mut Nft) -> Result<Vec<String>, KernelError> {
-    let mut comments = Vec::new();
-    for chain in nft.chains(Some(INET))?.iter().filter(|chain| chain.name.starts_with(MARK_CHAIN)) {
-        comments.extend(nft.rules(INET, &chain.name)?.into_iter().map(|rule| rule.comment));
-    }
-    Ok(comments)
 }

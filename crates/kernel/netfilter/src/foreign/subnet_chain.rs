@@ -22,7 +22,6 @@ use crate::foreign::iptables_inbound::accept_rule;
 use crate::iptables::change::Change;
 use crate::iptables::rule::{Condition, Match, Rule, Target};
 use crate::iptables::tables::{FILTER, Place, RequiredRule, Tables};
-use crate::upgrade::outdated_rules::is_outdated_subnet_rule;
 
 /// The packet mark of a response. It has none of the bits that kube-proxy, Calico, Tailscale and `portmap` test.
 pub(crate) const RESPONSE_MARK: u32 = 0x106c;
@@ -59,25 +58,14 @@ pub(crate) fn jumps(accept: &ForwardAccept) -> Vec<Rule> {
     ]
 }
 
-/// How the kernel's jumps to a subnet's chain differ from [`jumps`].
-struct JumpState {
-    missing: Vec<Rule>,
-    /// COMPAT(0.6.0): whether that release's unconditional jump exists, which does the work of both.
-    has_old: bool,
-}
-
-impl JumpState {
-    fn read(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<Self, KernelError> {
-        let mut missing = jumps(accept);
-        if !tables.has_chain(FILTER, &accept.chain)? {
-            return Ok(Self { missing, has_old: false });
-        }
+/// Returns the [`jumps`] that the kernel lacks.
+fn missing_jumps(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<Vec<Rule>, KernelError> {
+    let mut missing = jumps(accept);
+    if tables.has_chain(FILTER, &accept.chain)? {
         let existing = tables.jumps(FILTER, CNI_FORWARD, &accept.chain)?;
-        let has = |jump: &Rule| existing.iter().any(|listed| listed.rule.without_comments() == jump.without_comments());
-        let has_old = has(&accept.jump_to(&accept.chain));
-        missing.retain(|jump| !has_old && !has(jump));
-        Ok(Self { missing, has_old })
+        missing.retain(|jump| !existing.iter().any(|listed| listed.rule.without_comments() == jump.without_comments()));
     }
+    Ok(missing)
 }
 
 /// Returns the rules of a subnet's chain.
@@ -98,7 +86,6 @@ fn rules(accept: &ForwardAccept, responses: Responses) -> Vec<Rule> {
             without_sign.matches.push(Match::NotMaxTtl(accept.family()));
             // A bridged frame keeps its TTL, so its sender can choose 255.
             let bridged = Rule { in_interface: device.clone(), ..unmarked };
-            // COMPAT(0.2.0): with `-d`, the last rule would look like that release's rule for new connections.
             vec![outgoing, without_sign, bridged, Rule { out_interface: device, ..accept_all }]
         }
         Responses::MarkedOrMaxTtl | Responses::Marked => {
@@ -111,8 +98,6 @@ fn rules(accept: &ForwardAccept, responses: Responses) -> Vec<Rule> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SubnetChain {
     Complete(Responses),
-    /// COMPAT(0.6.0): the chain is complete, but all packets may enter it.
-    WithOldJump(Responses),
     /// The string completes the sentence "the chain …".
     Faulty(&'static str),
 }
@@ -124,15 +109,9 @@ impl SubnetChain {
             return Ok(Self::Faulty("is missing"));
         }
         let existing = list(tables, accept)?;
-        let jumps = JumpState::read(tables, accept)?;
         Ok(match Responses::ALL.into_iter().find(|responses| has_form(accept, &existing, *responses)) {
-            Some(responses) if jumps.has_old => Self::WithOldJump(responses),
-            Some(responses) if jumps.missing.is_empty() => Self::Complete(responses),
-            // COMPAT(0.2.0): releases before 0.3.0 put a third rule into the chain, which accepts new connections.
-            None if existing.iter().any(|rule| is_outdated_subnet_rule(accept, rule)) => Self::Faulty(
-                "has an outdated rule that opens published ports before the host's own rules can block them",
-            ),
-            Some(_) | None => Self::Faulty("has lost rules"),
+            Some(responses) if missing_jumps(tables, accept)?.is_empty() => Self::Complete(responses),
+            Some(_) | None => Self::Faulty("has lost rules, or accepts too much"),
         })
     }
 }
@@ -141,15 +120,10 @@ fn list(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<Vec<Rule>, Ke
     Ok(tables.rules(FILTER, &accept.chain, &|_| true)?.into_iter().map(|listed| listed.rule).collect())
 }
 
-/// Whether this or an earlier release writes `rule` into the subnet's chain.
-pub(crate) fn is_own_rule(accept: &ForwardAccept, rule: &Rule) -> bool {
-    Responses::ALL.into_iter().any(|form| rules(accept, form).contains(rule)) || is_outdated_subnet_rule(accept, rule)
-}
-
-/// Whether `existing` has the rules of one form. Ignores further rules, such as an administrator's `LOG`.
+/// Whether `existing` has the rules of one form. Ignores further rules that accept nothing, such as a `LOG`.
 fn has_form(accept: &ForwardAccept, existing: &[Rule], responses: Responses) -> bool {
-    let is_known = |rule: &&Rule| is_own_rule(accept, rule) || rule.target == Some(Target::Return);
-    let known = Vec::from_iter(existing.iter().filter(is_known).cloned());
+    let decides = |rule: &&Rule| matches!(rule.target, Some(Target::Accept | Target::Return));
+    let known = Vec::from_iter(existing.iter().filter(decides).cloned());
     let wanted = rules(accept, responses);
     if responses == Responses::Tracked {
         // The order does not matter if both rules accept.
@@ -182,7 +156,7 @@ pub(crate) fn plan_correction(
         correction.missing.extend(rules(accept, responses).into_iter().map(append));
     }
 
-    let jumps = JumpState::read(tables, accept)?.missing.into_iter();
+    let jumps = missing_jumps(tables, accept)?.into_iter();
     correction.missing.extend(jumps.map(|jump| RequiredRule::append(FILTER, CNI_FORWARD, jump)));
     Ok(correction)
 }

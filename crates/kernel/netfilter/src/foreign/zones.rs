@@ -22,7 +22,6 @@
 //! plugin calls would have to wait. Each member has its own lock instead.
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
 
 use model::{ForwardingBackend, Intent, KernelError, OwnerTag, ingress_addresses};
 use nf_tables::wire::cache::Cache;
@@ -40,8 +39,6 @@ use crate::nftables::features::forward_filter::FIREWALLD_SUBNETS;
 const DEFAULT_ZONE: &str = "trusted";
 /// The prefix of the comment `zone <name>` on an element of the nftables set `firewalld_subnets`. The comment names the
 /// firewalld zone to which cnm has added the subnet or interface.
-///
-/// COMPAT(0.1.0): that release wrote its elements without this comment.
 const ZONE_COMMENT: &str = "zone ";
 /// The prefix of the comment `leaving <network hash> <member> <zone>` on an element of `firewalld_subnets`. The comment
 /// means that the subnet or interface still has to be removed from its firewalld zone.
@@ -96,21 +93,6 @@ fn required_members(accepts: &[ForwardAccept]) -> Vec<Member> {
     let subnets =
         accepts.iter().filter(|accept| !accept.is_for_routed_pods()).map(|accept| Member::Source(accept.subnet));
     subnets.chain(bridges.into_iter().map(Member::Interface)).collect()
-}
-
-/// Whether bridged packets pass the IP firewall: `bridge-nf-call-iptables` or `bridge-nf-call-ip6tables` is on.
-fn filters_bridged_packets() -> Result<bool, KernelError> {
-    for name in ["iptables", "ip6tables"] {
-        let file = format!("/proc/sys/net/bridge/bridge-nf-call-{name}");
-        match std::fs::read(&file) {
-            Ok(value) if value.starts_with(b"1") => return Ok(true),
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(KernelError::io(format!("read {file}"), &error));
-            }
-            Ok(_) | Err(_) => {}
-        }
-    }
-    Ok(false)
 }
 
 /// Whether firewalld's nftables table exists.
@@ -200,13 +182,7 @@ impl HostFirewall {
             return Ok(Vec::new());
         }
 
-        // COMPAT(0.1.0): that release did not add an overlay's bridge to the firewalld zone. The omission matters only
-        // if bridged packets pass the IP firewall, so report a missing bridge only in that case.
-        let mut members = required_members(accepts);
-        if members.iter().any(|member| matches!(member, Member::Interface(_))) && !filters_bridged_packets()? {
-            members.retain(|member| matches!(member, Member::Source(_)));
-        }
-
+        let members = required_members(accepts);
         let compare = || firewalld::compare(zone, &members);
         let differences = if has_table && nft.has_cache {
             DIFFERENCES.get((zone.to_owned(), members.clone()), view.generation, compare)?.to_vec()
@@ -413,8 +389,8 @@ pub(super) fn remove_member(nft: &mut Nft, member: &Member, if_unreachable: IfUn
     let elements = elements_of(nft, member)?;
     // Leave the subnet or interface in its zone if it is listed as added again, and a network needs it.
     //
-    // The set `firewalld_subnets` can list a subnet both as added and as waiting for removal. This happens if an
-    // earlier release of cnm adds the subnet while the removal is pending, or if `nft -f` restores a saved ruleset.
+    // The set `firewalld_subnets` can list a subnet both as added and as waiting for removal. This happens if
+    // `nft -f` restores a saved ruleset.
     let is_added = elements.iter().any(|element| PendingRemoval::parse(element).is_none());
     let is_needed = is_added && required_members(&existing_accepts(nft)?).contains(member);
 

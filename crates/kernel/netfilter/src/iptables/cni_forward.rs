@@ -26,7 +26,6 @@ use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{Program, candidate_variants};
 use crate::iptables::rule::{Rule, Target, comment, quote};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables, change_all};
-use crate::upgrade::outdated_rules::{outdated_address_rule, outdated_address_rules};
 
 /// The chain that lists which attachment has which address.
 const CNM_FORWARD: &str = "CNM-FORWARD";
@@ -71,14 +70,6 @@ pub(crate) fn list_owners(tables: &mut Tables<'_>) -> Result<Vec<(String, IpNet)
         .iter()
         .filter_map(|owner_rule| Some((owner_rule.rule.comment()?.to_owned(), source(&owner_rule.rule)?)))
         .collect())
-}
-
-/// COMPAT(0.2.0): whether to search `CNI-FORWARD` for the rules with which cnm before 0.3.0 accepts connections to
-/// published ports. The search is slow if the chain is long.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OutdatedRules {
-    Search,
-    Skip,
 }
 
 /// The IPv4 or the IPv6 part of what the plugin `firewall` requests for an attachment.
@@ -131,7 +122,6 @@ impl FamilyForwarding<'_> {
         &self,
         tables: &mut Tables<'_>,
         settings: &FirewallSettings,
-        outdated: OutdatedRules,
     ) -> Result<Correction, KernelError> {
         let mut accepts_published = self.forwarding.accepts_published.or(settings.accepts_published);
         if iptables_inbound::is_forbidden(self.family)? {
@@ -141,33 +131,14 @@ impl FamilyForwarding<'_> {
         let accepts = Vec::from_iter(
             self.addresses().map(|net| ForwardAccept { accepts_published, ..ForwardAccept::of_address(net) }),
         );
-        let mut correction =
-            IptablesForward::read(tables, self.family)?.plan_correction(tables, &Vec::from_iter(&accepts))?;
-        if outdated == OutdatedRules::Skip {
-            return Ok(correction);
-        }
-
-        // COMPAT(0.2.0): releases before 0.3.0 accept connections to published ports with rules in `CNI-FORWARD`.
-        // Packets pass that chain before the host's own rules, so the administrator cannot block such connections.
-        // Delete these old rules.
-        for (address, rule) in outdated_address_rules(tables)? {
-            if !self.addresses().any(|attached| attached == address) {
-                continue;
-            }
-            correction.differences.push(format!(
-                "chain {CNI_FORWARD} accepts {address} before the host's own firewall rules can block its packets"
-            ));
-            correction.changes.push(Change::Delete(FILTER, rule));
-        }
-        Ok(correction)
+        IptablesForward::read(tables, self.family)?.plan_correction(tables, &Vec::from_iter(&accepts))
     }
 
     /// Returns a message for each rule that is missing or different.
     fn compare(&self, tables: &mut Tables<'_>) -> Result<Vec<String>, KernelError> {
         let mut differences =
             Vec::from_iter(tables.missing(self.reference_rules())?.iter().map(RequiredRule::to_string));
-        let inbound =
-            self.plan_inbound_correction(tables, &FirewallSettings::read()?, OutdatedRules::Search)?.differences;
+        let inbound = self.plan_inbound_correction(tables, &FirewallSettings::read()?)?.differences;
         differences.extend(inbound.into_iter().map(|difference| format!("iptables: {difference}")));
         Ok(differences)
     }
@@ -200,16 +171,10 @@ impl FamilyForwarding<'_> {
         settings: Option<&FirewallSettings>,
     ) -> Result<Vec<Change>, KernelError> {
         let mut rules = tables.missing(self.reference_rules())?;
-        let owner_rules = self.missing_owner_rules(tables, attachment)?;
-        let has_owner_rule = owner_rules.len() < self.addresses().count();
-        rules.extend(owner_rules);
+        rules.extend(self.missing_owner_rules(tables, attachment)?);
 
-        // COMPAT(0.2.0): releases before 0.3.0 put the rules for published ports into `CNI-FORWARD`, and those rules
-        // must be deleted. Searching for them is slow, so search only if the attachment was already listed in
-        // `CNM-FORWARD` (`has_owner_rule`). Otherwise the attachment is new, and cannot have old rules.
-        let outdated = if has_owner_rule { OutdatedRules::Search } else { OutdatedRules::Skip };
         let mut changes = match settings {
-            Some(settings) => self.plan_inbound_correction(tables, settings, outdated)?.changes,
+            Some(settings) => self.plan_inbound_correction(tables, settings)?.changes,
             None => Vec::new(),
         };
         changes.extend(tables.create(rules)?);
@@ -253,14 +218,8 @@ fn plan_deletion(
     let addresses = removed.iter().filter_map(|owner_rule| source(&owner_rule.rule));
     let addresses = addresses.chain(known.iter().flat_map(FamilyForwarding::addresses));
     let addresses: HashSet<IpNet> = addresses.filter(|address| !kept_addresses.contains(address)).collect();
-    // COMPAT(0.2.0): releases before 0.3.0 add a third rule for each address, which accepts connections to published
-    // ports (`outdated_address_rule`).
-    let accepts: HashSet<Rule> = addresses
-        .iter()
-        .flat_map(|address| {
-            accept_rules(*address).map(|required| required.rule).into_iter().chain([outdated_address_rule(*address)])
-        })
-        .collect();
+    let accepts: HashSet<Rule> =
+        addresses.iter().flat_map(|address| accept_rules(*address)).map(|required| required.rule).collect();
 
     let (mut to_delete, remaining_rules): (Vec<_>, Vec<_>) = tables
         .rules(FILTER, CNI_FORWARD, &|rule| rule.target == Some(Target::Accept))?

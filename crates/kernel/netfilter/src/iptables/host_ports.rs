@@ -171,7 +171,7 @@ pub(crate) fn compare(
     Ok(missing.iter().map(RequiredRule::to_string).collect())
 }
 
-/// Like [`compare`], for the rules that the reference plugin or an earlier release does not create.
+/// Like [`compare`], for the rules that the reference plugin does not create.
 pub(crate) fn compare_additions(
     nft: Option<&mut Nft>,
     attachment: &AttachmentId,

@@ -7,8 +7,8 @@
 use ipnet::IpNet;
 use model::{AttachmentId, KernelError, Link, OwnerTag, attachment_of_alias, network_group};
 
-/// Returns the host's links that have a link group (`IFLA_GROUP`).
-pub type ListLinks = fn(u32) -> Result<Vec<Link>, KernelError>;
+/// Returns the host's links.
+pub type ListLinks = fn() -> Result<Vec<Link>, KernelError>;
 
 /// Selects some of a container's addresses in a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,10 +53,11 @@ impl<'a> Interfaces<'a> {
 
     fn list(&mut self) -> Result<&[(AttachmentId, Vec<IpNet>)], KernelError> {
         if self.listed.is_none() {
-            let links = (self.list_links)(network_group(self.network))?;
+            let links = (self.list_links)()?;
             let parse = |link: &Link| Some((attachment_of_alias(&link.alias)?, OwnerTag::addresses(&link.alias)));
+            let endpoints = links.iter().filter(|link| link.group == network_group(self.network));
             // Link groups are hashes, so another network may have the same group.
-            let interfaces = links.iter().filter_map(parse).filter(|(id, _)| id.network == self.network);
+            let interfaces = endpoints.filter_map(parse).filter(|(id, _)| id.network == self.network);
             self.listed = Some(interfaces.collect());
         }
         Ok(self.listed.as_deref().unwrap_or_default())

@@ -20,23 +20,14 @@ use nf_tables::wire::{DataType, Element, Key, Rule, Set, Step, Table, Value, Ver
 /// chain, because a table's comment cannot be changed.
 ///
 /// Any change of a chain, a set or a rule needs a new number. Otherwise hosts with running containers keep the old
-/// rules. If the change affects what `overlay-agent` writes, also increase [`model::FIREWALL_LAYOUT`].
+/// rules.
 pub(crate) const VERSION: &str = "layout-5";
-/// COMPAT(0.4.0): the names of the empty chains that cnm 0.1.0 to 0.4.0 expect in cnm's tables.
-///
-/// Each release looks for an empty chain that is named after its own layout version ([`VERSION`]). If that chain is
-/// missing, the release considers the table outdated, and replaces it. These releases can work with the current
-/// tables, so the tables contain their chains, too.
-pub(super) const COMPATIBLE_VERSIONS: [&str; 3] = ["layout-2", "layout-3", "layout-4"];
 /// The comment on the tables `inet cnm` and `bridge cnm`.
-pub(super) const TABLE_COMMENT: &str = "container networks; made by cnm 0.4.0 or newer";
+pub(super) const TABLE_COMMENT: &str = "container networks; made by cnm";
 
-/// Returns the steps that create one of cnm's tables with its version markers: one empty chain for [`VERSION`], and one
-/// for each of [`COMPATIBLE_VERSIONS`].
+/// Returns the steps that create one of cnm's tables with the empty chain [`VERSION`].
 pub(super) fn create_versioned_table(table: Table) -> impl Iterator<Item = Step> {
-    let chains =
-        COMPATIBLE_VERSIONS.into_iter().chain([VERSION]).map(move |name| Step::EnsureChain(table, name.into()));
-    std::iter::once(Step::AddTable(table, TABLE_COMMENT)).chain(chains)
+    [Step::AddTable(table, TABLE_COMMENT), Step::EnsureChain(table, VERSION.into())].into_iter()
 }
 
 /// The map that lists the owners of each shared chain: the networks and endpoints that need the chain. No rule uses

@@ -6,7 +6,7 @@
 //! - `definition` has the types in which the objects are declared.
 //! - `required` selects the objects that an intent needs.
 //! - `ruleset` creates the selected objects, compares them with the kernel's, and deletes them.
-//! - `upgrade` replaces tables that have an outdated layout.
+//! - `layout` replaces the tables whose layout is unknown.
 //!
 //! Two kinds of set elements can be very numerous. `ruleset` does not handle them, because it looks up each element
 //! separately, which would make ADD too slow. Each kind has its own module instead:
@@ -18,13 +18,13 @@ mod conflict;
 pub(crate) mod definition;
 pub(crate) mod features;
 pub(crate) mod ingress;
+pub(crate) mod layout;
 pub(crate) mod owners;
 pub(crate) mod port_maps;
 pub(crate) mod ports;
 pub(crate) mod reference;
 mod required;
 pub(crate) mod ruleset;
-pub(crate) mod upgrade;
 pub(crate) mod vxlan;
 pub(crate) mod vxlan_senders;
 

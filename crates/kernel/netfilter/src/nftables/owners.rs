@@ -31,9 +31,7 @@ use crate::nftables::vxlan::OVERLAYS;
 /// - the set elements of the MAC spoofing filter (`macspoofchk`)
 pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     let parse_chain_owner = |chain_owner: &Element| {
-        // Read the interface and the subnet from the chain's name. Leave them empty in two cases:
-        // - The element is from the set `OVERLAYS`, so it refers to no chain.
-        // - The chain's name cannot be parsed, because it has the format of an older release.
+        // An element of the set `OVERLAYS` refers to no chain, so it has neither an interface nor a subnet.
         let (device, subnet) =
             chain_of(chain_owner).map_or_else(Default::default, |chain| (chain.device, chain.subnet));
         RuleOwner::of_comment(&chain_owner.comment, &device, subnet.map(|subnet| subnet.addr()))
@@ -59,8 +57,7 @@ fn chain_of(chain_owner: &Element) -> Option<SharedChain> {
 /// Whether an element of the map `chain_users` seems to come from a saved ruleset that `nft -f` has loaded.
 ///
 /// cnm attaches private user data, the [writer mark](Element::has_writer_mark), to the elements that it writes. nft(8)
-/// does not save that data, so a loaded element lacks the mark. Releases before 0.3.0 set no mark, so their elements
-/// also count as loaded.
+/// does not save that data, so a loaded element lacks the mark.
 pub(crate) fn is_loaded(chain_owner: &Element) -> bool {
     chain_owner.set.name == CHAIN_OWNERS.name && !chain_owner.has_writer_mark
 }

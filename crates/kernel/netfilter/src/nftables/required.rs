@@ -10,7 +10,6 @@ use ipnet::IpNet;
 use model::{
     AttachmentId, Backend, Family, Forwarding, ForwardingBackend, Inbound, Intent, Restriction, ingress_addresses,
 };
-use nf_tables::modules;
 use nf_tables::wire::{Element, Set};
 
 use crate::foreign::forward_accept::ForwardAccept;
@@ -203,11 +202,6 @@ impl RequiredObjects {
     /// Adds a firewall feature's base chains and sets to the required objects, with the features that it depends on.
     pub(super) fn add_base(&mut self, base: &'static Base) {
         if ptr::eq(base, &masquerade::BASE) || ptr::eq(base, &port_maps::BASE) {
-            self.add_base(&forward_filter::BASE);
-        }
-        // COMPAT(0.4.0): after a downgrade, that release would rewrite a form with fewer rules than its own, and so
-        // switch the gateway modes off.
-        if ptr::eq(base, &forward_filter::GATEWAY_MODE_BASE) && !modules::is_old_kernel() {
             self.add_base(&forward_filter::BASE);
         }
         if !contains_base(&self.bases, base) {

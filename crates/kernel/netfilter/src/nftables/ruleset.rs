@@ -29,7 +29,7 @@ use crate::nftables::required::{BASES, RequiredObjects};
 
 /// A callback that adds changes to the transaction of [`install_with`]. It gets the kernel's replies to that function's
 /// `requests`.
-pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply]) -> Result<Vec<Step>, KernelError>;
+pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply], InstallFindings) -> Result<Vec<Step>, KernelError>;
 
 /// The state that [`install`] found before it made its changes.
 #[derive(Debug, Clone, Copy, Default)]
@@ -45,7 +45,7 @@ pub(crate) struct InstallFindings {
 
 /// Creates the chains, sets and elements of `required` that are missing, in one transaction.
 pub(crate) fn install(nft: &mut Nft, required: &RequiredObjects) -> Result<InstallFindings, KernelError> {
-    install_with(nft, required, &[], &mut |_, _| Ok(Vec::new()))
+    install_with(nft, required, &[], &mut |_, _, _| Ok(Vec::new()))
 }
 
 /// Creates the missing objects like [`install`], and lets the caller add its own changes to the same transaction.
@@ -83,7 +83,7 @@ pub(crate) fn install_with(
             steps.extend(plan_element(nft, wanted, existing, &steps)?);
         }
         steps.extend(other_tables::plan_correction(nft, &marker_chains::accepts(&new_chains))?);
-        steps.extend(plan_more(nft, &snapshot.replies)?);
+        steps.extend(plan_more(nft, &snapshot.replies, findings)?);
         Ok((Some(snapshot.generation), steps))
     })?;
     Ok(findings)
@@ -178,8 +178,7 @@ fn plan_element(
     // A plain range is an element such as a subnet, in a set whose elements do not jump to chains.
     let is_plain_range = wanted.end.is_some() && wanted.verdict.is_none();
     if is_plain_range && !existing.as_ref().is_some_and(|existing| has_same_range_and_verdict(existing, &wanted)) {
-        // COMPAT(0.2.0): in cnm 0.2.0, DEL leaves a network's subnet in the set `ipmasq_subnets4` or `ipmasq_subnets6`.
-        // The kernel refuses overlapping subnets in a set, so delete any that overlap the new subnet.
+        // The kernel refuses overlapping subnets in a set, and a saved ruleset may have brought some back.
         let overlapping = nft.elements(&[wanted.set])?.into_iter().filter(|other| wanted.overlaps(other));
         let changes = overlapping.map(Step::DeleteElement).chain([Step::AddElement(wanted.clone())]);
         return Ok(changes.filter(|step| !steps.contains(step)).collect());
@@ -197,10 +196,6 @@ fn plan_element(
         //
         // An element of `CHAIN_OWNERS` that `nft -f` has restored (`is_loaded`) does not count as correct. It must be
         // rewritten, or every later call would detect the same restore again.
-        //
-        // COMPAT(0.1.0-beta): compare the comments, too. The upgrade from 0.1.0-beta inserts "from an older version"
-        // into an element's comment to show that the network lacks some rules. ADD creates these rules, and must then
-        // replace the element to remove those words.
         Some(existing)
             if (&existing.verdict, &existing.comment) == (&wanted.verdict, &wanted.comment)
                 && !owners::is_loaded(&existing) =>

@@ -20,7 +20,6 @@ use nf_tables::wire::{Element, Key, MAX_STEPS, Nft, Reply, Request, Step, View};
 
 use crate::nftables::required::RequiredObjects;
 use crate::nftables::ruleset::{self, has_selected_owner, look_up};
-use crate::nftables::upgrade;
 use crate::nftables::vxlan::{BASE, DISPATCH_CHAIN, OVERLAYS, Overlay, Senders, control_plane_label};
 
 /// The nftables set elements that one overlay needs in order to filter its VXLAN packets by sender.
@@ -76,7 +75,7 @@ impl RequiredOverlay {
     ///
     /// The last step adds the overlay's element to the set `vxlan_overlays`. So if a later call finds that element, it
     /// knows that all other steps were done.
-    fn plan(&self, nft: &mut Nft, network: &str) -> Result<(u32, Vec<Step>), KernelError> {
+    fn plan(&self, nft: &mut Nft) -> Result<(u32, Vec<Step>), KernelError> {
         let Self { overlay, registration, senders } = self;
         let chain = overlay.chain();
         let required = self.required();
@@ -89,9 +88,6 @@ impl RequiredOverlay {
         let has_all_rules = use_count > chain.rules.len();
 
         match &existing {
-            // COMPAT(0.1.0-beta): the overlay still uses the chain that 0.1.0-beta shares among all overlays. Change
-            // nothing until `upgrade::overlays` has given the overlay its own chain.
-            None if upgrade::overlays::uses_old_rules(nft, network)? => return Ok((snapshot.generation, Vec::new())),
             Some(existing) if existing.comment == registration.comment && has_all_rules => {
                 return Ok((snapshot.generation, steps));
             }
@@ -140,7 +136,7 @@ pub(crate) fn install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
         let mut is_complete = false;
         while !is_complete {
             nft.transact(|nft| {
-                let (generation, mut steps) = wanted.plan(nft, network)?;
+                let (generation, mut steps) = wanted.plan(nft)?;
                 is_complete = steps.len() <= MAX_STEPS;
                 steps.truncate(MAX_STEPS);
                 Ok((Some(generation), steps))
@@ -153,7 +149,7 @@ pub(crate) fn install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
 /// Whether [`install`] would have to create or change any rule for the overlays in `intents`.
 pub(crate) fn needs_install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Result<bool, KernelError> {
     for wanted in RequiredOverlay::of(network, intents) {
-        let (_, steps) = wanted.plan(nft, network)?;
+        let (_, steps) = wanted.plan(nft)?;
         if !steps.is_empty() {
             return Ok(true);
         }
@@ -233,11 +229,6 @@ pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
         differences.extend(ruleset::compare_rules(nft, table, &name, &rules)?);
         differences.extend(ruleset::compare_rules(nft, table, DISPATCH_CHAIN, &[wanted.overlay.jump()])?);
     }
-    // COMPAT(0.1.0-beta): that release filters all overlays in one shared chain. While this overlay still uses that
-    // chain, it needs no rules of its own.
-    if !differences.is_empty() && upgrade::overlays::uses_old_rules(nft, network)? {
-        differences.clear();
-    }
     Ok(differences)
 }
 
@@ -261,7 +252,5 @@ pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
         }
         steps.extend(registrations.into_iter().map(Step::DeleteElement));
         Ok((Some(generation), steps))
-    })?;
-    // COMPAT(0.1.0-beta): also remove the overlay from the rules that 0.1.0-beta shares among all overlays.
-    upgrade::overlays::delete(nft, network)
+    })
 }

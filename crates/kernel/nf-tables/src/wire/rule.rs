@@ -26,8 +26,6 @@ pub struct Rule {
     /// The rule's comment, which `nft list` shows. It says why the rule exists, in at most 128 bytes. Empty if the rule
     /// has no comment.
     pub comment: String,
-    /// COMPAT(0.4.0): a second comment, which only earlier releases read (see `former_comments`).
-    pub former_comment: Option<&'static str>,
     /// The transport protocol (`-p` in iptables).
     protocol: Option<u8>,
 }
@@ -409,8 +407,7 @@ impl Rule {
             });
         }
         if !self.comment.is_empty() {
-            let former_comment = self.former_comment.map(comment_data).unwrap_or_default();
-            batch.attribute(NFTA_RULE_USERDATA, &[former_comment, comment_data(&self.comment)].concat());
+            batch.attribute(NFTA_RULE_USERDATA, &comment_data(&self.comment));
         }
     }
 }

@@ -135,6 +135,20 @@ pub struct SetType {
     pub(super) user_data: Vec<u8>,
 }
 
+impl SetType {
+    /// Whether the set belongs to one rule, and is deleted with it.
+    pub const fn is_anonymous(&self) -> bool {
+        const NFT_SET_ANONYMOUS: u32 = 1;
+        self.flags & NFT_SET_ANONYMOUS != 0
+    }
+
+    /// Whether the set has the flags and data types of `set`. nft(8) may have written other user data.
+    pub fn fits(&self, set: &Set) -> bool {
+        let wanted = set.stored_type();
+        (self.flags, self.key, self.value) == (wanted.flags, wanted.key, wanted.value)
+    }
+}
+
 /// The definition of a set or map.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Set {
@@ -208,7 +222,7 @@ impl Set {
     }
 
     /// Returns the set's flags and data types as the kernel stores them.
-    pub fn stored_type(&self) -> SetType {
+    fn stored_type(&self) -> SetType {
         // These constants are the kernel's `NFT_SET_*` flags, except `VERDICT`, which is the type `NFT_DATA_VERDICT`.
         const ANONYMOUS_CONSTANT: u32 = 1 | 2;
         const INTERVAL: u32 = 4;

@@ -278,8 +278,7 @@ impl Nft {
 
     /// Reads the elements of the set called `name` from the kernel, and returns them as if they belonged to `set`.
     ///
-    /// Normally `name` is `set.name`. An upgrade passes the old name of a renamed set, to copy its elements to the new
-    /// set. Both sets must have the same table and key length.
+    /// Normally `name` is `set.name`. Otherwise, both sets must have the same table.
     pub fn elements_of(&mut self, name: &str, set: &'static Set) -> Result<Vec<Element>, KernelError> {
         let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, name);
         let each = |listed: &mut Vec<Element>, message: Message<'_>| listed.extend(read::elements(set, &message));

@@ -46,9 +46,6 @@ pub enum Enforcement {
     On,
     /// Policies are not enforced. If the cluster has any, cnm warns about them.
     Off,
-    /// Policies are not enforced, because cnm runs in the mode `overlay`, which does not support them. If the cluster
-    /// has policies, cnm warns about them.
-    Unsupported,
 }
 
 /// An event from watching one kind of objects.
@@ -208,7 +205,7 @@ impl Enforcer {
         match self.enforcement {
             Enforcement::On if self.listed_kinds.contains(&Kind::Policy) => {}
             // Clean up after enforcement has been switched off. `configure` sets `needs_scan` when that happens.
-            Enforcement::Off | Enforcement::Unsupported if self.needs_scan => {
+            Enforcement::Off if self.needs_scan => {
                 self.gaps = Gaps::default();
                 return policies::remove();
             }

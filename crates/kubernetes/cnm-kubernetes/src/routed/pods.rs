@@ -20,7 +20,7 @@ use system::log;
 use super::forwarding::PodAddress;
 use super::runtime_plugins::{Evidence, PluginNames};
 use super::saved_mtu::with_mtu;
-use crate::upgrade::plugin_names::rename_saved_plugins;
+use crate::stored::rename_saved_plugins;
 
 /// The pods of this node.
 #[derive(Default)]

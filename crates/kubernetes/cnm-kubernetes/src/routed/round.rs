@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use model::interface::first_address;
 use model::{Family, Problem};
-use pod_routes::{NETWORK, Nodes, PodCidrOverlap, Router, Update, policies};
+use pod_routes::{Nodes, PodCidrOverlap, Router, Update, policies};
 use system::log;
 
 use super::earlier_pods::EarlierPods;
@@ -18,8 +18,7 @@ use super::pods::Pods;
 use super::probes::Probes;
 use super::runtime_plugins::{PluginNames, RuntimePlugins, installed_names};
 use super::{plugins, preceding_file};
-use crate::conflist::{parse_overlay_settings, use_own_plugin_names, valid_subnets};
-use crate::daemon::run_command;
+use crate::conflist::{use_own_plugin_names, valid_subnets};
 use crate::node_api::{Connectivity, NodeEvent, NodePatch};
 use crate::outage::Outage;
 use crate::policy::Enforcement;
@@ -188,13 +187,6 @@ impl RoutedNode {
     async fn connect(&mut self) -> anyhow::Result<Vec<Problem>> {
         self.complete_settings()?;
 
-        // If the administrator has just switched from the mode `overlay` to a routed mode, the installed CNI
-        // configuration still describes the overlay network. Remove that network first.
-        let has_overlay = files::read_installed_conflist()?.as_ref().and_then(parse_overlay_settings).is_some();
-        if has_overlay {
-            run_command("cnm", &["network", "rm", "--force", NETWORK]).await.context("cannot remove the overlay")?;
-            log::warn("removed the overlay; its pods have lost their network, so delete them to have them recreated");
-        }
         if self.router.nodes().get(&self.settings.node).is_none_or(|node| node.pod_cidrs.is_empty()) {
             // This node was deleted or has no podCIDR. Delete the CNI configuration, so that no new pod gets an address
             // from the previous podCIDR, which Kubernetes may give to another node.
@@ -203,8 +195,6 @@ impl RoutedNode {
 
         let start = Instant::now();
         if self.router.wiring().is_none() || start >= self.route_comparison.due {
-            // COMPAT(0.3.0): let the router know which podCIDRs this node already uses (see
-            // `Router::set_installed_pod_cidrs`).
             let installed = files::read_installed_conflist()?.unwrap_or_default();
             self.router.set_installed_pod_cidrs(valid_subnets(&installed).unwrap_or_default());
             let outcome = self.router.synchronize();

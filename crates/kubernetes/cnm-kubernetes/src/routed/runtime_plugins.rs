@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::plugins::DIRECTORY;
 use crate::files::INSTALLED_CONFLIST;
-use crate::upgrade::plugin_names::has_standard_names;
+use crate::stored::has_standard_names;
 
 /// The node's root directory, if the manifest mounts the node's `/proc/1`.
 const NODE_ROOT: &str = "/node-init/root";
@@ -31,7 +31,7 @@ const FAULT_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) enum PluginNames {
     /// Names like `cnm-ptp`.
     Own,
-    /// COMPAT(0.7.0): names like `ptp`.
+    /// Names like `ptp`.
     Standard,
 }
 
@@ -124,9 +124,8 @@ impl RuntimePlugins {
 
     /// Chooses the names for the node's CNI configuration. `installed` are the names in its present one.
     ///
-    /// COMPAT(0.7.0): under that release, a runtime with another directory may have run other files with the standard
-    /// names. So a node keeps these names until the runtime is known to find cnm's, and a new node gets them if its
-    /// runtime finds no others.
+    /// A runtime with another directory may run other files with the standard names. So a node keeps these names until
+    /// the runtime is known to find cnm's, and a new node gets them if its runtime finds no others.
     pub(super) fn choose_names(&self, installed: Option<PluginNames>, evidence: Evidence) -> PluginNames {
         match (&self.finding, installed) {
             (Finding::Match | Finding::OtherNetworkDirectory(..), _) => PluginNames::Own,

@@ -51,9 +51,6 @@ pub(super) fn part(sets: &[&'static Set], elements: Option<Vec<Element>>, chains
 }
 
 /// Returns the name of a numbered set, or of a chain of an index, like `peers4-3`.
-///
-/// COMPAT(0.4.0): the separator is a hyphen. After a downgrade, 0.4.0 deletes all objects whose names end like `_3`,
-/// chains first. The kernel would refuse that, because an index's maps refer to chains, which refer to sets.
 pub(super) fn numbered_name(prefix: &str, number: u32) -> String {
     format!("{prefix}-{number}")
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use model::{KernelError, ReadinessCauses};
-use tracing::warn;
+use system::log;
 
 use crate::cluster::Cluster;
 use crate::ingress::{self, RoutingMesh};
@@ -99,7 +99,7 @@ impl Dataplane {
         if let Err(error) =
             self.ingress.add_local(&cluster.ingress_networks(), &mut networks, cluster.remote(), &self.kernel)
         {
-            warn!("{error}; the agent tries again within ten seconds");
+            log::warn(format!("{error}; the agent tries again within ten seconds"));
             networks.clone_from(&self.local);
         }
 
@@ -183,7 +183,7 @@ impl Dataplane {
             failures.push(error.to_string());
         }
         for failure in failures {
-            warn!("{failure}; the agent tries again within ten seconds");
+            log::warn(format!("{failure}; the agent tries again within ten seconds"));
         }
 
         if ingress::is_affected_by(&cluster.ingress_networks(), changes, cluster.remote()) {

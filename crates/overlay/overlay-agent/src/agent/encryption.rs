@@ -5,7 +5,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use agent_protocol::AdmitRequest;
-use tracing::info;
+use system::log;
 
 use crate::cluster::Cluster;
 use crate::config::Config;
@@ -32,7 +32,7 @@ impl Encryption {
             Tunnels::open(id, underlay.ip(), config.port).map_err(|error| error.to_string())
         };
         if let Err(reason) = &tunnels {
-            info!("networks cannot be encrypted: {reason}");
+            log::info(format!("networks cannot be encrypted: {reason}"));
         }
 
         let tunnel: Option<IpAddr> = tunnels.as_ref().ok().map(|_| wireguard_address(id).into());

@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use system::log;
 use tokio::task::JoinSet;
-use tracing::{info, warn};
 
 use crate::cluster::Members;
 use crate::probe::paths::Paths;
@@ -65,9 +65,9 @@ impl Liveness {
                         // Without `CAP_NET_RAW`, no ping will ever work, so the heartbeats alone decide.
                         Err(error) if error.kind() == ErrorKind::PermissionDenied => Outcome::TimedOut,
                         Err(error) => {
-                            warn!(
+                            log::warn(format!(
                                 "cannot ping {host}: {error}; its containers stay connected until a ping can be sent"
-                            );
+                            ));
                             Outcome::NotSent
                         }
                     };
@@ -105,7 +105,10 @@ impl PingResult {
         };
         let is_down = members.others().any(|host| host.address == self.host && !members.is_alive(host));
         if is_down {
-            info!("{} {reason}: no packets are sent to containers on that host until it is back", self.host);
+            log::info(format!(
+                "{} {reason}: no packets are sent to containers on that host until it is back",
+                self.host
+            ));
         }
         is_down
     }

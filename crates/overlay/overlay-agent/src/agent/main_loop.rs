@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use agent_protocol::{AdmitRequest, HostSubnets, LocalSource, Request};
 use anyhow::Context;
+use system::log;
 use tokio::time::Instant;
-use tracing::{info, warn};
 
 use super::dataplane::{Dataplane, UpdateScope};
 use super::encryption::Encryption;
@@ -192,7 +192,7 @@ impl<'a> Agent<'a> {
     /// Does the frequent checks.
     async fn on_poll_tick(&mut self) -> Work {
         if self.cluster.needs_wireguard_address() {
-            info!("this host is behind NAT: the others reach it through WireGuard");
+            log::info("this host is behind NAT: the others reach it through WireGuard");
             return Work::Exit(Exit::BehindNat);
         }
 
@@ -286,7 +286,7 @@ impl<'a> Agent<'a> {
         let address = self.encryption.addresses.underlay.ip();
         let seeds = self.cluster.members().seed_addresses();
         if let Some(new_address) = self.process.machine.find_changed_address(&self.process.config, address, &seeds) {
-            info!("the address of this host has changed from {address} to {new_address}");
+            log::info(format!("the address of this host has changed from {address} to {new_address}"));
             return Ok(Some(Exit::AddressChanged));
         }
 
@@ -340,8 +340,8 @@ impl<'a> Agent<'a> {
                     "its tunnels use {} as this host's address, but overlay-agent uses {agent_address}",
                     network.vtep
                 );
-                let advice = "the tunnels keep their address as long as any host has containers in this network or \
-                              runs cnm 0.1.0. To switch to the agent's address, remove the network on all hosts and \
+                let advice = "the tunnels keep their address as long as any host has containers in this network. \
+                              To switch to the agent's address, remove the network on all hosts and \
                               create it again with the same settings. To keep the tunnels' address, set the network's \
                               option `local` to it";
                 problems.push(network_problem(vni, &network.definition.name, &self.process.config.name, &what, advice));
@@ -353,7 +353,7 @@ impl<'a> Agent<'a> {
     fn log_problems(&mut self) {
         let problems = BTreeSet::from_iter(self.problems());
         for problem in problems.difference(&self.logged_problems) {
-            warn!("{}; {}", problem.msg, problem.details);
+            log::warn(format!("{}; {}", problem.msg, problem.details));
         }
         self.logged_problems = problems;
     }

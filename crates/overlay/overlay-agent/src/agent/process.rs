@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use agent_protocol::{AdmitRequest, Request, Vni};
+use system::log;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tracing::{info, warn};
 
 use super::machine::Machine;
 use super::signals::Signals;
@@ -60,7 +60,8 @@ impl Process {
 
         // Tell systemd that the agent is ready, because the socket already queues requests. The host may not have an IP
         // address yet, but waiting for one could delay the boot for a long time.
-        system::notify::ready().unwrap_or_else(|error| warn!("cannot notify the service manager: {error}"));
+        system::notify::ready()
+            .unwrap_or_else(|error| log::warn(format!("cannot notify the service manager: {error}")));
 
         let config_path = config_path.to_owned();
         let names_changed = machine.watch_names();
@@ -93,12 +94,14 @@ impl Process {
     pub(super) fn reload(&mut self) -> bool {
         match Config::read(&self.config_path) {
             Ok(config) => {
-                info!("the configuration was read again");
+                log::info("the configuration was read again");
                 self.config = config;
                 true
             }
             Err(error) => {
-                warn!("cannot reload the configuration, so the old configuration is still used: {error:#}");
+                log::warn(format!(
+                    "cannot reload the configuration, so the old configuration is still used: {error:#}"
+                ));
                 false
             }
         }

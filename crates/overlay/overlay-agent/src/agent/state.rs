@@ -11,9 +11,9 @@
 //! Other programs use the claim files, too: ADD reads them while the agent is not running, and `cnm network rm`
 //! releases a claim by deleting its file.
 //!
-//! A failed write does not stop the agent. The state directory may be full, or read-only under an earlier release's
-//! systemd unit. The agent then writes the file to a fallback directory in `/run`, or else keeps the content only in
-//! memory, and retries periodically. A successful retry deletes the fallback copy. So if both copies exist, the
+//! A failed write does not stop the agent. The state directory may be full or read-only, or have a damaged file, which
+//! is never replaced. The agent then writes the file to a fallback directory in `/run`, or else keeps the content only
+//! in memory, and retries periodically. A successful retry deletes the fallback copy. So if both copies exist, the
 //! fallback copy is the newer one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,6 @@ use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use agent_protocol::{AdmitRequest, HostSubnets, LocalSource};
 use anyhow::{Context, bail};
@@ -29,16 +28,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use system::file::{self, Access, Durability};
-use tokio::time::Instant;
-use tracing::info;
+use system::log;
 
+use crate::cluster::stored::{OwnClaimKeys, StoredCatalog, StoredHost, StoredSubnets};
 use crate::cluster::{Catalog, Cluster, KnownHost, OwnClaim, PersistentState};
 use crate::host::HostId;
 use crate::networks::Vni;
 use crate::problem::Problem;
-
-/// How long `cnm overlay` reports that a damaged file was discarded.
-const DAMAGE_NOTICE: Duration = Duration::from_secs(600);
 
 /// The directory in which the agent saves the state that must survive a restart.
 #[derive(Debug, Default)]
@@ -55,8 +51,8 @@ pub(crate) struct StateDirectory {
     unsaved: BTreeMap<StateFile, Location>,
     /// The first error from writing to the state directory. It is cleared when all files are saved.
     write_error: Option<String>,
-    /// The first damaged state file that was found at startup, and the time of that.
-    read_error: Option<(String, Instant)>,
+    /// The damaged files in the state directory, each with its error.
+    damaged: BTreeMap<StateFile, String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,13 +77,14 @@ enum Location {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedClaim {
     /// This host's claim, which a restarted agent advertises again.
+    #[serde(with = "OwnClaimKeys")]
     own: OwnClaim,
     /// The host subnets and gateways, which ADD reads while the agent is not running.
     ///
     /// `None` until the host is allowed to use a range. After announcing its first ranges, a host must wait to see
     /// whether another host claims them, too.
     #[serde(rename = "hostParts")]
-    host_subnets: Option<HostSubnets>,
+    host_subnets: Option<StoredSubnets>,
     /// The Unix time until which the host subnets stay reserved for this host, unless the agent renews the reservation.
     expires: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -126,8 +123,9 @@ impl StateDirectory {
     pub(crate) fn open(path: &Path, fallback: &Path, name: &str, address: IpAddr) -> anyhow::Result<Self> {
         let mut state = Self { path: path.to_owned(), fallback: fallback.to_owned(), ..Self::default() };
         let saved_id = state.load(StateFile::Id)?;
-        state.hosts = state.load(StateFile::Hosts)?.unwrap_or_default();
-        state.catalog = state.load(StateFile::Networks)?.unwrap_or_default();
+        let hosts: Vec<StoredHost> = state.load(StateFile::Hosts)?.unwrap_or_default();
+        state.hosts = hosts.into_iter().map(Into::into).collect();
+        state.catalog = state.load::<StoredCatalog>(StateFile::Networks)?.unwrap_or_default().open(&state.hosts);
         state.proven_seeds = state.load(StateFile::Seeds)?.unwrap_or_default();
         for vni in &list_claims(path)? | &list_claims(fallback)? {
             let claim = state.load(StateFile::Claim(vni))?;
@@ -171,7 +169,7 @@ impl StateDirectory {
 
         for (&vni, own) in cluster.claims() {
             if self.claims.get(&vni).is_none_or(|saved| saved.own != *own) {
-                let host_subnets = cluster.host_subnets(vni);
+                let host_subnets = cluster.host_subnets(vni).map(StoredSubnets);
                 let tunnel = self.claims.get(&vni).and_then(|saved| saved.tunnel);
                 self.claims.insert(vni, SavedClaim { own: own.clone(), host_subnets, expires: own.expires(), tunnel });
                 self.save(StateFile::Claim(vni));
@@ -186,8 +184,9 @@ impl StateDirectory {
     pub(crate) fn save_admission(&mut self, request: &AdmitRequest, host_subnets: Option<&HostSubnets>) {
         let Some(saved) = self.claims.get_mut(&request.vni) else { return };
         let tunnel = request.local_source.map(|source| SavedTunnel { address: request.local, source }).or(saved.tunnel);
-        if saved.host_subnets.as_ref() != host_subnets || saved.tunnel != tunnel {
-            saved.host_subnets = host_subnets.cloned();
+        let host_subnets = host_subnets.cloned().map(StoredSubnets);
+        if saved.host_subnets != host_subnets || saved.tunnel != tunnel {
+            saved.host_subnets = host_subnets;
             saved.tunnel = tunnel;
             self.save(StateFile::Claim(request.vni));
         }
@@ -218,6 +217,7 @@ impl StateDirectory {
 
     /// Writes the files that the state directory lacks after a failed write, or after the directory was deleted.
     pub(crate) fn retry(&mut self) {
+        self.damaged.retain(|file, _| !fs::metadata(file.path_in(&self.path)).is_err_and(|error| is_missing(&error)));
         // The agent never deletes the file `id`. If it is missing, the whole directory was deleted.
         if self.has_disappeared(StateFile::Id) {
             let claims: Vec<StateFile> = self.claims.keys().map(|vni| StateFile::Claim(*vni)).collect();
@@ -244,49 +244,45 @@ impl StateDirectory {
         }
     }
 
-    /// Returns a problem if the state cannot be saved, or if a damaged file was discarded recently.
+    /// Returns a problem if a file is damaged, or if the state cannot be saved.
     pub(crate) fn problem(&self) -> Option<Problem> {
         let path = self.path.display();
         let fallback = self.fallback.display();
-        if let Some(error) = &self.write_error {
-            let advice = format!(
-                "make {path} a writable directory with free space. If `systemctl cat overlay-agent` shows no \
-                 StateDirectory, install the unit file that comes with this version of cnm, then run: systemctl \
-                 daemon-reload; systemctl restart overlay-agent. Meanwhile, the agent saves its state in {fallback}, \
-                 which is lost at a reboot, so this host's subnets may then change"
+        let (msg, remedy) = if let Some(error) = self.damaged.values().next() {
+            let remedy = format!(
+                "move the file away, and the agent writes a new one. To restore a backup instead, stop the agent, and \
+                 delete {fallback} first"
             );
-            return Some(Problem::error(format!("overlay-agent cannot save its state: {error}"), advice));
-        }
-
-        let (error, _) = self.read_error.as_ref().filter(|(_, time)| time.elapsed() < DAMAGE_NOTICE)?;
-        let advice = format!("check the file system of {path}. This notice disappears after ten minutes");
-        Some(Problem::warning(format!("overlay-agent has discarded a damaged file with saved state: {error}"), advice))
+            (format!("overlay-agent keeps a damaged file with saved state: {error}"), remedy)
+        } else {
+            let error = self.write_error.as_ref()?;
+            let remedy = format!("make {path} a writable directory with free space");
+            (format!("overlay-agent cannot save its state: {error}"), remedy)
+        };
+        let advice = format!(
+            "{remedy}. Meanwhile, the agent saves its state in {fallback}, which is lost at a reboot, so this host's \
+             subnets may then change"
+        );
+        Some(Problem::error(msg, advice))
     }
 
     /// Reads a state file. Returns `None` if the file is missing or damaged.
     ///
-    /// A copy in the fallback directory takes precedence.
-    ///
-    /// If the file in the state directory is outdated or damaged, it is added to `unsaved`, so that `retry` rewrites
-    /// it.
+    /// A copy in the fallback directory takes precedence, and `retry` moves it to the state directory.
     fn load<T: DeserializeOwned>(&mut self, file: StateFile) -> anyhow::Result<Option<T>> {
+        let path = file.path_in(&self.path);
+        let content = read(&path)?.and_then(|bytes| {
+            let describe = |error| format!("{} is not valid: {error}", path.display());
+            serde_json::from_slice(&bytes).map_err(|error| self.damaged.insert(file, describe(error))).ok()
+        });
+
         if let Some(bytes) = read(&file.path_in(&self.fallback))?
-            && let Ok(content) = serde_json::from_slice(&bytes)
+            && let Ok(newer) = serde_json::from_slice(&bytes)
         {
             self.unsaved.insert(file, Location::Fallback);
-            return Ok(Some(content));
+            return Ok(Some(newer));
         }
-
-        let path = file.path_in(&self.path);
-        let Some(bytes) = read(&path)? else { return Ok(None) };
-        match serde_json::from_slice(&bytes) {
-            Ok(content) => Ok(Some(content)),
-            Err(error) => {
-                self.read_error.get_or_insert((format!("{} is not valid: {error}", path.display()), Instant::now()));
-                self.unsaved.insert(file, Location::Memory);
-                Ok(None)
-            }
-        }
+        Ok(content)
     }
 
     /// Whether `cnm network rm` has removed a network.
@@ -328,19 +324,21 @@ impl StateDirectory {
         let _ = fs::remove_file(file.path_in(&self.fallback)).and_then(|()| fs::remove_dir(&self.fallback));
         self.unsaved.remove(&file);
         if self.unsaved.is_empty() && self.write_error.take().is_some() {
-            info!("overlay-agent can save its state in {} again", self.path.display());
-            self.read_error = None;
+            log::info(format!("overlay-agent can save its state in {} again", self.path.display()));
         }
     }
 
     /// Writes the current content of a state file to `directory`. For a claim that was released, deletes the file.
     fn write_to(&self, directory: &Path, file: StateFile) -> anyhow::Result<()> {
+        if let Some(error) = self.damaged.get(&file).filter(|_| directory == self.path) {
+            bail!("{error}");
+        }
         let path = file.path_in(directory);
         fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
         match file {
             StateFile::Id => write(&path, &self.id),
-            StateFile::Hosts => write(&path, &self.hosts),
-            StateFile::Networks => write(&path, &self.catalog),
+            StateFile::Hosts => write(&path, &Vec::from_iter(self.hosts.iter().cloned().map(StoredHost::from))),
+            StateFile::Networks => write(&path, &StoredCatalog::new(self.catalog.clone())),
             StateFile::Seeds => write(&path, &self.proven_seeds),
             StateFile::Claim(vni) => match self.claims.get(&vni) {
                 Some(claim) => write(&path, claim),

@@ -12,12 +12,12 @@ use agent_protocol::{Request, Response};
 use anyhow::{Context, bail};
 use model::LockMode;
 use system::lock::try_lock_file;
+use system::log;
 use system::socket::{Replace, listen};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
-use tracing::warn;
 
 use crate::problem::Problem;
 
@@ -121,7 +121,7 @@ async fn accept_connections(listener: UnixListener, client: Client) {
         match listener.accept().await {
             Ok((stream, _)) => drop(tokio::spawn(timeout(CONNECTION_TIMEOUT, serve(stream, client.clone())))),
             Err(error) => {
-                warn!("cannot accept a connection on the agent's Unix socket: {error}");
+                log::warn(format!("cannot accept a connection on the agent's Unix socket: {error}"));
                 sleep(ACCEPT_PAUSE).await;
             }
         }

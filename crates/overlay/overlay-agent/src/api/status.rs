@@ -13,7 +13,6 @@ use crate::cluster::{Member, Members};
 use crate::host::is_wireguard_address;
 use crate::networks::{self, LocalNetworks};
 use crate::problem::Problem;
-use crate::upgrade;
 
 /// Returns the status of an agent that knows no hosts and no networks.
 pub(crate) fn without_cluster(problems: Vec<Problem>) -> Status {
@@ -64,7 +63,7 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
         address: member.address,
         alive: !members.is_unreachable(member.address),
         down: false,
-        version: Some(upgrade::agent_version(member.announcement.version.as_deref())),
+        version: Some(member.announcement.version.clone()),
         silence_seconds: members.heartbeat_age(member).as_secs_f64(),
         round_trip_seconds: None,
         encryption: encryption(member, local),
@@ -79,7 +78,7 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
         address: host.address,
         alive: false,
         down: true,
-        version: Some(upgrade::agent_version(host.version.as_deref())),
+        version: Some(host.version.clone()),
         silence_seconds: unix_time().saturating_sub(host.last_heartbeat) as f64,
         round_trip_seconds: None,
         encryption: None,

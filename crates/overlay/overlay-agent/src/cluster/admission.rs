@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use agent_protocol::{AdmitRequest, HostSubnets};
 use ipnet::IpNet;
+use system::log;
 use system::message::short_list;
-use tracing::debug;
 
 use super::Cluster;
 use super::announcements::{KnownHost, Member};
@@ -88,7 +88,7 @@ impl Cluster {
             let definition = definition.clone();
             let network = LocalNetwork { definition, is_internal: false, vtep: *local, endpoints: BTreeMap::new() };
             if let Err(error) = self.subscriptions.subscribe(*vni, network, &self.members).await {
-                debug!("cannot ask for the endpoints of VNI {vni}: {error:#}");
+                log::debug(format_args!("cannot ask for the endpoints of VNI {vni}: {error:#}"));
             }
             self.schedule.wake.notify_one();
         }

@@ -24,7 +24,8 @@ use ipnet::{IpNet, Ipv4Net};
 use model::Mac;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tracing::debug;
+use system::log;
+use system::release::is_too_old;
 
 use super::catalog::Catalog;
 use crate::host::HostId;
@@ -48,12 +49,11 @@ pub(crate) struct HostAnnouncement {
     /// other hosts can tell which announcement is the newest without comparing clocks.
     pub(super) epoch: u64,
     /// The host's id, which stays the same when its address changes.
-    // COMPAT(0.1.0-beta): that version omits this field and the following fields.
     #[serde(default)]
-    pub(super) id: Option<HostId>,
-    /// The version of the agent.
+    pub(super) id: HostId,
+    /// The version of the agent. With the defaults, even an agent that announces neither is reported as outdated.
     #[serde(default)]
-    pub(crate) version: Option<String>,
+    pub(crate) version: String,
     /// The host's WireGuard key and UDP endpoint. `None` if the host has no WireGuard.
     #[serde(default)]
     pub(super) tunnel: Option<Tunnel>,
@@ -89,12 +89,11 @@ impl Claim {
 /// reservations during that time, so one of the reachable hosts advertises this announcement on its behalf.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownHost {
-    pub(super) id: Option<HostId>,
+    pub(super) id: HostId,
     pub(crate) name: String,
     /// The UDP address of the host's agent.
     pub(crate) address: SocketAddr,
-    #[serde(default)]
-    pub(crate) version: Option<String>,
+    pub(crate) version: String,
     /// When the host's last heartbeat arrived at any host (Unix time). Of two announcements about a host, the one with
     /// the later time wins.
     ///
@@ -135,7 +134,6 @@ pub(crate) struct NetworkAnnouncement {
     #[serde(flatten)]
     pub(super) definition: LinkSettings,
     /// Whether the host's kernel has the routing rules of an internal network.
-    // COMPAT(0.3.0): versions before 0.4.0 omit the field.
     pub(super) internal: Option<bool>,
     /// The host's tunnel address in the network.
     pub(crate) vtep: IpAddr,
@@ -207,7 +205,7 @@ impl Member {
     /// Encodes this member's announcements as key-value pairs for the membership gossip. Endpoints are not included,
     /// because each network gossips them separately.
     pub(super) fn encode(&self) -> BTreeMap<String, String> {
-        let absent = self.absent.iter().map(|host| (format!("{} {}", host.address, host.id.unwrap_or_default()), host));
+        let absent = self.absent.iter().map(|host| (format!("{} {}", host.address, host.id), host));
         let announcements = encode("", [(HOST, &self.announcement)]).chain(encode("", &self.networks));
         let announcements = announcements.chain(encode(CLAIM, &self.claims)).chain(encode(NETWORK, &self.catalog.0));
         announcements.chain(encode(ABSENT, absent)).collect()
@@ -224,6 +222,12 @@ impl Member {
         } else if key.starts_with(ABSENT) {
             self.absent.extend(decode::<KnownHost>(value));
         }
+    }
+
+    /// Whether the host's agent is too old for this cluster. Such a host is kept out of all overlays, because it may
+    /// lack their protections, and has no say in their definitions. Its host subnets stay reserved.
+    pub(crate) fn is_outdated(&self) -> bool {
+        is_too_old(&self.announcement.version)
     }
 
     pub(crate) fn vteps(&self) -> BTreeMap<Vni, IpAddr> {
@@ -262,7 +266,7 @@ impl Member {
                 // Take `internal` and the subnets from the configuration (`claimed`) if it has them. The values read
                 // from the kernel (`announcement`) can be incomplete, because the first ADD creates the links before
                 // their addresses and routing rules.
-                let internal = claimed.is_internal().or(announcement.internal);
+                let internal = claimed.internal.or(announcement.internal);
                 let subnets =
                     if claimed.subnets.is_empty() { &announcement.definition.subnets } else { &claimed.subnets };
                 OverlayDefinition {
@@ -280,7 +284,7 @@ impl Member {
 /// One host's settings for an overlay, which may differ from the other hosts' settings.
 pub(super) struct HostDefinition<'a> {
     pub(super) host: &'a str,
-    pub(super) id: Option<HostId>,
+    pub(super) id: HostId,
     pub(super) is_down: bool,
     pub(super) network: OverlayDefinition,
     /// The settings of the host's bridge and VXLAN device, which exist while the host has containers in the overlay.
@@ -294,8 +298,7 @@ impl HostDefinition<'_> {
     /// An overlay from a hand-written configuration file counts only while its links exist, because the agent does not
     /// learn when that file is deleted.
     pub(super) const fn exists(&self) -> bool {
-        // COMPAT(0.2.0): `is_from_command` does not recognise a network that `cnm network create` has created before
-        // 0.3.0. Such a network is recognised by its `creator` instead.
+        // `is_from_command` is false until `cnm` has sent the network's options.
         self.links.is_some() || self.network.is_from_command() || matches!(self.network.creator, Some(Creator::Cnm(_)))
     }
 }
@@ -313,6 +316,8 @@ pub(super) fn encode(
 /// Parses the JSON value of a gossip key. Logs an invalid value, and returns `None` for it.
 pub(super) fn decode<T: DeserializeOwned>(value: &str) -> Option<T> {
     serde_json::from_str(value)
-        .inspect_err(|error| debug!("ignoring the invalid announcement {value:?} in the cluster's state: {error}"))
+        .inspect_err(|error| {
+            log::debug(format_args!("ignoring the invalid announcement {value:?} in the cluster's state: {error}"))
+        })
         .ok()
 }

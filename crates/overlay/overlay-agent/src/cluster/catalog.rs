@@ -34,7 +34,7 @@ const MAX_REMOVALS: usize = 500;
 const DETECTION_TIME: u64 = 2;
 
 /// The latest definition or removal of each network, by the network's name.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Catalog(pub(super) BTreeMap<String, Entry>);
 
 /// The catalog's entry for one network. It holds either the network's definition, or its removal.
@@ -49,8 +49,8 @@ pub(super) struct Entry {
     /// writes revision 0. If it later joins a cluster, the cluster's entries therefore win.
     #[serde(rename = "changed")]
     pub(super) revision: u64,
-    /// When the entry was written (Unix time). Of two entries with the same revision, the older one wins.
-    // COMPAT(0.3.0): that version omits this field and `removal`, and uses the Unix time as the revision.
+    /// When the entry was written (Unix time). Of two entries with the same revision, the older one wins. `None` if
+    /// no host has confirmed the entry yet.
     pub(super) written: Option<Reverse<u64>>,
     /// The definition, or `None` if the network was removed.
     pub(super) network: Option<OverlayDefinition>,
@@ -67,7 +67,6 @@ pub(super) struct Removal {
     /// 30 days, such a host may keep the network, and undo the removal by writing the definition back to the catalog.
     pub(super) exempt: BTreeSet<HostId>,
     /// The hosts that might have undone this removal, but were taken out of the cluster afterwards.
-    // COMPAT(0.4.0): that release omits the field.
     #[serde(default, rename = "former", skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) former_members: BTreeSet<HostId>,
 }
@@ -95,9 +94,8 @@ impl Entry {
     /// Returns the entry's definition if it can be trusted to be up to date. It cannot be trusted in two cases:
     ///
     /// - It comes from a hand-written configuration file, which can change without the agent's knowledge.
-    /// - cnm 0.3.0 wrote the entry.
+    /// - No host has confirmed it.
     pub(super) fn authoritative(&self) -> Option<&OverlayDefinition> {
-        // COMPAT(0.3.0): an entry without the timestamp `written` comes from that release.
         self.network.as_ref().filter(|network| network.is_from_command() && self.written.is_some())
     }
 
@@ -114,21 +112,20 @@ impl Entry {
     /// - It has created the network after the removal.
     /// - Its network comes from a hand-written configuration file.
     /// - It is exempt from the removal, because it may still need the network (see [`Removal::exempt`]).
-    pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
+    pub(super) fn removes(&self, network: &OverlayDefinition, host: HostId) -> bool {
         let Self { written: Some(Reverse(removed_at)), removal: Some(removal), .. } = self else { return false };
         let created = network.created.unwrap_or_default();
-        if host.is_some_and(|id| removal.former_members.contains(&id)) {
+        if removal.former_members.contains(&host) {
             return network.is_from_command() && created <= *removed_at;
         }
 
-        // COMPAT(0.3.0): that release cannot undo a removal, so the 30 days do not apply to its hosts. They would
-        // otherwise lose a network that they still use. Their networks have no `created` time.
+        // A network whose time of creation is unknown stays exempt for good.
         let is_in_time = network.created.is_none() || unix_time() < removed_at + CLAIM_LIFETIME_SECONDS;
         // A host may have lost contact with the cluster and created the network just before the removal. The removing
         // host then knew of neither event, and did not list the host in `removal.exempt`. So also exempt a host from
         // the removal if it created the network at most `DETECTION_TIME` earlier.
         let is_concurrent = removed_at.saturating_sub(created) <= DETECTION_TIME;
-        let is_exempt = is_in_time && (is_concurrent || host.is_some_and(|id| removal.exempt.contains(&id)));
+        let is_exempt = is_in_time && (is_concurrent || removal.exempt.contains(&host));
         network.is_from_command() && created < *removed_at && !is_exempt
     }
 
@@ -172,20 +169,7 @@ impl Catalog {
     pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
         for (name, entry) in catalogs.flat_map(|other| &other.0) {
             let own_entry = self.0.entry(name.clone()).or_default();
-            // COMPAT(0.3.0): a host with that release must not overwrite the cluster's definitions when it joins. But
-            // it gives the highest revision to the networks that it already had, so its entries would win. Such an
-            // entry has neither `written` nor a `version`.
-            //
-            // To make `own_entry` win, raise it to the same revision. The tie is then decided by `written`, which only
-            // `own_entry` has.
-            let is_unversioned = entry.network.as_ref().is_some_and(|network| network.version.is_none());
-            if entry.written.is_none()
-                && is_unversioned
-                && own_entry.revision > 0
-                && own_entry.authoritative().is_some()
-            {
-                own_entry.revision = own_entry.revision.max(entry.revision);
-            } else if *own_entry < *entry {
+            if *own_entry < *entry {
                 own_entry.clone_from(entry);
             }
         }
@@ -193,10 +177,9 @@ impl Catalog {
         // A removal has revision 0 if the host that removed the network knew no other host. Forget such removals, so
         // that they do not affect the networks of a cluster that the host joins later.
         self.0.retain(|_, entry| entry.network.is_some() || entry.revision > 0);
-        // COMPAT(0.3.0): an entry from that release has no `written` time, but its revision is the Unix time.
         let removals = self.0.iter().filter(|(_, entry)| entry.network.is_none());
         let newest_first: BTreeSet<_> =
-            removals.map(|(name, entry)| (entry.written.unwrap_or(Reverse(entry.revision)), name.clone())).collect();
+            removals.map(|(name, entry)| (entry.written.unwrap_or(Reverse(0)), name.clone())).collect();
         for (_, name) in newest_first.iter().skip(MAX_REMOVALS) {
             self.0.remove(name);
         }

@@ -26,7 +26,6 @@ use super::announcements::HostDefinition;
 use super::catalog::Entry;
 use super::members::Members;
 use crate::problem::{Problem, network_problem};
-use crate::upgrade::{self, Ballot};
 
 /// The cluster's definition of one overlay, and the hosts that have the overlay.
 pub(super) struct Decision<'a> {
@@ -58,38 +57,21 @@ impl Members {
             .known
             .iter()
             .filter(|host| self.replicas.get(host.address).is_none_or(|up| up.announcement.id != host.id));
-        let copies =
-            self.other_machines().map(|host| host.definition_of(name)).chain(down.map(|host| host.definition_of(name)));
+        let up = self.other_machines().filter(|host| !host.is_outdated());
+        let copies = up.map(|host| host.definition_of(name)).chain(down.map(|host| host.definition_of(name)));
         let others: Vec<HostDefinition<'_>> = copies.flatten().filter(is_valid).collect();
         let own = self.this.definition_of(name);
 
-        let copies = others.iter().chain(own.iter().filter(|copy| is_valid(copy)));
-        let definition = self.read_entry(&entry, copies).cloned();
+        // A removed definition stays valid while a host may still write it back.
+        let mut copies = others.iter().chain(own.iter().filter(|copy| is_valid(copy)));
+        let is_in_force = |network: &&OverlayDefinition| {
+            entry.network.is_some() || copies.any(|copy| copy.network.conflict(network).is_none())
+        };
+        let definition = entry.last_definition().filter(is_in_force).cloned();
         let previous = self.removed_here.get(name).or(own.as_ref().map(|copy| &copy.network));
         let may_replace =
             previous.zip(definition.as_ref()).is_some_and(|(old, current)| old.conflict(current).is_none());
         Decision { definition, own, others, may_replace, is_cut_off: self.is_cut_off(), entry }
-    }
-
-    /// Returns the definition in `entry`. `copies` are the hosts' settings that no removal applies to.
-    fn read_entry<'a>(
-        &self,
-        entry: &'a Entry,
-        mut copies: impl Iterator<Item = &'a HostDefinition<'a>>,
-    ) -> Option<&'a OverlayDefinition> {
-        // COMPAT(0.4.0): agree with the hosts of earlier releases, which vote unless `network create` has written the
-        // entry. They give no weight to an entry of 0.3.0, which lacks `written`.
-        let is_from_0_3_0 = entry.network.is_some() && entry.written.is_none();
-        let has_voting_host = || self.known.iter().any(|host| upgrade::is_before_0_5_0(host.version.as_deref()));
-        if entry.authoritative().is_none() && (is_from_0_3_0 || has_voting_host()) {
-            let ballots = copies.map(|copy| Ballot { network: &copy.network, is_valid: copy.exists() });
-            let preferred = entry.written.and(entry.last_definition());
-            return upgrade::vote(ballots.collect(), preferred, entry.network.as_ref());
-        }
-
-        // A removed definition stays valid while a host may still write it back.
-        let network = entry.last_definition()?;
-        (entry.network.is_some() || copies.any(|copy| copy.network.conflict(network).is_none())).then_some(network)
     }
 }
 
@@ -113,7 +95,7 @@ impl Decision<'_> {
     fn find_rival(&self, network: &OverlayDefinition) -> Option<(&str, Difference)> {
         let rank = |network: &OverlayDefinition| {
             let running_hosts = self.copies_like(network).filter(|copy| !copy.is_down).count();
-            (running_hosts, network.is_internal() == Some(true), network.encrypted)
+            (running_hosts, network.internal == Some(true), network.encrypted)
         };
         let own_rank = rank(network);
         self.others.iter().filter(|copy| copy.exists()).find_map(|copy| {
@@ -242,7 +224,7 @@ pub(super) fn rank_details(network: &OverlayDefinition) -> (Option<u64>, [bool; 
         network.creator.is_some(),
         !network.subnets.is_empty(),
         !network.host_prefixes.is_empty(),
-        network.is_internal().is_some(),
+        network.internal.is_some(),
     ];
     (network.version, is_known)
 }

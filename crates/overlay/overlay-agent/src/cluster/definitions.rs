@@ -115,7 +115,7 @@ impl Cluster {
         let members = &self.members;
         let with_copy = members.decide(&network.name).others.into_iter().map(|copy| copy.id);
         let unreachable = members.known.iter().filter(|host| !members.is_steady(host.address)).map(|host| host.id);
-        Removal { exempt: with_copy.chain(unreachable).flatten().collect(), former_members: BTreeSet::new(), network }
+        Removal { exempt: with_copy.chain(unreachable).collect(), former_members: BTreeSet::new(), network }
     }
 
     /// Writes this host's networks to the catalog if their entries are missing, outdated or due for renewal. Skips a
@@ -142,7 +142,7 @@ impl Cluster {
             // - It is older than `RENEWAL_INTERVAL`.
             // - It has revision 0, which means that it was written by a host that knew no other host.
             //
-            // COMPAT(0.3.0): an entry from that release has no `written` time, and is due even if this host is alone.
+            // An entry without the time `written` is due even if this host is alone.
             let is_fresh = entry.written.is_some_and(|Reverse(written)| {
                 is_alone || (entry.revision > 0 && unix_time() < written + RENEWAL_INTERVAL)
             });
@@ -236,7 +236,7 @@ impl Cluster {
     /// only this host has.
     pub(crate) fn list_networks(&self) -> Vec<OverlayDefinition> {
         let claimed = self.members.known.iter().flat_map(|host| host.claims.values()).map(|claim| &claim.network.name);
-        let used = self.members.others().flat_map(|host| host.network_names());
+        let used = self.members.others().filter(|host| !host.is_outdated()).flat_map(|host| host.network_names());
         let names: BTreeSet<&String> = claimed.chain(used).chain(self.members.catalog.0.keys()).collect();
         names.into_iter().filter_map(|name| self.find_network(name)).collect()
     }
@@ -250,8 +250,7 @@ impl Members {
     /// advertises it.
     pub(super) fn merge_catalogs(&mut self) -> bool {
         self.catalog.merge(self.replicas.live_hosts(&self.this).map(|host| &host.catalog));
-        let hosts_with_lower_id =
-            self.replicas.live_hosts(&self.this).filter(|host| host.announcement.id < Some(self.id));
+        let hosts_with_lower_id = self.replicas.live_hosts(&self.this).filter(|host| host.announcement.id < self.id);
         let advertised = self.catalog.without(hosts_with_lower_id.map(|host| &host.catalog));
 
         let has_changed = self.this.catalog != advertised;

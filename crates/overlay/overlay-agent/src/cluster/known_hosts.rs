@@ -11,7 +11,6 @@ use std::net::SocketAddr;
 use super::announcements::{KnownHost, Member};
 use crate::clock::{CLAIM_LIFETIME_SECONDS, unix_time};
 use crate::host::HostId;
-use crate::upgrade;
 
 /// After this many seconds without a heartbeat, a host counts as absent: another host then advertises the absent host's
 /// address and reserved subnets on its behalf. Until then, the gossip library still distributes what the host itself
@@ -39,7 +38,7 @@ const ADVERTISED_REMOVALS: usize = 64;
 /// because DHCP may give the address to another host while the first one is down.
 #[derive(Debug, Default)]
 pub(crate) struct KnownHosts {
-    pub(crate) hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
+    pub(crate) hosts: BTreeMap<(SocketAddr, HostId), KnownHost>,
     /// The announcements from the agent's state file, if all of them had already expired when the agent started.
     /// Otherwise this list is empty.
     ///
@@ -166,11 +165,11 @@ impl KnownHosts {
             // a new id, and the removal of its old installation does not apply to it.
             let is_replaced =
                 absent.is_replaced_by(host.address, &host.name) && (!host.is_removed || host.id == absent.id);
-            let is_same = is_replaced || (host.id.is_some() && host.id == absent.id);
+            let is_same = is_replaced || host.id == absent.id;
             is_same && host.last_heartbeat >= absent.last_heartbeat
         });
         if !is_outdated {
-            if absent.is_removed && absent.id.is_some() {
+            if absent.is_removed {
                 // A tombstone replaces all announcements of the removed host, whatever their addresses are.
                 self.hosts.retain(|_, host| host.id != absent.id);
             }
@@ -184,8 +183,7 @@ impl KnownHosts {
         let now = unix_time();
         self.iter().filter(move |host| {
             let heartbeat_age = now.saturating_sub(host.last_heartbeat);
-            // COMPAT(0.1.0-beta): a host without `claims` may still have a host subnet, because 0.1.0-beta computes the
-            // subnet from the host's tunnel address (`vteps`).
+            // A host without `claims` may use the host subnet that follows from its tunnel address.
             let has_subnet = !host.claims.is_empty() || !host.vteps.is_empty();
             heartbeat_age >= ABSENT_AFTER && (has_subnet || heartbeat_age < RECENTLY_DOWN_SECONDS)
         })
@@ -200,8 +198,7 @@ impl KnownHosts {
     /// - A live host still lists the removed host as a member.
     pub(super) fn removals(&self, alive: &[&Member]) -> Vec<&KnownHost> {
         let absent = alive.iter().flat_map(|host| &host.absent).filter(|host| !host.is_removed).map(|host| host.id);
-        let member_ids: BTreeSet<Option<HostId>> =
-            absent.chain(alive.iter().map(|host| host.announcement.id)).collect();
+        let member_ids: BTreeSet<HostId> = absent.chain(alive.iter().map(|host| host.announcement.id)).collect();
 
         let mut removed = Vec::from_iter(self.removed());
         removed.sort_by_key(|host| Reverse(host.last_heartbeat));
@@ -222,13 +219,12 @@ impl KnownHosts {
     /// its other addresses.
     pub(super) fn remove_previous_addresses(&mut self, own_id: HostId, alive: &[&Member]) {
         let keys: BTreeSet<_> = alive.iter().map(|host| (host.address, host.announcement.id)).collect();
-        let ids: BTreeSet<HostId> = alive.iter().filter_map(|host| host.announcement.id).chain([own_id]).collect();
-        self.hosts.retain(|key, host| keys.contains(key) || host.id.is_none_or(|id| !ids.contains(&id)));
+        let ids: BTreeSet<HostId> = alive.iter().map(|host| host.announcement.id).chain([own_id]).collect();
+        self.hosts.retain(|key, host| keys.contains(key) || !ids.contains(&host.id));
 
-        let removal_times: BTreeMap<HostId, u64> =
-            self.removed().filter_map(|host| Some((host.id?, host.last_heartbeat))).collect();
+        let removal_times: BTreeMap<HostId, u64> = self.removed().map(|host| (host.id, host.last_heartbeat)).collect();
         self.hosts.retain(|key, host| {
-            let removed_at = host.id.and_then(|id| removal_times.get(&id));
+            let removed_at = removal_times.get(&host.id);
             keys.contains(key) || removed_at.is_none_or(|removed_at| host.last_heartbeat >= *removed_at)
         });
     }
@@ -248,9 +244,6 @@ impl KnownHost {
         let mut claim_start_times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
         self.is_removed
             && self.id == member.announcement.id
-            // COMPAT(0.1.0): let an agent before 0.2.0 rejoin at once. It does not know about removals, so it would
-            // never update its subnet reservations, and would stay excluded.
-            && !upgrade::is_before_0_2_0(member.announcement.version.as_deref())
             && claim_start_times.any(|since| *since < self.last_heartbeat)
     }
 
@@ -260,9 +253,7 @@ impl KnownHost {
     /// A tombstone is an exception. It stays even if both match, because it must keep overriding older announcements of
     /// the removed host.
     pub(super) fn is_replaced_by(&self, address: SocketAddr, name: &str) -> bool {
-        // COMPAT(0.1.0-beta): a host that runs 0.1.0-beta has no id, so any host at its address replaces its
-        // announcement.
-        self.address == address && ((self.name == name && !self.is_removed) || upgrade::is_known_by_address(self.id))
+        self.address == address && self.name == name && !self.is_removed
     }
 }
 
@@ -274,7 +265,7 @@ mod tests {
     fn member(id: HostId) -> Member {
         let name = format!("host{id}");
         let announcement =
-            HostAnnouncement { name, epoch: 1, id: Some(id), version: None, tunnel: None, has_left: false };
+            HostAnnouncement { name, epoch: 1, id, version: String::new(), tunnel: None, has_left: false };
         Member::new(([198, 18, (id >> 8) as u8, id as u8], 4794).into(), announcement)
     }
 
@@ -286,8 +277,7 @@ mod tests {
         for (host, last_heartbeat) in hosts.iter().cloned().zip(0..) {
             known.insert(KnownHost { is_removed: true, last_heartbeat, ..host });
         }
-        let ids =
-            |alive: &[&Member]| -> Vec<HostId> { known.removals(alive).iter().filter_map(|host| host.id).collect() };
+        let ids = |alive: &[&Member]| -> Vec<HostId> { known.removals(alive).iter().map(|host| host.id).collect() };
 
         let latest: Vec<HostId> = (0..1000).rev().take(ADVERTISED_REMOVALS).collect();
         assert_eq!(ids(&[&member(2000)]), latest);
@@ -305,7 +295,7 @@ mod tests {
         known.add_live(&before_move);
         known.add_live(&leaving);
         known.add_live(&member(3));
-        let members = |known: &KnownHosts| -> Vec<HostId> { known.iter().filter_map(|host| host.id).collect() };
+        let members = |known: &KnownHosts| -> Vec<HostId> { known.iter().map(|host| host.id).collect() };
 
         // While both send heartbeats, the host that leaves may be a clone of the other one.
         known.remove_previous_addresses(0, &[&before_move, &leaving]);

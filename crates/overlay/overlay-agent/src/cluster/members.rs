@@ -14,8 +14,8 @@ use std::time::Duration;
 use agent_protocol::{OverlayDefinition, Vni};
 use ipnet::IpNet;
 use rand::seq::SliceRandom;
+use system::log;
 use tokio::sync::Notify;
-use tracing::warn;
 
 use super::announcements::{HostAnnouncement, KnownHost, Member};
 use super::catalog::Catalog;
@@ -28,7 +28,6 @@ use crate::clock::{RESTART_GRACE_PERIOD, unix_time};
 use crate::config::Config;
 use crate::host::{HostId, OwnAddresses, wireguard_address};
 use crate::transport::{Datagrams, GossipSocket, Statistics};
-use crate::upgrade;
 
 /// How long hosts may take to answer before they count as missing, after the agent has started or a seed was added.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -88,15 +87,9 @@ impl Members {
         let gossip = Arc::new(Instance::start(&socket, MEMBERSHIP_INSTANCE, address, wake).await?);
         let seeds = Seeds::contact(config.seeds.clone(), addresses.underlay, gossip.clone());
 
-        let version = Some(env!("CARGO_PKG_VERSION").to_owned());
-        let announcement = HostAnnouncement {
-            name: config.name.clone(),
-            epoch: 1,
-            id: Some(id),
-            version,
-            tunnel: None,
-            has_left: false,
-        };
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        let announcement =
+            HostAnnouncement { name: config.name.clone(), epoch: 1, id, version, tunnel: None, has_left: false };
         let this = Member::new(address, announcement);
         Ok(Self {
             id,
@@ -119,10 +112,10 @@ impl Members {
     pub(super) fn reload(&mut self, config: &Config) -> bool {
         let address = self.addresses.underlay;
         if config.port != address.port() || config.address.is_some_and(|configured| configured != address.ip()) {
-            warn!(
+            log::warn(format!(
                 "the agent still uses {address}; to apply the new `address` or `port`, run \
                  `systemctl restart overlay-agent`"
-            );
+            ));
         }
 
         self.socket.set_keys(config.keys.clone());
@@ -180,16 +173,15 @@ impl Members {
         // To a new agent process, the arrival of a dead host's last state looks like a heartbeat. So a removed host
         // counts as alive only when it sends heartbeats steadily.
         let announcements = known.removed().chain(alive.iter().flat_map(|host| &host.absent));
-        let removed_ids: BTreeSet<HostId> =
-            announcements.filter(|host| host.is_removed).filter_map(|host| host.id).collect();
-        let was_removed = |host: &Member| host.announcement.id.is_some_and(|id| removed_ids.contains(&id));
+        let removed_ids: BTreeSet<HostId> = announcements.filter(|host| host.is_removed).map(|host| host.id).collect();
+        let was_removed = |host: &Member| removed_ids.contains(&host.announcement.id);
         alive.retain(|host| !was_removed(host) || replicas.is_steady(host.address));
 
         alive.iter().for_each(|host| known.add_live(host));
         for absent in alive.iter().flat_map(|host| &host.absent) {
             // Ignore an announcement that describes this host itself. Compare the address and the name as well as the
             // id, because a reinstallation gives this host a new id.
-            let is_own = absent.id == Some(*id) || absent.is_replaced_by(this.address, &this.announcement.name);
+            let is_own = absent.id == *id || absent.is_replaced_by(this.address, &this.announcement.name);
             // Ignore a removal if the removed host has joined the cluster again.
             //
             // The host counts as back only after it has renewed its subnet reservations (`still_excludes` checks this).
@@ -211,7 +203,7 @@ impl Members {
             socket.send_handshake(host.address);
         }
 
-        let has_lowest_id = alive.iter().filter_map(|host| host.announcement.id).all(|other_id| other_id > *id);
+        let has_lowest_id = alive.iter().map(|host| host.announcement.id).all(|other_id| other_id > *id);
         let removals = known.removals(&alive).into_iter();
         let absent: Vec<KnownHost> = if has_lowest_id {
             known.absent().chain(removals).cloned().collect()
@@ -251,12 +243,11 @@ impl Members {
     /// whether all of a host's containers have been received.
     pub(super) fn forget_previous_addresses(&mut self, has_all_containers_of: impl Fn(&Member) -> bool) -> bool {
         let complete = self.replicas.live_hosts(&self.this).filter(|host| has_all_containers_of(host));
-        let ids: BTreeSet<HostId> = complete.filter_map(|host| host.announcement.id).chain([self.id]).collect();
+        let ids: BTreeSet<HostId> = complete.map(|host| host.announcement.id).chain([self.id]).collect();
         // A moved host has two states with the same id. Only the state under the new address is alive, so the filter
         // `!is_alive` below selects the old state.
-        let removed_or_moved = self
-            .others()
-            .filter(|host| self.known.is_removed(host) || host.announcement.id.is_some_and(|id| ids.contains(&id)));
+        let removed_or_moved =
+            self.others().filter(|host| self.known.is_removed(host) || ids.contains(&host.announcement.id));
         let previous: Vec<SocketAddr> =
             removed_or_moved.map(|host| host.address).filter(|address| !self.replicas.is_alive(*address)).collect();
 
@@ -298,12 +289,16 @@ impl Members {
         self.replicas.hosts().filter(|host| host.address != self.this.address)
     }
 
+    /// Returns the reachable hosts whose agents are too old (see [`Member::is_outdated`]).
+    pub(super) fn outdated(&self) -> impl Iterator<Item = &Member> {
+        self.other_machines().filter(|host| host.is_outdated() && !self.is_unreachable(host.address))
+    }
+
     /// Like [`Members::others`], but omits the stale entry that this host leaves behind when its IP address changes.
     ///
     /// The stale entry has this host's id. A running clone of this machine has that id too, but is not omitted.
     pub(super) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
-        self.others()
-            .filter(|host| host.announcement.id != Some(self.id) || self.replicas.outlives_relay_delay(host.address))
+        self.others().filter(|host| host.announcement.id != self.id || self.replicas.outlives_relay_delay(host.address))
     }
 
     /// Whether a heartbeat of `host` has arrived recently, directly or through another host. `false` may mean that only
@@ -349,7 +344,7 @@ impl Members {
         if self.this.announcement.tunnel.is_none() || host.announcement.tunnel.is_none() {
             return None;
         }
-        Some(wireguard_address(host.announcement.id?).into())
+        Some(wireguard_address(host.announcement.id).into())
     }
 
     /// Returns the hosts that are down, and that the user sees (`is_shown_while_down`).
@@ -369,16 +364,9 @@ impl Members {
     /// [`agent_protocol::Response::Tunnel`]). With `None`, the plugin `vxlan-overlay` takes an address of the link that
     /// has the default route.
     pub(crate) fn default_tunnel_address(&self, vni: Vni) -> Option<IpAddr> {
-        let may_use_other_underlay = |host: &KnownHost| {
-            let is_recent = unix_time().saturating_sub(host.last_heartbeat) < RECENTLY_DOWN_SECONDS;
-            match host.vteps.get(&vni) {
-                Some(vtep) => *vtep != host.address.ip(),
-                // COMPAT(0.1.0): agents before 0.2.0 always take their VTEP from the default route's link, so it may
-                // differ from the agent's address.
-                None => is_recent && upgrade::is_before_0_2_0(host.version.as_deref()),
-            }
-        };
-        if self.known.iter().any(may_use_other_underlay) { None } else { Some(self.addresses.underlay.ip()) }
+        let uses_other_underlay =
+            |host: &KnownHost| host.vteps.get(&vni).is_some_and(|vtep| *vtep != host.address.ip());
+        if self.known.iter().any(uses_other_underlay) { None } else { Some(self.addresses.underlay.ip()) }
     }
 
     pub(crate) fn own_subnets(&self) -> BTreeSet<IpNet> {

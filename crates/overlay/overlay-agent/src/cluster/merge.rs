@@ -10,8 +10,6 @@ use std::net::IpAddr;
 
 use model::Mac;
 
-use agent_protocol::status::ignores_allow_lists;
-
 use super::announcements::{EndpointAnnouncement, Endpoints, Member, NetworkAnnouncement};
 use super::decision::difference_problem;
 use super::problems::duplicate_vtep_problem;
@@ -37,7 +35,7 @@ pub(super) fn merge(vni: Vni, local: &NetworkAnnouncement, this_host: &Member, o
 
     holders.add(this_host, vni);
     let own_settings = this_host.definition_of(name).map(|settings| settings.network).unwrap_or_default();
-    for host in other_hosts {
+    for host in other_hosts.iter().filter(|host| !host.is_outdated()) {
         let Some(network) = host.networks.get(&vni) else { continue };
         let Some(settings) = host.definition_of(&network.definition.name) else { continue };
         // Leave a host out of the overlay if its settings conflict with the local ones, or if it has the same tunnel
@@ -48,10 +46,6 @@ pub(super) fn merge(vni: Vni, local: &NetworkAnnouncement, this_host: &Member, o
             if settings.network.name != *name {
                 problems.push(difference_problem(&own_settings, &difference, settings.host, "one of the two hosts"));
             }
-            continue;
-        }
-        // A container could use such a host as its gateway. `cnm status` names the host.
-        if own_settings.has_allow_lists() && ignores_allow_lists(host.announcement.version.as_deref()) {
             continue;
         }
         if network.vtep == local.vtep {

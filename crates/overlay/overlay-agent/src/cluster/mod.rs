@@ -18,6 +18,7 @@ mod members;
 mod merge;
 mod problems;
 mod removal;
+pub(crate) mod stored;
 mod subnets;
 mod subscriptions;
 #[cfg(test)]
@@ -29,8 +30,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use agent_protocol::HostSubnets;
+use system::log;
 use tokio::time::Instant;
-use tracing::info;
 
 use crate::clock::unix_time;
 use crate::config::Config;
@@ -87,7 +88,7 @@ impl Cluster {
     /// If the port is in use.
     pub async fn start(config: &Config, addresses: OwnAddresses, state: PersistentState) -> anyhow::Result<Self> {
         let sockets = Sockets::open(addresses.underlay, addresses.tunnel).await?;
-        info!("{} has the address {}", config.name, addresses.advertised());
+        log::info(format!("{} has the address {}", config.name, addresses.advertised()));
         Self::start_on(sockets, addresses, config, state).await
     }
 
@@ -109,12 +110,6 @@ impl Cluster {
             Members::start(datagrams, addresses, config, state.id, known_hosts, schedule.wake.clone()).await?;
         members.this.claims = claims.advertised();
         members.catalog = state.catalog;
-        if state.hosts.is_empty() {
-            // COMPAT(0.3.0): this host knows no other host yet, so its catalog entries must have revision 0, the
-            // lowest. Otherwise they could overwrite the entries of a cluster that it joins. 0.3.0 saved the Unix time
-            // as the revision, so reset that release's entries, which lack the field `written`.
-            members.catalog.0.values_mut().filter(|entry| entry.written.is_none()).for_each(|entry| entry.revision = 0);
-        }
         members.proven_seeds = state.proven_seeds;
         let subscriptions = Subscriptions::new(schedule.wake.clone());
         Ok(Self { members, subscriptions, claims, view: View::default(), schedule, agent_overlays: Vec::new() })
@@ -180,6 +175,7 @@ impl Cluster {
         if self.schedule.last_reconnect.elapsed() >= REMEMBER_INTERVAL {
             self.schedule.last_reconnect = Instant::now();
             self.members.contact_absent_hosts();
+            self.members.outdated().for_each(|host| self.members.socket.send_refusal(host.address));
         }
         if reads_all {
             self.settle_claims();
@@ -246,7 +242,9 @@ impl Cluster {
                     }
                     None => "this host needs a different host subnet, but has found no free one".to_owned(),
                 };
-                info!("network {network}: another host has also claimed the host subnet {subnet}; {consequence}");
+                log::info(format!(
+                    "network {network}: another host has also claimed the host subnet {subnet}; {consequence}"
+                ));
             }
             self.advertise_claims();
         }

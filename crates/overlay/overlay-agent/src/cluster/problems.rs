@@ -4,6 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use model::Severity;
+use system::release::LAST_RELEASE;
 
 use super::Cluster;
 use super::announcements::NetworkAnnouncement;
@@ -64,9 +65,15 @@ fn host_problems(members: &Members) -> Vec<Problem> {
         problems.push(host_problem(&host, msg, "install the same version of overlay-agent on all hosts"));
     }
 
+    for host in members.outdated() {
+        let name = describe_host(members, host.address.ip());
+        let msg = format!("{name} is kept out of all overlays, because its agent is older than {LAST_RELEASE}");
+        problems.push(host_problem(&host.announcement.name, msg, "upgrade cnm on that host"));
+    }
+
     problems.extend(nat_problems(members, &statistics));
 
-    for host in members.others().filter(|host| host.announcement.id == Some(members.id)) {
+    for host in members.others().filter(|host| host.announcement.id == members.id) {
         if members.replicas.outlives_relay_delay(host.address) {
             let msg =
                 format!("{} has the same id as this host: one machine is a copy of the other", host.announcement.name);

@@ -81,9 +81,7 @@ impl Cluster {
         // When a network is deleted from the cluster, the hosts that still have it or are unreachable may bring it back
         // later. A removed host must not bring a network back, so end its exemptions.
         for host in &down {
-            if let Some(id) = host.id {
-                members.catalog.end_exemptions(id, host.last_heartbeat);
-            }
+            members.catalog.end_exemptions(host.id, host.last_heartbeat);
         }
         down.into_iter().for_each(|host| members.known.remove(host));
         // `None` makes the update of the known hosts, and of the advertised tombstones, due at once.
@@ -111,7 +109,7 @@ impl Cluster {
         // In a tombstone, `last_heartbeat` is the time of the removal, plus about a minute to allow for clock
         // differences.
         let advertised = self.members.others().flat_map(|host| &host.absent);
-        let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
+        let removals = advertised.filter(|host| host.is_removed && host.id == self.members.id);
         let Some(removed_at) = removals.map(|host| host.last_heartbeat).max() else { return };
 
         // Move the timestamps of this host's reservations forward to now, or to `removed_at` if that is still in the

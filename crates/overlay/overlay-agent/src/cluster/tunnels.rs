@@ -71,8 +71,9 @@ impl Members {
     /// network with the given VNI.
     pub(super) fn tunnel_hosts(&self, is_local: impl Fn(Vni) -> bool) -> Vec<TunnelHost> {
         let mut hosts: BTreeMap<HostId, TunnelHost> = BTreeMap::new();
-        for host in self.others().filter(|host| host.announcement.id != Some(self.id)) {
-            let (Some(id), Some(tunnel)) = (host.announcement.id, host.announcement.tunnel.clone()) else { continue };
+        for host in self.others().filter(|host| host.announcement.id != self.id) {
+            let Some(tunnel) = host.announcement.tunnel.clone() else { continue };
+            let id = host.announcement.id;
             // After an address change, a host is briefly listed under both addresses. Prefer the entry whose heartbeats
             // still arrive.
             if hosts.contains_key(&id) && !self.is_alive(host) {

@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use nix::libc::{BPF_B, BPF_H, BPF_IMM, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET};
 use smoltcp::wire::{TCP_HEADER_LEN, TcpPacket, TcpSeqNumber};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
-use tracing::debug;
+use system::log;
 
 use crate::problem::Problem;
 
@@ -122,7 +122,9 @@ impl Prober {
     fn probe(&mut self, gateway: &Gateway, targets: &BTreeSet<SocketAddr>) -> bool {
         if self.socket.is_none() {
             let socket = SynSocket::open(gateway);
-            self.socket = socket.inspect_err(|error| debug!("cannot probe ports on {}: {error}", gateway.device)).ok();
+            self.socket = socket
+                .inspect_err(|error| log::debug(format_args!("cannot probe ports on {}: {error}", gateway.device)))
+                .ok();
         }
         let Some(socket) = &self.socket else { return false };
         let before: Vec<SocketAddr> = self.closed.keys().copied().collect();

@@ -14,7 +14,6 @@ use netlink::{Netlink, refused};
 
 use super::entry::Change;
 use crate::networks::Vni;
-use crate::upgrade;
 
 /// How many changes are sent at once. The kernel's replies must fit into the socket's buffer (about 200 KiB).
 const MAX_BATCH_CHANGES: usize = 128;
@@ -68,8 +67,7 @@ pub(super) struct KernelTables {
 impl KernelTables {
     pub(super) fn open() -> Result<Self, KernelError> {
         let socket = Netlink::open(netlink::ROUTE).map_err(|error| KernelError::io("open a netlink socket", &error))?;
-        let mut firewall = HostFirewall::new(linux::is_own_address);
-        upgrade::migrate_firewall(&mut firewall)?;
+        let firewall = HostFirewall::new(linux::is_own_address);
         Ok(Self { linux: Linux::open(None)?, socket, firewall })
     }
 }

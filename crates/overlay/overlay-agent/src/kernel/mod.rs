@@ -85,7 +85,7 @@ pub struct Update {
 }
 
 impl OverlayTables {
-    /// Opens the netlink sockets in the current network namespace, and upgrades the firewall rules of cnm 0.1.0-beta.
+    /// Opens the netlink sockets in the current network namespace.
     /// The previous agent process's entries are kept for at most `grace_period`.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use agent_protocol::LocalSource;
 use ipnet::IpNet;
 use model::{KernelError, Link, Vxlan};
-use tracing::{info, warn};
+use system::log;
 
 use super::OverlayTables;
 use super::overlay::control_plane_overlay;
@@ -49,10 +49,10 @@ impl TunnelAddresses {
             let original = self.originals.get(&device.index).copied();
             let chosen = choose(&vxlan, original, host_address, &addresses);
             if let Some(address) = chosen.filter(|address| *address != vxlan.local) {
-                info!("{}: the tunnel address has changed from {} to {address}", device.name, vxlan.local);
+                log::info(format!("{}: the tunnel address has changed from {} to {address}", device.name, vxlan.local));
                 self.originals.entry(device.index).or_insert(vxlan.local);
                 if let Err(error) = kernel.host.set_tunnel_address(device.index, address) {
-                    warn!("{error}");
+                    log::warn(format!("{error}"));
                 }
             }
         }

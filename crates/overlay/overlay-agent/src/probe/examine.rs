@@ -23,7 +23,6 @@ use crate::networks::{LinkSettings, LocalNetworks, Vni};
 use crate::problem::Problem;
 use crate::problem::host_problem;
 use crate::transport::GossipSocket;
-use crate::upgrade;
 
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -63,12 +62,11 @@ impl Plan {
     }
 
     /// Plans a test of each UDP port on which another host receives VXLAN for one of the `local` networks. Skips hosts
-    /// whose agent is unreachable or older than 0.2.0.
+    /// whose agent is unreachable or outdated.
     pub(crate) fn add_port_tests(&mut self, members: &Members, local: &LocalNetworks) {
         let Self { targets, .. } = self;
         let running = members.others().filter(|host| !members.is_unreachable(host.address));
-        // COMPAT(0.1.0): agents before 0.2.0 do not answer port tests.
-        for host in running.filter(|host| !upgrade::is_before_0_2_0(host.announcement.version.as_deref())) {
+        for host in running.filter(|host| !host.is_outdated()) {
             let count = targets.len();
             for (vni, network) in local {
                 if let Some(announcement) = host.networks.get(vni) {

@@ -16,11 +16,11 @@ use agent_protocol::status::TestedPort;
 use model::Family;
 use nix::libc;
 use socket2::{Domain, SockFilter};
+use system::log;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
-use tracing::debug;
 
 use super::sockets::{ProbeSocket, ProbeSockets};
 use crate::transport::GossipSocket;
@@ -112,7 +112,11 @@ impl Listener {
         listeners
             .into_iter()
             .filter_map(|listener| {
-                listener.inspect_err(|error| debug!("cannot open a raw socket for the port test: {error}")).ok()
+                listener
+                    .inspect_err(|error| {
+                        log::debug(format_args!("cannot open a raw socket for the port test: {error}"))
+                    })
+                    .ok()
             })
             .collect()
     }

@@ -2,9 +2,6 @@
 //! datagram format, and detect NAT between them.
 //!
 //! A datagram with `parts == 0` is a handshake, and its payload is a [`Hello`] in JSON.
-//!
-//! COMPAT(0.1.0-beta): that version sends handshakes with an empty payload, and ignores the payload of a handshake that
-//! it receives.
 
 use std::net::SocketAddr;
 

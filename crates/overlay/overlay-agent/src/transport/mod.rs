@@ -16,8 +16,6 @@ mod hello;
 #[cfg(test)]
 pub(crate) mod lan;
 mod process_list;
-#[cfg(test)]
-pub(crate) mod released;
 mod session;
 mod sockets;
 mod statistics;
@@ -31,8 +29,8 @@ use anyhow::Context;
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use system::log;
 use tokio::sync::{broadcast, mpsc, watch};
-use tracing::debug;
 use zstd::bulk::{Compressor, Decompressor};
 
 use crate::host::is_wireguard_address;
@@ -77,8 +75,14 @@ pub(crate) struct GossipSocket {
 
 /// What the `Worker` task is asked to send.
 enum Outgoing {
-    Message { to: SocketAddr, instance: u32, message: Vec<u8> },
+    Message {
+        to: SocketAddr,
+        instance: u32,
+        message: Vec<u8>,
+    },
     Handshake(SocketAddr),
+    /// See [`GossipSocket::send_refusal`].
+    Refusal(SocketAddr),
 }
 
 impl GossipSocket {
@@ -124,6 +128,12 @@ impl GossipSocket {
         // Sending fails only if the task that owns the socket has ended. Ignore the error: chitchat's next call of
         // `InstanceSocket::send` fails for the same reason, and reports the problem.
         let _ = self.outbox.send(Outgoing::Message { to, instance, message });
+    }
+
+    /// Tells an outdated agent that it is kept out: sends it a datagram with a version that no agent knows. Every
+    /// release reports that as a problem, with the advice to install the same version on all hosts.
+    pub(crate) fn send_refusal(&self, to: SocketAddr) {
+        let _ = self.outbox.send(Outgoing::Refusal(to));
     }
 
     /// Asks another host to take part in a port test. The other host then answers the test packets that have the id
@@ -258,6 +268,7 @@ impl<D: Datagrams> Worker<D> {
                 message = outgoing.recv() => match message {
                     Some(Outgoing::Message { to, instance, message }) => self.send(to, instance, message).await,
                     Some(Outgoing::Handshake(to)) => self.send_handshake(to, UNKNOWN_SESSION).await,
+                    Some(Outgoing::Refusal(to)) => self.send_refusal(to).await,
                     None => return,
                 },
                 received = self.datagrams.recv_from(&mut buffer) => match received {
@@ -267,7 +278,7 @@ impl<D: Datagrams> Worker<D> {
                         }
                     }
                     // Keep running after an error, because all gossip instances depend on this task.
-                    Err(error) => debug!("receive datagram: {error}"),
+                    Err(error) => log::debug(format_args!("receive datagram: {error}")),
                 },
             }
         }
@@ -285,11 +296,11 @@ impl<D: Datagrams> Worker<D> {
 
         let message = match self.compressor.compress(&message) {
             Ok(message) => message,
-            Err(error) => return debug!("compress message: {error}"),
+            Err(error) => return log::debug(format_args!("compress message: {error}")),
         };
         let parts = message.chunks(MAX_PAYLOAD_BYTES);
         let Ok(part_count) = u8::try_from(parts.len()) else {
-            return debug!("a message of {} bytes is too long", message.len());
+            return log::debug(format_args!("a message of {} bytes is too long", message.len()));
         };
         for (part, payload) in (0..part_count).zip(parts) {
             self.transmit(to, Header { to: session, instance, part, parts: part_count, ..self.header() }, payload)
@@ -309,6 +320,13 @@ impl<D: Datagrams> Worker<D> {
         self.transmit(to, Header { to: session, ..self.header() }, &hello).await;
     }
 
+    async fn send_refusal(&mut self, to: SocketAddr) {
+        let datagram = self.keys.borrow().seal(u8::MAX, &self.header(), &[]);
+        if let Err(error) = self.datagrams.send_to(&datagram, to).await {
+            log::debug(format_args!("send datagram to {to}: {error}"));
+        }
+    }
+
     /// Returns a header with this process as the sender, for the caller to complete.
     fn header(&self) -> Header {
         Header { from: self.session, to: UNKNOWN_SESSION, counter: 0, instance: 0, part: 0, parts: 0 }
@@ -321,7 +339,7 @@ impl<D: Datagrams> Worker<D> {
         let datagram = self.keys.borrow().seal(version, &Header { counter: self.counter, ..header }, payload);
         match self.datagrams.send_to(&datagram, to).await {
             Ok(()) => lock(&self.statistics).sent += datagram.len() as u64,
-            Err(error) => debug!("send datagram to {to}: {error}"),
+            Err(error) => log::debug(format_args!("send datagram to {to}: {error}")),
         }
     }
 

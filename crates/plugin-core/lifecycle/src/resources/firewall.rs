@@ -134,16 +134,13 @@ pub(crate) fn check(
     differences.into_iter().next().map_or(Ok(()), |difference| Err(Error::new(Code::DRIFT, difference)))
 }
 
-/// Installs an endpoint's firewall rules again if any is missing, different or outdated.
+/// Installs an endpoint's firewall rules again if any is missing or different.
 pub(crate) fn repair(
     kernel: &mut dyn LockableKernel,
     attachment: &AttachmentId,
     intents: &[Intent],
 ) -> Result<(), Error> {
-    // COMPAT(0.1.0-beta): a network that a release before 0.1.0 has set up lacks some of the current rules. `check`
-    // tolerates that, but a repair must add the missing rules. So ask the firewall whether the network is that old.
-    let is_outdated = !intents.is_empty() && kernel.firewall().has_outdated_rules(&attachment.network)?;
-    if is_outdated || is_different(check(kernel, attachment, intents, ExpectedRules::All))? {
+    if is_different(check(kernel, attachment, intents, ExpectedRules::All))? {
         install(kernel, attachment, intents)
     } else {
         Ok(())

@@ -158,7 +158,7 @@ pub fn check_chained<C: Chained>(
             publication.masquerade = Hairpin::Off;
         }
     }
-    let expected = if is_from_reference_plugin { ExpectedRules::OfEveryRelease } else { expected };
+    let expected = if is_from_reference_plugin { ExpectedRules::OfReference } else { expected };
     firewall::check(session.kernel, attachment, &intents, expected)
 }
 

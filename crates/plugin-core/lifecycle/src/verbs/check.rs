@@ -11,7 +11,7 @@ use crate::prev_result::{previous_interface, previous_mac, replace_link_name, re
 use crate::resources::routing::route;
 use crate::resources::{self, firewall};
 use crate::session::{CallState, Session};
-use crate::{ExpectedRules, Scope, Verbs, upgrade};
+use crate::{ExpectedRules, Scope, Verbs};
 
 impl<D: Driver> Verbs<'_, D> {
     /// Checks that the kernel objects of `attachment` match the network's configuration and prevResult
@@ -51,10 +51,7 @@ impl<D: Driver> Verbs<'_, D> {
             return check_addresses(session, attachment, previous);
         }
 
-        let mut network = driver.network().resources;
-        // COMPAT(0.1.0-beta): a network created by 0.1.0-beta or earlier may lack some routing rules and `unreachable`
-        // routes.
-        upgrade::omit_later_resources(session.kernel, &attachment.network, &mut network)?;
+        let network = driver.network().resources;
         resources::check_all_shared(session, &network)?;
 
         // The reference plugin names the host-side veth differently than cnm does. If that plugin has connected the
@@ -93,9 +90,6 @@ impl<D: Driver> Verbs<'_, D> {
         let mut join = driver.join(attachment, sandbox, ipam_result)?;
         scope.retain_covered(&mut join.endpoint);
         route::omit_replaced_defaults(session, request, &mut join.endpoint)?;
-        // COMPAT(0.1.0-beta): do not expect routing rules and `unreachable` routes in a network that 0.1.0-beta or
-        // earlier has created.
-        upgrade::omit_later_resources(session.kernel, &attachment.network, &mut join.network)?;
         resources::check_all_shared(session, &join.network)?;
         if let (Some(link), Some(host_veth)) = (&endpoint.link, &reference_veth) {
             replace_link_name(&mut join.endpoint, &link.name, host_veth);
@@ -109,7 +103,7 @@ impl<D: Driver> Verbs<'_, D> {
         firewall::use_kernel_names(session, &mut intents)?;
         let expected = match request {
             Some(request) if reference_veth.is_none() => ExpectedRules::of_request(request),
-            _ => ExpectedRules::OfEveryRelease,
+            _ => ExpectedRules::OfReference,
         };
         if let Some(link) = endpoint.link.as_ref().filter(|link| link.netns == Netns::Host)
             && expected == ExpectedRules::All
@@ -141,8 +135,6 @@ fn check_addresses(session: &mut Session<'_>, attachment: &AttachmentId, previou
 ///
 /// `cnm repair --watch` needs this list, because it must not recreate a foreign link that was deleted. Once a link is
 /// gone, only the list still shows that the link was foreign.
-///
-/// A veth from cnm 0.2.0 or earlier lacks the list until a repair adds it.
 fn check_foreign_links(session: &mut Session<'_>, host_veth: &str, network: &[SharedResource]) -> Result<(), Error> {
     let alias = session.link(Netns::Host, host_veth)?.unwrap_or_default().alias;
     let foreign = resources::link::foreign_links(session, network, &alias)?;

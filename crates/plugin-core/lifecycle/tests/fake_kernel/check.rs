@@ -3,8 +3,8 @@
 use cni_protocol::{AddResult, Code, Interface, Ip};
 use fake_kernel::FakeKernel;
 use model::{
-    Address, Change, FdbEntry, Intent, IpvlanFlag, IpvlanMode, Kernel, KernelNames, LinkKind, LinkSpec, Mac,
-    MacvlanMode, Netns, Peer, PortFlags, Resource, Route, RoutingRule, SharedResource, VlanRange, Vxlan,
+    Address, Change, FdbEntry, IpvlanFlag, IpvlanMode, Kernel, KernelNames, LinkKind, LinkSpec, Mac, MacvlanMode,
+    Netns, Peer, PortFlags, Resource, Route, RoutingRule, SharedResource, VlanRange, Vxlan,
 };
 
 use crate::described::{Described, SANDBOX, bridge, calls, eth0, interface, refuse};
@@ -247,28 +247,6 @@ fn routing_rules_may_be_missing_if_the_kernel_has_none_of_that_ip_version() {
     driver.check(&memory, Some(&result)).unwrap();
     change(&mut memory, Change::DeleteRule(v4.into_iter().find(|rule| rule.belongs_to("web")).unwrap()));
     assert!(driver.check(&memory, Some(&result)).unwrap_err().msg.starts_with("routing rule "));
-}
-
-/// 0.1.0-alpha and 0.1.0-beta create fewer routing rules and firewall rules.
-#[test]
-fn check_accepts_what_an_older_version_has_not_created_until_it_is_repaired() {
-    let mut driver = Described::bridge();
-    let rules = RoutingRule::of_internal_network("web", "cni0", &["10.1.0.0/24".parse().unwrap()]);
-    driver.join.network = rules.into_iter().map(SharedResource::Rule).collect();
-    let isolate = Intent::Isolate { device: "cni0".into(), internal: true, isolated: false };
-    driver.join.endpoint.push(Resource::Firewall(isolate.clone()));
-    let (mut memory, result) = attached(&driver);
-    for rule in memory.rules().unwrap().into_iter().filter(|rule| rule.belongs_to("web")) {
-        change(&mut memory, Change::DeleteRule(rule));
-    }
-    assert!(memory.firewall_state_mut().tamper(&eth0(), &isolate));
-    assert!(driver.check(&memory, Some(&result)).unwrap_err().msg.starts_with("routing rule "));
-    memory.firewall_state_mut().make_outdated("web");
-    driver.check(&memory, Some(&result)).unwrap();
-    lifecycle::Verbs::new(&driver, Some(&driver)).repair(&mut memory, &eth0(), SANDBOX, Some(&result)).unwrap();
-    assert!(!memory.firewall().has_outdated_rules("web").unwrap());
-    driver.check(&memory, Some(&result)).unwrap();
-    assert!(memory.rules().unwrap().iter().any(|rule| rule.belongs_to("web")));
 }
 
 /// `"gateway": "fe80::1"` in the configuration of several networks.

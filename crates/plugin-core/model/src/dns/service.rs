@@ -10,8 +10,7 @@ use crate::hash::hash;
 /// The domain with the names of virtual addresses, like `api.vip.internal`. ICANN has reserved `internal` for private
 /// use, so no public name is in it.
 pub const VIRTUAL_DOMAIN: &str = "vip.internal";
-/// COMPAT(0.5.0): the prefix of that release's names of virtual addresses, like `vip.api`. Such a name may be a public
-/// one, too.
+/// The prefix of the short names of virtual addresses, like `vip.api`. Such a name may be a public one, too.
 pub const VIRTUAL_PREFIX: &str = "vip.";
 /// The first IPv4 virtual address. The range is reserved (class E), so hardly any network uses it.
 const FIRST_ADDRESS: u32 = Ipv4Addr::new(240, 0, 0, 0).to_bits();

@@ -86,19 +86,6 @@ pub trait Firewall {
         false
     }
 
-    /// Returns whether `network` may lack rules because an earlier release has set it up. CHECK then tolerates missing
-    /// firewall rules, routing rules and `unreachable` routes.
-    ///
-    /// The result is true in two cases:
-    ///
-    /// - One of cnm's nftables tables comes from an earlier release, and has not been upgraded yet.
-    /// - 0.1.0-alpha or 0.1.0-beta has created the network's rules, and no ADD or `cnm repair` has completed them.
-    ///
-    // COMPAT(0.1.0-beta): later releases create complete rules.
-    fn has_outdated_rules(&mut self, _network: &str) -> Result<bool, KernelError> {
-        Ok(false)
-    }
-
     /// Installs the rules that `attachment` requests in `intents`. Rules that exist already stay as they are.
     ///
     /// The caller must hold the [host lock](crate::HostLock): exclusively if [`Firewall::needs_exclusive_lock`] says
@@ -131,11 +118,10 @@ pub trait Firewall {
     }
 
     /// Compares `intents` with the existing rules. Returns one message for each intent whose rules are missing or
-    /// different. Reports nothing while the network's rules are still from an earlier release
-    /// ([`Firewall::has_outdated_rules`]).
+    /// different.
     fn compare(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<String>, KernelError>;
 
-    /// Like [`Firewall::compare`], for the rules that the reference plugins or an earlier release do not create. A
+    /// Like [`Firewall::compare`], for the rules that the reference plugins do not create. A
     /// container that they have connected lacks these rules until its first repair.
     fn compare_additions(
         &mut self,

@@ -40,6 +40,8 @@ pub const ERANGE: i32 = 34;
 pub const ELOOP: i32 = 40;
 /// The bridge is full: it has 1,023 ports.
 pub const EXFULL: i32 = 54;
+/// Protocol error: an object has an unknown format.
+pub const EPROTO: i32 = 71;
 /// The nftables ruleset has changed since it was read, so the transaction was refused.
 pub const ERESTART: i32 = 85;
 /// The kernel, or this kind of link, does not support the request.

@@ -6,5 +6,6 @@ pub mod errno;
 pub(crate) mod error;
 pub(crate) mod feature;
 pub(crate) mod netns;
+pub(crate) mod socket_table;
 pub(crate) mod state_files;
 pub(crate) mod traits;

@@ -1,14 +1,11 @@
 //! The calls to firewalld over D-Bus. A script replaces `busctl`: it records the calls, and answers as firewalld
 //! does. `tests/tests/plugins/firewall` has tests with the real firewalld.
 
-use model::{
-    AttachmentId, Firewall, Forwarding, ForwardingBackend, Ingress, Intent, KernelError, KernelNames, PluginRules,
-};
+use model::{AttachmentId, Firewall, Forwarding, ForwardingBackend, Ingress, Intent, KernelError, PluginRules};
 use netfilter::HostFirewall;
 
 use crate::foreign::forwarding::forward;
-use crate::layout::load_first_layout;
-use crate::namespace::{attachment, in_namespace, our_tables, ruleset, run};
+use crate::namespace::{attachment, in_namespace, ruleset, run};
 
 /// Each source is a file in `/run/zone`, with its zone. `/run/refuse` contains the error of all calls for the zone.
 const BUSCTL: &str = r#"#!/bin/sh
@@ -299,35 +296,6 @@ fn del_removes_addresses_that_the_reference_plugin_has_added() {
         HostFirewall::new(linux::is_own_address).remove(PluginRules::Firewall, &attachment("b"), Some(&known)).unwrap();
         assert!(calls().iter().all(|call| call.starts_with("NameHasOwner")), "firewalld has ended");
     });
-}
-
-/// 0.1.0-alpha and 0.1.0-beta list each address in a set. After an upgrade, GC and a DEL without prevResult must find
-/// the addresses in the new set.
-#[test]
-fn del_removes_addresses_that_an_older_version_has_added() {
-    for by_gc in [false, true] {
-        in_namespace(move || {
-            start(true);
-            load_first_layout("masqueraded");
-            // The layout has this endpoint in `firewall_owners`.
-            let attachment = AttachmentId::new("sealed", "c0ffee", "eth0");
-            for (set, address, source) in
-                [("zoned4", "10.1.2.9", "10.1.2.9_32"), ("zoned6", "fd00:1::9", "fd00:1::9_128")]
-            {
-                run(&format!("nft 'add element inet cnm {set} {{ {address} comment \"{}\" }}'", attachment.comment()));
-                run(&format!("touch /run/zone/{source}"));
-            }
-            run("touch /run/zone/10.7.7.0_24");
-            let mut firewall = HostFirewall::new(linux::is_own_address);
-            if by_gc {
-                firewall.remove_invalid(PluginRules::Firewall, &attachment.network, &[]).unwrap();
-            } else {
-                firewall.remove(PluginRules::Firewall, &attachment, None).unwrap();
-            }
-            assert_eq!(run("ls /run/zone"), "10.7.7.0_24\n", "only that of another program is left");
-            assert!(!our_tables().contains("10.1.2.9"), "{}", our_tables());
-        });
-    }
 }
 
 #[test]

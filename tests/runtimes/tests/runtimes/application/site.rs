@@ -50,7 +50,7 @@ pub(super) fn code_blocks(page: &'static str, language: &str) -> Vec<&'static st
 impl Site {
     /// Boots a host with the last release. Today's binaries wait in `/root/new`.
     pub(super) fn with_last_release(setup: Setup) -> Self {
-        Self::new(setup, Some(Plugins::LAST_RELEASE))
+        Self::new(setup, Some(Plugins::last_release()))
     }
 
     /// Boots a host with today's binaries.
@@ -58,15 +58,15 @@ impl Site {
         Self::new(setup, None)
     }
 
-    fn new(setup: Setup, release: Option<&str>) -> Self {
+    fn new(setup: Setup, release: Option<Plugins>) -> Self {
         let host = Host::with_root(&Root::debian_13());
         let lan = Lan::new(&host);
         let dns_server = lan.router.start_dns_server_with(|name, _| {
             if name.contains(".example") { DnsReply::Address(INTERNET.into()) } else { DnsReply::NoName }
         });
         host.plugins().copy_to(&host, "/root/new");
-        if let Some(release) = release {
-            Plugins::released(release).copy_to(&host, "/root/old");
+        if let Some(release) = &release {
+            release.copy_to(&host, "/root/old");
         }
         // The strict mode drops a response that leaves by another network than its request has entered.
         host.set_sysctl("net/ipv4/conf/all/rp_filter", "1");

@@ -10,53 +10,13 @@ use super::{PACKAGE, hosts, hosts_with_package};
 use crate::dist::{VERSION, read_release_file};
 
 #[test]
-fn an_upgrade_from_0_1_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.1.0");
-}
-
-#[test]
-fn an_upgrade_from_0_2_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.2.0");
-}
-
-#[test]
-fn an_upgrade_from_0_3_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.3.0");
-}
-
-#[test]
-fn an_upgrade_from_0_4_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.4.0");
-}
-
-#[test]
-fn an_upgrade_from_0_5_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.5.0");
-}
-
-#[test]
-fn an_upgrade_from_0_6_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.6.0");
-}
-
-#[test]
-fn an_upgrade_from_0_7_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.7.0");
-}
-
-#[test]
-fn an_upgrade_from_0_9_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.9.0");
-}
-
-#[test]
 fn both_packages_stop_an_upgrade_from_0_9_0_that_would_cut_containers_off() {
     let rpm = format!("cnm-{VERSION}-1.{ARCH}.rpm");
     for install in [format!("dpkg --install {PACKAGE}"), format!("rpm --upgrade --nodeps /root/{rpm}")] {
         let host = hosts().next().expect("Debian 12");
         let _outside = host.outside();
         host.write_file(&format!("/root/{rpm}"), read_release_file(&rpm));
-        Plugins::released("0.9.0").copy_to(&host, "/root/old");
+        Plugins::last_release().copy_to(&host, "/root/old");
         host.run("nft add table inet own ; add chain inet own forward { type filter hook forward priority 0 ; policy drop ; }");
         for command in
             ["/root/old/cnm install", "cnm network create web", "cnm sandbox create one", "cnm connect web one"]
@@ -78,12 +38,11 @@ fn both_packages_stop_an_upgrade_from_0_9_0_that_would_cut_containers_off() {
     }
 }
 
-fn assert_daemons_are_replaced(version: &str) {
+#[test]
+fn an_upgrade_from_the_last_release_replaces_the_daemons_under_systemd() {
     const UNIT: &str = "/usr/lib/systemd/system/overlay-agent.service";
     let host = hosts_with_package().last().expect("Debian 13");
-    Plugins::released(version).copy_to(&host, "/root/old");
-    // Agents before 0.3.0 do not signal that they are ready.
-    host.run(&format!("sed -i /^Type=notify/d {UNIT}"));
+    Plugins::last_release().copy_to(&host, "/root/old");
     host.run("install -t /usr/bin /root/old/cnm /root/old/overlay-agent");
     host.run("install -t /usr/lib/cni /root/old/cnm-plugins /root/old/cnm-resolver");
     let users = DaemonUsers::new(&host);
@@ -95,7 +54,7 @@ fn assert_daemons_are_replaced(version: &str) {
         systemd.try_run("cnm overlay").status.success().then_some(()).ok_or_else(String::new)
     });
     users.connect(|line| systemd.run(&format!("cnm {line}")));
-    // Like the systemd unit of 0.1.0-beta, which has no `StateDirectory`.
+    // The upgrade must apply the new unit.
     systemd.run(&format!("sed -i /^StateDirectory/d {UNIT}"));
     systemd.run("systemctl daemon-reload");
 

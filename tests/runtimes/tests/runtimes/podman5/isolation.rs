@@ -210,37 +210,6 @@ fn nothing_is_left_where_netavark_has_no_rules() {
     }
 }
 
-#[test]
-fn the_upgrade_from_0_8_0_isolates_the_networks() {
-    let site = Site::new(Engine::root(), "");
-    site.run("rm -r /usr/local/libexec/netavark");
-    Plugins::released("0.8.0").copy_to(&site.podman, "/root/old");
-    site.podman.plugins().copy_to(&site.podman, "/root/new");
-    site.run("/root/old/cnm install");
-    let cnm = site.start_all("cnm-bridge", &["none", "false"], 20);
-    let own = site.start_all("bridge", &OPTIONS, 30);
-
-    site.run("/root/new/cnm install");
-
-    site.assert_isolation(&cnm, &own);
-
-    // 0.8.0 does not delete the rules.
-    site.run("/root/old/cnm install");
-    site.remove(cnm);
-    site.run("/root/new/cnm install");
-    let list_own_rules = || {
-        let rules = site.run("nft --stateless list table inet netavark");
-        Vec::from_iter(rules.lines().filter(|line| line.contains(" drop") && !line.contains("cnm"))).join("\n")
-    };
-    let before = list_own_rules();
-    site.podman.command("network rm cnm-bridge-none cnm-bridge-false");
-    site.run("/root/new/cnm uninstall --force");
-    assert_eq!(list_own_rules(), before);
-    assert_eq!(site.podman.list_directory("/var/lib/cni/networks"), [""; 0]);
-    let rules = site.run("nft list table inet netavark");
-    assert!(!rules.to_lowercase().contains("cnm"), "{rules}");
-}
-
 /// netavark 2 has no such driver.
 mod iptables_driver {
     use super::*;
@@ -317,7 +286,7 @@ mod iptables_driver {
     fn the_upgrade_from_0_9_0_replaces_the_rules_that_iptables_cannot_read() {
         let site = Site::new(Engine::root(), "iptables");
         site.run("rm -r /usr/local/libexec/netavark");
-        Plugins::released("0.9.0").copy_to(&site.podman, "/root/old");
+        Plugins::last_release().copy_to(&site.podman, "/root/old");
         site.podman.plugins().copy_to(&site.podman, "/root/new");
         site.run("/root/old/cnm install");
         let cnm = site.start_all("cnm-bridge", &["true"], 20);

@@ -67,7 +67,6 @@ pub(super) fn write_script(
             format!("{} >/dev/null 2>&1 & sleep {}", run_jobs(network), delay.as_secs_f32())
         }
         Operation::Upgrade => "/root/new/cnm install".into(),
-        Operation::Downgrade => "/root/old/cnm install".into(),
         Operation::Reboot | Operation::Cut | Operation::Heal => String::new(),
     }
 }

@@ -36,22 +36,10 @@ fn a_sample_follows_the_rules() {
 }
 
 mod released {
-    use super::{Start, run_sample};
-
-    #[test]
-    fn a_sample_follows_the_rules_after_the_upgrade_from_0_7_0() {
-        run_sample(Start::Upgraded("0.7.0"), 8);
-    }
-
-    #[test]
-    fn a_sample_follows_the_rules_after_the_upgrade_from_0_9_0() {
-        run_sample(Start::Upgraded("0.9.0"), 8);
-    }
-
     mod main_path {
         #[test]
-        fn a_sample_follows_the_rules_after_the_upgrade_from_0_6_0() {
-            super::run_sample(super::Start::Upgraded("0.6.0"), 8);
+        fn a_sample_follows_the_rules_after_the_upgrade() {
+            super::super::run_sample(super::super::Start::Upgraded, 8);
         }
     }
 }
@@ -67,7 +55,7 @@ mod slow {
                 #[test]
                 fn $name() {
                     let part = NAMES.iter().position(|name| *name == stringify!($name)).unwrap();
-                    let starts = [Start::Current, Start::Upgraded("0.6.0"), Start::Upgraded("0.7.0"), Start::Upgraded("0.8.0")];
+                    let starts = [Start::Current, Start::Upgraded];
                     starts.into_iter().flat_map(list_cases).skip(part).step_by(NAMES.len()).for_each(Case::run);
                 }
             )*

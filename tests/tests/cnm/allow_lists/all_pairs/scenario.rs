@@ -23,7 +23,7 @@ pub(super) enum Publishers {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Start {
     Current,
-    Upgraded(&'static str),
+    Upgraded,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -39,10 +39,9 @@ impl Case {
         Vec::from_iter((0..2).map(|position| Network::new(self.kinds[position], position, publishes[position])))
     }
 
-    /// A macvlan publishes no ports, and 0.6.0 knows no names.
+    /// A macvlan publishes no ports.
     pub(super) fn is_possible(&self) -> bool {
         self.networks().iter().all(|network| !(network.kind == Kind::Macvlan && network.publishes))
-            && !(self.start == Start::Upgraded("0.6.0") && self.kinds.contains(&Kind::ToName))
     }
 
     pub(super) fn run(self) {
@@ -105,8 +104,8 @@ impl Scenario<'_> {
     fn start(&self, start: Start) {
         let cnm = |line: &str| match start {
             Start::Current => drop(self.host.cnm(line)),
-            Start::Upgraded(version) => {
-                let released = Plugins::released(version);
+            Start::Upgraded => {
+                let released = Plugins::last_release();
                 let directory = released.directory();
                 self.host.run(&format!("env NETCONFPATH=/run/conf CNI_PATH={directory} {directory}/cnm {line}"));
             }
@@ -116,8 +115,8 @@ impl Scenario<'_> {
             let ports = if network.publishes { "-p 8080:80 -p 8080:80/udp -p 8081:81" } else { "" };
             cnm(&format!("connect {} app {ports}", network.name));
         }
-        if let Start::Upgraded(version) = start {
-            self.assert_takes_nothing_away(&format!("upgrade --from {version}"));
+        if start == Start::Upgraded {
+            self.assert_takes_nothing_away("upgrade --from 0.9.0");
         }
     }
 

@@ -16,7 +16,7 @@ struct Fault {
 }
 
 const FAULTS: [Fault; 4] = [
-    // As under the systemd unit of 0.1.0-beta. The plugins do not run in that unit, so they can write their directory.
+    // As under a systemd unit without `StateDirectory`. The plugins do not run in that unit, so they can write their directory.
     Fault {
         cause: "mkdir -p networks; mount -t tmpfs none networks; mount -o remount,bind,ro /var/lib/cni",
         cure: "mount -o remount,bind,rw /var/lib/cni",
@@ -142,15 +142,16 @@ fn a_host_without_a_state_directory_keeps_its_id_after_a_reboot_and_releases_a_r
 }
 
 #[test]
-fn damaged_state_files_are_reported_and_replaced() {
+fn damaged_state_files_are_reported_and_kept() {
     let cluster = Cluster::build(Plan::hosts(2));
     let host = cluster.host(1);
     shell(host, r"mkdir overlay-agent; cd overlay-agent; printf '\377\376' >id; : >hosts.json; echo '{' >94.json");
     let agents = Agents::start(&cluster);
     agents.wait_for_problem(host, &["damaged file", &format!("{DIRECTORY}/id")]);
-    assert_eq!(host.read_file(&format!("{DIRECTORY}/94.json")), None);
-    let id = host.read_file(&format!("{DIRECTORY}/id")).expect("an id");
-    id.trim().parse::<u64>().expect("a number");
+    assert_eq!(host.read_file(&format!("{DIRECTORY}/94.json")).as_deref(), Some("{\n"));
+    assert_eq!(host.read_file(&format!("{DIRECTORY}/hosts.json")).as_deref(), Some(""));
+    shell(host, "cd overlay-agent; rm id hosts.json 94.json");
+    let id = eventually("a new id", || host.read_file(&format!("{DIRECTORY}/id")).ok_or_else(String::new));
 
     agents.wait_for_hosts(host, 1);
     let status = agents.status(host);

@@ -1,4 +1,4 @@
-//! Leases that an earlier release's daemon has acquired.
+//! Leases that the last release's daemon has acquired.
 
 use cnm_tests::Plugins;
 
@@ -8,50 +8,11 @@ use crate::dhcp::network;
 use crate::dhcp::server::{DISCOVER, REQUEST};
 
 #[test]
-fn a_lease_of_0_1_0_is_renewed_and_follows_a_new_address() {
-    assert_lease_is_taken_over("0.1.0");
-}
-
-#[test]
-fn a_lease_of_0_2_0_is_renewed_and_follows_a_new_address() {
-    assert_lease_is_taken_over("0.2.0");
-}
-
-#[test]
-fn a_lease_of_0_3_0_is_renewed_and_follows_a_new_address() {
-    assert_lease_is_taken_over("0.3.0");
-}
-
-#[test]
-fn a_lease_of_0_4_0_is_renewed_and_follows_a_new_address() {
-    assert_lease_is_taken_over("0.4.0");
-}
-
-#[test]
-fn a_lease_of_0_5_0_is_renewed_and_follows_a_new_address() {
-    assert_lease_is_taken_over("0.5.0");
-}
-
-#[test]
-fn a_lease_of_0_6_0_is_renewed_and_follows_a_new_address() {
-    assert_lease_is_taken_over("0.6.0");
-}
-
-#[test]
-fn a_lease_of_0_7_0_is_renewed_and_follows_a_new_address() {
-    assert_lease_is_taken_over("0.7.0");
-}
-
-#[test]
-fn a_lease_of_0_9_0_is_renewed_and_follows_a_new_address() {
-    assert_lease_is_taken_over("0.9.0");
-}
-
-fn assert_lease_is_taken_over(version: &str) {
+fn a_lease_of_the_last_release_is_renewed_and_follows_a_new_address() {
     let site = Scripted::new();
     site.server.change(|server| server.set_seconds(T1, 5));
     let (one, conf) = (site.host.sandbox("one"), network().version("1.1.0").ipam("priority", 7));
-    let result = site.host.call("ADD", &conf, &one).with_plugins(&Plugins::released(version)).run().result();
+    let result = site.host.call("ADD", &conf, &one).with_plugins(&Plugins::last_release()).run().result();
     let conf = conf.prev_result(&result);
     site.host.check(&conf, &one).succeeds_silently();
     kill_daemon(&site.host);

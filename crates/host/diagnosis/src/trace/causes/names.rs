@@ -176,12 +176,11 @@ fn explain_remote_container(lookup: &FailedLookup<'_>, client: &KnownContainer) 
     let host = server.host;
     let network = server.network;
     if client.is_in_overlay(network) {
-        return explain_unused_resolver(lookup, client, &format!("does not know the containers of the host {host}"))
-            .or_else(|| {
-                let problem = cluster::find_reason_for_ignoring(facts, host, network)?;
-                let cause = lookup.failure(format!("it is on the host {host}, but {}", problem.msg));
-                lookup.resolves_containers.then(|| cause.with_advice(problem.details))
-            });
+        return explain_unused_resolver(lookup, client).or_else(|| {
+            let problem = cluster::find_reason_for_ignoring(facts, host, network)?;
+            let cause = lookup.failure(format!("it is on the host {host}, but {}", problem.msg));
+            lookup.resolves_containers.then(|| cause.with_advice(problem.details))
+        });
     }
 
     let advice = Correctable::OutsideOfNames(lookup.connection.inventory, client, network);

@@ -9,7 +9,6 @@ use resolver_client::{ALTERNATIVE_ADDRESS, RESOLVER_ADDRESS, attachment_address}
 use super::{Difference, describe_networks};
 use crate::trace::connection::Connection;
 use crate::trace::inventory::{Engine, KnownContainer};
-use crate::trace::remedy::Correctable;
 
 /// A container's lookup of the server's name that has found no address.
 pub(crate) struct FailedLookup<'a> {
@@ -27,16 +26,8 @@ pub(crate) struct FailedLookup<'a> {
     pub(crate) resolves_containers: bool,
     /// Whether the host's `/etc/hosts` has the name.
     pub(crate) is_known_to_host: bool,
-    pub(crate) interception: Interception,
-}
-
-/// Whether the queries that a container sends to Docker's DNS server get to cnm's resolver.
-pub(crate) enum Interception {
-    /// The queries are intercepted, or need not be.
-    Intact,
-    Changed(Difference),
-    // COMPAT(0.4.0): that release's driver does not ask for the interception.
-    NotRequested,
+    /// Why the queries that the container sends to Docker's DNS server do not get to cnm's resolver.
+    pub(crate) changed_interception: Option<Difference>,
 }
 
 impl<'a> FailedLookup<'a> {
@@ -52,7 +43,7 @@ impl<'a> FailedLookup<'a> {
             needs_dot: false,
             resolves_containers: false,
             is_known_to_host: false,
-            interception: Interception::Intact,
+            changed_interception: None,
         }
     }
 
@@ -63,21 +54,10 @@ impl<'a> FailedLookup<'a> {
 
 /// Explains that a container's queries bypass cnm's resolver, or returns `None` if they reach it. `limit` says what
 /// Docker's DNS server lacks.
-pub(crate) fn explain_unused_resolver(
-    lookup: &FailedLookup<'_>,
-    client: &KnownContainer,
-    limit: &str,
-) -> Option<Cause> {
-    explain_bypassed_resolver(lookup, client).or_else(|| match &lookup.interception {
-        Interception::Intact => None,
-        Interception::Changed(Difference { text, remedy, .. }) => {
-            Some(lookup.failure(format!("cnm's setup has been changed: {text}")).with_advice(remedy))
-        }
-        Interception::NotRequested => {
-            let reason =
-                format!("it was started before cnm's upgrade, and so queries only Docker's DNS server, which {limit}");
-            Some(lookup.failure(reason).with_advice(Correctable::OutdatedStart(client)))
-        }
+pub(crate) fn explain_unused_resolver(lookup: &FailedLookup<'_>, client: &KnownContainer) -> Option<Cause> {
+    explain_bypassed_resolver(lookup, client).or_else(|| {
+        let Difference { text, remedy, .. } = lookup.changed_interception.as_ref()?;
+        Some(lookup.failure(format!("cnm's setup has been changed: {text}")).with_advice(remedy))
     })
 }
 

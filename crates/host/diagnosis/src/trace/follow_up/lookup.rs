@@ -3,15 +3,15 @@
 use std::net::IpAddr;
 
 use cni_protocol::Error;
-use model::{KernelNames, RuntimeResolver, VIRTUAL_PREFIX, service_of_virtual_name};
+use model::{VIRTUAL_PREFIX, service_of_virtual_name};
 use packet_trace::{Answer, Cause, ask};
-use resolver_client::{ALTERNATIVE_ADDRESS, Directory};
+use resolver_client::ALTERNATIVE_ADDRESS;
 
 use super::dns_servers::{self, Lookup, USUAL_WAIT};
 use super::virtual_address;
 use crate::trace::causes::describe_networks;
 use crate::trace::causes::names::{self, explain_missing_host, is_near};
-use crate::trace::causes::resolvers::{FailedLookup, Interception, explain_unused_resolver};
+use crate::trace::causes::resolvers::{FailedLookup, explain_unused_resolver};
 use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork, State};
 use crate::trace::prober::Prober;
 use crate::trace::remedy::Correctable;
@@ -46,21 +46,15 @@ fn record<'a>(lookup: &Lookup<'a>, answer: &Answer) -> Result<FailedLookup<'a>, 
     facts.resolves_containers =
         matches!(ask(lookup.namespace, server, client.owner_name(), USUAL_WAIT), Answer::Addresses(_));
     facts.is_known_to_host = !lookup.host_resolver().find_in_hosts(lookup.name).is_empty();
-    facts.interception = read_interception(lookup.prober, client)?;
+    if is_intercepted(client) {
+        facts.changed_interception = lookup.prober.find_difference(client);
+    }
     Ok(facts)
 }
 
-fn read_interception(prober: &Prober<'_>, client: &KnownContainer) -> Result<Interception, Error> {
-    if client.engine != Engine::Docker || client.dns_servers.contains(&ALTERNATIVE_ADDRESS.into()) {
-        return Ok(Interception::Intact);
-    }
-    for saved in &client.saved_results {
-        let sandbox = Directory::unlocked().read_sandbox(&saved.id.tag().to_string())?;
-        if sandbox.is_none_or(|sandbox| sandbox.runtime_resolver == RuntimeResolver::Second) {
-            return Ok(prober.find_difference(client).map_or(Interception::Intact, Interception::Changed));
-        }
-    }
-    Ok(Interception::NotRequested)
+/// Whether cnm redirects the queries that a container sends to Docker's DNS server.
+fn is_intercepted(client: &KnownContainer) -> bool {
+    client.engine == Engine::Docker && !client.dns_servers.contains(&ALTERNATIVE_ADDRESS.into())
 }
 
 /// Explains a name like `api.vip.internal` or `vip.api`. `None` if it may be a public name, or if it should resolve.
@@ -77,7 +71,7 @@ pub(super) fn explain_virtual_name(prober: &Prober<'_>, lookup: &FailedLookup<'_
     };
     if let Some(traced) = traced {
         if client.networks().any(|network| network.name == traced.network) {
-            return Ok(explain_unused_resolver(lookup, client, "does not know virtual addresses"));
+            return Ok(explain_unused_resolver(lookup, client));
         }
         let reason =
             format!("it is the name of {}, and {} is in {}", traced.describe(), client.name, describe_networks(client));
@@ -93,7 +87,7 @@ pub(super) fn explain_virtual_name(prober: &Prober<'_>, lookup: &FailedLookup<'_
     for network in client.networks().filter(is_cnms).filter(|network| network.has_dns) {
         // A name in `vip.internal` resolves even without a replica.
         if internal_name.is_some() && !has_ended {
-            return Ok(explain_unused_resolver(lookup, client, "does not know virtual addresses"));
+            return Ok(explain_unused_resolver(lookup, client));
         }
         let name = service::strip_domain(name, &network.name)?;
         if name.contains('.') {

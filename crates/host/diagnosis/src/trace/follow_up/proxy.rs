@@ -1,8 +1,6 @@
 //! Checks who has accepted the probe. The kernel completes a handshake for any listening socket, even if its program
 //! only passes connections on, only reserves the port, or is frozen.
 
-use std::ffi::OsString;
-use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
@@ -81,8 +79,8 @@ pub(super) fn examine_receiver(prober: &Prober<'_>, destination: SocketAddr, rep
 }
 
 /// Returns the address to which `docker-proxy` forwards, from its arguments.
-fn parse_target(arguments: &[OsString]) -> Option<SocketAddr> {
-    let value = |option: &str| arguments.iter().skip_while(|word| *word != option).nth(1)?.to_str();
+fn parse_target(arguments: &[String]) -> Option<SocketAddr> {
+    let value = |option: &str| arguments.iter().skip_while(|word| *word != option).nth(1);
     Some(SocketAddr::new(value("-container-ip")?.parse::<IpAddr>().ok()?, value("-container-port")?.parse().ok()?))
 }
 
@@ -122,9 +120,8 @@ pub(super) fn find_http_proxy_hint(prober: &Prober<'_>) -> Option<String> {
     const HTTPS_PORT: u16 = 443;
     let Target { name, port, protocol: Protocol::Tcp } = &prober.options.to else { return None };
     let client = prober.client?;
-    let environment = fs::read(format!("/proc/{}/environ", client.pid?)).ok()?;
-    let environment = String::from_utf8_lossy(&environment);
-    let variables = Vec::from_iter(environment.split('\0').filter_map(|variable| variable.split_once('=')));
+    let environment = system::running::read_words(format!("/proc/{}/environ", client.pid?)).ok()?;
+    let variables = Vec::from_iter(environment.iter().filter_map(|variable| variable.split_once('=')));
     let find =
         |wanted: &str| variables.iter().find(|(key, value)| key.eq_ignore_ascii_case(wanted) && !value.is_empty());
 

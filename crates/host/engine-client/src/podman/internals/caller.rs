@@ -30,9 +30,7 @@ impl Caller {
     }
 
     fn of_process(pid: String) -> Option<Self> {
-        let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let line = String::from_utf8_lossy(&line);
-        let mut words = line.split('\0').map(str::to_owned);
+        let mut words = system::running::read_words(format!("/proc/{pid}/cmdline")).ok()?.into_iter();
         Some(Self { pid, program: words.next()?.into(), arguments: words.collect() })
     }
 

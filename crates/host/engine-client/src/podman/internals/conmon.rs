@@ -108,8 +108,7 @@ impl Conmon {
         if !is_hosts_conmon(process.to_str()?) {
             return None;
         }
-        let line = fs::read_to_string(process.join("cmdline")).ok()?;
-        let mut words = Vec::from_iter(line.split('\0').map(str::to_owned));
+        let mut words = system::running::read_words(process.join("cmdline")).ok()?;
         // `podman run --pidfile` passes on a relative path. `join` leaves an absolute one as it is.
         if let Some(pid_file) = words.iter_mut().skip_while(|word| *word != "-p").nth(1) {
             *pid_file = process.join("cwd").join(&*pid_file).to_string_lossy().into_owned();

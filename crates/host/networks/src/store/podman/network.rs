@@ -206,13 +206,13 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
     let mut conflist = new.conflist()?;
     conflist.add_capability(PluginKind::Dnsname, STARTING);
     conflist.mark_created_by_engine(PODMAN_ID, &network.id, &user_options);
-    // COMPAT(0.1.0-beta): that release did not save `mtu=0`, so its networks keep the kernel's default MTU.
+    // A network without the option `mtu=0` keeps the kernel's default MTU.
     conflist.choose_postponed_mtu();
     if is_rootless_podman() {
         // Rootless podman cannot write to the directory in which `host-local` normally saves its addresses.
         conflist.set_reservation_directory(&state_directory().join("networks"));
         if new.driver == Driver::Bridge {
-            pasta::admit_connections(&network.name, &mut conflist)?;
+            pasta::admit_connections(&mut conflist)?;
         }
     }
     network.add_routes(driver, &mut conflist)?;

@@ -356,10 +356,10 @@ impl<'a> Planner<'a> {
         rules
     }
 
-    /// Returns the missing rules, without those that the reference plugin or an earlier release does not create.
+    /// Returns the missing rules, without those that the reference plugin does not create.
     pub(super) fn missing(&self, tables: &mut Tables<'_>) -> Result<Vec<RequiredRule>, KernelError> {
         let mut missing = tables.missing(self.shared_rules())?;
-        // COMPAT(0.4.0): without masquerading, that release does not drop packets with a forged loopback address.
+        // Without masquerading, the reference plugin does not drop packets with a forged loopback address.
         if self.publication.masquerade == Hairpin::Off {
             missing.retain(|required| required.table != RAW);
         }

@@ -56,7 +56,7 @@ fn publication(target: &str) -> Publication {
 
 /// Publishes ports. Fails if another container has one of them.
 fn publish(tables: &mut Tables<'_>, attachment: &AttachmentId, publication: &Publication) -> Result<(), KernelError> {
-    let mut interfaces = Interfaces::new(&attachment.network, |_| Ok(Vec::new()));
+    let mut interfaces = Interfaces::new(&attachment.network, || Ok(Vec::new()));
     let (changes, _) = Planner::new(attachment, publication).install(tables, &mut interfaces, Occasion::Add)?;
     tables.apply(changes);
     Ok(())

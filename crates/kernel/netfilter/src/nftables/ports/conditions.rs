@@ -157,26 +157,3 @@ pub(crate) fn compare(
     }
     Ok(Vec::new())
 }
-
-/// COMPAT(0.4.0): returns a message if an attachment's rules have a fault of that release:
-///
-/// - The DNAT rules redirect all loopback addresses. Such rules have no comment.
-/// - The jump comes after the look-up of the ingress ports.
-pub(crate) fn find_outdated_rule(
-    nft: &mut Nft,
-    attachment: &AttachmentId,
-    publications: &[&Publication],
-) -> Result<Option<String>, KernelError> {
-    if with_conditions(publications).is_empty() {
-        return Ok(None);
-    }
-    let chain = chain_name(&attachment.tag());
-    if nft.rules(INET, &chain)?.iter().any(|rule| rule.comment.is_empty()) {
-        return Ok(Some(format!("chain {chain} of {INET} also redirects loopback addresses like 127.0.0.53")));
-    }
-    let rules = nft.rules(INET, CONDITIONAL_CHAIN)?;
-    if !rules.iter().skip_while(|rule| !is_ingress_lookup(rule)).any(|rule| is_jump_of(rule, &attachment.tag())) {
-        return Ok(None);
-    }
-    Ok(Some(format!("chain {CONDITIONAL_CHAIN} of {INET} has the ingress ports before the ports with conditions")))
-}

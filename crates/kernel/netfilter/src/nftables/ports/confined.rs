@@ -24,7 +24,7 @@ pub(super) const fn ports(family: Family) -> &'static Set {
 }
 
 /// The sets and chains for confined ports. They need the maps of `port_maps::BASE`.
-pub(super) static BASE: Base = Base {
+pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&PORTS4, &PORTS6],
     empty_chains: &[],

@@ -141,7 +141,7 @@ impl<'a> DirectPorts<'a> {
         conditions::run_nft(&script)
     }
 
-    /// Whether the attachment has its chain. COMPAT(0.4.0): that release creates no exceptions.
+    /// Whether the attachment has its chain. The containers of the reference plugin have none.
     pub(crate) fn exist(&self, nft: &mut Nft) -> Result<bool, KernelError> {
         has_chain(nft, &self.attachment.tag())
     }

@@ -192,8 +192,6 @@ impl Entry {
     }
 
     /// Whether two entries are equal except for `has_default_route` and `is_confined`, which a repair may add.
-    ///
-    /// COMPAT(0.1.0-beta): that version does not store `has_default_route`.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         *self == Self { has_default_route: self.has_default_route, is_confined: self.is_confined, ..other.clone() }
     }

@@ -13,7 +13,7 @@
 //! traffic once the other container is deleted.
 
 pub(crate) mod conditions;
-mod confined;
+pub(super) mod confined;
 pub(crate) mod direct;
 mod entry;
 mod registry;

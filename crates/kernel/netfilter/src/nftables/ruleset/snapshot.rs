@@ -5,10 +5,9 @@
 
 use model::KernelError;
 use nf_tables::definition::Chain;
-use nf_tables::former_comments::has_comment;
 use nf_tables::wire::{Element, Nft, Reply, Request, Rule, Step, Table, View};
 
-use crate::nftables::definition::{Base, COMPATIBLE_VERSIONS, SharedChain};
+use crate::nftables::definition::{Base, SharedChain};
 use crate::nftables::required::RequiredObjects;
 
 /// The chains and set elements that a plugin needs, each with its state in the kernel at one moment.
@@ -150,8 +149,7 @@ impl Snapshot {
 pub(super) fn find_missing_objects(nft: &mut Nft, base: &Base) -> Result<Vec<String>, KernelError> {
     let mut requests = vec![Request::Table(base.table)];
     requests.extend(base.sets.iter().map(|set| Request::Set(set)));
-    let empty_chains = base.empty_chains.iter().chain(&COMPATIBLE_VERSIONS);
-    requests.extend(empty_chains.map(|name| Request::Chain(base.table, name)));
+    requests.extend(base.empty_chains.iter().map(|name| Request::Chain(base.table, name)));
     let replies = nft.ask(&requests)?.replies;
     let dormant = replies[0].is_dormant().then(|| format!("{} is dormant", base.table));
     let missing = requests.iter().zip(replies).filter(|(_, reply)| !reply.exists());
@@ -168,7 +166,7 @@ pub(crate) fn compare_rules(
     // Identify cnm's rules by their comments, and ignore rules that the administrator has added.
     let mut listed = nft.rules(table, chain)?;
     for rule in rules {
-        let Some(index) = listed.iter().position(|listed| has_comment(listed, rule)) else {
+        let Some(index) = listed.iter().position(|listed| listed.comment == rule.comment) else {
             return Ok(Some(format!("chain {chain} of {table} has lost rules")));
         };
         listed.remove(index);

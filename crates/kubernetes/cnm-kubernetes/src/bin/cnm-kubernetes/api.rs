@@ -37,14 +37,9 @@ pub(crate) fn connect() -> anyhow::Result<Client> {
     api_watch::create_client(config)
 }
 
-/// Lists all nodes, or only the node `name`, and then reports each change. The stream continues after an error.
-pub(crate) fn watch_nodes(client: &Client, name: Option<&str>) -> BoxStream<'static, anyhow::Result<NodeEvent>> {
-    parse_nodes(watch_node_objects(client, name))
-}
-
-/// Like [`watch_nodes`], but delivers the whole objects.
-pub(crate) fn watch_node_objects(client: &Client, name: Option<&str>) -> NodeObjects {
-    api_watch::watch(Api::all(client.clone()), name, Some(PAGE_SIZE))
+/// Lists all nodes, and then reports each change. The stream continues after an error.
+pub(crate) fn watch_node_objects(client: &Client) -> NodeObjects {
+    api_watch::watch(Api::all(client.clone()), Some(PAGE_SIZE))
 }
 
 /// Reduces Node objects to the fields that the pod network needs, and collects each list into one event.

@@ -15,7 +15,6 @@ mod events;
 mod pods;
 mod policy;
 mod routed;
-mod upgrade;
 
 use std::env;
 use std::fs::{self, Permissions};
@@ -25,8 +24,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use cnm_kubernetes::files;
 use cnm_kubernetes::settings::Settings;
+use cnm_kubernetes::{files, stored};
 use linux::named_netns;
 use nix::mount::{MsFlags, mount};
 use system::lock::{HOST_LOCK, NETWORK_LOCKS, SANDBOX_LOCKS};
@@ -55,6 +54,7 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
     let settings = || Settings::parse(|name| env::var(name).unwrap_or_default());
     match arguments {
         ["install", target] => {
+            stored::refuse_overlay()?;
             cnm_kubernetes::firewall_settings::apply(&env::var("FIREWALL").unwrap_or_default())?;
             let binary = env::current_exe().context("cannot find the binaries of the image")?;
             cnm_kubernetes::install::install(&binary.with_file_name(""), Path::new(target))
@@ -64,14 +64,6 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
         ["alive"] => files::check_alive(),
         ["addresses", pod] => print_words(&pods::list_addresses(&api::connect()?, pod).await?),
         ["node", pod] => print_words(&pods::locate(&api::connect()?, pod).await?),
-        // In the mode `overlay`, the daemon starts `cnm-kubernetes agent` as a child process with fewer privileges.
-        ["agent"] => upgrade::agent::run(&settings()?).await,
-        // COMPAT(0.2.0): that release's DaemonSet does not use `run`. It has two containers instead, one for the
-        // subcommand `agent` and one for `network`.
-        ["network"] => {
-            prepare()?;
-            upgrade::network::run(None).await
-        }
         _ => bail!(USAGE),
     }
 }
@@ -83,17 +75,11 @@ fn print_words(words: &[String]) -> anyhow::Result<()> {
 /// Runs the daemon until SIGTERM. The pod network stays in place afterwards: every upgrade restarts cnm's pod, and must
 /// not disconnect the other pods.
 async fn run(settings: &Settings) -> anyhow::Result<()> {
-    let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
+    let terminate = signal(SignalKind::terminate()).context("handle signals")?;
+    // A DaemonSet with a changed init container may not have checked.
+    stored::refuse_overlay()?;
     prepare()?;
-    let client = api::connect()?;
-    let overlay = tokio::select! {
-        _ = terminate.recv() => return Ok(()),
-        overlay = upgrade::find_overlay_settings(settings, &client) => overlay?,
-    };
-    match overlay {
-        Some(overlay) => upgrade::run(settings, overlay, client).await,
-        None => routed::run(settings, &client, terminate).await,
-    }
+    routed::run(settings, &api::connect()?, terminate).await
 }
 
 /// Prepares the container for the daemon: gives it access to the node's network sysctls and network namespaces, and

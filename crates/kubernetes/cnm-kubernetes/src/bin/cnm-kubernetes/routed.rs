@@ -45,7 +45,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
     let mut node = RoutedNode::new(settings.clone())?;
     let mut repairer = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
     let policies = PolicyThread::start(settings)?;
-    let watch_nodes = || api::parse_nodes(policies.read_claims_from(api::watch_node_objects(client, None)));
+    let watch_nodes = || api::parse_nodes(policies.read_claims_from(api::watch_node_objects(client)));
     let mut events = watch_nodes();
     let mut reporter = Reporter { api_service: settings.api_service, ..Reporter::default() };
     let mut previous_address = None;

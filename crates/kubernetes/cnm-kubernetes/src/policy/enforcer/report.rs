@@ -22,14 +22,11 @@ impl Enforcer {
     /// Returns the warning that policies exist but have no effect.
     #[must_use]
     pub fn unenforced_policies(&self) -> Option<Problem> {
-        let advice = match self.enforcement {
-            Enforcement::Undecided | Enforcement::On => return None,
-            Enforcement::Off => {
-                "if no other network policy controller enforces them, set NETWORK_POLICY (in the chart: \
-                 networkPolicy) to true"
-            }
-            Enforcement::Unsupported => "to have cnm enforce them, set MODE to vxlan, direct or wireguard",
-        };
+        if self.enforcement != Enforcement::Off {
+            return None;
+        }
+        let advice = "if no other network policy controller enforces them, set NETWORK_POLICY (in the chart: \
+                      networkPolicy) to true";
         let namespace = self.cluster.namespaces_with_policies().next()?;
         let msg = format!("cnm does not enforce the cluster's NetworkPolicies, for example in namespace {namespace}");
         Some(Problem::warning(msg, advice))

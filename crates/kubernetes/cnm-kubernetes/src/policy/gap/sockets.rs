@@ -3,16 +3,15 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use anyhow::{Context, bail};
 use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
 use linux::{Sandbox, SandboxError};
-use model::Protocol;
 use model::pod_admission::NETWORK;
 use model::pod_policy::PodConnection;
+use model::{ListedSocket, Protocol};
 
 const LISTEN: u8 = 10;
 /// The states in which a socket can still send or receive data: `ESTABLISHED`, `FIN_WAIT1`, `FIN_WAIT2`, `CLOSE_WAIT`.
@@ -21,13 +20,6 @@ const OPEN_STATES: [u8; 4] = [1, 4, 5, 8];
 const FIRST_CLIENT_PORT: u16 = 32768;
 /// The range of ports for clients in the network namespace of the calling thread. A pod may widen it.
 const CLIENT_PORTS_SYSCTL: &str = "/proc/sys/net/ipv4/ip_local_port_range";
-
-/// One line of `/proc/net/tcp`.
-struct Socket {
-    local: SocketAddr,
-    remote: SocketAddr,
-    state: u8,
-}
 
 /// Adds the TCP connections of the local pods that have one of these `addresses` to `connections`.
 ///
@@ -57,31 +49,26 @@ fn read_connections(netns: &str, addresses: &BTreeSet<IpAddr>) -> anyhow::Result
         // The pod has ended, or cnm's pod cannot see its namespace. The daemon's main loop reports the latter.
         Err(_) => return Ok(Vec::new()),
     };
-    let table = sandbox.run(read_own_sockets)?.with_context(|| format!("cannot list the sockets in {netns}"))?;
+    let sockets =
+        sandbox.run(|| linux::list_sockets("tcp"))?.with_context(|| format!("cannot list the sockets in {netns}"))?;
     let range = sandbox.run(|| fs::read_to_string(CLIENT_PORTS_SYSCTL))?;
     let range = range.with_context(|| format!("cannot read {CLIENT_PORTS_SYSCTL} in {netns}"))?;
     let first_client_port: u16 = range.split_whitespace().next().unwrap_or_default().parse()?;
-    Ok(parse_connections(&table, first_client_port, addresses))
+    Ok(find_connections(&sockets, first_client_port, addresses))
 }
 
-fn read_own_sockets() -> io::Result<String> {
-    let ipv4 = fs::read_to_string("/proc/thread-self/net/tcp")?;
-    match fs::read_to_string("/proc/thread-self/net/tcp6") {
-        // The kernel has no IPv6.
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(ipv4),
-        ipv6 => Ok(ipv4 + ipv6?.as_str()),
-    }
-}
-
-/// Returns the connections in a pod's `table` of sockets whose local end has one of these `addresses`. The pod's
+/// Returns the connections among a pod's `sockets` whose local end has one of these `addresses`. The pod's
 /// clients use the ports from `first_client_port` on.
-fn parse_connections(table: &str, first_client_port: u16, addresses: &BTreeSet<IpAddr>) -> Vec<PodConnection> {
-    let sockets = Vec::from_iter(table.lines().filter_map(parse_socket));
+fn find_connections(
+    sockets: &[ListedSocket],
+    first_client_port: u16,
+    addresses: &BTreeSet<IpAddr>,
+) -> Vec<PodConnection> {
     let listeners = sockets.iter().filter(|socket| socket.state == LISTEN);
     let listening_ports = BTreeSet::from_iter(listeners.map(|socket| socket.local.port()));
 
     let mut connections = Vec::new();
-    for Socket { local, remote, state } in sockets {
+    for &ListedSocket { local, remote, state, .. } in sockets {
         if OPEN_STATES.contains(&state) && addresses.contains(&local.ip()) {
             // A server may close its listening socket after it has accepted a connection. Then only the ports are left.
             let has_server_ports = local.port() < first_client_port && remote.port() >= FIRST_CLIENT_PORT;
@@ -93,31 +80,29 @@ fn parse_connections(table: &str, first_client_port: u16, addresses: &BTreeSet<I
     connections
 }
 
-/// Parses a line like `0: 0100007F:0050 00000000:0000 0A …`. Returns `None` for the heading.
-fn parse_socket(line: &str) -> Option<Socket> {
-    let mut fields = line.split_whitespace().skip(1);
-    Some(Socket {
-        local: linux::parse_socket_address(fields.next()?)?,
-        remote: linux::parse_socket_address(fields.next()?)?,
-        state: u8::from_str_radix(fields.next()?, 16).ok()?,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_pod_is_the_server_at_a_listening_port_or_by_the_range_of_the_ports() {
-        let table = "sl local_address rem_address st
-            0: 00000000:C383 00000000:0000 0A
-            1: 0200F40A:C383 0301F40A:0050 01
-            2: 0200F40A:0051 0301F40A:9C40 08
-            3: 0200F40A:9C41 0301F40A:0050 01
-            4: 0200F40A:9C42 0301F40A:0050 06
-            5: 0100007F:9C43 0100007F:0050 01
-            0: 0000000000000000FFFF00000200F40A:0320 0000000000000000FFFF00000301F40A:0801 01";
-        let connections = parse_connections(table, 32768, &BTreeSet::from([IpAddr::from([10, 244, 0, 2])]));
+        let sockets = [
+            ("0.0.0.0:50051", "0.0.0.0:0", LISTEN),
+            ("10.244.0.2:50051", "10.244.1.3:80", 1),
+            ("10.244.0.2:81", "10.244.1.3:40000", 8),
+            ("10.244.0.2:40001", "10.244.1.3:80", 1),
+            ("10.244.0.2:40002", "10.244.1.3:80", 6),
+            ("127.0.0.1:40003", "127.0.0.1:80", 1),
+            ("10.244.0.2:800", "10.244.1.3:2049", 1),
+        ];
+        let sockets = sockets.map(|(local, remote, state)| ListedSocket {
+            local: local.parse().unwrap(),
+            remote: remote.parse().unwrap(),
+            state,
+            waiting: 0,
+            inode: 0,
+        });
+        let connections = find_connections(&sockets, 32768, &BTreeSet::from([IpAddr::from([10, 244, 0, 2])]));
         let servers = Vec::from_iter(connections.iter().map(|connection| connection.server.to_string()));
         assert_eq!(servers, ["10.244.0.2:50051", "10.244.0.2:81", "10.244.1.3:80", "10.244.1.3:2049"]);
     }

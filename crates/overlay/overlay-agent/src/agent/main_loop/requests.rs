@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use agent_protocol::{AdmitRequest, HostSubnets, Request, Response};
 use model::{FIREWALL_LAYOUT, Readiness, ReadinessCauses};
+use system::log;
 use tokio::time::Instant;
-use tracing::warn;
 
 use super::Agent;
 use crate::api::socket::PendingRequest;
@@ -220,7 +220,7 @@ impl Agent<'_> {
         if request.ingress
             && let Err(error) = self.dataplane.ingress.watch()
         {
-            warn!("{error}");
+            log::warn(format!("{error}"));
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::agent::simulation::{OverlayLinks, Simulation, address, network_name, 
 use crate::cluster::Members;
 use crate::cluster::tests::start_released_agent;
 use crate::config::Config;
+use crate::transport::Rejection;
 
 const PORT: u16 = 4000;
 const OTHER_PORT: u16 = 4001;
@@ -292,7 +293,7 @@ fn a_file_does_not_undo_a_removal_with_the_settings_of_a_host_that_conflicts() {
     });
 }
 
-/// Replaces the agent of a host by one of an earlier release, which has containers with `port` but writes no entry.
+/// Replaces the agent of a host by one of another release, which has containers with `port` but writes no entry.
 async fn run_release(simulation: &mut Simulation, host: usize, version: &str, port: u16) -> Members {
     simulation.kill(host).await;
     let network = json!({
@@ -306,44 +307,25 @@ async fn run_release(simulation: &mut Simulation, host: usize, version: &str, po
 }
 
 #[test]
-fn hosts_of_earlier_releases_decide_by_vote() {
-    for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0"] {
-        simulate(0, 3, async |simulation| {
-            // The votes are equal, and every release then prefers the lower port.
-            let _released = run_release(simulation, 2, version, PORT).await;
-            add_without_agent(simulation, 0, OTHER_PORT);
-            sleep(SECOND * 6).await;
-            assert_port_conflict(status(simulation, 0, OTHER_PORT).await, OTHER_PORT);
-            let (network, is_binding) = find(simulation, 1).await;
-            assert_eq!((network.unwrap().port, is_binding), (PORT, true), "{version}");
-
-            add(simulation, 1, PORT).await.unwrap();
-            assert_eq!(saved_definition(simulation, 0).await["port"], PORT, "{version}");
-        });
-    }
+fn an_outdated_agent_is_kept_out_and_both_sides_learn_why() {
+    simulate(0, 3, async |simulation| {
+        let outdated = run_release(simulation, 2, "0.8.0", PORT).await;
+        sleep(SECOND * 4).await;
+        add(simulation, 0, OTHER_PORT).await.expect("the outdated host has no say");
+        let found = problems(&simulation.status(0).await);
+        assert!(matches!(&found[..], [msg] if msg.contains("host2") && msg.contains("older than 0.9.0")), "{found:?}");
+        assert!(outdated.statistics().senders_with(Rejection::OtherVersion).any(|sender| sender == address(0)));
+    });
 }
 
 #[test]
-fn the_entry_that_0_3_0_has_saved_yields_to_the_hosts_containers() {
-    with_hosts(3, async |simulation| {
-        add(simulation, 0, OTHER_PORT).await.unwrap();
-        for host in 0..3 {
-            simulation.stop(host).await;
-            simulation.edit_state(host, "networks.json", |catalog| {
-                let entry = &mut catalog[network_name(VNI)];
-                *entry = json!({"changed": 1_700_000_000, "network": entry["network"]});
-            });
-        }
-        (1..3).for_each(|host| add_without_agent(simulation, host, PORT));
-        for host in 0..3 {
-            simulation.start(host).await;
-        }
-        sleep(SECOND * 5).await;
-        add(simulation, 1, PORT).await.unwrap();
-        assert_eq!(saved_definition(simulation, 0).await["port"], PORT);
-
-        simulation.kernels[0].disconnect_all(VNI);
+fn an_agent_of_the_last_release_has_a_say() {
+    simulate(0, 3, async |simulation| {
+        let released = run_release(simulation, 2, "0.9.0", PORT).await;
+        sleep(SECOND * 4).await;
         add(simulation, 0, PORT).await.unwrap();
         assert_eq!(problems(&simulation.status(0).await), NONE);
+        assert_port_conflict(status(simulation, 1, OTHER_PORT).await, OTHER_PORT);
+        assert_eq!(released.statistics().senders_with(Rejection::OtherVersion).count(), 0);
     });
 }

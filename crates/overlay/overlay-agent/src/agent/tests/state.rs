@@ -84,17 +84,25 @@ fn a_state_directory_that_cannot_be_written_is_reported_until_it_can() {
 }
 
 #[test]
-fn a_damaged_file_is_reported_for_ten_minutes() {
-    simulate(0, 1, async |simulation| {
+fn a_damaged_file_is_kept_and_reported_until_it_is_moved_away() {
+    simulate(0, 2, async |simulation| {
+        let file = simulation.state_directory(0).join("hosts.json");
         sleep(SECOND).await;
         simulation.stop(0).await;
-        fs::write(simulation.state_directory(0).join("hosts.json"), "[{").unwrap();
-        simulation.start(0).await;
+        fs::write(&file, "[{").unwrap();
+        // The second process finds a copy in the fallback directory.
+        for _ in 0..2 {
+            simulation.start(0).await;
+            sleep(SECOND * 30).await;
+        }
 
-        sleep(SECOND * 599).await;
         let status = simulation.status(0).await;
         assert!(matches!(&problems(&status)[..], [msg] if msg.contains("hosts.json is not valid")), "{status:?}");
-        sleep(SECOND * 2).await;
+        assert_eq!(fs::read_to_string(&file).unwrap(), "[{");
+
+        fs::remove_file(&file).unwrap();
+        sleep(SECOND * 11).await;
         assert_eq!(problems(&simulation.status(0).await), NONE);
+        assert!(fs::read_to_string(&file).unwrap().contains("host1"));
     });
 }

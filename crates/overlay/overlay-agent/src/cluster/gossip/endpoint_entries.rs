@@ -3,8 +3,7 @@
 //!
 //! chitchat cannot send a value that is larger than one message (65,507 bytes), and such a value also blocks all later
 //! values from the same host. So an endpoint with thousands of names or ports is split into several entries. The first
-//! entry has the usual key. The others have the keys `MAC continued 1`, `MAC continued 2` and so on. Agents before
-//! 0.2.0 ignore these extra keys.
+//! entry has the usual key. The others have the keys `MAC continued 1`, `MAC continued 2` and so on.
 
 use std::collections::BTreeMap;
 

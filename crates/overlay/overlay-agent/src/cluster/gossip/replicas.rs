@@ -281,6 +281,10 @@ impl Replicas {
         let Some(announcement) = decode(state.get(HOST).unwrap_or_default()) else { return false };
         let mut host = Member::new(address, announcement);
         entries(state).for_each(|(key, value)| host.decode_entry(key, value));
+        if host.is_outdated() {
+            host.catalog.0.clear();
+            host.absent.clear();
+        }
 
         let mut endpoint_sources = BTreeMap::new();
         if let Some(previous) = self.hosts.remove(&address) {

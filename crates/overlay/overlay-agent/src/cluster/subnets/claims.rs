@@ -18,7 +18,6 @@ use agent_protocol::{AdmitRequest, HostSubnets, OverlayDefinition};
 use ipnet::IpNet;
 use model::interface::first_address;
 use model::{Mac, other_host_subnets, preferred_host_subnet};
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::usage::{Usage, capacity};
@@ -27,7 +26,6 @@ use crate::cluster::announcements::{Claim, KnownHost};
 use crate::cluster::known_hosts::KnownHosts;
 use crate::host::HostId;
 use crate::networks::{Vni, overlap};
-use crate::upgrade;
 
 /// How long this host waits between claiming a host subnet and using it, so that competing claims can arrive.
 const CLAIM_TIME: Duration = Duration::from_secs(1);
@@ -43,7 +41,7 @@ pub(in crate::cluster) struct Claims {
 }
 
 /// The host subnets that this host claims in one network. They expire after 30 days without a local container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnClaim {
     /// The claim as it is advertised to the other hosts.
     pub(in crate::cluster) claim: Claim,
@@ -346,13 +344,9 @@ impl Competition<'_> {
     fn rival_ranks(&self, vni: Vni, subnet: IpNet, host_subnet: IpNet) -> impl Iterator<Item = Rank> {
         self.rivals.iter().filter_map(move |host| {
             let Some(claim) = host.claims.get(&vni).filter(|claim| !claim.subnets.is_empty()) else {
-                // COMPAT(0.1.0-beta): a host without a claim may still use a host subnet, because 0.1.0-beta computes
-                // the subnet from the host's IP address instead of claiming it.
-                //
-                // Such a host cannot switch to another host subnet, so it must win every conflict. Give it the earliest
-                // possible start time, 0.
-                let selector = upgrade::subnet_selector(host.id, host.address, host.vteps.get(&vni).copied())?;
-                let selected = preferred_host_subnet(subnet, host_subnet.prefix_len(), selector);
+                // A host that is in the overlay without a claim may use the host subnet that follows from its tunnel
+                // address. It cannot switch to another one, so it wins every conflict, with the start time 0.
+                let selected = preferred_host_subnet(subnet, host_subnet.prefix_len(), *host.vteps.get(&vni)?);
                 return (selected == host_subnet).then(|| Rank::of_host(host, 0));
             };
             let overlapping = claim.subnets.iter().filter(|(claimed, _)| overlap(**claimed, host_subnet));
@@ -377,7 +371,7 @@ impl Competition<'_> {
 
 impl Rank {
     fn of_host(host: &KnownHost, since: u64) -> Self {
-        Self { since, id: host.id.unwrap_or_default(), address: host.address }
+        Self { since, id: host.id, address: host.address }
     }
 }
 
@@ -425,10 +419,10 @@ mod tests {
         let earlier = Claim { subnets: [(preferred, Some(999))].into(), ..claims.get(94).unwrap().clone() };
         rivals.insert(KnownHost {
             idle: Default::default(),
-            id: Some(6),
+            id: 6,
             name: "rival".into(),
             address: ([198, 51, 100, 7], 4794).into(),
-            version: None,
+            version: String::new(),
             last_heartbeat: 1000,
             vteps: BTreeMap::new(),
             claims: [(94, earlier)].into(),

@@ -13,7 +13,7 @@ async fn a_removal_spares_a_copy_that_was_created_just_before_it() {
     let removed = entry.written.unwrap().0;
     for (age, is_removed) in [(0, false), (2, false), (3, true)] {
         let copy = OverlayDefinition { created: Some(removed - age), ..network.clone() };
-        assert_eq!(entry.removes(&copy, Some(7)), is_removed, "{age} s");
+        assert_eq!(entry.removes(&copy, 7), is_removed, "{age} s");
     }
 }
 
@@ -31,7 +31,7 @@ async fn a_removal_spares_no_copy_of_a_host_that_was_taken_out_of_the_cluster() 
     for host in [7, 8] {
         for (created, is_removed) in [(removed - 3, true), (removed - 1, true), (removed, true), (removed + 1, false)] {
             let copy = OverlayDefinition { created: Some(created), ..network.clone() };
-            assert_eq!(catalog.0["shop"].removes(&copy, Some(host)), is_removed, "host {host} at {created}");
+            assert_eq!(catalog.0["shop"].removes(&copy, host), is_removed, "host {host} at {created}");
         }
     }
 

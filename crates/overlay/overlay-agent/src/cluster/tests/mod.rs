@@ -1,7 +1,6 @@
 //! Tests of single parts of the cluster. `agent/tests` has the tests of whole agents.
 
 mod catalog;
-mod released;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,7 +16,7 @@ use crate::config::Config;
 use crate::networks::{EndpointDetails, LinkSettings, LocalNetwork};
 use crate::transport::lan::Lan;
 
-/// Gossips `pairs` and heartbeats until the result is dropped, like an earlier release's agent that has no catalog.
+/// Gossips `pairs` and heartbeats until the result is dropped, like the agent of another release.
 pub(crate) async fn start_released_agent(
     lan: &Lan,
     address: SocketAddr,

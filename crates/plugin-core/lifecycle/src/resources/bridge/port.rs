@@ -25,10 +25,7 @@ pub(crate) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error
 /// Sets the flags of the bridge port `link`, if they differ from `flags`.
 pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // COMPAT(0.1.0-beta): never turn hairpin mode off. An overlay's ports have hairpin mode by default, but 0.1.0-beta
-    // may have connected containers without it. To tolerate those containers, `vxlan-overlay` applies the default only
-    // in ADD. During `cnm repair`, `flags.hairpin` is therefore false even for a port on which ADD has turned the mode
-    // on.
+    // Never turn hairpin mode off: the administrator or a later plugin may have turned it on.
     let flags = PortFlags { hairpin: actual.hairpin || flags.hairpin, ..flags };
     if actual == flags {
         return Ok(());
@@ -39,9 +36,7 @@ pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) ->
 
 pub(crate) fn check(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // Accept `isolated` even if `flags` does not ask for it, because a later plugin in the chain may have turned it on.
-    //
-    // COMPAT(0.1.0-beta): accept `hairpin` in the same way, for the reason given in `ensure`.
+    // Accept `isolated` and `hairpin` even if `flags` does not ask for them: a later plugin may have turned them on.
     let actual =
         PortFlags { isolated: actual.isolated && flags.isolated, hairpin: actual.hairpin && flags.hairpin, ..actual };
     if actual == flags {

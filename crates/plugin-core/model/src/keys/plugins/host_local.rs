@@ -24,7 +24,7 @@ declare_keys! {
     // The reference plugin uses the same directory.
     /// Directory for the reservations.
     DATA_DIR: Text = key("dataDir").default(Word("/var/lib/cni/networks"));
-    // In `args`, the reference plugin and earlier releases silently ignore the key, so one file works with them, too.
+    // In `args`, the reference plugin silently ignores the key, so one file works with both.
     /// A container [gets its earlier addresses back](../../networks.md#addresses-after-a-restart). `cnm network create`
     /// and cnm's drivers for podman and Docker set it.
     STABLE_ADDRESSES: Flag = key("stableAddresses").object("args").default(Off).only_cnm();

@@ -28,14 +28,6 @@ const SUBNET_COMMENT: &str = "one end of the connection is in the network's subn
 const ARPHRD_ETHER: u16 = 1;
 const LINK_LOCAL: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10);
 
-/// Whose rules are described.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Release {
-    Current,
-    /// COMPAT(0.6.0): that release counts no refusals, and its `internet` includes Azure's platform address.
-    Former,
-}
-
 /// What the kernel has in a network's chain `sources`.
 pub(crate) struct ExistingSources {
     /// The subnets of the network's containers. An ADD knows only its own container's subnets.
@@ -85,21 +77,17 @@ pub(crate) fn describe(
     subnets: BTreeSet<IpNet>,
     outer_host: Option<&OuterHost>,
     records: &[AddressRecord],
-    release: Release,
 ) -> Result<PrivateTable, KernelError> {
     let mut sets = ListSets::new(version);
     let mut to = Vec::new();
     if let Some(list) = &lists.to {
         let list = &outer_host.map_or_else(|| list.clone(), |host| host.expand_host_entries(list));
-        let not_public = if release == Release::Former { &NOT_PUBLIC[1..] } else { NOT_PUBLIC };
         sets.add_names(list, records);
-        let internet = internet_rules(&mut sets, list, outer_host, not_public);
+        let internet = internet_rules(&mut sets, list, outer_host);
         to = [internet.through_router, entry_rules(&mut sets, list)?, internet.tunnels_and_responses].concat();
         to.extend(subnets.iter().copied().map(allow_gateway_pings));
-        if release == Release::Current {
-            sets.sets.extend(Family::BOTH.map(|family| refusal_sets::of(id, family)));
-            to.extend(Family::BOTH.into_iter().flat_map(|family| refusal_sets::rules(id, family)));
-        }
+        sets.sets.extend(Family::BOTH.map(|family| refusal_sets::of(id, family)));
+        to.extend(Family::BOTH.into_iter().flat_map(|family| refusal_sets::rules(id, family)));
         to.push(refuse(Rule::default(), "allowTo has no entry for the destination"));
     }
     let from = lists.from.as_ref().map(|list| from_rules(&mut sets, list));
@@ -232,12 +220,7 @@ struct InternetRules {
     tunnels_and_responses: Vec<Rule>,
 }
 
-fn internet_rules(
-    sets: &mut ListSets,
-    list: &AllowList,
-    outer_host: Option<&OuterHost>,
-    not_public: &[&str],
-) -> InternetRules {
+fn internet_rules(sets: &mut ListSets, list: &AllowList, outer_host: Option<&OuterHost>) -> InternetRules {
     const WITHOUT_OPTIONS: u8 = 0x45;
     let mut rules = InternetRules::default();
     let ports = sets.match_ports("internet", list, AllowedPeer::Internet);
@@ -246,7 +229,7 @@ fn internet_rules(
         return rules;
     }
 
-    let mut private = Vec::from_iter(not_public.iter().filter_map(|subnet| subnet.parse().ok()));
+    let mut private = Vec::from_iter(NOT_PUBLIC.iter().filter_map(|subnet| subnet.parse().ok()));
     private.extend(outer_host.into_iter().flat_map(OuterHost::subnets));
     for (family, private) in sets.add_addresses("private", &private) {
         let next_hop = Selector::NextHop(family);

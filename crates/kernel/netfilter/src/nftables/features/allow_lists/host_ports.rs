@@ -155,15 +155,6 @@ impl HostPortRules {
         }))
     }
 
-    /// Whether the network's chain exists. It is created with the first entry of any of its containers.
-    pub(crate) fn has_chain(&self, nft: &mut Nft) -> Result<bool, KernelError> {
-        Ok(nft.ask(&[Request::Chain(INET, &self.chain.name)])?.replies[0].exists())
-    }
-
-    pub(crate) fn has_any_entry(&self, nft: &mut Nft) -> Result<bool, KernelError> {
-        Ok(!self.plan_entry_deletion(nft)?.is_empty())
-    }
-
     /// Whether the kernel has the expected number of entries, and of rules in the network's chain.
     pub(crate) fn is_installed(&self, nft: &mut Nft) -> Result<bool, KernelError> {
         Ok(nft.rules(INET, &self.chain.name)?.len() == self.chain.rules.len()

@@ -10,7 +10,6 @@
 //! | `ID.key.NAME` | The value of the key `NAME`, as JSON. |
 //! | `ID.replaced` | The hashes of the lists that a repair or `cnm network update` has replaced, one in each line. |
 //! | `ID.learned` | The addresses of the names in `allowTo`. The module `learned` writes this file. |
-//! | `ID.none`, `ID.names.none` | Nothing. They keep the resolver of 0.6.0 from forwarding the network's queries. |
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -30,16 +29,12 @@ use super::refusals::{self, Refusal, RefusalKind};
 
 /// The directory with the values that were last applied to each network.
 pub const ALLOW_LISTS_DIRECTORY: &str = "/run/cnm-allow-lists";
-/// COMPAT(0.6.0): the suffix of the empty file for `allowTo=none`, with which that release forwards no DNS query.
-const NO_FORWARDING_SUFFIX: &str = ".none";
-/// COMPAT(0.6.0): the same for a list with names. That release's repair keeps this file.
-const NO_FORWARDING_WITH_NAMES_SUFFIX: &str = ".names.none";
 const REPLACED_SUFFIX: &str = ".replaced";
 const KEY_SEPARATOR: &str = ".key.";
 /// The suffix of a file that is being written.
 const TEMPORARY_SUFFIX: &str = ".new";
 
-/// COMPAT(0.6.0): the names of `allowTo` have their own key, so that that release can restore the other entries.
+/// The key for the names of `allowTo`, which are apart from its other entries.
 const NAMES_KEY: &str = "names";
 const VERSION_KEY: &str = "version";
 const REFUSALS_KEY: &str = "refusals";
@@ -207,23 +202,9 @@ fn read_file(path: &Path) -> Result<Option<Vec<u8>>, KernelError> {
 /// Saves a network's lists. The caller holds the host lock exclusively.
 pub(crate) fn write_lists(id: &ListsId, lists: &AllowLists, version: &str) -> Result<(), KernelError> {
     let path = lists_path(id);
-    let with_suffix = |suffix: &str| path.with_file_name(format!("{}{suffix}", id.0));
-    let io = |error| KernelError::io(format!("write {}", path.display()), &error);
-
-    let content = format_lists(lists, version);
-    file::replace(&path, &with_suffix(TEMPORARY_SUFFIX), content.as_bytes(), Access::Public, Durability::Volatile)
-        .map_err(io)?;
-
-    let limits_dns = lists.to.as_ref().is_some_and(AllowList::limits_dns);
-    let wanted_suffix = if lists.has_names() { NO_FORWARDING_WITH_NAMES_SUFFIX } else { NO_FORWARDING_SUFFIX };
-    for suffix in [NO_FORWARDING_SUFFIX, NO_FORWARDING_WITH_NAMES_SUFFIX] {
-        if limits_dns && suffix == wanted_suffix {
-            fs::write(with_suffix(suffix), "").map_err(io)?;
-        } else {
-            file::remove(&with_suffix(suffix)).map_err(io)?;
-        }
-    }
-    Ok(())
+    let temporary = path.with_file_name(format!("{}{TEMPORARY_SUFFIX}", id.0));
+    file::replace(&path, &temporary, format_lists(lists, version).as_bytes(), Access::Public, Durability::Volatile)
+        .map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
 }
 
 /// Returns the ids of a network's lists that have a file.

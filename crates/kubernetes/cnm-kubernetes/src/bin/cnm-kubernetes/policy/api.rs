@@ -53,5 +53,5 @@ pub(super) fn watch(client: &Client, kind: Kind) -> Events {
         };
         ready(Some((kind, event)))
     };
-    api_watch::watch(api, None, page_size).filter_map(translate).boxed()
+    api_watch::watch(api, page_size).filter_map(translate).boxed()
 }
