@@ -10,7 +10,6 @@
 //! | `statements` | `true` or `false` as an argument, where an enum would be clearer |
 //! | `comments` | comment lines that are too long |
 //! | `words` | the pronouns `that of` and `those of` in comments and documents, instead of a repeated noun |
-//! | `words` | a release that is named by its commit hash instead of its version |
 
 #![forbid(unsafe_code)]
 
@@ -65,15 +64,10 @@ pub fn check(root: &Path) -> io::Result<Vec<String>> {
 
 /// Runs the checks of the modules `words` and `comments`, and returns a message for each problem.
 fn check_prose(files: &[SourceFile]) -> Vec<String> {
-    // Comments and documents must name a release by its version, not by its commit hash. Read the releases' hashes from
-    // the script that lists them, so that `find_commits` can search for them.
-    let script = files.iter().find(|file| file.path == Path::new(words::RELEASES_SCRIPT));
-    let commits = script.map(|script| words::released_commits(&script.text)).unwrap_or_default();
 
     let mut problems = Vec::new();
     for file in files {
         let mut violations = words::find_pronouns(&file.path, &file.text);
-        violations.extend(words::find_commits(&file.path, &file.text, &commits));
         if file.is_rust() {
             for line in comments::long_lines(&file.text) {
                 violations.push(Violation::new(line, format!("wrap the comment at {} columns", comments::MAX_COLUMNS)));

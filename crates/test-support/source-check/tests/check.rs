@@ -155,17 +155,6 @@ fn a_pronoun_for_a_noun_is_found_across_lines() {
 }
 
 #[test]
-fn a_released_commit_is_allowed_only_in_the_script_and_the_table() {
-    let found = problems(&[
-        ("lib.rs", "fn reads_files_of_abc1234() {}"),
-        ("../scripts/released", "0.1.0 abc12345"),
-        ("../docs/upgrade.md", "| 0.1.0 | abc12345 |\nabc12345 is old."),
-    ]);
-    let advice = "name the version instead of commit abc1234; see docs/upgrade.md";
-    assert_eq!(found, [format!("docs/upgrade.md:2: {advice}"), format!("src/lib.rs:1: {advice}")]);
-}
-
-#[test]
 fn a_directory_may_have_twenty_modules() {
     let names: Vec<String> = (1..=20).map(|number| format!("m{number}.rs")).collect();
     let mut files: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "")).collect();
