@@ -28,7 +28,8 @@ impl TestNode {
     fn start(lan: &Lan, number: u8) -> Self {
         let host = Host::new();
         lan.connect(&host, 100 + number);
-        host.run("mkdir -p /etc/cni/net.d");
+        host.run("mount -t tmpfs none /var/lib");
+        host.run("mkdir -p /etc/cni/net.d /var/lib/cni /var/lib/kubelet/cnm");
 
         let name = format!("node{number}");
         let object = Node {
@@ -38,9 +39,13 @@ impl TestNode {
             tunnel_address: None,
             is_ready: true,
             is_network_unavailable: true,
-            runtime: String::new(),
+            ..Node::default()
         };
-        let settings = Settings::parse(|variable| if variable == "NODE_NAME" { name.clone() } else { String::new() });
+        let settings = Settings::parse(|variable| match variable {
+            "NODE_NAME" => name.clone(),
+            "NETWORK_POLICY" => "false".into(),
+            _ => String::new(),
+        });
         let daemon = host.enter(|| RoutedNode::new(settings.unwrap())).unwrap();
         Self { name, object, daemon, host, patch_count: 0 }
     }

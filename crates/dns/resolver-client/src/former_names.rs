@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use model::KernelError;
+use model::{KernelError, SHORT_ID_LENGTH};
 use system::file::{self, Access, Durability};
 use system::log;
 
@@ -28,7 +28,7 @@ impl Directory {
     pub(crate) fn save_former_names(&self, network: &str, containers: impl Iterator<Item = Container>) {
         let mut lines = String::new();
         for Container { id, names, .. } in containers {
-            let services = names.iter().filter(|name| !name.contains('.') && !id.starts_with(*name));
+            let services = names.iter().filter(|name| !name.contains('.') && id.get(..SHORT_ID_LENGTH) != Some(name));
             lines.extend(services.flat_map(|name| [name, "\n"]));
         }
         let path = self.former_path(&file_name(network));
@@ -78,11 +78,14 @@ mod tests {
     #[test]
     fn the_oldest_names_are_forgotten_first() {
         in_new_directory(|directory| {
-            let containers = (0..30_000).map(|number| Container::parse(&format!("c0 10.1.0.2  job-{number},c0,a.b,x")));
+            let containers = (0..30_000).map(|number| {
+                Container::parse(&format!("db3f9a0c11223344 10.1.0.2  job-{number},db,db3f9a0c1122,a.b,x"))
+            });
             directory.save_former_names("web", containers);
 
             let has_name = |name| directory.has_former_name("web", name).unwrap();
-            assert_eq!(["job-0", "job-29999", "job-", "c0", "a.b"].map(has_name), [false, true, false, false, false]);
+            assert_eq!(["job-29999", "db"].map(has_name), [true; 2]);
+            assert_eq!(["job-0", "job-", "db3f9a0c1122", "a.b"].map(has_name), [false; 4]);
             assert!(directory.former_path("web").metadata().unwrap().len() < MAX_SIZE);
         });
     }

@@ -125,14 +125,24 @@ impl Settings {
     ///
     /// - This node has published the mode `wireguard` in its Node annotation.
     /// - This node has no annotation yet, and another node has published the mode `wireguard`.
-    #[must_use]
-    pub fn mode_among(&self, nodes: &Nodes) -> Mode {
+    ///
+    /// # Errors
+    /// If a new node has no `MODE`, and another node's mode is unknown, because that mode may encrypt.
+    pub fn mode_among(&self, nodes: &Nodes) -> anyhow::Result<Mode> {
         let mode_of = |name| Some(nodes.get(name)?.advertisement.as_ref()?.mode);
+        if self.mode.is_none()
+            && mode_of(&self.node).is_none()
+            && let Some((name, _)) = nodes.iter().find(|(_, node)| node.has_unknown_mode)
+        {
+            bail!(
+                "{name} uses a mode that this version does not have, such as `overlay`; see the changelog, and set MODE"
+            );
+        }
         let is_encrypted = match mode_of(&self.node) {
             Some(own) => own == Mode::Wireguard,
             None => nodes.keys().any(|name| mode_of(name) == Some(Mode::Wireguard)),
         };
-        if self.mode.is_none() && is_encrypted { Mode::Wireguard } else { self.routed().mode }
+        Ok(if self.mode.is_none() && is_encrypted { Mode::Wireguard } else { self.routed().mode })
     }
 
     /// Decides whether this node enforces NetworkPolicies. If `NETWORK_POLICY` is set, it decides.
@@ -205,10 +215,17 @@ mod tests {
         for name in ["node1", "node2"] {
             let node = pod_routes::Node { advertisement: advertisement.clone(), ..Default::default() };
             let nodes = Nodes::from([(name.to_owned(), node)]);
-            assert_eq!(parse(&[]).unwrap().mode_among(&nodes), Mode::Wireguard);
-            assert_eq!(parse(&[("MODE", "vxlan")]).unwrap().mode_among(&nodes), Mode::Vxlan);
+            assert_eq!(parse(&[]).unwrap().mode_among(&nodes).unwrap(), Mode::Wireguard);
+            assert_eq!(parse(&[("MODE", "vxlan")]).unwrap().mode_among(&nodes).unwrap(), Mode::Vxlan);
         }
-        assert_eq!(parse(&[]).unwrap().mode_among(&Nodes::new()), Mode::Vxlan);
+        assert_eq!(parse(&[]).unwrap().mode_among(&Nodes::new()).unwrap(), Mode::Vxlan);
+    }
+
+    #[test]
+    fn a_new_node_does_not_guess_the_mode_beside_an_unknown_one() {
+        let nodes = Nodes::from([("node2".to_owned(), Node { has_unknown_mode: true, ..Node::default() })]);
+        assert!(parse(&[]).unwrap().mode_among(&nodes).unwrap_err().to_string().starts_with("node2 uses a mode"));
+        assert_eq!(parse(&[("MODE", "vxlan")]).unwrap().mode_among(&nodes).unwrap(), Mode::Vxlan);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::{conflist, files};
 pub fn refuse_overlay() -> anyhow::Result<()> {
     ensure!(
         !files::read_installed_conflist()?.is_some_and(|installed| is_overlay(&installed)),
-        "this node uses the mode `overlay`, which this version does not have; nothing was changed. Apply the manifest \
+        "this node uses the mode `overlay`, which this version does not have; no file was changed. Apply the manifest \
          of cnm 0.9.0, change over to MODE=vxlan or MODE=wireguard as the changelog describes, and repeat the upgrade"
     );
     Ok(())

@@ -56,6 +56,8 @@ pub struct Advertisement {
 /// The fields of a Kubernetes Node that the pod network needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Node {
+    /// Whether the node has an annotation with a mode that this version does not know.
+    pub has_unknown_mode: bool,
     /// The node's addresses of the type `InternalIP`. If it has none, its addresses of the type `ExternalIP`.
     pub addresses: Vec<IpAddr>,
     /// The value of the annotation [`TUNNEL_ADDRESS_ANNOTATION`], which may be invalid.

@@ -64,7 +64,6 @@ pub fn check(root: &Path) -> io::Result<Vec<String>> {
 
 /// Runs the checks of the modules `words` and `comments`, and returns a message for each problem.
 fn check_prose(files: &[SourceFile]) -> Vec<String> {
-
     let mut problems = Vec::new();
     for file in files {
         let mut violations = words::find_pronouns(&file.path, &file.text);

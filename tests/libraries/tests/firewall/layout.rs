@@ -141,7 +141,8 @@ fn assert_check_accepts_all() {
 fn load_layout(layout: u8) {
     run(&format!("nft -f '{}'", file(&format!("layout-{layout}.nft")).display()));
     run("nft 'add set inet cnm banned { type ipv4_addr; elements = { 192.0.2.66 }; }; add chain inet cnm mine; \
-         add rule inet cnm mine ip saddr @banned drop; add rule inet cnm admin jump mine'");
+         add rule inet cnm mine ip saddr @banned drop; add rule inet cnm admin jump mine; \
+         add chain inet cnm own { type filter hook forward priority -5; }'");
 }
 
 #[test]
@@ -157,7 +158,9 @@ fn add_replaces_an_unknown_layout_and_keeps_the_administrators_rules() {
             assert_check_accepts_all();
             assert!(run("nft list chain inet cnm admin").contains("jump mine"));
             assert!(run("nft list chain inet cnm mine").contains("@banned drop"));
-            run("nft 'flush chain inet cnm admin; delete chain inet cnm mine; delete set inet cnm banned'");
+            run(
+                "nft 'flush chain inet cnm admin; delete chain inet cnm mine; delete chain inet cnm own; delete set inet cnm banned'",
+            );
             let sorted = |tables: &str| BTreeSet::from_iter(tables.lines().map(str::to_owned));
             let golden = sorted(&only_layout(&std::fs::read_to_string(file("layout-5.nft")).unwrap()));
             let listed = sorted(&listed_layout());

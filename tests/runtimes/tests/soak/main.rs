@@ -35,7 +35,7 @@ use self::run::{Checks, Run};
 use self::step::Step;
 
 /// The seed and the length of the sample that CI runs.
-const SAMPLE_SEED: u64 = 44;
+const SAMPLE_SEED: u64 = 35;
 const SAMPLE_LENGTH: usize = 150;
 
 /// Reads a setting of `make soak`, which passes an empty string for one that is not set.

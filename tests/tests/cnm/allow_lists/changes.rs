@@ -384,7 +384,7 @@ fn a_starting_containers_lists_outlive_the_last_del_and_are_not_stale() {
             r#"#!/bin/sh
 if [ "$CNI_COMMAND" = ADD ]; then
     unset CNI_COMMAND CNI_CONTAINERID CNI_NETNS CNI_IFNAME CNI_ARGS
-    {{ {cnm} disconnect net peer && ls /run/cnm-allow-lists && {cnm} status; }} >/run/seen 2>&1
+    {{ {cnm} disconnect net peer && {cnm} status; }} >/run/seen 2>&1
     echo '{{"cniVersion": "1.0.0"}}'
 fi
 "#,
@@ -397,7 +397,7 @@ fi
 
         let app = site.connect("net", "app", "");
         let seen = site.run("cat /run/seen");
-        assert!(seen.contains(".none") && !seen.contains("stale"), "{seen}");
+        assert!(seen.contains("lists in force for net: allowTo=none") && !seen.contains("stale"), "{seen}");
         assert_refused(&app, &["10.97.0.1:80"]);
         site.cnm("disconnect net app");
         site.assert_no_lists();

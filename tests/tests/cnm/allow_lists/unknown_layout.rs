@@ -11,7 +11,7 @@ fn make_layout_unknown(site: &Site) {
     site.run("nft add rule inet cnm admin ip saddr 192.0.2.66 drop");
     site.run("nft delete chain inet cnm layout-5");
     // This stands for a protection of the network that this version does not know.
-    site.run("nft add chain inet cnm guard-br-box { type filter hook forward priority 0 ; }");
+    site.run("nft add chain inet cnm guard-br-box ; add rule inet cnm firewall-forward jump guard-br-box");
 }
 
 #[test]
@@ -55,4 +55,16 @@ fn the_table_stays_for_a_container_that_no_repair_reaches() {
         site.cnm("connect other admin");
         assert!(site.run("nft list chain inet cnm admin").contains("192.0.2.66"));
     }
+}
+
+#[test]
+fn a_table_with_only_the_administrators_objects_has_no_layout_yet() {
+    let site = Site::new();
+    site.run("nft add table inet cnm ; add chain inet cnm admin ; add set inet cnm banned { type ipv4_addr ; }");
+    site.run("nft add chain inet cnm forward { type filter hook forward priority -5 ; }");
+    assert!(!site.run_cnm("status").text().contains("layout"));
+
+    let _app = site.app();
+    let rules = site.run("nft list table inet cnm");
+    assert!(rules.contains("set banned") && rules.contains("chain forward {"), "{rules}");
 }

@@ -100,18 +100,6 @@ fn a_rootless_runtime_shares_no_locks_or_state_with_root() {
     host.cnm("disconnect web one");
 }
 
-/// 0.2.0 did not store the names that Nomad passes.
-#[test]
-fn an_allocation_without_the_names_of_nomad_is_no_problem() {
-    let host = TestHost::new();
-    host.cnm("network create --subnet 10.80.0.0/24 net");
-    let _sandbox = host.sandbox("web");
-    host.cnm(&format!("connect net web --id {ID} --args {}", nomad_args().replace("NOMAD_JOB_ID", "OTHER")));
-    let path = host.run("find /var/lib/cni/results -type f");
-    host.run(&format!("sed -i s/OTHER/NOMAD_JOB_ID/ {}", path.trim()));
-    host.cnm("status");
-}
-
 #[test]
 fn a_container_of_ctr_has_its_name_in_text_and_its_path_in_json() {
     let host = TestHost::new();

@@ -45,9 +45,8 @@ fn the_programs_of_cargo_are_installed_by_one_command() {
     }
     // A killed command leaves links to the installed programs, which may be running.
     host.write_file("/opt/old", "old");
-    for left in [".cnm-new", ".cnm-link"] {
-        host.run(&format!("ln /opt/old /opt/cni/bin/{left}"));
-    }
+    host.run("mkdir /opt/cni/bin/.cnm-install");
+    host.run("ln /opt/old /opt/cni/bin/.cnm-install/bridge");
     run("install");
     assert_eq!(host.read_file("/opt/old").unwrap(), "old");
     assert!(host.run("ls -A /opt/cni/bin").starts_with("bandwidth\n"));

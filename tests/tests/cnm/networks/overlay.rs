@@ -42,21 +42,6 @@ fn overlay_prints_what_the_agent_answers() {
     agent.join().unwrap();
 }
 
-/// The first released agent does not report its firewall layout version.
-#[test]
-fn overlay_says_that_the_agent_runs_since_before_an_upgrade() {
-    let host = TestHost::new();
-    let listener = host.enter(|| UnixListener::bind("/run/overlay-agent.sock")).unwrap();
-    let agent = thread::spawn(move || {
-        let (mut socket, _) = listener.accept().unwrap();
-        BufReader::new(&socket).read_line(&mut String::new()).unwrap();
-        socket.write_all(b"{\"hosts\":[],\"networks\":[],\"problems\":[]}\n").unwrap();
-    });
-    let text = host.cnm("overlay");
-    assert!(text.contains("restart it with: systemctl restart overlay-agent"), "{text}");
-    agent.join().unwrap();
-}
-
 #[test]
 fn overlay_fails_without_the_agent() {
     let host = TestHost::new();

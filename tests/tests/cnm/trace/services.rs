@@ -134,7 +134,7 @@ fn a_service_without_a_replica_is_named() {
     }
     Outage::default().cause("server", &words).assert_named_in(&shop.trace("client vip.api:80"));
     shop.shell.run("cnm connect shop one");
-    Outage::default().cause("name", &words).assert_named_in(&shop.trace("one vip.api:80"));
+    Outage::default().cause("server", &words).assert_named_in(&shop.trace("one vip.api:80"));
     Outage::default().cause("server", &words).assert_named_in(&shop.trace("one api.vip.internal:80"));
 
     shop.shell.run("cnm connect shop two --alias api");

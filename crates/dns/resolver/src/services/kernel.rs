@@ -13,7 +13,7 @@ use nix::libc::{RT_TABLE_LOCAL, RT_TABLE_MAIN};
 use system::message::short_list;
 
 /// The tables that have the routes to a virtual address. The kernel searches `local` before any routing rule of the
-/// container, such as a VPN's. `ip route` shows only `main`, and 0.5.0 has its routes there.
+/// container, such as a VPN's. `ip route` shows only `main`.
 const ROUTING_TABLES: [u8; 2] = [RT_TABLE_LOCAL, RT_TABLE_MAIN];
 const MAX_LISTED_NAMES: usize = 4;
 

@@ -45,7 +45,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
         let msg = format!("`cnm install` has recorded no installation in {}", installation.locate(bin_dir).display());
         return Err(Error::config(msg).with_details(
             "if cnm is installed in another directory, give its path in --bin-dir. If you copied cnm's files by hand, \
-             or installed version 0.1.0, run `cnm install` first: it records which files to remove",
+             run `cnm install` first: it records which files to remove",
         ));
     }
     let mut runtime = runtime.batched();

@@ -124,7 +124,7 @@ impl HostFirewall {
             let (mut nft, view) = Nft::open(&[&layout::REQUESTS[..], &modules::REQUESTS].concat())?;
             nft.has_cache = cache::is_enabled();
             let (layout_replies, nat_chains) = view.replies.split_at(layout::REQUESTS.len());
-            *has_unknown_layout = !layout::unknown_tables(layout_replies).is_empty();
+            *has_unknown_layout = !layout::unknown_tables(&mut nft, layout_replies)?.is_empty();
 
             // The replies to `modules::REQUESTS` say whether cnm's NAT chains exist. If one exists, the kernel
             // evidently has the modules that cnm's rules need. `check_backend` can then skip its test for these

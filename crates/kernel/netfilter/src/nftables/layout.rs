@@ -1,10 +1,11 @@
 //! Replaces a table whose layout is unknown, because it lacks the chain [`VERSION`]. A host gets such a table when it
-//! loads a ruleset that was saved under another release.
+//! loads a ruleset that was saved under another release. A table with only the administrator's objects has no layout yet.
 //!
 //! One transaction gives the table the current layout, without the networks' configurations:
 //!
 //! - A set with a known name and type keeps its elements.
 //! - The chains that cnm creates empty, such as `admin`, keep their rules.
+//! - The administrator's own chains and sets stay: those to which no object with one of cnm's names leads.
 //! - The chains and sets to which these objects refer stay, too.
 //! - The chains whose rules follow from their names get the current rules.
 //! - Everything else is deleted.
@@ -22,6 +23,7 @@ use crate::nftables::features::allow_lists::host_ports::PORTS_BASE;
 use crate::nftables::ingress;
 use crate::nftables::ports::confined;
 use crate::nftables::required::{BASES, KINDS, RequiredObjects};
+use crate::nftables::stored::{FORMER_CHAINS, FORMER_SETS};
 use crate::nftables::vxlan::Overlay;
 
 const TABLES: [Table; 2] = [INET, BRIDGE];
@@ -31,15 +33,58 @@ pub(crate) const REQUESTS: [Request<'static>; 4] =
     [Request::Table(INET), Request::Chain(INET, VERSION), Request::Table(BRIDGE), Request::Chain(BRIDGE, VERSION)];
 
 /// Returns the tables with an unknown layout, given the kernel's replies to [`REQUESTS`].
-pub(crate) fn unknown_tables(replies: &[Reply]) -> Vec<Table> {
-    let tables = TABLES.into_iter().zip(replies.chunks(2));
-    let unknown = tables.filter(|(_, replies)| matches!(replies, [Reply::Table { .. }, Reply::Absent]));
-    unknown.map(|(table, _)| table).collect()
+pub(crate) fn unknown_tables(nft: &mut Nft, replies: &[Reply]) -> Result<Vec<Table>, KernelError> {
+    let mut unknown = Vec::new();
+    for (table, replies) in TABLES.into_iter().zip(replies.chunks(2)) {
+        if matches!(replies, [Reply::Table { .. }, Reply::Absent]) {
+            // The former chains have names like `forward`, which the administrator may choose, too.
+            let is_distinctive =
+                |object: &Object| !matches!(object, Object::Chain(name) if is_listed(FORMER_CHAINS, name));
+            if list_own_objects(nft, table)?.iter().any(is_distinctive) {
+                unknown.push(table);
+            }
+        }
+    }
+    Ok(unknown)
+}
+
+fn find_unknown_tables(nft: &mut Nft) -> Result<Vec<Table>, KernelError> {
+    let replies = nft.ask(&REQUESTS)?.replies;
+    unknown_tables(nft, &replies)
+}
+
+fn list_bases(table: Table) -> Vec<&'static Base> {
+    let bases = BASES.into_iter().chain([&ingress::RETRY_BASE, &PORTS_BASE, &confined::BASE]);
+    bases.filter(|base| base.table == table).collect()
+}
+
+/// Lists the objects of a table that have one of cnm's present or former names, except the chains like `admin`.
+fn list_own_objects(nft: &mut Nft, table: Table) -> Result<Vec<Object>, KernelError> {
+    let bases = list_bases(table);
+    let chain_names = BTreeSet::from_iter(bases.iter().flat_map(|base| (base.chains)()).map(|chain| chain.name));
+    let set_names = BTreeSet::from_iter(bases.iter().flat_map(|base| base.sets).map(|set| set.name));
+
+    let mut objects = Vec::new();
+    for ListedChain { name, .. } in nft.chains(Some(table))?.iter() {
+        if chain_names.contains(name) || name.starts_with("layout-") || is_listed(FORMER_CHAINS, name) {
+            objects.push(Object::Chain(name.clone()));
+        }
+    }
+    for (name, _) in nft.sets(table)? {
+        if set_names.contains(name.as_str()) || is_listed(FORMER_SETS, &name) {
+            objects.push(Object::Set(name));
+        }
+    }
+    Ok(objects)
+}
+
+fn is_listed(names: &str, name: &str) -> bool {
+    names.split(' ').any(|listed| listed == name)
 }
 
 /// Returns a message for each table with an unknown layout.
 pub(crate) fn compare(nft: &mut Nft) -> Result<Vec<String>, KernelError> {
-    let tables = unknown_tables(&nft.ask(&REQUESTS)?.replies);
+    let tables = find_unknown_tables(nft)?;
     Ok(tables.iter().map(|table| format!("{table} has an unknown layout: chain {VERSION} is missing")).collect())
 }
 
@@ -54,11 +99,11 @@ pub(crate) fn require_known(nft: &mut Nft) -> Result<(), KernelError> {
 /// # Errors
 /// If a table has rules for one of the `protected` interfaces that would be lost. That table stays as it is.
 pub(crate) fn replace(nft: &mut Nft, protected: &BTreeSet<String>) -> Result<Vec<Table>, KernelError> {
-    let tables = unknown_tables(&nft.ask(&REQUESTS)?.replies);
+    let tables = find_unknown_tables(nft)?;
     for &table in &tables {
         nft.transact(|nft| {
             let view = nft.ask(&REQUESTS)?;
-            if !unknown_tables(&view.replies).contains(&table) {
+            if !unknown_tables(nft, &view.replies)?.contains(&table) {
                 return Ok((None, Vec::new()));
             }
             let replacement = Replacement::plan(nft, table)?;
@@ -85,10 +130,13 @@ impl Replacement {
     fn plan(nft: &mut Nft, table: Table) -> Result<Self, KernelError> {
         let chains = nft.chains(Some(table))?;
         let sets = nft.sets(table)?;
-        let all_bases = BASES.into_iter().chain([&ingress::RETRY_BASE, &PORTS_BASE, &confined::BASE]);
-        let all_bases = Vec::from_iter(all_bases.filter(|base| base.table == table));
+        let all_bases = list_bases(table);
 
-        let mut roots = Vec::new();
+        let own_objects = list_own_objects(nft, table)?;
+        let own_objects = find_reachable(nft, table, own_objects)?;
+        let all_chains = chains.iter().map(|chain| Object::Chain(chain.name.clone()));
+        let mut roots = Vec::from_iter(all_chains.chain(sets.iter().map(|(name, _)| Object::Set(name.clone()))));
+        roots.retain(|object| !own_objects.contains(object));
         for base in &all_bases {
             roots.extend(base.empty_chains.iter().map(|name| Object::Chain((*name).into())));
             for set in base.sets {

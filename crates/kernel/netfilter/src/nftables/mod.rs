@@ -25,6 +25,7 @@ pub(crate) mod ports;
 pub(crate) mod reference;
 mod required;
 pub(crate) mod ruleset;
+mod stored;
 pub(crate) mod vxlan;
 pub(crate) mod vxlan_senders;
 

@@ -52,7 +52,7 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
             continue;
         }
 
-        // No file `/run/cnm/pod-INTERFACE` names this veth's pod: cnm 0.3.0 and other projects' plugins do not write
+        // No file `/run/cnm/pod-INTERFACE` names this veth's pod: other projects' plugins do not write
         // that file. So search the Kubernetes API for a pod that has one of the veth's `addresses`.
         let in_api = addresses.iter().find_map(|address| cluster.local_pod_with(*address));
         // A pod that was deleted from the API may still be running. So if the API has no match, use the pod that the

@@ -124,7 +124,7 @@ impl RoutedNode {
         if self.enforcement != Enforcement::Undecided {
             return Ok(());
         }
-        let mode = self.settings.mode_among(self.router.nodes());
+        let mode = self.settings.mode_among(self.router.nodes())?;
         let network_policy = match self.settings.network_policy_among(self.router.nodes()) {
             Some(network_policy) => network_policy,
             None => is_new_or_enforcing()?,

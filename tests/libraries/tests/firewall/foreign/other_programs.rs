@@ -138,7 +138,7 @@ fn check_names_the_accept_rules_that_iptables_lacks() {
         ),
         (
             "chain=$(iptables-nft -S | sed -n 's/^-N CNM-/CNM-/p') && iptables-nft -D $chain 1",
-            &[", which accepts 10.1.2.0/24, has lost rules"],
+            &[", which accepts 10.1.2.0/24, has lost rules, or accepts too much"],
         ),
         (
             "ip6tables-nft -F && ip6tables-nft -X",

@@ -13,7 +13,8 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, Config, ResourceExt};
-use pod_routes::{Node, Nodes, TUNNEL_ADDRESS_ANNOTATION};
+use pod_routes::{Mode, Node, Nodes, TUNNEL_ADDRESS_ANNOTATION};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// The name of the annotation whose value is a [`pod_routes::Advertisement`] as JSON.
@@ -66,7 +67,9 @@ pub(crate) fn parse_nodes(objects: NodeObjects) -> BoxStream<'static, anyhow::Re
 }
 
 fn parse_node(node: core::Node) -> Node {
-    let advertisement = node.annotations().get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
+    let annotation: Option<Value> = node.annotations().get(ANNOTATION).and_then(|text| text.parse().ok());
+    let has_unknown_mode = annotation.as_ref().is_some_and(|value| Mode::deserialize(&value["mode"]).is_err());
+    let advertisement = annotation.and_then(|value| serde_json::from_value(value).ok());
     let tunnel_address = node.annotations().get(TUNNEL_ADDRESS_ANNOTATION).cloned();
     let pod_cidrs = pod_cidrs(&node);
     let status = node.status.unwrap_or_default();
@@ -77,6 +80,7 @@ fn parse_node(node: core::Node) -> Node {
     }
 
     Node {
+        has_unknown_mode,
         addresses,
         tunnel_address,
         pod_cidrs,

@@ -283,7 +283,6 @@ impl Replicas {
         entries(state).for_each(|(key, value)| host.decode_entry(key, value));
         if host.is_outdated() {
             host.catalog.0.clear();
-            host.absent.clear();
         }
 
         let mut endpoint_sources = BTreeMap::new();
