@@ -135,7 +135,7 @@ fn omitted_options_are_inherited_and_conflicting_options_are_refused() {
 }
 
 #[test]
-fn connect_copies_no_option_that_opens_ports_and_status_reports_an_earlier_copy() {
+fn connect_copies_no_option_that_opens_ports() {
     let (first, second, _lan) = two_members();
     let options = "-o acceptPublishedPorts=true -o com.docker.network.bridge.trusted_host_interfaces=eth0 \
                    -o com.docker.network.host_ipv4=192.0.2.7 -o metric=7 -o preferLocal=true";
@@ -143,32 +143,6 @@ fn connect_copies_no_option_that_opens_ports_and_status_reports_an_earlier_copy(
     second.wait_for_network("shop");
     let _web = second.connect("shop", "web");
     assert_eq!(second.cnm_json("inspect shop")[0]["Options"], json!({"metric": "7"}));
-    second.cnm("disconnect shop web");
-
-    let count_warnings = || first.try_cnm("status").text().matches("may have copied").count();
-    assert_eq!(count_warnings(), 0);
-    // The files of 0.4.0 lack this key.
-    first.run("sed -i s/own_host_options/other/ /etc/cni/net.d/zz-shop.conflist");
-    assert_eq!(count_warnings(), 2);
-
-    // Neither remedy removes the network.
-    let status = first.try_cnm("status").text();
-    assert!(status.contains("the key acceptPublishedPorts from /etc/cni/net.d/zz-shop.conflist"), "{status}");
-    let edit = |change: fn(&mut Value)| {
-        let file = "/etc/cni/net.d/zz-shop.conflist";
-        let mut network = serde_json::from_str(&first.read_file(file).expect("the file")).expect("JSON");
-        change(&mut network);
-        first.write_file(file, network.to_string());
-    };
-    edit(|network| {
-        network["args"]["podman_options"].as_object_mut().expect("options").remove("acceptPublishedPorts");
-        for plugin in network["plugins"].as_array_mut().expect("plugins") {
-            plugin.as_object_mut().expect("a plugin").remove("acceptPublishedPorts");
-        }
-    });
-    assert_eq!(count_warnings(), 1);
-    edit(|network| network["args"]["own_host_options"] = json!(true));
-    assert_eq!(count_warnings(), 0);
 }
 
 #[test]

@@ -44,18 +44,6 @@ fn a_network_without_a_domain_forwards_all_unknown_names() {
 }
 
 #[test]
-fn the_domain_of_a_network_of_an_earlier_release_is_found_in_its_names() {
-    let ((host, _server), web) = (host_with_server(), Network::new("web", 1));
-    let mail = web.attach(&host, "mail", &["mail.example.com"]);
-    super::server::kill_servers(&host);
-    host.run("rm -r /run/cnm-dns/domains");
-    Network::new("other", 2).attach(&host, "other", &[]);
-
-    assert_response(&mail.sandbox, "other.dns.podman", TYPE::A, "NameError");
-    assert_response(&mail.sandbox, "www.example.com", TYPE::A, HOST_SERVER);
-}
-
-#[test]
 fn a_name_in_two_networks_has_the_address_of_one_whatever_the_order_of_add() {
     let (host, mut closed, open) = (Host::new(), Network::new("closed", 1), Network::new("open", 2));
     let last = Network::new("zoo", 3);

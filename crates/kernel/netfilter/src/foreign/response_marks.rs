@@ -72,10 +72,6 @@ fn skip_rule(accept: &ForwardAccept) -> Option<Rule> {
     Some(from_subnet.verdict(Verdict::Return).comment(&accept.comment))
 }
 
-fn is_skip_rule(rule: &ListedRule) -> bool {
-    rule.verdict == Some(Verdict::Return)
-}
-
 fn marking_rules(accept: &ForwardAccept, responses: Responses) -> Vec<Rule> {
     let may_be_to_subnet = Rule::default().address_word(Selector::daddr(accept.family()), accept.subnet);
     let match_responses = |rule: Rule| {
@@ -111,18 +107,17 @@ fn has_lookup_rule(nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
     Ok(!find_in_shared_chain(nft, &lookup_rule(family).comment)?.is_empty())
 }
 
-/// Whether a subnet has the rules that its chain in iptables relies on, and packets reach them. The [`skip_rule`] only
-/// saves time, and may be missing.
+/// Whether a subnet has the rules that its chain in iptables relies on, and packets reach them.
 pub(crate) fn are_complete(nft: &mut Nft, accept: &ForwardAccept, responses: Responses) -> Result<bool, KernelError> {
-    let count = marking_rules(accept, responses).len();
-    let is_marking = |rule: &&ListedRule| rule.comment == accept.comment && !is_skip_rule(rule);
-    if nft.shared_rules(INET, MARK_CHAIN)?.iter().filter(is_marking).count() >= count {
+    let count = subnet_rules(accept, responses).len();
+    let is_own = |rule: &&ListedRule| rule.comment == accept.comment;
+    if nft.shared_rules(INET, MARK_CHAIN)?.iter().filter(is_own).count() >= count {
         return Ok(true);
     }
 
     let Some(element) = element_of(accept) else { return Ok(false) };
     let rules = nft.rules(INET, &chain_of(accept))?;
-    Ok(rules.iter().filter(is_marking).count() >= count
+    Ok(rules.iter().filter(is_own).count() >= count
         && exists(nft, Request::Element(&element))?
         && has_lookup_rule(nft, accept.family())?)
 }

@@ -71,7 +71,7 @@ fn hosts_keep_their_subnets_without_a_state_directory_and_save_them_later() {
     cluster.hosts().zip(&FAULTS).for_each(|(host, fault)| shell(host, fault.cause));
     let mut agents = Agents::start(&cluster);
     for (host, fault) in cluster.hosts().zip(&FAULTS) {
-        agents.wait_for_problem(host, &["cannot save its state", DIRECTORY, fault.words, "systemctl daemon-reload"]);
+        agents.wait_for_problem(host, &["cannot save its state", DIRECTORY, fault.words, "a writable directory"]);
         agents.wait_for_hosts(host, FAULTS.len() - 1);
     }
     let first = attach_everywhere(&cluster, "first");
