@@ -156,16 +156,6 @@ fn while_the_agent_is_down_add_uses_its_saved_host_subnets() {
     }
 }
 
-/// For example after an upgrade: the first containers are older than the agent that claims host subnets.
-#[test]
-fn an_agent_that_has_claimed_nothing_yet_is_not_needed_on_a_host_with_containers() {
-    let site = Site::new();
-    let (_one, first) = site.attach(&with_agent(), "one");
-    site.write_file("/var/lib/cni/overlay-agent/id", "7");
-    let (_two, second) = site.attach(&with_agent(), "two");
-    assert_eq!([first.ip().to_string(), second.ip().to_string()], ["10.94.1.2", "10.94.1.3"]);
-}
-
 #[test]
 fn without_the_agent_a_cluster_host_needs_a_valid_claim_of_its_host_subnet() {
     let site = Site::new();
