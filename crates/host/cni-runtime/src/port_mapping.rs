@@ -54,6 +54,48 @@ impl PortMapping {
     }
 }
 
+/// Consecutive host ports that lead to consecutive ports of a container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PortRange<'a> {
+    /// The mapping of the lowest port, which has the protocol and the host address of all.
+    pub first: &'a PortMapping,
+    last: &'a PortMapping,
+}
+
+impl<'a> PortRange<'a> {
+    /// Joins the mappings to ranges, in the order of their first mappings.
+    pub fn join(mappings: &'a [PortMapping]) -> Vec<Self> {
+        let mut ranges: Vec<Self> = Vec::new();
+        // Docker lists each port for IPv4 and then for IPv6, so several ranges grow at once.
+        let mut by_next_ports = HashMap::new();
+        for mapping in mappings {
+            let PortMapping { host_port, container_port, protocol, host_ip } = mapping;
+            let key = |step| (u32::from(*host_port) + step, u32::from(*container_port) + step, protocol, host_ip);
+            let index = by_next_ports.remove(&key(0)).unwrap_or_else(|| {
+                ranges.push(Self { first: mapping, last: mapping });
+                ranges.len() - 1
+            });
+            ranges[index].last = mapping;
+            by_next_ports.insert(key(1), index);
+        }
+        ranges
+    }
+
+    /// Returns the host's ports, like `8080` or `8000-8099`.
+    pub fn host_ports(&self) -> String {
+        describe_ports(self.first.host_port, self.last.host_port)
+    }
+
+    /// Returns the container's ports in the same form.
+    pub fn container_ports(&self) -> String {
+        describe_ports(self.first.container_port, self.last.container_port)
+    }
+}
+
+fn describe_ports(first: u16, last: u16) -> String {
+    if first == last { first.to_string() } else { format!("{first}-{last}") }
+}
+
 /// Returns the value of a key in a JSON object. Keys are case-insensitive, as in Go: containerd writes `HostPort`.
 fn find_field<'a>(object: &'a Value, key: &str) -> Option<&'a Value> {
     let (_, value) = object.as_object()?.iter().rfind(|(name, _)| same_key(name, key))?;
@@ -132,6 +174,23 @@ fn overlap(first: Option<IpAddr>, second: Option<IpAddr>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ports_form_a_range_if_both_ends_count_up_with_one_protocol_and_address() {
+        let mapping = |(host_port, container_port, protocol): (u16, u16, &str)| PortMapping {
+            host_port,
+            container_port,
+            protocol: protocol.into(),
+            host_ip: None,
+        };
+        let ports = [(10, 80, "tcp"), (10, 80, "udp"), (11, 81, "tcp"), (11, 81, "udp"), (12, 81, "tcp")];
+        let mut mappings = Vec::from(ports.map(mapping));
+        mappings.push(PortMapping { host_ip: Some("::".into()), ..mapping((12, 82, "udp")) });
+        mappings.push(mapping((65535, 65535, "tcp")));
+        let describe = |range: PortRange<'_>| format!("{}:{}", range.host_ports(), range.container_ports());
+        let ranges = Vec::from_iter(PortRange::join(&mappings).into_iter().map(describe));
+        assert_eq!(ranges, ["10-11:80-81", "10-11:80-81", "12:81", "12:82", "65535:65535"]);
+    }
 
     fn web_port() -> PortMapping {
         PortMapping { host_port: 8080, container_port: 80, protocol: "tcp".into(), host_ip: None }

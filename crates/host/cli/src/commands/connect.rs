@@ -5,7 +5,7 @@ use cni_protocol::{AddResult, AttachmentId, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::plugin_chain::parse_result;
-use cni_runtime::port_mapping::PortMapping;
+use cni_runtime::port_mapping::{PortMapping, PortRange};
 use cni_runtime::runtime::Runtime;
 use networks::connect::target::Selector;
 use networks::connect::{self, Checked, ConnectOptions, DisconnectOptions, Disconnected, mistakes};
@@ -97,14 +97,14 @@ pub(crate) fn check(runtime: &Runtime, arguments: AttachmentArguments, style: St
     Ok(Output::new(format!("{text}\n"), json))
 }
 
-/// Returns a line for each published port, like `port 8080/tcp  to port 80`.
+/// Returns a line for each published port or range, like `port 8080/tcp  to port 80`.
 fn ports_text(style: Style, mappings: &[PortMapping]) -> String {
-    let line = |mapping: &PortMapping| {
-        let port = format!("{}/{}", mapping.host_port, mapping.protocol);
-        let address = mapping.host_ip.as_ref().map(|address| format!("at {address}, ")).unwrap_or_default();
-        style.field("port", &port, &format!("{address}to port {}", mapping.container_port))
+    let line = |range: PortRange<'_>| {
+        let ports = format!("{}/{}", range.host_ports(), range.first.protocol);
+        let address = range.first.host_ip.as_ref().map(|address| format!("at {address}, ")).unwrap_or_default();
+        style.field("port", &ports, &format!("{address}to port {}", range.container_ports()))
     };
-    mappings.iter().map(line).collect()
+    PortRange::join(mappings).into_iter().map(line).collect()
 }
 
 /// Describes a result of ADD: interfaces, addresses, routes and DNS.

@@ -12,7 +12,7 @@ use cni_runtime::metadata::Origin;
 use cni_runtime::parallel;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_kind::PluginKind;
-use cni_runtime::port_mapping::PortMapping;
+use cni_runtime::port_mapping::{PortMapping, PortRange};
 use cni_runtime::repair::{RepairMode, repair};
 use cni_runtime::runtime::Runtime;
 use diagnosis::services::{Service, set_hosts};
@@ -246,16 +246,16 @@ fn published_ports(runtime: &Runtime, saved: &SavedResult) -> Vec<String> {
     if let Some(dockers_ports) = saved.capabilities.get(DOCKERS_PORTS) {
         mappings.extend(PortMapping::parse_list(dockers_ports));
     }
-    mappings.iter().map(describe_mapping).collect()
+    PortRange::join(&mappings).iter().map(describe_range).collect()
 }
 
-fn describe_mapping(PortMapping { host_port, container_port, protocol, host_ip }: &PortMapping) -> String {
-    let address = match host_ip.as_deref() {
+fn describe_range(range: &PortRange<'_>) -> String {
+    let address = match range.first.host_ip.as_deref() {
         None | Some("0.0.0.0" | "::") => String::new(),
         Some(v6) if v6.contains(':') => format!("[{v6}]:"),
         Some(v4) => format!("{v4}:"),
     };
-    format!("{address}{host_port}→{container_port}/{protocol}")
+    format!("{address}{}→{}/{}", range.host_ports(), range.container_ports(), range.first.protocol)
 }
 
 /// Returns a container's problems: a deleted network namespace, or the differences that CHECK finds.

@@ -1,5 +1,6 @@
 //! `cnm sandbox`: creates, removes and lists sandboxes, which here are the named network namespaces in `/run/netns`.
 
+use std::collections::HashMap;
 use std::io;
 
 use cni_protocol::{AttachmentId, Code, Error};
@@ -9,11 +10,12 @@ use networks::connect::name_files;
 use networks::remove::IfInUse;
 use serde_json::json;
 
-use crate::inspect::endpoints_json;
+use crate::inspect::{endpoint_json, endpoints_json};
 use crate::output::{Output, Style};
 use cni_runtime::cache::SavedResult;
+use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
-use cni_runtime::sandbox::Sandbox;
+use cni_runtime::sandbox::{Sandbox, without_var};
 
 /// Creates a named network namespace, for `cnm sandbox create NAME`.
 ///
@@ -78,28 +80,36 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
 pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     let names = named_netns::list()
         .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot read {}: {error}", named_netns::DIRECTORY)))?;
-    let saved_results = runtime.readable_saved_results()?;
+    let mut by_path = runtime.readable_saved_results()?.map(group_by_sandbox);
+    let locator = Locator::default();
 
     let mut rows = Vec::new();
     let mut json = Vec::new();
     for name in names {
         let is_namespace = named_netns::is_namespace(&named_netns::path(&name));
         let sandbox = Sandbox::from_argument(&name)?;
-        let connected = saved_results.clone().map(|mut saved_results| {
-            saved_results.retain(|saved| sandbox.is_at(&saved.netns));
-            saved_results
-        });
+        let connected = by_path.as_mut().map(|by_path| by_path.remove(without_var(&sandbox.path)).unwrap_or_default());
+        let describe =
+            |connected: &Vec<_>| Vec::from_iter(connected.iter().map(|saved| endpoint_json(&locator, saved)));
         json.push(json!({
             "name": name,
             "path": sandbox.path,
             "alive": is_namespace,
-            "endpoints": connected.as_ref().map(endpoints_json),
+            "endpoints": connected.as_ref().map(describe),
         }));
         let state = if is_namespace { "exists" } else { "unmounted" };
         let networks = connected.map_or_else(|| "?".to_owned(), |connected| networks_text(&connected));
         rows.push([name, state.to_owned(), networks]);
     }
     Ok(Output::new(style.table(["NAME", "STATE", "NETWORKS"], &rows), json.into()))
+}
+
+fn group_by_sandbox(saved_results: Vec<SavedResult>) -> HashMap<String, Vec<SavedResult>> {
+    let mut by_path: HashMap<_, Vec<_>> = HashMap::new();
+    for saved in saved_results {
+        by_path.entry(without_var(&saved.netns).to_owned()).or_default().push(saved);
+    }
+    by_path
 }
 
 /// Lists a sandbox's networks and interfaces, like `bridge (eth0), lan (eth1)`.
