@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 use cni_protocol::Error;
 use cni_runtime::cache::Tracker;
 use cni_runtime::runtime::Runtime;
+use netfilter::admin_rules::AdminRulesRecorder;
 use system::daemon::{UPGRADE_INTERVAL, watch_binary};
 use system::{lock, log, process};
 
@@ -77,6 +78,9 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<!, Error> {
         // does not. To notice those soon, wait for at most `UPGRADE_INTERVAL` (a second).
         let kernel_events = wait_for_kernel(&mut monitors, timeout.min(UPGRADE_INTERVAL))?;
         watcher.record_events(kernel_events.into_iter().chain(polled_events.try_iter()));
+        if monitors.watches_firewall() {
+            watcher.record_admin_rules();
+        }
 
         if let Ok(binary) = new_binaries.try_recv() {
             // cnm was upgraded. `execute` replaces this process, and returns only if that fails.
@@ -119,6 +123,9 @@ struct Watcher<'a> {
     summary: EventSummary,
     failures: Failures,
     log: RepairLog,
+    admin_rules: AdminRulesRecorder,
+    /// The last failure of `admin_rules` that was logged.
+    admin_rules_error: Option<Error>,
     /// The saved results as of the last round, by which the next round recognises new and reconnected containers.
     saved_results: Tracker,
     /// The start time of the last round that had to handle a sign of damage, such as a deleted rule or link.
@@ -139,6 +146,8 @@ impl<'a> Watcher<'a> {
             summary: EventSummary::default(),
             failures: Failures::default(),
             log: RepairLog::default(),
+            admin_rules: AdminRulesRecorder::default(),
+            admin_rules_error: None,
             saved_results: Tracker::new(&runtime.cache),
             last_damage: None,
             checks_new_results: false,
@@ -160,6 +169,23 @@ impl<'a> Watcher<'a> {
             if let Some(kind) = self.summary.add(event) {
                 self.schedule.note_event(kind, Instant::now());
             }
+        }
+    }
+
+    /// Records which of the administrator's chains have rules, so that a repair after a flush can miss them.
+    fn record_admin_rules(&mut self) {
+        let result = self.admin_rules.update().map_err(Error::from);
+        if result == Ok(true) {
+            self.record_events([Event::AdminRules].into_iter());
+        }
+        // The next call tries again, so a failure needs no retry of its own.
+        match result {
+            Err(error) if self.admin_rules_error.as_ref() != Some(&error) => {
+                log::warn(format!("cannot record your rules in the chains admin and CNI-ADMIN: {error}"));
+                self.admin_rules_error = Some(error);
+            }
+            Err(_) => {}
+            Ok(_) => self.admin_rules_error = None,
         }
     }
 

@@ -1,5 +1,6 @@
 //! `cnm repair`, with the real plugins.
 
+mod admin_rules;
 mod damaged_state;
 mod faults;
 mod log;

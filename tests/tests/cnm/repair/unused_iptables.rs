@@ -240,26 +240,15 @@ fn a_response_from_an_address_of_the_subnet_on_another_interface_passes() {
 }
 
 #[test]
-fn a_repair_restores_the_rule_that_leaves_packets_unmarked() {
-    let host = TestHost::new();
-    let _site = Site::new(&host);
-    let count_rules = || host.run("nft list chain inet cnm mark-responses4-br-web").matches(" return ").count();
-    let rules = host.run("nft --handle list chain inet cnm mark-responses4-br-web");
-    let (_, handle) = rules.lines().find(|rule| rule.contains(" return ")).unwrap().rsplit_once(' ').unwrap();
-    host.run(&format!("nft delete rule inet cnm mark-responses4-br-web handle {handle}"));
-    assert_eq!(count_rules(), 0);
-    host.cnm("repair");
-    assert_eq!(count_rules(), 1);
-}
-
-#[test]
 fn check_reports_a_single_missing_marking_rule() {
-    let host = Host::new();
-    let site = Site::new(&host);
-    let rules = host.run("nft --handle list chain inet cnm mark-responses4-br-web");
-    let (_, handle) = rules.lines().find(|rule| rule.contains("mark set")).unwrap().rsplit_once(' ').unwrap();
-    let damage = format!("nft delete rule inet cnm mark-responses4-br-web handle {handle}");
-    host.assert_check_fails_after(&damage, &site.firewall, &site.container, &["mark-responses"]);
+    for words in ["mark set", " return "] {
+        let host = Host::new();
+        let site = Site::new(&host);
+        let rules = host.run("nft --handle list chain inet cnm mark-responses4-br-web");
+        let (_, handle) = rules.lines().find(|rule| rule.contains(words)).unwrap().rsplit_once(' ').unwrap();
+        let damage = format!("nft delete rule inet cnm mark-responses4-br-web handle {handle}");
+        host.assert_check_fails_after(&damage, &site.firewall, &site.container, &["mark-responses"]);
+    }
 }
 
 #[test]

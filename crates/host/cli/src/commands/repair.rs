@@ -32,6 +32,9 @@ pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Styl
     }
 
     let mode = if arguments.dry_run { RepairMode::DryRun } else { RepairMode::Differences };
+    if network.is_none() && !arguments.dry_run {
+        repair::host::give_up_admin_rules(runtime)?;
+    }
     let Repaired { changes, summary, json } = repair_containers(runtime, network.as_deref(), mode, style)?;
     Ok(Output::new(changes + &summary, json))
 }

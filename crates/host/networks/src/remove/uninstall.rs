@@ -49,9 +49,10 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
 ///
 /// The list omits the lock files in [`LOCK_FILES`]. It also omits the files of the host's cluster membership, which are
 /// deleted when the host leaves the cluster.
-const OWN_STATE: [&str; 12] = [
+const OWN_STATE: [&str; 13] = [
     "/var/lib/cnm",
     "/run/cnm-repaired",
+    netfilter::admin_rules::ADMIN_RULES_FILE,
     "/var/lib/cni/repaired",
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",

@@ -23,7 +23,7 @@ const FAULTS: [Fault; 4] = [
         words: "Read-only file system",
     },
     Fault {
-        cause: "mkdir overlay-agent; : >overlay-agent/id; mount --bind -o ro overlay-agent overlay-agent",
+        cause: "mkdir overlay-agent; mount --bind -o ro overlay-agent overlay-agent",
         cure: "umount overlay-agent",
         words: "Read-only file system",
     },
