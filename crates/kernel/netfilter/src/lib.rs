@@ -15,6 +15,7 @@ pub mod netavark;
 mod nftables;
 mod redirection;
 pub mod response_sources;
+mod stamp_filter;
 #[cfg(test)]
 mod testing;
 mod upgrade;
@@ -25,6 +26,7 @@ pub use foreign::default_drop::DefaultDropChain;
 pub use foreign::kube_proxy::EmptyService;
 pub use foreign::{commands, refusal, settings};
 pub use iptables::interfaces::ListLinks;
+pub use monitor::admin_rules;
 pub use monitor::host::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use monitor::notifications::{NFTABLES_GROUP, concerns_published_ports};
 pub use nf_tables::wire::cache::cache_lists;

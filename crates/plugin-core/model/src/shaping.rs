@@ -261,6 +261,10 @@ pub enum QdiscChange {
     /// Creates a u32 filter whose mirred action redirects all received packets to another link. The value is the index
     /// of that link.
     Redirect(u32),
+    /// Like `Redirect`, in a discipline `clsact`.
+    RedirectInClsact(u32),
+    /// Deletes the filter of `RedirectInClsact`.
+    DeleteRedirect,
     /// Deletes the root discipline if it is a tbf.
     DeleteTbf,
     /// Deletes the root discipline if it is an htb.
@@ -281,7 +285,10 @@ impl fmt::Display for QdiscChange {
                 write!(f, "create filter for {} to class 1:{:x}", filter.subnet, filter.class)
             }
             Self::CreateIngress => f.write_str("create qdisc ingress"),
-            Self::Redirect(link) => write!(f, "create filter that redirects to link {link}"),
+            Self::Redirect(link) | Self::RedirectInClsact(link) => {
+                write!(f, "create filter that redirects to link {link}")
+            }
+            Self::DeleteRedirect => f.write_str("delete filter that redirects"),
             Self::DeleteTbf => f.write_str("delete qdisc tbf"),
             Self::DeleteHtb => f.write_str("delete qdisc htb"),
             Self::DeleteIngress => f.write_str("delete qdisc ingress"),
@@ -345,7 +352,12 @@ pub struct IngressQdisc {
     pub redirect: Option<u32>,
     /// The number of filters besides the redirect.
     pub others: usize,
+    /// Whether the qdisc holds the filter of a network's allow-lists, which is for the packets that the link sends.
+    pub has_stamp_filter: bool,
 }
+
+/// The handle of the tc filters that close a network with allow-lists while the firewall's rules are missing.
+pub const STAMP_FILTER_HANDLE: u32 = 0x0063_6e6d;
 
 #[cfg(test)]
 mod tests {

@@ -21,11 +21,12 @@ impl KernelState {
             QdiscChange::CreateHtb(_) => &[(KernelFeature::Htb, UNKNOWN_DISCIPLINE)],
             QdiscChange::CreateIngress => &[(KernelFeature::Ingress, UNKNOWN_DISCIPLINE)],
             QdiscChange::CreateFilter(_) => &[(KernelFeature::U32, UNKNOWN_CLASSIFIER)],
-            QdiscChange::Redirect(_) => {
+            QdiscChange::Redirect(_) | QdiscChange::RedirectInClsact(_) => {
                 &[(KernelFeature::U32, UNKNOWN_CLASSIFIER), (KernelFeature::Mirred, UNKNOWN_ACTION)]
             }
             QdiscChange::CreateClass(_)
             | QdiscChange::CreateBfifo(..)
+            | QdiscChange::DeleteRedirect
             | QdiscChange::DeleteTbf
             | QdiscChange::DeleteHtb
             | QdiscChange::DeleteIngress => &[],
@@ -33,7 +34,7 @@ impl KernelState {
         if let Some((_, text)) = needed.iter().find(|(feature, _)| self.missing_features.contains(feature)) {
             return Err((ENOENT, text));
         }
-        if let QdiscChange::Redirect(to) = change
+        if let QdiscChange::Redirect(to) | QdiscChange::RedirectInClsact(to) = change
             && self.device(ns, *to).is_none()
         {
             let ingress = self.device(ns, index).is_some_and(|device| device.qdiscs.ingress.is_some());
@@ -91,7 +92,10 @@ impl Device {
                 *ingress = Some(IngressQdisc { kind: "ingress".into(), ..IngressQdisc::default() });
                 Ok(())
             }
-            QdiscChange::Redirect(to) => match ingress {
+            QdiscChange::DeleteRedirect => {
+                ingress.as_mut().and_then(|ingress| ingress.redirect.take()).map(drop).ok_or((ENOENT, ""))
+            }
+            QdiscChange::Redirect(to) | QdiscChange::RedirectInClsact(to) => match ingress {
                 // A second filter is no error. The first one redirects the packets.
                 Some(ingress) => {
                     ingress.redirect.get_or_insert(*to);

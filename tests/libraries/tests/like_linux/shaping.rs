@@ -120,7 +120,7 @@ pub(crate) fn observe(kernel: &mut dyn Kernel) -> Vec<String> {
         let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name.into())).unwrap() else { continue };
         let Qdiscs { root, ingress } = kernel.qdiscs(link.index).unwrap();
         lines.push(format!("{name} {} queue {} up {}: {root:?}", link.kind.name(), link.txqlen, link.up));
-        if let Some(IngressQdisc { kind, redirect, others }) = ingress {
+        if let Some(IngressQdisc { kind, redirect, others, .. }) = ingress {
             let mut named = |to: u32| kernel.link(Netns::Host, &LinkName::Index(to)).unwrap().map(|to| to.name);
             // For a deleted link, Linux returns 0.
             let to = redirect.map(|to| if to == 0 { None } else { named(to) });

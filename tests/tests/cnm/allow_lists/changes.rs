@@ -135,6 +135,7 @@ fn a_connection_from_a_time_without_rules_is_ended() {
     let site = Site::new();
     let app = site.app();
     site.run("nft flush ruleset");
+    site.run("tc qdisc del dev br-box clsact");
     let [client, _server] = open(&app, "10.1.2.10:81", &site, 81);
     let [second_client, mut server] = open(&app, "10.1.2.10:81", &site, 81);
     site.cnm("repair");
@@ -152,6 +153,8 @@ fn a_repair_ends_a_connection_that_only_the_other_networks_lists_have_seen() {
     site.cnm("create -d ptp --subnet 10.96.0.0/24 -o allowTo=internet db");
     let app = site.app();
     site.run("nft flush ruleset");
+    let veth = site.links().into_iter().find(|link| link.name.starts_with("veth")).unwrap().name;
+    site.run(&format!("tc qdisc del dev {veth} clsact"));
     let _new = site.connect("box", "new", "");
     let db = site.connect("db", "db", "");
     let [client, _server] = open(&app, "10.96.0.2:81", &db, 81);

@@ -3,6 +3,7 @@
 mod all_pairs;
 mod changes;
 mod explanations;
+mod flushes;
 mod forgery;
 mod names;
 mod old_copies;

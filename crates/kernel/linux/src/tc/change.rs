@@ -6,10 +6,10 @@
 use ipnet::IpNet;
 use model::{HtbClass, PacketAddress, QdiscChange, SubnetFilter, TokenBucket, UNLIMITED_RATE};
 use netlink::{Batch, flags};
-use nix::libc::{RTM_DELQDISC, RTM_NEWQDISC, RTM_NEWTCLASS, RTM_NEWTFILTER, TCA_KIND, TCA_OPTIONS};
+use nix::libc::{RTM_DELQDISC, RTM_DELTFILTER, RTM_NEWQDISC, RTM_NEWTCLASS, RTM_NEWTFILTER, TCA_KIND, TCA_OPTIONS};
 
 use super::message::{
-    ETH_P_ALL, ETH_P_IP, ETH_P_IPV6, INGRESS_HANDLE, ROOT_HANDLE, TC_H_INGRESS, TC_H_ROOT, TCA_ACT_KIND,
+    ETH_P_ALL, ETH_P_IP, ETH_P_IPV6, INGRESS_HANDLE, RECEIVED, ROOT_HANDLE, TC_H_INGRESS, TC_H_ROOT, TCA_ACT_KIND,
     TCA_ACT_OPTIONS, TCA_EGRESS_REDIR, TCA_HTB_CEIL64, TCA_HTB_INIT, TCA_HTB_PARMS, TCA_HTB_RATE64, TCA_MIRRED_PARMS,
     TCA_TBF_PARMS, TCA_TBF_RATE64, TCA_U32_ACT, TCA_U32_CLASSID, TCA_U32_SEL, U32_SELECTOR, U32Key, header,
 };
@@ -46,7 +46,14 @@ pub(crate) fn encode(batch: &mut Batch, link: u32, change: &QdiscChange) {
             batch.message(RTM_NEWQDISC, CREATE, &header(link, INGRESS_HANDLE, TC_H_INGRESS, 0));
             batch.text(TCA_KIND, "ingress");
         }
-        QdiscChange::Redirect(to) => redirect(batch, link, REDIRECT_PRIORITY, TCA_EGRESS_REDIR, *to),
+        QdiscChange::Redirect(to) => redirect(batch, (link, INGRESS_HANDLE), REDIRECT_PRIORITY, TCA_EGRESS_REDIR, *to),
+        QdiscChange::RedirectInClsact(to) => {
+            redirect(batch, (link, RECEIVED), REDIRECT_PRIORITY, TCA_EGRESS_REDIR, *to)
+        }
+        QdiscChange::DeleteRedirect => {
+            batch.message(RTM_DELTFILTER, flags::ACK, &header(link, 0, RECEIVED, filter_info(REDIRECT_PRIORITY, 0)));
+            batch.text(TCA_KIND, "u32");
+        }
         QdiscChange::DeleteTbf => delete_qdisc(batch, link, ROOT_HANDLE, TC_H_ROOT, "tbf"),
         QdiscChange::DeleteHtb => delete_qdisc(batch, link, ROOT_HANDLE, TC_H_ROOT, "htb"),
         QdiscChange::DeleteIngress => delete_qdisc(batch, link, INGRESS_HANDLE, TC_H_INGRESS, "ingress"),
@@ -185,15 +192,15 @@ fn classify(batch: &mut Batch, link: u32, filter: &SubnetFilter) {
 /// Creates a filter that makes all packets which a link receives arrive at the link `to` instead.
 pub(crate) fn redirect_to_ingress(batch: &mut Batch, link: u32, priority: u16, to: u32) {
     const TCA_INGRESS_REDIR: u32 = 3;
-    redirect(batch, link, priority, TCA_INGRESS_REDIR, to);
+    redirect(batch, (link, INGRESS_HANDLE), priority, TCA_INGRESS_REDIR, to);
 }
 
 /// Creates a filter that redirects all of `link`'s incoming packets to the link `to`.
 ///
 /// With the `direction` `TCA_EGRESS_REDIR`, the target link transmits the packets. With `TCA_INGRESS_REDIR`, the target
 /// link receives them.
-fn redirect(batch: &mut Batch, link: u32, priority: u16, direction: u32, to: u32) {
-    batch.message(RTM_NEWTFILTER, CREATE, &header(link, 0, INGRESS_HANDLE, filter_info(priority, ETH_P_ALL)));
+fn redirect(batch: &mut Batch, (link, parent): (u32, u32), priority: u16, direction: u32, to: u32) {
+    batch.message(RTM_NEWTFILTER, CREATE, &header(link, 0, parent, filter_info(priority, ETH_P_ALL)));
     batch.text(TCA_KIND, "u32");
     batch.nest(TCA_OPTIONS, |options| {
         options.u32(TCA_U32_CLASSID, ROOT_HANDLE | 1);

@@ -15,6 +15,9 @@ pub(super) const HEADER: usize = 20;
 
 pub(super) const TC_H_ROOT: u32 = 0xffff_ffff;
 pub(super) const TC_H_INGRESS: u32 = 0xffff_fff1;
+/// The parents of the filters of a `clsact` for received and for sent packets. An `ingress` accepts both as its own.
+pub(super) const RECEIVED: u32 = 0xffff_fff2;
+pub(super) const SENT: u32 = 0xffff_fff3;
 /// Handle of the root queueing disciplines that cnm creates, `1:`.
 pub(super) const ROOT_HANDLE: u32 = 0x0001_0000;
 /// Handle of an ingress queueing discipline, `ffff:`.

@@ -2,7 +2,7 @@
 //! can compare them with the configured rate limits.
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use model::{HtbClass, PacketAddress, SubnetFilter, TokenBucket};
+use model::{HtbClass, PacketAddress, STAMP_FILTER_HANDLE, SubnetFilter, TokenBucket};
 use netlink::{Attributes, Message, read_text, read_u32};
 use nix::libc::{RTM_NEWQDISC, RTM_NEWTCLASS, RTM_NEWTFILTER, TCA_KIND, TCA_OPTIONS};
 
@@ -39,6 +39,8 @@ pub(super) enum Filter {
     Redirect(u32),
     /// Puts the packets of a subnet into a class.
     Classify(SubnetFilter),
+    /// The filter of a network's allow-lists.
+    Stamp,
     /// Any other filter. The plugin `bandwidth` does not create such filters.
     Other,
 }
@@ -103,6 +105,9 @@ pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     // these entries, which are recognised by a handle whose lowest 12 bits are 0.
     if field(message.payload, TCM_HANDLE).trailing_zeros() >= 12 {
         return None;
+    }
+    if kind == "bpf" && field(message.payload, TCM_HANDLE) == STAMP_FILTER_HANDLE {
+        return Some(Filter::Stamp);
     }
     if kind != "u32" {
         return Some(Filter::Other);

@@ -6,7 +6,7 @@ use netlink::Batch;
 use nix::errno::Errno;
 use nix::libc::{RTM_GETTCLASS, RTM_GETTFILTER};
 
-use super::message::{INGRESS_HANDLE, ROOT_HANDLE, TC_H_INGRESS, TC_H_ROOT, header, request_qdisc};
+use super::message::{RECEIVED, ROOT_HANDLE, SENT, TC_H_INGRESS, TC_H_ROOT, header, request_qdisc};
 use super::parse::{Filter, Qdisc, parse_class, parse_filter, parse_qdisc};
 use crate::sockets::Sockets;
 
@@ -20,11 +20,13 @@ pub(crate) fn qdiscs(sockets: &mut Sockets, link: u32) -> Result<Qdiscs, KernelE
     let ingress = match get_qdisc(sockets, link, TC_H_INGRESS)? {
         None => None,
         Some(qdisc) => {
-            let filters = list_filters(sockets, link, INGRESS_HANDLE)?;
+            let filters = list_filters(sockets, link, RECEIVED)?;
             let redirects_to = |filter: &Filter| if let Filter::Redirect(to) = filter { Some(*to) } else { None };
             let redirect = filters.iter().find_map(redirects_to);
             let others = filters.iter().filter(|filter| redirects_to(filter).is_none()).count();
-            Some(IngressQdisc { kind: qdisc.kind, redirect, others })
+            let has_stamp_filter =
+                qdisc.kind == "clsact" && list_filters(sockets, link, SENT)?.contains(&Filter::Stamp);
+            Some(IngressQdisc { kind: qdisc.kind, redirect, others, has_stamp_filter })
         }
     };
     Ok(Qdiscs { root, ingress })

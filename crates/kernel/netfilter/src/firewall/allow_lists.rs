@@ -201,17 +201,22 @@ impl HostFirewall {
                     state_files::mark_replaced(&wanted.id, &restriction.lists)?;
                 }
                 wanted.apply(nft, &objects, &restriction.lists)?;
+                let stamps = self.install_stamps(attachment, restriction);
                 if has_running_containers {
                     resets::provoke_packets(&Vec::from_iter(wanted.subnets(restriction)))?;
                 }
-                Ok(())
+                stamps
             }
             // While the interface had no lists, another network's lists may have labelled its connections.
             None if is_repair && !wanted.device_steps.is_empty() => {
                 wanted.add_device(nft)?;
-                Conntrack::open()?.clear_label(ALLOWED_LABEL)
+                Conntrack::open()?.clear_label(ALLOWED_LABEL)?;
+                self.install_stamps(attachment, restriction)
             }
-            None => wanted.add_device(nft),
+            None => {
+                wanted.add_device(nft)?;
+                self.install_stamps(attachment, restriction)
+            }
         }
     }
 
@@ -227,6 +232,7 @@ impl HostFirewall {
             for id in possible_ids(attachment, device) {
                 has_lists |= state_files::read_lists(&id)?.is_some();
             }
+            has_lists |= self.find_unused_filters(device)?.is_some();
             let difference = "the firewall has allow-lists from another configuration of the network";
             return Ok(if has_lists { vec![difference.into()] } else { Vec::new() });
         };
@@ -242,6 +248,7 @@ impl HostFirewall {
             differences.push(format!("the rules for allowTo and allowFrom do not apply to {}", restriction.device));
         }
         differences.extend(ruleset::compare(nft, &required)?);
+        differences.extend(self.compare_stamps(attachment, restriction)?);
         Ok(differences)
     }
 
@@ -307,6 +314,10 @@ impl HostFirewall {
         if !markers.is_empty() {
             let is_marker = |chain_owner: &Element| markers.contains(chain_owner);
             ruleset::delete_owner_elements(self.required_nft()?, &is_marker, &delete_accepts(&attachment.network))?;
+        }
+        // After a flush, no marker leads to the filters.
+        if let Some(filters) = self.find_unused_filters(device)? {
+            filters.replace(&[])?;
         }
         possible_ids(attachment, device).iter().try_for_each(state_files::delete_lists)
     }

@@ -17,6 +17,7 @@ mod restricted_ports;
 mod revert_to_reference;
 mod routing_block;
 mod stale;
+mod stamps;
 mod uninstall;
 mod vxlan_filter;
 
@@ -201,6 +202,9 @@ impl Firewall for HostFirewall {
         }
         differences.extend(self.compare_forwarding_additions(attachment, &intents)?);
         differences.extend(self.compare_port_additions(attachment, &intents)?);
+        if let Some(restriction) = allow_lists::find_restriction(&intents) {
+            differences.extend(self.compare_stamp_filters(attachment, restriction)?);
+        }
         self.has_differences |= !differences.is_empty();
         Ok(differences)
     }

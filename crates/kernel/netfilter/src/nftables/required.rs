@@ -22,7 +22,7 @@ use crate::nftables::features::{
 use crate::nftables::{ingress, port_maps, vxlan};
 
 /// The base chains and sets of the firewall features.
-pub(super) static BASES: [&Base; 18] = [
+pub(super) static BASES: [&Base; 20] = [
     &masquerade::BASE,
     &isolation::BASE,
     &overlay::BASE,
@@ -41,6 +41,8 @@ pub(super) static BASES: [&Base; 18] = [
     &allow_lists::BASE,
     &allow_lists::FOREIGN_BASE,
     &allow_lists::HOST_ENTRY_BASE,
+    &allow_lists::stamps::INET_BASE,
+    &allow_lists::stamps::BRIDGE_BASE,
 ];
 
 /// All kinds of chains that cnm creates for a bridge or a subnet.

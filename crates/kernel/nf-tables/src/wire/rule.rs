@@ -349,19 +349,24 @@ impl Rule {
 
     /// `fib saddr . iif oif exists`: the route to the source leads through the interface by which the packet came.
     pub fn by_reverse_path(self) -> Self {
-        self.reverse_path(Route::Exists)
+        self.route_by_incoming_interface(SADDR, Route::Exists)
     }
 
     /// `fib saddr . iif oif missing`: no route to the source leads through the interface by which the packet came.
     pub fn not_by_reverse_path(self) -> Self {
-        self.reverse_path(Route::Missing)
+        self.route_by_incoming_interface(SADDR, Route::Missing)
     }
 
-    fn reverse_path(self, route: Route) -> Self {
+    /// `fib daddr . iif oif exists`: the route to the destination leads through the interface by which the packet came.
+    pub fn by_incoming_interface(self) -> Self {
+        self.route_by_incoming_interface(DADDR, Route::Exists)
+    }
+
+    fn route_by_incoming_interface(self, address: u32, route: Route) -> Self {
         const NFT_FIB_RESULT_OIF: u32 = 1;
         const NFTA_FIB_F_IIF: u32 = 8;
         const NFTA_FIB_F_PRESENT: u32 = 32;
-        self.fib(NFT_FIB_RESULT_OIF, SADDR | NFTA_FIB_F_IIF | NFTA_FIB_F_PRESENT, Operator::Equal, route as u32)
+        self.fib(NFT_FIB_RESULT_OIF, address | NFTA_FIB_F_IIF | NFTA_FIB_F_PRESENT, Operator::Equal, route as u32)
     }
 
     /// Appends a `fib` expression, which looks up a route. `result` selects the route's property that is compared with

@@ -208,7 +208,8 @@ fn show(parts: &[DataType], mut bytes: &[u8]) -> String {
 impl Set {
     /// Returns a key as nft(8) shows it: `cni0 . 10.1.2.3`.
     pub fn show_key(&self, key: &[u8]) -> String {
-        show(self.key, key)
+        // In a concatenation, a group has network byte order.
+        show(if self.key == [DataType::Group] { &[DataType::Integer] } else { self.key }, key)
     }
 
     /// Returns the data of an element as nft(8) shows it.
@@ -242,7 +243,7 @@ impl Set {
         // names and numbers with their bytes reversed. `KEY_BYTE_ORDER` is the type of this user data entry, and the
         // entry's value is 1 for host byte order.
         const KEY_BYTE_ORDER: u8 = 0;
-        let is_host_order = matches!(self.key, [DataType::Ifname | DataType::Integer]);
+        let is_host_order = matches!(self.key, [DataType::Ifname | DataType::Integer | DataType::Group]);
         SetType {
             flags: anonymous_flags | kind | interval_flag | concatenation_flag,
             key: type_of(self.key),

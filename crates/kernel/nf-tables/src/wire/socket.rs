@@ -328,6 +328,12 @@ impl Nft {
         self.list(MessageType::GetSet, Some(table), |_| {}, each, || format!("the sets of {table}"))
     }
 
+    /// Whether any table has a flowtable.
+    pub fn has_flowtables(&mut self) -> Result<bool, KernelError> {
+        let each = |listed: &mut Vec<()>, _: Message<'_>| listed.push(());
+        Ok(!self.list(MessageType::GetFlowtable, None, |_| {}, each, || "the flowtables".into())?.is_empty())
+    }
+
     /// Returns the rules of a chain. If the chain does not exist, there are none.
     pub fn rules(&mut self, table: Table, chain: &str) -> Result<Vec<ListedRule>, KernelError> {
         self.list_rules(table, Some(chain), read::rule)

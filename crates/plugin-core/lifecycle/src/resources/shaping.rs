@@ -49,10 +49,16 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
         Some(_) => Some(ifb::create(kernel, &shaping.attachment, host_veth.mtu)?),
         None => None,
     };
-    let changes = plan_changes(shaping, host_veth.index, ifb.as_ref());
+    let create_redirect = |ifb| vec![QdiscChange::CreateIngress, QdiscChange::Redirect(ifb)];
+    let mut changes = plan_changes(shaping, host_veth.index, ifb.as_ref(), create_redirect);
     // If a qdisc already exists, delete the qdiscs of the earlier ADD and try once more.
     if let Some(conflict) = apply_or_find_conflict(kernel, &changes)? {
         earlier::delete_conflicting_qdiscs(kernel, shaping, &host_veth, ifb.as_ref(), &conflict)?;
+        // The qdisc of a network's allow-lists has stayed.
+        if kernel.qdiscs(host_veth.index)?.ingress.is_some() {
+            let add_redirect = |ifb| vec![QdiscChange::RedirectInClsact(ifb)];
+            changes = plan_changes(shaping, host_veth.index, ifb.as_ref(), add_redirect);
+        }
         if let Some(error) = apply_or_find_conflict(kernel, &changes)? {
             return Err(Error::from(error));
         }
@@ -95,8 +101,14 @@ fn apply_or_find_conflict(kernel: &mut dyn Kernel, changes: &[Change]) -> Result
     Ok(conflict)
 }
 
-/// Returns the changes that set the limits, in order. `host_veth` is the index of the host-side veth.
-fn plan_changes(shaping: &Shaping, host_veth: u32, ifb: Option<&Link>) -> Vec<Change> {
+/// Returns the changes that set the limits, in order. `host_veth` is the index of the host-side veth. `redirect`
+/// returns that veth's changes, given the index of the ifb device.
+fn plan_changes(
+    shaping: &Shaping,
+    host_veth: u32,
+    ifb: Option<&Link>,
+    redirect: fn(u32) -> Vec<QdiscChange>,
+) -> Vec<Change> {
     let on_link = |link: u32| move |change: QdiscChange| Change::Qdisc(LinkName::Index(link), change);
     let mut changes = Vec::new();
     if let (Some(limit), Some(ifb)) = (shaping.egress, ifb) {
@@ -106,7 +118,7 @@ fn plan_changes(shaping: &Shaping, host_veth: u32, ifb: Option<&Link>) -> Vec<Ch
             limiting_qdisc(limit, &shaping.limited, PacketAddress::Destination).into_iter().map(on_link(ifb.index)),
         );
         changes.push(Change::Up(LinkName::Index(ifb.index), true));
-        changes.extend([QdiscChange::CreateIngress, QdiscChange::Redirect(ifb.index)].map(on_link(host_veth)));
+        changes.extend(redirect(ifb.index).into_iter().map(on_link(host_veth)));
     }
     if let Some(limit) = shaping.ingress {
         changes
@@ -184,8 +196,9 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Resu
         let mut changes = Vec::from(earlier::root_deletions(host_veth));
         // ADD creates the ingress qdisc only together with an ifb device. Without that device, any ingress qdisc
         // belongs to another program and must stay.
-        if ifb.is_some() {
-            changes.push(earlier::ingress_deletion(host_veth));
+        if let Some(ifb) = &ifb {
+            let ingress = failures.or_default(kernel.qdiscs(host_veth)).ingress;
+            changes.push(earlier::redirect_deletion(host_veth, ingress.as_ref(), ifb));
         }
         failures.add(delete_all(kernel, &changes));
     }

@@ -112,7 +112,7 @@ fn queueing_disciplines_of_other_programs_stay() {
     // A second ADD replaces the limits of the first.
     add_again(&mut memory).unwrap();
     let port = index(&mut memory, &eth0().host_link());
-    let ingress = |kind: &str, others| Some(IngressQdisc { kind: kind.into(), others, redirect: None });
+    let ingress = |kind: &str, others| Some(IngressQdisc { kind: kind.into(), others, ..IngressQdisc::default() });
     for (qdiscs, reason) in [
         (Qdiscs { root: RootQdisc::Other("fq 8001:".into()), ingress: None }, "has the root qdisc fq 8001:"),
         (

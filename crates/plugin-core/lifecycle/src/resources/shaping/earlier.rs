@@ -37,7 +37,7 @@ pub(super) fn delete_omitted_limits(kernel: &mut dyn Kernel, shaping: &Shaping, 
             // delete only the limit on that device.
             return delete_all(kernel, &root_deletions(ifb.index));
         }
-        delete_all(kernel, &[ingress_deletion(host_veth)])?;
+        delete_all(kernel, &[redirect_deletion(host_veth, Some(&ingress), &ifb)])?;
         delete_all(kernel, &[Change::DeleteLink(LinkName::Index(ifb.index))])?;
     }
     Ok(())
@@ -71,13 +71,13 @@ pub(super) fn delete_conflicting_qdiscs(
         changes.extend(root_deletions(host_veth.index));
     }
     if let Some(ifb) = ifb {
-        if let Some(ingress) = ingress.filter(is_foreign) {
+        if let Some(ingress) = ingress.as_ref().filter(|ingress| is_foreign(ingress)) {
             return Err(refuse(&host_veth.name, format!("the qdisc {} with another program's filters", ingress.kind)));
         }
         if let RootQdisc::Other(kind) = kernel.qdiscs(ifb.index)?.root {
             return Err(refuse(&ifb.name, format!("the root qdisc {kind}")));
         }
-        changes.push(ingress_deletion(host_veth.index));
+        changes.push(redirect_deletion(host_veth.index, ingress.as_ref(), ifb));
         changes.extend(root_deletions(ifb.index));
     }
     delete_all(kernel, &changes)
@@ -85,7 +85,7 @@ pub(super) fn delete_conflicting_qdiscs(
 
 /// Whether another program has created an ingress qdisc, or has added filters to it.
 fn is_foreign(ingress: &IngressQdisc) -> bool {
-    ingress.kind != "ingress" || ingress.others != 0
+    (ingress.kind != "ingress" && !ingress.has_stamp_filter) || ingress.others != 0
 }
 
 /// Returns the changes that delete a link's root qdisc if it is a tbf or an htb.
@@ -93,6 +93,11 @@ pub(super) fn root_deletions(link: u32) -> [Change; 2] {
     [QdiscChange::DeleteTbf, QdiscChange::DeleteHtb].map(|change| Change::Qdisc(LinkName::Index(link), change))
 }
 
-pub(super) fn ingress_deletion(link: u32) -> Change {
-    Change::Qdisc(LinkName::Index(link), QdiscChange::DeleteIngress)
+/// Returns the change that ends the redirection to `ifb`. It deletes a qdisc `ingress`, but not a shared `clsact`.
+pub(super) fn redirect_deletion(link: u32, ingress: Option<&IngressQdisc>, ifb: &Link) -> Change {
+    // A redirection to 0 has led to an ifb device that is deleted.
+    let is_own = |to: u32| to == ifb.index || to == 0;
+    let is_shared = ingress.is_some_and(|ingress| ingress.kind == "clsact" && ingress.redirect.is_some_and(is_own));
+    let change = if is_shared { QdiscChange::DeleteRedirect } else { QdiscChange::DeleteIngress };
+    Change::Qdisc(LinkName::Index(link), change)
 }

@@ -11,8 +11,10 @@ use system::lock::are_allow_lists_locked;
 use super::host_ports::{self, PORTS_BASE, PORTS_CHAIN};
 use super::{
     BASE, CHAINS_BY_INPUT, CHAINS_BY_OUTPUT, FOREIGN_BASE, HOST_ENTRY_BASE, INTERFACES, ListsId, MARKER, parse_name,
+    stamps,
 };
 use crate::nftables::definition::SharedChain;
+use crate::stamp_filter;
 
 /// Whether an element of `chain_users` owns a marker for a container that is about to get its link. Also true if that
 /// is unknown.
@@ -23,7 +25,8 @@ pub(crate) fn is_locked(chain_owner: &Element) -> bool {
 }
 
 /// Returns the further steps for a transaction that deletes `chains`. For each marker among them, the steps release its
-/// interface. With a network's last marker, they delete its lists, and with the host's last marker the base chains.
+/// interface, whose tc filters this function deletes at once. With a network's last marker, the steps delete its lists,
+/// and with the host's last marker the base chains.
 pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     let mut released = BTreeSet::new();
@@ -34,6 +37,7 @@ pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<
         let existing = Vec::from_iter(replies.into_iter().filter_map(Reply::element));
         // An element that differs leads to another network's lists.
         if existing.iter().all(|element| elements.contains(element)) {
+            stamp_filter::delete(&marker.device)?;
             steps.extend(existing.into_iter().map(Step::DeleteElement));
         }
         released.insert(id);
@@ -48,6 +52,7 @@ pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<
         used.extend(SharedChain::parse(&chain.name, &[&MARKER]).as_ref().and_then(ListsId::of_marker));
     }
 
+    steps.extend(stamps::plan_deletion(nft, &used)?);
     if used.is_empty() {
         // Unlike other features' base chains, these cost every forwarded packet several look-ups. Lists that have lost
         // their marker go, too, because they refer to the shared objects.
@@ -66,7 +71,8 @@ pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<
 
 /// Returns the names of the chains and sets that all networks with allow-lists share, and that nothing else needs.
 fn shared_object_names() -> Vec<String> {
-    let chains = [&BASE, &FOREIGN_BASE, &HOST_ENTRY_BASE, &PORTS_BASE].into_iter().flat_map(|base| (base.chains)());
+    let bases = [&BASE, &FOREIGN_BASE, &HOST_ENTRY_BASE, &PORTS_BASE, &stamps::INET_BASE];
+    let chains = bases.into_iter().flat_map(|base| (base.chains)());
     let sets = [&INTERFACES, &CHAINS_BY_INPUT, &CHAINS_BY_OUTPUT].into_iter().chain(PORTS_BASE.sets.iter().copied());
     chains.map(|chain| chain.name).chain([PORTS_CHAIN.to_owned()]).chain(sets.map(|set| set.name.to_owned())).collect()
 }

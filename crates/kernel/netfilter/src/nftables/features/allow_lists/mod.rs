@@ -16,6 +16,7 @@ pub(crate) mod presence;
 pub(crate) mod refusal_sets;
 pub mod refusals;
 pub(crate) mod sets;
+pub(crate) mod stamps;
 pub(crate) mod state_files;
 
 use model::{ALLOW_LIST_KEYS, AllowedPeer, Family, OwnerTag, Protocol, Restriction};

@@ -27,7 +27,12 @@ pub fn has_allow_lists(network: &str, bridge: Option<&str>) -> Result<bool, Kern
 
 /// Whether the kernel applies any allow-lists to the host's interface `name`.
 pub fn is_interface_restricted(name: &str) -> Result<bool, KernelError> {
-    exists_in_kernel(Request::Element(&Element::new(&INTERFACES, Key::default().ifname(name))))
+    has_interface(&mut Nft::open(&[])?.0, name)
+}
+
+pub(crate) fn has_interface(nft: &mut Nft, name: &str) -> Result<bool, KernelError> {
+    let element = Element::new(&INTERFACES, Key::default().ifname(name));
+    Ok(nft.ask(&[Request::Element(&element)])?.replies[0].exists())
 }
 
 fn exists_in_kernel(request: Request<'_>) -> Result<bool, KernelError> {
