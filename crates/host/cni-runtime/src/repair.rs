@@ -215,13 +215,7 @@ impl ChainRepair<'_> {
             if difference.is_some() && self.may_be_intended(plugin, &request) {
                 continue;
             }
-            if difference.is_some()
-                && plugin.kind() == PluginKind::Portmap
-                && *mode == RepairMode::HostOnly
-                && let Err(error) = check_admin_rules()
-            {
-                report.errors.push(error);
-            } else if *mode == RepairMode::DryRun {
+            if *mode == RepairMode::DryRun {
                 report.foreign_count += usize::from(!is_cnm_plugin && difference.is_some());
                 report.differences.extend(difference);
             } else if is_netns_uncertain {
@@ -238,6 +232,7 @@ impl ChainRepair<'_> {
                         return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
                     }
                 }
+                netfilter::admin_rules::close_ports_if_lost()?;
                 match repair_plugin(chain, plugin, &request, difference) {
                     Ok(difference) => report.differences.extend(difference),
                     Err(error) => {
@@ -300,16 +295,6 @@ impl ChainRepair<'_> {
 /// Without such a firewall, packets pass anyway, so it does not matter which accept rules cnm has added.
 fn may_drop_by_default() -> bool {
     !netfilter::HostFirewall::new(linux::is_own_address).default_drop_chains().is_ok_and(|chains| chains.is_empty())
-}
-
-/// Fails if a flush has deleted the administrator's rules, which may have restricted the published ports.
-fn check_admin_rules() -> Result<(), Error> {
-    let lost = netfilter::admin_rules::list_lost()?;
-    if lost.is_empty() {
-        return Ok(());
-    }
-    let msg = format!("published ports stay closed, because a flush has deleted your rules in {}", lost.join(" and "));
-    Err(Error::config(msg).with_details("add the rules again; or run `cnm repair`, which opens the ports without them"))
 }
 
 /// Reorders a network's plugins so that `firewall` is repaired before `portmap`.

@@ -32,8 +32,6 @@ pub(super) enum Event {
     SandboxNotificationsLost,
     /// The resolver or the DHCP daemon was killed or did not answer. The string describes this for the log.
     Daemon(String),
-    /// The administrator's rules, without which published ports have stayed closed, are back.
-    AdminRules,
     /// podman's network files have changed.
     PodmanNetworks,
     /// A runtime has saved or deleted the result of an ADD.
@@ -128,7 +126,6 @@ impl EventSummary {
             // `Unknown` means that the kernel has dropped notifications.
             Event::Host(HostChange::Unknown) => (CheckScope::All, "many links changed".into()),
             Event::FirewallSettings => (CheckScope::All, "the firewall settings changed".into()),
-            Event::AdminRules => (CheckScope::All, "your firewall rules came back".into()),
             Event::SettingsFiles => (CheckScope::All, "a configuration file was written".into()),
             Event::Daemon(cause) => (CheckScope::All, cause),
             Event::SandboxNotificationsLost => {

@@ -29,7 +29,8 @@ use std::time::{Duration, Instant};
 use cni_protocol::Error;
 use cni_runtime::cache::Tracker;
 use cni_runtime::runtime::Runtime;
-use netfilter::admin_rules::AdminRulesRecorder;
+use model::Problem;
+use netfilter::admin_rules::{AdminRulesRecorder, describe_loss};
 use system::daemon::{UPGRADE_INTERVAL, watch_binary};
 use system::{lock, log, process};
 
@@ -124,8 +125,8 @@ struct Watcher<'a> {
     failures: Failures,
     log: RepairLog,
     admin_rules: AdminRulesRecorder,
-    /// The last failure of `admin_rules` that was logged.
-    admin_rules_error: Option<Error>,
+    /// What was last logged about `admin_rules`, as long as it holds.
+    admin_rules_message: Option<String>,
     /// The saved results as of the last round, by which the next round recognises new and reconnected containers.
     saved_results: Tracker,
     /// The start time of the last round that had to handle a sign of damage, such as a deleted rule or link.
@@ -147,7 +148,7 @@ impl<'a> Watcher<'a> {
             failures: Failures::default(),
             log: RepairLog::default(),
             admin_rules: AdminRulesRecorder::default(),
-            admin_rules_error: None,
+            admin_rules_message: None,
             saved_results: Tracker::new(&runtime.cache),
             last_damage: None,
             checks_new_results: false,
@@ -172,20 +173,21 @@ impl<'a> Watcher<'a> {
         }
     }
 
-    /// Records which of the administrator's chains have rules, so that a repair after a flush can miss them.
+    /// Closes the published ports while a flush has deleted the administrator's rules, and logs each change.
     fn record_admin_rules(&mut self) {
-        let result = self.admin_rules.update().map_err(Error::from);
-        if result == Ok(true) {
-            self.record_events([Event::AdminRules].into_iter());
-        }
         // The next call tries again, so a failure needs no retry of its own.
-        match result {
-            Err(error) if self.admin_rules_error.as_ref() != Some(&error) => {
-                log::warn(format!("cannot record your rules in the chains admin and CNI-ADMIN: {error}"));
-                self.admin_rules_error = Some(error);
+        let message = match self.admin_rules.update() {
+            Ok(None) => return,
+            Ok(Some(lost)) if lost.is_empty() => None,
+            Ok(Some(lost)) => {
+                let Problem { msg, details, .. } = describe_loss(&lost);
+                Some(format!("{msg}; {details}"))
             }
-            Err(_) => {}
-            Ok(_) => self.admin_rules_error = None,
+            Err(error) => Some(format!("cannot follow your rules in the chains admin and CNI-ADMIN: {error}")),
+        };
+        if message != self.admin_rules_message {
+            message.iter().for_each(log::warn);
+            self.admin_rules_message = message;
         }
     }
 

@@ -42,7 +42,9 @@ impl Direction {
 
     /// Returns the filter's program in classic BPF.
     fn program(self) -> Vec<sock_filter> {
-        const DHCP_CLIENT: u32 = 68;
+        const WITHOUT_OPTIONS: u32 = 0x45;
+        const FRAGMENT_OFFSET: u32 = 0x1fff;
+        const FROM_DHCP_SERVER_TO_CLIENT: u32 = 67 << 16 | 68;
         let load_mark = load(BPF_W, (libc::SKF_AD_OFF + libc::SKF_AD_MARK).cast_unsigned());
         let load_ether_type = load(BPF_H, 12);
         // `TC_ACT_SHOT`, and `TC_ACT_UNSPEC`, which leaves the packet to the next filter.
@@ -60,14 +62,18 @@ impl Direction {
             // DHCP servers send through packet sockets, which bypass nftables.
             Self::ToContainers => vec![
                 load_mark,
-                instruction(BPF_JMP | BPF_JSET, STAMP, 8, 0),
+                if_any_bit(STAMP, 12, 0),
                 load_ether_type,
-                if_equal(libc::ETH_P_IPV6.cast_unsigned(), 5, 0),
-                if_equal(libc::ETH_P_IP.cast_unsigned(), 0, 5),
-                load(BPF_B, 23), // The IPv4 protocol.
+                if_equal(libc::ETH_P_IPV6.cast_unsigned(), 9, 0),
+                if_equal(libc::ETH_P_IP.cast_unsigned(), 0, 9),
+                load(BPF_B, 14), // The IP version, and the header's length.
+                if_equal(WITHOUT_OPTIONS, 0, 6),
+                load(BPF_H, 20),
+                if_any_bit(FRAGMENT_OFFSET, 4, 0),
+                load(BPF_B, 23), // The protocol.
                 if_equal(libc::IPPROTO_UDP.cast_unsigned(), 0, 2),
-                load(BPF_H, 36), // The destination port.
-                if_equal(DHCP_CLIENT, 1, 0),
+                load(BPF_W, 34), // Both ports.
+                if_equal(FROM_DHCP_SERVER_TO_CLIENT, 1, 0),
                 drop,
                 pass,
             ],
@@ -86,6 +92,10 @@ const fn load(size: u32, offset: u32) -> sock_filter {
 
 const fn if_equal(value: u32, if_true: u8, if_false: u8) -> sock_filter {
     instruction(BPF_JMP | BPF_JEQ, value, if_true, if_false)
+}
+
+const fn if_any_bit(bits: u32, if_true: u8, if_false: u8) -> sock_filter {
+    instruction(BPF_JMP | BPF_JSET, bits, if_true, if_false)
 }
 
 /// The filters of one interface.

@@ -113,6 +113,44 @@ fn a_network_whose_lists_are_removed_is_open_with_and_without_a_flush() {
 }
 
 #[test]
+fn the_last_del_after_a_flush_leaves_no_filter() {
+    let site = Site::new();
+    let app = site.app();
+    site.run("nft flush ruleset");
+    site.cnm("disconnect box app");
+    site.set_list("allowFrom", "");
+    site.set_list("allowTo", "");
+    site.cnm("connect box app");
+    assert_open(&app, &["10.94.0.1:80", "10.1.2.20:80"]);
+}
+
+#[test]
+fn a_network_without_lists_reaches_the_host_through_a_bridge_with_lists() {
+    let site = Site::new();
+    site.apply_list("allowTo", "");
+    let _app = site.app();
+    let ipam = json!({"type": "host-local", "subnet": "10.94.0.0/24", "rangeStart": "10.94.0.200"});
+    let bridge = json!({"type": "bridge", "bridge": "br-box", "isGateway": true, "ipam": ipam});
+    site.add_network("second", "1.0.0", json!([bridge, {"type": "firewall"}]));
+    assert_open(&site.connect("second", "guest", ""), &["10.94.0.1:80"]);
+}
+
+#[test]
+fn only_a_dhcp_response_passes_without_a_stamp() {
+    let site = routed_site(DRIVERS[0], "0");
+    let app = site.app();
+    site.run("nft flush ruleset");
+    let server = app.enter(|| UdpSocket::bind("0.0.0.0:68")).unwrap();
+    server.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    for port in [1067, 67] {
+        let client = site.enter(|| UdpSocket::bind(("0.0.0.0", port))).unwrap();
+        // The kernel may report the drop.
+        let _ = client.send_to(b"x", (APP, 68));
+    }
+    assert_eq!(server.recv_from(&mut [0]).unwrap().1.port(), 67);
+}
+
+#[test]
 fn a_repair_restores_deleted_filters_and_stamps() {
     let site = Site::new();
     let app = site.app();
@@ -164,7 +202,7 @@ fn another_programs_port_reaches_the_host_after_a_repair() {
     let guest = site.sandbox("guest");
     site.run("ip link add guest0 up master br-box type veth peer name eth0 netns guest");
     guest.ip_batch(&["addr add 10.94.0.200/24 dev eth0", "link set eth0 up"]);
-    assert!(site.cnm("repair").contains("another program's port"));
+    assert!(site.cnm("repair").contains("a port outside of the network"));
     assert_open(&guest, &["10.94.0.1:80"]);
 }
 

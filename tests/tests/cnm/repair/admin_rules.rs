@@ -1,69 +1,83 @@
 //! The watcher and the administrator's own rules for published ports.
 
-use cnm_tests::{Watcher, eventually};
+use cnm_tests::{Sandbox, UPLINK, Watcher, eventually};
 
 use crate::repair::connect;
 use crate::test_host::TestHost;
 
-/// For each of the administrator's chains: the command that adds a rule, and the one that deletes it.
-const CHAINS: [(&str, &str); 2] = [
-    ("iptables -A CNI-ADMIN -s 192.0.2.66 -j DROP", "iptables -F CNI-ADMIN"),
-    ("nft add rule inet cnm admin ip saddr 192.0.2.66 drop", "nft flush chain inet cnm admin"),
-];
+const ADD_TO_IPTABLES: &str = "iptables -A CNI-ADMIN -s 192.0.2.66 -j DROP";
+const ADD_TO_NFTABLES: &str = "nft add rule inet cnm admin ip saddr 192.0.2.66 drop";
 
-fn is_published(host: &TestHost) -> bool {
-    host.run("nft list ruleset").contains("8080")
+/// Returns a host whose container publishes the port 8080, and a machine outside.
+fn host_with_port() -> (TestHost, Sandbox, Sandbox) {
+    let host = TestHost::new();
+    let outside = host.outside();
+    host.cnm("network create --subnet 10.80.0.0/24 web");
+    let container = connect(&host, "one", 8080);
+    (host, container, outside)
 }
 
-fn wait_for_port(host: &TestHost) {
-    eventually("the port is published", || if is_published(host) { Ok(()) } else { Err(String::new()) });
+fn is_open(outside: &Sandbox) -> bool {
+    outside.query_tcp((UPLINK[0], 8080)).is_some()
 }
 
-fn wait_for_record(host: &TestHost, exists: bool) {
-    eventually("the watcher has seen the chain", || match host.read_file("/run/cnm-admin-rules") {
-        record if record.is_some() == exists => Ok(()),
-        record => Err(record.unwrap_or_default()),
+fn wait_for_port(outside: &Sandbox) {
+    eventually("the port is open", || if is_open(outside) { Ok(()) } else { Err(String::new()) });
+}
+
+fn wait_for_record(host: &TestHost, is_right: fn(&Option<String>) -> bool) {
+    eventually("the watcher has seen the chain", || {
+        let record = host.read_file("/run/cnm-admin-rules");
+        if is_right(&record) { Ok(()) } else { Err(record.unwrap_or_default()) }
     });
 }
 
 #[test]
-fn a_port_stays_closed_until_the_lost_rules_are_back_or_given_up() {
-    for (add_rule, _) in CHAINS {
-        for remedy in [add_rule, "cnm repair"] {
-            let host = TestHost::new();
-            host.cnm("network create --subnet 10.80.0.0/24 web");
-            let _container = connect(&host, "one", 8080);
-            host.run(add_rule);
-            let watcher = Watcher::start(&host, "/run/conf");
-            wait_for_record(&host, true);
+fn a_port_is_closed_until_the_lost_rules_are_back_or_given_up() {
+    for (add_rule, flush, remedy) in [
+        (ADD_TO_IPTABLES, "nft flush ruleset", None),
+        (ADD_TO_IPTABLES, "iptables -F", Some(ADD_TO_IPTABLES)),
+        (ADD_TO_NFTABLES, "nft flush ruleset", Some(ADD_TO_NFTABLES)),
+        (ADD_TO_NFTABLES, "nft flush table inet cnm", None),
+    ] {
+        let (host, container, outside) = host_with_port();
+        let _server = container.echo_on(80);
+        host.run(add_rule);
+        let watcher = Watcher::start(&host, "/run/conf");
+        wait_for_record(&host, Option::is_some);
+        assert!(is_open(&outside));
 
-            host.run("nft flush ruleset");
-            watcher.wait_for("published ports stay closed, because a flush has deleted your rules in chain ");
-            assert!(host.run("nft list ruleset").contains("masquerade"));
-            assert!(!is_published(&host));
+        host.run(flush);
+        watcher.wait_for("published ports are closed, because a flush has deleted your rules in chain ");
+        watcher.wait_for("repaired 1 connection in web");
+        host.cnm("repair web");
+        assert!(!is_open(&outside), "{flush}");
+        assert!(host.query_tcp("127.0.0.1:8080").is_some());
+        assert!(host.run_cnm("status").text().contains("published ports are closed"));
 
-            match remedy.strip_prefix("cnm ") {
-                Some(command) => drop(host.cnm(command)),
-                None => drop(host.run(remedy)),
-            }
-            wait_for_port(&host);
+        match remedy {
+            Some(command) => drop(host.run(command)),
+            None => assert!(host.run_cnm("repair").error_text().contains("a flush has deleted your rules")),
         }
+        wait_for_port(&outside);
     }
 }
 
 #[test]
 fn rules_that_the_administrator_has_deleted_close_no_port() {
-    for (add_rule, delete_rule) in CHAINS {
-        let host = TestHost::new();
-        host.cnm("network create --subnet 10.80.0.0/24 web");
-        let _container = connect(&host, "one", 8080);
+    for (add_rule, delete_rule) in
+        [(ADD_TO_IPTABLES, "iptables -D CNI-ADMIN 2"), (ADD_TO_NFTABLES, "nft flush chain inet cnm admin")]
+    {
+        let (host, container, outside) = host_with_port();
+        let _server = container.echo_on(80);
         let _watcher = Watcher::start(&host, "/run/conf");
+        host.run("iptables -A CNI-ADMIN -j RETURN");
         host.run(add_rule);
-        wait_for_record(&host, true);
+        wait_for_record(&host, Option::is_some);
         host.run(delete_rule);
-        wait_for_record(&host, false);
+        wait_for_record(&host, Option::is_none);
 
         host.run("nft flush ruleset");
-        wait_for_port(&host);
+        wait_for_port(&outside);
     }
 }

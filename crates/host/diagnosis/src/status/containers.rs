@@ -13,6 +13,8 @@ use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::Runtime;
 use linux::Linux;
+use model::Problem;
+use netfilter::{HostFirewall, admin_rules};
 use system::message::and_more;
 
 use super::findings::{Findings, network_problem};
@@ -129,6 +131,37 @@ pub(super) fn examine_port_conflicts(
                 findings.add(network_problem(&id.network, Error::config(msg).with_details(advice)));
             }
         }
+    }
+}
+
+/// Reports that the published ports are closed for lack of the administrator's rules.
+pub(super) fn examine_admin_rules(findings: &mut Findings) {
+    match admin_rules::list_lost() {
+        Ok(lost) if lost.is_empty() => {}
+        Ok(lost) => findings.add(admin_rules::describe_loss(&lost)),
+        Err(error) => findings.record_check("your rules in admin and CNI-ADMIN", Err(error.into())),
+    }
+}
+
+/// Warns of a host port that iptables and nftables lead to different places. [`examine_port_conflicts`] has the ports
+/// for which both containers are known.
+pub(super) fn examine_ports_in_both_backends(findings: &mut Findings, saved_results: &[SavedResult]) {
+    let mut pairs = match HostFirewall::new(linux::is_own_address).redirections_in_both_backends() {
+        Ok(pairs) => pairs,
+        Err(error) => return findings.record_check("ports that iptables and nftables publish", Err(error.into())),
+    };
+    let known = BTreeSet::from_iter(saved_results.iter().flat_map(SavedResult::ips));
+    pairs.retain(|[first, second]| {
+        let [one, other] = [first.target.ip(), second.target.ip()];
+        first.target != second.target && (one == other || !known.contains(&one) || !known.contains(&other))
+    });
+    if let Some([first, second]) = pairs.first() {
+        let more = if pairs.len() > 1 { format!(" (and {} more ports)", pairs.len() - 1) } else { String::new() };
+        let msg = format!(
+            "both iptables and nftables publish port {}/{}{more}: its connections go to {}, and not to {}",
+            first.port, first.protocol, first.target, second.target
+        );
+        findings.add(Problem::warning(msg, "stop one of the two containers, or publish another host port"));
     }
 }
 

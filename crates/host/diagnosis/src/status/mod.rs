@@ -142,6 +142,8 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         findings.add_warning(&network, warning);
     }
     containers::examine_port_conflicts(findings, runtime, &saved_results, None);
+    containers::examine_ports_in_both_backends(findings, &saved_results);
+    containers::examine_admin_rules(findings);
 
     for network in progress::count("network", &networks) {
         let name = &network.name;
@@ -314,6 +316,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     dns::examine(&mut findings, networks, &saved_results);
     plans::examine(&mut findings, runtime, &saved_results, Some(&network.name));
     containers::examine_port_conflicts(&mut findings, runtime, &saved_results, Some(&network.name));
+    containers::examine_admin_rules(&mut findings);
     containers::record_unsaved_as_not_examined(&mut findings, &saved_results, Some(&network.name));
     if network.name == pod_routes::NETWORK {
         pod_network::examine(&mut findings, networks);

@@ -129,12 +129,11 @@ pub fn accept_advertisements() -> Result<Vec<String>, Error> {
     Ok(changes)
 }
 
-/// Lets repairs restore published ports although a flush has deleted the administrator's rules.
+/// Opens the published ports although a flush has deleted the administrator's rules.
 pub fn give_up_admin_rules(runtime: &Runtime) -> Result<(), Error> {
     let lost = netfilter::admin_rules::list_lost()?;
     if !lost.is_empty() {
         runtime.warn(format!("a flush has deleted your rules in {}; add them again", lost.join(" and ")));
-        netfilter::admin_rules::forget()?;
     }
-    Ok(())
+    Ok(netfilter::admin_rules::give_up()?)
 }

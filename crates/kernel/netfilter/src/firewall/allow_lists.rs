@@ -159,7 +159,10 @@ impl HostFirewall {
         intents: &[Intent],
     ) -> Result<(), KernelError> {
         let is_repair = self.has_differences;
-        let Some(restriction) = find_restriction(intents) else { return Ok(()) };
+        let Some(restriction) = find_restriction(intents) else {
+            return unrestricted_device(intents)
+                .map_or(Ok(()), |device| self.admit_to_bridge(&attachment.network, device));
+        };
         let nft = self.nft_for_allow_lists()?;
         let wanted = WantedLists::look_up(nft, &attachment.network, restriction)?;
         // A runtime may keep a copy of the network's file, as Nomad does. Its ADD must not undo a change.
@@ -270,6 +273,7 @@ impl HostFirewall {
         let is_endpoint = |link: &Link| link.group == network_group(network);
         for id in state_files::list_ids(network)? {
             if !self.has_lists(&id)? && !(self.list_links)()?.iter().any(is_endpoint) {
+                self.delete_filters_of(network)?;
                 state_files::delete(&id.0)?;
             }
         }
@@ -282,6 +286,7 @@ impl HostFirewall {
             if self.has_lists(&id)? {
                 return Ok(());
             }
+            self.delete_filters_of(network)?;
         }
         state_files::delete(&OwnerTag::network_hash(network))
     }

@@ -1,7 +1,7 @@
 //! Installs, compares and deletes the rules for published ports, with either backend: nftables or iptables. Also
 //! recognises and deletes the rules that the reference plugin `portmap` has written before cnm replaced it.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use model::errno::EADDRINUSE;
 use model::{AttachmentId, Backend, Family, Intent, KernelError, KernelNames, OwnerTag, Protocol, Publication};
@@ -159,6 +159,26 @@ impl HostFirewall {
             redirections.extend(nftables::ports::list_redirections(nft)?);
         }
         Ok(redirections)
+    }
+
+    /// Returns the host ports that both backends publish: each with its redirection in iptables, and in nftables.
+    pub fn redirections_in_both_backends(&mut self) -> Result<Vec<[Redirection; 2]>, KernelError> {
+        let mut by_port: HashMap<HostPort, Vec<Redirection>> = HashMap::new();
+        for redirection in iptables::host_ports::list_redirections(self.nft()?)? {
+            by_port.entry(redirection.host_port()).or_default().push(redirection);
+        }
+        let mut pairs = Vec::new();
+        if !by_port.is_empty()
+            && let Some(nft) = self.nft()?
+        {
+            for second in nftables::ports::list_redirections(nft)? {
+                let overlaps =
+                    |first: &&Redirection| first.host.zip(second.host).is_none_or(|(one, other)| one == other);
+                let firsts = by_port.get(&second.host_port()).into_iter().flatten().filter(overlaps);
+                pairs.extend(firsts.map(|first| [first.clone(), second.clone()]));
+            }
+        }
+        Ok(pairs)
     }
 
     /// Returns where the host `ports` of one container's `attachments` lead the clients outside of its networks. The

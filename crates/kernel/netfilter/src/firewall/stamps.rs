@@ -1,11 +1,13 @@
 //! Installs and compares what closes a network with allow-lists while its rules are missing: the
 //! [filters](crate::stamp_filter) on its interface, and the rules that stamp its packets.
 
-use model::{AttachmentId, KernelError, Link, Restriction};
+use model::{AttachmentId, KernelError, Link, Restriction, shared_group};
+use system::user_namespace::run_path;
 
 use crate::firewall::host::HostFirewall;
 use crate::nftables::features::allow_lists::presence::has_interface;
-use crate::nftables::features::allow_lists::stamps;
+use crate::nftables::features::allow_lists::state_files::{self, ALLOW_LISTS_DIRECTORY};
+use crate::nftables::features::allow_lists::{ListsId, stamps};
 use crate::nftables::{RequiredObjects, ruleset};
 use crate::stamp_filter::{Direction, StampFilters};
 
@@ -57,7 +59,9 @@ impl HostFirewall {
         Ok(if wanted.iter().any(|direction| !filters.installed.contains(direction)) {
             Some(format!("{device} lacks a tc filter that keeps it closed during a flush of the firewall"))
         } else if wanted != filters.installed {
-            Some(format!("a tc filter of {device} drops the packets of a flowtable, or of another program's port"))
+            Some(format!(
+                "a tc filter of {device} drops the packets of a flowtable, or of a port outside of the network"
+            ))
         } else {
             None
         })
@@ -71,6 +75,33 @@ impl HostFirewall {
             }
             _ => Ok(None),
         }
+    }
+
+    /// Deletes the filters of an empty network's bridge. After a flush, no marker leads to them.
+    pub(super) fn delete_filters_of(&mut self, network: &str) -> Result<(), KernelError> {
+        for link in (self.list_links)()?.iter().filter(|link| link.group == shared_group(network)) {
+            if let Some(filters) = self.find_unused_filters(&link.name)? {
+                filters.replace(&[])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the containers of a network without lists reach the host through a bridge that has another network's lists.
+    pub(super) fn admit_to_bridge(&mut self, network: &str, bridge: &str) -> Result<(), KernelError> {
+        // This saves the look-up on a host that has never had lists.
+        if !run_path(ALLOW_LISTS_DIRECTORY).exists() {
+            return Ok(());
+        }
+        let Some(filters) = StampFilters::read(bridge)? else { return Ok(()) };
+        let mut wanted = filters.installed.clone();
+        wanted.retain(|direction| *direction != Direction::FromContainers);
+        if wanted == filters.installed {
+            return Ok(());
+        }
+        // The lists may be the network's own, from another entry of the plugin or a newer copy of its file.
+        let has_own_lists = state_files::read_lists(&ListsId::new(network, Some(bridge)))?.is_some();
+        if has_own_lists { Ok(()) } else { filters.replace(&wanted) }
     }
 
     /// Returns the directions in which all allowed packets get the stamp.

@@ -7,6 +7,7 @@ use nf_tables::wire::{Request, Step};
 use super::host::HostFirewall;
 use crate::foreign::forward_accept::DEFAULT_ADMIN_CHAIN;
 use crate::iptables::unused;
+use crate::monitor::admin_rules;
 use crate::nftables::features::forward_filter::ADMIN;
 
 impl HostFirewall {
@@ -18,6 +19,7 @@ impl HostFirewall {
     pub fn delete_tables(&mut self) -> Result<bool, KernelError> {
         // The table `inet cnm` has the only list of the subnets that must still leave a firewalld zone.
         self.finish_zone_removals()?;
+        admin_rules::give_up()?;
         self.remove_isolation_if(&|_| true)?;
         unused::delete_forward_chains(self.nft()?, DEFAULT_ADMIN_CHAIN)?;
         // `None` means that this kernel has no nf_tables, so there are no tables to delete.

@@ -1,25 +1,63 @@
 //! Notices that a flush of the firewall has deleted the administrator's rules in `admin` or `CNI-ADMIN`.
 //!
-//! These rules may restrict published ports, so the watcher must not restore the ports without them. A file records the
-//! chains that have rules, each with the handles of the jump that leads to it. If a chain is empty and that jump is
-//! still there, the administrator has deleted the rules on purpose.
+//! These rules may restrict published ports, so a table of its own keeps the ports closed until the rules are back.
+//!
+//! A file records the chains that have rules, each with the handles of the jump that leads to it. If a chain is empty
+//! and that jump is still there, the administrator has deleted the rules on purpose.
 
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use model::{Family, KernelError};
-use nf_tables::definition::INET;
-use nf_tables::wire::{Effect, Nft, Reply, Request, Table};
+use model::{Family, KernelError, Problem};
+use nf_tables::definition::{Chain, INET};
+use nf_tables::private_table::{self, PrivateTable, Rewrite};
+use nf_tables::wire::{Effect, Hook, HookPoint, ListedRule, Nft, Reply, Request, Rule, Selector, Table, Verdict};
 use system::file::{self, Access, Durability};
 
+use crate::errors::NO_NFTABLES_ERRORS;
 use crate::foreign::forward_accept::CNI_FORWARD;
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::tables::FILTER;
-use crate::nftables::features::forward_filter;
+use crate::nftables::features::forward_filter::{self, match_cnm_link};
+use crate::nftables::port_maps::TO_HOST_LABEL;
 
 /// The file that records the administrator's chains. Each line is `FAMILY CHAIN TABLE_HANDLE RULE_HANDLE`.
 pub const ADMIN_RULES_FILE: &str = "/run/cnm-admin-rules";
+
+const CLOSING_TABLE: Table = Table { name: "cnm-closed-ports", ..INET };
+
+/// Describes the table that drops the new connections which a port of the host forwards to a container.
+fn describe_closing_table() -> PrivateTable {
+    let label = Rule::default().daddr_local().set_label(TO_HOST_LABEL).comment("label connections to the host");
+    let to_port = match_cnm_link(Selector::OIFGROUP).new_connection().redirected().has_label(TO_HOST_LABEL);
+    let drop = to_port.verdict(Verdict::Drop).comment("a flush has deleted your rules for the ports; see cnm status");
+    let chain = |name, hook, rule| Chain { table: CLOSING_TABLE, ..Chain::with_hook(name, hook, vec![rule]) };
+    PrivateTable {
+        table: CLOSING_TABLE,
+        comment: "closes published ports while the administrator's rules are missing; made by cnm",
+        sets: Vec::new(),
+        elements: None,
+        chains: vec![
+            chain("prerouting", Hook::nat(HookPoint::Prerouting, -199), label),
+            chain("forward", Hook::filter(HookPoint::Forward, -2), drop),
+        ],
+        is_whole: true,
+    }
+}
+
+fn close_ports(nft: &mut Nft) -> Result<(), KernelError> {
+    // The generation keeps two concurrent calls from adding the rules twice.
+    let table = describe_closing_table();
+    nft.transact(|nft| Ok((Some(nft.generation()?), table.plan(nft, Rewrite::Damaged)?.begin(nft)?)))
+}
+
+fn open_ports(nft: &mut Nft) -> Result<(), KernelError> {
+    if nft.ask(&[Request::Table(CLOSING_TABLE)])?.replies[0].exists() {
+        private_table::delete(nft, CLOSING_TABLE)?;
+    }
+    Ok(())
+}
 
 /// Returns the chains of cnm that jump to the administrator's chains, with the names of their tables' families.
 fn list_entries() -> [(&'static str, Table, &'static str); 3] {
@@ -31,7 +69,10 @@ fn list_entries() -> [(&'static str, Table, &'static str); 3] {
 }
 
 fn has_restrictions(nft: &mut Nft, table: Table, chain: &str) -> Result<bool, KernelError> {
-    Ok(nft.rules(table, chain)?.iter().any(|rule| !matches!(rule.effect, Effect::Accept | Effect::Log)))
+    let is_harmless = |rule: &ListedRule| {
+        matches!(rule.effect, Effect::Accept | Effect::Log) || rule.verdict == Some(Verdict::Return)
+    };
+    Ok(!nft.rules(table, chain)?.iter().all(is_harmless))
 }
 
 /// The jumps to the administrator's chains, as lines of the file.
@@ -89,56 +130,76 @@ pub fn list_lost() -> Result<Vec<String>, KernelError> {
     record.iter().filter_map(|line| find_lost(&mut nft, line, &jumps).transpose()).collect()
 }
 
-/// Accepts that the lost rules stay away.
-pub fn forget() -> Result<(), KernelError> {
-    file::remove(Path::new(ADMIN_RULES_FILE))
-        .map_err(|error| KernelError::io(format!("delete {ADMIN_RULES_FILE}"), &error))
+/// Returns the problem that the `lost` chains cause.
+#[must_use]
+pub fn describe_loss(lost: &[String]) -> Problem {
+    Problem::error(
+        format!("published ports are closed, because a flush has deleted your rules in {}", lost.join(" and ")),
+        "add the rules again; or run `cnm repair`, which opens the ports without them",
+    )
 }
 
-/// Keeps the file up to date.
+/// Closes the published ports if rules are lost. Call it before restoring anything that a flush has deleted.
+pub fn close_ports_if_lost() -> Result<(), KernelError> {
+    if list_lost()?.is_empty() { Ok(()) } else { close_ports(&mut Nft::open(&[])?.0) }
+}
+
+/// Accepts that the lost rules stay away, and opens the published ports.
+pub fn give_up() -> Result<(), KernelError> {
+    if !list_lost()?.is_empty() {
+        write_record(&[])?;
+    }
+    match Nft::open(&[]) {
+        Err(error) if NO_NFTABLES_ERRORS.contains(&error.errno) => Ok(()),
+        opened => open_ports(&mut opened?.0),
+    }
+}
+
+/// Keeps the file and the closing table up to date.
 #[derive(Debug, Default)]
 pub struct AdminRulesRecorder {
     nft: Option<Nft>,
     /// The generation of the ruleset at the last update.
     generation: Option<u32>,
-    has_lost_rules: bool,
 }
 
 impl AdminRulesRecorder {
-    /// Records the chains that have rules, and keeps those that have lost them. Returns whether lost rules are back.
-    pub fn update(&mut self) -> Result<bool, KernelError> {
+    /// Records the chains that have rules, and keeps those that have lost them. Returns the latter, or `None` if the
+    /// ruleset is as at the last call.
+    pub fn update(&mut self) -> Result<Option<Vec<String>>, KernelError> {
         let nft = match &mut self.nft {
             Some(nft) => nft,
             unopened => unopened.insert(Nft::open(&[])?.0),
         };
         let generation = nft.generation()?;
         if self.generation == Some(generation) {
-            return Ok(false);
+            return Ok(None);
         }
 
         let record = read_record()?;
         let jumps = Jumps::list(nft)?;
         let mut lines = jumps.to_restrictions.clone();
-        let mut has_lost_rules = false;
+        let mut lost = Vec::new();
         for line in &record {
-            let is_lost = find_lost(nft, line, &jumps)?.is_some();
+            let lost_chain = find_lost(nft, line, &jumps)?;
             // A loaded ruleset may have the chain without the jump, which only the next repair adds.
             let awaits_jump = !jumps.all.iter().any(|jump| names_same_chain(jump, line));
-            if is_lost || awaits_jump {
+            if lost_chain.is_some() || awaits_jump {
                 lines.push(line.clone());
             }
-            has_lost_rules |= is_lost;
+            lost.extend(lost_chain);
         }
         // The next notification brings another update.
         if nft.generation()? != generation {
-            return Ok(false);
+            return Ok(None);
         }
 
+        if lost.is_empty() { open_ports(nft) } else { close_ports(nft) }?;
         if lines != record {
             write_record(&lines)?;
         }
         self.generation = Some(generation);
-        Ok(std::mem::replace(&mut self.has_lost_rules, has_lost_rules) && !has_lost_rules)
+        Ok(Some(lost))
     }
 }
 
@@ -147,10 +208,10 @@ fn names_same_chain(first: &str, second: &str) -> bool {
 }
 
 fn write_record(lines: &[String]) -> Result<(), KernelError> {
-    if lines.is_empty() {
-        return forget();
-    }
     let path = Path::new(ADMIN_RULES_FILE);
+    if lines.is_empty() {
+        return file::remove(path).map_err(|error| KernelError::io(format!("delete {ADMIN_RULES_FILE}"), &error));
+    }
     let text = lines.join("\n") + "\n";
     file::replace(path, &path.with_extension("new"), text.as_bytes(), Access::Public, Durability::Volatile)
         .map_err(|error| KernelError::io(format!("write {ADMIN_RULES_FILE}"), &error))

@@ -27,7 +27,7 @@ use crate::nftables::features::forward_filter::{FORGED_LOOPBACK, LOOPBACK};
 /// rules do not see the original destination.
 ///
 /// The labels that have a name in `connlabel.conf` are numbered from 0, so another program is unlikely to use 126.
-pub(super) const TO_HOST_LABEL: u8 = 126;
+pub(crate) const TO_HOST_LABEL: u8 = 126;
 
 /// The sets and maps for the published ports of one address family.
 #[derive(Debug)]

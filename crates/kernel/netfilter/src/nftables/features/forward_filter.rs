@@ -205,7 +205,7 @@ fn syn_rules() -> Vec<Rule> {
 
 /// Matches if the link group (`IFLA_GROUP`) that `group` loads is one that cnm gives to its endpoints and bridges. See
 /// `model::network_group` and `model::shared_group`.
-pub(super) fn match_cnm_link(group: Selector) -> Rule {
+pub(crate) fn match_cnm_link(group: Selector) -> Rule {
     const GROUPS: u32 = 0x4000_0000;
     const MASK: u32 = 0xc000_0000;
     Rule::default().compare_masked(group, MASK.to_ne_bytes().into(), Operator::Equal, GROUPS.to_ne_bytes().into())
