@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::transaction::is_link_of;
 
-/// Reads the directories that `cnm uninstall` deletes. 0.2.0 lists that of the network configurations, but containerd 2
+/// Reads the directories that `cnm uninstall` deletes. 0.2.0 lists the configuration directory, but containerd 2
 /// exits if it disappears.
 pub(super) fn read_directories<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeSet<PathBuf>, D::Error> {
     let mut directories = BTreeSet::deserialize(deserializer)?;

@@ -152,13 +152,14 @@ pub(super) fn examine_ports_in_both_backends(findings: &mut Findings, saved_resu
     };
     let known = BTreeSet::from_iter(saved_results.iter().flat_map(SavedResult::ips));
     pairs.retain(|[first, second]| {
-        let [one, other] = [first.target.ip(), second.target.ip()];
+        let one = first.target.ip();
+        let other = second.target.ip();
         first.target != second.target && (one == other || !known.contains(&one) || !known.contains(&other))
     });
     if let Some([first, second]) = pairs.first() {
         let more = if pairs.len() > 1 { format!(" (and {} more ports)", pairs.len() - 1) } else { String::new() };
         let msg = format!(
-            "both iptables and nftables publish port {}/{}{more}: its connections go to {}, and not to {}",
+            "both iptables and nftables publish port {}/{}{more}, so only one of {} and {} gets its connections",
             first.port, first.protocol, first.target, second.target
         );
         findings.add(Problem::warning(msg, "stop one of the two containers, or publish another host port"));

@@ -1,4 +1,5 @@
-//! Repairs host-wide problems: the routing block, unknown tables, stale firewall rules, and uplinks that ignore router advertisements.
+//! Repairs host-wide problems: the routing block, unknown tables, stale firewall rules, and uplinks that ignore router
+//! advertisements.
 //!
 //! With `accept_ra=1`, an uplink ignores router advertisements once cnm has enabled IPv6 forwarding, so a default route
 //! that it has learned from them expires.
@@ -19,7 +20,8 @@ use netfilter::HostFirewall;
 use crate::daemon_socket::Listener;
 use crate::routing_block;
 
-/// Restores the routing block, lets uplinks accept router advertisements, and deletes stale firewall rules. Returns a message for each change.
+/// Restores the routing block, lets uplinks accept router advertisements, and deletes stale firewall rules. Returns a
+/// message for each change.
 pub fn repair(runtime: &Runtime) -> Result<Vec<String>, Error> {
     let mut changes = routing_block::repair()?;
     changes.extend(accept_advertisements()?);

@@ -1,5 +1,6 @@
 //! Replaces a table whose layout is unknown, because it lacks the chain [`VERSION`]. A host gets such a table when it
-//! loads a ruleset that was saved under another release. A table with only the administrator's objects has no layout yet.
+//! loads a ruleset that was saved under another release. A table with only the administrator's objects has no layout
+//! yet.
 //!
 //! One transaction gives the table the current layout, without the networks' configurations:
 //!

@@ -330,7 +330,9 @@ impl StateDirectory {
 
     /// Writes the current content of a state file to `directory`. For a claim that was released, deletes the file.
     fn write_to(&self, directory: &Path, file: StateFile) -> anyhow::Result<()> {
-        if let Some(error) = self.damaged.get(&file).filter(|_| directory == self.path) {
+        if directory == self.path
+            && let Some(error) = self.damaged.get(&file)
+        {
             bail!("{error}");
         }
         let path = file.path_in(directory);

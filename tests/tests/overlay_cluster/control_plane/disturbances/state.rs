@@ -16,7 +16,8 @@ struct Fault {
 }
 
 const FAULTS: [Fault; 4] = [
-    // As under a systemd unit without `StateDirectory`. The plugins do not run in that unit, so they can write their directory.
+    // As under a systemd unit without `StateDirectory`. The plugins do not run in that unit, so they can write their
+    // directory.
     Fault {
         cause: "mkdir -p networks; mount -t tmpfs none networks; mount -o remount,bind,ro /var/lib/cni",
         cure: "mount -o remount,bind,rw /var/lib/cni",
