@@ -232,7 +232,7 @@ impl ChainRepair<'_> {
                         return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
                     }
                 }
-                netfilter::admin_rules::close_ports_if_lost()?;
+                netfilter::admin_rules::close_ports_if_lost(linux::list_host_links)?;
                 match repair_plugin(chain, plugin, &request, difference) {
                     Ok(difference) => report.differences.extend(difference),
                     Err(error) => {

@@ -176,7 +176,7 @@ impl<'a> Watcher<'a> {
     /// Closes the published ports while a flush has deleted the administrator's rules, and logs each change.
     fn record_admin_rules(&mut self) {
         // The next call tries again, so a failure needs no retry of its own.
-        let message = match self.admin_rules.update() {
+        let message = match self.admin_rules.update(linux::list_host_links) {
             Ok(None) => return,
             Ok(Some(lost)) if lost.is_empty() => None,
             Ok(Some(lost)) => {

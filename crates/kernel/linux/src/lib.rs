@@ -30,6 +30,7 @@ mod tc;
 pub use address::{prefer_stable_source, stable_source};
 pub use dhcp_socket::DhcpSocket;
 pub use kernel::{Linux, host_firewall};
+pub use link::list_all as list_host_links;
 pub use link::{Injector, add_alternative_name, set_tunnel_address};
 pub use monitor::{HostChange, HostMonitor, open_address_monitor};
 pub use netns::{

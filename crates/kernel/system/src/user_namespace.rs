@@ -2,7 +2,10 @@
 //! do not collide with root's files.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+use model::KernelError;
 
 /// Whether this process runs in a user namespace with remapped user ids, as under a rootless runtime
 /// (user_namespaces(7)).
@@ -39,4 +42,11 @@ pub fn run_path(path: impl AsRef<Path>) -> PathBuf {
     let mut rootless_path = PathBuf::from(format!("{}.rootless", entry.display()));
     rootless_path.extend(path.strip_prefix(entry).into_iter().flatten());
     rootless_path
+}
+
+/// Returns the inode of the calling thread's network namespace, for the names of files that belong to the namespace.
+pub fn netns_inode() -> Result<u64, KernelError> {
+    const NETNS: &str = "/proc/thread-self/ns/net";
+    let netns = fs::metadata(NETNS).map_err(|error| KernelError::io(format!("read {NETNS}"), &error))?;
+    Ok(netns.ino())
 }

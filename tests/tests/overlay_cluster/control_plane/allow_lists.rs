@@ -39,6 +39,12 @@ fn the_lists_hold_on_each_host_and_for_ingress_and_can_change() {
     }
     second.wait_for_no_problems();
 
+    second.run("nft flush ruleset");
+    assert_eq!(db.query_tcp((other_gateway, 80)), None);
+    second.cnm("repair");
+    assert_open(&db, &["198.51.100.2:80"]);
+    second.wait_for_no_problems();
+
     let change = |host: &Member| {
         host.write_file(FILE, host.read_file(FILE).expect("a file").replace("\"internet\"", "\"10.1.2.20\""));
         host.cnm("repair");

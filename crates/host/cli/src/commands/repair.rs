@@ -32,8 +32,11 @@ pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Styl
     }
 
     let mode = if arguments.dry_run { RepairMode::DryRun } else { RepairMode::Differences };
-    if network.is_none() && !arguments.dry_run {
-        repair::host::give_up_admin_rules(runtime)?;
+    if network.is_none()
+        && !arguments.dry_run
+        && let Err(error) = repair::host::give_up_admin_rules(runtime)
+    {
+        runtime.warn(format!("published ports may stay closed: {error}"));
     }
     let Repaired { changes, summary, json } = repair_containers(runtime, network.as_deref(), mode, style)?;
     Ok(Output::new(changes + &summary, json))

@@ -136,9 +136,9 @@ pub(super) fn examine_port_conflicts(
 
 /// Reports that the published ports are closed for lack of the administrator's rules.
 pub(super) fn examine_admin_rules(findings: &mut Findings) {
-    match admin_rules::list_lost() {
-        Ok(lost) if lost.is_empty() => {}
-        Ok(lost) => findings.add(admin_rules::describe_loss(&lost)),
+    match admin_rules::find_problem() {
+        Ok(None) => {}
+        Ok(Some(problem)) => findings.add(problem),
         Err(error) => findings.record_check("your rules in admin and CNI-ADMIN", Err(error.into())),
     }
 }

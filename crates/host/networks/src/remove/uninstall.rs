@@ -52,7 +52,7 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
 const OWN_STATE: [&str; 13] = [
     "/var/lib/cnm",
     "/run/cnm-repaired",
-    netfilter::admin_rules::ADMIN_RULES_FILE,
+    netfilter::admin_rules::ADMIN_RULES_DIRECTORY,
     "/var/lib/cni/repaired",
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",

@@ -45,7 +45,7 @@ pub(crate) fn select(sockets: &mut Sockets, is_selected: &dyn Fn(&Link) -> bool)
 }
 
 /// Returns the links of the calling thread's network namespace.
-pub(crate) fn list_all() -> Result<Vec<Link>, KernelError> {
+pub fn list_all() -> Result<Vec<Link>, KernelError> {
     select(&mut Sockets::open(None)?, &|_| true)
 }
 

@@ -26,7 +26,8 @@ pub(crate) use create::create;
 pub(crate) use delete::delete_link;
 pub use injector::Injector;
 pub(crate) use injector::is_injector;
-pub(crate) use list::{find_in_group, get, is_known_kind, list, list_all, select};
+pub use list::list_all;
+pub(crate) use list::{find_in_group, get, is_known_kind, list, select};
 pub use message::set_tunnel_address;
 pub(crate) use message::{
     delete, delete_group, parse as parse_link, rename, set, set_arp_notify, set_flag, set_nf_call_iptables,

@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use model::{BlockedInterfaces, Family, KernelError};
@@ -16,7 +15,7 @@ use nf_tables::wire::{
     Element, Hook, HookPoint, Key, MAX_STEPS, Request, Rule, Selector, Set, Table, TableFamily, Verdict,
 };
 use system::file::{self, Access, Durability};
-use system::user_namespace::run_path;
+use system::user_namespace::{netns_inode, run_path};
 
 use super::host::HostFirewall;
 use crate::foreign::settings::{FILE, FirewallSettings, ROUTE_BETWEEN_INTERFACES};
@@ -173,10 +172,8 @@ fn describe(family: Family, interfaces: &BlockedInterfaces) -> PrivateTable {
 
 /// Returns the path of a family's record. It has the network namespace's inode, because namespaces may share `/run`.
 fn record_path(family: Family) -> Result<PathBuf, KernelError> {
-    const NETNS: &str = "/proc/thread-self/ns/net";
-    let netns = fs::metadata(NETNS).map_err(|error| KernelError::io(format!("read {NETNS}"), &error))?;
     let version = if family.is_v6() { 6 } else { 4 };
-    Ok(run_path(DIRECTORY).join(format!("{}-ipv{version}", netns.ino())))
+    Ok(run_path(DIRECTORY).join(format!("{}-ipv{version}", netns_inode()?)))
 }
 
 fn read_record_in_force(family: Family) -> Result<Option<BlockedInterfaces>, KernelError> {

@@ -5,56 +5,80 @@
 //! A file records the chains that have rules, each with the handles of the jump that leads to it. If a chain is empty
 //! and that jump is still there, the administrator has deleted the rules on purpose.
 
+use std::collections::HashSet;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::PathBuf;
 
-use model::{Family, KernelError, Problem};
-use nf_tables::definition::{Chain, INET};
+use model::{Family, KernelError, Link, Problem, is_endpoint_group, is_shared_group};
+use nf_tables::definition::{Chain, INET, set};
 use nf_tables::private_table::{self, PrivateTable, Rewrite};
-use nf_tables::wire::{Effect, Hook, HookPoint, ListedRule, Nft, Reply, Request, Rule, Selector, Table, Verdict};
+use nf_tables::wire::{
+    DataType, Effect, Element, Hook, HookPoint, Key, ListedRule, Nft, Reply, Request, Rule, Selector, Set, Table,
+    Verdict,
+};
 use system::file::{self, Access, Durability};
+use system::user_namespace::{netns_inode, run_path};
 
 use crate::errors::NO_NFTABLES_ERRORS;
 use crate::foreign::forward_accept::CNI_FORWARD;
+use crate::iptables::interfaces::ListLinks;
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::tables::FILTER;
 use crate::nftables::features::forward_filter::{self, match_cnm_link};
 use crate::nftables::port_maps::TO_HOST_LABEL;
 
-/// The file that records the administrator's chains. Each line is `FAMILY CHAIN TABLE_HANDLE RULE_HANDLE`.
-pub const ADMIN_RULES_FILE: &str = "/run/cnm-admin-rules";
+/// The directory with a record for each network namespace, because namespaces may share `/run`. A record's lines are
+/// `FAMILY CHAIN TABLE_HANDLE RULE_HANDLE`.
+pub const ADMIN_RULES_DIRECTORY: &str = "/run/cnm-admin-rules";
 
 const CLOSING_TABLE: Table = Table { name: "cnm-closed-ports", ..INET };
+/// The bridges of other programs that have containers of cnm.
+static BRIDGES: Set = Set { table: CLOSING_TABLE, ..set("bridges", &[DataType::Ifname]) };
 
 /// Describes the table that drops the new connections which a port of the host forwards to a container.
-fn describe_closing_table() -> PrivateTable {
+fn describe_closing_table(links: &[Link]) -> PrivateTable {
+    let masters =
+        HashSet::<u32>::from_iter(links.iter().filter(|link| is_endpoint_group(link.group)).map(|link| link.master));
+    let bridges = links.iter().filter(|link| masters.contains(&link.index) && !is_shared_group(link.group));
+    let elements = bridges.map(|bridge| Element::new(&BRIDGES, Key::default().ifname(&bridge.name)));
+
     let label = Rule::default().daddr_local().set_label(TO_HOST_LABEL).comment("label connections to the host");
-    let to_port = match_cnm_link(Selector::OIFGROUP).new_connection().redirected().has_label(TO_HOST_LABEL);
-    let drop = to_port.verdict(Verdict::Drop).comment("a flush has deleted your rules for the ports; see cnm status");
-    let chain = |name, hook, rule| Chain { table: CLOSING_TABLE, ..Chain::with_hook(name, hook, vec![rule]) };
+    let drop = |to_container: Rule| {
+        let to_port = to_container.new_connection().redirected().has_label(TO_HOST_LABEL);
+        to_port.verdict(Verdict::Drop).comment("a flush has deleted your rules for the ports; see cnm status")
+    };
+    let to_containers = [match_cnm_link(Selector::OIFGROUP), Rule::default().lookup(&[Selector::OIFNAME], &BRIDGES)];
+    let chain = |name, hook, rules| Chain { table: CLOSING_TABLE, ..Chain::with_hook(name, hook, rules) };
     PrivateTable {
         table: CLOSING_TABLE,
         comment: "closes published ports while the administrator's rules are missing; made by cnm",
-        sets: Vec::new(),
-        elements: None,
+        sets: vec![&BRIDGES],
+        elements: Some(elements.collect()),
         chains: vec![
-            chain("prerouting", Hook::nat(HookPoint::Prerouting, -199), label),
-            chain("forward", Hook::filter(HookPoint::Forward, -2), drop),
+            chain("prerouting", Hook::nat(HookPoint::Prerouting, -199), vec![label]),
+            chain("forward", Hook::filter(HookPoint::Forward, -2), to_containers.map(drop).into()),
         ],
         is_whole: true,
     }
 }
 
-fn close_ports(nft: &mut Nft) -> Result<(), KernelError> {
+fn close_ports(nft: &mut Nft, list_links: ListLinks) -> Result<(), KernelError> {
+    let table = describe_closing_table(&list_links()?);
     // The generation keeps two concurrent calls from adding the rules twice.
-    let table = describe_closing_table();
     nft.transact(|nft| Ok((Some(nft.generation()?), table.plan(nft, Rewrite::Damaged)?.begin(nft)?)))
 }
 
-fn open_ports(nft: &mut Nft) -> Result<(), KernelError> {
-    if nft.ask(&[Request::Table(CLOSING_TABLE)])?.replies[0].exists() {
-        private_table::delete(nft, CLOSING_TABLE)?;
+fn are_ports_closed() -> Result<bool, KernelError> {
+    match Nft::open(&[Request::Table(CLOSING_TABLE)]) {
+        Err(error) if NO_NFTABLES_ERRORS.contains(&error.errno) => Ok(false),
+        opened => Ok(opened?.1.replies[0].exists()),
+    }
+}
+
+fn open_ports() -> Result<(), KernelError> {
+    if are_ports_closed()? {
+        private_table::delete(&mut Nft::open(&[])?.0, CLOSING_TABLE)?;
     }
     Ok(())
 }
@@ -103,11 +127,16 @@ impl Jumps {
     }
 }
 
+fn record_path() -> Result<PathBuf, KernelError> {
+    Ok(run_path(ADMIN_RULES_DIRECTORY).join(netns_inode()?.to_string()))
+}
+
 fn read_record() -> Result<Vec<String>, KernelError> {
-    match fs::read_to_string(ADMIN_RULES_FILE) {
+    let path = record_path()?;
+    match fs::read_to_string(&path) {
         Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(KernelError::io(format!("read {ADMIN_RULES_FILE}"), &error)),
+        Err(error) => Err(KernelError::io(format!("read {}", path.display()), &error)),
     }
 }
 
@@ -140,8 +169,18 @@ pub fn describe_loss(lost: &[String]) -> Problem {
 }
 
 /// Closes the published ports if rules are lost. Call it before restoring anything that a flush has deleted.
-pub fn close_ports_if_lost() -> Result<(), KernelError> {
-    if list_lost()?.is_empty() { Ok(()) } else { close_ports(&mut Nft::open(&[])?.0) }
+pub fn close_ports_if_lost(list_links: ListLinks) -> Result<(), KernelError> {
+    if list_lost()?.is_empty() { Ok(()) } else { close_ports(&mut Nft::open(&[])?.0, list_links) }
+}
+
+/// Returns the problem if rules are lost, or if the ports are still closed although they are back.
+pub fn find_problem() -> Result<Option<Problem>, KernelError> {
+    let lost = list_lost()?;
+    if !lost.is_empty() {
+        return Ok(Some(describe_loss(&lost)));
+    }
+    let leftover = || Problem::error(format!("{CLOSING_TABLE} closes the published ports"), "run `cnm repair`");
+    Ok(are_ports_closed()?.then(leftover))
 }
 
 /// Accepts that the lost rules stay away, and opens the published ports.
@@ -149,10 +188,7 @@ pub fn give_up() -> Result<(), KernelError> {
     if !list_lost()?.is_empty() {
         write_record(&[])?;
     }
-    match Nft::open(&[]) {
-        Err(error) if NO_NFTABLES_ERRORS.contains(&error.errno) => Ok(()),
-        opened => open_ports(&mut opened?.0),
-    }
+    open_ports()
 }
 
 /// Keeps the file and the closing table up to date.
@@ -166,7 +202,7 @@ pub struct AdminRulesRecorder {
 impl AdminRulesRecorder {
     /// Records the chains that have rules, and keeps those that have lost them. Returns the latter, or `None` if the
     /// ruleset is as at the last call.
-    pub fn update(&mut self) -> Result<Option<Vec<String>>, KernelError> {
+    pub fn update(&mut self, list_links: ListLinks) -> Result<Option<Vec<String>>, KernelError> {
         let nft = match &mut self.nft {
             Some(nft) => nft,
             unopened => unopened.insert(Nft::open(&[])?.0),
@@ -194,7 +230,7 @@ impl AdminRulesRecorder {
             return Ok(None);
         }
 
-        if lost.is_empty() { open_ports(nft) } else { close_ports(nft) }?;
+        if lost.is_empty() { open_ports() } else { close_ports(nft, list_links) }?;
         if lines != record {
             write_record(&lines)?;
         }
@@ -208,11 +244,11 @@ fn names_same_chain(first: &str, second: &str) -> bool {
 }
 
 fn write_record(lines: &[String]) -> Result<(), KernelError> {
-    let path = Path::new(ADMIN_RULES_FILE);
+    let path = &record_path()?;
     if lines.is_empty() {
-        return file::remove(path).map_err(|error| KernelError::io(format!("delete {ADMIN_RULES_FILE}"), &error));
+        return file::remove(path).map_err(|error| KernelError::io(format!("delete {}", path.display()), &error));
     }
     let text = lines.join("\n") + "\n";
     file::replace(path, &path.with_extension("new"), text.as_bytes(), Access::Public, Durability::Volatile)
-        .map_err(|error| KernelError::io(format!("write {ADMIN_RULES_FILE}"), &error))
+        .map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
 }
