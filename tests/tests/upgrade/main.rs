@@ -135,7 +135,10 @@ fn assert_upgrade(old: &Plugins, networks: &[Chain], corrected: &[&str]) {
         "host sysctl net/ipv6/conf/lo/accept_ra",
         "file /run/cnm-forwarding/",
     ];
-    let [expected, left] = [expected, left].map(|one| one.without(&with_forwarding));
+    // 0.9.0 also names the layouts of its predecessors. These empty chains stay until the next boot.
+    let old_layouts = ["inet", "bridge"].map(|family| format!("host firewall {family} cnm chain layout-"));
+    let old_layouts = old_layouts.each_ref().map(String::as_str);
+    let [expected, left] = [expected, left].map(|one| one.without(&with_forwarding).without(&old_layouts));
     problems.extend(expected.compare(&left).err().map(|error| format!("left after the upgrade: {error}")));
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
