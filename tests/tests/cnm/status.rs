@@ -195,10 +195,16 @@ fn a_container_that_waits_for_a_port_is_reported_and_keeps_waiting_after_a_repai
 #[test]
 fn a_port_that_both_backends_publish_is_named() {
     let (host, _outside, _first) = host_with_container();
-    let (other, result) = host.attach(&Conf::bridge("other").subnet("10.81.0.0/24").with_nat(), "other");
-    let ports = json!({"portMappings": [{"hostPort": 8080, "containerPort": 81, "protocol": "tcp"}]});
-    let conf = Conf::new("portmap", "other").with("backend", "iptables").with("runtimeConfig", ports);
-    host.add_chained(&conf, &other, &result).succeeds();
+    // The reference plugin does not look at nftables before it adds such rules.
+    for rule in [
+        "-N CNI-HOSTPORT-DNAT",
+        "-N CNI-DN-other",
+        "-A CNI-DN-other -p tcp --dport 8080 -j DNAT --to-destination 10.81.0.2:81",
+        "-A CNI-HOSTPORT-DNAT -j CNI-DN-other",
+        "-A PREROUTING -m addrtype --dst-type LOCAL -j CNI-HOSTPORT-DNAT",
+    ] {
+        host.run(&format!("iptables -t nat {rule}"));
+    }
 
     let status = Vec::from_iter(host.run_cnm("status").text().split_whitespace()).join(" ");
     let words = "both iptables and nftables publish port 8080/tcp, so only one of 10.81.0.2:81 and 10.80.0.2:80";
