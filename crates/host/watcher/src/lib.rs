@@ -242,6 +242,9 @@ impl<'a> Watcher<'a> {
             summary.scope = CheckScope::All;
             summary.has_firewall_changed = true;
         }
+        if monitors.watches_firewall() {
+            self.record_admin_rules();
+        }
         self.failures.record(RepairTarget::Subscription, "subscribe to the notifications of firewall changes", result);
     }
 

@@ -43,3 +43,4 @@ pub use nftables::ingress::hosts::IngressHost;
 pub use nftables::ingress::targets::{IngressPorts, PortTargets};
 pub use nftables::ports::HeldPort;
 pub use redirection::Redirection;
+pub use stamp_filter::is_closed_without_rules;

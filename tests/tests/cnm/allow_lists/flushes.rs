@@ -1,6 +1,8 @@
 //! A network with lists is closed while the firewall's rules are missing.
 
 use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::Duration;
 
 use cnm_tests::Namespace;
@@ -82,6 +84,29 @@ fn a_flush_closes_a_bridge_in_both_directions_until_the_repair() {
 }
 
 #[test]
+fn no_repair_opens_an_unpublished_port_for_a_moment() {
+    let site = routed_site(DRIVERS[0], "0");
+    site.apply_list("allowFrom", "");
+    let app = site.app();
+    let server = app.enter(|| UdpSocket::bind("0.0.0.0:514")).unwrap();
+    let client = site.around.lan.station.enter(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
+    let (stop, stopped) = mpsc::channel::<()>();
+    let sender = thread::spawn(move || {
+        while stopped.recv_timeout(Duration::from_millis(1)) == Err(RecvTimeoutError::Timeout) {
+            client.send_to(b"x", (APP, 514)).unwrap();
+        }
+    });
+    for _ in 0..3 {
+        site.run("nft flush ruleset");
+        site.cnm("repair");
+    }
+    drop(stop);
+    sender.join().unwrap();
+    server.set_nonblocking(true).unwrap();
+    assert!(server.recv(&mut [0]).is_err());
+}
+
+#[test]
 fn after_a_flush_a_container_of_ptp_gets_no_packet() {
     let site = routed_site(DRIVERS[1], "0");
     let app = site.app();
@@ -156,7 +181,7 @@ fn a_repair_restores_deleted_filters_and_stamps() {
     let app = site.app();
     for (damage, cause) in [
         ("tc qdisc del dev br-box clsact", "br-box lacks a tc filter"),
-        ("nft flush set bridge cnm allow_groups", "allow_groups"),
+        ("nft flush map bridge cnm allow_groups", "allow_groups"),
         ("nft flush chain inet cnm allow-stamp", "allow-stamp"),
     ] {
         site.run(damage);

@@ -150,6 +150,10 @@ fn a_repair_restores_the_lists_before_the_masquerading() {
         let site = Site::with_driver(driver);
         let _containers = [site.app(), site.connect("box", "peer", "")];
         site.run("nft flush ruleset");
+        if driver == DRIVERS[0] {
+            // A bridge with its filters is closed anyway.
+            site.run("tc qdisc del dev br-box clsact");
+        }
         let status = site.run_cnm("status").text();
         assert!(status.contains("problem: network box") && !status.contains("lists in force for box"), "{status}");
         site.cnm("repair");

@@ -49,7 +49,7 @@ fn a_port_is_closed_until_the_lost_rules_are_back_or_given_up() {
         let _server = container.echo_on(80);
         host.run(add_rule);
         let watcher = Watcher::start(&host, "/run/conf");
-        wait_for_records(&host, 1);
+        assert_eq!(host.list_directory("/run/cnm-admin-rules").len(), 1);
         assert!(is_open(&outside));
 
         host.run(flush);

@@ -1,5 +1,7 @@
 //! Restores the allow-lists of all containers before anything else. Masquerading and published ports would otherwise
 //! open what the lists close, until the repair reaches them.
+//!
+//! The lists also open a bridge that its tc filters have kept closed. So such a bridge gets its gateway mode first.
 
 use std::collections::HashMap;
 
@@ -46,8 +48,11 @@ pub(super) fn restore(
         let of_container = saved_results.iter().filter(|other| other.id.container == saved.id.container);
         let has_shared_ports = of_container.filter(|other| !other.port_mappings().is_empty()).count() > 1;
         let must_repair_ports_first = has_shared_ports && rules == FirstRules::ListsAndSharedPorts;
+        let closed_driver = find_closed_driver(runtime, saved);
         let select = |plugin: &Plugin| {
-            plugin.may_enforce_allow_lists() || (must_repair_ports_first && plugin.kind() == PluginKind::Portmap)
+            plugin.may_enforce_allow_lists()
+                || closed_driver.as_ref() == Some(&plugin.name)
+                || (must_repair_ports_first && plugin.kind() == PluginKind::Portmap)
         };
         if let Ok(_lock) = lock(&locator.path(saved))
             && runtime.cache.read_again(saved).as_ref() == Some(saved)
@@ -58,6 +63,13 @@ pub(super) fn restore(
         }
     }
     restored
+}
+
+/// Returns the name of the network's main plugin, if tc filters keep its bridge closed while the lists are missing.
+fn find_closed_driver(runtime: &Runtime, saved: &SavedResult) -> Option<String> {
+    let network = network_of(runtime, saved).ok()?;
+    let is_closed = netfilter::is_closed_without_rules(&network.primary_bridge_name()?).ok()?;
+    is_closed.then(|| network.main_plugin().name.clone())
 }
 
 fn select_first_rules(runtime: &Runtime, saved: &SavedResult) -> Result<FirstRules, Error> {

@@ -27,7 +27,8 @@ impl HostFirewall {
             filters.installed.clone()
         };
         if !wanted.is_empty() {
-            let required = RequiredObjects { lists_rules: self.has_differences, ..describe(attachment, &wanted) };
+            let required =
+                RequiredObjects { lists_rules: self.has_differences, ..describe(attachment, restriction, &wanted) };
             ruleset::install(self.required_nft()?, &required)?;
         }
         filters.replace(&wanted)
@@ -41,7 +42,7 @@ impl HostFirewall {
     ) -> Result<Vec<String>, KernelError> {
         match StampFilters::read(&restriction.device)? {
             Some(filters) if !filters.installed.is_empty() => {
-                ruleset::compare(self.required_nft()?, &describe(attachment, &filters.installed))
+                ruleset::compare(self.required_nft()?, &describe(attachment, restriction, &filters.installed))
             }
             _ => Ok(Vec::new()),
         }
@@ -135,8 +136,9 @@ fn has_only_own_ports(links: &[Link], bridge: &str, network: &str) -> bool {
 }
 
 /// Returns the objects that stamp the packets for the filters in `directions`.
-fn describe(attachment: &AttachmentId, directions: &[Direction]) -> RequiredObjects {
+fn describe(attachment: &AttachmentId, restriction: &Restriction, directions: &[Direction]) -> RequiredObjects {
     let mut required = RequiredObjects::of_bases(&[&stamps::INET_BASE]);
+    required.elements.push(stamps::output_element(&restriction.device));
     if directions.contains(&Direction::FromContainers) {
         required.bases.push(&stamps::BRIDGE_BASE);
         required.elements.extend(stamps::elements(&attachment.network));

@@ -38,6 +38,7 @@ pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<
         // An element that differs leads to another network's lists.
         if existing.iter().all(|element| elements.contains(element)) {
             stamp_filter::delete(&marker.device)?;
+            steps.extend(stamps::plan_release(nft, &marker.device)?);
             steps.extend(existing.into_iter().map(Step::DeleteElement));
         }
         released.insert(id);
@@ -73,6 +74,8 @@ pub(crate) fn plan_for_markers(nft: &mut Nft, chains: &[SharedChain]) -> Result<
 fn shared_object_names() -> Vec<String> {
     let bases = [&BASE, &FOREIGN_BASE, &HOST_ENTRY_BASE, &PORTS_BASE, &stamps::INET_BASE];
     let chains = bases.into_iter().flat_map(|base| (base.chains)());
-    let sets = [&INTERFACES, &CHAINS_BY_INPUT, &CHAINS_BY_OUTPUT].into_iter().chain(PORTS_BASE.sets.iter().copied());
+    let sets = [&INTERFACES, &CHAINS_BY_INPUT, &CHAINS_BY_OUTPUT, &stamps::OUTPUTS]
+        .into_iter()
+        .chain(PORTS_BASE.sets.iter().copied());
     chains.map(|chain| chain.name).chain([PORTS_CHAIN.to_owned()]).chain(sets.map(|set| set.name.to_owned())).collect()
 }

@@ -1,22 +1,30 @@
 //! The rules that stamp the packets of networks with allow-lists, for the [filters](crate::stamp_filter) on their
 //! interfaces. They erase the stamp behind the filters, because other rules may compare the whole mark.
+//!
+//! Packets reach the stamps through verdict maps, like the lists. A flush empties all verdict maps at once, whereas the
+//! kernel removes the hooks one by one.
 
 use std::collections::BTreeSet;
 
 use model::{KernelError, OwnerTag, leaving_group, network_group, shared_group};
-use nf_tables::definition::{BRIDGE, Chain, set};
+use nf_tables::definition::{BRIDGE, Chain, INET, map};
 use nf_tables::private_table::plan_deletions;
 use nf_tables::wire::{
-    DataType, Element, Expression, FIRST_REGISTER, Hook, HookPoint, Key, Nft, Rule, Selector, Set, Step,
+    DataType, Element, Expression, FIRST_REGISTER, Hook, HookPoint, Key, Nft, Request, Rule, Selector, Set, Step,
+    Verdict,
 };
 
-use super::{BASE, INTERFACES, ListsId};
+use super::{INTERFACES, ListsId};
 use crate::nftables::definition::Base;
 use crate::nftables::features::forward_filter::match_cnm_link;
 use crate::stamp_filter::STAMP;
 
 /// The link groups of the ports whose frames get the stamp. An element's comment is the hash of its network's name.
-static GROUPS: Set = Set { table: BRIDGE, ..set("allow_groups", &[DataType::Group]) };
+static GROUPS: Set = Set { table: BRIDGE, ..map("allow_groups", &[DataType::Group]) };
+/// The interfaces whose outgoing packets get the stamp.
+pub(super) static OUTPUTS: Set = map("allow_stamped", &[DataType::Ifname]);
+/// The chain to which both maps lead, each in its table.
+const STAMP_CHAIN: &str = "allow-set-stamp";
 
 /// The priorities before and after all usual chains.
 const FIRST: i32 = -450;
@@ -24,12 +32,16 @@ const LAST: i32 = 450;
 
 /// The chains for IP packets.
 pub(crate) static INET_BASE: Base = Base {
+    table: INET,
+    sets: &[&OUTPUTS, &INTERFACES],
+    empty_chains: &[],
     chains: || {
-        let to_containers = Rule::default().lookup(&[Selector::OIFNAME], &INTERFACES);
+        let to_containers = Rule::default().lookup(&[Selector::OIFNAME], &OUTPUTS).comment("find the stamp");
         // With br_netfilter, the kernel sends such a packet to the bridge without the hook `postrouting`.
         let hairpin = Rule::default().lookup(&[Selector::IIFNAME], &INTERFACES).redirected().by_incoming_interface();
         vec![
-            chain("stamp", HookPoint::Postrouting, LAST, stamp(to_containers)),
+            stamp_chain(),
+            chain("stamp", HookPoint::Postrouting, LAST, to_containers),
             chain("stamp-hairpin", HookPoint::Prerouting, LAST, stamp(hairpin)),
             // With br_netfilter, a packet passes `prerouting` before it is stamped.
             chain("erase-prerouting", HookPoint::Prerouting, FIRST, erase(Selector::IIFGROUP)),
@@ -37,7 +49,6 @@ pub(crate) static INET_BASE: Base = Base {
             chain("erase-input", HookPoint::Input, FIRST, erase(Selector::IIFGROUP)),
         ]
     },
-    ..BASE
 };
 
 /// The chains for bridged frames.
@@ -47,9 +58,10 @@ pub(crate) static BRIDGE_BASE: Base = Base {
     empty_chains: &[],
     chains: || {
         // A mark from br_netfilter's chains stays as it is, because it may select a routing table.
-        let from_containers = Rule::default().lookup(&[Selector::IIFGROUP], &GROUPS).is(Selector::MARK, [0; 4]);
+        let from_containers = Rule::default().is(Selector::MARK, [0; 4]).lookup(&[Selector::IIFGROUP], &GROUPS);
         let chains = [
-            chain("stamp", HookPoint::Prerouting, LAST, stamp(from_containers)),
+            stamp_chain(),
+            chain("stamp", HookPoint::Prerouting, LAST, from_containers.comment("find the stamp")),
             // A mark would turn off the route cache of an overlay's tunnel.
             chain("erase", HookPoint::Postrouting, FIRST, erase(Selector::OIFGROUP)),
         ];
@@ -59,6 +71,26 @@ pub(crate) static BRIDGE_BASE: Base = Base {
 
 fn chain(purpose: &str, point: HookPoint, priority: i32, rule: Rule) -> Chain {
     Chain::with_hook(&format!("allow-{purpose}"), Hook::filter(point, priority), vec![rule])
+}
+
+fn stamp_chain() -> Chain {
+    Chain { table: INET, name: STAMP_CHAIN.into(), hook: None, rules: vec![stamp(Rule::default())] }
+}
+
+fn leading_to_stamp(map: &'static Set, key: Key) -> Element {
+    Element { verdict: Some(Verdict::Goto(STAMP_CHAIN.into())), ..Element::new(map, key) }
+}
+
+/// Returns the element by which the packets to an interface get the stamp.
+pub(crate) fn output_element(device: &str) -> Element {
+    leading_to_stamp(&OUTPUTS, Key::default().ifname(device))
+}
+
+/// Returns the step that deletes the [`output_element`], if that exists.
+pub(super) fn plan_release(nft: &mut Nft, device: &str) -> Result<Option<Step>, KernelError> {
+    let element = output_element(device);
+    let exists = nft.ask(&[Request::Element(&element)])?.replies[0].exists();
+    Ok(exists.then_some(Step::DeleteElement(element)))
 }
 
 fn change_mark(rule: Rule, change: Expression) -> Rule {
@@ -82,7 +114,7 @@ pub(crate) fn groups(network: &str) -> [u32; 3] {
 
 /// Returns the elements by which the frames of a network's bridge ports get the stamp.
 pub(crate) fn elements(network: &str) -> [Element; 3] {
-    let element = |group: u32| Element::new(&GROUPS, Key::default().bytes(&group.to_ne_bytes()));
+    let element = |group: u32| leading_to_stamp(&GROUPS, Key::default().bytes(&group.to_ne_bytes()));
     groups(network).map(|group| Element { comment: OwnerTag::network_hash(network), ..element(group) })
 }
 
