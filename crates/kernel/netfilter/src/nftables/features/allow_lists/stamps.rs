@@ -23,8 +23,9 @@ use crate::stamp_filter::STAMP;
 static GROUPS: Set = Set { table: BRIDGE, ..map("allow_groups", &[DataType::Group]) };
 /// The interfaces whose outgoing packets get the stamp.
 pub(super) static OUTPUTS: Set = map("allow_stamped", &[DataType::Ifname]);
-/// The chain to which both maps lead, each in its table.
-const STAMP_CHAIN: &str = "allow-set-stamp";
+/// The chains to which the two maps lead.
+const FRAME_CHAIN: &str = "allow-stamp-frame";
+const PACKET_CHAIN: &str = "allow-stamp-packet";
 
 /// The priorities before and after all usual chains.
 const FIRST: i32 = -450;
@@ -40,7 +41,7 @@ pub(crate) static INET_BASE: Base = Base {
         // With br_netfilter, the kernel sends such a packet to the bridge without the hook `postrouting`.
         let hairpin = Rule::default().lookup(&[Selector::IIFNAME], &INTERFACES).redirected().by_incoming_interface();
         vec![
-            stamp_chain(),
+            stamp_chain(PACKET_CHAIN),
             chain("stamp", HookPoint::Postrouting, LAST, to_containers),
             chain("stamp-hairpin", HookPoint::Prerouting, LAST, stamp(hairpin)),
             // With br_netfilter, a packet passes `prerouting` before it is stamped.
@@ -60,7 +61,7 @@ pub(crate) static BRIDGE_BASE: Base = Base {
         // A mark from br_netfilter's chains stays as it is, because it may select a routing table.
         let from_containers = Rule::default().is(Selector::MARK, [0; 4]).lookup(&[Selector::IIFGROUP], &GROUPS);
         let chains = [
-            stamp_chain(),
+            stamp_chain(FRAME_CHAIN),
             chain("stamp", HookPoint::Prerouting, LAST, from_containers.comment("find the stamp")),
             // A mark would turn off the route cache of an overlay's tunnel.
             chain("erase", HookPoint::Postrouting, FIRST, erase(Selector::OIFGROUP)),
@@ -73,17 +74,17 @@ fn chain(purpose: &str, point: HookPoint, priority: i32, rule: Rule) -> Chain {
     Chain::with_hook(&format!("allow-{purpose}"), Hook::filter(point, priority), vec![rule])
 }
 
-fn stamp_chain() -> Chain {
-    Chain { table: INET, name: STAMP_CHAIN.into(), hook: None, rules: vec![stamp(Rule::default())] }
+fn stamp_chain(name: &str) -> Chain {
+    Chain { table: INET, name: name.into(), hook: None, rules: vec![stamp(Rule::default())] }
 }
 
-fn leading_to_stamp(map: &'static Set, key: Key) -> Element {
-    Element { verdict: Some(Verdict::Goto(STAMP_CHAIN.into())), ..Element::new(map, key) }
+fn leading_to_stamp(map: &'static Set, key: Key, chain: &str) -> Element {
+    Element { verdict: Some(Verdict::Goto(chain.into())), ..Element::new(map, key) }
 }
 
 /// Returns the element by which the packets to an interface get the stamp.
 pub(crate) fn output_element(device: &str) -> Element {
-    leading_to_stamp(&OUTPUTS, Key::default().ifname(device))
+    leading_to_stamp(&OUTPUTS, Key::default().ifname(device), PACKET_CHAIN)
 }
 
 /// Returns the step that deletes the [`output_element`], if that exists.
@@ -114,7 +115,7 @@ pub(crate) fn groups(network: &str) -> [u32; 3] {
 
 /// Returns the elements by which the frames of a network's bridge ports get the stamp.
 pub(crate) fn elements(network: &str) -> [Element; 3] {
-    let element = |group: u32| leading_to_stamp(&GROUPS, Key::default().bytes(&group.to_ne_bytes()));
+    let element = |group: u32| leading_to_stamp(&GROUPS, Key::default().bytes(&group.to_ne_bytes()), FRAME_CHAIN);
     groups(network).map(|group| Element { comment: OwnerTag::network_hash(network), ..element(group) })
 }
 
