@@ -20,7 +20,7 @@ pub(super) fn read_directories<'de, D: Deserializer<'de>>(deserializer: D) -> Re
 
 /// Whether a plugin is a hard link of a plugin that only cnm has, and so belongs to cnm, whatever its content is.
 ///
-/// Releases up to 0.2.0 install all plugins as hard links to one file. If somebody copies another project's `bridge`
+/// An installation may have all plugins as hard links to one file. If somebody copies another project's `bridge`
 /// over cnm's, all of cnm's plugins get that content. They must not be backed up as that project's.
 pub(super) fn is_linked_plugin(path: &Path, metadata: &Metadata) -> bool {
     metadata.nlink() > 1 && is_link_of(metadata, &path.with_file_name(UNIQUE_PLUGIN))

@@ -1,4 +1,4 @@
-//! The names that cnm's objects have in the rulesets that earlier releases have saved, and no longer have today.
+//! The names of cnm's objects that occur only in saved rulesets with another layout.
 
 /// The former chains with a hook. They lead to all other former chains.
 pub(super) const FORMER_CHAINS: &str = "between firewall forward gateway-mode-forward inbound postrouting prerouting \
