@@ -38,8 +38,19 @@ impl Site {
         site.host.run("ip link add eth0 up type bridge");
         site.host.run("ip addr add 192.168.7.20/24 dev eth0");
         site.host.run("ip route add default via 192.168.7.1");
-        site.host.run("nft -f /etc/nftables.conf");
+        site.load_ruleset();
         site
+    }
+
+    fn load_ruleset(&self) {
+        let mut ruleset = self.host.read_file("/etc/nftables.conf").unwrap();
+        // In a user namespace, the kernel refuses rules that rewrite a header.
+        if !fs::read_to_string("/proc/self/uid_map").unwrap().contains(&u32::MAX.to_string()) {
+            let rewriting_rule = Regex::new(r"(?m)^.* (ttl|hoplimit|sport|dport) set .*$").unwrap();
+            ruleset = rewriting_rule.replace_all(&ruleset, "").into_owned();
+        }
+        self.host.write_file("/etc/nftables.conf", ruleset);
+        self.host.run("nft -f /etc/nftables.conf");
     }
 
     /// Moves the Unix times in the agent's files to the present, because hosts and claims expire after 30 days.
