@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use cni_protocol::json::Node;
-use cni_protocol::{Command, Error, Request, STRICT_PORTS};
+use cni_protocol::{Command, Error, GIVE_WAY, Request, STRICT_PORTS};
 use model::configuration::is_deleting;
 use model::keys::portmap as keys;
 use model::{Backend, Context, Hairpin, LinkName, SetMark};
@@ -41,6 +41,8 @@ pub struct Portmap {
     pub(crate) may_wait: bool,
     /// See [`model::Publication::has_forwarder`].
     pub(crate) has_forwarder: bool,
+    /// See [`model::Publication::gives_way`].
+    pub(crate) gives_way: bool,
     pub(crate) on_unusable_port: OnUnusablePort,
 }
 
@@ -67,6 +69,7 @@ impl Portmap {
             ingress: keys::INGRESS.read(&conf)?,
             may_wait: !refuses_used_ports(request)?,
             has_forwarder: mappings::has_forwarder(request)?,
+            gives_way: request.conf().flag(GIVE_WAY)?,
             on_unusable_port: OnUnusablePort::of_request(request)?,
         };
         if parsed.ingress {
@@ -109,6 +112,7 @@ impl Portmap {
             ingress: keys::INGRESS.read(conf).unwrap_or_default(),
             may_wait: true,
             has_forwarder: false,
+            gives_way: false,
             on_unusable_port: OnUnusablePort::Ignore,
         }
     }

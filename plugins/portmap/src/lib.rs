@@ -67,6 +67,7 @@ runtimeConfig.portMappings: [{hostPort, containerPort, protocol (tcp, udp, sctp)
                 ingress: self.ingress,
                 may_wait: self.may_wait,
                 has_forwarder: self.has_forwarder,
+                gives_way: self.gives_way,
             };
             network.extend(route_localnet(&publication));
             if self.copies_to_iptables {

@@ -20,6 +20,7 @@ const NOT_STATE: &[&str] = &[
     "/run/cnm-dns.lock",
     "/run/cnm-networks.lock",
     "/run/.cnm-tests-",
+    "/run/cnm-records/complete-table",
     // On a timer, the agent saves in these files what it has learned from other hosts.
     "/var/lib/cni/overlay-agent/hosts.",
     "/var/lib/cni/overlay-agent/networks.",
@@ -185,7 +186,10 @@ fn walk(path: &Path, found: &mut BTreeMap<String, String>) {
     let Ok(data) = path.symlink_metadata() else { return };
     let mode = data.mode() & 0o7777;
     if data.is_dir() {
-        found.insert(format!("file {name}/"), format!("{mode:o}"));
+        // Like a lock file, the directory of the records stays.
+        if name != "/run/cnm-records" {
+            found.insert(format!("file {name}/"), format!("{mode:o}"));
+        }
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
             walk(&entry.path(), found);
         }

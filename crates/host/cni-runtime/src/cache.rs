@@ -264,29 +264,6 @@ impl Cache {
         self.try_saved_at(saved).ok().flatten()
     }
 
-    /// Exchanges the modification times of `saved_results`, so that the first one is the oldest, and the last one the
-    /// newest.
-    pub fn order_by_age(&self, saved_results: &[&SavedResult]) -> Result<(), Error> {
-        let mut files = Vec::new();
-        for saved in saved_results {
-            files.extend(self.find_file(saved, |path| Ok(Some((path.to_owned(), fs::metadata(path)?.modified()?))))?);
-        }
-        let mut times = Vec::from_iter(files.iter().map(|(_, time)| *time));
-        times.sort();
-
-        let mut earliest = SystemTime::UNIX_EPOCH;
-        for ((path, old_time), time) in files.into_iter().zip(times) {
-            // The clock of files is coarse, so two times may be equal.
-            let time = time.max(earliest);
-            earliest = time + Duration::from_nanos(1);
-            if time != old_time {
-                let changed = fs::File::open(&path).and_then(|file| file.set_modified(time));
-                changed.map_err(|error| io_error(&format!("cannot set the time of {}", path.display()), &error))?;
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the modification time of each result directory, so that callers can detect added and removed saved
     /// results.
     pub fn modification_times(&self) -> [Option<SystemTime>; 3] {

@@ -53,7 +53,8 @@ pub fn name_in_id(saved: &SavedResult) -> Option<&str> {
     let id = saved.id.container.as_str();
     // cnitool and `cnm connect` derive such an id from the path, which the user has typed and knows better.
     let is_hash_of_path = id.starts_with("cnitool-");
-    (name(saved).is_none() && is_path_of_process(&saved.netns) && !is_hash_of_path).then_some(id)
+    let lacks_name = saved.netns.is_empty() || (is_path_of_process(&saved.netns) && !is_hash_of_path);
+    (name(saved).is_none() && lacks_name).then_some(id)
 }
 
 /// Describes an attachment for a message by its container and interface, like `web (eth0)`.
@@ -61,7 +62,7 @@ pub fn name_in_id(saved: &SavedResult) -> Option<&str> {
 /// If the container has no name, the name of its network namespace in `/run/netns` is used, or else the container's id.
 pub fn describe(saved: &SavedResult) -> String {
     let sandbox = short_name(&saved.netns);
-    let is_named_netns = !sandbox.contains('/');
+    let is_named_netns = !sandbox.is_empty() && !sandbox.contains('/');
     let fallback_name = if is_named_netns { sandbox } else { &saved.id.container };
     format!("{} ({})", unique_name(saved).as_deref().unwrap_or(fallback_name), saved.id.ifname)
 }

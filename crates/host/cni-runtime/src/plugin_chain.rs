@@ -5,7 +5,8 @@ use std::path::Path;
 
 use cni_protocol::json::{Json, Node, same_key};
 use cni_protocol::{
-    ALL_PROBLEMS, AddResult, AttachmentId, Code, Command, Error, KEEP_NEXT_ADDRESS, REPAIR, STRICT_PORTS, Version,
+    ALL_PROBLEMS, AddResult, AttachmentId, Code, Command, Error, GIVE_WAY, KEEP_NEXT_ADDRESS, REPAIR, STRICT_PORTS,
+    Version,
 };
 use linux::{Sandbox, SandboxError, named_netns};
 use model::keys;
@@ -292,9 +293,9 @@ pub fn detach(runtime: &Runtime, saved: &SavedResult) -> Result<(), Error> {
     runtime.cache.remove(saved)
 }
 
-/// Publishes an attachment's ports anew, which puts it last among the container's networks that publish them. Does
-/// nothing with another project's `portmap`, or for an attachment that is ending.
-pub fn publish_again(runtime: &Runtime, listed: &SavedResult) -> Result<(), Error> {
+/// Puts an attachment last among the container's networks that publish its ports. Does nothing with another project's
+/// `portmap`, or for an attachment that is ending.
+pub fn give_way(runtime: &Runtime, listed: &SavedResult) -> Result<(), Error> {
     // Another runtime may be disconnecting the container. The main plugin's DEL waits for this lock.
     let _lock = lock_endpoint(&listed.id)?;
     let Some(saved) = runtime.cache.try_read_again(listed)? else { return Ok(()) };
@@ -310,16 +311,12 @@ pub fn publish_again(runtime: &Runtime, listed: &SavedResult) -> Result<(), Erro
         if runtime.plugin_origin(&portmap.name)? != PluginOrigin::Own {
             continue;
         }
-        let request = chain.request(portmap, chain.add_result().as_ref());
+        let mut request = chain.request(portmap, chain.add_result().as_ref());
         // REPAIR makes the main plugin's DEL delete the ports, in case `portmap`'s DEL has already run.
         if link_state == LinkState::Marked {
             chain.send(REPAIR, portmap, &request)?;
         }
-        // Only a changed ADD moves ports to the end, so send one without routes first. Unlike DEL, it keeps their
-        // connections and restrictions.
-        let mut without_routes = request.clone();
-        without_routes["prevResult"]["routes"] = json!([]);
-        chain.send(Command::Add.as_str(), portmap, &without_routes)?;
+        request[GIVE_WAY] = true.into();
         chain.send(Command::Add.as_str(), portmap, &request)?;
     }
     Ok(())

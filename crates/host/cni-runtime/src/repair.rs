@@ -4,8 +4,10 @@
 //! *difference*. If one of cnm's plugins reports a difference, the plugin is called again with REPAIR, a command that
 //! cnm adds to CNI. Other projects' plugins get only CHECK.
 
-use cni_protocol::{ALL_PROBLEMS, Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
-use model::{ACCEPT_PUBLISHED_PORTS, Netns};
+use std::time::UNIX_EPOCH;
+
+use cni_protocol::{ALL_PROBLEMS, Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, RECORD_ONLY, REPAIR, Version};
+use model::ACCEPT_PUBLISHED_PORTS;
 use serde_json::Value;
 use system::lock::lock_endpoint;
 
@@ -18,6 +20,9 @@ use crate::plugin_choice::PluginOrigin;
 use crate::plugin_kind::PluginKind;
 use crate::restriction;
 use crate::runtime::Runtime;
+
+/// The reason why the plugins of a network with `disableCheck` are not called.
+pub const DISABLED_CHECK: &str = "the network's configuration has `disableCheck`";
 
 /// Selects what a repair checks, and when it calls a plugin's REPAIR command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -62,17 +67,6 @@ pub fn repair(
     saved: &SavedResult,
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
-    repair_plugins(runtime, locator, saved, mode, &|_| true)
-}
-
-/// Like [`repair`], for the plugins that `select` accepts.
-pub fn repair_plugins(
-    runtime: &Runtime,
-    locator: &Locator,
-    saved: &SavedResult,
-    mode: RepairMode,
-    select: &dyn Fn(&Plugin) -> bool,
-) -> Result<RepairReport, Error> {
     // Read the saved result before the checks. `is_unchanged` reads it again to detect a concurrent DEL or ADD.
     let saved_before = runtime.cache.try_read_again(saved)?;
     let endpoint = locator.try_locate(saved)?;
@@ -106,9 +100,7 @@ pub fn repair_plugins(
     // container.
     let is_renamed = endpoint.interface_name()?.is_some_and(|name| name != saved.id.ifname);
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
-    // `endpoint.link` is in the host's namespace only for a veth pair.
-    let is_cnm_veth = endpoint.link_state == LinkState::Marked && matches!(endpoint.link, Some((Netns::Host, _)));
-    if is_renamed && !is_cnm_veth {
+    if is_renamed && !endpoint.has_cnm_veth() {
         not_checked = Some("the container has renamed its interface".into());
     }
     if not_checked.is_some() {
@@ -127,13 +119,53 @@ pub fn repair_plugins(
             && runtime.cache.try_read_again(saved)? == saved_before)
     };
     let repair = ChainRepair { runtime, chain, saved, endpoint: &endpoint, mode, is_host_only, is_renamed, live };
-    let mut report = repair.run(&network, select, is_unchanged)?;
+    let mut report = repair.run(&network, is_unchanged)?;
     report.errors.extend(repair.live.ok().and_then(|live| live.mistake));
     // `cnm status`, which uses a dry run, has its own check for ignored keys.
     if mode != RepairMode::DryRun {
         report.errors.extend(restriction::find_ignored(runtime, &network));
     }
     Ok(report)
+}
+
+/// Lets cnm's plugins save the firewall records of a running container that has none, for example because the last
+/// release has connected it. Does nothing unless the container has a veth that cnm has marked.
+pub fn save_records(runtime: &Runtime, locator: &Locator, saved: &SavedResult) -> Result<(), Error> {
+    if !locator.try_locate(saved)?.has_cnm_veth() {
+        return Ok(());
+    }
+    let mut network = network_of(runtime, saved)?;
+    runtime.refresh(&mut network)?;
+    let runtime = &runtime.for_network(&network);
+    network.disable_check = false;
+    if prepare_check(runtime, &mut network)?.is_some() {
+        return Ok(());
+    }
+
+    // Look again under the lock, because a DEL may have begun.
+    let _lock = lock_endpoint(&saved.id)?;
+    let endpoint = locator.try_locate(saved)?;
+    let Some(added_at) = runtime.cache.try_saved_at(saved)? else { return Ok(()) };
+    if !endpoint.has_cnm_veth() || runtime.cache.try_read_again(saved)?.as_ref() != Some(saved) {
+        return Ok(());
+    }
+
+    let located = saved.with_netns(&endpoint.netns);
+    let chain = PluginChain::new(runtime, &network, &located)?;
+    let result = chain.add_result();
+    for plugin in &network.plugins {
+        let has_rules = plugin == network.main_plugin()
+            || plugin.may_enforce_allow_lists()
+            || (plugin.kind() == PluginKind::Portmap && !saved.port_mappings().is_empty());
+        if has_rules && runtime.plugin_origin(&plugin.name)? == PluginOrigin::Own {
+            let mut request = chain.request(plugin, result.as_ref());
+            request[HOST_ONLY] = true.into();
+            request[RECORD_ONLY] =
+                added_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().to_string().into();
+            chain.send(REPAIR, plugin, &request)?;
+        }
+    }
+    Ok(())
 }
 
 /// Calls CHECK, and if necessary REPAIR, of each plugin in one attachment's network.
@@ -156,7 +188,6 @@ impl ChainRepair<'_> {
     fn run(
         &self,
         network: &NetworkConfig,
-        select: &dyn Fn(&Plugin) -> bool,
         is_unchanged: impl Fn() -> Result<bool, Error>,
     ) -> Result<RepairReport, Error> {
         let Self { chain, saved, endpoint, mode, .. } = self;
@@ -169,7 +200,7 @@ impl ChainRepair<'_> {
         let mut report = RepairReport::default();
         let mut lock = None;
         let mut has_firewall_failed = false;
-        for plugin in network.plugins.iter().filter(|plugin| select(plugin)) {
+        for plugin in &network.plugins {
             // Do not restore published ports after the repair of `firewall` has failed: its outdated or missing rules
             // could expose a port that should be closed.
             if has_firewall_failed
@@ -348,7 +379,7 @@ fn reason_for_foreign(saved: &SavedResult) -> &'static str {
 fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Option<String>, Error> {
     let version = network.known_version()?;
     if network.disable_check {
-        return Ok(Some("the network's configuration has `disableCheck`".into()));
+        return Ok(Some(DISABLED_CHECK.into()));
     }
     if version >= Version::V0_4_0 {
         return Ok(None);

@@ -25,6 +25,8 @@ pub(super) enum RepairTarget {
     PodmanNetworks,
     /// The task of reading the saved results. While it fails, it is unknown which containers need a check.
     SavedResults,
+    /// The firewall rules of the containers that have no saved result.
+    Unsaved,
     /// The task of reading the networks. While it fails, it is unknown which overlays need a check.
     Networks,
     /// The task of keeping the host from routing between its own interfaces.

@@ -15,6 +15,7 @@ use cni_runtime::cache::{SavedResult, Tracker};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
+use cni_runtime::plugin_chain::join_errors;
 use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::without_var;
@@ -28,7 +29,7 @@ use super::foreign_rules::may_belong_to_other_plugin;
 use super::repair_log::{Entry, LONGEST_DEL, RepairLog, RepairedAttachment};
 use super::schedule::RoundOutcome;
 use networks::cluster::definitions::advertise_live_keys;
-use networks::repair::{Outcome, follow_podman, host, repair_attachments};
+use networks::repair::{Outcome, Unsaved, follow_podman, host, repair_with_unsaved};
 use networks::{ingress, routing_block};
 
 pub(super) struct Round<'a> {
@@ -80,13 +81,15 @@ impl Round<'_> {
         let samples =
             if self.summary.scope == CheckScope::Sample { self.choose_samples(&unchecked) } else { HashSet::new() };
         selected.extend(unchecked.extract_if(.., |saved| samples.contains(&saved.id)));
-        let (mut repaired, damaged_networks) = self.repair(&selected, tracker);
+        let is_of_few = self.summary.scope == CheckScope::OnlyAffected && !self.failures.is_due(&RepairTarget::Unsaved);
+        let unsaved = if is_of_few { Unsaved::Skip } else { Unsaved::of(self.network) };
+        let (mut repaired, damaged_networks) = self.repair(&selected, unsaved, tracker);
 
         // After the samples, check the skipped containers of each network in which damage was found, because they may
         // have the same damage.
         let has_sampled = !samples.is_empty();
         unchecked.retain(|saved| has_sampled && damaged_networks.contains(&saved.id.network));
-        let (also_repaired, _) = self.repair(&unchecked, tracker);
+        let (also_repaired, _) = self.repair(&unchecked, Unsaved::Skip, tracker);
         repaired.extend(also_repaired);
         repaired
     }
@@ -252,6 +255,7 @@ impl Round<'_> {
     fn repair(
         &mut self,
         saved_results: &[SavedResult],
+        unsaved: Unsaved<'_>,
         tracker: &Tracker,
     ) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
         let sandboxes: HashSet<&str> = saved_results.iter().map(|saved| without_var(&saved.netns)).collect();
@@ -261,7 +265,12 @@ impl Round<'_> {
                 host_results.push(saved.clone());
             }
         }
-        let outcomes = repair_attachments(&self.runtime, saved_results, &host_results, RepairMode::HostOnly);
+        let (outcomes, others) =
+            repair_with_unsaved(&self.runtime, saved_results, &host_results, unsaved, RepairMode::HostOnly);
+        if unsaved != Unsaved::Skip {
+            let task = "restore the firewall rules of a container without a saved result";
+            self.failures.record(RepairTarget::Unsaved, task, log_further_repairs(others));
+        }
         let mut repaired = Vec::new();
         let mut damaged_networks = BTreeSet::new();
         for (saved, outcome) in saved_results.iter().zip(outcomes) {
@@ -397,6 +406,19 @@ impl Round<'_> {
         }
         Ok(())
     }
+}
+
+/// Logs the repairs of containers that the round has not selected, and returns the first error.
+fn log_further_repairs(outcomes: Vec<(SavedResult, Outcome)>) -> Result<(), Error> {
+    let mut result = Ok(());
+    for (saved, outcome) in outcomes {
+        match outcome {
+            Outcome::Repaired(found) => log::warn(format!("repaired {}: {}", describe(&saved), one_line(&found))),
+            Outcome::Failed(errors) => result = result.and(join_errors(&errors)),
+            _ => {}
+        }
+    }
+    result
 }
 
 /// Whether a plugin's error says that the container's interface is not in its sandbox. That is normal for a moment

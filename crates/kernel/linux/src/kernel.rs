@@ -55,6 +55,11 @@ impl Linux {
         })
     }
 
+    /// Like [`Kernel::firewall`], with the methods that only the host's firewall has.
+    pub const fn host_firewall(&mut self) -> &mut HostFirewall {
+        &mut self.firewall
+    }
+
     /// Like [`Kernel::routes`], but includes the unicast routes of the table `local`.
     pub fn routes_with_local_table(&mut self, netns: Netns, link: u32) -> Result<Vec<Route>, KernelError> {
         route::list_with_local_table(&mut self.sockets, netns, link)

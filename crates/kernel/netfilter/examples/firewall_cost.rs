@@ -111,6 +111,7 @@ fn among_ports(others: u16) -> Result<(), KernelError> {
             ingress: false,
             may_wait: false,
             has_forwarder: false,
+            gives_way: false,
             confined_ports: Vec::new(),
         })
     };

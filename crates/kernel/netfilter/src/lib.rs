@@ -13,6 +13,7 @@ mod iptables;
 mod monitor;
 pub mod netavark;
 mod nftables;
+pub mod records;
 mod redirection;
 pub mod response_sources;
 mod stamp_filter;

@@ -1,5 +1,7 @@
 //! Replaces, deletes and lists files.
 
+pub mod run_files;
+
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};

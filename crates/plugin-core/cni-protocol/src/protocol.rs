@@ -55,6 +55,14 @@ pub const STRICT_PORTS: &str = "cnm.dev/strict-ports";
 /// and Docker drivers send the key; runtimes do not.
 pub const KEEP_NEXT_ADDRESS: &str = "cnm.dev/keep-next-address";
 
+/// Configuration key that makes REPAIR only save the record of the plugin's firewall rules. Its value is a string with
+/// the time of the container's ADD, in nanoseconds since 1970. `cnm` sends it for a container without records.
+pub const RECORD_ONLY: &str = "cnm.dev/record-only";
+
+/// Configuration key that makes `portmap`'s ADD leave a running container's ports to its other networks, as if this
+/// network had been connected last. Unlike DEL and ADD, that keeps the connections and restrictions.
+pub const GIVE_WAY: &str = "cnm.dev/give-way";
+
 /// What the plugin's process prints, and its exit status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {

@@ -4,10 +4,11 @@
 //! conventions, and cnm's own `cnm.dev/…` keys.
 
 use std::net::IpAddr;
+use std::time::{Duration, SystemTime};
 
 use crate::address::parse_ip_or_cidr;
 use crate::json::{Json, Node};
-use crate::protocol::{ALL_PROBLEMS, HOST_ONLY, OWN_IPAM_ONLY};
+use crate::protocol::{ALL_PROBLEMS, HOST_ONLY, OWN_IPAM_ONLY, RECORD_ONLY};
 use crate::{AddResult, AttachmentId, CniArgs, Code, Command, Dns, Error, Request};
 
 impl Request {
@@ -145,6 +146,13 @@ impl Request {
     #[must_use]
     pub fn is_host_only(&self) -> bool {
         self.conf().flag(HOST_ONLY).unwrap_or_default()
+    }
+
+    /// Returns the time in [`RECORD_ONLY`], if the configuration has that key.
+    pub fn record_only_time(&self) -> Result<Option<SystemTime>, Error> {
+        let Some(text) = self.conf().string(RECORD_ONLY)? else { return Ok(None) };
+        let nanoseconds = text.parse().map_err(|error| Error::config(format!("{RECORD_ONLY}: {error}")))?;
+        Ok(Some(SystemTime::UNIX_EPOCH + Duration::from_nanos(nanoseconds)))
     }
 
     /// Returns whether the configuration sets [`OWN_IPAM_ONLY`].

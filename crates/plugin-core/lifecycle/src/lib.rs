@@ -37,11 +37,14 @@ pub use connected::connected_endpoints;
 pub use endpoint::on_host::is_reference_name;
 pub use errors::Failures;
 pub use ipam::Ipam;
+pub use resources::firewall::{check as check_rules, repair as repair_rules};
 pub use resources::routing::ip_forwarding::{accept_advertisements, enable_forwarding, uplinks_without_advertisements};
 pub use resources::routing::routing_block::block_routing;
 pub use scope::{ExpectedRules, Scope};
 pub use stale_rules::{delete_selected_stale_rules, delete_stale_rules, find_stale_rules};
 pub use unused::{delete_unused_links, disown_links, networks_with_links, unused_links};
 pub use verbs::Verbs;
-pub use verbs::chained::{add_chained, check_chained, clean_up, del_chained, gc_chained, repair_chained};
+pub use verbs::chained::{
+    add_chained, check_chained, clean_up, del_chained, gc_chained, record_chained, repair_chained,
+};
 pub use verbs::status::{Problems, check_needs};

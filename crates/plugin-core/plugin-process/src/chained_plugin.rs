@@ -4,7 +4,8 @@ use std::marker::PhantomData;
 
 use cni_protocol::{AddResult, AttachmentId, Error, Plugin, Request};
 use lifecycle::{
-    ExpectedRules, Failures, add_chained, check_chained, check_needs, del_chained, gc_chained, repair_chained,
+    ExpectedRules, Failures, add_chained, check_chained, check_needs, del_chained, gc_chained, record_chained,
+    repair_chained,
 };
 use linux::{Linux, Sandbox};
 use model::{Chained, Isolation, KernelNames};
@@ -85,7 +86,10 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         // Before restoring any objects, list them in a file. The main plugin deletes the listed objects in its DEL,
         // even if this plugin's DEL has already run.
         repaired::save_cleanups(&attachment, &plugin.cleanups(&attachment))?;
-        repair_chained(&plugin, &mut linux, &attachment, previous, call::scope(request))
+        match request.record_only_time()? {
+            Some(added_at) => record_chained(&plugin, &mut linux, &attachment, previous, added_at),
+            None => repair_chained(&plugin, &mut linux, &attachment, previous, call::scope(request)),
+        }
     }
 
     fn gc(&self, request: &Request, valid: &[AttachmentId]) -> Result<(), Error> {

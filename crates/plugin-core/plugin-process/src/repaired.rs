@@ -18,14 +18,13 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use cni_protocol::Error;
 use lifecycle::Failures;
 use model::{AttachmentId, Cleanup, Kernel, KernelNames, OwnerTag, PluginRules};
+use system::file::run_files::{has_host_run, is_absent};
 use system::file::{self, Access, Durability, file_names};
-use system::lock::HOST_LOCK;
 use system::user_namespace::run_path;
 
 /// The directories for the cleanup files. The second directory is the fallback if `/run` is read-only or is not the
@@ -41,17 +40,6 @@ pub(crate) fn save_cleanups(attachment: &AttachmentId, cleanups: &[Cleanup]) -> 
         return Ok(());
     }
     save_cleanups_in(fallback, attachment, cleanups).map_err(|error| Error::io("write to", fallback, error))
-}
-
-/// Whether this process is known to see the host's `/run`, in which DEL looks for cleanup files.
-///
-/// cnm's Kubernetes pod has a private `/run`, into which the host's lock file `/run/cnm.lock` is mounted. So if `/run`
-/// and the lock file are on different file systems, `/run` is not the host's.
-fn has_host_run() -> bool {
-    match fs::metadata(HOST_LOCK) {
-        Ok(lock) => fs::metadata("/run").is_ok_and(|run| run.dev() == lock.dev()),
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
-    }
 }
 
 /// Adds `cleanups` to the cleanup file of `attachment` in `directory`. Writes nothing if the file already lists them
@@ -93,7 +81,7 @@ pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[
     let mut failures = Failures::default();
     for directory in DIRECTORIES.map(run_path) {
         let names = match file_names(&directory) {
-            Err(error) if is_out_of_reach(&error) => continue,
+            Err(error) if is_absent(&error) => continue,
             names => failures.or_default(names.map_err(|error| Error::io("list", &directory, error))),
         };
         for name in names {
@@ -109,12 +97,6 @@ pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[
     failures.into_result()
 }
 
-/// Whether `error` means that this process can never have written a cleanup file in the directory. For example, the
-/// plugins of a rootless runtime cannot read root's directories.
-fn is_out_of_reach(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotADirectory)
-}
-
 /// Removes the objects that a cleanup file lists, and then deletes the file. Does nothing if the file belongs to one of
 /// the `valid` attachments.
 fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path, valid: &[AttachmentId]) -> Result<(), Error> {
@@ -122,7 +104,7 @@ fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path, valid: &[Attachm
         Ok(Some((attachment, _))) if valid.contains(&attachment) => return Ok(()),
         Ok(Some((attachment, cleanups))) => lifecycle::clean_up(&cleanups, kernel, &attachment)?,
         Ok(None) => {}
-        Err(error) if is_out_of_reach(&error) => return Ok(()),
+        Err(error) if is_absent(&error) => return Ok(()),
         Err(error) => return Err(Error::io("read", path, error)),
     }
 

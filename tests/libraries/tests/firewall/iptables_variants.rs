@@ -71,6 +71,7 @@ fn all_iptables_intents(last: u8) -> Vec<Intent> {
             ingress: false,
             may_wait: false,
             has_forwarder: false,
+            gives_way: false,
             confined_ports: Vec::new(),
         }));
     }

@@ -37,6 +37,7 @@ pub(crate) fn publish(target: &str, device: &str, ports: &[&str]) -> Intent {
         ingress: false,
         may_wait: false,
         has_forwarder: false,
+        gives_way: false,
         confined_ports: Vec::new(),
     })
 }

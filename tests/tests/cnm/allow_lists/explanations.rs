@@ -80,11 +80,17 @@ fn connect_says_once_that_a_network_leads_around_allow_to() {
 }
 
 #[test]
-fn status_reports_missing_lists_that_no_repair_restores() {
+fn status_reports_missing_lists_despite_disable_check() {
     let site = Site::new();
     site.write_file(FILE, site.read_file(FILE).unwrap().replacen('{', r#"{"disableCheck": true,"#, 1));
     let _app = site.app();
     site.cnm("status");
+    site.run("nft flush ruleset");
+    site.assert_reports("status", "app (eth0) may be cut off or exposed");
+    site.cnm("repair");
+    site.cnm("status");
+
+    site.run("rm -r /run/cnm-records");
     site.run("nft flush ruleset");
     site.assert_reports("status", "the allow-lists are not in force for app");
 }

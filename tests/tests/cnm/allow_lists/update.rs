@@ -4,6 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use cnm_tests::connectivity::allow_lists::{assert_open, assert_refused};
+use cnm_tests::eventually;
 use serde_json::{Value, json};
 
 use super::{DRIVERS, FILE, Site};
@@ -145,8 +146,8 @@ fn a_misspelt_list_starts_no_container_and_deletes_no_list() {
 }
 
 #[test]
-fn a_repair_restores_the_lists_before_the_masquerading() {
-    for driver in DRIVERS {
+fn a_repair_restores_the_lists_and_the_masquerading_in_one_transaction() {
+    for (driver, interface_count) in DRIVERS.into_iter().zip([1, 2]) {
         let site = Site::with_driver(driver);
         let _containers = [site.app(), site.connect("box", "peer", "")];
         site.run("nft flush ruleset");
@@ -156,15 +157,23 @@ fn a_repair_restores_the_lists_before_the_masquerading() {
         }
         let status = site.run_cnm("status").text();
         assert!(status.contains("problem: network box") && !status.contains("lists in force for box"), "{status}");
+        let _monitor = site.start("sh", &["-c", "exec stdbuf -oL nft monitor >/run/changes"]);
+        let read_changes = || site.read_file("/run/changes").unwrap_or_default();
+        eventually("the monitor listens", || {
+            site.run("nft add table inet probe ; delete table inet probe");
+            read_changes().contains("probe").then_some(()).ok_or_else(String::new)
+        });
         site.cnm("repair");
 
-        // The kernel numbers a table's objects in the order of their creation.
-        let rules = site.run("nft -a list table inet cnm");
-        let handles = |word: &'static str| {
-            let lines = rules.lines().filter(move |line| line.contains(word));
-            lines.filter_map(|line| line.rsplit_once("# handle ")?.1.parse::<u32>().ok())
-        };
-        assert!(handles("chain allow-lists-").max().unwrap() < handles("masquerade comment").min().unwrap(), "{rules}");
+        let transaction = eventually("the monitor has seen the masquerading", || {
+            let output = read_changes();
+            let (complete, _) = output.rsplit_once("# new generation").unwrap_or_default();
+            let first = complete.split("# new generation").find(|changes| changes.contains("masquerade comment"));
+            first.map(str::to_owned).ok_or(output)
+        });
+        assert_eq!(transaction.matches("add element inet cnm allow_leaving").count(), interface_count, "{transaction}");
+        assert!(transaction.contains("allowTo has no entry") && !transaction.contains("8080"), "{transaction}");
+        let rules = site.run("nft list table inet cnm");
         assert!(rules.contains("168.63.129.16"), "`internet` includes Azure's platform address");
     }
 }

@@ -6,6 +6,8 @@ mod faults;
 mod log;
 mod loopback;
 mod podman_files;
+mod random;
+mod records;
 mod saved_rules;
 mod unused_iptables;
 mod watch;

@@ -43,7 +43,7 @@ fn what_other_programs_delete_comes_back_and_is_logged() {
     for (command, logged) in [
         ("iptables -F", "in web after iptables deleted firewall rules"),
         ("nft flush ruleset", "2 connections in web after nft deleted the table cnm (any rules that you had added"),
-        ("nft flush map inet cnm ports4", "2 connections in web after nft deleted firewall rules: portmap (CHECK)"),
+        ("nft flush map inet cnm ports4", "2 connections in web after nft deleted firewall rules: element tcp"),
         ("nft delete table inet cnm-gateway-dns", "in web after nft deleted firewall rules: dnsname (CHECK)"),
         (NEW_FIREWALL, "in web after nft changed the firewall"),
         ("nft flush chain inet filter forward", "in web after nft deleted firewall rules"),

@@ -260,6 +260,11 @@ impl EndpointState {
         }
     }
 
+    /// Whether the container is connected by a veth pair that cnm has marked.
+    pub(crate) fn has_cnm_veth(&self) -> bool {
+        self.link_state == LinkState::Marked && matches!(self.link, Some((Netns::Host, _)))
+    }
+
     /// Whether the container is known to have given its interface another name than `ifname`. KubeVirt does that before
     /// it passes the interface's addresses on to a virtual machine.
     pub fn is_renamed(&self, ifname: &str) -> bool {

@@ -78,31 +78,6 @@ pub(crate) fn with_same_ports(saved_results: &[SavedResult], mappings: &[PortMap
     saved_results.iter().filter(has_port).cloned().collect()
 }
 
-/// Finds the attachments that may be waiting for a host port to become free, because an older attachment publishes the
-/// same port number. Only one container can get a port's connections.
-///
-/// Returns indexes into `saved_results`, ordered from the oldest attachment to the newest.
-pub(crate) fn later_publishers(runtime: &Runtime, saved_results: &[SavedResult]) -> Result<Vec<usize>, Error> {
-    let mut publishers = Vec::new();
-    for (index, saved) in saved_results.iter().enumerate() {
-        if !saved.port_mappings().is_empty() {
-            publishers.push((runtime.cache.try_saved_at(saved)?, index));
-        }
-    }
-    publishers.sort_unstable();
-
-    let mut indexes = Vec::from_iter(publishers.into_iter().map(|(_, index)| index));
-    let mut taken_ports = HashSet::new();
-    indexes.retain(|&index| {
-        let ports: HashSet<u16> =
-            saved_results[index].port_mappings().iter().map(|mapping| mapping.host_port).collect();
-        let is_taken = !taken_ports.is_disjoint(&ports);
-        taken_ports.extend(ports);
-        is_taken
-    });
-    Ok(indexes)
-}
-
 /// Whether several containers of a network can publish the same host port. They can if `portmap` has `ingress`, which
 /// load-balances the port, or `conditionsV4` or `conditionsV6`, which forward only matching packets.
 pub(crate) fn shares_ports(network: &NetworkConfig) -> bool {

@@ -5,13 +5,14 @@ use std::collections::{BTreeSet, HashMap};
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::plugin_chain::publish_again;
+use cni_runtime::plugin_chain::give_way;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{Sandbox, without_var};
 use linux::Linux;
 use model::errno::{EAFNOSUPPORT, EOPNOTSUPP};
-use model::{Change, Family, Kernel, LinkName, Mac, Netns, Protocol, Route};
+use model::{Change, Family, Kernel, LinkName, Mac, Netns, PluginRules, Protocol, Route};
 use netfilter::client_marks::Server;
+use netfilter::records::Record;
 use netfilter::{HostFirewall, response_sources};
 
 use super::attachment::{Attachment, HostPort, Reach};
@@ -179,25 +180,18 @@ impl<'a> Container<'a> {
         self.compare_gateways(&plan(&self.attachments, &self.routes, ranking)).is_some()
     }
 
-    /// Whether a port has left its planned network, whose saved result is the older one.
+    /// Whether a port has left its planned network, which owns the port according to the records.
     pub fn has_displaced_port(&self) -> Result<bool, Error> {
         let plan = plan(&self.attachments, &self.routes, Ranking::Unchanged);
-        let saved_at = |index: usize| self.runtime.cache.try_saved_at(self.endpoints[index].0);
+        let read_record = |index: usize| Record::read(&self.endpoints[index].0.id, PluginRules::Portmap);
         for SharedPort { port, target } in self.find_misdirected_ports(&plan)? {
-            if saved_at(plan.ports[&port].target())? < saved_at(target)? {
+            if let Some(planned) = read_record(plan.ports[&port].target())?
+                && read_record(target)?.is_none_or(|actual| planned.rank < actual.rank)
+            {
                 return Ok(true);
             }
         }
         Ok(false)
-    }
-
-    /// Orders the ages of the saved results like the plan's ports. A repair publishes the oldest one first.
-    fn save_port_order(&self, plan: &Plan) -> Result<(), Error> {
-        let shares_port = |index: &&usize| {
-            plan.ports.values().any(|port| port.publishers.len() > 1 && port.publishers.contains(index))
-        };
-        let publishers = plan.port_order.iter().filter(shares_port).map(|&index| self.endpoints[index].0);
-        self.runtime.cache.order_by_age(&Vec::from_iter(publishers))
     }
 
     /// Gives the container its planned default routes, and makes its ports answer.
@@ -223,13 +217,13 @@ impl<'a> Container<'a> {
         if misdirected.is_empty() || can_stay {
             return Ok(());
         }
-        // The first network to publish a port gets its connections. Republishing moves the others to the end.
+        // The first network to publish a port gets its connections. So the others give way.
         for &index in &plan.port_order {
             if plan.ports.values().any(|port| port.publishers[1..].contains(&index)) {
-                publish_again(self.runtime, self.endpoints[index].0)?;
+                give_way(self.runtime, self.endpoints[index].0)?;
             }
         }
-        self.save_port_order(&plan)
+        Ok(())
     }
 
     /// Returns the first of `ports` that cannot answer in the network that it leads to, even with response routes.

@@ -49,11 +49,13 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
 ///
 /// The list omits the lock files in [`LOCK_FILES`]. It also omits the files of the host's cluster membership, which are
 /// deleted when the host leaves the cluster.
-const OWN_STATE: [&str; 13] = [
+const OWN_STATE: [&str; 15] = [
     "/var/lib/cnm",
     "/run/cnm-repaired",
     netfilter::admin_rules::ADMIN_RULES_DIRECTORY,
     "/var/lib/cni/repaired",
+    netfilter::records::FILES.preferred,
+    netfilter::records::FILES.fallback,
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",
     netfilter::ALLOW_LISTS_DIRECTORY,

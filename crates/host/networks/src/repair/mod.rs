@@ -3,14 +3,13 @@
 //!
 //! `cnm repair` also restores the routing mesh (`ingress`) of overlays.
 
+mod current_records;
 mod dhcp_lease;
 pub mod follow_podman;
 pub mod host;
-mod lists_first;
 pub mod mark_endpoints;
 mod plans;
-
-use std::collections::{HashMap, HashSet};
+mod rules;
 
 use cni_protocol::{AttachmentId, Error};
 use cni_runtime::cache::SavedResult;
@@ -25,9 +24,9 @@ use cni_runtime::sandbox::{lock, short_name};
 use serde_json::json;
 
 use self::plans::Plans;
+pub use self::rules::Unsaved;
 use crate::cluster::definitions;
 use crate::connect::endpoint_options::saved_options;
-use crate::connect::held_ports;
 use crate::connect::podman_isolation;
 use crate::engines::podman_copies;
 use crate::{daemon_socket, ingress, store};
@@ -52,7 +51,7 @@ pub enum Outcome {
 }
 
 /// Checks and repairs the attachments of `network`, or of all networks if it is `None`. Returns each saved result with
-/// its outcome, in the order of [`Runtime::saved_results`].
+/// its outcome, in the order of [`Runtime::saved_results`], and then the damaged containers without a saved result.
 ///
 /// # Errors
 /// If a saved result cannot be read, or the links and rules of an overlay with `ingress` cannot be created. The other
@@ -74,13 +73,13 @@ pub fn repair(
     saved_results.retain(|saved| !ingress::is_empty_sandbox(saved));
     let host_results = saved_results.clone();
     saved_results.retain(|saved| network.map_or(!saved.is_loopback(), |name| saved.id.network == name));
-    let outcomes = repair_attachments(runtime, &saved_results, &host_results, mode);
+    let (outcomes, unsaved) = repair_with_unsaved(runtime, &saved_results, &host_results, Unsaved::of(network), mode);
 
     if mode != RepairMode::DryRun {
         join_ingress_networks(runtime, network)?;
     }
     completeness?;
-    Ok(saved_results.into_iter().zip(outcomes).collect())
+    Ok(saved_results.into_iter().zip(outcomes).chain(unsaved).collect())
 }
 
 /// Repairs `saved_results`, and returns their outcomes in the same order. `host_results` lists all saved results of the
@@ -91,6 +90,18 @@ pub fn repair_attachments(
     host_results: &[SavedResult],
     mode: RepairMode,
 ) -> Vec<Outcome> {
+    repair_with_unsaved(runtime, saved_results, host_results, Unsaved::Skip, mode).0
+}
+
+/// Like [`repair_attachments`], but also restores the firewall rules of the `unsaved` containers. The second value has
+/// the further containers that were damaged. An unsaved one gets a saved result with only its id.
+pub fn repair_with_unsaved(
+    runtime: &Runtime,
+    saved_results: &[SavedResult],
+    host_results: &[SavedResult],
+    unsaved: Unsaved<'_>,
+    mode: RepairMode,
+) -> (Vec<Outcome>, Vec<(SavedResult, Outcome)>) {
     let runtime = &runtime.batched();
     if mode != RepairMode::DryRun && !saved_results.is_empty() {
         match host::replace_unknown_layout(runtime, saved_results) {
@@ -99,46 +110,57 @@ pub fn repair_attachments(
         }
     }
 
+    let mut of_rules = rules::Reports::new();
+    if mode != RepairMode::DryRun {
+        of_rules = restore_rules(runtime, &Vec::from_iter(saved_results), unsaved, mode);
+    }
+
     let plans = Plans::prepare(runtime, saved_results, host_results, mode);
-
-    // If several containers ask for the same host port, only one of them gets the port's connections. That must be the
-    // oldest container, so it has to be repaired first. The newer ones (`later_publishers`) are left out of `order`,
-    // and are repaired at the end, one at a time.
-    let later_publishers = match held_ports::later_publishers(runtime, saved_results) {
-        Ok(indexes) => indexes,
-        Err(error) => return saved_results.iter().map(|_| Outcome::Failed(vec![error.clone()])).collect(),
-    };
-    let mut order: Vec<usize> = (0..saved_results.len()).filter(|index| !later_publishers.contains(index)).collect();
-    // Move the first container of each network to the front, because its repair restores the links and rules that the
-    // whole network shares.
-    let mut seen_networks = HashSet::new();
-    order.sort_by_cached_key(|&index| !seen_networks.insert(&saved_results[index].id.network));
-
-    let restored =
-        if mode == RepairMode::DryRun { HashMap::new() } else { lists_first::restore(runtime, saved_results, mode) };
-
     let locator = Locator::default();
-    let repair_one = |runtime: &Runtime, &index: &usize| {
-        let saved = &saved_results[index];
+    let mut reports = parallel::visit(runtime, saved_results, |runtime, saved| {
         match repair_attachment(runtime, &locator, saved, mode) {
             // A DEL has removed the attachment during the repair. That explains any differences or errors, so ignore
             // them.
-            _ if !runtime.cache.contains(saved) => Outcome::Disconnected,
-            Ok(mut report) => {
-                report.differences.extend(restored.get(&index).into_iter().flatten().cloned());
-                report.into()
-            }
-            Err(error) => Outcome::Failed(vec![error]),
+            _ if !runtime.cache.contains(saved) => RepairReport { is_disconnected: true, ..RepairReport::default() },
+            Ok(report) => report,
+            Err(error) => RepairReport { errors: vec![error], ..RepairReport::default() },
         }
-    };
-    let mut outcomes = parallel::visit(runtime, &order, repair_one);
-    outcomes.extend(later_publishers.iter().map(|index| repair_one(runtime, index)));
+    });
 
-    let mut outcomes: Vec<(usize, Outcome)> = order.into_iter().chain(later_publishers).zip(outcomes).collect();
-    outcomes.sort_by_key(|(index, _)| *index);
-    let mut outcomes = Vec::from_iter(outcomes.into_iter().map(|(_, outcome)| outcome));
+    if mode == RepairMode::DryRun {
+        // The plugins' CHECK has compared the other containers' rules.
+        let unchecked = saved_results.iter().zip(&reports).filter(|(_, report)| report.not_checked.is_some());
+        of_rules = restore_rules(runtime, &Vec::from_iter(unchecked.map(|(saved, _)| saved)), unsaved, mode);
+    }
+    for (saved, report) in saved_results.iter().zip(&mut reports) {
+        let Some(RepairReport { differences, errors, .. }) = of_rules.remove(&saved.id) else { continue };
+        report.differences.splice(..0, differences);
+        // A plugin that was called has met the error again, or has corrected its cause.
+        if report.not_checked.is_some() {
+            report.errors.extend(errors);
+        }
+    }
+
+    let mut outcomes = Vec::from_iter(reports.into_iter().map(Outcome::from));
     plans.repair(saved_results, &mut outcomes);
-    outcomes
+    let others = of_rules.into_iter().map(|(id, report)| {
+        let id_only = SavedResult { id, ..SavedResult::default() };
+        (runtime.cache.read_again(&id_only).unwrap_or(id_only), Outcome::from(report))
+    });
+    (outcomes, others.collect())
+}
+
+/// Restores the firewall from the records. If that fails, the plugins still restore the rules that they know.
+fn restore_rules(
+    runtime: &Runtime,
+    saved_results: &[&SavedResult],
+    unsaved: Unsaved<'_>,
+    mode: RepairMode,
+) -> rules::Reports {
+    rules::restore(runtime, saved_results, unsaved, mode).unwrap_or_else(|error| {
+        runtime.warn(error.context("cannot use the records of the firewall rules"));
+        rules::Reports::new()
+    })
 }
 
 impl From<RepairReport> for Outcome {

@@ -10,7 +10,8 @@ use cni_runtime::container::name_or_sandbox;
 use cni_runtime::endpoint::{LinkState, Locator};
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_chain::join_errors;
-use cni_runtime::repair::RepairMode;
+use cni_runtime::plugin_chain::network_of;
+use cni_runtime::repair::{DISABLED_CHECK, RepairMode};
 use cni_runtime::runtime::{Runtime, is_rootless_podman, lock_network};
 use cni_runtime::sandbox::{self, without_var};
 use engine_client::podman::internals::lock_networks;
@@ -159,10 +160,13 @@ fn undo(runtime: &Runtime, network: &NetworkConfig, files: &[ChangedFile], error
 
 /// Gives a network's running containers the values in its file.
 fn apply(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+    let advice = "stop that container, and repeat the command";
     for (saved, outcome) in repair_containers(runtime, network)? {
         let error = match &outcome {
-            Outcome::NotChecked(reason) => {
-                Some(Error::config(reason).with_details("stop that container, and repeat the command"))
+            Outcome::NotChecked(reason) => Some(Error::config(reason).with_details(advice)),
+            // A repair restores the rules of such a container, but calls none of its plugins.
+            Outcome::Repaired(_) if network_of(runtime, &saved)?.disable_check => {
+                Some(Error::config(DISABLED_CHECK).with_details(advice))
             }
             _ => find_error(&outcome).cloned(),
         };

@@ -48,9 +48,8 @@ struct WantedLists {
 }
 
 impl WantedLists {
-    fn look_up(nft: &mut Nft, network: &str, restriction: &Restriction) -> Result<Self, KernelError> {
-        let Restriction { lists, device, is_bridge, .. } = restriction;
-        let id = ListsId::new(network, is_bridge.then_some(device));
+    fn look_up(nft: &mut Nft, id: ListsId, restriction: &Restriction) -> Result<Self, KernelError> {
+        let Restriction { lists, device, .. } = restriction;
         let lock = lists.has_names().then(|| lock_learned_addresses(id.network_hash())).transpose()?;
         let outer_host = OuterHost::read(lists)?;
         let hash = lists.hash();
@@ -109,11 +108,7 @@ impl WantedLists {
     /// Replaces the network's lists. Each packet meets either the old lists or the new ones. The chain `version` comes
     /// last, so that CHECK notices an interrupted call.
     fn apply(&self, nft: &mut Nft, objects: &PrivateTable, lists: &AllowLists) -> Result<(), KernelError> {
-        let any_version = self.id.name(VERSION);
-        let mut steps = vec![Step::AddSet(self.id.interfaces())];
-        for chain in nft.chains(Some(INET))?.iter().filter(|chain| chain.name.starts_with(&any_version)) {
-            steps.push(Step::DeleteChain(INET, chain.name.clone()));
-        }
+        let steps = self.plan_beginning(nft)?;
         nft.commit(&steps)?;
 
         objects.restore(nft, Rewrite::All)?;
@@ -123,15 +118,54 @@ impl WantedLists {
         RecordFile::empty(&self.id).replace(self.read_records(lists)?)?;
         state_files::write_lists(&self.id, lists, &self.version)?;
 
+        let any_version = self.id.name(VERSION);
         let is_outdated = |name: &str| name.starts_with(&any_version) && !name.starts_with(&self.version);
         let mut steps = plan_deletions(nft, INET, is_outdated)?;
         steps.push(Step::EnsureChain(INET, self.version.clone()));
         nft.commit(&steps)
     }
 
+    /// Returns the steps that precede a change of the lists' objects.
+    fn plan_beginning(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
+        let any_version = self.id.name(VERSION);
+        let mut steps = vec![Step::AddSet(self.id.interfaces())];
+        for chain in nft.chains(Some(INET))?.iter().filter(|chain| chain.name.starts_with(&any_version)) {
+            steps.push(Step::DeleteChain(INET, chain.name.clone()));
+        }
+        Ok(steps)
+    }
+
     fn add_device(&self, nft: &mut Nft) -> Result<(), KernelError> {
         if self.device_steps.is_empty() { Ok(()) } else { nft.commit(&self.device_steps) }
     }
+}
+
+/// Returns the steps that put a network's lists in force for the interfaces of all `restrictions`. If the steps change
+/// anything, the lists do not count as applied, so that the next `install` ends the connections that they refuse.
+pub(super) fn plan_lists(nft: &mut Nft, id: &ListsId, restrictions: &[&Restriction]) -> Result<Vec<Step>, KernelError> {
+    let mut device_steps = Vec::new();
+    for restriction in restrictions {
+        let wanted = WantedLists::look_up(nft, id.clone(), restriction)?;
+        // `install` reports that conflict.
+        if !wanted.is_device_taken {
+            device_steps.extend(wanted.device_steps);
+        }
+    }
+
+    let subnets = restrictions.iter().flat_map(|restriction| restriction.subnets.clone()).collect();
+    let of_network = Restriction { subnets, ..restrictions[0].clone() };
+    let wanted = WantedLists::look_up(nft, id.clone(), &of_network)?;
+    // `install` replaces lists that are in force, under the lock that keeps the resolver from learning addresses.
+    let is_in_force = wanted.sources.rule_count > 0;
+    if device_steps.is_empty() && is_in_force {
+        return Ok(Vec::new());
+    }
+    let mut steps = wanted.plan_beginning(nft)?;
+    if !is_in_force {
+        steps.extend(wanted.describe(&of_network)?.plan(nft, Rewrite::All)?.begin(nft)?);
+    }
+    steps.extend(device_steps);
+    Ok(steps)
 }
 
 impl HostFirewall {
@@ -164,7 +198,7 @@ impl HostFirewall {
                 .map_or(Ok(()), |device| self.admit_to_bridge(&attachment.network, device));
         };
         let nft = self.nft_for_allow_lists()?;
-        let wanted = WantedLists::look_up(nft, &attachment.network, restriction)?;
+        let wanted = WantedLists::look_up(nft, ListsId::of(&attachment.network, restriction), restriction)?;
         // A runtime may keep a copy of the network's file, as Nomad does. Its ADD must not undo a change.
         if !is_repair
             && !wanted.is_applied
@@ -241,7 +275,7 @@ impl HostFirewall {
         };
 
         let nft = self.nft_for_allow_lists()?;
-        let wanted = WantedLists::look_up(nft, &attachment.network, restriction)?;
+        let wanted = WantedLists::look_up(nft, ListsId::of(&attachment.network, restriction), restriction)?;
         let required = RequiredObjects::for_allow_lists(attachment, restriction, &wanted.id);
         let mut differences = Vec::from_iter(restriction.bypass.clone());
         if !wanted.is_intact(nft, restriction)? {

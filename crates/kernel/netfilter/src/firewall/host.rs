@@ -67,6 +67,10 @@ pub struct HostFirewall {
     /// Whether `install` has found that the setting `acceptPublishedPorts` has changed since the network's rules were
     /// created. If so, `install` searches for chains that are left from the earlier setting.
     pub(crate) has_changed_accept_setting: bool,
+    /// Whether `install` has published a port that another attachment publishes, too.
+    pub(super) has_shared_port: bool,
+    /// The handle of `table inet cnm`, if `install` has found that the table has the ports of all records.
+    pub(super) complete_table: Option<u64>,
     pub(crate) is_own_address: IsOwnAddress,
     pub(crate) list_links: ListLinks,
     pub(crate) list_rules: ListRules,
@@ -75,7 +79,7 @@ pub struct HostFirewall {
 }
 
 /// The errors of a kernel without `CONFIG_NF_TABLES_BRIDGE`.
-const NO_BRIDGE_FAMILY_ERRORS: [i32; 3] = [ENOENT, EOPNOTSUPP, EAFNOSUPPORT];
+pub(super) const NO_BRIDGE_FAMILY_ERRORS: [i32; 3] = [ENOENT, EOPNOTSUPP, EAFNOSUPPORT];
 
 impl HostFirewall {
     /// Creates the firewall without opening a socket. `is_own_address` is needed to find the conntrack entries of
@@ -93,6 +97,8 @@ impl HostFirewall {
             has_found_restored_rules: false,
             has_new_owners: false,
             has_changed_accept_setting: false,
+            has_shared_port: false,
+            complete_table: None,
             is_own_address,
             list_links: || Ok(Vec::new()),
             list_rules: || Ok(Vec::new()),

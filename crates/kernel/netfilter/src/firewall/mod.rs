@@ -13,6 +13,8 @@ mod ingress;
 mod layout;
 mod loopback_filter;
 mod publishing;
+mod recording;
+mod rendering;
 mod restricted_ports;
 mod revert_to_reference;
 mod routing_block;
@@ -29,7 +31,7 @@ use std::net::IpAddr;
 use model::errno::EEXIST;
 use model::{
     AttachmentId, Backend, BlockedInterfaces, Family, Firewall, ForwardingBackend, Intent, KernelError, KernelNames,
-    OwnerTag, PluginRules, RuleConflict, RuleOwner, RuleOwnerId,
+    OwnerTag, PluginRules, RecordOccasion, RuleConflict, RuleOwner, RuleOwnerId,
 };
 
 use crate::errors::Errors;
@@ -41,6 +43,7 @@ use crate::iptables::masquerade::{self, Masqueraded};
 use crate::nftables::layout::compare as compare_layout;
 use crate::nftables::vxlan::Overlay;
 use crate::nftables::{RequiredObjects, reference, ruleset, vxlan_senders};
+use crate::records;
 
 impl Firewall for HostFirewall {
     fn preferred(&mut self) -> Backend {
@@ -102,7 +105,11 @@ impl Firewall for HostFirewall {
         // The lists come before the accept rules, which let packets through other firewalls.
         self.install_allow_lists(attachment, intents)?;
         self.planned_members.clear();
-        let intents = &self.resolve_auto_backends(intents);
+        let mut intents = self.resolve_auto_backends(intents);
+        if !self.has_differences {
+            self.omit_reserved_ports(attachment, &mut intents)?;
+        }
+        let intents = &intents;
         let settings = if has_accept_rules(intents) { FirewallSettings::read() } else { Ok(Default::default()) };
         let result = self.install_intents(attachment, intents, settings.as_ref().ok());
         // Fail if `cnm-firewall.json` is invalid. This check comes after `install_intents` on purpose: even with an
@@ -133,6 +140,17 @@ impl Firewall for HostFirewall {
             }
         }
         result
+    }
+
+    fn save_record(
+        &mut self,
+        plugin: PluginRules,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+        occasion: RecordOccasion,
+    ) {
+        // Without the record, a repair builds one from the runtime's saved result.
+        let _ = self.try_save_record(plugin, attachment, intents, occasion);
     }
 
     fn add_to_zones(&mut self) -> Result<(), KernelError> {
@@ -215,6 +233,8 @@ impl Firewall for HostFirewall {
         attachment: &AttachmentId,
         known: Option<&[Intent]>,
     ) -> Result<(), KernelError> {
+        // The record goes first, so that a concurrent repair notices this call.
+        let record_deletion = records::delete(&attachment.tag(), records::ending_with(&plugin));
         let deletion = match plugin {
             PluginRules::Driver => {
                 let mut interfaces = Interfaces::new(&attachment.network, self.list_links);
@@ -235,7 +255,7 @@ impl Firewall for HostFirewall {
                 .remove_forwarding(attachment, known.unwrap_or_default())
                 .and_then(|()| self.delete_unused_list_files(&attachment.network)),
         };
-        self.allow_for_unknown_layout(deletion)
+        self.allow_for_unknown_layout(deletion).and(record_deletion)
     }
 
     fn save_refusals(&mut self, network: &str, container: &str, addresses: &[IpAddr]) {
@@ -245,7 +265,9 @@ impl Firewall for HostFirewall {
 
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError> {
         self.save_refusals_of(network, &|source| Some(source.to_owned()));
-        let isolation = self.remove_isolation(network);
+        // Containers that have ended without DEL have left their records.
+        let record_deletion = records::delete_invalid(network, &records::PLUGINS, |_| false);
+        let isolation = self.remove_isolation(network).and(record_deletion);
         let Some(nft) = self.nft()? else { return isolation };
         let is_network_tag = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
         let deletion = ruleset::delete_owners(nft, &is_network_tag, &backends::delete_accepts(network))
@@ -265,6 +287,7 @@ impl Firewall for HostFirewall {
         valid: &[AttachmentId],
     ) -> Result<(), KernelError> {
         let tags: HashSet<OwnerTag> = valid.iter().map(AttachmentId::tag).collect();
+        let record_deletion = records::delete_invalid(network, records::ending_with(&plugin), |tag| tags.contains(tag));
         let deletion = match plugin {
             PluginRules::Driver => {
                 let mut interfaces = Interfaces::new(network, self.list_links);
@@ -285,7 +308,7 @@ impl Firewall for HostFirewall {
                 self.remove_invalid_forwarding(network, &tags).and_then(|()| self.delete_unused_list_files(network))
             }
         };
-        self.allow_for_unknown_layout(deletion)
+        self.allow_for_unknown_layout(deletion).and(record_deletion)
     }
 
     fn has_found_restored_rules(&self) -> bool {

@@ -22,11 +22,7 @@ use crate::redirection::{HostPort, Redirection};
 
 /// Returns the requests to publish ports (`Intent::Publish`).
 fn all_publications(intents: &[Intent]) -> Vec<&Publication> {
-    let publications = intents.iter().filter_map(|intent| match intent {
-        Intent::Publish(publication) => Some(publication),
-        _ => None,
-    });
-    publications.collect()
+    intents.iter().filter_map(Intent::publication).collect()
 }
 
 /// Returns the requests to publish ports that select this backend.
@@ -87,6 +83,8 @@ impl HostFirewall {
         for publication in by_iptables {
             let mut valid_redirections =
                 iptables::host_ports::install(self.nft()?, attachment, publication, &mut interfaces, occasion)?;
+            // iptables reports only the container's own ports in other networks.
+            self.has_shared_port = true;
             let redirections: Vec<Redirection> = Redirection::of(publication).collect();
             valid_redirections.extend_from_slice(&redirections);
             conntrack::delete_misdirected(&redirections, &valid_redirections, self.is_own_address)?;
@@ -148,6 +146,8 @@ impl HostFirewall {
         nftables::ports::conditions::install(nft, attachment, publications)?;
 
         let redirections: Vec<Redirection> = publications.iter().copied().flat_map(Redirection::of).collect();
+        let is_own = |port: &Redirection| publications.iter().any(|one| one.target.addr() == port.target.ip());
+        self.has_shared_port |= !valid_redirections.iter().all(is_own);
         conntrack::delete_misdirected(&redirections, &valid_redirections, self.is_own_address)
     }
 

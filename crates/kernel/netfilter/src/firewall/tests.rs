@@ -26,6 +26,7 @@ fn all_intents() -> Vec<Intent> {
             ingress: false,
             may_wait: false,
             has_forwarder: false,
+            gives_way: false,
             confined_ports: Vec::new(),
         }),
         Intent::Vxlan {

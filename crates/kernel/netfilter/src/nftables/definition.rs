@@ -110,6 +110,13 @@ pub(crate) struct SharedChain {
     pub(crate) arguments: Vec<String>,
 }
 
+impl PartialEq for SharedChain {
+    fn eq(&self, other: &Self) -> bool {
+        (self.kind.prefix, &self.device, self.subnet, &self.arguments)
+            == (other.kind.prefix, &other.device, other.subnet, &other.arguments)
+    }
+}
+
 impl SharedChain {
     pub(crate) fn of_device(kind: &'static ChainKind, device: &str) -> Self {
         Self { kind, device: device.to_owned(), subnet: None, arguments: Vec::new() }

@@ -158,6 +158,17 @@ impl RequiredObjects {
         required
     }
 
+    /// Adds the objects of `other`. A chain with several owners is listed once.
+    pub(crate) fn merge(&mut self, other: Self) {
+        other.bases.into_iter().for_each(|base| self.add_base(base));
+        for chain in other.chains {
+            if !self.chains.contains(&chain) {
+                self.chains.push(chain);
+            }
+        }
+        self.elements.extend(other.elements);
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.bases.is_empty() && self.elements.is_empty()
     }

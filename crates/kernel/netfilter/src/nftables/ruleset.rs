@@ -89,6 +89,32 @@ pub(crate) fn install_with(
     Ok(findings)
 }
 
+/// The steps that add what the kernel lacks.
+pub(crate) struct Missing {
+    /// The generation of the ruleset from which the steps were planned.
+    pub(crate) generation: u32,
+    pub(crate) chains: Vec<Step>,
+    pub(crate) elements: Vec<Step>,
+}
+
+/// Plans the missing chains and elements of `required`. Unlike [`install`], it replaces no element, and skips one that
+/// conflicts with another.
+pub(crate) fn plan_missing(nft: &mut Nft, required: &RequiredObjects) -> Result<Missing, KernelError> {
+    let snapshot = look_up(nft, required, &[])?;
+    let chains = if required.has_reduced_forward_filter() {
+        create_chains_with_installed_form(nft, required)?
+    } else {
+        snapshot.create_chains(nft)?
+    };
+    let mut elements = Vec::new();
+    for (wanted, existing) in snapshot.elements {
+        if existing.is_none() && find_overlap(nft, &wanted, &elements)?.is_none() {
+            elements.push(Step::AddElement(wanted));
+        }
+    }
+    Ok(Missing { generation: snapshot.generation, chains, elements })
+}
+
 /// Wakes cnm's dormant tables, and creates the missing sets and empty chains of each firewall feature whose chains
 /// exist. [`install`] creates them only together with a chain, because looking for them would slow down ADD.
 pub(crate) fn restore_base_objects(nft: &mut Nft) -> Result<(), KernelError> {

@@ -146,6 +146,12 @@ pub(crate) fn install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
     Ok(())
 }
 
+/// Whether the kernel has the registrations of the overlays in `intents`, with whichever senders.
+pub(crate) fn is_registered(nft: &mut Nft, intents: &[Intent]) -> Result<bool, KernelError> {
+    let registrations = Vec::from_iter(RequiredOverlay::of("", intents).map(|wanted| wanted.registration));
+    Ok(nft.ask(&Vec::from_iter(registrations.iter().map(Request::Element)))?.replies.iter().all(Reply::exists))
+}
+
 /// Whether [`install`] would have to create or change any rule for the overlays in `intents`.
 pub(crate) fn needs_install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Result<bool, KernelError> {
     for wanted in RequiredOverlay::of(network, intents) {

@@ -118,7 +118,7 @@ fn install_under_lock(
 
 /// Compares an endpoint's wanted firewall rules (`intents`) with the installed rules, and fails with the first
 /// difference.
-pub(crate) fn check(
+pub fn check(
     kernel: &mut dyn Kernel,
     attachment: &AttachmentId,
     intents: &[Intent],
@@ -135,11 +135,7 @@ pub(crate) fn check(
 }
 
 /// Installs an endpoint's firewall rules again if any is missing or different.
-pub(crate) fn repair(
-    kernel: &mut dyn LockableKernel,
-    attachment: &AttachmentId,
-    intents: &[Intent],
-) -> Result<(), Error> {
+pub fn repair(kernel: &mut dyn LockableKernel, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), Error> {
     if is_different(check(kernel, attachment, intents, ExpectedRules::All))? {
         install(kernel, attachment, intents)
     } else {

@@ -3,7 +3,8 @@
 use cni_protocol::{AddResult, Error, Request};
 use model::interface::has_family;
 use model::{
-    AttachmentId, Change, Driver, Endpoint, Family, KernelNames, LinkName, LockableKernel, Netns, Network, Sysctl,
+    AttachmentId, Change, Driver, Endpoint, Family, KernelNames, LinkName, LockableKernel, Netns, Network, PluginRules,
+    RecordOccasion, Sysctl,
 };
 
 use super::{chained, del, report, returning};
@@ -138,6 +139,9 @@ impl<D: Driver> PendingAdd<'_, D> {
         intents.extend(sysctl_substitutes);
         firewall::use_kernel_names(&mut session, &mut intents)?;
         firewall::install(kernel, attachment, &intents)?;
+        if self.link.is_some() {
+            kernel.firewall().save_record(PluginRules::Driver, attachment, &intents, RecordOccasion::Add);
+        }
 
         let mut session = Session::new(kernel, state);
         resources::ensure_all(&mut session, &attachment.network, network.lifetime, &join.network)?;

@@ -3,11 +3,12 @@
 
 use std::cell::RefCell;
 use std::net::IpAddr;
+use std::time::SystemTime;
 
 use cni_protocol::{AddResult, Error};
 use model::{
     Adjustment, AttachmentId, Backend, Chained, Cleanup, Hairpin, Intent, Kernel, LinkLifetime, LockableKernel,
-    Resource,
+    RecordOccasion, Resource,
 };
 
 use crate::endpoint::on_host;
@@ -33,8 +34,40 @@ pub fn add_chained<C: Chained>(
     let intents = firewall::intents(&adjustment.endpoint);
 
     let outcome = apply(kernel, attachment, adjustment, &intents);
+    if outcome.is_ok() {
+        save_record(plugin, kernel, attachment, &intents, RecordOccasion::Add);
+    }
     outcome
         .map_err(|cause| after_cleanup(cause, delete(&plugin.cleanups(attachment), kernel, attachment, &intents, &[])))
+}
+
+/// Saves the record of a plugin that has firewall rules.
+fn save_record<C: Chained>(
+    plugin: &C,
+    kernel: &mut dyn Kernel,
+    attachment: &AttachmentId,
+    intents: &[Intent],
+    occasion: RecordOccasion,
+) {
+    for cleanup in plugin.cleanups(attachment) {
+        if let Cleanup::Firewall(rules) = cleanup {
+            kernel.firewall().save_record(rules, attachment, intents, occasion);
+        }
+    }
+}
+
+/// Saves the record for a running container that was connected at `added_at`, and changes nothing in the kernel.
+pub fn record_chained<C: Chained>(
+    plugin: &C,
+    kernel: &mut dyn Kernel,
+    attachment: &AttachmentId,
+    previous: AddResult,
+    added_at: SystemTime,
+) -> Result<(), Error> {
+    let adjustment = plugin.adjust(attachment, previous, &RefCell::new(&mut *kernel))?;
+    let intents = firewall::intents(&adjustment.endpoint);
+    save_record(plugin, kernel, attachment, &intents, RecordOccasion::Missing(added_at));
+    Ok(())
 }
 
 /// Creates the kernel objects in `adjustment` and the firewall rules in `intents`. Returns the plugin's CNI result.
@@ -177,7 +210,9 @@ pub fn repair_chained<C: Chained>(
 
     let mut state = CallState::default();
     resources::repair_all(&mut Session::new(kernel, &mut state), &adjustment.endpoint)?;
-    firewall::repair(kernel, attachment, &firewall::intents(&adjustment.endpoint))?;
+    let intents = firewall::intents(&adjustment.endpoint);
+    firewall::repair(kernel, attachment, &intents)?;
+    save_record(plugin, kernel, attachment, &intents, RecordOccasion::Repair);
     let session = &mut Session::new(kernel, &mut state);
     resources::repair_all_shared(session, &attachment.network, LinkLifetime::UntilGc, &adjustment.network)
 }

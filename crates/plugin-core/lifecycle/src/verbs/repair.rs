@@ -8,7 +8,7 @@
 use cni_protocol::{AddResult, Code, Error, Interface, Request};
 use model::{
     AttachmentId, Driver, Endpoint, HostLock, Intent, Join, Kernel, KernelNames, Link, LinkKind, LinkSpec, LockMode,
-    LockableKernel, Mac, Netns, Network, OwnerTag, SharedResource, leaving_group,
+    LockableKernel, Mac, Netns, Network, OwnerTag, PluginRules, RecordOccasion, SharedResource, leaving_group,
 };
 
 use crate::endpoint::{in_sandbox, on_host};
@@ -38,8 +38,22 @@ impl<D: Driver> Verbs<'_, D> {
         let interface = previous_interface::<D>(kernel, attachment, sandbox, previous)?;
         let mut endpoint = driver.endpoint(attachment, previous_mac(interface).unwrap_or(Mac::PLACEHOLDER));
         let mut join = driver.join(attachment, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
-        let link = PendingRepair { attachment, endpoint: &endpoint, join: &join, previous, interface, request, scope }
-            .find_link(kernel)?;
+        let pending =
+            PendingRepair { attachment, endpoint: &endpoint, join: &join, previous, interface, request, scope };
+        let link = pending.find_link(kernel)?;
+        if let Some(added_at) = request.map(Request::record_only_time).transpose()?.flatten() {
+            let is_on_host = endpoint.link.as_ref().is_some_and(|spec| spec.netns == Netns::Host);
+            if is_on_host && let Some(host_veth) = link {
+                let intents = pending.list_intents(kernel, Some(&host_veth.name))?;
+                kernel.firewall().save_record(
+                    PluginRules::Driver,
+                    attachment,
+                    &intents,
+                    RecordOccasion::Missing(added_at),
+                );
+            }
+            return Ok(());
+        }
 
         // A failure to reserve the addresses again normally ends the repair at once. DHCP is the exception: its server
         // may be unreachable because of the very fault that is to be repaired. So after a DHCP error, continue, and
@@ -105,27 +119,40 @@ impl PendingRepair<'_> {
 
         let mut link_resources = endpoint.resources.clone();
         let mut address_resources = join.endpoint.clone();
-        let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
-        if let (Some(host_veth), Some(link)) = (host_veth, &endpoint.link) {
+        if let (Some(host_veth), Some(link)) = (&host_veth, &endpoint.link) {
             // The driver refers to the host-side veth by the name that cnm would give it (`link.name`). The existing
             // veth may have a different name (`host_veth`), so put the actual name into the objects to repair.
-            replace_link_name(&mut link_resources, &link.name, &host_veth);
-            replace_link_name(&mut address_resources, &link.name, &host_veth);
-            // If the two names differ, the veth was created by the reference plugin. That plugin keeps the veth's
-            // `macspoofchk` rules in its own tables, so cnm must not add them again.
-            intents.retain(|intent| host_veth == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
-            intents.extend(Session::new(kernel, &mut state).find_sysctl_substitutes(link)?);
+            replace_link_name(&mut link_resources, &link.name, host_veth);
+            replace_link_name(&mut address_resources, &link.name, host_veth);
         }
 
         resources::repair_all(&mut Session::new(kernel, &mut state), &link_resources)?;
-        firewall::use_kernel_names(&mut Session::new(kernel, &mut state), &mut intents)?;
+        let intents = self.list_intents(kernel, host_veth.as_deref())?;
         firewall::repair(kernel, attachment, &intents)?;
+        if host_veth.is_some() {
+            kernel.firewall().save_record(PluginRules::Driver, attachment, &intents, RecordOccasion::Repair);
+        }
 
         let session = &mut Session::new(kernel, &mut state);
         resources::repair_all_shared(session, &attachment.network, network.lifetime, &join.network)?;
         route::omit_replaced_defaults(session, self.request, &mut address_resources)?;
         route::set_missing_default_metrics(session, self.request, &mut address_resources)?;
         resources::repair_all(session, &address_resources)
+    }
+
+    /// Returns the endpoint's firewall intents. `host_veth` is the name of its veth on the host, if it has one.
+    fn list_intents(&self, kernel: &mut dyn Kernel, host_veth: Option<&str>) -> Result<Vec<Intent>, Error> {
+        let mut state = CallState::default();
+        let session = &mut Session::new(kernel, &mut state);
+        let mut intents = firewall::intents(self.endpoint.resources.iter().chain(&self.join.endpoint));
+        if let (Some(host_veth), Some(link)) = (host_veth, &self.endpoint.link) {
+            // If the two names differ, the veth was created by the reference plugin. That plugin keeps the veth's
+            // `macspoofchk` rules in its own tables, so cnm must not add them again.
+            intents.retain(|intent| host_veth == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
+            intents.extend(session.find_sysctl_substitutes(link)?);
+        }
+        firewall::use_kernel_names(session, &mut intents)?;
+        Ok(intents)
     }
 
     /// Returns the link that ADD has set up. For a veth pair, this is the host-side veth. For other kinds, such as

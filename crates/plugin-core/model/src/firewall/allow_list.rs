@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use cni_protocol::Error;
 use cni_protocol::json::{Json, Node};
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 
 pub use self::internet::{NOT_PUBLIC, is_public_subnet};
 pub use self::names::NamePattern;
@@ -102,9 +103,10 @@ impl PortRange {
 }
 
 /// A network's allow-lists, and the host interface at which they apply to one endpoint.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restriction {
-    /// The lists, of which at least one is set.
+    /// The lists, of which at least one is set. A record omits them, because they belong to the whole network.
+    #[serde(skip)]
     pub lists: AllowLists,
     /// The network's bridge, or else the host's end of the endpoint's veth pair.
     pub device: String,
@@ -118,6 +120,7 @@ pub struct Restriction {
     pub shared: bool,
     /// The message, if a running container has a way around `device`. Lists that were applied before are then still
     /// restored. New ones are refused, because `device` may be the host's uplink.
+    #[serde(skip)]
     pub bypass: Option<String>,
 }
 

@@ -1,7 +1,9 @@
 //! The firewall backends in which cnm can create its rules: nftables and iptables.
 
+use serde::{Deserialize, Serialize};
+
 /// Whether cnm uses nftables or iptables to create rules, such as the rules for masquerading and published ports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Backend {
     /// nftables, which cnm configures directly through netlink.
     Nftables,

@@ -1,6 +1,7 @@
 //! The settings of the plugin `firewall`.
 
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 
 use crate::Backend;
 
@@ -10,7 +11,7 @@ pub const ACCEPT_PUBLISHED_PORTS: &str = crate::keys::firewall::ACCEPT_PUBLISHED
 
 /// The settings for the rules of the plugin `firewall`. These rules let a container's packets pass a host firewall that
 /// drops forwarded packets by default.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forwarding {
     /// The attachment's addresses, each with its subnet's prefix length.
     pub addresses: Vec<IpNet>,
@@ -39,7 +40,7 @@ pub struct Forwarding {
 }
 
 /// Which packets a network accepts from bridges of the host (`ingressPolicy`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Ingress {
     /// Accepts packets from all bridges.
     Open,
@@ -63,7 +64,7 @@ impl Ingress {
 }
 
 /// How the plugin `firewall` writes the rules that accept a container's forwarded packets (its key `backend`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ForwardingBackend {
     /// cnm chooses nftables or iptables, depending on the host.
     Auto,

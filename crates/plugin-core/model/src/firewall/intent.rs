@@ -3,15 +3,16 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 
-use crate::{Backend, Family, Forwarding, Mac, Publication, Restriction};
+use crate::{Backend, Family, Forwarding, ForwardingBackend, Mac, Publication, Restriction};
 
 /// An *intent*: a goal that a plugin asks of the firewall, such as "masquerade this subnet". The trait
 /// [`Firewall`](crate::Firewall) turns it into rules.
 ///
 /// Unless a variant says otherwise, its rules always use nftables, and are shared by all endpoints of a network. The
 /// first endpoint creates shared rules, and they are deleted with the last endpoint.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Intent {
     /// Source NAT: packets from an endpoint to destinations outside of its subnet get the host's address. Multicasts
     /// are not changed.
@@ -131,6 +132,31 @@ impl Intent {
         }
     }
 
+    /// Returns the intent without what tells a network's endpoints apart but does not change their rules. So two
+    /// endpoints of a network have the same rules if these values are equal.
+    #[must_use]
+    pub fn to_shared(&self) -> Self {
+        let mut intent = self.clone();
+        match &mut intent {
+            Self::Masquerade { address, backend: Backend::Nftables, .. } | Self::Inbound { address, .. } => {
+                *address = address.trunc();
+            }
+            Self::Forward(forwarding)
+                if forwarding.shared && forwarding.forwarding_backend != ForwardingBackend::Iptables =>
+            {
+                forwarding.addresses.iter_mut().for_each(|address| *address = address.trunc());
+            }
+            _ => {}
+        }
+        intent
+    }
+
+    /// Returns the ports to publish; `None` for other intents.
+    #[must_use]
+    pub const fn publication(&self) -> Option<&Publication> {
+        if let Self::Publish(publication) = self { Some(publication) } else { None }
+    }
+
     /// Returns the address that is masqueraded, and the backend; `None` for other intents.
     #[must_use]
     pub const fn masqueraded(&self) -> Option<(IpNet, Backend)> {
@@ -140,7 +166,7 @@ impl Intent {
 
 /// Selects which connections from outside a network may reach its endpoints. Connections from the host itself are
 /// always accepted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Inbound {
     /// Accepts only connections to a published port at the host's address (Docker's mode `nat`).
     HostPorts,
@@ -152,7 +178,7 @@ pub enum Inbound {
 }
 
 /// The hosts whose VXLAN packets are accepted.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VxlanSenders {
     /// Accepts VXLAN packets only from the listed hosts.
     ///
@@ -178,7 +204,7 @@ pub enum VxlanSenders {
 }
 
 /// The program that finds the hosts and containers of an overlay.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ControlPlane {
     /// `overlay-agent`, which belongs to this project.
     OverlayAgent,

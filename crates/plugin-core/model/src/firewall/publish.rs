@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 
 use crate::{Backend, Family};
 
@@ -13,7 +14,7 @@ const IPPROTO_UDP: u8 = 17;
 const IPPROTO_SCTP: u8 = 132;
 
 /// The published ports of one address of an endpoint.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publication {
     /// The endpoint's address, to which connections are forwarded, with the prefix length of its subnet.
     ///
@@ -24,9 +25,11 @@ pub struct Publication {
     pub device: Option<String>,
     /// The ports to publish. Ports with a specific `hostIP` come first, because iptables uses the first rule that
     /// matches.
+    #[serde(with = "super::port_runs")]
     pub ports: Vec<PublishedPort>,
     /// The *confined* ports among `ports`: those that have their host address from the key `defaultHostIP`. The host
     /// forwards them at no other address, even if another of the container's networks publishes them at all addresses.
+    #[serde(with = "super::port_runs")]
     pub confined_ports: Vec<PublishedPort>,
     /// Whether the container has a default route through this network.
     ///
@@ -53,10 +56,14 @@ pub struct Publication {
     /// Whether a program like pasta listens on the host ports, and sends the connections to `target`. Then a port with
     /// a loopback host address is open at `target` like any other port.
     pub has_forwarder: bool,
+    /// Whether the ports go behind the same ports in the container's other networks, even if they are published
+    /// already ([`cni_protocol::GIVE_WAY`]).
+    #[serde(skip)]
+    pub gives_way: bool,
 }
 
 /// A published port.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PublishedPort {
     /// The transport protocol of the host port and the container port.
     pub protocol: Protocol,
@@ -95,7 +102,7 @@ impl fmt::Display for PublishedPort {
 }
 
 /// A transport protocol that has ports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Protocol {
     /// Stream Control Transmission Protocol.
     Sctp,
@@ -148,7 +155,7 @@ impl fmt::Display for Protocol {
 ///
 /// Without this masquerading, an endpoint replies directly to a client in its own network. The client drops the reply,
 /// because it expects the reply from the host's address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Hairpin {
     /// No packets are masqueraded. The port cannot be reached from the endpoint's own network or at the host's loopback
     /// address.
@@ -161,7 +168,7 @@ pub enum Hairpin {
 }
 
 /// How iptables rules mark the packets to be masqueraded.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetMark {
     /// Sets this bit (0 to 31) of the packet mark. The rule is in the chain `CNI-HOSTPORT-SETMARK`, as with the
     /// reference plugin.

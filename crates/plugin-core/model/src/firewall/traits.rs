@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::SystemTime;
+
+use serde::{Deserialize, Serialize};
 
 use crate::{
     AttachmentId, Backend, Family, ForwardingBackend, Intent, KernelError, RuleConflict, RuleOwner, RuleOwnerId,
@@ -10,7 +13,7 @@ use crate::{
 /// The plugin to which firewall rules belong.
 ///
 /// An `AttachmentId` is the same for all plugins of a conflist. This value says which plugin's DEL deletes the rule.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PluginRules {
     /// The network's main plugin, for example `bridge`.
     Driver,
@@ -18,6 +21,17 @@ pub enum PluginRules {
     Portmap,
     /// The plugin `firewall`, whose rules filter forwarded packets ([`Intent::Forward`]).
     Firewall,
+}
+
+/// Why a plugin saves the record of its intents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordOccasion {
+    /// ADD has installed the intents.
+    Add,
+    /// REPAIR has restored the intents.
+    Repair,
+    /// A running container has no record. It was connected at this time.
+    Missing(SystemTime),
 }
 
 /// The names of the interfaces between which the [routing block](crate::SharedResource::RoutingBlock) drops new
@@ -96,6 +110,19 @@ pub trait Firewall {
     /// # Errors
     /// The first error. Rules that were already installed stay until the caller calls [`Firewall::remove`].
     fn install(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError>;
+
+    /// Saves the *record* of `plugin`'s intents, from which a repair restores the rules after a flush. A chained
+    /// plugin gets a record only if the driver has one. [`Firewall::remove`] deletes it.
+    ///
+    /// This cannot fail, because a container must start even if no file can be written.
+    fn save_record(
+        &mut self,
+        _plugin: PluginRules,
+        _attachment: &AttachmentId,
+        _intents: &[Intent],
+        _occasion: RecordOccasion,
+    ) {
+    }
 
     /// Creates the [routing block](crate::SharedResource::RoutingBlock), unless the host's settings lift it, or the
     /// kernel has no nftables.

@@ -50,6 +50,8 @@ pub const EOPNOTSUPP: i32 = 95;
 pub const EAFNOSUPPORT: i32 = 97;
 /// The port is in use. Also: the requested MAC address is taken by another link with the same parent interface.
 pub const EADDRINUSE: i32 = 98;
+/// Message too long.
+pub const EMSGSIZE: i32 = 90;
 /// The address is not available. Also: the MAC address is not valid for an interface.
 pub const EADDRNOTAVAIL: i32 = 99;
 /// The link is down.

@@ -277,16 +277,18 @@ impl<'a> Planner<'a> {
         } else {
             tables.missing(jumps.clone())?
         };
-        // A network that has lost its default route goes last, unless another container would then get the port.
-        let gives_way =
-            !self.publication.has_default_route && existing.has_later_gateway && !existing.is_used_by_other_container;
+        // A network that gives way or has lost its default route goes last, unless another container would then get
+        // the port.
+        let gives_way = (self.publication.gives_way || !self.publication.has_default_route)
+            && existing.has_later_gateway
+            && !existing.is_used_by_other_container;
         let keeps_jumps = !old_jumps.is_empty() && missing_jumps.is_empty() && !gives_way;
         // Only the container's first network has no interface jumps. That shows which network was the first, even if
         // another program has deleted its jumps.
         let was_first_network = (occasion == Occasion::Repair || !old_jumps.is_empty())
             && !existing.has_first_network
             && old_jumps.iter().all(|old| old.rule.in_interface.is_none());
-        let rank = if was_first_network { Rank::First } else { Rank::New };
+        let rank = if was_first_network && !gives_way { Rank::First } else { Rank::New };
         for old in old_jumps {
             let is_own = jumps.iter().any(|jump| has_same_ports(&jump.rule, &old.rule));
             let matches_other_interface = other_ports.iter().any(|port| port.is_matched_by(&old.rule));

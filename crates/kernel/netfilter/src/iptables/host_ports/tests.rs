@@ -50,6 +50,7 @@ fn publication(target: &str) -> Publication {
         ingress: false,
         may_wait: false,
         has_forwarder: false,
+        gives_way: false,
         confined_ports: Vec::new(),
     }
 }

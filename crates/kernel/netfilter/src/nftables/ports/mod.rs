@@ -80,6 +80,7 @@ pub(crate) fn install(
         base.add_base(&confined::BASE);
     }
     let may_wait = publications.iter().all(|publication| publication.may_wait);
+    let gives_way = publications.iter().any(|publication| publication.gives_way);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut published = Vec::with_capacity(ports.len());
 
@@ -126,7 +127,9 @@ pub(crate) fn install(
             let before = derive_elements(&registry.entries);
             entries = registry.entries;
             for (port, publishers) in &mut entries {
-                replace_publisher(publishers, &tag, &wanted[port], may_wait)?;
+                if gives_way || !publishers.iter().filter(|entry| entry.is_of(&tag)).eq(&wanted[port]) {
+                    replace_publisher(publishers, &tag, &wanted[port], may_wait)?;
+                }
             }
 
             // Store the attachment's new host ports in the map `publishers`, where DEL looks them up.
@@ -163,9 +166,6 @@ fn replace_publisher(
     wanted: &[Entry],
     may_wait: bool,
 ) -> Result<(), KernelError> {
-    if publishers.iter().filter(|entry| entry.is_of(tag)).eq(wanted) {
-        return Ok(());
-    }
     // Keep this container's place in the queue: count the entries that wait behind the container, and insert `wanted`
     // in front of them. A new container has a count of 0, and so goes to the end.
     let is_of_container = |publisher: &Entry| wanted.iter().any(|entry| entry.has_same_container(publisher));

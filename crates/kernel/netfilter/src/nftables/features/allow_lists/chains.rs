@@ -32,7 +32,7 @@ const LINK_LOCAL: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 
 pub(crate) struct ExistingSources {
     /// The subnets of the network's containers. An ADD knows only its own container's subnets.
     pub(crate) subnets: BTreeSet<IpNet>,
-    rule_count: usize,
+    pub(crate) rule_count: usize,
 }
 
 impl ExistingSources {

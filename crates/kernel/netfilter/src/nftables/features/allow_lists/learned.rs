@@ -83,6 +83,9 @@ impl RecordFile {
         let temporary = self.path.with_extension("learned.new");
         let written = if records.is_empty() {
             file::remove(&self.path)
+        } else if std::fs::read(&self.path).is_ok_and(|old| old == text.as_bytes()) {
+            // A repair must work without free space.
+            Ok(())
         } else {
             file::replace(&self.path, &temporary, text.as_bytes(), Access::Private, Durability::Volatile)
         };

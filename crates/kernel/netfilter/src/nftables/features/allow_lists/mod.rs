@@ -119,6 +119,11 @@ impl ListsId {
         Self(format!("{}.{:.8}", OwnerTag::network_hash(network), OwnerTag::short_hash(bridge.unwrap_or_default())))
     }
 
+    /// Returns the id of the lists that restrict an endpoint of `network`.
+    pub(crate) fn of(network: &str, restriction: &Restriction) -> Self {
+        Self::new(network, restriction.is_bridge.then_some(&restriction.device))
+    }
+
     /// Returns the id in a chain's name, if the chain is a [`MARKER`].
     pub(crate) fn of_marker(chain: &SharedChain) -> Option<Self> {
         if chain.kind.prefix == MARKER.prefix { chain.arguments.first().cloned().map(Self) } else { None }

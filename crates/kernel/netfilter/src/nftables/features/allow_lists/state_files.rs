@@ -201,9 +201,14 @@ fn read_file(path: &Path) -> Result<Option<Vec<u8>>, KernelError> {
 
 /// Saves a network's lists. The caller holds the host lock exclusively.
 pub(crate) fn write_lists(id: &ListsId, lists: &AllowLists, version: &str) -> Result<(), KernelError> {
+    let content = format_lists(lists, version);
+    // A repair must work without free space.
+    if read_lists(id)?.is_some_and(|old| old == content.as_bytes()) {
+        return Ok(());
+    }
     let path = lists_path(id);
     let temporary = path.with_file_name(format!("{}{TEMPORARY_SUFFIX}", id.0));
-    file::replace(&path, &temporary, format_lists(lists, version).as_bytes(), Access::Public, Durability::Volatile)
+    file::replace(&path, &temporary, content.as_bytes(), Access::Public, Durability::Volatile)
         .map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
 }
 

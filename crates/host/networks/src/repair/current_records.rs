@@ -1,0 +1,183 @@
+//! Reads the firewall records of connected containers, and gives them their networks' present settings.
+//!
+//! A record has the values of the container's ADD. But a network's containers share the allow-lists and
+//! `acceptPublishedPorts`, so an old value would undo a change for all of them.
+
+use std::collections::HashMap;
+
+use cni_protocol::json::Json;
+use cni_protocol::{AttachmentId, Error};
+use cni_runtime::cache::SavedResult;
+use cni_runtime::plugin_chain::network_of;
+use cni_runtime::plugin_choice::PluginOrigin;
+use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::repair::RepairMode;
+use cni_runtime::runtime::Runtime;
+use ipnet::IpNet;
+use linux::Linux;
+use model::{
+    ACCEPT_PUBLISHED_PORTS, AllowLists, Intent, Kernel, KernelNames, Link, LinkKind, LinkName, Netns, OwnerTag,
+    PluginRules, Restriction, is_shared_group,
+};
+use netfilter::records::{PLUGINS, Record};
+
+/// What holds for a network now.
+#[derive(Debug, Clone, Default)]
+struct Settings {
+    /// `None` leaves the lists as they were last applied.
+    lists: Option<AllowLists>,
+    /// The value of `acceptPublishedPorts`, which is `null` if it is unset. `None` leaves it as it was last applied.
+    accepts_published: Option<Json>,
+    /// The plugins whose rules must not be restored.
+    skipped: Vec<PluginRules>,
+}
+
+/// Reads the records of one repair.
+pub(super) struct RecordReader<'a> {
+    runtime: &'a Runtime,
+    mode: RepairMode,
+    kernel: Linux,
+    /// The settings for each saved configuration.
+    settings: HashMap<Vec<u8>, Settings>,
+    /// The host's links, once a veth was not found by its name.
+    links: Option<Vec<Link>>,
+}
+
+impl<'a> RecordReader<'a> {
+    pub(super) fn open(runtime: &'a Runtime, mode: RepairMode) -> Result<Self, Error> {
+        Ok(Self { runtime, mode, kernel: Linux::open(None)?, settings: HashMap::new(), links: None })
+    }
+
+    /// Returns the records of an attachment that a repair may restore. There are none if its veth is gone.
+    pub(super) fn read(&mut self, id: &AttachmentId, saved: Option<&SavedResult>) -> Result<Vec<Record>, Error> {
+        let Some(mut driver) = Record::read(id, PluginRules::Driver)? else { return Ok(Vec::new()) };
+        let Some(veth) = self.find_veth(&driver)? else { return Ok(Vec::new()) };
+        let settings = match saved {
+            Some(saved) => self.read_settings_once(saved)?,
+            None => Settings::default(),
+        };
+
+        let mut firewall = Record::read(id, PluginRules::Firewall)?;
+        let restriction = self.describe_restriction(id, &veth, firewall.as_ref())?;
+        let bridge = restriction.as_ref().filter(|one| one.is_bridge).map(|one| one.device.clone());
+        let applied = netfilter::applied_allow_lists(&id.network, bridge.as_deref())?;
+        let was_restricted = firewall.as_ref().is_some_and(|record| record.intents.iter().any(is_restriction));
+        if let Some(record) = &mut firewall {
+            record.intents.retain(|intent| !is_restriction(intent));
+            let value = match settings.accepts_published {
+                None => netfilter::applied_value(&id.network, bridge.as_deref(), ACCEPT_PUBLISHED_PORTS)?,
+                value => value,
+            };
+            set_accepts_published(record, value);
+        }
+
+        let has_applied_lists = applied.is_some();
+        match (settings.lists.or(applied), restriction) {
+            (Some(lists), Some(restriction)) if lists.restricts() && (has_applied_lists || was_restricted) => {
+                // A container that is older than its network's lists may lack the plugin `firewall`.
+                let record = firewall.as_mut().unwrap_or(&mut driver);
+                record.intents.insert(0, Intent::Restrict(Restriction { lists, ..restriction }));
+            }
+            (Some(lists), _) if !lists.restricts() && !has_applied_lists => {}
+            (None, _) if !was_restricted => {}
+            // The lists are unknown, or only the plugin can add the first list or delete the last one.
+            _ => firewall = None,
+        }
+
+        let ports = Record::read(id, PluginRules::Portmap)?;
+        let mut records = Vec::from_iter([firewall, Some(driver), ports].into_iter().flatten());
+        records.retain(|record| !settings.skipped.contains(&record.plugin));
+        Ok(records)
+    }
+
+    fn find_veth(&mut self, driver: &Record) -> Result<Option<Link>, Error> {
+        if let Some(link) = self.kernel.link(Netns::Host, &LinkName::Name(driver.attachment.host_link()))? {
+            return Ok(driver.is_connected_by(&link).then_some(link));
+        }
+        // A veth that cnm has taken over from the reference plugins has another name.
+        let links = match &mut self.links {
+            Some(links) => links,
+            unlisted => unlisted.insert(linux::list_host_links()?),
+        };
+        Ok(links.iter().find(|link| driver.is_connected_by(link)).cloned())
+    }
+
+    fn read_settings_once(&mut self, saved: &SavedResult) -> Result<Settings, Error> {
+        if let Some(settings) = self.settings.get(&saved.config) {
+            return Ok(settings.clone());
+        }
+        let settings = read_settings(self.runtime, saved, self.mode)?;
+        self.settings.insert(saved.config.clone(), settings.clone());
+        Ok(settings)
+    }
+
+    /// Returns where lists would apply to an attachment, without the lists. `None` if that is unknown.
+    fn describe_restriction(
+        &mut self,
+        id: &AttachmentId,
+        veth: &Link,
+        firewall: Option<&Record>,
+    ) -> Result<Option<Restriction>, Error> {
+        for intent in firewall.iter().flat_map(|record| &record.intents) {
+            if let Intent::Restrict(restriction) = intent {
+                return Ok(Some(restriction.clone()));
+            }
+        }
+        // Lists that a network gains reach a further container on its bridge without a call of the plugin.
+        if veth.master == 0 {
+            return Ok(None);
+        }
+        let master = self.kernel.link(Netns::Host, &LinkName::Index(veth.master))?;
+        let bridge = master.filter(|link| matches!(link.kind, LinkKind::Bridge { vlan_filtering: false }));
+        Ok(bridge.map(|bridge| Restriction {
+            lists: AllowLists::default(),
+            is_bridge: true,
+            is_foreign: !is_shared_group(bridge.group),
+            device: bridge.name,
+            subnets: OwnerTag::addresses(&veth.alias).iter().map(IpNet::trunc).collect(),
+            shared: veth.name == id.host_link(),
+            bypass: None,
+        }))
+    }
+}
+
+const fn is_restriction(intent: &Intent) -> bool {
+    matches!(intent, Intent::Restrict(_))
+}
+
+fn set_accepts_published(record: &mut Record, value: Option<Json>) {
+    let Some(value) = value else { return };
+    for intent in &mut record.intents {
+        if let Intent::Forward(forwarding) = intent {
+            forwarding.accepts_published = (value != Json::Null).then(|| value == Json::Bool(true));
+        }
+    }
+}
+
+/// Reads the network's file, and finds out whose plugins will disconnect the container. Another project's plugin would
+/// leave the restored rules behind.
+fn read_settings(runtime: &Runtime, saved: &SavedResult, mode: RepairMode) -> Result<Settings, Error> {
+    let mut network = network_of(runtime, saved)?;
+    runtime.refresh(&mut network)?;
+    let runtime = runtime.for_network(&network);
+
+    let mut skipped = Vec::new();
+    for plugin in &network.plugins {
+        let rules = match plugin.kind() {
+            _ if plugin == network.main_plugin() && mode == RepairMode::HostOnly => &PLUGINS[..],
+            _ if plugin == network.main_plugin() => &[PluginRules::Driver],
+            _ if plugin.may_enforce_allow_lists() => &[PluginRules::Firewall],
+            PluginKind::Portmap => &[PluginRules::Portmap],
+            _ => continue,
+        };
+        if runtime.plugin_origin(&plugin.name)? == PluginOrigin::Foreign {
+            skipped.extend_from_slice(rules);
+        }
+    }
+
+    let mut settings = Settings { lists: Some(runtime.allow_lists(&network)?), accepts_published: None, skipped };
+    if network.has_plugin(PluginKind::Firewall) {
+        settings.accepts_published = Some(network.accept_published_ports().unwrap_or(Json::Null));
+    }
+    Ok(settings)
+}

@@ -1,0 +1,258 @@
+//! Restores the firewall from the [records](netfilter::records), before any plugin is called.
+//!
+//! One transaction restores what restricts and masquerades the networks. The accept rules follow, and then the
+//! published ports, by their ranks. So nothing opens before its restrictions are back, and each port keeps its owner.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use cni_protocol::{AttachmentId, Code, Error};
+use cni_runtime::cache::SavedResult;
+use cni_runtime::endpoint::Locator;
+use cni_runtime::repair::{RepairMode, RepairReport, save_records};
+use cni_runtime::runtime::Runtime;
+use lifecycle::ExpectedRules;
+use linux::Linux;
+use model::{Firewall, Intent, LockMode, PluginRules};
+use netfilter::records::Record;
+use system::lock::{lock_endpoint, lock_host};
+
+use super::current_records::RecordReader;
+
+/// Selects the containers that have records, but no saved result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unsaved<'a> {
+    /// Selects none.
+    Skip,
+    /// Selects all.
+    All,
+    /// Selects the containers of one network.
+    OfNetwork(&'a str),
+}
+
+impl<'a> Unsaved<'a> {
+    /// Selects the containers of `network`, or of all networks if it is `None`.
+    #[must_use]
+    pub fn of(network: Option<&'a str>) -> Self {
+        network.map_or(Self::All, Self::OfNetwork)
+    }
+}
+
+/// What was found and restored, for each attachment with a difference or an error.
+pub(super) type Reports = BTreeMap<AttachmentId, RepairReport>;
+
+/// A record whose rules are not all in the kernel.
+struct Damaged {
+    record: Record,
+    difference: Error,
+}
+
+/// Restores the rules of `saved_results` and of the `unsaved` containers. A dry run only compares them.
+pub(super) fn restore(
+    runtime: &Runtime,
+    saved_results: &[&SavedResult],
+    unsaved: Unsaved<'_>,
+    mode: RepairMode,
+) -> Result<Reports, Error> {
+    if saved_results.is_empty() && unsaved == Unsaved::Skip {
+        return Ok(Reports::new());
+    }
+    let mut search = Search::open(runtime, mode)?;
+    for saved in saved_results {
+        search.examine(&saved.id, Some(saved));
+    }
+    search.examine_unsaved(unsaved)?;
+    if mode != RepairMode::DryRun {
+        search.examine_rivals()?;
+    }
+
+    let Search { damaged, mut reports, .. } = search;
+    if mode == RepairMode::DryRun {
+        for Damaged { record, difference } in damaged {
+            reports.entry(record.attachment).or_default().differences.push(difference);
+        }
+    } else if !damaged.is_empty() {
+        restore_damaged(damaged, &mut reports)?;
+    }
+    Ok(reports)
+}
+
+/// Finds the damaged records.
+struct Search<'a> {
+    runtime: &'a Runtime,
+    mode: RepairMode,
+    reader: RecordReader<'a>,
+    locator: Locator,
+    kernel: Linux,
+    examined: HashSet<AttachmentId>,
+    /// The [shared intents](Intent::to_shared) that were compared, by network.
+    compared: HashMap<String, Vec<Vec<Intent>>>,
+    damaged: Vec<Damaged>,
+    reports: Reports,
+}
+
+impl<'a> Search<'a> {
+    fn open(runtime: &'a Runtime, mode: RepairMode) -> Result<Self, Error> {
+        Ok(Self {
+            runtime,
+            mode,
+            reader: RecordReader::open(runtime, mode)?,
+            locator: Locator::default(),
+            kernel: Linux::open(None)?,
+            examined: HashSet::new(),
+            compared: HashMap::new(),
+            damaged: Vec::new(),
+            reports: Reports::new(),
+        })
+    }
+
+    fn examine(&mut self, id: &AttachmentId, saved: Option<&SavedResult>) {
+        if self.examined.insert(id.clone())
+            && let Err(error) = self.compare_records(id, saved)
+        {
+            self.reports.entry(id.clone()).or_default().errors.push(error);
+        }
+    }
+
+    fn compare_records(&mut self, id: &AttachmentId, saved: Option<&SavedResult>) -> Result<(), Error> {
+        let mut records = self.reader.read(id, saved)?;
+        if records.is_empty()
+            && self.mode != RepairMode::DryRun
+            && let Some(saved) = saved
+            && Record::read(id, PluginRules::Driver)?.is_none()
+        {
+            save_records(self.runtime, &self.locator, saved)?;
+            records = self.reader.read(id, Some(saved))?;
+        }
+
+        for mut record in records {
+            let shared = Vec::from_iter(record.intents.iter().map(Intent::to_shared));
+            let compared = self.compared.entry(id.network.clone()).or_default();
+            if compared.contains(&shared) {
+                continue;
+            }
+            self.kernel.host_firewall().omit_existing_vxlan_filter(&mut record)?;
+            match lifecycle::check_rules(&mut self.kernel, id, &record.intents, ExpectedRules::All) {
+                Err(difference) if difference.code == Code::DRIFT => self.damaged.push(Damaged { record, difference }),
+                checked => checked?,
+            }
+            compared.push(shared);
+        }
+        Ok(())
+    }
+
+    fn examine_unsaved(&mut self, unsaved: Unsaved<'_>) -> Result<(), Error> {
+        let network = match unsaved {
+            Unsaved::Skip => return Ok(()),
+            Unsaved::All => None,
+            Unsaved::OfNetwork(name) => Some(name),
+        };
+        for Record { attachment, .. } in Record::read_all(PluginRules::Driver)? {
+            if network.is_none_or(|name| name == attachment.network)
+                && !self.examined.contains(&attachment)
+                && self.read_saved(&attachment)?.is_none()
+            {
+                self.examine(&attachment, None);
+            }
+        }
+        Ok(())
+    }
+
+    /// Examines the further attachments that publish a damaged port, because one of them may own the port.
+    fn examine_rivals(&mut self) -> Result<(), Error> {
+        let ports = HashSet::<_>::from_iter(self.damaged.iter().flat_map(|damaged| damaged.record.host_ports()));
+        if ports.is_empty() {
+            return Ok(());
+        }
+        for rival in Record::read_all(PluginRules::Portmap)? {
+            if !self.examined.contains(&rival.attachment) && rival.host_ports().any(|port| ports.contains(&port)) {
+                let saved = self.read_saved(&rival.attachment)?;
+                self.examine(&rival.attachment, saved.as_ref());
+            }
+        }
+        Ok(())
+    }
+
+    fn read_saved(&self, id: &AttachmentId) -> Result<Option<SavedResult>, Error> {
+        self.runtime.cache.try_read_again(&SavedResult { id: id.clone(), ..SavedResult::default() })
+    }
+}
+
+fn restore_damaged(damaged: Vec<Damaged>, reports: &mut Reports) -> Result<(), Error> {
+    netfilter::admin_rules::close_ports_if_lost(linux::list_host_links)?;
+    let (mut ports, networks): (Vec<_>, Vec<_>) =
+        damaged.into_iter().partition(|damaged| damaged.record.plugin == PluginRules::Portmap);
+    if !networks.is_empty() {
+        restore_tables(&networks)?;
+    }
+
+    let mut failed_networks = HashSet::new();
+    for damaged in networks {
+        let network = damaged.record.attachment.network.clone();
+        if !complete(damaged, reports) {
+            failed_networks.insert(network);
+        }
+    }
+
+    // The missing rules might close a port.
+    ports.retain(|damaged| !failed_networks.contains(&damaged.record.attachment.network));
+    ports.sort_by_key(|damaged| damaged.record.rank);
+    guard_shared_ports(&ports)?;
+    for damaged in ports {
+        complete(damaged, reports);
+    }
+    Ok(())
+}
+
+fn restore_tables(damaged: &[Damaged]) -> Result<(), Error> {
+    // The DEL of a network's last container deletes its records and then takes this lock, to delete the shared rules.
+    let _lock = lock_host(LockMode::Exclusive)?;
+    let mut records = Vec::new();
+    for Damaged { record, .. } in damaged {
+        if !record.is_deleted()? {
+            records.push(record);
+        }
+    }
+    Ok(linux::host_firewall().restore_tables(&records)?)
+}
+
+/// Lets each `allowFrom` guard its ports in a container's other networks, before any of these networks opens them.
+fn guard_shared_ports(ports: &[Damaged]) -> Result<(), Error> {
+    let mut by_container = HashMap::<_, Vec<_>>::new();
+    for Damaged { record, .. } in ports {
+        by_container.entry(&record.attachment.container).or_default().push(record);
+    }
+    for record in by_container.into_values().filter(|records| records.len() > 1).flatten() {
+        let _lock = lock_host(LockMode::Shared)?;
+        linux::host_firewall().guard_ports(record)?;
+    }
+    Ok(())
+}
+
+/// Installs the rest of a record's rules, and reports the outcome. Returns whether that has succeeded.
+fn complete(Damaged { record, difference }: Damaged, reports: &mut Reports) -> bool {
+    let installed = install(&record);
+    let report = reports.entry(record.attachment).or_default();
+    match installed {
+        Ok(()) => report.differences.push(difference),
+        Err(error) => {
+            report.errors.push(error);
+            return false;
+        }
+    }
+    true
+}
+
+fn install(record: &Record) -> Result<(), Error> {
+    let Record { attachment, plugin, intents, .. } = record;
+    // The main plugin's DEL holds this lock.
+    let _lock = lock_endpoint(attachment)?;
+    let mut kernel = Linux::open(None)?;
+    if Record::read(attachment, *plugin)?.is_some_and(|current| current.rank == record.rank) {
+        lifecycle::repair_rules(&mut kernel, attachment, intents)?;
+    }
+    // A DEL deletes its record before its rules. So either it finds the restored rules, or its record is gone now.
+    if record.is_deleted()? {
+        kernel.host_firewall().remove(*plugin, attachment, None)?;
+    }
+    Ok(())
+}
