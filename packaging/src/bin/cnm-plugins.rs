@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 /// The plugins' heap. 512 KiB are enough for every call except a GC of a very large network, which takes the rest from
-/// the system allocator.
+/// dlmalloc.
 #[global_allocator]
 static ALLOCATOR: multicall::Arena<{ 512 * 1024 }> = multicall::Arena::empty();
 

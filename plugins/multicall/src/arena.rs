@@ -1,14 +1,17 @@
 //! A bump allocator for short-lived processes. It places allocations one after the other in a fixed block of memory,
-//! and can reclaim only the most recent allocation. If the block is full, it falls back to the system allocator.
+//! and can reclaim only the most recent allocation. If the block is full, it falls back to dlmalloc. musl's
+//! allocator would map and unmap memory dozens of times for each request of a batch.
 //!
 //! In one ADD of the plugin `bridge`, built with musl, this allocator reduces the executed instructions from 451,000 to
 //! 271,000, and the system calls from 153 to 125.
 
-use std::alloc::{GlobalAlloc, Layout, System};
+use std::alloc::{GlobalAlloc, Layout};
 use std::cell::UnsafeCell;
 use std::mem::MaybeUninit;
 use std::ptr;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use dlmalloc::GlobalDlmalloc;
 
 /// The address and the size of each allocation are rounded up to a multiple of this, as with malloc(3). The crate `nix`
 /// relies on that alignment when it casts byte vectors to the headers of socket control messages.
@@ -71,7 +74,7 @@ impl<const SIZE: usize> Arena<SIZE> {
 //   because `highest` is raised before memory is handed out, and is never lowered.
 unsafe impl<const SIZE: usize> Sync for Arena<SIZE> {}
 
-// SAFETY: `alloc` returns either memory from the system allocator, or a range of the block that is aligned, large
+// SAFETY: `alloc` returns either memory from dlmalloc, or a range of the block that is aligned, large
 // enough and not otherwise in use. `dealloc` and `realloc` tell the two kinds of memory apart by the pointer's address.
 unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -79,7 +82,7 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
             // SAFETY: `reserve` returns an offset within the block.
             Some((start, _)) => unsafe { self.base().add(start) },
             // SAFETY: the caller guarantees that `layout` is valid.
-            None => unsafe { System.alloc(layout) },
+            None => unsafe { GlobalDlmalloc.alloc(layout) },
         }
     }
 
@@ -88,7 +91,7 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let Some((start, unused_from)) = self.reserve(layout) else {
             // SAFETY: the caller guarantees that `layout` is valid.
-            return unsafe { System.alloc_zeroed(layout) };
+            return unsafe { GlobalDlmalloc.alloc_zeroed(layout) };
         };
         // SAFETY: `reserve` has reserved `layout.size()` bytes at `start` for this call, and no more are written.
         unsafe {
@@ -103,8 +106,8 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
     #[inline(never)]
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         if !self.contains(pointer) {
-            // SAFETY: the pointer came from the system's allocator, with this layout.
-            return unsafe { System.dealloc(pointer, layout) };
+            // SAFETY: the pointer came from dlmalloc, with this layout.
+            return unsafe { GlobalDlmalloc.dealloc(pointer, layout) };
         }
         let start = pointer.addr() - self.base().addr();
         let end = self.end(pointer, layout.size());
@@ -114,8 +117,8 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         if !self.contains(pointer) {
-            // SAFETY: the pointer came from the system's allocator, with this layout.
-            return unsafe { System.realloc(pointer, layout, size) };
+            // SAFETY: the pointer came from dlmalloc, with this layout.
+            return unsafe { GlobalDlmalloc.realloc(pointer, layout, size) };
         }
         let end = self.end(pointer, layout.size());
         let new_end = self.end(pointer, size);

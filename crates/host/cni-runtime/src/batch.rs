@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use cni_protocol::Error;
 use cni_protocol::json::Json;
@@ -15,6 +16,8 @@ use plugin_process::BATCH_ARGUMENT;
 use serde_json::{Map, Value};
 use system::coprocess::Coprocess;
 use system::process::Call;
+
+use crate::configuration::NetworkConfig;
 
 /// The current values of one network's live keys.
 #[derive(Debug, Clone)]
@@ -32,6 +35,8 @@ pub struct LiveValues {
 /// The state that is kept between plugin calls during one `cnm` command: running plugin processes, and cached lookups.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
+    /// The networks in the configuration directory, once they were read.
+    pub(crate) networks: Option<Arc<[NetworkConfig]>>,
     /// The live keys that were read, by the network's id and bridge.
     pub(crate) live_values: HashMap<(String, Option<String>), LiveValues>,
     /// The configuration keys that each plugin binary supports. `None` if the binary does not list its keys.
@@ -41,6 +46,17 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
+    /// Returns a batch with the same lookups, which starts its own processes.
+    pub(crate) fn without_processes(&self) -> Self {
+        let Self { networks, live_values, keys, processes: _ } = self;
+        Self {
+            networks: networks.clone(),
+            live_values: live_values.clone(),
+            keys: keys.clone(),
+            processes: HashMap::new(),
+        }
+    }
+
     /// Sends a request to a plugin process that stays running between calls, and returns the plugin's output or error.
     ///
     /// Returns `None` if there is no such process, or it has failed. The caller must then execute the plugin normally.

@@ -4,13 +4,14 @@
 //! *difference*. If one of cnm's plugins reports a difference, the plugin is called again with REPAIR, a command that
 //! cnm adds to CNI. Other projects' plugins get only CHECK.
 
-use std::time::UNIX_EPOCH;
+mod records;
 
-use cni_protocol::{ALL_PROBLEMS, Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, RECORD_ONLY, REPAIR, Version};
+use cni_protocol::{ALL_PROBLEMS, Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, RECORDS_INTACT, REPAIR, Version};
 use model::ACCEPT_PUBLISHED_PORTS;
 use serde_json::Value;
 use system::lock::lock_endpoint;
 
+pub use self::records::save_records;
 use crate::cache::SavedResult;
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::endpoint::{EndpointState, LinkState, Locator, NetnsState, is_path_of_process};
@@ -70,6 +71,37 @@ pub fn repair(
     // Read the saved result before the checks. `is_unchanged` reads it again to detect a concurrent DEL or ADD.
     let saved_before = runtime.cache.try_read_again(saved)?;
     let endpoint = locator.try_locate(saved)?;
+    repair_located(runtime, locator, Located { saved, saved_before, endpoint, records: RecordState::Unknown }, mode)
+}
+
+/// Whether the firewall has the rules of an attachment's records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordState {
+    /// The caller has compared all records with the kernel.
+    Intact,
+    /// The plugins must compare their rules with the kernel.
+    Unknown,
+}
+
+/// An attachment, and what the caller has found out about it.
+pub struct Located<'a> {
+    /// The saved result with which the plugins are called.
+    pub saved: &'a SavedResult,
+    /// The content of its file before the checks.
+    pub saved_before: Option<SavedResult>,
+    /// Its network namespace and its link.
+    pub endpoint: EndpointState,
+    /// The state of its firewall rules.
+    pub records: RecordState,
+}
+
+/// Like [`repair`], for a caller that has read and located the attachment already.
+pub fn repair_located(
+    runtime: &Runtime,
+    locator: &Locator,
+    Located { saved, saved_before, endpoint, records }: Located<'_>,
+    mode: RepairMode,
+) -> Result<RepairReport, Error> {
     let mode = match (endpoint.netns_state, endpoint.link_state) {
         (NetnsState::Deleted, _) => return Err(Error::new(Code::InvalidNetns, "its network namespace was deleted")),
         (_, LinkState::Missing) => {
@@ -118,7 +150,8 @@ pub fn repair(
         Ok(locator.try_locate(saved)?.link_state == endpoint.link_state
             && runtime.cache.try_read_again(saved)? == saved_before)
     };
-    let repair = ChainRepair { runtime, chain, saved, endpoint: &endpoint, mode, is_host_only, is_renamed, live };
+    let repair =
+        ChainRepair { runtime, chain, saved, endpoint: &endpoint, mode, is_host_only, is_renamed, live, records };
     let mut report = repair.run(&network, is_unchanged)?;
     report.errors.extend(repair.live.ok().and_then(|live| live.mistake));
     // `cnm status`, which uses a dry run, has its own check for ignored keys.
@@ -126,46 +159,6 @@ pub fn repair(
         report.errors.extend(restriction::find_ignored(runtime, &network));
     }
     Ok(report)
-}
-
-/// Lets cnm's plugins save the firewall records of a running container that has none, for example because the last
-/// release has connected it. Does nothing unless the container has a veth that cnm has marked.
-pub fn save_records(runtime: &Runtime, locator: &Locator, saved: &SavedResult) -> Result<(), Error> {
-    if !locator.try_locate(saved)?.has_cnm_veth() {
-        return Ok(());
-    }
-    let mut network = network_of(runtime, saved)?;
-    runtime.refresh(&mut network)?;
-    let runtime = &runtime.for_network(&network);
-    network.disable_check = false;
-    if prepare_check(runtime, &mut network)?.is_some() {
-        return Ok(());
-    }
-
-    // Look again under the lock, because a DEL may have begun.
-    let _lock = lock_endpoint(&saved.id)?;
-    let endpoint = locator.try_locate(saved)?;
-    let Some(added_at) = runtime.cache.try_saved_at(saved)? else { return Ok(()) };
-    if !endpoint.has_cnm_veth() || runtime.cache.try_read_again(saved)?.as_ref() != Some(saved) {
-        return Ok(());
-    }
-
-    let located = saved.with_netns(&endpoint.netns);
-    let chain = PluginChain::new(runtime, &network, &located)?;
-    let result = chain.add_result();
-    for plugin in &network.plugins {
-        let has_rules = plugin == network.main_plugin()
-            || plugin.may_enforce_allow_lists()
-            || (plugin.kind() == PluginKind::Portmap && !saved.port_mappings().is_empty());
-        if has_rules && runtime.plugin_origin(&plugin.name)? == PluginOrigin::Own {
-            let mut request = chain.request(plugin, result.as_ref());
-            request[HOST_ONLY] = true.into();
-            request[RECORD_ONLY] =
-                added_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().to_string().into();
-            chain.send(REPAIR, plugin, &request)?;
-        }
-    }
-    Ok(())
 }
 
 /// Calls CHECK, and if necessary REPAIR, of each plugin in one attachment's network.
@@ -180,6 +173,7 @@ struct ChainRepair<'a> {
     is_renamed: bool,
     /// The live keys are unknown if reading a file has failed.
     live: Result<LiveValues, Error>,
+    records: RecordState,
 }
 
 impl ChainRepair<'_> {
@@ -242,7 +236,12 @@ impl ChainRepair<'_> {
                 continue;
             }
 
+            // An earlier plugin's REPAIR may have changed the firewall.
+            if is_cnm_plugin && self.records == RecordState::Intact && lock.is_none() {
+                request[RECORDS_INTACT] = true.into();
+            }
             let difference = chain.send(Command::Check.as_str(), plugin, &request).err();
+            request.as_object_mut().and_then(|members| members.remove(RECORDS_INTACT));
             if difference.is_some() && self.may_be_intended(plugin, &request) {
                 continue;
             }

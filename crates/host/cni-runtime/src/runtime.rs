@@ -131,7 +131,8 @@ impl Runtime {
     /// Like [`Runtime::batched`], but the returned runtime always starts its own plugin processes, even if `self`
     /// already has some. This lets several threads call the same plugin in parallel.
     pub(crate) fn with_own_batch(&self) -> Self {
-        Self { batch: Some(Arc::default()), ..self.clone() }
+        let batch = self.batch().map(|batch| batch.without_processes()).unwrap_or_default();
+        Self { batch: Some(Arc::new(Mutex::new(batch))), ..self.clone() }
     }
 
     pub(crate) fn batch(&self) -> Option<MutexGuard<'_, Batch>> {

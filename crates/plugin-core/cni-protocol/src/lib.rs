@@ -29,7 +29,7 @@ pub use names::{validate_container_id, validate_ifname, validate_network_name};
 pub use plugin::{COMMON_KEYS, Command, Plugin, REPAIR, Request};
 pub use protocol::{
     ALL_PROBLEMS, GIVE_WAY, HOST_ONLY, KEEP_NEXT_ADDRESS, MAX_INPUT, OWN_IPAM_ONLY, OWN_VERSION, RECORD_ONLY,
-    REFERENCE_VERSION, Reply, STRICT_PORTS, respond,
+    RECORDS_INTACT, REFERENCE_VERSION, Reply, STRICT_PORTS, respond,
 };
 pub use result::{AddResult, Dns, Interface, Ip, Route};
 pub use version::Version;

@@ -59,6 +59,10 @@ pub const KEEP_NEXT_ADDRESS: &str = "cnm.dev/keep-next-address";
 /// the time of the container's ADD, in nanoseconds since 1970. `cnm` sends it for a container without records.
 pub const RECORD_ONLY: &str = "cnm.dev/record-only";
 
+/// Configuration key with which `cnm` says that the firewall has the rules of the container's records. CHECK then
+/// compares a plugin's intents with its record, and asks the kernel only if they differ.
+pub const RECORDS_INTACT: &str = "cnm.dev/records-intact";
+
 /// Configuration key that makes `portmap`'s ADD leave a running container's ports to its other networks, as if this
 /// network had been connected last. Unlike DEL and ADD, that keeps the connections and restrictions.
 pub const GIVE_WAY: &str = "cnm.dev/give-way";

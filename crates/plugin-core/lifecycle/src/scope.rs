@@ -1,6 +1,6 @@
 //! Selects how much of a container's networking CHECK compares and REPAIR restores.
 
-use cni_protocol::Request;
+use cni_protocol::{RECORDS_INTACT, Request};
 use model::{Intent, Netns, Resource};
 
 /// The part of a container's networking that CHECK examines, or that `cnm repair` restores.
@@ -41,13 +41,21 @@ pub enum ExpectedRules {
     OfReference,
     /// All rules that ADD creates. `cnm repair` asks for them, and so gives such containers the rules that they lack.
     All,
+    /// Like `All`, but the caller has found the rules of the container's records.
+    Unrecorded,
 }
 
 impl ExpectedRules {
     /// Returns the rules that the caller of CHECK asks for.
     #[must_use]
     pub fn of_request(request: &Request) -> Self {
-        if request.asks_for_all_problems() { Self::All } else { Self::OfReference }
+        if !request.asks_for_all_problems() {
+            Self::OfReference
+        } else if request.conf().flag(RECORDS_INTACT) == Ok(true) {
+            Self::Unrecorded
+        } else {
+            Self::All
+        }
     }
 }
 

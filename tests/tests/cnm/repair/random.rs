@@ -36,7 +36,8 @@ fn read_objects(host: &TestHost) -> BTreeMap<String, Value> {
     // cnm-resolver's tables have no records.
     objects.retain(|key, _| !key.contains(" cnm-"));
     for (key, object) in &mut objects {
-        let is_list_of_networks = !key.starts_with("inet ") || key.ends_with(" mark-responses") || key.ends_with(" allow-ports");
+        let is_list_of_networks =
+            !key.starts_with("inet ") || key.ends_with(" mark-responses") || key.ends_with(" allow-ports");
         if is_list_of_networks && let Some(rules) = object.get_mut("rules").and_then(Value::as_array_mut) {
             rules.sort_by_key(Value::to_string);
         }

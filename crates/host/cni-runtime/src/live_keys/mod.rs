@@ -6,6 +6,8 @@
 
 mod last_known;
 
+use std::sync::Arc;
+
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Code, Error};
 use model::keys::vxlan_overlay::PEERS;
@@ -13,7 +15,7 @@ use model::{ALLOW_LIST_KEYS, AllowLists, keys};
 
 pub(crate) use self::last_known::save_applied;
 pub use crate::batch::LiveValues;
-use crate::configuration::{NetworkConfig, Plugin, read_candidates};
+use crate::configuration::{NetworkConfig, Plugin, read_candidates, read_directory};
 use crate::plugin_kind::PluginKind;
 use crate::runtime::Runtime;
 
@@ -23,11 +25,23 @@ impl Runtime {
     /// # Errors
     /// [`Code::Io`] if reading has failed. Any other code means that an engine's file is invalid.
     pub fn current_network(&self, saved: &NetworkConfig) -> Result<Option<NetworkConfig>, Error> {
-        let files = read_candidates(&self.config_dir, &saved.name)?.networks;
-        match files.into_iter().find(|file| file.is_same_network(saved)) {
-            Some(file) => Ok(Some(file)),
+        match self.read_files(&saved.name)?.iter().find(|file| file.is_same_network(saved)) {
+            Some(file) => Ok(Some(file.clone())),
             None => (self.read_engine_network)(self, saved),
         }
+    }
+
+    /// Reads at least the files that may define the network `name`. A batch that has met several networks reads all
+    /// files once, because each search would open them all.
+    fn read_files(&self, name: &str) -> Result<Arc<[NetworkConfig]>, Error> {
+        let Some(mut batch) = self.batch().filter(|batch| batch.live_values.len() > 1) else {
+            return Ok(read_candidates(&self.config_dir, name)?.networks.into());
+        };
+        if let Some(networks) = &batch.networks {
+            return Ok(networks.clone());
+        }
+        let networks = read_directory(&self.config_dir)?.networks.into_iter().filter(|network| !network.is_built_in());
+        Ok(batch.networks.insert(networks.collect()).clone())
     }
 
     /// Updates the live keys in the plugins of `network`.

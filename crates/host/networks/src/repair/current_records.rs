@@ -32,6 +32,15 @@ struct Settings {
     skipped: Vec<PluginRules>,
 }
 
+/// The records of an attachment that a repair may restore.
+#[derive(Debug, Default)]
+pub(super) struct CurrentRecords {
+    pub(super) records: Vec<Record>,
+    /// Whether none is left out, and the container has only rules that cnm has created. A container of the reference
+    /// plugins may have theirs instead.
+    pub(super) is_complete: bool,
+}
+
 /// Reads the records of one repair.
 pub(super) struct RecordReader<'a> {
     runtime: &'a Runtime,
@@ -48,10 +57,10 @@ impl<'a> RecordReader<'a> {
         Ok(Self { runtime, mode, kernel: Linux::open(None)?, settings: HashMap::new(), links: None })
     }
 
-    /// Returns the records of an attachment that a repair may restore. There are none if its veth is gone.
-    pub(super) fn read(&mut self, id: &AttachmentId, saved: Option<&SavedResult>) -> Result<Vec<Record>, Error> {
-        let Some(mut driver) = Record::read(id, PluginRules::Driver)? else { return Ok(Vec::new()) };
-        let Some(veth) = self.find_veth(&driver)? else { return Ok(Vec::new()) };
+    /// Returns the records of an attachment. There are none if its veth is gone.
+    pub(super) fn read(&mut self, id: &AttachmentId, saved: Option<&SavedResult>) -> Result<CurrentRecords, Error> {
+        let Some(mut driver) = Record::read(id, PluginRules::Driver)? else { return Ok(CurrentRecords::default()) };
+        let Some(veth) = self.find_veth(&driver)? else { return Ok(CurrentRecords::default()) };
         let settings = match saved {
             Some(saved) => self.read_settings_once(saved)?,
             None => Settings::default(),
@@ -71,6 +80,7 @@ impl<'a> RecordReader<'a> {
             set_accepts_published(record, value);
         }
 
+        let mut is_complete = veth.name == id.host_link() && settings.skipped.is_empty();
         let has_applied_lists = applied.is_some();
         match (settings.lists.or(applied), restriction) {
             (Some(lists), Some(restriction)) if lists.restricts() && (has_applied_lists || was_restricted) => {
@@ -81,13 +91,16 @@ impl<'a> RecordReader<'a> {
             (Some(lists), _) if !lists.restricts() && !has_applied_lists => {}
             (None, _) if !was_restricted => {}
             // The lists are unknown, or only the plugin can add the first list or delete the last one.
-            _ => firewall = None,
+            _ => {
+                firewall = None;
+                is_complete = false;
+            }
         }
 
         let ports = Record::read(id, PluginRules::Portmap)?;
         let mut records = Vec::from_iter([firewall, Some(driver), ports].into_iter().flatten());
         records.retain(|record| !settings.skipped.contains(&record.plugin));
-        Ok(records)
+        Ok(CurrentRecords { records, is_complete })
     }
 
     fn find_veth(&mut self, driver: &Record) -> Result<Option<Link>, Error> {

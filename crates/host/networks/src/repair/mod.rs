@@ -18,7 +18,7 @@ use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
 use cni_runtime::metadata::Origin;
 use cni_runtime::parallel;
 use cni_runtime::plugin_chain::network_of;
-use cni_runtime::repair::{RepairMode, RepairReport};
+use cni_runtime::repair::{Located, RecordState, RepairMode, RepairReport, repair_located};
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{lock, short_name};
 use serde_json::json;
@@ -110,15 +110,16 @@ pub fn repair_with_unsaved(
         }
     }
 
-    let mut of_rules = rules::Reports::new();
-    if mode != RepairMode::DryRun {
-        of_rules = restore_rules(runtime, &Vec::from_iter(saved_results), unsaved, mode);
-    }
+    // If that fails, the plugins still restore the rules that they know.
+    let mut restored = rules::restore(runtime, saved_results, unsaved, mode).unwrap_or_else(|error| {
+        runtime.warn(error.context("cannot use the records of the firewall rules"));
+        rules::Restored::default()
+    });
 
     let plans = Plans::prepare(runtime, saved_results, host_results, mode);
     let locator = Locator::default();
     let mut reports = parallel::visit(runtime, saved_results, |runtime, saved| {
-        match repair_attachment(runtime, &locator, saved, mode) {
+        match repair_attachment(runtime, &locator, saved, restored.state_of(&saved.id), mode) {
             // A DEL has removed the attachment during the repair. That explains any differences or errors, so ignore
             // them.
             _ if !runtime.cache.contains(saved) => RepairReport { is_disconnected: true, ..RepairReport::default() },
@@ -127,40 +128,25 @@ pub fn repair_with_unsaved(
         }
     });
 
-    if mode == RepairMode::DryRun {
-        // The plugins' CHECK has compared the other containers' rules.
-        let unchecked = saved_results.iter().zip(&reports).filter(|(_, report)| report.not_checked.is_some());
-        of_rules = restore_rules(runtime, &Vec::from_iter(unchecked.map(|(saved, _)| saved)), unsaved, mode);
-    }
     for (saved, report) in saved_results.iter().zip(&mut reports) {
-        let Some(RepairReport { differences, errors, .. }) = of_rules.remove(&saved.id) else { continue };
-        report.differences.splice(..0, differences);
-        // A plugin that was called has met the error again, or has corrected its cause.
-        if report.not_checked.is_some() {
+        let Some(RepairReport { differences, errors, .. }) = restored.reports.remove(&saved.id) else { continue };
+        // A plugin that was called has found again whatever is left.
+        let has_called_plugins = report.not_checked.is_none();
+        if !has_called_plugins || mode != RepairMode::DryRun {
+            report.differences.splice(..0, differences);
+        }
+        if !has_called_plugins {
             report.errors.extend(errors);
         }
     }
 
     let mut outcomes = Vec::from_iter(reports.into_iter().map(Outcome::from));
     plans.repair(saved_results, &mut outcomes);
-    let others = of_rules.into_iter().map(|(id, report)| {
+    let others = restored.reports.into_iter().map(|(id, report)| {
         let id_only = SavedResult { id, ..SavedResult::default() };
         (runtime.cache.read_again(&id_only).unwrap_or(id_only), Outcome::from(report))
     });
     (outcomes, others.collect())
-}
-
-/// Restores the firewall from the records. If that fails, the plugins still restore the rules that they know.
-fn restore_rules(
-    runtime: &Runtime,
-    saved_results: &[&SavedResult],
-    unsaved: Unsaved<'_>,
-    mode: RepairMode,
-) -> rules::Reports {
-    rules::restore(runtime, saved_results, unsaved, mode).unwrap_or_else(|error| {
-        runtime.warn(error.context("cannot use the records of the firewall rules"));
-        rules::Reports::new()
-    })
 }
 
 impl From<RepairReport> for Outcome {
@@ -232,6 +218,7 @@ fn repair_attachment(
     runtime: &Runtime,
     locator: &Locator,
     listed: &SavedResult,
+    records: RecordState,
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
     let endpoint = locator.try_locate(listed)?;
@@ -249,17 +236,20 @@ fn repair_attachment(
         // The container was reconnected after the caller had read the saved result, perhaps with other addresses.
         // Release the lock, and start again with the new one.
         drop(lock);
-        return repair_attachment(runtime, &Locator::default(), &saved, mode);
+        return repair_attachment(runtime, &Locator::default(), &saved, RecordState::Unknown, mode);
     }
 
     // Prefer the current DHCP lease to the saved result. Otherwise, REPAIR would restore an address that the DHCP
     // server has withdrawn.
+    let saved_before = Some(saved.clone());
     let (saved, lease_change) = match dhcp_lease::find_change(runtime, &saved)? {
         Some(changed) => (changed.saved, Some(changed.difference)),
         None => (saved, None),
     };
-    let mut report = cni_runtime::repair::repair(runtime, locator, &saved, mode)?;
-    if endpoint.link_state == LinkState::Marked && !report.is_disconnected {
+    let is_marked = endpoint.link_state == LinkState::Marked;
+    let mut report =
+        repair_located(runtime, locator, Located { saved: &saved, saved_before, endpoint, records }, mode)?;
+    if is_marked && !report.is_disconnected {
         match podman_isolation::restore(&network_of(runtime, &saved)?, mode) {
             Ok(difference) => report.differences.extend(difference),
             Err(error) => report.errors.push(error),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::endpoint::Locator;
-use cni_runtime::repair::{RepairMode, RepairReport, save_records};
+use cni_runtime::repair::{RecordState, RepairMode, RepairReport, save_records};
 use cni_runtime::runtime::Runtime;
 use lifecycle::ExpectedRules;
 use linux::Linux;
@@ -16,7 +16,7 @@ use model::{Firewall, Intent, LockMode, PluginRules};
 use netfilter::records::Record;
 use system::lock::{lock_endpoint, lock_host};
 
-use super::current_records::RecordReader;
+use super::current_records::{CurrentRecords, RecordReader};
 
 /// Selects the containers that have records, but no saved result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,8 +37,22 @@ impl<'a> Unsaved<'a> {
     }
 }
 
-/// What was found and restored, for each attachment with a difference or an error.
-pub(super) type Reports = BTreeMap<AttachmentId, RepairReport>;
+type Reports = BTreeMap<AttachmentId, RepairReport>;
+
+/// The outcome of [`restore`].
+#[derive(Debug, Default)]
+pub(super) struct Restored {
+    /// What was found and restored, for each attachment with a difference or an error.
+    pub(super) reports: Reports,
+    /// The attachments for which the kernel has the rules of all records now.
+    intact: HashSet<AttachmentId>,
+}
+
+impl Restored {
+    pub(super) fn state_of(&self, id: &AttachmentId) -> RecordState {
+        if self.intact.contains(id) { RecordState::Intact } else { RecordState::Unknown }
+    }
+}
 
 /// A record whose rules are not all in the kernel.
 struct Damaged {
@@ -49,12 +63,12 @@ struct Damaged {
 /// Restores the rules of `saved_results` and of the `unsaved` containers. A dry run only compares them.
 pub(super) fn restore(
     runtime: &Runtime,
-    saved_results: &[&SavedResult],
+    saved_results: &[SavedResult],
     unsaved: Unsaved<'_>,
     mode: RepairMode,
-) -> Result<Reports, Error> {
+) -> Result<Restored, Error> {
     if saved_results.is_empty() && unsaved == Unsaved::Skip {
-        return Ok(Reports::new());
+        return Ok(Restored::default());
     }
     let mut search = Search::open(runtime, mode)?;
     for saved in saved_results {
@@ -65,15 +79,28 @@ pub(super) fn restore(
         search.examine_rivals()?;
     }
 
-    let Search { damaged, mut reports, .. } = search;
+    let Search { mut damaged, mut reports, mut complete, mut kernel, .. } = search;
     if mode == RepairMode::DryRun {
-        for Damaged { record, difference } in damaged {
-            reports.entry(record.attachment).or_default().differences.push(difference);
+        for Damaged { record, difference } in &damaged {
+            reports.entry(record.attachment.clone()).or_default().differences.push(difference.clone());
         }
     } else if !damaged.is_empty() {
-        restore_damaged(damaged, &mut reports)?;
+        restore_damaged(&damaged, &mut reports)?;
+        damaged.retain(|Damaged { record, .. }| compare(&mut kernel, record) != Ok(None));
     }
-    Ok(reports)
+
+    // One record stands for all of its network that have the same rules.
+    let doubtful = HashSet::<_>::from_iter(damaged.iter().map(|damaged| &damaged.record.attachment.network));
+    complete.retain(|id| !doubtful.contains(&id.network));
+    Ok(Restored { reports, intact: complete })
+}
+
+/// Returns the first difference between a record and the kernel.
+fn compare(kernel: &mut Linux, record: &Record) -> Result<Option<Error>, Error> {
+    match lifecycle::check_rules(kernel, &record.attachment, &record.intents, ExpectedRules::All) {
+        Err(difference) if difference.code == Code::DRIFT => Ok(Some(difference)),
+        checked => checked.map(|()| None),
+    }
 }
 
 /// Finds the damaged records.
@@ -84,6 +111,8 @@ struct Search<'a> {
     locator: Locator,
     kernel: Linux,
     examined: HashSet<AttachmentId>,
+    /// The attachments whose records were all compared.
+    complete: HashSet<AttachmentId>,
     /// The [shared intents](Intent::to_shared) that were compared, by network.
     compared: HashMap<String, Vec<Vec<Intent>>>,
     damaged: Vec<Damaged>,
@@ -99,6 +128,7 @@ impl<'a> Search<'a> {
             locator: Locator::default(),
             kernel: Linux::open(None)?,
             examined: HashSet::new(),
+            complete: HashSet::new(),
             compared: HashMap::new(),
             damaged: Vec::new(),
             reports: Reports::new(),
@@ -114,16 +144,17 @@ impl<'a> Search<'a> {
     }
 
     fn compare_records(&mut self, id: &AttachmentId, saved: Option<&SavedResult>) -> Result<(), Error> {
-        let mut records = self.reader.read(id, saved)?;
-        if records.is_empty()
+        let mut current = self.reader.read(id, saved)?;
+        if current.records.is_empty()
             && self.mode != RepairMode::DryRun
             && let Some(saved) = saved
             && Record::read(id, PluginRules::Driver)?.is_none()
         {
             save_records(self.runtime, &self.locator, saved)?;
-            records = self.reader.read(id, Some(saved))?;
+            current = self.reader.read(id, Some(saved))?;
         }
 
+        let CurrentRecords { records, is_complete } = current;
         for mut record in records {
             let shared = Vec::from_iter(record.intents.iter().map(Intent::to_shared));
             let compared = self.compared.entry(id.network.clone()).or_default();
@@ -131,11 +162,15 @@ impl<'a> Search<'a> {
                 continue;
             }
             self.kernel.host_firewall().omit_existing_vxlan_filter(&mut record)?;
-            match lifecycle::check_rules(&mut self.kernel, id, &record.intents, ExpectedRules::All) {
-                Err(difference) if difference.code == Code::DRIFT => self.damaged.push(Damaged { record, difference }),
-                checked => checked?,
+            if let Some(difference) = compare(&mut self.kernel, &record)? {
+                self.damaged.push(Damaged { record, difference });
             }
-            compared.push(shared);
+            if is_complete {
+                compared.push(shared);
+            }
+        }
+        if is_complete {
+            self.complete.insert(id.clone());
         }
         Ok(())
     }
@@ -177,19 +212,18 @@ impl<'a> Search<'a> {
     }
 }
 
-fn restore_damaged(damaged: Vec<Damaged>, reports: &mut Reports) -> Result<(), Error> {
+fn restore_damaged(damaged: &[Damaged], reports: &mut Reports) -> Result<(), Error> {
     netfilter::admin_rules::close_ports_if_lost(linux::list_host_links)?;
     let (mut ports, networks): (Vec<_>, Vec<_>) =
-        damaged.into_iter().partition(|damaged| damaged.record.plugin == PluginRules::Portmap);
+        damaged.iter().partition(|damaged| damaged.record.plugin == PluginRules::Portmap);
     if !networks.is_empty() {
         restore_tables(&networks)?;
     }
 
     let mut failed_networks = HashSet::new();
     for damaged in networks {
-        let network = damaged.record.attachment.network.clone();
-        if !complete(damaged, reports) {
-            failed_networks.insert(network);
+        if !finish(damaged, reports) {
+            failed_networks.insert(&damaged.record.attachment.network);
         }
     }
 
@@ -198,12 +232,12 @@ fn restore_damaged(damaged: Vec<Damaged>, reports: &mut Reports) -> Result<(), E
     ports.sort_by_key(|damaged| damaged.record.rank);
     guard_shared_ports(&ports)?;
     for damaged in ports {
-        complete(damaged, reports);
+        finish(damaged, reports);
     }
     Ok(())
 }
 
-fn restore_tables(damaged: &[Damaged]) -> Result<(), Error> {
+fn restore_tables(damaged: &[&Damaged]) -> Result<(), Error> {
     // The DEL of a network's last container deletes its records and then takes this lock, to delete the shared rules.
     let _lock = lock_host(LockMode::Exclusive)?;
     let mut records = Vec::new();
@@ -216,7 +250,7 @@ fn restore_tables(damaged: &[Damaged]) -> Result<(), Error> {
 }
 
 /// Lets each `allowFrom` guard its ports in a container's other networks, before any of these networks opens them.
-fn guard_shared_ports(ports: &[Damaged]) -> Result<(), Error> {
+fn guard_shared_ports(ports: &[&Damaged]) -> Result<(), Error> {
     let mut by_container = HashMap::<_, Vec<_>>::new();
     for Damaged { record, .. } in ports {
         by_container.entry(&record.attachment.container).or_default().push(record);
@@ -229,17 +263,14 @@ fn guard_shared_ports(ports: &[Damaged]) -> Result<(), Error> {
 }
 
 /// Installs the rest of a record's rules, and reports the outcome. Returns whether that has succeeded.
-fn complete(Damaged { record, difference }: Damaged, reports: &mut Reports) -> bool {
-    let installed = install(&record);
-    let report = reports.entry(record.attachment).or_default();
-    match installed {
-        Ok(()) => report.differences.push(difference),
-        Err(error) => {
-            report.errors.push(error);
-            return false;
-        }
+fn finish(Damaged { record, difference }: &Damaged, reports: &mut Reports) -> bool {
+    let installed = install(record);
+    let report = reports.entry(record.attachment.clone()).or_default();
+    match &installed {
+        Ok(()) => report.differences.push(difference.clone()),
+        Err(error) => report.errors.push(error.clone()),
     }
-    true
+    installed.is_ok()
 }
 
 fn install(record: &Record) -> Result<(), Error> {

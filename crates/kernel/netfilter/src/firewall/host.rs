@@ -69,8 +69,8 @@ pub struct HostFirewall {
     pub(crate) has_changed_accept_setting: bool,
     /// Whether `install` has published a port that another attachment publishes, too.
     pub(super) has_shared_port: bool,
-    /// The handle of `table inet cnm`, if `install` has found that the table has the ports of all records.
-    pub(super) complete_table: Option<u64>,
+    /// The handles of the ruleset, if `install` has found that it has the ports of all records.
+    pub(super) complete_ruleset: Option<String>,
     pub(crate) is_own_address: IsOwnAddress,
     pub(crate) list_links: ListLinks,
     pub(crate) list_rules: ListRules,
@@ -98,7 +98,7 @@ impl HostFirewall {
             has_new_owners: false,
             has_changed_accept_setting: false,
             has_shared_port: false,
-            complete_table: None,
+            complete_ruleset: None,
             is_own_address,
             list_links: || Ok(Vec::new()),
             list_rules: || Ok(Vec::new()),
@@ -321,8 +321,13 @@ impl HostFirewall {
         let nft = self.required_nft()?;
         let mut differences = ruleset::compare(nft, &required)?;
         if !accepts.is_empty() {
-            let replies = nft.ask(&iptables_accept::requests(&accepts))?.replies;
-            differences.extend(iptables_accept::compare(nft, &accepts, &replies, admin_chain(intents))?);
+            // The main plugin and `firewall` usually need the same rules.
+            let admin_chain = admin_chain(intents);
+            let name = format!("{admin_chain} {accepts:?} {:?}", FirewallSettings::read()?);
+            differences.extend(nft.compare_once(&name, |nft| {
+                let replies = nft.ask(&iptables_accept::requests(&accepts))?.replies;
+                iptables_accept::compare(nft, &accepts, &replies, admin_chain)
+            })?);
             differences.extend(iptables_legacy::compare(nft, &accepts)?);
             differences.extend(self.compare_zone(intents, &accepts)?);
         }

@@ -153,6 +153,10 @@ impl Firewall for HostFirewall {
         let _ = self.try_save_record(plugin, attachment, intents, occasion);
     }
 
+    fn select_unrecorded(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<Intent>, KernelError> {
+        recording::select_unrecorded(attachment, intents)
+    }
+
     fn add_to_zones(&mut self) -> Result<(), KernelError> {
         self.add_planned_members()
     }

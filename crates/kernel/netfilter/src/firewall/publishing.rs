@@ -83,8 +83,7 @@ impl HostFirewall {
         for publication in by_iptables {
             let mut valid_redirections =
                 iptables::host_ports::install(self.nft()?, attachment, publication, &mut interfaces, occasion)?;
-            // iptables reports only the container's own ports in other networks.
-            self.has_shared_port = true;
+            self.has_shared_port |= !valid_redirections.is_empty();
             let redirections: Vec<Redirection> = Redirection::of(publication).collect();
             valid_redirections.extend_from_slice(&redirections);
             conntrack::delete_misdirected(&redirections, &valid_redirections, self.is_own_address)?;

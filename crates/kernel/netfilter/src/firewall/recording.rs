@@ -3,20 +3,23 @@
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
 
-use model::KernelNames;
 use model::errno::EADDRINUSE;
+use model::{AllowLists, KernelNames};
 use model::{AttachmentId, Family, Intent, KernelError, PluginRules, Publication, PublishedPort, RecordOccasion};
 use nf_tables::definition::INET;
 use nf_tables::wire::{Reply, Request};
 
 use crate::firewall::host::HostFirewall;
 use crate::firewall::publishing::has_iptables_ports;
+use crate::iptables::host_ports::chains::HOSTPORT_DNAT;
+use crate::iptables::nf_tables_variant::nft_table;
+use crate::iptables::tables::NAT;
 use crate::records::{self, FILES, PLUGINS, Rank, Record};
 use crate::redirection::Redirection;
 
-/// The file with the handle of the last `table inet cnm` that has had the ports of all records. While the table has
-/// this handle, it was not flushed, so ADD need not read the records.
-const COMPLETE_TABLE: &str = "complete-table";
+/// The file with the handles of the last ruleset that has had the ports of all records. While the ruleset has these
+/// handles, it was not flushed, so ADD need not read the records.
+const COMPLETE_RULESET: &str = "complete-ruleset";
 
 impl HostFirewall {
     /// Implements [`model::Firewall::save_record`].
@@ -37,13 +40,7 @@ impl HostFirewall {
         }
 
         let rank = Rank { since: SystemTime::now(), position: 0 };
-        let mut record = Record { attachment: attachment.clone(), plugin, rank, intents: intents.to_vec() };
-        for intent in &mut record.intents {
-            if let Intent::Publish(publication) = intent {
-                // A repair must restore the container's other ports, even if one port is taken.
-                publication.may_wait = true;
-            }
-        }
+        let mut record = Record { attachment: attachment.clone(), plugin, rank, intents: to_recorded(intents) };
         let old = Record::read(attachment, plugin)?;
         let is_changed_add = |old: &Record| occasion == RecordOccasion::Add && old.intents != record.intents;
         record.rank = match (&old, occasion) {
@@ -53,9 +50,9 @@ impl HostFirewall {
             _ => rank,
         };
         record.write()?;
-        if let Some(handle) = self.complete_table.take() {
+        if let Some(handles) = self.complete_ruleset.take() {
             // Ignore the error: without the file, the next ADD reads the records again.
-            let _ = FILES.write(COMPLETE_TABLE, handle.to_string().as_bytes());
+            let _ = FILES.write(COMPLETE_RULESET, handles.as_bytes());
         }
         Ok(())
     }
@@ -73,16 +70,15 @@ impl HostFirewall {
         if !intents.iter().any(|intent| intent.publication().is_some()) {
             return Ok(());
         }
-        let handle = self.read_table_handle()?;
-        let noted = FILES.read(COMPLETE_TABLE).ok().flatten();
-        // iptables has no handle that would show a flush.
-        if handle.is_some_and(|handle| noted == Some(handle.to_string().into())) && !has_iptables_ports(intents) {
+        let handles = self.read_handles(intents)?;
+        let noted = FILES.read(COMPLETE_RULESET).ok().flatten().unwrap_or_default();
+        if handles.as_ref().is_some_and(|handles| noted.starts_with(handles.as_bytes())) {
             return Ok(());
         }
 
         let mut lost = self.find_lost_ports()?;
         if lost.is_empty() {
-            self.complete_table = handle;
+            self.complete_ruleset = handles;
         }
         if let Some(own) = Record::read(attachment, PluginRules::Portmap)? {
             lost.retain(|record| record.rank < own.rank);
@@ -114,13 +110,50 @@ impl HostFirewall {
         Ok(records)
     }
 
-    fn read_table_handle(&mut self) -> Result<Option<u64>, KernelError> {
+    /// Returns handles that change with a flush of the rules for the ports in `intents`. `None` if these rules are
+    /// missing, or are in the legacy iptables.
+    fn read_handles(&mut self, intents: &[Intent]) -> Result<Option<String>, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(None) };
-        Ok(match nft.ask(&[Request::Table(INET)])?.replies[0] {
-            Reply::Table { handle, .. } => Some(handle),
-            _ => None,
-        })
+        let nat = nft_table(Family::V4, NAT);
+        let replies = nft.ask(&[Request::Table(INET), Request::Table(nat)])?.replies;
+        let Reply::Table { handle, .. } = replies[0] else { return Ok(None) };
+        if !has_iptables_ports(intents) {
+            return Ok(Some(format!("{handle};")));
+        }
+
+        let Reply::Table { handle: nat_handle, .. } = replies[1] else { return Ok(None) };
+        let jump = nft.rules(nat, "PREROUTING")?.into_iter().find(|rule| rule.target() == Some(HOSTPORT_DNAT));
+        Ok(jump.map(|jump| format!("{handle};{nat_handle};{};", jump.handle)))
     }
+}
+
+/// Returns the intents as a record has them.
+fn to_recorded(intents: &[Intent]) -> Vec<Intent> {
+    let mut intents = intents.to_vec();
+    for intent in &mut intents {
+        match intent {
+            // A repair must restore the container's other ports, even if one port is taken.
+            Intent::Publish(publication) => publication.may_wait = true,
+            Intent::Restrict(restriction) => restriction.lists = AllowLists::default(),
+            _ => {}
+        }
+    }
+    intents
+}
+
+/// Implements [`model::Firewall::select_unrecorded`].
+pub(super) fn select_unrecorded(attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<Intent>, KernelError> {
+    let plugin = match intents.first() {
+        None => return Ok(Vec::new()),
+        Some(Intent::Publish(_)) => PluginRules::Portmap,
+        Some(Intent::Forward(_) | Intent::Restrict(_)) => PluginRules::Firewall,
+        Some(_) => PluginRules::Driver,
+    };
+    if Record::read(attachment, plugin)?.is_none_or(|record| record.intents != to_recorded(intents)) {
+        return Ok(intents.to_vec());
+    }
+    // An overlay's hosts change without its records.
+    Ok(intents.iter().filter(|intent| matches!(intent, Intent::Vxlan { .. })).cloned().collect())
 }
 
 /// Returns the rank after the container's other networks that share a port with `record`. If there are none, returns

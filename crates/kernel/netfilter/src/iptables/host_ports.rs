@@ -23,7 +23,7 @@
 //! - Any other client is sent through the network that provides the container's default route, because the replies
 //!   leave that way. If several networks provide a default route, the first of them is used.
 
-mod chains;
+pub(crate) mod chains;
 mod container_chain;
 mod existing;
 mod planner;

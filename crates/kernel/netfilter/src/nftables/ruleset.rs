@@ -22,7 +22,7 @@ pub(super) use self::snapshot::{Snapshot, compare_rules, look_up};
 use self::snapshot::{find_missing_objects, has_same_range_and_verdict};
 use crate::foreign::{marker_chains, other_tables};
 use crate::nftables::conflict::{chain_conflict, find_overlap, owner_conflict};
-use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
+use crate::nftables::definition::{Base, CHAIN_OWNERS, SharedChain};
 use crate::nftables::features::forward_filter;
 use crate::nftables::owners;
 use crate::nftables::required::{BASES, RequiredObjects};
@@ -238,12 +238,24 @@ fn plan_element(
 
 /// Returns a message for each required object that is missing or different.
 pub(crate) fn compare(nft: &mut Nft, required: &RequiredObjects) -> Result<Vec<String>, KernelError> {
-    let snapshot = look_up(nft, required, &[])?;
-    let mut differences = snapshot.compare_chains(nft)?;
+    let mut differences = compare_bases(nft, &required.bases)?;
+    let snapshot = look_up(nft, &RequiredObjects { bases: Vec::new(), ..required.clone() }, &[])?;
+    differences.extend(snapshot.compare_chains(nft)?);
     differences
         .extend(snapshot.elements.iter().filter_map(|(wanted, existing)| compare_element(wanted, existing.as_ref())));
     differences.extend(other_tables::compare(nft, &required.accepts())?);
     Ok(differences)
+}
+
+/// Returns a message for each chain or set of the `bases` that is missing or has lost rules.
+pub(crate) fn compare_bases(nft: &mut Nft, bases: &[&'static Base]) -> Result<Vec<String>, KernelError> {
+    if bases.is_empty() {
+        return Ok(Vec::new());
+    }
+    // A base is a static, so its address identifies it.
+    let name = Vec::from_iter(bases.iter().map(|base| format!("{:p}", *base))).join(" ");
+    let required = RequiredObjects { bases: bases.to_vec(), ..RequiredObjects::default() };
+    nft.compare_once(&name, |nft| look_up(nft, &required, &[])?.compare_chains(nft))
 }
 
 fn compare_element(wanted: &Element, existing: Option<&Element>) -> Option<String> {

@@ -28,7 +28,7 @@ pub(super) static RULES: Cache<(Table, &str), ListedRule> = Cache::new();
 /// skips these tasks.
 ///
 /// This `Cache` is used as a set of task names: the names are the keys, and the cached lists are always empty.
-pub(super) static TASKS: Cache<&str, ()> = Cache::new();
+pub(super) static TASKS: Cache<String, ()> = Cache::new();
 
 /// Enables caching for this process: after a `HostFirewall` has read a list of nftables chains
 /// or set elements, the list is reused until the ruleset changes.
@@ -65,14 +65,21 @@ impl<K: PartialEq, T> Cache<K, T> {
         generation: u32,
         list: impl FnOnce() -> Result<Vec<T>, KernelError>,
     ) -> Result<Arc<[T]>, KernelError> {
+        if let Some(objects) = self.find(&key, generation) {
+            return Ok(objects);
+        }
+        let objects: Arc<[T]> = list()?.into();
+        self.insert(key, generation, objects.clone());
+        Ok(objects)
+    }
+
+    pub(super) fn find(&self, key: &K, generation: u32) -> Option<Arc<[T]>> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         entries.retain(|entry| entry.generation == generation);
-        if let Some(entry) = entries.iter().find(|entry| entry.key == key) {
-            return Ok(entry.objects.clone());
-        }
+        entries.iter().find(|entry| entry.key == *key).map(|entry| entry.objects.clone())
+    }
 
-        let objects: Arc<[T]> = list()?.into();
-        entries.push(Entry { key, generation, objects: objects.clone() });
-        Ok(objects)
+    pub(super) fn insert(&self, key: K, generation: u32, objects: Arc<[T]>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Entry { key, generation, objects });
     }
 }

@@ -10,6 +10,7 @@ mod expression;
 mod message;
 mod notification;
 mod object;
+mod once;
 mod read;
 mod request;
 mod rule;

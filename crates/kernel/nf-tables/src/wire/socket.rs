@@ -385,21 +385,6 @@ impl Nft {
         cache::CHAINS.get(table, self.generation()?, || self.list_chains(table))
     }
 
-    /// Runs `task`, unless this process has already run the task called `name` and the ruleset has not changed since.
-    /// Use this only for a task whose outcome depends on nothing but the nftables ruleset.
-    ///
-    /// Earlier runs are remembered in the cache. If the cache is disabled (see `has_cache`), the task always runs.
-    pub fn once_per_generation(
-        &mut self,
-        name: &'static str,
-        task: impl FnOnce(&mut Self) -> Result<(), KernelError>,
-    ) -> Result<(), KernelError> {
-        if !self.has_cache {
-            return task(self);
-        }
-        cache::TASKS.get(name, self.generation()?, || task(self).map(|()| Vec::new())).map(drop)
-    }
-
     fn list_chains(&mut self, table: Option<Table>) -> Result<Vec<ListedChain>, KernelError> {
         let each = |listed: &mut Vec<ListedChain>, message: Message<'_>| {
             let is_wanted = |chain: &ListedChain| table.is_none_or(|table| chain.table == table.name);

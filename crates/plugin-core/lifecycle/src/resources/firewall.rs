@@ -124,11 +124,18 @@ pub fn check(
     intents: &[Intent],
     expected: ExpectedRules,
 ) -> Result<(), Error> {
+    let unrecorded;
+    let intents = if expected == ExpectedRules::Unrecorded {
+        unrecorded = kernel.firewall().select_unrecorded(attachment, intents)?;
+        &unrecorded
+    } else {
+        intents
+    };
     if intents.is_empty() {
         return Ok(());
     }
     let mut differences = kernel.firewall().compare(attachment, intents)?;
-    if differences.is_empty() && expected == ExpectedRules::All {
+    if differences.is_empty() && expected != ExpectedRules::OfReference {
         differences = kernel.firewall().compare_additions(attachment, intents)?;
     }
     differences.into_iter().next().map_or(Ok(()), |difference| Err(Error::new(Code::DRIFT, difference)))

@@ -106,7 +106,7 @@ impl<D: Driver> Verbs<'_, D> {
             _ => ExpectedRules::OfReference,
         };
         if let Some(link) = endpoint.link.as_ref().filter(|link| link.netns == Netns::Host)
-            && expected == ExpectedRules::All
+            && expected != ExpectedRules::OfReference
         {
             intents.extend(session.find_sysctl_substitutes(link)?);
         }

@@ -124,6 +124,15 @@ pub trait Firewall {
     ) {
     }
 
+    /// Returns the part of a plugin's `intents` whose rules may be missing although the rules of its record exist.
+    fn select_unrecorded(
+        &mut self,
+        _attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<Vec<Intent>, KernelError> {
+        Ok(intents.to_vec())
+    }
+
     /// Creates the [routing block](crate::SharedResource::RoutingBlock), unless the host's settings lift it, or the
     /// kernel has no nftables.
     fn block_routing(&mut self, _family: Family, _interfaces: BlockedInterfaces) -> Result<(), KernelError> {

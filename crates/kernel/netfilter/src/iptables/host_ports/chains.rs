@@ -8,7 +8,7 @@ use crate::redirection::Redirection;
 
 pub(super) const RAW: &str = "raw";
 /// The chain that jumps to the chain of each container.
-pub(super) const HOSTPORT_DNAT: &str = "CNI-HOSTPORT-DNAT";
+pub(crate) const HOSTPORT_DNAT: &str = "CNI-HOSTPORT-DNAT";
 /// The chain that sets a mark on packets that must be masqueraded. [`HOSTPORT_MASQ`] matches the mark.
 pub(super) const HOSTPORT_SETMARK: &str = "CNI-HOSTPORT-SETMARK";
 /// The chain that masquerades the packets that [`HOSTPORT_SETMARK`] has marked.

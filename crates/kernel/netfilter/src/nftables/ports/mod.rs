@@ -104,7 +104,8 @@ pub(crate) fn install(
             let first_range_index = usize::saturating_sub(range_count, 1);
             let mut registry = match first_registry.take() {
                 Some(registry) => registry,
-                None => Registry::read(nft, &base, &tag, first_range_index, chunk)?,
+                None if range_count == 0 => Registry::read(nft, &base, &tag, first_range_index, chunk)?,
+                None => Registry::read(nft, &RequiredObjects::default(), &tag, first_range_index, chunk)?,
             };
             if range_count == 0 {
                 if registry.listed_ports().any(|port| !wanted.contains_key(&port)) {
@@ -391,7 +392,7 @@ pub(crate) fn compare(
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut differences = Vec::new();
     for _ in 0..MAX_COMPARISONS {
-        let registry = Registry::read(nft, &RequiredObjects::of_bases(&[&BASE]), &attachment.tag(), 0, &ports)?;
+        let registry = Registry::read(nft, &RequiredObjects::default(), &attachment.tag(), 0, &ports)?;
         differences = compare_entries(nft, &wanted, &registry)?;
         if has_confined_port(&registry.entries, &attachment.tag()) {
             differences.extend(ruleset::compare(nft, &RequiredObjects::of_bases(&[&confined::BASE]))?);
@@ -424,7 +425,7 @@ fn compare_entries(nft: &mut Nft, wanted: &Entries, registry: &Registry) -> Resu
     let unlisted = unlisted
         .map(|entry| format!("published port {} of the host is missing in the nftables {}", entry.port(), PUBLISHERS));
     let mut differences: Vec<String> = missing.chain(unlisted).collect();
-    differences.extend(registry.snapshot.compare_chains(nft)?);
+    differences.extend(ruleset::compare(nft, &RequiredObjects::of_bases(&[&BASE]))?);
 
     let expected = derive_elements(&registry.entries);
     for (wanted, actual) in expected.iter().zip(look_up_elements(nft, expected.iter())?) {

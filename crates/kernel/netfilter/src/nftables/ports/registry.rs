@@ -20,9 +20,6 @@ use crate::redirection::HostPort;
 /// How many of an attachment's port ranges the first netlink batch asks for. The rare attachment with more ranges needs
 /// further requests.
 const PREFETCHED_RANGES: usize = 4;
-/// Several attachments can publish the same host port. The first netlink batch asks for this many attachments per port.
-/// A port with more attachments needs further requests.
-const PREFETCHED_PUBLISHERS: usize = 2;
 
 /// For each host port, the attachments that publish it, in order of precedence.
 pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
@@ -71,7 +68,7 @@ impl Registry {
     ) -> Result<Self, KernelError> {
         let range_slot = |index: usize| PortRange::slot(tag, first_range_index + index);
         let mut slots: Vec<Element> = (0..PREFETCHED_RANGES).map(range_slot).collect();
-        slots.extend(ports.iter().flat_map(|port| (0..PREFETCHED_PUBLISHERS).map(|index| slot(*port, index))));
+        slots.extend(ports.iter().map(|port| slot(*port, 0)));
         // This chain exists only if the attachment has ports with `conditionsV4` or `conditionsV6`.
         let conditional = conditions::chain_name(tag);
         let mut requests = other_requests.to_vec();
@@ -85,18 +82,34 @@ impl Registry {
         let ranges = read_slots(nft, replies.by_ref().take(PREFETCHED_RANGES).collect(), &range_slot)?;
         let ranges = ranges.iter().map_while(PortRange::read).collect();
 
-        let mut entries = Entries::new();
-        for &port in ports {
-            let publishers =
-                read_slots(nft, replies.by_ref().take(PREFETCHED_PUBLISHERS).collect(), &|index| slot(port, index))?;
-            entries.insert(port, publishers.iter().filter_map(|element| Entry::read(port, element)).collect());
-        }
+        let entries = read_publishers(nft, ports, replies.collect())?;
         Ok(Self { snapshot, ranges, has_conditions, entries })
     }
 
     pub(super) fn listed_ports(&self) -> impl Iterator<Item = HostPort> {
         self.ranges.iter().flat_map(PortRange::ports)
     }
+}
+
+/// Reads the publishers of `ports`, with one round of requests for each place in their lists. `first` has the element
+/// in each port's first slot.
+fn read_publishers(nft: &mut Nft, ports: &[HostPort], first: Vec<Option<Element>>) -> Result<Entries, KernelError> {
+    let mut entries = Entries::from_iter(ports.iter().map(|port| (*port, Vec::new())));
+    let mut replies = Vec::from_iter(ports.iter().copied().zip(first));
+    for next_index in 1.. {
+        let mut continued = Vec::new();
+        for (port, element) in replies {
+            let Some(element) = element else { continue };
+            entries.entry(port).or_default().extend(Entry::read(port, &element));
+            continued.push(port);
+        }
+        if continued.is_empty() {
+            break;
+        }
+        let slots = Vec::from_iter(continued.iter().map(|port| slot(*port, next_index)));
+        replies = continued.into_iter().zip(look_up_elements(nft, slots.iter())?).collect();
+    }
+    Ok(entries)
 }
 
 /// Reads a list that a map stores under the keys `slot(0)`, `slot(1)` and so on, up to the first missing key. `replies`
