@@ -6,6 +6,7 @@
 
 mod directory;
 pub(crate) mod mention;
+mod parsed;
 
 use std::fs;
 use std::io;
@@ -173,10 +174,15 @@ impl NetworkConfig {
     /// Go's libcni leaves the plugins of the network's subdirectory in `directory` out of the saved copy, so this
     /// function reads them from their files.
     pub fn from_saved(bytes: &[u8], directory: &Path) -> Result<Self, Error> {
+        if let Some(network) = parsed::find(bytes, directory) {
+            return Ok(network);
+        }
         let is_list = Node::root(&Json::parse(bytes)?).get("plugins")?.is_some();
         let read = if is_list { Self::from_list } else { Self::from_single_plugin };
         // The file name `saved` is a dummy: the parser uses only the path's directory, to find the plugin files.
-        Ok(Self { file: PathBuf::new(), ..read(bytes, &directory.join("saved"))? })
+        let network = Self { file: PathBuf::new(), ..read(bytes, &directory.join("saved"))? };
+        parsed::remember(bytes, &network);
+        Ok(network)
     }
 
     /// Parses the network's CNI version.
