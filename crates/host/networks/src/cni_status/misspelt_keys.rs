@@ -70,7 +70,11 @@ fn resembles(name: &str, key: &Declaration) -> bool {
     if key.name == GATEWAY_MODE_IPV4.name {
         spellings.extend(["gatewayMode", "isolate"]);
     }
+    let name = simplify(name);
     spellings.into_iter().map(simplify).any(|spelling| {
-        strsim::osa_distance(&simplify(name), &spelling) <= usize::from(spelling.len() >= MIN_LENGTH_FOR_TYPOS)
+        let max_distance = usize::from(spelling.len() >= MIN_LENGTH_FOR_TYPOS);
+        // Compare the lengths first, because computing the distance is slow.
+        name.chars().count().abs_diff(spelling.len()) <= max_distance
+            && strsim::osa_distance(&name, &spelling) <= max_distance
     })
 }
