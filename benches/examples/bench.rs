@@ -2,15 +2,16 @@
 
 #![expect(clippy::print_stdout, reason = "the tables are the output")]
 
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use cnm_benches::cases::{self, Paths};
 use cnm_benches::data_path::{self, allow_lists, listed_names, many_networks, rule_costs, two_hosts};
-use cnm_benches::{busy_host, chart, commands, counts, names, published, report, services};
+use cnm_benches::{busy_host, chart, commands, counts, large_host, names, published, report, services};
 
 const USAGE: &str = "\
-usage: bench [--ours DIR] [--reference DIR] [--netavark COMMAND] [--endpoints N] [--only TEXT] [--chart FILE] SECTION
+usage: bench [OPTION…] SECTION
 
 Compares cnm with the reference plugins and with netavark. Needs root. Everything happens in network and mount
 namespaces.
@@ -24,8 +25,12 @@ For the section `connect`:
   --only TEXT         only the cases whose name contains TEXT
   --chart FILE        draw the chart into this SVG file
 
-The other sections are published-ports, counts, commands, packets, two-hosts, rule-costs, many-networks, allow-lists,
-dns and virtual-addresses.";
+For the section `commands`:
+  --networks N        networks of the large host in the table of CPU times (50)
+  --only TEXT         only the cases whose name contains TEXT
+
+The other sections are published-ports, counts, packets, two-hosts, rule-costs, many-networks, allow-lists, dns and
+virtual-addresses.";
 
 struct Options {
     section: String,
@@ -33,6 +38,7 @@ struct Options {
     reference: PathBuf,
     netavark: String,
     endpoints: usize,
+    networks: NonZero<usize>,
     only: String,
     chart: Option<PathBuf>,
 }
@@ -45,6 +51,7 @@ fn parse_options() -> Result<Option<Options>> {
         reference: "/usr/lib/cni".into(),
         netavark: "/usr/lib/podman/netavark".into(),
         endpoints: 200,
+        networks: 50.try_into()?,
         only: String::new(),
         chart: None,
     };
@@ -57,6 +64,7 @@ fn parse_options() -> Result<Option<Options>> {
             "--reference" => options.reference = value()?.into(),
             "--netavark" => options.netavark = value()?,
             "--endpoints" => options.endpoints = value()?.parse().context("--endpoints")?,
+            "--networks" => options.networks = value()?.parse().context("--networks")?,
             "--only" => options.only = value()?,
             "--chart" => options.chart = Some(value()?.into()),
             _ if options.section.is_empty() && !argument.starts_with('-') => options.section = argument,
@@ -86,7 +94,7 @@ fn main() -> Result<()> {
         "connect" => measure_connect(&paths, &options)?,
         "published-ports" => measure_published_ports(&paths)?,
         "counts" => report::counts(&counts::count_all(&paths)?, &counts::sizes(&paths)?),
-        "commands" => commands::run(&ours)?,
+        "commands" => measure_commands(&ours, &options)?,
         "packets" => data_path::run(&paths, &options.netavark)?,
         "two-hosts" => two_hosts::run(&paths)?,
         "rule-costs" => rule_costs::run(&paths)?,
@@ -111,6 +119,17 @@ fn measure_connect(paths: &Paths, options: &Options) -> Result<String> {
     }
     if let Some(path) = &options.chart {
         std::fs::write(path, chart::draw(&all_rows)?).with_context(|| format!("write {}", path.display()))?;
+    }
+    Ok(tables)
+}
+
+fn measure_commands(ours: &Path, options: &Options) -> Result<String> {
+    let mut tables = String::new();
+    if commands::CASE.contains(&options.only) {
+        tables += &commands::run(ours)?;
+    }
+    if large_host::CASE.contains(&options.only) {
+        tables += &large_host::run(ours, options.networks.get())?;
     }
     Ok(tables)
 }

@@ -9,12 +9,13 @@ use anyhow::{Context, Result};
 use crate::host::Host;
 
 /// The name of this benchmark case in the report.
-const CASE: &str = "commands for all containers";
+pub const CASE: &str = "commands for all containers";
 /// Pairs of a small host and a four times larger host, each as (networks, containers per network).
 const HOSTS: [[(usize, usize); 2]; 2] = [[(5, 25), (20, 25)], [(50, 2), (200, 2)]];
 /// The commands, in this order. `rm` gets the names of all networks.
 const COMMANDS: [&str; 5] = ["status", "repair", "graph", "prune", "rm --force"];
-const UPLINK: &str = "ip link add uplink up type veth peer name switch; ip link set switch up
+/// A script that gives a host an uplink with a default route.
+pub(crate) const UPLINK: &str = "ip link add uplink up type veth peer name switch; ip link set switch up
     ip address add 192.0.2.10/24 dev uplink; ip route add default via 192.0.2.1";
 
 /// Measures the commands of the `cnm` in a directory, and returns a table.
