@@ -65,6 +65,10 @@ pub enum Containers {
 pub fn catch_up(runtime: &Runtime, containers: Containers) {
     let is_selected =
         |saved: &SavedResult| containers == Containers::All || saved.capabilities.contains_key(STARTING_UNTIL);
+    // Most hosts have no Docker network, and need not read the other networks.
+    if networks::store::docker::read_all().is_empty() {
+        return;
+    }
     let networks = multi_engine::descriptions(runtime).unwrap_or_default();
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
         if let Err(error) = update_attachments(runtime, network, is_selected, api::TIMEOUT) {

@@ -4,22 +4,22 @@
 //! are inserted only when a message is printed as text.
 
 use cni_runtime::container::name_in_id;
-use cni_runtime::endpoint::{Locator, NetnsState};
-use cni_runtime::runtime::Runtime;
+use cni_runtime::endpoint::NetnsState;
+use networks::store::snapshot::HostSnapshot;
 
 /// Replaces the paths of running containers' network namespaces in `message` with the containers' names.
-pub(crate) fn insert_names(runtime: &Runtime, message: &str) -> String {
+pub(crate) fn insert_names(snapshot: &HostSnapshot<'_>, message: &str) -> String {
     let mut message = message.to_owned();
     if !message.contains("/ns/net") {
         return message;
     }
 
-    let locator = Locator::default();
     // The paths are correct too, so keep them if the saved results cannot be read.
-    for saved in runtime.saved_results().unwrap_or_default() {
-        if let Some(name) = name_in_id(&saved)
+    let Ok(attachments) = snapshot.attachments() else { return message };
+    for saved in attachments.all() {
+        if let Some(name) = name_in_id(saved)
             && message.contains(&saved.netns)
-            && locator.netns_state(&saved) == NetnsState::Exists
+            && attachments.locator().netns_state(saved) == NetnsState::Exists
         {
             // Another program's option, as in `nsenter --net=PATH`, needs the path.
             let rename =

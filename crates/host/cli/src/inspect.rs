@@ -49,7 +49,7 @@ pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length:
 /// Returns a network's JSON as in `docker network inspect`, plus its endpoints and CNI configuration.
 ///
 /// `endpoints` is `None` if the user is not root and cannot read the endpoints.
-pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&SavedResult]>) -> Value {
+pub(crate) fn details(network: &NetworkConfig, locator: &Locator, endpoints: Option<&[&SavedResult]>) -> Value {
     let metadata = &network.metadata;
     json!({
         "Name": network.name,
@@ -72,7 +72,7 @@ pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&SavedResult]
         "Containers": endpoints.map(containers),
         "Options": metadata.options,
         "Labels": metadata.labels,
-        "Endpoints": endpoints.map(|all| endpoints_json(all.iter().copied())),
+        "Endpoints": endpoints.map(|all| endpoints_json(locator, all.iter().copied())),
         "File": network.file,
         "CniVersion": network.version,
         "DisableCheck": network.disable_check,
@@ -188,9 +188,8 @@ fn endpoint_id(saved: &SavedResult) -> String {
     hash(&format!("{network} {container_id} {ifname}"))
 }
 
-pub(crate) fn endpoints_json<'a>(saved_results: impl IntoIterator<Item = &'a SavedResult>) -> Value {
-    let locator = Locator::default();
-    saved_results.into_iter().map(|saved| endpoint_json(&locator, saved)).collect()
+pub(crate) fn endpoints_json<'a>(locator: &Locator, saved_results: impl IntoIterator<Item = &'a SavedResult>) -> Value {
+    saved_results.into_iter().map(|saved| endpoint_json(locator, saved)).collect()
 }
 
 /// Returns the description of an attachment for `--json`.

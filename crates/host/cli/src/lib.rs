@@ -17,6 +17,7 @@ mod template;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::slice::from_ref;
+use std::sync::Once;
 
 use arguments::{Command, NetworkCommand, RepairArguments, SandboxCommand};
 use cni_protocol::{Code, Error, Version};
@@ -121,10 +122,10 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     // Docker does not pass a network's name to cnm's driver, so cnm may know a Docker network only by its id, for
     // example right after `docker network create`. The user may refer to such a network by name, so fetch the missing
     // name from Docker's API.
-    if is_root() {
-        for network_name in names.into_iter().flatten() {
-            docker_driver::learn_names(runtime, |name| name == network_name);
-        }
+    if is_root()
+        && let Some(names @ [_, ..]) = names
+    {
+        docker_driver::learn_names(runtime, |name| names.iter().any(|wanted| wanted == name));
     }
 
     match command {
@@ -171,6 +172,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Prune(arguments) => {
             require_root()?;
             wait_for_deleted_sandboxes(runtime)?;
+            cache_lists();
             // `choose_unused_networks` may ask the user for confirmation. Call it before `prepare_change` blocks
             // signals, so that Ctrl-C works at the prompt.
             let unused = prune::choose_unused_networks(runtime, &arguments)?;
@@ -199,9 +201,15 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
 ///
 /// To make such a command faster, netlink dumps are cached, and one process of each cnm plugin serves many calls.
 fn run_batched<T>(runtime: &Runtime, command: impl FnOnce(&Runtime) -> T) -> T {
-    linux::cache_lists();
+    cache_lists();
     let _progress = system::progress::show();
     command(&runtime.batched())
+}
+
+/// Enables the cache of netlink dumps. Enabling it a second time would empty it.
+fn cache_lists() {
+    static ENABLED: Once = Once::new();
+    ENABLED.call_once(linux::cache_lists);
 }
 
 /// Checks that the user is root, and blocks termination signals in this process. Ctrl-C then ends only the running

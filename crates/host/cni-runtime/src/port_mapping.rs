@@ -108,6 +108,12 @@ impl SavedResult {
         self.capabilities.get(PORT_MAPPINGS).map(PortMapping::parse_list).unwrap_or_default()
     }
 
+    /// Whether [`Self::port_mappings`] would return a port.
+    pub fn has_port_mappings(&self) -> bool {
+        let entries = self.capabilities.get(PORT_MAPPINGS).and_then(Value::as_array);
+        entries.is_some_and(|entries| entries.iter().any(|entry| PortMapping::parse(entry).is_some()))
+    }
+
     /// Returns the requested ports that the attachment's `network` publishes. Leaves out the mappings that `portmap`
     /// skips, as listed in `docs/reference/plugins/portmap.md`, and those at `::1`, which never answer.
     pub fn published_ports(&self, network: &NetworkConfig) -> Vec<PortMapping> {
@@ -119,17 +125,18 @@ impl SavedResult {
         let has_ipv6 = self.ips().any(|ip| ip.is_ipv6());
 
         let mut published = Vec::new();
-        let mut by_host_port: HashMap<_, Vec<PortMapping>> = HashMap::new();
-        for mapping in self.port_mappings() {
+        let mappings = self.port_mappings();
+        let mut by_host_port: HashMap<_, Vec<&PortMapping>> = HashMap::with_capacity(mappings.len());
+        for mapping in &mappings {
             let address = mapping.host_address(default);
-            let same_port = by_host_port.entry((mapping.protocol.clone(), mapping.host_port)).or_default();
+            let same_port = by_host_port.entry((&mapping.protocol, mapping.host_port)).or_default();
             let is_taken = same_port.iter().any(|earlier| {
                 earlier.container_port != mapping.container_port && overlap(earlier.host_address(default), address)
             });
             if is_taken {
                 continue;
             }
-            same_port.push(mapping.clone());
+            same_port.push(mapping);
 
             let is_published = match address {
                 Some(IpAddr::V6(address)) => has_ipv6 && address != Ipv6Addr::LOCALHOST,
@@ -138,7 +145,7 @@ impl SavedResult {
                 _ => has_ipv4 || has_ipv6,
             };
             if is_published {
-                published.push(mapping);
+                published.push(mapping.clone());
             }
         }
         published

@@ -6,10 +6,9 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use cni_protocol::Error;
-use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
-use cni_runtime::runtime::{Runtime, is_rootless_podman};
+use cni_runtime::runtime::is_rootless_podman;
 use ipnet::IpNet;
 use model::interface::first_address;
 use model::keys::firewall::ALLOW_TO;
@@ -17,7 +16,8 @@ use model::{AllowEntry, AllowList, AllowedPeer, NamePattern, PortRange, is_publi
 pub use netfilter::refusals::Refusal;
 use netfilter::{PASTA_HOST, read_counted_refusals, refusals};
 use networks::properties::has_pod_routes;
-use networks::store;
+use networks::store::attachments::Attachments;
+use networks::store::snapshot::HostSnapshot;
 use packet_trace::Namespace;
 use resolver_client::ResolvConf;
 
@@ -27,52 +27,47 @@ const OPTIONAL_QUERIES: [&str; 2] = ["_http._tcp.", "_https._tcp."];
 /// Returns the name and the refusals of the network `argument`, or of each network with `allowTo`. Leaves out what was
 /// last refused before `since`.
 pub fn list(
-    runtime: &Runtime,
+    snapshot: &HostSnapshot<'_>,
     argument: Option<&str>,
     since: Option<SystemTime>,
 ) -> Result<Vec<(String, Vec<Refusal>)>, Error> {
     refusals::delete(None);
-    let saved_results = runtime.saved_results()?;
+    let attachments = snapshot.attachments()?;
     let networks = match argument {
-        Some(argument) => vec![store::network_from_file_or_results(runtime, argument)?],
-        None => {
-            let mut networks = store::networks(runtime)?;
-            store::results::add_networks(runtime, &mut networks, &saved_results);
-            networks
-        }
+        Some(argument) => vec![snapshot.network(argument)?],
+        None => snapshot.networks()?.to_vec(),
     };
 
     let host = Namespace::host()?;
     let mut by_network = Vec::new();
     for network in networks {
         let applied = netfilter::applied_allow_lists(&network.name, network.primary_bridge_name().as_deref())?;
-        let list = match applied.map_or_else(|| runtime.allow_lists(&network), Ok) {
+        let list = match applied.map_or_else(|| snapshot.runtime.allow_lists(&network), Ok) {
             Ok(lists) => lists.to,
             // An invalid list counts as empty, so that all refusals are shown.
             Err(_) => Some(AllowList::default()),
         };
         if let Some(list) = list {
-            by_network.push((network.name.clone(), read(&host, &network, list, &saved_results, since)?));
+            by_network.push((network.name.clone(), read(&host, &network, list, attachments, since)?));
         }
     }
     Ok(by_network)
 }
 
 /// Whether this host has cnm's Kubernetes pod network, and `argument` does not select another network.
-pub fn has_pod_network(runtime: &Runtime, argument: Option<&str>) -> bool {
-    let network = store::network_from_file_or_results(runtime, argument.unwrap_or(pod_routes::NETWORK));
-    network.is_ok_and(|network| has_pod_routes(&network))
+pub fn has_pod_network(snapshot: &HostSnapshot<'_>, argument: Option<&str>) -> bool {
+    snapshot.network(argument.unwrap_or(pod_routes::NETWORK)).is_ok_and(|network| has_pod_routes(&network))
 }
 
 fn read(
     host: &Namespace,
     network: &NetworkConfig,
     list: AllowList,
-    saved_results: &[SavedResult],
+    attachments: &Attachments,
     since: Option<SystemTime>,
 ) -> Result<Vec<Refusal>, Error> {
     let mut names = HashMap::new();
-    for saved in attached_to(saved_results, &network.name) {
+    for saved in attachments.of(&network.name) {
         names.extend(saved.ips().map(|address| (address.to_string(), container::name_or_sandbox(saved))));
     }
     let mut all = refusals::read(&network.name)?;

@@ -22,7 +22,7 @@
 //! | [`ingress`] | sets up an overlay's links and rules on a host that has no container in the overlay |
 //! | [`engines`] | the overlay configurations that `cnm`, podman and Docker each store, and Docker's container names |
 //! | [`cluster`] | requests to `overlay-agent`, cluster membership, and the overlay settings that all hosts share |
-//! | [`store`] | finds the networks of CNI, podman and Docker, and the subnets in use |
+//! | [`store`] | finds the networks of CNI, podman and Docker, their containers, and the subnets in use |
 //! | [`properties`] | the driver, scope and address families of a network |
 //! | [`new_network`] | translates the options of Docker and podman to a CNI configuration, and writes its JSON |
 //! | [`privileges`] | checks that the user is root |

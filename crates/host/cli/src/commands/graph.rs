@@ -1,19 +1,17 @@
 //! `cnm graph`: draws networks with their containers, services, published ports and problems.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use agent_protocol::status::Status;
-use cni_protocol::Error;
+use cni_protocol::{AttachmentId, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
-use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::metadata::Origin;
-use cni_runtime::parallel;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::port_mapping::{PortMapping, PortRange};
-use cni_runtime::repair::{RepairMode, repair};
+use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::Runtime;
 use diagnosis::services::{Service, set_hosts};
 use engine_client::owner::DOCKERS_PORTS;
@@ -21,7 +19,10 @@ use linux::Linux;
 use networks::cluster::agent;
 use networks::ingress::has_ingress;
 use networks::properties::driver;
+use networks::repair::{Outcome, repair_attachments};
 use networks::store;
+use networks::store::attachments::Attachments;
+use networks::store::snapshot::HostSnapshot;
 use serde_json::json;
 use system::process::is_root;
 use system::progress;
@@ -40,25 +41,25 @@ use crate::services;
 /// # Errors
 /// If a network on the command line does not exist, or files cannot be read.
 pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style) -> Result<Output, Error> {
-    let mut configurations = store::networks(runtime)?;
-    let saved_results = runtime.readable_saved_results()?.unwrap_or_default();
-    store::results::add_networks(runtime, &mut configurations, &saved_results);
+    let snapshot = HostSnapshot::new(runtime);
+    let configurations = snapshot.networks()?;
+    let no_attachments = Attachments::new(Vec::new());
+    let attachments = snapshot.readable_attachments()?.unwrap_or(&no_attachments);
     let mut kernel = if is_root() { Some(Linux::open(None)?) } else { None };
 
-    let names = select_networks(runtime, arguments, &configurations, &saved_results, kernel.as_mut())?;
-    let mut services = read_services(runtime, &names, &configurations);
-    let status = query_agent(runtime, arguments, &configurations, &services);
+    let names = select_networks(runtime, arguments, configurations, attachments.all(), kernel.as_mut())?;
+    let mut services = read_services(runtime, &names, configurations);
+    let status = query_agent(runtime, arguments, configurations, &services);
     let ports = list_ingress_ports(&status);
-    let locator = Locator::default();
-    let mut containers = describe_containers(runtime, &locator, &saved_results, &names);
+    let differences = if is_root() { find_differences(runtime, attachments, &names) } else { HashMap::new() };
 
     let mut networks = Vec::new();
     for name in progress::count("network", names) {
-        let mut network = describe_network(runtime, &name, &configurations, kernel.as_mut())?;
+        let mut network = describe_network(runtime, &name, configurations, kernel.as_mut())?;
         network.ports = ports.iter().filter(|port| port.network == name).map(describe_port).collect();
         network.services = services.remove(&name).unwrap_or_default();
         set_hosts(&mut network.services, &name, &status);
-        add_containers(&mut network, &locator, containers.remove(name.as_str()).unwrap_or_default());
+        add_containers(runtime, &mut network, attachments, &differences);
         network.sort();
         if !arguments.no_trunc {
             network.shorten();
@@ -148,23 +149,22 @@ fn query_agent(
     })
 }
 
-/// Describes the containers of the named networks in parallel, and groups them by network name.
-fn describe_containers<'a>(
+/// Checks the containers of the named networks in one dry run, and returns the problems of each damaged container.
+fn find_differences(
     runtime: &Runtime,
-    locator: &Locator,
-    saved_results: &'a [SavedResult],
-    network_names: &BTreeSet<String>,
-) -> BTreeMap<&'a str, Vec<(&'a SavedResult, Container)>> {
-    let saved_results: Vec<&SavedResult> =
-        saved_results.iter().filter(|saved| network_names.contains(&saved.id.network)).collect();
-    let containers =
-        parallel::visit(runtime, &saved_results, |runtime, saved| describe_container(runtime, locator, saved));
+    attachments: &Attachments,
+    names: &BTreeSet<String>,
+) -> HashMap<AttachmentId, Vec<Error>> {
+    let selected = Vec::from_iter(names.iter().flat_map(|name| attachments.of(name)).cloned());
+    let outcomes = repair_attachments(runtime, &selected, attachments.all(), RepairMode::DryRun);
 
-    let mut by_network: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-    for (saved, container) in saved_results.into_iter().zip(containers) {
-        by_network.entry(&saved.id.network).or_default().push((saved, container));
+    let mut differences = HashMap::new();
+    for (saved, outcome) in selected.into_iter().zip(outcomes) {
+        if let Outcome::Repaired(errors) | Outcome::ForeignDifferences(errors) | Outcome::Failed(errors) = outcome {
+            differences.insert(saved.id, errors);
+        }
     }
-    by_network
+    differences
 }
 
 /// Describes a network's driver and subnets, and reports a deleted configuration file as a problem.
@@ -190,11 +190,22 @@ fn describe_network(
     Ok(network)
 }
 
-fn add_containers(network: &mut GraphNetwork, locator: &Locator, containers: Vec<(&SavedResult, Container)>) {
+fn add_containers(
+    runtime: &Runtime,
+    network: &mut GraphNetwork,
+    attachments: &Attachments,
+    differences: &HashMap<AttachmentId, Vec<Error>>,
+) {
     let mut needs_repair = false;
-    for (saved, container) in containers {
-        needs_repair |= !container.problems.is_empty() && locator.netns_state(saved) != NetnsState::Deleted;
-        network.containers.push(container);
+    for saved in attachments.of(&network.name) {
+        let mut problems = Vec::from_iter(differences.get(&saved.id).into_iter().flatten().map(ToString::to_string));
+        if attachments.is_deleted(saved) {
+            let command = format!("cnm prune {}", network.name);
+            problems = vec![format!("its network namespace was deleted: remove what is left with `{command}`")];
+        } else {
+            needs_repair |= !problems.is_empty();
+        }
+        network.containers.push(describe_container(runtime, saved, problems));
     }
     if needs_repair {
         network.problems.push(format!("restore what is missing or different with `cnm repair {}`", network.name));
@@ -222,7 +233,7 @@ fn problems_without_file(runtime: &Runtime, kernel: Option<&mut Linux>, name: &s
     Ok(problems)
 }
 
-fn describe_container(runtime: &Runtime, locator: &Locator, saved: &SavedResult) -> Container {
+fn describe_container(runtime: &Runtime, saved: &SavedResult, problems: Vec<String>) -> Container {
     let without_prefix_length = |address: &str| address.split('/').next().unwrap_or_default().to_owned();
     Container {
         name: container::name_or_sandbox(saved),
@@ -230,7 +241,7 @@ fn describe_container(runtime: &Runtime, locator: &Locator, saved: &SavedResult)
         ifname: saved.id.ifname.clone(),
         addresses: saved.addresses().into_iter().map(without_prefix_length).collect(),
         ports: published_ports(runtime, saved),
-        problems: find_container_problems(runtime, locator, saved),
+        problems,
     }
 }
 
@@ -256,19 +267,4 @@ fn describe_range(range: &PortRange<'_>) -> String {
         Some(v4) => format!("{v4}:"),
     };
     format!("{address}{}→{}/{}", range.host_ports(), range.container_ports(), range.first.protocol)
-}
-
-/// Returns a container's problems: a deleted network namespace, or the differences that CHECK finds.
-fn find_container_problems(runtime: &Runtime, locator: &Locator, saved: &SavedResult) -> Vec<String> {
-    if locator.netns_state(saved) == NetnsState::Deleted {
-        let command = format!("cnm prune {}", saved.id.network);
-        return vec![format!("its network namespace was deleted: remove what is left with `{command}`")];
-    }
-    if !is_root() {
-        return Vec::new();
-    }
-    match repair(runtime, locator, saved, RepairMode::DryRun) {
-        Ok(report) => report.differences.iter().map(ToString::to_string).collect(),
-        Err(error) => vec![error.to_string()],
-    }
 }

@@ -21,6 +21,8 @@ use networks::default_drop::find_undecided_chains;
 use networks::properties::{driver, scope};
 use networks::readable::Readable;
 use networks::remove::{IfInUse, check_has_no_file, check_removable, pod_network, remove_network, remove_without_file};
+use networks::store::attachments::Attachments;
+use networks::store::snapshot::HostSnapshot;
 use networks::store::{self, podman::is_manageable_here};
 use serde_json::{Value, json};
 use system::process::is_root;
@@ -108,7 +110,7 @@ fn remove_unlisted(
     }
 
     let mut networks = networks.to_vec();
-    store::results::add_networks(runtime, &mut networks, &runtime.saved_results()?);
+    store::results::add_networks(runtime, &mut networks, HostSnapshot::new(runtime).attachments()?);
     if find_network(&networks, argument).is_some() {
         // The network is known only from its containers, so cnm cannot delete its file.
         return Err(not_found);
@@ -133,7 +135,7 @@ fn check_id_is_unambiguous(networks: &[NetworkConfig], argument: &str) -> Result
 /// Resolves `argument` to the name of an overlay that has no configuration file on this host. Either other hosts have
 /// the overlay, or this host still has host subnets reserved in it.
 fn overlay_without_file(runtime: &Runtime, argument: &str) -> Option<String> {
-    let remote_name = remote_overlays::find(runtime, argument).map(|network| network.name);
+    let remote_name = remote_overlays::find(&HostSnapshot::new(runtime), argument).map(|network| network.name);
     remote_name.or_else(|| definitions::is_claimed(argument).then(|| argument.to_owned()))
 }
 
@@ -152,12 +154,11 @@ fn remove_one(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) ->
 /// `cnm ls`: prints the networks that match `--filter`, sorted by name.
 pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -> Result<Output, Error> {
     let format = list_format(arguments).map(Format::parse).transpose()?;
-    let mut networks = store::networks(runtime)?;
-    let saved_results = runtime.readable_saved_results()?;
-    store::results::add_networks(runtime, &mut networks, saved_results.as_deref().unwrap_or_default());
+    let snapshot = HostSnapshot::new(runtime);
+    let mut networks = snapshot.networks()?.to_vec();
+    let attachments = snapshot.readable_attachments()?;
     networks.extend(remote_overlays::list(runtime, &networks));
-    let count_endpoints =
-        |network: &NetworkConfig| endpoints_of(&saved_results, network).map(|endpoints| endpoints.len());
+    let count_endpoints = |network: &NetworkConfig| endpoints_of(attachments, network).map(|endpoints| endpoints.len());
     // With `--format table…`, the headings are derived from the field names of an arbitrary network, the `example`.
     // Choose it before filtering, because the filter may leave no network. The unfiltered list always has the built-in
     // networks.
@@ -218,15 +219,10 @@ fn list_format(arguments: &ListArguments) -> Option<&str> {
 /// # Errors
 /// An error without a message if there is no such network.
 pub(crate) fn exists(runtime: &Runtime, argument: &str) -> Result<Output, Error> {
-    let mut networks = store::networks(runtime)?;
+    let snapshot = HostSnapshot::new(runtime);
+    let mut networks = snapshot.stored_networks()?.to_vec();
     if find_exact_network(&networks, argument).is_none() {
-        networks = remote_overlays::list(runtime, &networks);
-        match runtime.cache.read() {
-            Ok(content) => store::results::add_networks(runtime, &mut networks, &content.saved_results),
-            Err(error) if is_root() => return Err(error),
-            // Only root can read the saved results.
-            Err(_) => {}
-        }
+        networks = [&remote_overlays::list(runtime, &networks), snapshot.networks()?].concat();
     }
     match find_exact_network(&networks, argument) {
         Some(network) => Ok(Output::new(String::new(), json!({"name": network.name}))),
@@ -262,29 +258,31 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
     let is_json = format == Some("json");
     let format = format.map(Format::parse).transpose()?;
 
+    let snapshot = HostSnapshot::new(runtime);
     let mut networks = Vec::new();
     let mut errors = Vec::new();
     for argument in &arguments.networks {
-        match store::network_from_file_or_results(runtime, argument)
-            .or_else(|error| remote_overlays::find(runtime, argument).ok_or(error))
-        {
+        match snapshot.network(argument).or_else(|error| remote_overlays::find(&snapshot, argument).ok_or(error)) {
             Ok(network) => networks.push(network),
             Err(error) => errors.push(error),
         }
     }
 
-    let saved_results = runtime.readable_saved_results()?;
+    let attachments = snapshot.readable_attachments()?;
+    let locator = &Locator::remembering();
     let details: Vec<Value> = networks
         .iter()
-        .map(|network| inspect::details(network, endpoints_of(&saved_results, network).as_deref()))
+        .map(|network| inspect::details(network, locator, endpoints_of(attachments, network).as_deref()))
         .collect();
     let text = match format {
         // `inspect --format json` prints one JSON array, as in Docker, and not a line for each network.
         Some(_) if is_json => format!("{}\n", json!(details)),
         Some(format) => format.render(&details, details.first().unwrap_or(&Value::Null), style)?,
         None if arguments.pretty => {
-            let texts: Vec<String> =
-                networks.iter().map(|network| pretty(network, endpoints_of(&saved_results, network), style)).collect();
+            let texts: Vec<String> = networks
+                .iter()
+                .map(|network| pretty(network, locator, endpoints_of(attachments, network), style))
+                .collect();
             texts.join("\n")
         }
         // Serialising a JSON value cannot fail.
@@ -295,20 +293,16 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
 
 /// Returns a network's endpoints, or `None` if this process cannot see them. That happens in these cases:
 ///
-/// - The user may not read the saved results (`saved_results` is `None`).
+/// - The user may not read the saved results (`attachments` is `None`).
 /// - The network belongs to rootless podman, but this process runs outside of podman's namespaces, or vice versa.
-fn endpoints_of<'a>(
-    saved_results: &'a Option<Vec<SavedResult>>,
-    network: &NetworkConfig,
-) -> Option<Vec<&'a SavedResult>> {
-    let saved_results = saved_results.as_ref()?.iter();
+fn endpoints_of<'a>(attachments: Option<&'a Attachments>, network: &NetworkConfig) -> Option<Vec<&'a SavedResult>> {
     if !is_manageable_here(network) {
         return None;
     }
-    Some(saved_results.filter(|saved| saved.id.network == network.name).collect())
+    Some(attachments?.of(&network.name).collect())
 }
 
-fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&SavedResult>>, style: Style) -> String {
+fn pretty(network: &NetworkConfig, locator: &Locator, endpoints: Option<Vec<&SavedResult>>, style: Style) -> String {
     let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.listed_name()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };
     let file = match network.is_built_in() {
@@ -334,8 +328,7 @@ fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&SavedResult>>, style: 
 
     if let Some(mut endpoints) = endpoints.filter(|endpoints| !endpoints.is_empty()) {
         endpoints.sort_by_cached_key(|endpoint| sort_key(sandbox_name(endpoint)));
-        let locator = Locator::default();
-        let rows: Vec<[String; 5]> = endpoints.into_iter().map(|endpoint| endpoint_row(&locator, endpoint)).collect();
+        let rows: Vec<[String; 5]> = endpoints.into_iter().map(|endpoint| endpoint_row(locator, endpoint)).collect();
         text.push('\n');
         text.push_str(&style.table(["SANDBOX", "INTERFACE", "ADDRESSES", "STATE", "CONTAINER"], &rows));
     }

@@ -4,6 +4,7 @@
 use cni_protocol::{AttachmentId, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::short_name;
 use networks::remove::prune::{self, PruneOptions, Report};
@@ -48,9 +49,11 @@ pub(crate) fn prune(
 ) -> Result<Output, Error> {
     let PruneArguments { network, all, keep, dry_run, .. } = arguments;
     let options = PruneOptions { all, keep, dry_run };
+    // The locator reads nothing before its first use, which is after the pruning.
+    let locator = &Locator::default();
     if let Some(network) = network {
         let report = prune::prune(runtime, &network, &options)?;
-        return Ok(Output::new(report_text(&report, &options, style), report_json(&report, &options)));
+        return Ok(Output::new(report_text(&report, &options, style), report_json(locator, &report, &options)));
     }
 
     let mut reports = Vec::new();
@@ -65,7 +68,7 @@ pub(crate) fn prune(
         }
     }
     let text = reports.iter().map(|report| report_text(report, &options, style)).collect();
-    let json = reports.iter().map(|report| report_json(report, &options)).collect();
+    let json = reports.iter().map(|report| report_json(locator, report, &options)).collect();
     Ok(Output { text, json, errors })
 }
 
@@ -100,12 +103,12 @@ fn report_text(report: &Report, options: &PruneOptions, style: Style) -> String 
 }
 
 /// Returns a network's report for `--json`. The JSON key `asked` lists the plugins that were called with GC.
-fn report_json(report: &Report, options: &PruneOptions) -> Value {
+fn report_json(locator: &Locator, report: &Report, options: &PruneOptions) -> Value {
     json!({
         "network": report.network,
         "dryRun": options.dry_run,
-        "removed": endpoints_json(&report.removed),
-        "kept": endpoints_json(&report.kept),
+        "removed": endpoints_json(locator, &report.removed),
+        "kept": endpoints_json(locator, &report.kept),
         "links": report.links,
         "asked": report.called,
         "note": report.note,

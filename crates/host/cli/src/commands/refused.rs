@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
 use diagnosis::refused::{self, Refusal};
+use networks::store::snapshot::HostSnapshot;
 use serde_json::json;
 
 use crate::container_names::insert_names;
@@ -18,14 +19,15 @@ pub(crate) fn refused(
     since: Option<SystemTime>,
     style: Style,
 ) -> Result<Output, Error> {
-    let networks = refused::list(runtime, network, since)?;
+    let snapshot = &HostSnapshot::new(runtime);
+    let networks = refused::list(snapshot, network, since)?;
     let mut rows = Vec::new();
     let mut objects = Vec::new();
     let mut names = HashMap::new();
     for (network, refusals) in &networks {
         for Refusal { container, destination, count, last, .. } in refusals {
             let age = last_contact(last.elapsed().unwrap_or_default().as_secs_f64());
-            let name = names.entry(container).or_insert_with(|| insert_names(runtime, container));
+            let name = names.entry(container).or_insert_with(|| insert_names(snapshot, container));
             rows.push([network.clone(), cell(name), destination.clone(), count.to_string(), age]);
             let last = humantime::format_rfc3339_seconds(*last).to_string();
             objects.push(json!({"network": network, "container": container, "destination": destination,
@@ -47,7 +49,7 @@ pub(crate) fn refused(
     if rows.iter().any(|[_, _, destination, ..]| destination.ends_with(":53/udp") || destination.ends_with(":53")) {
         text += "For port 53, rather let the container ask 127.0.0.11, because only its responses open names.\n";
     }
-    if refused::has_pod_network(runtime, network) {
+    if refused::has_pod_network(snapshot, network) {
         text += "Connections that a NetworkPolicy refuses are not listed. To see which policy refuses one, run: \
                  cnm trace NAMESPACE/POD TO:PORT\n";
     }

@@ -8,9 +8,10 @@ use engine_client::storage::engine_command;
 use linux::named_netns;
 use networks::connect::name_files;
 use networks::remove::IfInUse;
+use networks::store::snapshot::HostSnapshot;
 use serde_json::json;
 
-use crate::inspect::{endpoint_json, endpoints_json};
+use crate::inspect::endpoints_json;
 use crate::output::{Output, Style};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::endpoint::Locator;
@@ -71,7 +72,7 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
     })?;
     name_files::update(runtime, &sandbox.path, []);
     // A forced removal does not disconnect the sandbox. Its endpoints remain as stale state, until `cnm prune` runs.
-    let stale = endpoints_json(&connected);
+    let stale = endpoints_json(&Locator::default(), &connected);
     let text = format!("{}\n", style.green(&format!("removed sandbox {name}")));
     Ok(Output::new(text, json!({"name": name, "stale": stale})))
 }
@@ -80,7 +81,8 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
 pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     let names = named_netns::list()
         .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot read {}: {error}", named_netns::DIRECTORY)))?;
-    let mut by_path = runtime.readable_saved_results()?.map(group_by_sandbox);
+    let snapshot = HostSnapshot::new(runtime);
+    let mut by_path = snapshot.readable_attachments()?.map(|attachments| group_by_sandbox(attachments.all()));
     let locator = Locator::default();
 
     let mut rows = Vec::new();
@@ -89,32 +91,30 @@ pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
         let is_namespace = named_netns::is_namespace(&named_netns::path(&name));
         let sandbox = Sandbox::from_argument(&name)?;
         let connected = by_path.as_mut().map(|by_path| by_path.remove(without_var(&sandbox.path)).unwrap_or_default());
-        let describe =
-            |connected: &Vec<_>| Vec::from_iter(connected.iter().map(|saved| endpoint_json(&locator, saved)));
         json.push(json!({
             "name": name,
             "path": sandbox.path,
             "alive": is_namespace,
-            "endpoints": connected.as_ref().map(describe),
+            "endpoints": connected.as_ref().map(|connected| endpoints_json(&locator, connected.iter().copied())),
         }));
         let state = if is_namespace { "exists" } else { "unmounted" };
-        let networks = connected.map_or_else(|| "?".to_owned(), |connected| networks_text(&connected));
+        let networks = connected.map_or_else(|| "?".to_owned(), networks_text);
         rows.push([name, state.to_owned(), networks]);
     }
     Ok(Output::new(style.table(["NAME", "STATE", "NETWORKS"], &rows), json.into()))
 }
 
-fn group_by_sandbox(saved_results: Vec<SavedResult>) -> HashMap<String, Vec<SavedResult>> {
+fn group_by_sandbox(saved_results: &[SavedResult]) -> HashMap<&str, Vec<&SavedResult>> {
     let mut by_path: HashMap<_, Vec<_>> = HashMap::new();
     for saved in saved_results {
-        by_path.entry(without_var(&saved.netns).to_owned()).or_default().push(saved);
+        by_path.entry(without_var(&saved.netns)).or_default().push(saved);
     }
     by_path
 }
 
 /// Lists a sandbox's networks and interfaces, like `bridge (eth0), lan (eth1)`.
-fn networks_text(saved_results: &[SavedResult]) -> String {
+fn networks_text<'a>(saved_results: impl IntoIterator<Item = &'a SavedResult>) -> String {
     let networks: Vec<String> =
-        saved_results.iter().map(|saved| format!("{} ({})", saved.id.network, saved.id.ifname)).collect();
+        saved_results.into_iter().map(|saved| format!("{} ({})", saved.id.network, saved.id.ifname)).collect();
     networks.join(", ")
 }

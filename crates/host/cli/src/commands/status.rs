@@ -8,6 +8,7 @@ use diagnosis::probes::{ProbedConnection, Probes};
 use diagnosis::status::{self, Findings, ListsInForce, NetworkReport, NetworkStatus};
 use docker_driver::Containers;
 use networks::default_drop;
+use networks::store::snapshot::HostSnapshot;
 use serde_json::json;
 use system::process::is_root;
 
@@ -19,7 +20,8 @@ use crate::output::{Output, Style, escape_control_characters, sort_key};
 pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     // Fetch the names and ports of new Docker containers from Docker's API, because the checks need them.
     docker_driver::catch_up(runtime, Containers::New);
-    let mut report = status::examine_host(runtime)?;
+    let snapshot = &HostSnapshot::new(runtime);
+    let mut report = status::examine_host(snapshot)?;
     report.networks.sort_by_cached_key(|network| sort_key(&network.name));
 
     let daemons: Vec<_> = report.daemons.iter().map(|daemon| [daemon.name, daemon.state].map(str::to_owned)).collect();
@@ -53,7 +55,7 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     let mut text = tables.join("\n")
         + "\n"
         + &scope_text(&report.findings, style)
-        + &findings_text(runtime, &report.findings, style);
+        + &findings_text(snapshot, &report.findings, style);
     if report.findings.problems.is_empty() {
         text += &format!("\n{}\n", summarize(&report.findings, &report.probes, style));
     }
@@ -116,8 +118,9 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     if is_root() {
         docker_driver::catch_up(runtime, Containers::New);
     }
+    let snapshot = &HostSnapshot::new(runtime);
     let NetworkReport { network, has_status, findings, unchecked, probes, allow_lists } =
-        status::examine_network(runtime, argument)?;
+        status::examine_network(snapshot, argument)?;
 
     let is_ready = findings.problems.is_empty();
     let mut text = if is_ready {
@@ -137,11 +140,12 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
             network.version
         );
     }
-    text += &format!("\n{}{}", scope_text(&findings, style), findings_text(runtime, &findings, style));
+    text += &format!("\n{}{}", scope_text(&findings, style), findings_text(snapshot, &findings, style));
     text += &lists_line(&network.name, allow_lists.as_ref(), &findings);
     text += &probes_text(&probes, style);
     if is_root() {
-        text += &default_drop::advise_opening_ports(&runtime.saved_results_of(&network.name)?).unwrap_or_default();
+        let saved_results = Vec::from_iter(snapshot.attachments()?.of(&network.name).cloned());
+        text += &default_drop::advise_opening_ports(&saved_results).unwrap_or_default();
     }
 
     let mut json = json!({"network": network.name, "ready": is_ready, "asked": has_status});
@@ -190,16 +194,16 @@ fn scope_text(findings: &Findings, style: Style) -> String {
     text
 }
 
-fn findings_text(runtime: &Runtime, findings: &Findings, style: Style) -> String {
+fn findings_text(snapshot: &HostSnapshot<'_>, findings: &Findings, style: Style) -> String {
     // The details keep the paths: a command there may reconnect a container, whose name is unknown in between.
     let warnings =
-        findings.warnings.iter().map(|warning| style.warning(&insert_names(runtime, &warning.msg), &warning.details));
+        findings.warnings.iter().map(|warning| style.warning(&insert_names(snapshot, &warning.msg), &warning.details));
     warnings
         .chain(
             findings
                 .problems
                 .iter()
-                .map(|problem| style.problem(&insert_names(runtime, &problem.msg), &problem.details)),
+                .map(|problem| style.problem(&insert_names(snapshot, &problem.msg), &problem.details)),
         )
         .collect()
 }

@@ -4,6 +4,7 @@ use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
 use diagnosis::trace::{self, Continuation, TraceOptions};
 use model::Family;
+use networks::store::snapshot::HostSnapshot;
 use packet_trace::{Cause, Protocol, Report, StepKind, Verdict};
 use serde_json::json;
 
@@ -20,10 +21,11 @@ pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) 
     let family = if ipv6 { Some(Family::V6) } else { ipv4.then_some(Family::V4) };
     let options = TraceOptions { from, to, family, interface, forwarder: via, size, lists_rules: verbose };
 
-    let (report, continuation) = trace::trace(runtime, &options)?;
+    let snapshot = &HostSnapshot::new(runtime);
+    let (report, continuation) = trace::trace(snapshot, &options)?;
 
     let detail = if verbose { Detail::Verbose } else { Detail::Summary };
-    let mut text = insert_names(runtime, &format_report(&report, detail, style));
+    let mut text = insert_names(snapshot, &format_report(&report, detail, style));
     if let Some(Continuation { host, command }) = &continuation {
         text += &format!("continue on {}: {command}\n", escape_control_characters(host));
     }

@@ -8,10 +8,11 @@
 mod expected_link;
 mod namespace;
 
+use std::collections::HashMap;
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
-use cni_protocol::{Code, Error};
+use cni_protocol::{AttachmentId, Code, Error};
 use linux::{Linux, Sandbox, SandboxError, named_netns};
 use model::{Kernel, KernelError, KernelNames, Link, LinkKind, LinkName, Netns, OwnerTag, leaving_group};
 use serde_json::Value;
@@ -79,9 +80,17 @@ pub struct EndpointState {
 #[derive(Debug, Default)]
 pub struct Locator {
     namespaces: OnceLock<Result<Vec<NetnsSnapshot>, KernelError>>,
+    /// The endpoints that were found, by their id and saved namespace path. `None` if each call must look again.
+    endpoints: Option<Mutex<HashMap<(AttachmentId, String), EndpointState>>>,
 }
 
 impl Locator {
+    /// Returns a locator that searches for each endpoint only once. It misses later changes, so use it only for
+    /// reports.
+    pub fn remembering() -> Self {
+        Self { endpoints: Some(Mutex::default()), ..Self::default() }
+    }
+
     /// Whether the network namespace of an attachment exists.
     pub fn netns_state(&self, saved: &SavedResult) -> NetnsState {
         self.locate(saved).netns_state
@@ -119,6 +128,18 @@ impl Locator {
     /// # Errors
     /// If a namespace or its links cannot be read. It is then unknown whether the container exists, and whose it is.
     pub fn try_locate(&self, saved: &SavedResult) -> Result<EndpointState, Error> {
+        let Some(endpoints) = &self.endpoints else { return self.locate_now(saved) };
+        let lock = || endpoints.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (saved.id.clone(), saved.netns.clone());
+        if let Some(endpoint) = lock().get(&key) {
+            return Ok(endpoint.clone());
+        }
+        let endpoint = self.locate_now(saved)?;
+        lock().insert(key, endpoint.clone());
+        Ok(endpoint)
+    }
+
+    fn locate_now(&self, saved: &SavedResult) -> Result<EndpointState, Error> {
         let at_saved_path = Sandbox::open(&saved.netns);
         let netns_state = match &at_saved_path {
             Err(SandboxError::Unreadable(error)) if is_failed_read(error) => {

@@ -14,6 +14,7 @@ pub mod routed;
 pub(crate) mod sender;
 mod way_out;
 
+use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::slice;
 
@@ -22,12 +23,15 @@ use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use ipnet::IpNet;
+use model::Family;
 use networks::properties::has_pod_routes;
-use networks::store::all_networks;
+use networks::store::attachments::Attachments;
+use networks::store::snapshot::HostSnapshot;
 use packet_trace::{Cause, CauseKind, HostProbes, Namespace, Protocol, Verdict};
 use serde::Serialize;
 
 use self::cut_off::CutOff;
+use self::outside_addresses::find_outside_addresses;
 use self::sender::Sender;
 use crate::firewall_remedy;
 
@@ -88,7 +92,7 @@ pub struct ProbedConnection {
 pub(crate) fn run(
     sender: Sender<'_>,
     networks: &[NetworkConfig],
-    saved_results: &[SavedResult],
+    attachments: &Attachments,
     ports: ProbedPorts,
 ) -> Probes {
     let mut results = Probes::default();
@@ -97,7 +101,8 @@ pub(crate) fn run(
         return results;
     }
     let probed = sender.host().and_then(|host| {
-        let mut prober = Prober { host, sender, saved_results, results: &mut results };
+        let outside_addresses = Family::BOTH.map(|family| (family, find_outside_addresses(host, family))).into();
+        let mut prober = Prober { host, sender, attachments, outside_addresses, results: &mut results };
         for network in networks.iter().filter(|network| !network.driver_conf().is_internal()) {
             prober.probe_network(network)?;
             // `cnm check` and `cnm upgrade` probe no ports, and examine only the way out.
@@ -117,8 +122,8 @@ pub(crate) fn run(
 /// Fails if a chain's policy or catch-all rule drops the packets of an attachment. If a more specific rule drops them,
 /// the administrator is assumed to want that.
 pub fn check_attachment(runtime: &Runtime, network: &NetworkConfig, saved: &SavedResult) -> Result<(), Error> {
-    let probes =
-        run(Sender::new(&Namespace::host()), slice::from_ref(network), slice::from_ref(saved), ProbedPorts::None);
+    let attachments = Attachments::new(vec![saved.clone()]);
+    let probes = run(Sender::new(&Namespace::host()), slice::from_ref(network), &attachments, ProbedPorts::None);
     if let Some(error) = &probes.failure {
         runtime.note(format!("connections through the firewall were not tested: {error}"));
     }
@@ -127,9 +132,10 @@ pub fn check_attachment(runtime: &Runtime, network: &NetworkConfig, saved: &Save
 
 /// Returns a message with advice for each of the host's networks whose outgoing packets the host drops.
 pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
-    let networks = all_networks(runtime)?;
-    let saved_results = runtime.saved_results()?;
-    let mut cut_off = run(Sender::new(&Namespace::host()), &networks, &saved_results, ProbedPorts::None).cut_off;
+    let snapshot = HostSnapshot::new(runtime);
+    let networks = snapshot.networks_without_warnings()?;
+    let attachments = snapshot.attachments()?;
+    let mut cut_off = run(Sender::new(&Namespace::host()), networks, attachments, ProbedPorts::None).cut_off;
     // Report a network only once if both address families are cut off.
     cut_off.dedup_by(|ipv6, ipv4| ipv6.network == ipv4.network);
     let describe =
@@ -141,7 +147,9 @@ pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
 struct Prober<'a> {
     host: &'a Namespace,
     sender: Sender<'a>,
-    saved_results: &'a [SavedResult],
+    attachments: &'a Attachments,
+    /// The addresses that stand for machines outside the host.
+    outside_addresses: HashMap<Family, Vec<IpAddr>>,
     results: &'a mut Probes,
 }
 

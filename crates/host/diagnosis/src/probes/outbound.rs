@@ -6,15 +6,14 @@
 use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::Error;
-use cni_runtime::cache::{SavedResult, attached_to};
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::endpoint::Locator;
 use cni_runtime::plugin_choice::has_foreign_link;
 use model::Family;
 use packet_trace::{Entrance, Masquerading, Protocol};
 
 use super::cut_off::{self, Loss};
-use super::outside_addresses::{INTERNET, find_outside_addresses};
+use super::outside_addresses::INTERNET;
 use super::way_out::{self, WayOut};
 use super::{ProbedConnection, Prober, inconclusive};
 use crate::probes::routed::routed_addresses;
@@ -35,9 +34,9 @@ impl Prober<'_> {
     pub(super) fn probe_network(&mut self, network: &NetworkConfig) -> Result<(), Error> {
         let name = &network.name;
         let host = self.host;
-        let saved_results = self.saved_results;
+        let attachments = self.attachments;
         let mut addresses = Vec::new();
-        for saved in attached_to(saved_results, name) {
+        for saved in attachments.of(name) {
             addresses.extend(routed_addresses(host, saved).into_iter().map(|routed| (saved, routed)));
         }
 
@@ -51,15 +50,15 @@ impl Prober<'_> {
         let probed_before = self.results.outbound.len();
         let mut leaves_elsewhere = false;
         for family in Family::BOTH {
-            let outside_addresses = find_outside_addresses(host, family);
+            let outside_addresses = self.outside_addresses[&family].clone();
             let Some(&outside) = outside_addresses.first() else { continue };
             let of_family = addresses.iter().filter(|(_, routed)| Family::of(routed.gateway) == family);
             let clients = of_family.clone().filter_map(|(saved, routed)| {
-                Some((*saved, way_out::find(host, saved_results, saved, routed, outside)?))
+                Some((*saved, way_out::find(host, attachments, saved, routed, outside)?))
             });
-            let clients = Vec::from_iter(clients.take(CONTAINERS_PER_NETWORK));
-            leaves_elsewhere |= clients.is_empty() && of_family.count() > 0;
-            self.probe_family(network, &clients, &outside_addresses)?;
+            let mut clients = clients.take(CONTAINERS_PER_NETWORK).peekable();
+            leaves_elsewhere |= clients.peek().is_none() && of_family.count() > 0;
+            self.probe_family(network, clients, &outside_addresses)?;
         }
 
         if leaves_elsewhere && self.results.outbound.len() == probed_before {
@@ -81,20 +80,23 @@ impl Prober<'_> {
         Ok(())
     }
 
-    /// Tests whether the containers `clients` can reach the outside in one address family, and records one result.
+    /// Tests whether the containers `candidates` can reach the outside in one address family, and records one result.
     ///
     /// Stops at the first test packet that is not dropped, and records that packet's result. If all packets are
     /// dropped, records the first packet's result.
-    fn probe_family(
+    fn probe_family<'a>(
         &mut self,
         network: &NetworkConfig,
-        clients: &[Client<'_>],
+        mut candidates: impl Iterator<Item = Client<'a>>,
         outside_addresses: &[IpAddr],
     ) -> Result<(), Error> {
-        let Some((_, way_out)) = clients.first() else { return Ok(()) };
+        let mut clients = Vec::new();
         let mut first_dropped = None;
         for &outside_address in outside_addresses {
-            for (_, way_out) in clients {
+            for index in 0..CONTAINERS_PER_NETWORK {
+                // Finding a container's way out takes time, and the first probe usually passes.
+                clients.extend(candidates.next());
+                let Some((_, way_out)) = clients.get(index) else { break };
                 let connection = self.probe_container(network, way_out, outside_address)?;
                 if !connection.is_closed() {
                     self.results.outbound.push(connection);
@@ -106,8 +108,9 @@ impl Prober<'_> {
 
         if let Some(ProbedConnection { to, cause: Some(cause), .. }) = &first_dropped
             && !cause.is_intended()
+            && let Some((_, way_out)) = clients.first()
         {
-            let is_foreign = clients.iter().all(|(saved, _)| has_foreign_link(&Locator::default(), saved));
+            let is_foreign = clients.iter().all(|(saved, _)| has_foreign_link(self.attachments.locator(), saved));
             let cut_off = cut_off::explain(&Loss { network, way_out, to: *to, cause, is_foreign })?;
             // `find_outside_addresses` returns the `INTERNET` addresses only if the host has a default route.
             let expects_internet = way_out.has_default_route && INTERNET.contains(&to.ip());

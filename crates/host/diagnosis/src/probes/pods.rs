@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::{PodDns, SavedResult, attached_to};
+use cni_runtime::cache::{PodDns, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use model::Family;
@@ -65,7 +65,7 @@ impl Prober<'_> {
     /// Probes each [`PodConnection`] of the routed pod `network`, and records the results.
     pub(super) fn probe_pod_network(&mut self, network: &NetworkConfig) -> Result<(), Error> {
         let mut pods = Vec::new();
-        for saved in attached_to(self.saved_results, &network.name) {
+        for saved in self.attachments.of(&network.name) {
             pods.extend(routed_addresses(self.host, saved).into_iter().map(|routed| Pod { saved, routed }));
         }
         // The outbound probe has already reported that nothing can be probed.

@@ -4,9 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 
 use cni_protocol::Error;
-use cni_runtime::cache::{SavedResult, attached_to};
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::endpoint::Locator;
 use cni_runtime::plugin_choice::has_foreign_link;
 use cni_runtime::port_mapping::PortMapping;
 use linux::Linux;
@@ -14,7 +13,7 @@ use model::{Family, Kernel, Netns, ingress_addresses};
 use netfilter::{HostFirewall, Redirection};
 use packet_trace::{Cause, CauseKind, Observation, Protocol};
 
-use super::outside_addresses::{find_lan_address, find_outside_addresses};
+use super::outside_addresses::find_lan_address;
 use super::{ProbedConnection, ProbedPorts, Prober, inconclusive};
 use crate::probes::routed::{examine_output, examine_unknown_target};
 use networks::default_drop::forwarded_ports;
@@ -30,7 +29,7 @@ impl Prober<'_> {
         }
         let mut network_by_address = HashMap::new();
         for NetworkConfig { name, .. } in networks {
-            let addresses = attached_to(self.saved_results, name).flat_map(SavedResult::ips);
+            let addresses = self.attachments.of(name).flat_map(SavedResult::ips);
             network_by_address.extend(addresses.map(|address| (address, name.as_str())));
         }
         let network_of = |port: &Redirection| network_by_address.get(&port.target.ip()).copied();
@@ -83,7 +82,7 @@ impl Prober<'_> {
             model::Protocol::Udp => Protocol::Udp,
             model::Protocol::Sctp => return Ok(None),
         };
-        let mut outside_addresses = find_outside_addresses(self.host, Family::of(port.target.ip()));
+        let mut outside_addresses = self.outside_addresses[&Family::of(port.target.ip())].clone();
         let Some(uplink_address) = outside_addresses.first().and_then(|first| self.host.address_for(*first)) else {
             return Ok(None);
         };
@@ -119,7 +118,8 @@ impl Prober<'_> {
         if destination.ip() == port.target.ip() {
             return None;
         }
-        let with_address = |address| self.saved_results.iter().filter(move |saved| saved.ips().any(|ip| ip == address));
+        let with_address =
+            |address| self.attachments.all().iter().filter(move |saved| saved.ips().any(|ip| ip == address));
         let is_same_container = |reached: &&SavedResult| {
             with_address(port.target.ip()).any(|saved| saved.id.container == reached.id.container)
         };
@@ -154,14 +154,15 @@ impl Prober<'_> {
         let is_wanted =
             |mapping: &PortMapping| (mapping.host_port, mapping.container_port) == (port.port, destination.port());
         let mut servers =
-            Vec::from_iter(self.saved_results.iter().filter(|server| server.ips().any(|ip| ip == address)));
+            Vec::from_iter(self.attachments.all().iter().filter(|server| server.ips().any(|ip| ip == address)));
         // The container may also be in a network of another driver, whose rule has come first.
         let has_address = |server: &SavedResult| {
-            let addresses =
-                Linux::read_netns(&Locator::default().path(server), |kernel| kernel.all_addresses(Netns::Sandbox));
+            let addresses = Linux::read_netns(&self.attachments.locator().path(server), |kernel| {
+                kernel.all_addresses(Netns::Sandbox)
+            });
             addresses.is_ok_and(|addresses| addresses.into_iter().flatten().any(|(_, own)| own.addr() == address))
         };
-        let mut publishers = self.saved_results.iter().filter(|saved| saved.port_mappings().iter().any(is_wanted));
+        let mut publishers = self.attachments.all().iter().filter(|saved| saved.port_mappings().iter().any(is_wanted));
         if servers.is_empty() && (destination == port.target || publishers.any(has_address)) {
             return examine_unknown_target(self.host, address, output);
         }
@@ -176,8 +177,8 @@ impl Prober<'_> {
             return Some(cause);
         }
 
-        let mut publishers = self.saved_results.iter().filter(|saved| saved.ips().any(|ip| ip == port.target.ip()));
-        let is_foreign = publishers.any(|saved| has_foreign_link(&Locator::default(), saved));
+        let mut publishers = self.attachments.all().iter().filter(|saved| saved.ips().any(|ip| ip == port.target.ip()));
+        let is_foreign = publishers.any(|saved| has_foreign_link(self.attachments.locator(), saved));
         let remedy = if is_foreign { "restart it" } else { "run `cnm repair`" };
         let text = nat_rule_text.unwrap_or(format!("no rule redirects the port to the container; {remedy}"));
         Some(Cause::new(CauseKind::Firewall, text))

@@ -5,9 +5,10 @@ use std::net::IpAddr;
 
 use cni_runtime::cache::SavedResult;
 use cni_runtime::container;
-use cni_runtime::endpoint::{Locator, saved_veths};
+use cni_runtime::endpoint::saved_veths;
 use ipnet::IpNet;
 use model::{Link, Mac};
+use networks::store::attachments::Attachments;
 use packet_trace::{Container, Namespace};
 
 use super::routed::RoutedAddress;
@@ -27,10 +28,10 @@ pub(super) struct WayOut<'a> {
 }
 
 /// Returns the way of the container with the address `routed` to the machine `outside`. `None` if the container leaves
-/// through another of the `saved_results`, or through an interface whose gateway is not this host.
+/// through another of the `attachments`, or through an interface whose gateway is not this host.
 pub(super) fn find<'a>(
     host: &'a Namespace,
-    saved_results: &[SavedResult],
+    attachments: &Attachments,
     saved: &SavedResult,
     routed: &RoutedAddress<'a>,
     outside: IpAddr,
@@ -44,7 +45,7 @@ pub(super) fn find<'a>(
         is_added_by_engine: false,
     };
     // If the container cannot be examined, or has no route, the probe still tests the host's part of the network.
-    let container = Container { netns: Locator::default().path(saved), ..Container::default() };
+    let container = Container { netns: attachments.locator().path(saved), ..Container::default() };
     let Ok(namespace) = Namespace::of(&container) else { return Some(own) };
     let Ok(Some(route)) = namespace.route_to(outside) else { return Some(own) };
     let mut links = route.links.iter().filter_map(|index| namespace.links.get(index));
@@ -56,7 +57,7 @@ pub(super) fn find<'a>(
 
     let link = links.next()?;
     let veth = host.peer_of(link)?;
-    if saved_results.iter().flat_map(saved_veths).any(|name| name == veth.name) {
+    if attachments.all().iter().flat_map(saved_veths).any(|name| name == veth.name) {
         return None;
     }
     let source = namespace.source_towards(outside)?;

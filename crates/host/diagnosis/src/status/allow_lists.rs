@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cni_protocol::Error;
-use cni_runtime::cache::{SavedResult, attached_to};
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::endpoint::{Locator, NetnsState};
@@ -14,16 +14,12 @@ use model::{ALL_LINKS, ALLOW_LIST_KEYS, AllowList, AllowLists, Family, Kernel, N
 use networks::cni_status::safety_keys::{check_label, check_names};
 use networks::connect::bypass::{Bypass, effective_lists, leads_around};
 use networks::container_plan::check_internal_network;
+use networks::store::attachments::Attachments;
 
 use super::findings::{Findings, network_problem};
 
 /// Reports each container of `network` that lacks the lists, or has another way in or out.
-pub(super) fn examine(
-    findings: &mut Findings,
-    runtime: &Runtime,
-    network: &NetworkConfig,
-    saved_results: &[SavedResult],
-) {
+pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig, attachments: &Attachments) {
     for key in ALLOW_LIST_KEYS {
         match check_label(network, key) {
             // The user may have changed the list in the network's file.
@@ -39,7 +35,7 @@ pub(super) fn examine(
     if let Err(error) = check_internal_network(network, &lists) {
         findings.add_warning(&network.name, error);
     }
-    for saved in attached_to(saved_results, &network.name) {
+    for saved in attachments.of(&network.name) {
         let name = container::name_or_sandbox(saved);
         match lacks_rules(saved) {
             Ok(true) if !findings.has_problem_in(&network.name) => {
@@ -54,7 +50,7 @@ pub(super) fn examine(
         if network.driver_conf().is_internal() {
             continue;
         }
-        match find_bypass(runtime, &lists, saved, saved_results) {
+        match find_bypass(runtime, &lists, saved, attachments) {
             Ok(None) => {}
             Ok(Some(bypass)) => {
                 findings.add_warning(&network.name, bypass.describe(&name));
@@ -71,11 +67,9 @@ pub type ListsInForce = BTreeMap<&'static str, Option<Vec<String>>>;
 pub(super) fn in_force(
     runtime: &Runtime,
     network: &NetworkConfig,
-    saved_results: &[SavedResult],
+    attachments: &Attachments,
 ) -> Result<ListsInForce, Error> {
-    let locator = Locator::default();
-    let running =
-        attached_to(saved_results, &network.name).find(|saved| locator.netns_state(saved) != NetnsState::Deleted);
+    let running = attachments.of(&network.name).find(|saved| !attachments.is_deleted(saved));
     let lists =
         match (running, netfilter::applied_allow_lists(&network.name, network.primary_bridge_name().as_deref())?) {
             (None, _) => runtime.allow_lists(network)?,
@@ -92,6 +86,7 @@ fn lacks_rules(saved: &SavedResult) -> Result<bool, Error> {
             return Ok(false);
         }
     }
+    // Locate the container again: its DEL may just have deleted the rules.
     Ok(saved.result.is_some() && matches!(Locator::default().netns_state(saved), NetnsState::Exists))
 }
 
@@ -100,25 +95,26 @@ fn find_bypass(
     runtime: &Runtime,
     lists: &AllowLists,
     saved: &SavedResult,
-    saved_results: &[SavedResult],
+    attachments: &Attachments,
 ) -> Result<Option<Bypass>, Error> {
-    let locator = Locator::default();
+    let locator = attachments.locator();
     let netns = locator.path(saved);
     let links = Linux::read_netns(&netns, |kernel| kernel.links(Netns::Sandbox, ALL_LINKS))?;
     for link in links.iter().flatten().filter(|link| link.name != saved.id.ifname && link.name != "lo") {
         let is_of_link = |other: &&SavedResult| {
             other.id.ifname == link.name && system::file::is_same_file(netns.as_ref(), locator.path(other).as_ref())
         };
-        let (way, other_lists, is_internal) = match saved_results.iter().find(is_of_link) {
+        let (way, other_lists, is_internal) = match attachments.all().iter().find(is_of_link) {
             Some(other) => {
                 let (network, mut other_lists) = effective_lists(runtime, other)?;
                 // `allowFrom` also covers these ports in the other network, whose NAT mode admits no other connection.
                 let has_nat = network.ip_subnets().iter().all(|subnet| {
                     network.driver_conf().gateway_mode(Family::of(subnet.addr())) == Some(GatewayMode::Nat)
                 });
+                let ports = saved.port_mappings();
                 if has_nat
                     && network.bridge_name().is_some()
-                    && other.port_mappings().iter().all(|port| saved.port_mappings().contains(port))
+                    && other.port_mappings().iter().all(|port| ports.contains(port))
                 {
                     other_lists.from = Some(AllowList::default());
                 }

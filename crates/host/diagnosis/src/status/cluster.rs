@@ -1,8 +1,8 @@
 //! Adds the findings about the cluster to `cnm status`, and sends all probes.
 
 use agent_protocol::status::{Host, Status};
-use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
+use networks::store::attachments::Attachments;
 use packet_trace::Namespace;
 
 use super::findings::Findings;
@@ -16,7 +16,7 @@ pub(super) fn examine_and_probe(
     findings: &mut Findings,
     status: Option<&Status>,
     networks: &[NetworkConfig],
-    saved_results: &[SavedResult],
+    attachments: &Attachments,
     coverage: Coverage,
 ) -> Probes {
     let host = Namespace::host();
@@ -35,7 +35,7 @@ pub(super) fn examine_and_probe(
     }
 
     let ports = if coverage == Coverage::WholeHost { ProbedPorts::All } else { ProbedPorts::OfNetworks };
-    probes::run(sender, networks, saved_results, ports)
+    probes::run(sender, networks, attachments, ports)
 }
 
 fn record_tested_paths(findings: &mut Findings, status: &Status, networks: &[NetworkConfig]) {

@@ -3,11 +3,12 @@
 //!
 //! A container is checked by a dry run of `cnm repair`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::iter;
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
+use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::describe;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::repair::RepairMode;
@@ -18,97 +19,124 @@ use netfilter::{HostFirewall, admin_rules};
 use system::message::and_more;
 
 use super::findings::{Findings, network_problem};
-use super::{ignored_keys, routes};
+use super::ignored_keys;
+use super::routes::{self, HostRouting};
 use networks::connect::held_ports::{self, HeldPort};
 use networks::repair::{Outcome, repair_attachments};
+use networks::store::attachments::Attachments;
 
-/// Checks the running containers of one network. Returns the number of containers that could not be checked.
-pub(super) fn examine(
-    findings: &mut Findings,
-    runtime: &Runtime,
-    network: &str,
-    saved_results: &[SavedResult],
-) -> usize {
-    let locator = Locator::default();
-    let mut running = Vec::new();
-    let mut unchecked_by_reason: BTreeMap<String, usize> = BTreeMap::new();
-    // Skip attachments whose ADD has not finished.
-    for saved in saved_results.iter().filter(|saved| saved.id.network == network && saved.result.is_some()) {
-        match locator.netns_state(saved) {
-            NetnsState::Exists => running.push(saved.clone()),
-            NetnsState::Unknown => {
-                *unchecked_by_reason.entry("its network namespace is unknown".into()).or_default() += 1
+/// The checked containers of some networks.
+pub(super) struct Containers<'a> {
+    runtime: &'a Runtime,
+    attachments: &'a Attachments,
+    /// The running containers that are not reported yet, by the network's name.
+    outcomes: HashMap<String, Vec<(SavedResult, Outcome)>>,
+    routing: Result<HostRouting, Error>,
+}
+
+impl<'a> Containers<'a> {
+    /// Checks the running containers of all `networks` in one dry run.
+    pub(super) fn check(runtime: &'a Runtime, attachments: &'a Attachments, networks: &[NetworkConfig]) -> Self {
+        let is_running = |saved: &&SavedResult| attachments.locator().netns_state(saved) == NetnsState::Exists;
+        let connected = networks.iter().flat_map(|network| connected_to(attachments, &network.name));
+        let running = Vec::from_iter(connected.filter(is_running).cloned());
+        let checked = repair_attachments(runtime, &running, attachments.all(), RepairMode::DryRun);
+
+        let locator = Locator::default();
+        let mut outcomes = HashMap::<_, Vec<_>>::new();
+        for (saved, outcome) in running.into_iter().zip(checked) {
+            // The container may have ended since it was located.
+            if !matches!(outcome, Outcome::Failed(_)) || locator.netns_state(&saved) != NetnsState::Deleted {
+                outcomes.entry(saved.id.network.clone()).or_default().push((saved, outcome));
             }
-            NetnsState::Deleted => {}
         }
+        Self { runtime, attachments, outcomes, routing: HostRouting::open() }
     }
 
-    let mut has_intact = false;
-    let mut broken = Vec::new();
-    let mut doubted = Vec::new();
-    let mut not_broken = Vec::new();
-    for (saved, outcome) in running.iter().zip(repair_attachments(runtime, &running, saved_results, RepairMode::DryRun))
-    {
-        match outcome {
-            // In a dry run, `Repaired` holds the differences that a repair would correct.
-            Outcome::Repaired(errors) | Outcome::Failed(errors) => {
-                broken.extend(errors.into_iter().next().map(|error| (saved, error)));
+    /// Adds the findings about the containers of one network. Returns the number of containers that were not checked.
+    pub(super) fn report(&mut self, findings: &mut Findings, network: &str) -> usize {
+        let locator = self.attachments.locator();
+        let mut unchecked_by_reason: BTreeMap<String, usize> = BTreeMap::new();
+        for saved in connected_to(self.attachments, network) {
+            if locator.netns_state(saved) == NetnsState::Unknown {
+                *unchecked_by_reason.entry("its network namespace is unknown".into()).or_default() += 1;
             }
-            Outcome::ForeignDifferences(errors) => {
-                doubted.extend(errors.into_iter().next().map(|error| (saved, error)));
-                not_broken.push(saved);
-            }
-            Outcome::NotChecked(reason) => {
-                *unchecked_by_reason.entry(reason).or_default() += 1;
-                not_broken.push(saved);
-            }
-            Outcome::Intact => {
-                has_intact = true;
-                not_broken.push(saved);
-            }
-            Outcome::Disconnected => {}
         }
-    }
 
-    if let Some((saved, error)) = broken.first() {
-        let msg = format!("{}{} may be cut off or exposed: {}", describe(saved), and_more(broken.len() - 1), error.msg);
-        let advice =
-            format!("restore the network setup with `cnm repair {network}`; `--dry-run` lists all differences");
-        findings.add(network_problem(network, Error::config(msg).with_details(advice)));
+        let (running, outcomes): (Vec<_>, Vec<_>) = self.outcomes.remove(network).into_iter().flatten().unzip();
+        let mut has_intact = false;
+        let mut broken = Vec::new();
+        let mut doubted = Vec::new();
+        let mut not_broken = Vec::new();
+        for (saved, outcome) in running.iter().zip(outcomes) {
+            match outcome {
+                // In a dry run, `Repaired` holds the differences that a repair would correct.
+                Outcome::Repaired(errors) | Outcome::Failed(errors) => {
+                    broken.extend(errors.into_iter().next().map(|error| (saved, error)));
+                }
+                Outcome::ForeignDifferences(errors) => {
+                    doubted.extend(errors.into_iter().next().map(|error| (saved, error)));
+                    not_broken.push(saved);
+                }
+                Outcome::NotChecked(reason) => {
+                    *unchecked_by_reason.entry(reason).or_default() += 1;
+                    not_broken.push(saved);
+                }
+                Outcome::Intact => {
+                    has_intact = true;
+                    not_broken.push(saved);
+                }
+                Outcome::Disconnected => {}
+            }
+        }
+
+        if let Some((saved, error)) = broken.first() {
+            let msg =
+                format!("{}{} may be cut off or exposed: {}", describe(saved), and_more(broken.len() - 1), error.msg);
+            let advice =
+                format!("restore the network setup with `cnm repair {network}`; `--dry-run` lists all differences");
+            findings.add(network_problem(network, Error::config(msg).with_details(advice)));
+        }
+        if let Some((saved, error)) = doubted.first() {
+            let containers = format!("{}{}", describe(saved), and_more(doubted.len() - 1));
+            let warning =
+                Error::config(format!("another project's plugin fails its check of {containers}: {}", error.msg))
+                    .with_details("cnm cannot repair that plugin's setup; if a container is cut off, restart it");
+            findings.add_warning(network, warning);
+        }
+        let unchecked = unchecked_by_reason.values().sum();
+        if has_intact || !broken.is_empty() {
+            findings.record_check("the links, addresses and firewall rules of containers", Ok(()));
+        }
+        for (reason, count) in unchecked_by_reason {
+            let containers = if count == 1 { "container was" } else { "containers were" };
+            findings.not_examined.push(format!("network {network}: {count} {containers} not checked: {reason}"));
+        }
+        ignored_keys::examine_containers(findings, self.runtime, locator, &running);
+        routes::examine(findings, &mut self.routing, network, &not_broken);
+        unchecked
     }
-    if let Some((saved, error)) = doubted.first() {
-        let containers = format!("{}{}", describe(saved), and_more(doubted.len() - 1));
-        let warning = Error::config(format!("another project's plugin fails its check of {containers}: {}", error.msg))
-            .with_details("cnm cannot repair that plugin's setup; if a container is cut off, restart it");
-        findings.add_warning(network, warning);
-    }
-    let unchecked = unchecked_by_reason.values().sum();
-    if has_intact || !broken.is_empty() {
-        findings.record_check("the links, addresses and firewall rules of containers", Ok(()));
-    }
-    for (reason, count) in unchecked_by_reason {
-        let containers = if count == 1 { "container was" } else { "containers were" };
-        findings.not_examined.push(format!("network {network}: {count} {containers} not checked: {reason}"));
-    }
-    ignored_keys::examine_containers(findings, runtime, &running);
-    routes::examine(findings, network, &not_broken);
-    unchecked
+}
+
+/// Returns the attachments of a network whose ADD has finished.
+fn connected_to<'a>(attachments: &'a Attachments, network: &str) -> impl Iterator<Item = &'a SavedResult> + use<'a> {
+    attachments.of(network).filter(|saved| saved.result.is_some())
 }
 
 /// Reports the host ports that two containers publish. `only_network` limits the report to one network.
 pub(super) fn examine_port_conflicts(
     findings: &mut Findings,
     runtime: &Runtime,
-    saved_results: &[SavedResult],
+    attachments: &Attachments,
     only_network: Option<&str>,
 ) {
     const SUBJECT: &str = "ports that two containers publish";
-    let held = match held_ports::list(runtime, saved_results) {
+    let held = match held_ports::list(runtime, attachments, NetnsState::Exists) {
         Ok(held) if held.is_empty() => return,
         Ok(held) => held,
         Err(error) => return findings.record_check(SUBJECT, Err(error)),
     };
-    let examined = examine_ports_of_exited_containers(findings, runtime, saved_results, &held, only_network);
+    let examined = examine_ports_of_exited_containers(findings, runtime, attachments, &held, only_network);
     findings.record_check(SUBJECT, examined);
 
     // Only ports with the same number, protocol and IP family can conflict, so group the ports by these.
@@ -171,30 +199,31 @@ pub(super) fn examine_ports_in_both_backends(findings: &mut Findings, saved_resu
 fn examine_ports_of_exited_containers(
     findings: &mut Findings,
     runtime: &Runtime,
-    saved_results: &[SavedResult],
+    attachments: &Attachments,
     held: &[HeldPort<'_>],
     only_network: Option<&str>,
 ) -> Result<(), Error> {
+    let running_targets = BTreeSet::from_iter(held.iter().map(|held_port| held_port.port.target.ip()));
+    let by_number = held_ports::group_by_number(held);
     let mut reported = BTreeSet::new();
-    for exited in held_ports::list_by_netns_state(runtime, saved_results, NetnsState::Deleted)? {
+    for exited in held_ports::list(runtime, attachments, NetnsState::Deleted)? {
         let port = exited.port.port;
         let protocol = exited.port.protocol;
-        let target = exited.port.target.ip();
         // Skip the port if a running container has reused the exited container's address. The rules that forward the
         // port to that address may then belong to the running container.
-        if held.iter().any(|held_port| held_port.port.target.ip() == target) {
+        if running_targets.contains(&exited.port.target.ip()) {
             continue;
         }
         // If several containers publish the same port, the container that was connected first gets all connections
         // until its DEL. So the exited container blocks a running container only if the exited one was connected
         // earlier.
         let is_waiting = |held_port: &&HeldPort<'_>| {
-            (held_port.port.port, held_port.port.protocol) == (port, protocol)
+            held_port.port.protocol == protocol
                 && held_port.collides_at(exited.port.host)
                 && only_network.is_none_or(|name| held_port.publisher.id.network == name)
                 && runtime.cache.saved_at(exited.publisher) < runtime.cache.saved_at(held_port.publisher)
         };
-        if let Some(HeldPort { publisher, .. }) = held.iter().find(is_waiting)
+        if let Some(HeldPort { publisher, .. }) = by_number.get(&port).into_iter().flatten().copied().find(is_waiting)
             && reported.insert(&publisher.id.container)
         {
             let advice = format!(

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cni_protocol::Error;
-use cni_runtime::cache::{SavedResult, attached_to};
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::name_or_sandbox;
-use cni_runtime::endpoint::Locator;
 use cni_runtime::metadata::Origin;
 use model::{KernelNames, Problem, is_shared_group};
+use networks::store::attachments::Attachments;
 use networks::store::subnets::{describe_hidden_dns_server, host_dns_servers};
 use packet_trace::{Answer, Container, Namespace, ask};
 use resolver_client::{Directory, OwnServers};
@@ -26,22 +26,27 @@ const WAIT_FOR_PODMAN: Duration = Duration::from_secs(5);
 
 /// Reports the DNS servers of the host that one of the `networks` hides, a silent aardvark-dns, and the containers
 /// whose servers podman does not name.
-pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], saved_results: &[SavedResult]) {
+pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], attachments: &Attachments) {
     let examined = Namespace::host().and_then(|host| {
-        examine_host_servers(findings, &host, networks, saved_results);
-        examine_pending_servers(findings, networks, saved_results)?;
-        examine_aardvark(findings, &host, networks, saved_results)
+        examine_host_servers(findings, &host, networks, attachments);
+        examine_pending_servers(findings, networks, attachments)?;
+        examine_aardvark(findings, &host, networks, attachments)
     });
     findings.not_examined.extend(examined.err().map(|error| format!("other programs' DNS servers: {error}")));
 }
 
-fn examine_host_servers(findings: &mut Findings, host: &Namespace, networks: &[NetworkConfig], all: &[SavedResult]) {
+fn examine_host_servers(
+    findings: &mut Findings,
+    host: &Namespace,
+    networks: &[NetworkConfig],
+    attachments: &Attachments,
+) {
     // The server may also be a container, even on another host, so only its silence counts.
     for server in host_dns_servers() {
         let has_server = |network: &&NetworkConfig| network.ip_subnets().iter().any(|subnet| subnet.contains(&server));
         if let Some(network) = networks.iter().find(has_server)
             && host.link_to_neighbour(server).is_some_and(|link| is_shared_group(link.group))
-            && all.iter().flat_map(SavedResult::ips).all(|address| address != server)
+            && attachments.all().iter().flat_map(SavedResult::ips).all(|address| address != server)
             && matches!(ask(host, server, "invalid", WAIT), Answer::NoResponse(_))
         {
             findings.add_warning(&network.name, describe_hidden_dns_server(server));
@@ -53,9 +58,9 @@ fn examine_host_servers(findings: &mut Findings, host: &Namespace, networks: &[N
 fn examine_pending_servers(
     findings: &mut Findings,
     networks: &[NetworkConfig],
-    all: &[SavedResult],
+    attachments: &Attachments,
 ) -> Result<(), Error> {
-    for saved in networks.iter().flat_map(|network| attached_to(all, &network.name)) {
+    for saved in networks.iter().flat_map(|network| attachments.of(&network.name)) {
         let tag = saved.id.tag().to_string();
         let is_known = || OwnServers::read(&tag).map(|servers| !matches!(servers, Some(OwnServers::Pending(_))));
         if !try_wait_until(WAIT_FOR_PODMAN, Duration::from_millis(50), is_known)? {
@@ -75,16 +80,16 @@ fn examine_aardvark(
     findings: &mut Findings,
     host: &Namespace,
     networks: &[NetworkConfig],
-    all: &[SavedResult],
+    attachments: &Attachments,
 ) -> Result<(), Error> {
     // After another problem, cnm's own resolver may be the silent one.
     let is_examined =
         |network: &&NetworkConfig| network.metadata.origin == Origin::Podman && !findings.has_problem_in(&network.name);
     let mut asked = BTreeSet::new();
     for network in Vec::from_iter(networks.iter().filter(is_examined)) {
-        for saved in attached_to(all, &network.name).filter(|saved| asked.insert(&saved.id.container)) {
+        for saved in attachments.of(&network.name).filter(|saved| asked.insert(&saved.id.container)) {
             // The container may have ended.
-            let netns = Locator::default().path(saved);
+            let netns = attachments.locator().path(saved);
             let Ok(container) = Namespace::of(&Container { netns, ..Container::default() }) else { continue };
             if let Some(problem) = aardvark::explain_silence(host, &container, &name_or_sandbox(saved))? {
                 findings.add(Problem { network: Some(network.name.clone()), ..problem });

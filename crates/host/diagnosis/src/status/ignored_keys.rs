@@ -72,15 +72,19 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
 ///
 /// This happens if a network's configuration has a cnm-specific key that restricts traffic, like
 /// `internal` or `icc`, but another project's plugin has connected the container and ignored the key.
-pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, running: &[SavedResult]) {
-    let locator = Locator::default();
+pub(super) fn examine_containers(
+    findings: &mut Findings,
+    runtime: &Runtime,
+    locator: &Locator,
+    running: &[SavedResult],
+) {
     let mut exposed = Vec::new();
-    for saved in running {
+    for saved in running.iter().filter(|saved| has_foreign_link(locator, saved)) {
         let Ok(network) = network_of(runtime, saved) else { continue };
         let driver = network.main_plugin();
         let mut keys = own_keys::used_by_plugin(&driver.name, &Node::root(&driver.conf));
         keys.retain(|key| key.restricts_traffic);
-        if !keys.is_empty() && has_foreign_link(&locator, saved) {
+        if !keys.is_empty() {
             exposed.push((saved, keys));
         }
     }

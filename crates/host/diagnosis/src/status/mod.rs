@@ -24,9 +24,7 @@ use std::{fs, io};
 use agent_protocol::CONFIG_FILE;
 use agent_protocol::status::Host;
 use cni_protocol::Error;
-use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_choice::has_foreign_link;
 use cni_runtime::plugin_kind::PluginKind;
@@ -37,20 +35,24 @@ use system::process::is_root;
 use system::progress;
 
 pub use self::allow_lists::ListsInForce;
+use self::containers::Containers;
 pub use self::daemons::Daemon;
 pub use self::findings::Findings;
 use self::findings::network_problem;
 use crate::cluster::Coverage;
 use crate::probes::Probes;
 use networks::cluster::{agent, definitions};
+use networks::cni_status;
 use networks::create::remote_overlays;
 use networks::default_drop::{ChainPorts, default_drop_chains};
 use networks::engines::multi_engine;
 use networks::properties::driver;
 use networks::repair::host;
+use networks::store::attachments::Attachments;
 use networks::store::conflist::is_for_pods;
+use networks::store::invalid_file::InvalidFile;
 use networks::store::podman::{find_ignored_allow_lists, is_rootless};
-use networks::{cni_status, store};
+use networks::store::snapshot::HostSnapshot;
 
 /// What `cnm status` is never able to check. The report lists this text under "not examined".
 const NEVER_EXAMINED: &str = "single rules of other firewalls, routes by packet marks, and what is beyond the hosts";
@@ -101,19 +103,18 @@ pub struct Report {
 }
 
 /// Checks the daemons, all networks, the firewall and the other hosts of the cluster. Needs root.
-pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
-    let stored = store::read_networks(runtime)?;
-    let mut networks = stored.networks;
-    let saved_results = runtime.saved_results()?;
-    store::results::add_networks(runtime, &mut networks, &saved_results);
-    networks.retain(|network| !network.is_built_in() || attached_to(&saved_results, &network.name).next().is_some());
+pub fn examine_host(snapshot: &HostSnapshot<'_>) -> Result<Report, Error> {
+    let runtime = snapshot.runtime;
+    let mut invalid_files = snapshot.files()?.invalid_files.clone();
+    let attachments = snapshot.attachments()?;
+    let mut networks = snapshot.networks_without_warnings()?.to_vec();
+    networks.retain(|network| !network.is_built_in() || attachments.has_network(&network.name));
     // podman's package brings a file for its default network, which podman 5 does not use.
-    networks.retain(|network| network.name != "podman" || is_used(runtime, network, &saved_results));
+    networks.retain(|network| network.name != "podman" || is_used(runtime, network, attachments));
     let mut report = Report::default();
-    let mut invalid_files = stored.invalid_files;
     // Root's containers and daemons are outside rootless podman's namespaces.
     if is_rootless_podman() {
-        networks.retain(|network| is_rootless(network) || attached_to(&saved_results, &network.name).next().is_some());
+        networks.retain(|network| is_rootless(network) || attachments.has_network(&network.name));
         invalid_files.retain(|(file, _)| !file.starts_with(&runtime.config_dir));
         report.findings.not_examined.push(ROOT_SUBJECT.into());
     }
@@ -124,14 +125,14 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         report.findings.add(Problem::new(severity, msg, format!("correct the error, or delete {}", file.display())));
     }
 
-    let is_agent_down = report.add_cluster_and_probes(&networks, &saved_results);
+    let is_agent_down = report.add_cluster_and_probes(&networks, attachments);
     let findings = &mut report.findings;
     if !is_agent_down {
         for network in remote_overlays::networks_hiding_overlays(&networks) {
             findings.add(network_problem(&network.name, remote_overlays::hidden_overlay_error(network)));
         }
     }
-    report.daemons.extend(daemons::examine(findings, &multi_engine::descriptions(runtime)?));
+    report.daemons.extend(daemons::examine(findings, &multi_engine::descriptions_in(snapshot)?));
     pod_network::examine(findings, &networks);
     docker_policy::examine(findings);
     podman_backend::examine(findings);
@@ -141,45 +142,46 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     for (network, warning) in find_ignored_allow_lists() {
         findings.add_warning(&network, warning);
     }
-    containers::examine_port_conflicts(findings, runtime, &saved_results, None);
-    containers::examine_ports_in_both_backends(findings, &saved_results);
+    containers::examine_port_conflicts(findings, runtime, attachments, None);
+    containers::examine_ports_in_both_backends(findings, attachments.all());
     containers::examine_admin_rules(findings);
 
+    let mut containers = Containers::check(runtime, attachments, &networks);
     for network in progress::count("network", &networks) {
         let name = &network.name;
         // Skip STATUS for an overlay while the agent is down: the plugin would only report the agent's failure again.
         let lacks_agent = is_agent_down && definitions::is_agent_overlay(network);
-        let error = if lacks_agent { None } else { examine_cni_status(findings, runtime, network).err() };
+        let error = if lacks_agent { None } else { examine_cni_status(findings, snapshot, network).err() };
         let can_start = !lacks_agent && error.is_none();
         if let Some(error) = error {
-            if is_used(runtime, network, &saved_results) {
+            if is_used(runtime, network, attachments) {
                 findings.add(network_problem(name, error));
             } else {
                 findings.add_warning(name, advise_for_unused(network, error));
             }
         }
-        let unchecked = containers::examine(findings, runtime, name, &saved_results);
-        allow_lists::examine(findings, runtime, network, &saved_results);
+        let unchecked = containers.report(findings, name);
+        allow_lists::examine(findings, runtime, network, attachments);
 
         report.networks.push(NetworkStatus {
             name: name.clone(),
             driver: driver(network).to_owned(),
-            containers: attached_to(&saved_results, name).count(),
+            containers: attachments.of(name).count(),
             unchecked,
             ready: can_start,
-            allow_lists: allow_lists::in_force(runtime, network, &saved_results).ok(),
+            allow_lists: allow_lists::in_force(runtime, network, attachments).ok(),
         });
     }
 
-    plans::examine(findings, runtime, &saved_results, None);
-    dns::examine(findings, &networks, &saved_results);
+    plans::examine(findings, runtime, attachments, None);
+    dns::examine(findings, &networks, attachments);
 
     findings.add_probes(&report.probes);
     for network in &mut report.networks {
         network.ready &= !findings.has_problem_in(&network.name);
     }
 
-    containers::record_unsaved_as_not_examined(findings, &saved_results, None);
+    containers::record_unsaved_as_not_examined(findings, attachments.all(), None);
     let host_result = report.add_host();
     // Scripts can find this text in the list `examined` of `cnm status --json`, so it must not change.
     report.findings.record_check("firewall chains that drop by default", host_result);
@@ -193,9 +195,9 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
 /// - The file configures the network of Kubernetes pods.
 /// - A network has containers but no valid file, and the file mentions that network or cannot be read.
 fn invalid_file_severity(runtime: &Runtime, file: &Path, networks: &[NetworkConfig]) -> Severity {
-    let text = fs::read(file).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    let may_mention = |name: &str| match &text {
-        Ok(text) => text.contains(&format!("{name:?}")),
+    let content = fs::read(file).map(|bytes| InvalidFile::new(file, &bytes));
+    let may_mention = |name: &str| match &content {
+        Ok(content) => content.mentions(name),
         Err(error) => error.kind() != io::ErrorKind::NotFound,
     };
     let has_containers = networks.iter().any(|network| network.is_from_cached_result && may_mention(&network.name));
@@ -206,11 +208,10 @@ fn invalid_file_severity(runtime: &Runtime, file: &Path, networks: &[NetworkConf
 /// Docker.
 ///
 /// A network that meets none of these conditions may be just an example configuration that a package has installed.
-fn is_used(runtime: &Runtime, network: &NetworkConfig, saved_results: &[SavedResult]) -> bool {
-    let locator = Locator::default();
+fn is_used(runtime: &Runtime, network: &NetworkConfig, attachments: &Attachments) -> bool {
     network.metadata.origin != Origin::Other
         || is_for_pods(&runtime.config_dir, &network.file)
-        || attached_to(saved_results, &network.name).any(|saved| locator.netns_state(saved) != NetnsState::Deleted)
+        || attachments.of(&network.name).any(|saved| !attachments.is_deleted(saved))
 }
 
 /// Replaces the advice for a network that nothing seems to use. Following the plugin's advice could harm the networks
@@ -227,9 +228,14 @@ fn advise_for_unused(network: &NetworkConfig, error: Error) -> Error {
 /// this check was run or skipped.
 ///
 /// Returns true if every plugin was called, and an error if the network is not ready.
-fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
+fn examine_cni_status(
+    findings: &mut Findings,
+    snapshot: &HostSnapshot<'_>,
+    network: &NetworkConfig,
+) -> Result<bool, Error> {
     let name = &network.name;
-    if let Some(reason) = find_reason_to_skip_status(runtime, network)? {
+    let runtime = snapshot.runtime;
+    if let Some(reason) = find_reason_to_skip_status(snapshot, network)? {
         findings.not_examined.push(format!("{STATUS_SUBJECT} in network {name}, because {reason}"));
         return Ok(false);
     }
@@ -248,7 +254,8 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
     Ok(has_status)
 }
 
-fn find_reason_to_skip_status(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<String>, Error> {
+fn find_reason_to_skip_status(snapshot: &HostSnapshot<'_>, network: &NetworkConfig) -> Result<Option<String>, Error> {
+    let runtime = snapshot.runtime;
     // If a network is known only from a container's saved result, that container's runtime may have its own plugin
     // directory. So if cnm's `CNI_PATH` lacks one of the plugins, skip the check instead of reporting an error.
     if network.is_from_cached_result
@@ -259,7 +266,8 @@ fn find_reason_to_skip_status(runtime: &Runtime, network: &NetworkConfig) -> Res
     // A running container proves that its runtime has found another project's plugin.
     if network.metadata.origin == Origin::Other
         && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.has_plugin(&plugin.name))
-        && runtime.saved_results_of(&network.name)?.iter().any(|saved| has_foreign_link(&Locator::default(), saved))
+        && let attachments = snapshot.attachments()?
+        && attachments.of(&network.name).any(|saved| has_foreign_link(attachments.locator(), saved))
     {
         return Ok(Some(format!("the plugin `{}` is not in cnm's CNI_PATH", plugin.name)));
     }
@@ -291,16 +299,17 @@ pub struct NetworkReport {
 ///
 /// # Errors
 /// If the network does not exist, or cannot accept new containers.
-pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkReport, Error> {
-    let network = match remote_overlays::find(runtime, argument) {
+pub fn examine_network(snapshot: &HostSnapshot<'_>, argument: &str) -> Result<NetworkReport, Error> {
+    let runtime = snapshot.runtime;
+    let network = match remote_overlays::find(snapshot, argument) {
         Some(network) if !runtime.cache.has_attachment_to(&network.name) => {
             // The overlay exists only on other hosts. Check that `cnm` would be able to create it on this host, too.
             remote_overlays::definition_for_creation(&network.name).map(|_| network)?
         }
-        _ => store::network_from_file_or_results(runtime, argument)?,
+        _ => snapshot.network(argument)?,
     };
     let mut findings = Findings::default();
-    let has_status = examine_cni_status(&mut findings, runtime, &network)?;
+    let has_status = examine_cni_status(&mut findings, snapshot, &network)?;
     if !is_root() {
         findings.not_examined.push("the host and the containers; to examine them, run `cnm status` as root".into());
         let probes = Probes::default();
@@ -310,20 +319,20 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     let networks = std::slice::from_ref(&network);
     safety_settings::examine(&mut findings, networks, Coverage::OnlyNetworks);
     ignored_keys::examine_runtimes(&mut findings, runtime, networks);
-    let saved_results = runtime.saved_results()?;
-    let unchecked = containers::examine(&mut findings, runtime, &network.name, &saved_results);
-    allow_lists::examine(&mut findings, runtime, &network, &saved_results);
-    dns::examine(&mut findings, networks, &saved_results);
-    plans::examine(&mut findings, runtime, &saved_results, Some(&network.name));
-    containers::examine_port_conflicts(&mut findings, runtime, &saved_results, Some(&network.name));
+    let attachments = snapshot.attachments()?;
+    let unchecked = Containers::check(runtime, attachments, networks).report(&mut findings, &network.name);
+    allow_lists::examine(&mut findings, runtime, &network, attachments);
+    dns::examine(&mut findings, networks, attachments);
+    plans::examine(&mut findings, runtime, attachments, Some(&network.name));
+    containers::examine_port_conflicts(&mut findings, runtime, attachments, Some(&network.name));
     containers::examine_admin_rules(&mut findings);
-    containers::record_unsaved_as_not_examined(&mut findings, &saved_results, Some(&network.name));
+    containers::record_unsaved_as_not_examined(&mut findings, attachments.all(), Some(&network.name));
     if network.name == pod_routes::NETWORK {
         pod_network::examine(&mut findings, networks);
     }
     let status = definitions::is_agent_overlay(&network).then(agent::examine_hosts).transpose()?;
     let probes =
-        cluster::examine_and_probe(&mut findings, status.as_ref(), networks, &saved_results, Coverage::OnlyNetworks);
+        cluster::examine_and_probe(&mut findings, status.as_ref(), networks, attachments, Coverage::OnlyNetworks);
     // If a firewall's policy or catch-all rule drops the network's packets, fail with `Code::LimitedConnectivity`
     // instead of returning a report.
     if findings.problems.is_empty()
@@ -333,7 +342,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     }
     findings.add_probes(&probes);
     findings.not_examined.push(NEVER_EXAMINED.into());
-    let allow_lists = allow_lists::in_force(runtime, &network, &saved_results).ok();
+    let allow_lists = allow_lists::in_force(runtime, &network, attachments).ok();
     Ok(NetworkReport { network, has_status, findings, unchecked, probes, allow_lists })
 }
 
@@ -360,7 +369,7 @@ impl Report {
 
     /// Adds the state of `overlay-agent` and of the other hosts, and the probes. Returns true if this host needs the
     /// agent, but the agent does not answer.
-    fn add_cluster_and_probes(&mut self, networks: &[NetworkConfig], saved_results: &[SavedResult]) -> bool {
+    fn add_cluster_and_probes(&mut self, networks: &[NetworkConfig], attachments: &Attachments) -> bool {
         if is_rootless_podman() {
             self.daemons.push(Daemon { name: agent::PROGRAM, state: "unknown" });
             return false;
@@ -371,7 +380,7 @@ impl Report {
         let status = is_needed.then(agent::examine_hosts);
         let response = status.as_ref().and_then(|status| status.as_ref().ok());
         self.probes =
-            cluster::examine_and_probe(&mut self.findings, response, networks, saved_results, Coverage::WholeHost);
+            cluster::examine_and_probe(&mut self.findings, response, networks, attachments, Coverage::WholeHost);
         let state = match status {
             None => "not needed",
             Some(Ok(status)) => {

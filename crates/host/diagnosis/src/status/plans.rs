@@ -8,28 +8,25 @@ use cni_runtime::container::name_or_sandbox;
 use cni_runtime::endpoint::{LinkState, Locator};
 use cni_runtime::runtime::Runtime;
 use networks::container_plan::{Comparison, Container, Ranking, group_by_container};
+use networks::store::attachments::Attachments;
 
 use super::findings::Findings;
 
-pub(super) fn examine(
-    findings: &mut Findings,
-    runtime: &Runtime,
-    saved_results: &[SavedResult],
-    network: Option<&str>,
-) {
+pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, attachments: &Attachments, network: Option<&str>) {
     let locator = Locator::default();
-    for attachments in BTreeMap::from_iter(group_by_container(saved_results)).into_values() {
-        let Some(saved) = attachments.iter().find(|saved| network.is_none_or(|name| saved.id.network == name)) else {
+    for saved_results in BTreeMap::from_iter(group_by_container(attachments.all())).into_values() {
+        let Some(saved) = saved_results.iter().find(|saved| network.is_none_or(|name| saved.id.network == name)) else {
             continue;
         };
-        if attachments.len() == 1 {
+        if saved_results.len() == 1 {
             continue;
         }
+        // Locate the container again: by now, its namespace path may belong to another container.
         let endpoint = locator.locate(saved);
         if endpoint.link_state != LinkState::Marked || endpoint.netns != saved.netns {
             continue;
         }
-        match find_warnings(runtime, saved, &attachments) {
+        match find_warnings(runtime, saved, &saved_results) {
             Ok(warnings) => warnings.into_iter().for_each(|(network, warning)| findings.add_warning(&network, warning)),
             Err(error) => findings.not_examined.push(format!("the networks of {}: {error}", name_or_sandbox(saved))),
         }

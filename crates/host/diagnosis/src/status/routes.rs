@@ -22,14 +22,18 @@ const ROUTE_ADVICE: &str =
     "the host's own packets are not affected; change that route or rule, or add an exception for the network";
 
 /// Reports the containers of a network whose packets the host misroutes or drops, as a single problem.
-pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&SavedResult]) {
+pub(super) fn examine(
+    findings: &mut Findings,
+    routing: &mut Result<HostRouting, Error>,
+    network: &str,
+    containers: &[&SavedResult],
+) {
     const SUBJECT: &str = "the host's routes to and from containers";
     if containers.is_empty() {
         return;
     }
-    let examined = Namespace::host().and_then(|host| {
-        let mut routing =
-            HostRouting { host: &host, table: RoutingTable::open()?, lacks_internet_route: false, network };
+    let examined = routing.as_mut().map_err(|error| error.clone()).and_then(|HostRouting { host, table }| {
+        let mut routing = NetworkRouting { host, table, lacks_internet_route: false, network };
         let mut misrouted = Vec::new();
         for saved in containers {
             misrouted.extend(routing.examine(saved)?.map(|error| (saved, error)));
@@ -51,15 +55,27 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Sav
 }
 
 /// The host's links and addresses, and a socket for route lookups.
-struct HostRouting<'a> {
-    host: &'a Namespace,
+pub(super) struct HostRouting {
+    host: Namespace,
     table: RoutingTable,
+}
+
+impl HostRouting {
+    pub(super) fn open() -> Result<Self, Error> {
+        Ok(Self { host: Namespace::host()?, table: RoutingTable::open()? })
+    }
+}
+
+/// The route lookups for the containers of one network.
+struct NetworkRouting<'a> {
+    host: &'a Namespace,
+    table: &'a mut RoutingTable,
     network: &'a str,
     /// Whether forwarding could not be checked for some container, because the host has no route to the Internet.
     lacks_internet_route: bool,
 }
 
-impl HostRouting<'_> {
+impl NetworkRouting<'_> {
     /// Returns the first routing fault that affects a container, or `None` if its packets are routed correctly.
     ///
     /// The fault's message is printed after "CONTAINER may be cut off:".

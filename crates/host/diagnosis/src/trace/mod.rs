@@ -23,7 +23,7 @@ mod service;
 mod target;
 
 use cni_protocol::Error;
-use cni_runtime::runtime::Runtime;
+use networks::store::snapshot::HostSnapshot;
 use packet_trace::{Cause, CauseKind, Namespace, Report, Source, Step, StepKind};
 
 use self::addresses::probe_server;
@@ -41,9 +41,10 @@ pub use self::target::Target;
 ///
 /// # Errors
 /// If the client or the server does not exist, or the kernel cannot trace. A connection that fails is no error.
-pub fn trace(runtime: &Runtime, options: &TraceOptions) -> Result<(Report, Option<Continuation>), Error> {
+pub fn trace(snapshot: &HostSnapshot<'_>, options: &TraceOptions) -> Result<(Report, Option<Continuation>), Error> {
+    let runtime = snapshot.runtime;
     let host = Namespace::host()?;
-    let inventory = Inventory::read(runtime, &host, [&options.from, &options.to.name])?;
+    let inventory = Inventory::read(snapshot, &host, [&options.from, &options.to.name])?;
     let (source, client) = client::find(&inventory, options)?;
     let prober =
         Prober { connection: Connection { inventory: &inventory, options, source, client }, runtime, host: &host };

@@ -8,11 +8,13 @@ use std::net::IpAddr;
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::endpoint::NetnsState;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::port_mapping::PortMapping;
 use cni_runtime::runtime::Runtime;
 use netfilter::{HostFirewall, Redirection};
+
+use crate::store::attachments::Attachments;
 
 /// A published port and its container.
 pub struct HeldPort<'a> {
@@ -39,24 +41,18 @@ impl HeldPort<'_> {
     }
 }
 
-/// Lists the published ports of running containers.
+/// Lists the published ports of the containers whose network namespace is in the given `state`.
 ///
 /// Skips networks in which several containers can publish the same host port.
-pub fn list<'a>(runtime: &Runtime, saved_results: &'a [SavedResult]) -> Result<Vec<HeldPort<'a>>, Error> {
-    list_by_netns_state(runtime, saved_results, NetnsState::Exists)
-}
-
-/// Like [`list`], but for the containers whose network namespace is in the given `state`.
-pub fn list_by_netns_state<'a>(
+pub fn list<'a>(
     runtime: &Runtime,
-    saved_results: &'a [SavedResult],
+    attachments: &'a Attachments,
     state: NetnsState,
 ) -> Result<Vec<HeldPort<'a>>, Error> {
-    let locator = Locator::default();
-    let publishers = saved_results.iter().filter(|saved| {
-        !saved.port_mappings().is_empty()
+    let publishers = attachments.all().iter().filter(|saved| {
+        saved.has_port_mappings()
+            && attachments.locator().netns_state(saved) == state
             && network_of(runtime, saved).is_ok_and(|network| !shares_ports(&network))
-            && locator.netns_state(saved) == state
     });
     let publishers: HashMap<IpAddr, &SavedResult> =
         publishers.flat_map(|saved| saved.ips().map(move |ip| (ip, saved))).collect();
@@ -69,6 +65,15 @@ pub fn list_by_netns_state<'a>(
         .into_iter()
         .filter_map(|port| Some(HeldPort { publisher: publishers.get(&port.target.ip())?, port }))
         .collect())
+}
+
+/// Groups published ports by their host port number.
+pub fn group_by_number<'a, 'saved>(held: &'a [HeldPort<'saved>]) -> HashMap<u16, Vec<&'a HeldPort<'saved>>> {
+    let mut by_number = HashMap::<_, Vec<_>>::new();
+    for held_port in held {
+        by_number.entry(held_port.port.port).or_default().push(held_port);
+    }
+    by_number
 }
 
 /// Returns the saved results that ask for one of the host ports of `mappings`.

@@ -41,6 +41,7 @@ use crate::connect::target::{ResolvedSelector, Selector};
 use crate::create::remote_overlays;
 use crate::new_network::INTERFACE_PREFIX;
 use crate::store;
+use crate::store::attachments::Attachments;
 use model::keys::misspelling::most_similar;
 
 pub use check::{Checked, check};
@@ -115,8 +116,8 @@ pub fn connect(
     let mappings = saved.port_mappings();
     if !mappings.is_empty() {
         publish::refuse_unguarded_ports(runtime, &network, mappings.iter().cloned())?;
-        let rivals = held_ports::with_same_ports(&connector.saved_results, &mappings);
-        let mut held = held_ports::list(runtime, &rivals)?;
+        let rivals = Attachments::new(held_ports::with_same_ports(&connector.saved_results, &mappings));
+        let mut held = held_ports::list(runtime, &rivals, NetnsState::Exists)?;
         // A container does not conflict with itself, so ignore its own ports. Ignore all ports if the network lets
         // several containers publish the same host port.
         held.retain(|port| port.publisher.id.container != saved.id.container && !held_ports::shares_ports(&network));

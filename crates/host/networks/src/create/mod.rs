@@ -26,6 +26,7 @@ use crate::create::defaults::{Choices, Defaults};
 use crate::new_network::error::NetworkError;
 use crate::new_network::options::{families, replace_key_with_option};
 use crate::new_network::{Conflist, Driver, Families, IpamDriver, NewNetwork, NewSubnet, Route};
+use crate::store::attachments::Attachments;
 use crate::{ingress, store};
 
 /// The flags of `cnm network create` that a [`NewNetwork`] does not contain.
@@ -174,7 +175,7 @@ fn check_name_has_no_containers(runtime: &Runtime, name: &str) -> Result<(), Err
         return Ok(());
     }
     let mut networks = Vec::new();
-    store::results::add_networks(runtime, &mut networks, &runtime.saved_results_of(name)?);
+    store::results::add_networks(runtime, &mut networks, &Attachments::new(runtime.saved_results_of(name)?));
     if networks.iter().any(|network| network.metadata.origin == Origin::Other) {
         let msg = format!("network {name} exists already: containers use it, and another program has configured it");
         return Err(Error::config(msg).with_details("choose another name"));

@@ -16,7 +16,7 @@ use crate::create::{CreateOptions, create};
 use crate::new_network::options::names_of;
 use crate::new_network::safety_options::{is_outbound_address, overlay_key};
 use crate::new_network::{Driver, Families, NewNetwork, may_differ_between_hosts};
-use crate::store;
+use crate::store::snapshot::HostSnapshot;
 
 /// Returns the cluster's overlays that are not among the `local` networks. The list is empty if the caller is not root,
 /// or `overlay-agent` is not running.
@@ -40,12 +40,12 @@ fn to_network(runtime: &Runtime, overlay: &OverlayDefinition) -> Result<NetworkC
 }
 
 /// Finds an overlay that exists only on other hosts, by name or id. Returns `None` if a local network matches.
-pub fn find(runtime: &Runtime, argument: &str) -> Option<NetworkConfig> {
-    let local = store::read_networks(runtime).ok()?.networks;
-    if find_network(&local, argument).is_some() {
+pub fn find(snapshot: &HostSnapshot<'_>, argument: &str) -> Option<NetworkConfig> {
+    let local = &snapshot.files().ok()?.networks;
+    if find_network(local, argument).is_some() {
         return None;
     }
-    find_network(&list(runtime, &local), argument).cloned()
+    find_network(&list(snapshot.runtime, local), argument).cloned()
 }
 
 /// Returns the `local` networks that hide an overlay of the cluster: they have the overlay's name, but another driver.
@@ -116,7 +116,7 @@ pub fn definition_for_creation(name: &str) -> Result<OverlayDefinition, Error> {
 /// # Errors
 /// If the overlay belongs to Docker or podman, or cannot be created on this host.
 pub(crate) fn create_if_remote(runtime: &Runtime, argument: &str) -> Result<(), Error> {
-    let Some(network) = find(runtime, argument) else { return Ok(()) };
+    let Some(network) = find(&HostSnapshot::new(runtime), argument) else { return Ok(()) };
     let new = settings_for_this_host(runtime, &definition_for_creation(&network.name)?)?;
     let flags = CreateOptions {
         families: Families { v4: Some(new.has_family(Family::V4)), v6: Some(new.has_family(Family::V6)) },

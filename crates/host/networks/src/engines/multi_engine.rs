@@ -15,14 +15,21 @@ use serde_json::{Map, Value, json};
 use crate::cluster::definitions::{self, definition, fixed_definition};
 use crate::new_network::{Conflist, Driver, NewNetwork};
 use crate::store;
+use crate::store::invalid_file::guess_network_names;
+use crate::store::snapshot::HostSnapshot;
 
 /// Returns the configurations of all networks. If several of `cnm`, podman and Docker define the same overlay, each of
 /// their configurations is listed.
 pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
-    let (visible, mut hidden) = store::read_with_hidden(runtime)?;
+    descriptions_in(&HostSnapshot::new(runtime))
+}
+
+/// Like [`descriptions`], for a caller that has a snapshot.
+pub fn descriptions_in(snapshot: &HostSnapshot<'_>) -> Result<Vec<NetworkConfig>, Error> {
+    let visible = &snapshot.files()?.networks;
     // Keep a hidden network only if it is another engine's configuration of the same overlay.
-    hidden.retain(|network| visible.networks.iter().any(|first| is_same_overlay(first, network)));
-    Ok([visible.networks, hidden].concat())
+    let is_shared = |network: &&NetworkConfig| visible.iter().any(|first| is_same_overlay(first, network));
+    Ok(visible.iter().chain(snapshot.hidden_networks()?.iter().filter(is_shared)).cloned().collect())
 }
 
 /// If a different engine has also created the overlay `network` on this host, returns that engine's name: "podman",
@@ -51,7 +58,7 @@ fn check_other_engines_files(runtime: &Runtime, network: &NetworkConfig) -> Resu
     let name = &network.name;
     for (file, reason) in store::read_networks(runtime)?.invalid_files {
         // Each engine has its own directory.
-        if file.parent() != network.file.parent() && store::guess_network_names(&file).contains(name) {
+        if file.parent() != network.file.parent() && guess_network_names(&file).contains(name) {
             let file = file.display();
             return Err(Error::config(format!("{file} may also describe network {name}, but is invalid: {reason}"))
                 .with_details(format!("correct or delete that file, and run `cnm network rm {name}`")));

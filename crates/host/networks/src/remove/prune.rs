@@ -2,14 +2,15 @@
 //! container uses. The module `pruner` cleans up each network.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::endpoint::{Locator, NetnsState, is_path_of_process};
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::Runtime;
-use linux::Linux;
+use linux::{Linux, named_netns};
 use system::progress;
 use system::wait::try_wait_until;
 
@@ -18,6 +19,7 @@ use crate::remove::pruner::Pruner;
 pub use crate::remove::pruner::{Keep, PruneOptions, Report};
 use crate::remove::unknown;
 use crate::store;
+use crate::store::snapshot::HostSnapshot;
 
 /// How long the kernel may need to delete a network namespace after its bind mount was removed.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,6 +29,8 @@ const DELETION_INTERVAL: Duration = Duration::from_millis(10);
 /// these namespaces still exist, so pruning would treat their containers as running.
 pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
     let mut deleted = runtime.saved_results()?;
+    // Unlike the path of a process, a bind mount keeps its namespace alive.
+    deleted.retain(|saved| is_path_of_process(&saved.netns) || !named_netns::is_namespace(Path::new(&saved.netns)));
     let locator = Locator::default();
     deleted.retain(|saved| locator.netns_state(saved) == NetnsState::Deleted);
     if deleted.is_empty() {
@@ -49,21 +53,20 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
 /// Returns the networks that `cnm network create` has created and that no container uses.
 pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
-    let saved_results = runtime.complete_saved_results()?;
-    let locator = Locator::default();
-    let running = saved_results.iter().filter(|saved| locator.locate(saved).is_in_use);
-    let mut used_networks: BTreeSet<&String> = running.map(|saved| &saved.id.network).collect();
-    used_networks.extend(connected.iter().map(|endpoint| &endpoint.network));
+    let connected_networks = BTreeSet::from_iter(connected.iter().map(|endpoint| &endpoint.network));
+    let snapshot = HostSnapshot::new(runtime);
+    let attachments = snapshot.complete_attachments()?;
 
-    let mut networks = store::networks(runtime)?;
+    let mut networks = snapshot.stored_networks()?.to_vec();
     // A network with `ingress` counts as used even without local containers: this host publishes the ports of other
     // hosts' containers.
     networks.retain(|network| {
         network.metadata.origin == Origin::Cnm
             && !has_ingress(network)
-            && !used_networks.contains(&network.name)
+            && !connected_networks.contains(&network.name)
+            && !attachments.of(&network.name).any(|saved| attachments.locator().locate(saved).is_in_use)
             // A network also counts as used if a reference plugin has connected a container that cnm does not know.
-            && matches!(unknown::find_veth(runtime, network, &saved_results), Ok(None))
+            && matches!(unknown::find_veth(runtime, network, attachments.all()), Ok(None))
     });
     Ok(networks)
 }

@@ -146,7 +146,8 @@ impl<'a> Pruner<'a> {
 
         let _add_lock = if self.options.dry_run { None } else { Some(add::block(Adds::ToNetwork(&network.name))?) };
         let listed_at = host_local::file_time();
-        let current = Self::new(self.runtime, self.options, &network.name)?;
+        // A dry run blocks no ADD and deletes nothing, so it need not look again.
+        let current = if self.options.dry_run { self } else { &Self::new(self.runtime, self.options, &network.name)? };
         for saved in current.saved_results.iter().cloned().chain(current.unsaved_attachments()) {
             if report.kept.iter().any(|kept| kept.id == saved.id) {
                 continue;
@@ -325,7 +326,7 @@ impl<'a> Pruner<'a> {
         if self.options.all {
             return false;
         }
-        self.locator.locate(saved).is_in_use || self.connected.contains(&saved.id)
+        self.connected.contains(&saved.id) || self.locator.locate(saved).is_in_use
     }
 
     /// Returns the attachments that exist in the kernel, but for which cnm finds no saved result.

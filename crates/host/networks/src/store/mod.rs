@@ -4,18 +4,20 @@
 //! Many functions in this module take a parameter `argument`: the command-line argument with which the user has
 //! selected a network. It is the network's name, its id, or a prefix of its id.
 
+pub mod attachments;
 pub mod conflist;
 pub mod docker;
 pub mod holders;
+pub mod invalid_file;
 pub mod podman;
 pub mod results;
+pub mod snapshot;
 pub mod stop_signals;
 mod stored;
 pub mod subnets;
 pub(crate) mod unlisted;
 
 use std::fs;
-use std::path::Path;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::{SavedResult, attached_to};
@@ -27,18 +29,12 @@ use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use linux::named_netns;
+use model::keys::misspelling::most_similar;
 use system::process::is_root;
 
-use model::keys::misspelling::most_similar;
+use self::invalid_file::guess_network_names;
 
 const LIST_ADVICE: &str = "`cnm network ls` lists all networks";
-
-/// Returns the networks that have a file or a container.
-pub fn all_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
-    let mut networks = read_networks(runtime)?.networks;
-    results::add_networks(runtime, &mut networks, &runtime.saved_results()?);
-    Ok(networks)
-}
 
 /// Returns all networks, and warns of each file that cannot be used.
 pub fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
@@ -58,7 +54,7 @@ pub fn read_networks(runtime: &Runtime) -> Result<Directory, Error> {
 
 /// Like [`read_networks`], but also returns the podman and Docker networks that are hidden by another network of the
 /// same name.
-pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<NetworkConfig>), Error> {
+fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<NetworkConfig>), Error> {
     let mut stored = read_directory(&runtime.config_dir)?;
     // The built-in `bridge` needs `portmap` only to publish ports.
     if let Some(bridge) = stored.networks.iter_mut().find(|network| network.name == "bridge" && network.is_built_in())
@@ -126,17 +122,6 @@ pub(crate) fn refuse_ignored_file(runtime: &Runtime, network: &NetworkConfig) ->
     Ok(())
 }
 
-/// Returns the network with this name or id, like [`network_or_suggest_create`]. In addition, it finds networks that
-/// have no configuration file, by searching the saved results (see [`results`]).
-pub fn network_from_file_or_results(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
-    let mut networks = networks(runtime)?;
-    // A built-in network may be replaced: nerdctl, for example, has its own network `bridge`.
-    if find(runtime, &networks, argument).is_none_or(NetworkConfig::is_built_in) {
-        results::add_networks(runtime, &mut networks, &runtime.cache.read().unwrap_or_default().saved_results);
-    }
-    find(runtime, &networks, argument).cloned().map_or_else(|| network_or_suggest_create(runtime, argument), Ok)
-}
-
 /// Returns the network with this name or id.
 ///
 /// # Errors
@@ -199,23 +184,6 @@ pub fn invalid_file_advice(runtime: &Runtime, argument: &str) -> Option<String> 
         guess_network_names(file).iter().any(|name| name == argument || is_prefix_of(argument, &network_id(name)))
     })?;
     Some(format!("its file {0} cannot be used: {reason}; correct the error, or delete {0}", file.display()))
-}
-
-/// Returns the names that the network in an invalid file may have: the values of its `name` keys. If there is no such
-/// key, returns the file's stem with and without a prefix like `10-`.
-pub(crate) fn guess_network_names(file: &Path) -> Vec<String> {
-    // The file may not be valid JSON, so search its text, with all whitespace removed.
-    let text: String = fs::read_to_string(file).unwrap_or_default().split_whitespace().collect();
-    let values = text.split(r#""name":""#).skip(1).filter_map(|rest| rest.split_once('"'));
-    let mut names: Vec<String> = values.map(|(name, _)| name.to_owned()).collect();
-    if names.is_empty() {
-        let stem = file.file_stem().unwrap_or_default().to_string_lossy();
-        names.push(stem.to_string());
-        if let Some((_, name)) = stem.split_once('-') {
-            names.push(name.to_owned());
-        }
-    }
-    names
 }
 
 /// Resolves a network's name or id to its name. If no network matches, returns `argument` unchanged, because it may be

@@ -3,19 +3,18 @@
 //! These networks have no file in cnm's configuration directory: nerdctl and Apptainer use other directories, Nomad and
 //! BuildKit use no files, and Multus stores its networks in the Kubernetes API.
 
-use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::runtime::Runtime;
+
+use super::attachments::Attachments;
 
 /// Adds to `networks` each network that is known only from a saved CNI result. Results of deleted containers are
 /// ignored.
 ///
 /// An added network replaces a built-in network of the same name. For example, nerdctl has its own network named
 /// `bridge`.
-pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, saved_results: &[SavedResult]) {
-    let locator = Locator::default();
-    for saved in saved_results.iter().filter(|saved| !saved.is_loopback()) {
+pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attachments: &Attachments) {
+    for saved in attachments.all().iter().filter(|saved| !saved.is_loopback()) {
         let same_name = networks.iter().find(|network| network.name == saved.id.network);
         if same_name.is_some_and(|network| !network.is_built_in()) {
             continue;
@@ -24,8 +23,7 @@ pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, saved_
         // A saved network with a built-in network's name may be that built-in network itself, or another tool's
         // network. The main plugin and the bridge name tell the two apart.
         let uses_built_in = same_name.is_some_and(|built_in| has_same_bridge(built_in, &saved_network));
-        if uses_built_in || saved_network.name != saved.id.network || locator.netns_state(saved) == NetnsState::Deleted
-        {
+        if uses_built_in || saved_network.name != saved.id.network || attachments.is_deleted(saved) {
             continue;
         }
 

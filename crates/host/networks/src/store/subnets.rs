@@ -10,6 +10,7 @@ use cni_runtime::id::short_id;
 use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
 use linux::Linux;
+use model::keys::host_local::SUBNET;
 use model::{ALL_LINKS, Kernel, Netns};
 use resolver_client::ResolvConf;
 
@@ -54,7 +55,7 @@ pub fn of_networks(runtime: &Runtime, networks: &[NetworkConfig]) -> Result<Vec<
         }
     }
     for file in &unlisted.invalid_files {
-        for subnet in file.subnets() {
+        for subnet in file.values(SUBNET.name).into_iter().filter_map(|subnet| subnet.parse::<IpNet>().ok()) {
             used.push(UsedSubnet { subnet, user: format!("subnet {subnet} in {}", file.path.display()) });
         }
     }

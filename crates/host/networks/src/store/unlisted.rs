@@ -7,9 +7,9 @@ use std::{fs, io};
 use cni_protocol::Error;
 use cni_runtime::configuration::{Directory, NetworkConfig, read_directory};
 use cni_runtime::runtime::Runtime;
-use ipnet::IpNet;
 use system::file::{file_names, is_failed_read};
 
+use super::invalid_file::InvalidFile;
 use super::read_networks;
 
 /// The networks that have a file, but are missing from a list of networks.
@@ -19,13 +19,6 @@ pub(crate) struct Unlisted {
     pub(crate) networks: Vec<NetworkConfig>,
     /// The files whose content is invalid. Their networks may have containers, and return when the file is corrected.
     pub(crate) invalid_files: Vec<InvalidFile>,
-}
-
-/// A network's file that cannot be parsed.
-pub(crate) struct InvalidFile {
-    pub(crate) path: PathBuf,
-    /// The file's text without white space.
-    text: String,
 }
 
 impl Unlisted {
@@ -49,8 +42,7 @@ impl Unlisted {
         let mut invalid_files = Vec::new();
         for path in invalid_paths {
             if let Some(bytes) = unless_missing(fs::read(&path), &path)? {
-                let text = String::from_utf8_lossy(&bytes).split_whitespace().collect();
-                invalid_files.push(InvalidFile { path, text });
+                invalid_files.push(InvalidFile::new(&path, &bytes));
             }
         }
         Ok(Self { networks, invalid_files })
@@ -62,20 +54,6 @@ impl Unlisted {
             return Some(network.file.as_path());
         }
         self.invalid_files.iter().find(|file| file.values("name").contains(&name)).map(|file| file.path.as_path())
-    }
-}
-
-impl InvalidFile {
-    /// Returns the string values of a key, at any depth of the file's JSON.
-    pub(crate) fn values(&self, key: &str) -> Vec<&str> {
-        let start = format!("\"{key}\":\"");
-        let values = self.text.split(start.as_str()).skip(1).filter_map(|rest| rest.split_once('"'));
-        values.map(|(value, _)| value).collect()
-    }
-
-    /// Returns the subnets that the file names.
-    pub(crate) fn subnets(&self) -> Vec<IpNet> {
-        self.values(model::keys::host_local::SUBNET.name).into_iter().filter_map(|subnet| subnet.parse().ok()).collect()
     }
 }
 

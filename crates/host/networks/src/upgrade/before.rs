@@ -11,7 +11,7 @@ use netfilter::settings::FirewallSettings;
 use nix::libc::EPERM;
 
 use crate::cni_status::safety_keys::check_protections;
-use crate::store::all_networks;
+use crate::store::snapshot::HostSnapshot;
 
 /// Fails if the upgrade would cut running containers off, unless the host's settings ask for that.
 pub fn check_containers_stay_connected() -> Result<(), Error> {
@@ -32,7 +32,8 @@ pub fn check_containers_stay_connected() -> Result<(), Error> {
 /// Warns of the networks for which this version is stricter than 0.9.0. `packaging/check-upgrade` repeats the warning
 /// about `allowTo`.
 pub fn warn_of_stricter_networks(runtime: &Runtime) {
-    let networks = match all_networks(runtime) {
+    let snapshot = HostSnapshot::new(runtime);
+    let networks = match snapshot.networks_without_warnings() {
         Ok(networks) => networks,
         Err(error) => return runtime.warn(format!("cannot list the networks that the upgrade restricts: {error}")),
     };

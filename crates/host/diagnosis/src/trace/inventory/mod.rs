@@ -21,10 +21,10 @@ use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::id::is_prefix_of;
-use cni_runtime::runtime::Runtime;
 use engine_client::podman::internals::Conmons;
 use linux::named_netns;
-use networks::store;
+use networks::store::results;
+use networks::store::snapshot::HostSnapshot;
 use packet_trace::Namespace;
 
 pub(super) use engine_client::owner::Engine;
@@ -69,38 +69,41 @@ impl Default for Inventory {
 
 impl Inventory {
     /// Reads the inventory for a trace with these two `arguments`.
-    pub(super) fn read(runtime: &Runtime, host: &Namespace, arguments: [&str; 2]) -> Result<Self, Error> {
-        let mut inventory = Self::read_containers(runtime)?;
+    pub(super) fn read(snapshot: &HostSnapshot<'_>, host: &Namespace, arguments: [&str; 2]) -> Result<Self, Error> {
+        let mut inventory = Self::read_containers(snapshot)?;
         arguments.iter().try_for_each(|argument| inventory.add_netns(argument))?;
 
         let named = arguments.iter().filter_map(|argument| argument.trim_matches(['[', ']']).parse::<IpAddr>().ok());
         let of_containers = inventory.netns_owners().flat_map(|container| container.addresses.clone());
         inventory.host = HostFacts::read(host, of_containers.chain(named.map(|address| address.to_canonical())))?;
 
-        let runtime = runtime.clone();
+        let runtime = snapshot.runtime.clone();
         let networks = inventory.configurations.clone();
         inventory.cluster = LazyCell::new(Box::new(move || ClusterFacts::read(&runtime, &networks)));
         Ok(inventory)
     }
 
-    fn read_containers(runtime: &Runtime) -> Result<Self, Error> {
+    fn read_containers(snapshot: &HostSnapshot<'_>) -> Result<Self, Error> {
         let docker = Inspection::of_docker();
-        let mut saved_results = runtime.saved_results()?;
-        saved_results.retain(|saved| !saved.is_loopback());
+        let runtime = snapshot.runtime;
+        let attachments = snapshot.attachments()?;
+        let saved_results = Vec::from_iter(attachments.all().iter().filter(|saved| !saved.is_loopback()).cloned());
         let mut inventory = Self {
-            containers: saved::list_containers(runtime, &saved_results),
+            containers: saved::list_containers(runtime, attachments.locator(), &saved_results),
             saved_results,
             docker_version: docker.as_ref().ok().and_then(|docker| docker.version),
             ..Self::default()
         };
-        match store::read_networks(runtime) {
-            Ok(stored) => {
-                inventory.networks.extend(stored.networks.iter().map(saved::describe_network).map(Rc::new));
-                inventory.configurations = stored.networks;
+        match snapshot.files() {
+            Ok(files) => {
+                inventory.networks.extend(files.networks.iter().map(saved::describe_network).map(Rc::new));
+                inventory.configurations = snapshot.networks_without_warnings()?.to_vec();
             }
-            Err(error) => runtime.warn(format!("networks without containers are not examined: {error}")),
+            Err(error) => {
+                runtime.warn(format!("networks without containers are not examined: {error}"));
+                results::add_networks(runtime, &mut inventory.configurations, attachments);
+            }
         }
-        store::results::add_networks(runtime, &mut inventory.configurations, &inventory.saved_results);
 
         let conmons = Conmons::list();
         // `podman inspect` fails as a whole if one container is removed just before it.

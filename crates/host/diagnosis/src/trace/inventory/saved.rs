@@ -1,5 +1,6 @@
 //! Describes the networks that cnm has a configuration of, and the containers that have a saved CNI result.
 
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::rc::Rc;
 
@@ -13,7 +14,7 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use engine_client::owner::Engine;
 use networks::properties::{driver, lasting_addresses, masquerades_ipv4};
-use resolver_client::Directory;
+use resolver_client::{Container, Directory};
 
 use super::inode;
 use super::known::{Attachment, KnownContainer, KnownNetwork, PublishedPort};
@@ -66,8 +67,12 @@ pub(super) fn correct_by_file(mut network: KnownNetwork, configurations: &[Netwo
 }
 
 /// Returns one container for each existing network namespace of the `saved_results`.
-pub(super) fn list_containers(runtime: &Runtime, saved_results: &[SavedResult]) -> Vec<KnownContainer> {
-    let locator = Locator::default();
+pub(super) fn list_containers(
+    runtime: &Runtime,
+    locator: &Locator,
+    saved_results: &[SavedResult],
+) -> Vec<KnownContainer> {
+    let mut running_networks = HashMap::new();
     let mut containers: Vec<KnownContainer> = Vec::new();
     for saved in saved_results {
         let endpoint = locator.locate(saved);
@@ -84,30 +89,53 @@ pub(super) fn list_containers(runtime: &Runtime, saved_results: &[SavedResult]) 
             });
             containers.len() - 1
         });
-        add_attachment(&mut containers[index], saved, network.as_ref());
+
+        let container = &mut containers[index];
+        container.addresses.extend(saved.ips().filter(|address| !address.is_loopback()));
+        container.saved_results.push(saved.clone());
+        if let Some(network) = network {
+            let running = running_networks.entry((&saved.id.network, &saved.config));
+            add_attachment(container, saved, &network, running.or_insert_with(|| RunningNetwork::read(&network)));
+        }
     }
     containers
 }
 
-fn add_attachment(container: &mut KnownContainer, saved: &SavedResult, network: Option<&NetworkConfig>) {
-    let addresses = Vec::from_iter(saved.ips().filter(|address| !address.is_loopback()));
-    container.addresses.extend(&addresses);
-    container.saved_results.push(saved.clone());
-    let (Some(network), Some(address)) = (network, addresses.first()) else { return };
+/// What the containers share that were connected with the same configuration.
+struct RunningNetwork {
+    network: Rc<KnownNetwork>,
+    /// The containers that have DNS names, by their addresses.
+    named: BTreeMap<IpAddr, Container>,
+}
 
-    // The names and upstream servers only improve explanations, so a failed read leaves them out.
-    let dns_file = Directory::unlocked().network_file(&network.name).ok().flatten().unwrap_or_default();
-    let aliases = dns_file.local_containers().remove(address).map(|container| container.names).unwrap_or_default();
-    let mut known_network = KnownNetwork { dns_servers: dns_file.upstream_servers, ..describe_network(network) };
-    // The lists may have changed since the container has started.
-    if let Ok(applied) = netfilter::applied_allow_lists(&network.name, network.primary_bridge_name().as_deref()) {
-        for (key, list) in applied.unwrap_or_default().by_key() {
-            known_network.options.remove(key);
-            known_network.options.extend(list.map(|list| (key.to_owned(), list.to_strings().join(","))));
+impl RunningNetwork {
+    fn read(network: &NetworkConfig) -> Self {
+        // The names and upstream servers only improve explanations, so a failed read leaves them out.
+        let dns_file = Directory::unlocked().network_file(&network.name).ok().flatten().unwrap_or_default();
+        let named = dns_file.local_containers();
+        let mut known = KnownNetwork { dns_servers: dns_file.upstream_servers, ..describe_network(network) };
+        // The lists may have changed since the containers have started.
+        if let Ok(applied) = netfilter::applied_allow_lists(&network.name, network.primary_bridge_name().as_deref()) {
+            for (key, list) in applied.unwrap_or_default().by_key() {
+                known.options.remove(key);
+                known.options.extend(list.map(|list| (key.to_owned(), list.to_strings().join(","))));
+            }
         }
+        Self { network: Rc::new(known), named }
     }
+}
+
+fn add_attachment(
+    container: &mut KnownContainer,
+    saved: &SavedResult,
+    network: &NetworkConfig,
+    running: &RunningNetwork,
+) {
+    let addresses = Vec::from_iter(saved.ips().filter(|address| !address.is_loopback()));
+    let Some(address) = addresses.first() else { return };
+    let aliases = running.named.get(address).map(|container| container.names.clone()).unwrap_or_default();
     let lasting_addresses = lasting_addresses(network, saved);
-    container.attachments.push(Attachment { network: Rc::new(known_network), addresses, aliases, lasting_addresses });
+    container.attachments.push(Attachment { network: running.network.clone(), addresses, aliases, lasting_addresses });
 
     let default_address = network.portmaps().next().and_then(|portmap| portmap.default_host_ip());
     for mapping in saved.port_mappings() {
