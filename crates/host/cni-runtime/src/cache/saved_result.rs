@@ -1,5 +1,6 @@
 //! Defines [`SavedResult`], and converts it to and from JSON.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 
 use base64::Engine;
@@ -57,7 +58,7 @@ impl SavedInterface<'_> {
 /// The JSON of a saved result. The fields are in the same order as in Go's libcni.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct FileContent {
+struct FileContent<'a> {
     kind: String,
     container_id: String,
     config: Option<String>,
@@ -68,7 +69,7 @@ struct FileContent {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cni_args: Option<Vec<(String, String)>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    capability_args: Option<Object>,
+    capability_args: Option<Cow<'a, Object>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     result: Option<Object>,
 }
@@ -83,7 +84,7 @@ impl SavedResult {
             network_name: self.id.network.clone(),
             netns: Some(self.netns.clone()).filter(|netns| !netns.is_empty()),
             cni_args: Some(self.args.clone()).filter(|args| !args.is_empty()),
-            capability_args: Some(self.capabilities.clone()).filter(|capabilities| !capabilities.is_empty()),
+            capability_args: Some(Cow::Borrowed(&self.capabilities)).filter(|capabilities| !capabilities.is_empty()),
             result: self.result.clone().filter(|result| !result.is_empty()),
         };
         // Escape these characters as Go's JSON encoder does. In JSON they can occur only inside strings, so replacing
@@ -95,7 +96,7 @@ impl SavedResult {
     }
 
     pub(super) fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
-        let content: FileContent = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+        let content: FileContent<'_> = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         if content.kind != KIND {
             return Err(format!("the key `kind` is {:?}, not {KIND}", content.kind));
         }
@@ -114,7 +115,7 @@ impl SavedResult {
             netns,
             config,
             args: content.cni_args.unwrap_or_default(),
-            capabilities: content.capability_args.unwrap_or_default(),
+            capabilities: content.capability_args.unwrap_or_default().into_owned(),
             result: content.result,
         })
     }

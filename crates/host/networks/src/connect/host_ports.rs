@@ -3,6 +3,7 @@
 //! The plugins cannot check for listening processes: podman and nerdctl bind the ports themselves before they call a
 //! plugin, so every port would seem to be in use.
 
+use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
 use cni_protocol::{Code, Error};
@@ -12,9 +13,11 @@ use linux::Linux;
 use model::{ALL_LINKS, Kernel, Netns};
 use nix::errno::Errno;
 
-use crate::connect::held_ports::HeldPort;
+use crate::connect::held_ports::{HeldPort, group_by_number};
 
 const DNS_PORT: u16 = 53;
+/// The number of UDP ports from which listing the host's sockets is faster than binding each port.
+const MANY_PORTS: usize = 100;
 
 /// Fails if a process listens on a host port of `mappings`, or if another container publishes the port. The error
 /// then has [`Code::InvalidEnvironment`].
@@ -29,6 +32,8 @@ pub(crate) fn check_host_ports(
     default_host_ip: Option<IpAddr>,
     held: &[HeldPort<'_>],
 ) -> Result<(), Error> {
+    let held = group_by_number(held);
+    let bound_udp_ports = list_bound_udp_ports(mappings);
     for mapping in mappings {
         let port = mapping.host_port;
         let protocol = mapping.protocol.as_str();
@@ -38,8 +43,10 @@ pub(crate) fn check_host_ports(
             None => default_host_ip,
         };
 
-        let is_same_port = |other: &&HeldPort<'_>| other.port.port == port && other.port.protocol.as_str() == protocol;
-        if let Some(other) = held.iter().filter(is_same_port).find(|other| other.collides_at(host_ip)) {
+        let mut same_number = held.get(&port).into_iter().flatten();
+        if let Some(other) =
+            same_number.find(|other| other.port.protocol.as_str() == protocol && other.collides_at(host_ip))
+        {
             let msg = format!(
                 "port {port}/{protocol} is published by another container, {}",
                 container::describe(other.publisher)
@@ -48,6 +55,9 @@ pub(crate) fn check_host_ports(
                 .with_details("choose another port or address of the host, or stop that container"));
         }
 
+        if protocol == "udp" && bound_udp_ports.as_ref().is_some_and(|bound| !bound.contains(&port)) {
+            continue;
+        }
         if let Some(ip) = find_listener(protocol, host_ip, port)? {
             let msg = format!("port {port}/{protocol} of the host is in use: a program listens at {ip}");
             return Err(Error::new(Code::InvalidEnvironment, msg).with_details(format!(
@@ -56,6 +66,15 @@ pub(crate) fn check_host_ports(
         }
     }
     Ok(())
+}
+
+/// Returns the ports of the host's UDP sockets. `None` if `mappings` has only a few UDP ports, or the sockets cannot be
+/// listed. TCP has no such shortcut, because the kernel does not list a TCP socket that is only bound.
+fn list_bound_udp_ports(mappings: &[PortMapping]) -> Option<HashSet<u16>> {
+    if mappings.iter().filter(|mapping| mapping.protocol == "udp").count() < MANY_PORTS {
+        return None;
+    }
+    Some(linux::list_sockets("udp").ok()?.iter().map(|socket| socket.local.port()).collect())
 }
 
 /// Looks for a process whose socket conflicts with publishing `port` at `host_ip`. Returns the address at which the
@@ -117,4 +136,22 @@ fn published_addresses() -> Result<Vec<IpAddr>, Error> {
     let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     addresses.retain(|ip| (!ip.is_loopback() || *ip == Ipv4Addr::LOCALHOST) && !is_link_local(ip));
     Ok(addresses)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bound_port_is_found_in_a_large_udp_range() {
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let bound = socket.local_addr().unwrap().port();
+        let mapping =
+            |port| PortMapping { host_port: port, container_port: port, protocol: "udp".into(), host_ip: None };
+        let mappings = Vec::from_iter((1..=bound).rev().take(MANY_PORTS).map(mapping));
+
+        let error = check_host_ports(&mappings, Some(Ipv4Addr::LOCALHOST.into()), &[]).unwrap_err();
+
+        assert!(error.msg.starts_with(&format!("port {bound}/udp of the host is in use")), "{error}");
+    }
 }
