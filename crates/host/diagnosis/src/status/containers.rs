@@ -22,7 +22,7 @@ use super::findings::{Findings, network_problem};
 use super::ignored_keys;
 use super::routes::{self, HostRouting};
 use networks::connect::held_ports::{self, HeldPort};
-use networks::repair::{Outcome, repair_attachments};
+use networks::repair::{Outcome, Unsaved, repair_with_unsaved};
 use networks::store::attachments::Attachments;
 
 /// The checked containers of some networks.
@@ -31,16 +31,23 @@ pub(super) struct Containers<'a> {
     attachments: &'a Attachments,
     /// The running containers that are not reported yet, by the network's name.
     outcomes: HashMap<String, Vec<(SavedResult, Outcome)>>,
+    /// The containers without a saved result whose firewall rules differ from their records.
+    unsaved: Vec<(SavedResult, Outcome)>,
     routing: Result<HostRouting, Error>,
 }
 
 impl<'a> Containers<'a> {
     /// Checks the running containers of all `networks` in one dry run.
-    pub(super) fn check(runtime: &'a Runtime, attachments: &'a Attachments, networks: &[NetworkConfig]) -> Self {
+    pub(super) fn check(
+        runtime: &'a Runtime,
+        attachments: &'a Attachments,
+        networks: &[NetworkConfig],
+        unsaved: Unsaved<'_>,
+    ) -> Self {
         let is_running = |saved: &&SavedResult| attachments.locator().netns_state(saved) == NetnsState::Exists;
         let connected = networks.iter().flat_map(|network| connected_to(attachments, &network.name));
         let running = Vec::from_iter(connected.filter(is_running).cloned());
-        let checked = repair_attachments(runtime, &running, attachments.all(), RepairMode::DryRun);
+        let (checked, unsaved) = repair_with_unsaved(runtime, &running, attachments.all(), unsaved, RepairMode::DryRun);
 
         let locator = Locator::default();
         let mut outcomes = HashMap::<_, Vec<_>>::new();
@@ -50,7 +57,18 @@ impl<'a> Containers<'a> {
                 outcomes.entry(saved.id.network.clone()).or_default().push((saved, outcome));
             }
         }
-        Self { runtime, attachments, outcomes, routing: HostRouting::open() }
+        Self { runtime, attachments, outcomes, unsaved, routing: HostRouting::open() }
+    }
+
+    /// Adds the findings about the containers without a saved result. Their networks may have no file.
+    pub(super) fn report_unsaved(&self, findings: &mut Findings) {
+        for (saved, outcome) in &self.unsaved {
+            if let Outcome::Repaired(errors) | Outcome::Failed(errors) = outcome
+                && !findings.has_problem_in(&saved.id.network)
+            {
+                report_broken(findings, &Vec::from_iter(errors.first().map(|error| (saved, error.clone()))));
+            }
+        }
     }
 
     /// Adds the findings about the containers of one network. Returns the number of containers that were not checked.
@@ -90,13 +108,7 @@ impl<'a> Containers<'a> {
             }
         }
 
-        if let Some((saved, error)) = broken.first() {
-            let msg =
-                format!("{}{} may be cut off or exposed: {}", describe(saved), and_more(broken.len() - 1), error.msg);
-            let advice =
-                format!("restore the network setup with `cnm repair {network}`; `--dry-run` lists all differences");
-            findings.add(network_problem(network, Error::config(msg).with_details(advice)));
-        }
+        report_broken(findings, &broken);
         if let Some((saved, error)) = doubted.first() {
             let containers = format!("{}{}", describe(saved), and_more(doubted.len() - 1));
             let warning =
@@ -116,6 +128,15 @@ impl<'a> Containers<'a> {
         routes::examine(findings, &mut self.routing, network, &not_broken);
         unchecked
     }
+}
+
+/// Reports the damaged containers of one network.
+fn report_broken(findings: &mut Findings, broken: &[(&SavedResult, Error)]) {
+    let Some((saved, error)) = broken.first() else { return };
+    let network = &saved.id.network;
+    let msg = format!("{}{} may be cut off or exposed: {}", describe(saved), and_more(broken.len() - 1), error.msg);
+    let advice = format!("restore the network setup with `cnm repair {network}`; `--dry-run` lists all differences");
+    findings.add(network_problem(network, Error::config(msg).with_details(advice)));
 }
 
 /// Returns the attachments of a network whose ADD has finished.

@@ -47,7 +47,7 @@ use networks::create::remote_overlays;
 use networks::default_drop::{ChainPorts, default_drop_chains};
 use networks::engines::multi_engine;
 use networks::properties::driver;
-use networks::repair::host;
+use networks::repair::{Unsaved, host};
 use networks::store::attachments::Attachments;
 use networks::store::conflist::is_for_pods;
 use networks::store::invalid_file::InvalidFile;
@@ -146,7 +146,7 @@ pub fn examine_host(snapshot: &HostSnapshot<'_>) -> Result<Report, Error> {
     containers::examine_ports_in_both_backends(findings, attachments.all());
     containers::examine_admin_rules(findings);
 
-    let mut containers = Containers::check(runtime, attachments, &networks);
+    let mut containers = Containers::check(runtime, attachments, &networks, Unsaved::All);
     for network in progress::count("network", &networks) {
         let name = &network.name;
         // Skip STATUS for an overlay while the agent is down: the plugin would only report the agent's failure again.
@@ -173,6 +173,7 @@ pub fn examine_host(snapshot: &HostSnapshot<'_>) -> Result<Report, Error> {
         });
     }
 
+    containers.report_unsaved(findings);
     plans::examine(findings, runtime, attachments, None);
     dns::examine(findings, &networks, attachments);
 
@@ -320,7 +321,9 @@ pub fn examine_network(snapshot: &HostSnapshot<'_>, argument: &str) -> Result<Ne
     safety_settings::examine(&mut findings, networks, Coverage::OnlyNetworks);
     ignored_keys::examine_runtimes(&mut findings, runtime, networks);
     let attachments = snapshot.attachments()?;
-    let unchecked = Containers::check(runtime, attachments, networks).report(&mut findings, &network.name);
+    let mut containers = Containers::check(runtime, attachments, networks, Unsaved::OfNetwork(&network.name));
+    let unchecked = containers.report(&mut findings, &network.name);
+    containers.report_unsaved(&mut findings);
     allow_lists::examine(&mut findings, runtime, &network, attachments);
     dns::examine(&mut findings, networks, attachments);
     plans::examine(&mut findings, runtime, attachments, Some(&network.name));

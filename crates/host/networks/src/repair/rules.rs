@@ -163,6 +163,10 @@ impl<'a> Search<'a> {
             }
             self.kernel.host_firewall().omit_existing_vxlan_filter(&mut record)?;
             if let Some(difference) = compare(&mut self.kernel, &record)? {
+                // A DEL may have deleted the rules since the record was read.
+                if record.is_deleted()? {
+                    return Ok(());
+                }
                 self.damaged.push(Damaged { record, difference });
             }
             if is_complete {

@@ -29,7 +29,9 @@ use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use linux::named_netns;
+use model::PluginRules;
 use model::keys::misspelling::most_similar;
+use netfilter::records::Record;
 use system::process::is_root;
 
 use self::invalid_file::guess_network_names;
@@ -199,7 +201,13 @@ pub(crate) fn network_name(runtime: &Runtime, argument: &str) -> String {
 /// Resolves a network's name or id to its name. Fails unless the network exists or still has containers.
 pub fn used_network_name(runtime: &Runtime, argument: &str, saved_results: &[SavedResult]) -> Result<String, Error> {
     let name = network_name(runtime, argument);
-    if attached_to(saved_results, &name).next().is_some() { Ok(name) } else { Ok(network(runtime, argument)?.name) }
+    if attached_to(saved_results, &name).next().is_some() {
+        return Ok(name);
+    }
+    network(runtime, argument).map(|network| network.name).or_else(|error| {
+        let has_records = Record::read_all(PluginRules::Driver)?.iter().any(|record| record.attachment.network == name);
+        if has_records { Ok(name) } else { Err(error) }
+    })
 }
 
 /// Returns the error for creating a network with the same name as the existing `network`.
