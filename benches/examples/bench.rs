@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use cnm_benches::cases::{self, Paths};
 use cnm_benches::data_path::{self, allow_lists, listed_names, many_networks, rule_costs, two_hosts};
-use cnm_benches::{busy_host, chart, commands, counts, large_host, names, published, report, services};
+use cnm_benches::{busy_host, chart, commands, counts, names, published, report, services};
 
 const USAGE: &str = "\
 usage: bench [OPTION…] SECTION
@@ -128,8 +128,8 @@ fn measure_commands(ours: &Path, options: &Options) -> Result<String> {
     if commands::CASE.contains(&options.only) {
         tables += &commands::run(ours)?;
     }
-    if large_host::CASE.contains(&options.only) {
-        tables += &large_host::run(ours, options.networks.get())?;
+    if commands::cpu_time::CASE.contains(&options.only) {
+        tables += &commands::cpu_time::run(ours, options.networks.get())?;
     }
     Ok(tables)
 }

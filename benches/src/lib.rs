@@ -13,7 +13,6 @@ pub mod data_path;
 pub mod host;
 pub mod in_use;
 pub mod instructions;
-pub mod large_host;
 pub mod memory;
 pub mod names;
 pub mod network;

@@ -24,7 +24,7 @@ impl Attachments {
         Self { saved_results, by_network, locator: Locator::remembering() }
     }
 
-    /// Returns all saved results, including those of deleted containers.
+    /// Returns all saved results, even if their containers are deleted.
     pub fn all(&self) -> &[SavedResult] {
         &self.saved_results
     }

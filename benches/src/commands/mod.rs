@@ -1,5 +1,7 @@
 //! The commands of `cnm` that visit every network and container, on a small and on a large host.
 
+pub mod cpu_time;
+
 use std::fmt::Write;
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +17,7 @@ const HOSTS: [[(usize, usize); 2]; 2] = [[(5, 25), (20, 25)], [(50, 2), (200, 2)
 /// The commands, in this order. `rm` gets the names of all networks.
 const COMMANDS: [&str; 5] = ["status", "repair", "graph", "prune", "rm --force"];
 /// A script that gives a host an uplink with a default route.
-pub(crate) const UPLINK: &str = "ip link add uplink up type veth peer name switch; ip link set switch up
+const UPLINK: &str = "ip link add uplink up type veth peer name switch; ip link set switch up
     ip address add 192.0.2.10/24 dev uplink; ip route add default via 192.0.2.1";
 
 /// Measures the commands of the `cnm` in a directory, and returns a table.

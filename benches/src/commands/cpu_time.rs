@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
 
-use crate::commands::UPLINK;
+use super::UPLINK;
 use crate::host::Host;
 
 /// The name of this benchmark case in the report.
