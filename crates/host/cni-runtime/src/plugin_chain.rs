@@ -98,8 +98,8 @@ impl<'a> PluginChain<'a> {
                 members.retain(|name, _| !same_key(name, key.name));
             }
         }
-        let mut runtime_config = self.saved.capabilities.clone();
-        runtime_config.retain(|name, _| plugin.capabilities.contains(name));
+        let declared = self.saved.capabilities.iter().filter(|(name, _)| plugin.capabilities.contains(name));
+        let runtime_config = Object::from_iter(declared.map(|(name, value)| (name.clone(), value.clone())));
         if !runtime_config.is_empty() {
             request["runtimeConfig"] = Value::Object(runtime_config);
         }

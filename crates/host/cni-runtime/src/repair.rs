@@ -5,13 +5,16 @@
 //! cnm adds to CNI. Other projects' plugins get only CHECK.
 
 mod records;
+mod skip;
 
-use cni_protocol::{ALL_PROBLEMS, Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, RECORDS_INTACT, REPAIR, Version};
+use cni_protocol::{ALL_PROBLEMS, Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, RECORDS_INTACT, REPAIR};
 use model::ACCEPT_PUBLISHED_PORTS;
 use serde_json::Value;
 use system::lock::lock_endpoint;
 
 pub use self::records::save_records;
+pub use self::skip::{is_main_plugin_foreign, reason_to_skip};
+use self::skip::{is_renamed, prepare_repair};
 use crate::cache::SavedResult;
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::endpoint::{EndpointState, LinkState, Locator, NetnsState, is_path_of_process};
@@ -21,9 +24,6 @@ use crate::plugin_choice::PluginOrigin;
 use crate::plugin_kind::PluginKind;
 use crate::restriction;
 use crate::runtime::Runtime;
-
-/// The reason why the plugins of a network with `disableCheck` are not called.
-pub const DISABLED_CHECK: &str = "the network's configuration has `disableCheck`";
 
 /// Selects what a repair checks, and when it calls a plugin's REPAIR command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -119,22 +119,7 @@ pub fn repair_located(
     let mut network = at_add.clone();
     let live = runtime.refresh(&mut network);
     let runtime = &runtime.for_network(&network);
-    let mut not_checked = prepare_check(runtime, &mut network)?;
-    // The automatic repair (`cnm repair --watch`, mode `HostOnly`) can race with a disconnect: the DEL of `portmap`,
-    // for example, deletes its rules, and the repair restores them. If the main plugin is cnm's, that is harmless,
-    // because its DEL runs last and deletes the restored rules. Another project's main plugin would leave them behind,
-    // so skip its containers.
-    if mode == RepairMode::HostOnly && is_main_plugin_foreign(runtime, &network)? {
-        not_checked = Some("the network's main plugin is not cnm's".into());
-    }
-    // If the container has renamed its interface, the plugins must not touch that interface. For a veth pair that cnm
-    // has created, they can still check and repair the host's side. For any other renamed interface, skip the
-    // container.
-    let is_renamed = endpoint.interface_name()?.is_some_and(|name| name != saved.id.ifname);
-    let is_host_only = is_renamed || mode == RepairMode::HostOnly;
-    if is_renamed && !endpoint.has_cnm_veth() {
-        not_checked = Some("the container has renamed its interface".into());
-    }
+    let not_checked = prepare_repair(runtime, &mut network, saved, &endpoint, mode)?;
     if not_checked.is_some() {
         return Ok(RepairReport { not_checked, ..RepairReport::default() });
     }
@@ -144,6 +129,8 @@ pub fn repair_located(
     }
     put_firewall_before_portmap(&mut network);
 
+    let is_renamed = is_renamed(saved, &endpoint)?;
+    let is_host_only = is_renamed || mode == RepairMode::HostOnly;
     let located = saved.with_netns(&endpoint.netns);
     let chain = PluginChain::new(runtime, &network, &located)?;
     let is_unchanged = || -> Result<bool, Error> {
@@ -346,15 +333,6 @@ fn is_intact_with_closed_ports(chain: &PluginChain<'_>, firewall: &Plugin, reque
     chain.send(Command::Check.as_str(), firewall, &request).is_ok()
 }
 
-/// Whether the network's main plugin resolves to another project's binary in `CNI_PATH`.
-///
-/// Returns `false` for a main plugin that is not known to create the container's link itself. For example, `flannel`
-/// delegates that work to another plugin.
-fn is_main_plugin_foreign(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
-    let main_plugin = network.main_plugin();
-    Ok(main_plugin.kind().always_creates_link() && runtime.plugin_origin(&main_plugin.name)? == PluginOrigin::Foreign)
-}
-
 /// Whether a plugin delegates to a third-party IPAM plugin: any other than `dhcp`, `host-local` and `static`.
 fn has_foreign_ipam(plugin: &Plugin) -> bool {
     let kind = plugin.ipam().and_then(|ipam| ipam.kind());
@@ -369,28 +347,6 @@ fn reason_for_foreign(saved: &SavedResult) -> &'static str {
     } else {
         "another project's plugin has connected the container"
     }
-}
-
-/// Returns why a network cannot be checked, or `None` if it can.
-///
-/// CHECK exists since CNI 0.4.0, which has the same result format as 0.3. So if `network` has version 0.3 and only
-/// cnm's plugins, this function sets its version to 0.4.0, in memory only.
-fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Option<String>, Error> {
-    let version = network.known_version()?;
-    if network.disable_check {
-        return Ok(Some(DISABLED_CHECK.into()));
-    }
-    if version >= Version::V0_4_0 {
-        return Ok(None);
-    }
-    for plugin in &network.plugins {
-        if version < Version::V0_3_0 || runtime.plugin_origin(&plugin.name)? != PluginOrigin::Own {
-            return Ok(Some(format!("CHECK needs cniVersion 0.4.0, the network has {version}")));
-        }
-    }
-
-    Version::V0_4_0.as_str().clone_into(&mut network.version);
-    Ok(None)
 }
 
 fn cannot_repair(plugin: &Plugin, difference: Error) -> Error {

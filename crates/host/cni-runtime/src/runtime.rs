@@ -15,7 +15,6 @@ use plugin_process::delegate;
 use serde_json::Value;
 use system::file::copy_identity;
 use system::lock::{self, lock_file};
-use system::process::is_root;
 pub use system::user_namespace::is_rootless_podman;
 
 use crate::batch::Batch;
@@ -254,18 +253,6 @@ impl Runtime {
         let content = self.cache.read_network(network)?;
         self.warn_of_invalid_files(&content.invalid_files);
         Ok(content.saved_results)
-    }
-
-    /// Reads all saved results. If the user is not root and cannot read them, warns and returns `None` instead of
-    /// an error.
-    pub fn readable_saved_results(&self) -> Result<Option<Vec<SavedResult>>, Error> {
-        match self.saved_results() {
-            Err(error) if error.code == Code::Io && !is_root() => {
-                self.warn(format!("containers are not shown: {error}"));
-                Ok(None)
-            }
-            saved_results => saved_results.map(Some),
-        }
     }
 }
 

@@ -16,6 +16,7 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use model::{KernelError, KernelFeature, Netns};
@@ -48,12 +49,23 @@ pub(crate) fn is_available(sockets: &mut Sockets, feature: KernelFeature) -> Res
     }
     let is_loadable = |name: &str| modprobe_would_load(name) || !has_module_list();
     match feature.link_kind() {
-        Some(kind) if link::is_known_kind(sockets, kind)? => Ok(true),
+        Some(kind) if is_known_kind(sockets, kind)? => Ok(true),
         Some(_) if never_loads_modules() => Ok(false),
         // For a kind of link that it does not know yet, the kernel requests a module by the alias `rtnl-link-<kind>`.
         Some(kind) => Ok(is_loadable(&format!("rtnl-link-{kind}"))),
         None => Ok(is_loadable(module)),
     }
+}
+
+/// Whether the kernel knows a kind of link. A process asks only once for a known kind, because the answer lists all
+/// links of that kind.
+fn is_known_kind(sockets: &mut Sockets, kind: &'static str) -> Result<bool, KernelError> {
+    static KNOWN: Mutex<Vec<&str>> = Mutex::new(Vec::new());
+    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    if !known.contains(&kind) && link::is_known_kind(sockets, kind)? {
+        known.push(kind);
+    }
+    Ok(known.contains(&kind))
 }
 
 fn has_qdisc(sockets: &mut Sockets, kind: &str) -> Result<bool, KernelError> {

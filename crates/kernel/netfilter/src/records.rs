@@ -26,10 +26,14 @@ pub struct Record {
     pub attachment: AttachmentId,
     /// The plugin whose DEL deletes the rules.
     pub plugin: PluginRules,
+    /// The index of the veth on the host. Other plugins may have connected a container with the same id since.
+    pub(crate) veth: u32,
     /// Says who owns a host port that several records publish, and tells this ADD from a later one with the same id.
     pub rank: Rank,
     /// What the plugin's last ADD or REPAIR has installed.
     pub intents: Vec<Intent>,
+    /// If ADD has left a port to an owner whose rules were missing: the handle that cnm's table had then.
+    pub(crate) omitted_in: Option<u64>,
 }
 
 /// A record's place among those that publish the same host port. The lowest rank owns the port.
@@ -41,13 +45,21 @@ pub struct Rank {
     pub(crate) position: u32,
 }
 
+impl Rank {
+    /// Returns the rank of a container's first network.
+    #[must_use]
+    pub const fn at(since: SystemTime) -> Self {
+        Self { since, position: 0 }
+    }
+}
+
 impl Record {
     /// Reads a record. `None` if it is missing.
     pub fn read(attachment: &AttachmentId, plugin: PluginRules) -> Result<Option<Self>, KernelError> {
         read_file(&file_name(&attachment.tag(), plugin))
     }
 
-    /// Reads all records of a plugin, also those of containers that have ended without DEL.
+    /// Reads all records of a plugin, even if their containers have ended without DEL.
     pub fn read_all(plugin: PluginRules) -> Result<Vec<Self>, KernelError> {
         let mut names = FILES.names().map_err(file_error("list"))?;
         names.retain(|name| name.ends_with(suffix(plugin)));
@@ -62,7 +74,8 @@ impl Record {
     /// Whether `link` is the attachment's veth, and DEL has not begun to delete it.
     #[must_use]
     pub fn is_connected_by(&self, link: &Link) -> bool {
-        link.group == network_group(&self.attachment.network)
+        link.index == self.veth
+            && link.group == network_group(&self.attachment.network)
             && OwnerTag::read(&link.alias).is_some_and(|tag| tag == self.attachment.tag())
     }
 
@@ -164,7 +177,9 @@ mod tests {
         Record {
             attachment: AttachmentId::new("web", "c0ffee", "eth0"),
             plugin: PluginRules::Portmap,
-            rank: Rank { since: SystemTime::UNIX_EPOCH, position: 0 },
+            veth: 7,
+            rank: Rank::at(SystemTime::UNIX_EPOCH),
+            omitted_in: None,
             intents: vec![Intent::Publish(publication)],
         }
     }

@@ -55,7 +55,7 @@ pub use firewall::forwarding::{ACCEPT_PUBLISHED_PORTS, Forwarding, ForwardingBac
 pub use firewall::intent::{ControlPlane, Inbound, Intent, VxlanSenders};
 pub use firewall::publish::{Hairpin, Protocol, Publication, PublishedPort, SetMark};
 pub use firewall::rule_owner::{RuleConflict, RuleOwner, RuleOwnerId};
-pub use firewall::traits::{BlockedInterfaces, Firewall, PluginRules, RecordOccasion};
+pub use firewall::traits::{BlockedInterfaces, Firewall, PluginRules, RecordOccasion, Recorder};
 pub use host_settings::HostSettings;
 pub use kernel::change::Change;
 pub use kernel::errno;

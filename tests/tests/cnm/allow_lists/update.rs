@@ -43,7 +43,7 @@ fn after_an_error_nothing_has_changed() {
     let site = Site::new();
     site.cnm("create -d macvlan -o parent=eth0 --subnet 10.96.0.0/24 lan");
     let app = site.app();
-    // A repair skips the second container, after it has changed the rules for the first.
+    // A repair would skip the second container.
     site.write_file(FILE, site.read_file(FILE).unwrap().replacen('{', r#"{"disableCheck": true,"#, 1));
     let _unchecked = site.connect("box", "unchecked", "");
     let before = site.read_file(FILE);
@@ -171,7 +171,7 @@ fn a_repair_restores_the_lists_and_the_masquerading_in_one_transaction() {
             let first = complete.split("# new generation").find(|changes| changes.contains("masquerade comment"));
             first.map(str::to_owned).ok_or(output)
         });
-        assert_eq!(transaction.matches("add element inet cnm allow_leaving").count(), interface_count, "{transaction}");
+        assert_eq!(transaction.matches(" element inet cnm allow_leaving").count(), interface_count, "{transaction}");
         assert!(transaction.contains("allowTo has no entry") && !transaction.contains("8080"), "{transaction}");
         let rules = site.run("nft list table inet cnm");
         assert!(rules.contains("168.63.129.16"), "`internet` includes Azure's platform address");

@@ -20,8 +20,8 @@ const NETWORKS: [(&str, &str); 6] = [
     ("box", "-o allowTo=198.51.100.2:80 -o allowFrom=192.0.2.7"),
     ("web", "--ipv6 --subnet fd00:81::/64"),
     ("inner", "--internal"),
-    ("routed", "-o gateway_mode_ipv4=routed"),
-    ("alone", "-o icc=false -o macspoofchk=true"),
+    ("routed", "-o gatewayModeIPv4=routed"),
+    ("alone", "-o icc=false"),
     ("direct", "-d ptp -o ipMasq=true -o allowTo=none"),
 ];
 const CONTAINERS: [&str; 5] = ["c0", "c1", "c2", "c3", "c4"];

@@ -1,56 +1,10 @@
-//! A repair restores the firewall from the records, and each port keeps its owner.
+//! A repair restores the firewall from the records.
 
-use cnm_tests::Sandbox;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use super::pod::{FLUSH, Pod, add_network, host_with, set_firewall_key};
 use super::{PUBLISHED, assert_works, connect};
-use crate::test_host::TestHost;
-
-const FLUSH: &str = "nft flush ruleset";
-const BACKENDS: [&str; 2] = ["nftables", "iptables"];
-
-fn add_network(host: &TestHost, name: &str, subnet: &str, backend: &str) {
-    let ipam = json!({"type": "host-local", "ranges": [[{"subnet": subnet}]], "routes": [{"dst": "0.0.0.0/0"}]});
-    let bridge = json!({"type": "bridge", "bridge": name, "isGateway": true, "ipMasq": true, "ipam": ipam});
-    let portmap = json!({"type": "portmap", "backend": backend, "capabilities": {"portMappings": true}});
-    host.add_network(name, "1.0.0", json!([bridge, portmap, {"type": "firewall"}]));
-}
-
-/// Returns a host with the networks `web` and `back`.
-fn host_with(backend: &str) -> TestHost {
-    let host = TestHost::new();
-    add_network(&host, "web", "10.80.0.0/24", backend);
-    add_network(&host, "back", "10.81.0.0/24", backend);
-    host
-}
-
-/// Connects a container as containerd does, whose port may wait for another container. Saves no result.
-fn add_waiting(host: &TestHost, name: &str, backend: &str) -> Sandbox {
-    let sandbox = host.sandbox(name);
-    let ipam = json!({"type": "static", "addresses": [{"address": "10.82.0.2/24"}], "routes": [{"dst": "0.0.0.0/0"}]});
-    let bridge = json!({"type": "bridge", "bridge": "late", "isGateway": true, "ipam": ipam});
-    let ports = [8080, 8090].map(|port| json!({"hostPort": port, "containerPort": 80, "protocol": "tcp"}));
-    let portmap = json!({"type": "portmap", "backend": backend, "runtimeConfig": {"portMappings": ports}});
-    let mut result = Value::Null;
-    for mut conf in [bridge, portmap] {
-        conf["cniVersion"] = "1.0.0".into();
-        conf["name"] = "late".into();
-        if !result.is_null() {
-            conf["prevResult"] = result;
-        }
-        host.write_file("/run/request", conf.to_string());
-        let plugins = host.plugins();
-        let script = format!(
-            "CNI_COMMAND=ADD CNI_CONTAINERID={name} CNI_NETNS=/run/netns/{name} CNI_IFNAME=eth0 CNI_PATH={0} {0}/{1} \
-             </run/request",
-            plugins.directory(),
-            conf["type"].as_str().unwrap()
-        );
-        host.write_file("/run/add", script);
-        result = serde_json::from_str(&host.run("sh /run/add")).unwrap();
-    }
-    sandbox
-}
+use crate::test_host::{TestHost, cnm_program};
 
 #[test]
 fn a_container_without_a_saved_result_or_without_check_gets_its_rules_back() {
@@ -77,52 +31,75 @@ fn a_container_without_a_saved_result_or_without_check_gets_its_rules_back() {
 }
 
 #[test]
-fn a_start_between_a_flush_and_the_repair_takes_no_port() {
-    for backend in BACKENDS {
-        let host = host_with(backend);
-        let outside = host.outside();
-        let owner = connect(&host, "owner", 8080);
-        let _other = connect(&host, "other", 8081);
-        host.run(FLUSH);
+fn a_container_without_a_saved_result_gets_the_lists_of_the_file() {
+    let host = host_with("nftables");
+    let outside = host.outside();
+    set_firewall_key(&host, "allowFrom", json!(["198.51.100.0/24"]));
+    let container = host.sandbox("unsaved");
+    Pod::add(&host, "web", "unsaved", &[8080]).forget();
+    let _server = container.echo_on(80);
+    let is_open = || outside.query_tcp((PUBLISHED, 8080)).is_some();
+    assert!(is_open());
 
-        // The first start creates the table again.
-        let _first = connect(&host, "first", 8082);
-        let _refused = host.sandbox("refused");
-        host.assert_refuses("connect web refused -p 8080:80", "is published by another container");
-        let waiting = add_waiting(&host, "waiting", backend);
-        let server = waiting.echo_on(80);
-        assert!(outside.query_tcp((PUBLISHED, 8090)).is_some(), "{backend}");
-        assert_eq!(outside.query_tcp((PUBLISHED, 8080)), None, "{backend}");
-
-        host.cnm("repair");
-        assert_eq!(outside.query_tcp((PUBLISHED, 8080)), None, "{backend}: the owner has no server yet");
-        drop(server);
-        let owners_server = owner.echo_on(80);
-        assert!(outside.query_tcp((PUBLISHED, 8080)).is_some(), "{backend}");
-
-        drop(owners_server);
-        host.cnm("disconnect web owner");
-        let _server = waiting.echo_on(80);
-        assert!(outside.query_tcp((PUBLISHED, 8080)).is_some(), "{backend}: the waiting container takes over");
-    }
+    set_firewall_key(&host, "allowFrom", json!(["192.0.2.7"]));
+    host.run(FLUSH);
+    host.cnm("repair");
+    assert!(!is_open());
+    host.cnm("network update web -o allowFrom=198.51.100.2");
+    assert!(is_open());
 }
 
 #[test]
-fn a_container_keeps_its_port_after_it_has_left_its_first_network() {
+fn the_records_of_an_earlier_container_with_the_same_id_do_not_count() {
     let host = host_with("nftables");
-    let outside = host.outside();
-    let owner = connect(&host, "owner", 8080);
-    let _waiting = add_waiting(&host, "waiting", "nftables");
-    host.cnm("connect back owner -p 8080:80");
-    host.cnm("disconnect web owner");
-    let _server = owner.echo_on(80);
-    assert!(outside.query_tcp((PUBLISHED, 8080)).is_some());
+    let _container = host.sandbox("one");
+    let earlier = Pod::add(&host, "web", "one", &[8080]);
+    // The plugins of another version leave the records alone.
+    host.run("cp -r /run/cnm-records /run/earlier");
+    earlier.delete();
+    Pod::add(&host, "web", "one", &[]);
+    host.run("cp -rT /run/earlier /run/cnm-records");
 
-    for command in ["repair", "repair late", "repair back"] {
-        host.run(FLUSH);
-        host.cnm(command);
-        assert!(outside.query_tcp((PUBLISHED, 8080)).is_some(), "{command}");
+    host.run(FLUSH);
+    host.cnm("repair");
+    assert!(!host.run("nft list ruleset").contains("8080"));
+    assert!(!host.run("ls /run/cnm-records").contains(".portmap"));
+}
+
+#[test]
+fn each_container_gets_its_own_rules_back_where_the_default_backend_is_iptables() {
+    let host = host_with("iptables");
+    let on_old_kernel = |line: &str| {
+        let variables = format!("NETCONFPATH=/run/conf CNI_PATH={}", host.plugins().directory());
+        host.run(&format!("env {variables} setarch --uname-2.6 {} {line}", cnm_program()))
+    };
+    let containers = ["one", "two", "three"].map(|name| host.sandbox(name));
+    for container in &containers {
+        on_old_kernel(&format!("connect web {}", container.name()));
     }
+    let count_rules = || host.run("iptables -S CNI-FORWARD").matches("10.80.0.").count();
+    let before = count_rules();
+    assert!(before >= 3 * 2, "{before}");
+
+    host.run("iptables -F CNI-FORWARD");
+    on_old_kernel("repair");
+    assert_eq!(count_rules(), before);
+}
+
+#[test]
+fn an_update_that_cannot_reach_a_container_restores_no_port() {
+    let host = TestHost::new();
+    host.add_fake_plugin("fake");
+    let ipam = json!({"type": "host-local", "subnet": "10.80.0.0/24"});
+    let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
+    let bridge = json!({"type": "bridge", "isGateway": true, "ipam": ipam});
+    // This version has no CHECK, and only cnm's plugins are known to accept a later one.
+    host.add_network("web", "0.3.1", json!([bridge, portmap, {"type": "firewall"}, {"type": "fake"}]));
+    let _container = connect(&host, "one", 8080);
+
+    host.run(FLUSH);
+    host.assert_refuses("network update web -o allowFrom=192.0.2.7", "does not reach one");
+    assert!(!host.run("nft list ruleset").contains("8080"));
 }
 
 #[test]
@@ -131,7 +108,8 @@ fn a_repair_builds_the_missing_records_and_deletes_no_rule_without_one() {
     let outside = host.outside();
     let containers = [connect(&host, "one", 8080), connect(&host, "two", 8081)];
     let _servers = containers.each_ref().map(|container| container.echo_on(80));
-    let _unsaved = add_waiting(&host, "waiting", "nftables");
+    let _unsaved = host.sandbox("unsaved");
+    Pod::add(&host, "back", "unsaved", &[8090]).forget();
     let before = host.ruleset();
 
     host.run("rm -r /run/cnm-records");
@@ -167,4 +145,24 @@ fn a_start_and_a_repair_need_no_free_space_in_run() {
     assert_works("with a full /run", &host, &outside, &containers);
     host.cnm("disconnect back late");
     assert_eq!(host.list_directory("/var/lib/cni/records"), [""; 0]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn no_rule_is_restored_out_of_turn_while_the_lock_is_busy() {
+        let host = host_with("nftables");
+        let _container = connect(&host, "one", 8080);
+        host.run(FLUSH);
+        let lock = host.enter(|| std::fs::File::open("/run/cnm.lock").unwrap());
+        // The plugins could add a port under this lock, but the records' transaction needs it alone.
+        lock.lock_shared().unwrap();
+        assert!(host.cnm_error("repair").contains("lock"));
+        assert!(!host.run("nft list ruleset").contains("8080"));
+
+        drop(lock);
+        host.cnm("repair");
+        assert!(host.run("nft list ruleset").contains("8080"));
+    }
 }

@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 use cni_protocol::{Error, HOST_ONLY, RECORD_ONLY, REPAIR};
 use system::lock::lock_endpoint;
 
-use super::prepare_check;
+use super::skip::prepare_check;
 use crate::cache::SavedResult;
 use crate::endpoint::Locator;
 use crate::plugin_chain::{PluginChain, network_of};

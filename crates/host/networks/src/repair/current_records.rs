@@ -6,12 +6,13 @@
 use std::collections::HashMap;
 
 use cni_protocol::json::Json;
-use cni_protocol::{AttachmentId, Error};
+use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::cache::SavedResult;
+use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_choice::PluginOrigin;
 use cni_runtime::plugin_kind::PluginKind;
-use cni_runtime::repair::RepairMode;
+use cni_runtime::repair::{RepairMode, is_main_plugin_foreign};
 use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
 use linux::Linux;
@@ -20,6 +21,8 @@ use model::{
     PluginRules, Restriction, is_shared_group,
 };
 use netfilter::records::{PLUGINS, Record};
+
+use crate::store;
 
 /// What holds for a network now.
 #[derive(Debug, Clone, Default)]
@@ -32,13 +35,23 @@ struct Settings {
     skipped: Vec<PluginRules>,
 }
 
+impl Settings {
+    fn of(runtime: &Runtime, network: &NetworkConfig) -> Result<Self, Error> {
+        let accepts_published =
+            network.has_plugin(PluginKind::Firewall).then(|| network.accept_published_ports().unwrap_or(Json::Null));
+        Ok(Self { lists: Some(runtime.allow_lists(network)?), accepts_published, skipped: Vec::new() })
+    }
+}
+
 /// The records of an attachment that a repair may restore.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct CurrentRecords {
     pub(super) records: Vec<Record>,
     /// Whether none is left out, and the container has only rules that cnm has created. A container of the reference
     /// plugins may have theirs instead.
     pub(super) is_complete: bool,
+    /// Whether the records lack allow-lists that may apply, so that the plugin must restore these before any port.
+    pub(super) lacks_lists: bool,
 }
 
 /// Reads the records of one repair.
@@ -48,28 +61,41 @@ pub(super) struct RecordReader<'a> {
     kernel: Linux,
     /// The settings for each saved configuration.
     settings: HashMap<Vec<u8>, Settings>,
+    /// The files of the networks that have a container without a saved result.
+    files: HashMap<String, Option<NetworkConfig>>,
     /// The host's links, once a veth was not found by its name.
     links: Option<Vec<Link>>,
 }
 
 impl<'a> RecordReader<'a> {
     pub(super) fn open(runtime: &'a Runtime, mode: RepairMode) -> Result<Self, Error> {
-        Ok(Self { runtime, mode, kernel: Linux::open(None)?, settings: HashMap::new(), links: None })
+        Ok(Self {
+            runtime,
+            mode,
+            kernel: Linux::open(None)?,
+            settings: HashMap::new(),
+            files: HashMap::new(),
+            links: None,
+        })
     }
 
-    /// Returns the records of an attachment. There are none if its veth is gone.
-    pub(super) fn read(&mut self, id: &AttachmentId, saved: Option<&SavedResult>) -> Result<CurrentRecords, Error> {
-        let Some(mut driver) = Record::read(id, PluginRules::Driver)? else { return Ok(CurrentRecords::default()) };
-        let Some(veth) = self.find_veth(&driver)? else { return Ok(CurrentRecords::default()) };
-        let settings = match saved {
-            Some(saved) => self.read_settings_once(saved)?,
-            None => Settings::default(),
-        };
-
+    /// Returns the records of an attachment. `None` if it has none, or if their veth is gone.
+    pub(super) fn read(
+        &mut self,
+        id: &AttachmentId,
+        saved: Option<&SavedResult>,
+    ) -> Result<Option<CurrentRecords>, Error> {
+        let Some(mut driver) = Record::read(id, PluginRules::Driver)? else { return Ok(None) };
+        let Some(veth) = self.find_veth(&driver)? else { return Ok(None) };
         let mut firewall = Record::read(id, PluginRules::Firewall)?;
         let restriction = self.describe_restriction(id, &veth, firewall.as_ref())?;
         let bridge = restriction.as_ref().filter(|one| one.is_bridge).map(|one| one.device.clone());
         let applied = netfilter::applied_allow_lists(&id.network, bridge.as_deref())?;
+        let settings = match saved {
+            Some(saved) => self.read_settings_once(saved)?,
+            None => self.read_unsaved_settings(&id.network, bridge.as_deref(), applied.as_ref())?,
+        };
+
         let was_restricted = firewall.as_ref().is_some_and(|record| record.intents.iter().any(is_restriction));
         if let Some(record) = &mut firewall {
             record.intents.retain(|intent| !is_restriction(intent));
@@ -80,7 +106,7 @@ impl<'a> RecordReader<'a> {
             set_accepts_published(record, value);
         }
 
-        let mut is_complete = veth.name == id.host_link() && settings.skipped.is_empty();
+        let mut lacks_lists = false;
         let has_applied_lists = applied.is_some();
         match (settings.lists.or(applied), restriction) {
             (Some(lists), Some(restriction)) if lists.restricts() && (has_applied_lists || was_restricted) => {
@@ -93,14 +119,15 @@ impl<'a> RecordReader<'a> {
             // The lists are unknown, or only the plugin can add the first list or delete the last one.
             _ => {
                 firewall = None;
-                is_complete = false;
+                lacks_lists = true;
             }
         }
 
         let ports = Record::read(id, PluginRules::Portmap)?;
         let mut records = Vec::from_iter([firewall, Some(driver), ports].into_iter().flatten());
         records.retain(|record| !settings.skipped.contains(&record.plugin));
-        Ok(CurrentRecords { records, is_complete })
+        let is_complete = !lacks_lists && veth.name == id.host_link() && settings.skipped.is_empty();
+        Ok(Some(CurrentRecords { records, is_complete, lacks_lists }))
     }
 
     fn find_veth(&mut self, driver: &Record) -> Result<Option<Link>, Error> {
@@ -121,6 +148,28 @@ impl<'a> RecordReader<'a> {
         }
         let settings = read_settings(self.runtime, saved, self.mode)?;
         self.settings.insert(saved.config.clone(), settings.clone());
+        Ok(settings)
+    }
+
+    /// Returns the settings for a container without a saved result. They are unknown without a valid file.
+    fn read_unsaved_settings(
+        &mut self,
+        network: &str,
+        bridge: Option<&str>,
+        applied: Option<&AllowLists>,
+    ) -> Result<Settings, Error> {
+        if !self.files.contains_key(network) {
+            let file = match store::network(self.runtime, network) {
+                Err(error) if error.code == Code::Io => return Err(error),
+                file => file.ok().filter(|file| file.name == network),
+            };
+            self.files.insert(network.to_owned(), file);
+        }
+        let is_on_bridge = |file: &&NetworkConfig| bridge.is_none() || file.primary_bridge_name().as_deref() == bridge;
+        let file = self.files[network].as_ref().filter(is_on_bridge);
+        let mut settings = file.and_then(|file| Settings::of(self.runtime, file).ok()).unwrap_or_default();
+        // Only the plugin can delete a network's last list, and it is not called for this container.
+        settings.lists.take_if(|lists| applied.is_some() && !lists.restricts());
         Ok(settings)
     }
 
@@ -175,22 +224,18 @@ fn read_settings(runtime: &Runtime, saved: &SavedResult, mode: RepairMode) -> Re
     let runtime = runtime.for_network(&network);
 
     let mut skipped = Vec::new();
+    if is_main_plugin_foreign(&runtime, &network)? {
+        skipped.extend_from_slice(if mode == RepairMode::HostOnly { &PLUGINS } else { &[PluginRules::Driver] });
+    }
     for plugin in &network.plugins {
         let rules = match plugin.kind() {
-            _ if plugin == network.main_plugin() && mode == RepairMode::HostOnly => &PLUGINS[..],
-            _ if plugin == network.main_plugin() => &[PluginRules::Driver],
-            _ if plugin.may_enforce_allow_lists() => &[PluginRules::Firewall],
-            PluginKind::Portmap => &[PluginRules::Portmap],
+            _ if plugin.may_enforce_allow_lists() => PluginRules::Firewall,
+            PluginKind::Portmap => PluginRules::Portmap,
             _ => continue,
         };
         if runtime.plugin_origin(&plugin.name)? == PluginOrigin::Foreign {
-            skipped.extend_from_slice(rules);
+            skipped.push(rules);
         }
     }
-
-    let mut settings = Settings { lists: Some(runtime.allow_lists(&network)?), accepts_published: None, skipped };
-    if network.has_plugin(PluginKind::Firewall) {
-        settings.accepts_published = Some(network.accept_published_ports().unwrap_or(Json::Null));
-    }
-    Ok(settings)
+    Ok(Settings { skipped, ..Settings::of(&runtime, &network)? })
 }

@@ -9,9 +9,12 @@ pub mod follow_podman;
 pub mod host;
 pub mod mark_endpoints;
 mod plans;
+mod port_order;
 mod rules;
 
-use cni_protocol::{AttachmentId, Error};
+use std::collections::{HashMap, HashSet};
+
+use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
@@ -110,23 +113,26 @@ pub fn repair_with_unsaved(
         }
     }
 
-    // If that fails, the plugins still restore the rules that they know.
-    let mut restored = rules::restore(runtime, saved_results, unsaved, mode).unwrap_or_else(|error| {
-        runtime.warn(error.context("cannot use the records of the firewall rules"));
-        rules::Restored::default()
-    });
+    let fail_all = |error: Error| {
+        let failed = saved_results.iter().map(|_| Outcome::Failed(vec![error.clone()]));
+        (failed.collect(), Vec::new())
+    };
+    let mut restored = match rules::restore(runtime, saved_results, unsaved, mode) {
+        Ok(restored) => restored,
+        // The plugins would wait for the same lock, and some might get it.
+        Err(error) if error.code == Code::TryAgain && !saved_results.is_empty() => return fail_all(error),
+        // The plugins still restore the rules that they know.
+        Err(error) => {
+            runtime.warn(error.context("cannot use the records of the firewall rules"));
+            rules::Restored::default()
+        }
+    };
 
     let plans = Plans::prepare(runtime, saved_results, host_results, mode);
-    let locator = Locator::default();
-    let mut reports = parallel::visit(runtime, saved_results, |runtime, saved| {
-        match repair_attachment(runtime, &locator, saved, restored.state_of(&saved.id), mode) {
-            // A DEL has removed the attachment during the repair. That explains any differences or errors, so ignore
-            // them.
-            _ if !runtime.cache.contains(saved) => RepairReport { is_disconnected: true, ..RepairReport::default() },
-            Ok(report) => report,
-            Err(error) => RepairReport { errors: vec![error], ..RepairReport::default() },
-        }
-    });
+    let mut reports = match call_plugins(runtime, saved_results, &restored, mode) {
+        Ok(reports) => reports,
+        Err(error) => return fail_all(error),
+    };
 
     for (saved, report) in saved_results.iter().zip(&mut reports) {
         let Some(RepairReport { differences, errors, .. }) = restored.reports.remove(&saved.id) else { continue };
@@ -147,6 +153,37 @@ pub fn repair_with_unsaved(
         (runtime.cache.read_again(&id_only).unwrap_or(id_only), Outcome::from(report))
     });
     (outcomes, others.collect())
+}
+
+/// Lets the plugins check and repair `saved_results`, and returns their reports in the same order.
+fn call_plugins(
+    runtime: &Runtime,
+    saved_results: &[SavedResult],
+    restored: &rules::Restored,
+    mode: RepairMode,
+) -> Result<Vec<RepairReport>, Error> {
+    let locator = Locator::default();
+    let repair_one = |runtime: &Runtime, saved: &SavedResult| {
+        match repair_attachment(runtime, &locator, saved, restored.state_of(&saved.id), mode) {
+            // A DEL has removed the attachment during the repair. That explains any differences or errors, so ignore
+            // them.
+            _ if !runtime.cache.contains(saved) => RepairReport { is_disconnected: true, ..RepairReport::default() },
+            Ok(report) => report,
+            Err(error) => RepairReport { errors: vec![error], ..RepairReport::default() },
+        }
+    };
+
+    let may_publish =
+        |saved: &&SavedResult| mode != RepairMode::DryRun && restored.state_of(&saved.id) == RecordState::Unknown;
+    let later = port_order::select_later(runtime, saved_results.iter().filter(may_publish))?;
+    let later_ids = HashSet::<_>::from_iter(later.iter().map(|saved| &saved.id));
+    let first_reports = parallel::visit(runtime, saved_results, |runtime, saved| {
+        (!later_ids.contains(&saved.id)).then(|| repair_one(runtime, saved))
+    });
+    let mut later_reports =
+        HashMap::<_, _>::from_iter(later.iter().map(|saved| (&saved.id, repair_one(runtime, saved))));
+    let reports = saved_results.iter().zip(first_reports);
+    Ok(reports.map(|(saved, report)| report.or_else(|| later_reports.remove(&saved.id)).unwrap_or_default()).collect())
 }
 
 impl From<RepairReport> for Outcome {

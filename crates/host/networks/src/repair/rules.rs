@@ -37,6 +37,8 @@ impl<'a> Unsaved<'a> {
     }
 }
 
+const WITHHELD: &str = "published ports are not restored until the allow-lists and accept rules are";
+
 type Reports = BTreeMap<AttachmentId, RepairReport>;
 
 /// The outcome of [`restore`].
@@ -79,13 +81,13 @@ pub(super) fn restore(
         search.examine_rivals()?;
     }
 
-    let Search { mut damaged, mut reports, mut complete, mut kernel, .. } = search;
+    let Search { mut damaged, mut reports, mut complete, mut kernel, without_lists, .. } = search;
     if mode == RepairMode::DryRun {
         for Damaged { record, difference } in &damaged {
             reports.entry(record.attachment.clone()).or_default().differences.push(difference.clone());
         }
     } else if !damaged.is_empty() {
-        restore_damaged(&damaged, &mut reports)?;
+        restore_damaged(&damaged, without_lists, &mut reports)?;
         damaged.retain(|Damaged { record, .. }| compare(&mut kernel, record) != Ok(None));
     }
 
@@ -116,6 +118,8 @@ struct Search<'a> {
     /// The [shared intents](Intent::to_shared) that were compared, by network.
     compared: HashMap<String, Vec<Vec<Intent>>>,
     damaged: Vec<Damaged>,
+    /// The containers whose allow-lists only the plugin can restore.
+    without_lists: HashSet<String>,
     reports: Reports,
 }
 
@@ -131,6 +135,7 @@ impl<'a> Search<'a> {
             complete: HashSet::new(),
             compared: HashMap::new(),
             damaged: Vec::new(),
+            without_lists: HashSet::new(),
             reports: Reports::new(),
         })
     }
@@ -145,18 +150,21 @@ impl<'a> Search<'a> {
 
     fn compare_records(&mut self, id: &AttachmentId, saved: Option<&SavedResult>) -> Result<(), Error> {
         let mut current = self.reader.read(id, saved)?;
-        if current.records.is_empty()
+        if current.is_none()
             && self.mode != RepairMode::DryRun
             && let Some(saved) = saved
-            && Record::read(id, PluginRules::Driver)?.is_none()
         {
             save_records(self.runtime, &self.locator, saved)?;
             current = self.reader.read(id, Some(saved))?;
         }
 
-        let CurrentRecords { records, is_complete } = current;
+        let Some(CurrentRecords { records, is_complete, lacks_lists }) = current else { return Ok(()) };
+        if lacks_lists {
+            self.without_lists.insert(id.container.clone());
+        }
         for mut record in records {
-            let shared = Vec::from_iter(record.intents.iter().map(Intent::to_shared));
+            let intents = self.kernel.host_firewall().resolve_auto_backends(&record.intents);
+            let shared = Vec::from_iter(intents.iter().map(Intent::to_shared));
             let compared = self.compared.entry(id.network.clone()).or_default();
             if compared.contains(&shared) {
                 continue;
@@ -216,7 +224,8 @@ impl<'a> Search<'a> {
     }
 }
 
-fn restore_damaged(damaged: &[Damaged], reports: &mut Reports) -> Result<(), Error> {
+/// Restores the `damaged` records, except for the ports of the `unguarded` containers.
+fn restore_damaged(damaged: &[Damaged], mut unguarded: HashSet<String>, reports: &mut Reports) -> Result<(), Error> {
     netfilter::admin_rules::close_ports_if_lost(linux::list_host_links)?;
     let (mut ports, networks): (Vec<_>, Vec<_>) =
         damaged.iter().partition(|damaged| damaged.record.plugin == PluginRules::Portmap);
@@ -226,17 +235,30 @@ fn restore_damaged(damaged: &[Damaged], reports: &mut Reports) -> Result<(), Err
 
     let mut failed_networks = HashSet::new();
     for damaged in networks {
-        if !finish(damaged, reports) {
+        if !finish(damaged, reports)? {
             failed_networks.insert(&damaged.record.attachment.network);
         }
     }
 
-    // The missing rules might close a port.
-    ports.retain(|damaged| !failed_networks.contains(&damaged.record.attachment.network));
+    // The missing rules might close a port, also in the container's other networks. A port that is left to the plugin
+    // must not go to the next rank meanwhile.
+    let failed = ports.iter().map(|damaged| &damaged.record.attachment);
+    unguarded.extend(failed.filter(|id| failed_networks.contains(&id.network)).map(|id| id.container.clone()));
     ports.sort_by_key(|damaged| damaged.record.rank);
+    let mut withheld = HashSet::new();
+    ports.retain(|Damaged { record, .. }| {
+        let must_wait = unguarded.contains(&record.attachment.container)
+            || record.host_ports().any(|port| withheld.contains(&port));
+        if must_wait {
+            withheld.extend(record.host_ports());
+            reports.entry(record.attachment.clone()).or_default().errors.push(Error::config(WITHHELD));
+        }
+        !must_wait
+    });
+
     guard_shared_ports(&ports)?;
     for damaged in ports {
-        finish(damaged, reports);
+        finish(damaged, reports)?;
     }
     Ok(())
 }
@@ -267,14 +289,18 @@ fn guard_shared_ports(ports: &[&Damaged]) -> Result<(), Error> {
 }
 
 /// Installs the rest of a record's rules, and reports the outcome. Returns whether that has succeeded.
-fn finish(Damaged { record, difference }: &Damaged, reports: &mut Reports) -> bool {
+///
+/// # Errors
+/// If a lock is busy. To go on without this record would change the order.
+fn finish(Damaged { record, difference }: &Damaged, reports: &mut Reports) -> Result<bool, Error> {
     let installed = install(record);
     let report = reports.entry(record.attachment.clone()).or_default();
     match &installed {
         Ok(()) => report.differences.push(difference.clone()),
+        Err(error) if error.code == Code::TryAgain => return Err(error.clone()),
         Err(error) => report.errors.push(error.clone()),
     }
-    installed.is_ok()
+    Ok(installed.is_ok())
 }
 
 fn install(record: &Record) -> Result<(), Error> {
@@ -282,9 +308,10 @@ fn install(record: &Record) -> Result<(), Error> {
     // The main plugin's DEL holds this lock.
     let _lock = lock_endpoint(attachment)?;
     let mut kernel = Linux::open(None)?;
-    if Record::read(attachment, *plugin)?.is_some_and(|current| current.rank == record.rank) {
-        lifecycle::repair_rules(&mut kernel, attachment, intents)?;
+    if Record::read(attachment, *plugin)?.is_none_or(|current| current.rank != record.rank) {
+        return Ok(());
     }
+    lifecycle::repair_rules(&mut kernel, attachment, intents)?;
     // A DEL deletes its record before its rules. So either it finds the restored rules, or its record is gone now.
     if record.is_deleted()? {
         kernel.host_firewall().remove(*plugin, attachment, None)?;

@@ -10,8 +10,7 @@ use cni_runtime::container::name_or_sandbox;
 use cni_runtime::endpoint::{LinkState, Locator};
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_chain::join_errors;
-use cni_runtime::plugin_chain::network_of;
-use cni_runtime::repair::{DISABLED_CHECK, RepairMode};
+use cni_runtime::repair::{RepairMode, reason_to_skip};
 use cni_runtime::runtime::{Runtime, is_rootless_podman, lock_network};
 use cni_runtime::sandbox::{self, without_var};
 use engine_client::podman::internals::lock_networks;
@@ -27,7 +26,7 @@ use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::connect::attach::apply_plan;
 use crate::container_plan::{check_internal_network, group_by_container};
 use crate::engines::multi_engine;
-use crate::repair::{Outcome, join_ingress_networks, repair_attachments};
+use crate::repair::{Outcome, Unsaved, join_ingress_networks, repair_with_unsaved};
 use crate::{ingress, store};
 
 /// Changes the keys of the network `argument`. Returns the network, and the keys' new values.
@@ -63,6 +62,7 @@ pub fn update(
         check(runtime, &description, &file.network)?;
         files.push(file);
     }
+    refuse_skipped_containers(runtime, &name).map_err(|error| error.context(format!("network {name} is unchanged")))?;
 
     let changes_allow_to = values.iter().any(|value| value.key.name == ALLOW_TO.name);
     let splits_overlay = definitions::is_agent_overlay(&network) && gains_or_loses_list(runtime, &network, &values);
@@ -158,31 +158,52 @@ fn undo(runtime: &Runtime, network: &NetworkConfig, files: &[ChangedFile], error
     }
 }
 
-/// Gives a network's running containers the values in its file.
-fn apply(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
-    let advice = "stop that container, and repeat the command";
-    for (saved, outcome) in repair_containers(runtime, network)? {
-        let error = match &outcome {
-            Outcome::NotChecked(reason) => Some(Error::config(reason).with_details(advice)),
-            // A repair restores the rules of such a container, but calls none of its plugins.
-            Outcome::Repaired(_) if network_of(runtime, &saved)?.disable_check => {
-                Some(Error::config(DISABLED_CHECK).with_details(advice))
-            }
-            _ => find_error(&outcome).cloned(),
-        };
-        if let Some(error) = error {
-            return Err(error.context(format!("the change does not reach {}", name_or_sandbox(&saved))));
+/// Fails if a repair would not call the plugins of one of the network's containers.
+fn refuse_skipped_containers(runtime: &Runtime, network: &str) -> Result<(), Error> {
+    let runtime = &runtime.batched();
+    let locator = Locator::default();
+    for saved in &containers_of(&runtime.complete_saved_results()?, network) {
+        // The repair reports an error, or finds that the container has ended.
+        if let Ok(Some(reason)) = reason_to_skip(runtime, &locator, saved, RepairMode::HostOnly) {
+            return Err(unreached(saved, skipped(&reason)));
         }
     }
     Ok(())
 }
 
+/// Gives a network's running containers the values in its file.
+fn apply(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+    for (saved, outcome) in repair_containers(runtime, network)? {
+        let error = match &outcome {
+            Outcome::NotChecked(reason) => Some(skipped(reason)),
+            _ => find_error(&outcome).cloned(),
+        };
+        if let Some(error) = error {
+            return Err(unreached(&saved, error));
+        }
+    }
+    Ok(())
+}
+
+fn skipped(reason: &str) -> Error {
+    Error::config(reason).with_details("stop that container, and repeat the command")
+}
+
+fn unreached(saved: &SavedResult, cause: Error) -> Error {
+    cause.context(format!("the change does not reach {}", name_or_sandbox(saved)))
+}
+
+fn containers_of(all: &[SavedResult], network: &str) -> Vec<SavedResult> {
+    attached_to(all, network).filter(|saved| !ingress::is_empty_sandbox(saved)).cloned().collect()
+}
+
 fn repair_containers(runtime: &Runtime, network: &NetworkConfig) -> Result<Vec<(SavedResult, Outcome)>, Error> {
     let all = runtime.complete_saved_results()?;
-    let saved_results =
-        Vec::from_iter(attached_to(&all, &network.name).filter(|saved| !ingress::is_empty_sandbox(saved)).cloned());
-    let outcomes = repair_attachments(runtime, &saved_results, &all, RepairMode::HostOnly);
-    Ok(saved_results.into_iter().zip(outcomes).collect())
+    let saved_results = containers_of(&all, &network.name);
+    let unsaved = Unsaved::OfNetwork(&network.name);
+    let (outcomes, others) = repair_with_unsaved(runtime, &saved_results, &all, unsaved, RepairMode::HostOnly);
+    let of_network = others.into_iter().filter(|(saved, _)| saved.id.network == network.name);
+    Ok(saved_results.into_iter().zip(outcomes).chain(of_network).collect())
 }
 
 /// Returns why the repair of a container has failed, unless that container has ended.

@@ -71,6 +71,8 @@ pub struct HostFirewall {
     pub(super) has_shared_port: bool,
     /// The handles of the ruleset, if `install` has found that it has the ports of all records.
     pub(super) complete_ruleset: Option<String>,
+    /// The handle of cnm's table, if `install` has left a port to an owner whose rules are missing.
+    pub(super) omitted_in: Option<u64>,
     pub(crate) is_own_address: IsOwnAddress,
     pub(crate) list_links: ListLinks,
     pub(crate) list_rules: ListRules,
@@ -99,6 +101,7 @@ impl HostFirewall {
             has_changed_accept_setting: false,
             has_shared_port: false,
             complete_ruleset: None,
+            omitted_in: None,
             is_own_address,
             list_links: || Ok(Vec::new()),
             list_rules: || Ok(Vec::new()),

@@ -31,7 +31,7 @@ use std::net::IpAddr;
 use model::errno::EEXIST;
 use model::{
     AttachmentId, Backend, BlockedInterfaces, Family, Firewall, ForwardingBackend, Intent, KernelError, KernelNames,
-    OwnerTag, PluginRules, RecordOccasion, RuleConflict, RuleOwner, RuleOwnerId,
+    OwnerTag, PluginRules, RecordOccasion, Recorder, RuleConflict, RuleOwner, RuleOwnerId,
 };
 
 use crate::errors::Errors;
@@ -144,13 +144,17 @@ impl Firewall for HostFirewall {
 
     fn save_record(
         &mut self,
-        plugin: PluginRules,
+        recorder: Recorder,
         attachment: &AttachmentId,
         intents: &[Intent],
         occasion: RecordOccasion,
     ) {
         // Without the record, a repair builds one from the runtime's saved result.
-        let _ = self.try_save_record(plugin, attachment, intents, occasion);
+        let _ = self.try_save_record(recorder, attachment, intents, occasion);
+    }
+
+    fn find_heirs(&mut self, attachment: &AttachmentId) -> Result<Vec<(AttachmentId, Vec<Intent>)>, KernelError> {
+        Ok(self.find_heirs_of(attachment)?.into_iter().map(|heir| (heir.attachment, heir.intents)).collect())
     }
 
     fn select_unrecorded(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<Intent>, KernelError> {

@@ -4,8 +4,10 @@ use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
 
 use model::errno::EADDRINUSE;
-use model::{AllowLists, KernelNames};
-use model::{AttachmentId, Family, Intent, KernelError, PluginRules, Publication, PublishedPort, RecordOccasion};
+use model::{
+    AllowLists, AttachmentId, Family, Intent, KernelError, KernelNames, PluginRules, Publication, PublishedPort,
+    RecordOccasion, Recorder,
+};
 use nf_tables::definition::INET;
 use nf_tables::wire::{Reply, Request};
 
@@ -25,27 +27,35 @@ impl HostFirewall {
     /// Implements [`model::Firewall::save_record`].
     pub(super) fn try_save_record(
         &mut self,
-        plugin: PluginRules,
+        recorder: Recorder,
         attachment: &AttachmentId,
         intents: &[Intent],
         occasion: RecordOccasion,
     ) -> Result<(), KernelError> {
-        if plugin != PluginRules::Driver {
-            if intents.is_empty() || Record::read(attachment, PluginRules::Driver)?.is_none() {
-                return Ok(());
+        let read_driver = || Record::read(attachment, PluginRules::Driver);
+        let (plugin, veth) = match recorder {
+            Recorder::Chained(_) if intents.is_empty() => return Ok(()),
+            Recorder::Chained(plugin) => {
+                let Some(driver) = read_driver()? else { return Ok(()) };
+                (plugin, driver.veth)
             }
-        } else if occasion == RecordOccasion::Add {
-            // An earlier container with this id may have ended without DEL.
-            records::delete(&attachment.tag(), &PLUGINS)?;
-        }
+            Recorder::Driver { veth } => {
+                // An earlier container with this id may have ended without cnm's DEL.
+                if occasion == RecordOccasion::Add || read_driver()?.is_none_or(|old| old.veth != veth) {
+                    records::delete(&attachment.tag(), &PLUGINS)?;
+                }
+                (PluginRules::Driver, veth)
+            }
+        };
 
-        let rank = Rank { since: SystemTime::now(), position: 0 };
-        let mut record = Record { attachment: attachment.clone(), plugin, rank, intents: to_recorded(intents) };
+        let rank = Rank::at(SystemTime::now());
+        let (intents, omitted_in) = (to_recorded(intents), self.omitted_in);
+        let mut record = Record { attachment: attachment.clone(), plugin, veth, rank, intents, omitted_in };
         let old = Record::read(attachment, plugin)?;
         let is_changed_add = |old: &Record| occasion == RecordOccasion::Add && old.intents != record.intents;
         record.rank = match (&old, occasion) {
             (Some(old), _) if !self.has_shared_port || !is_changed_add(old) => old.rank,
-            (_, RecordOccasion::Missing(since)) => Rank { since, position: 0 },
+            (_, RecordOccasion::Missing(since)) => Rank::at(since),
             _ if self.has_shared_port => choose_last_rank(&record)?,
             _ => rank,
         };
@@ -71,12 +81,11 @@ impl HostFirewall {
             return Ok(());
         }
         let handles = self.read_handles(intents)?;
-        let noted = FILES.read(COMPLETE_RULESET).ok().flatten().unwrap_or_default();
-        if handles.as_ref().is_some_and(|handles| noted.starts_with(handles.as_bytes())) {
+        if is_complete(handles.as_deref()) {
             return Ok(());
         }
 
-        let mut lost = self.find_lost_ports()?;
+        let mut lost = self.select_lost(Record::read_all(PluginRules::Portmap)?)?;
         if lost.is_empty() {
             self.complete_ruleset = handles;
         }
@@ -86,7 +95,10 @@ impl HostFirewall {
         for intent in intents.iter_mut() {
             if let Intent::Publish(publication) = intent {
                 for owner in &lost {
-                    self.has_shared_port |= omit_ports_of(owner, attachment, publication)?;
+                    if omit_ports_of(owner, attachment, publication)? {
+                        self.has_shared_port = true;
+                        self.omitted_in = Some(self.read_table_handle()?);
+                    }
                 }
             }
         }
@@ -94,9 +106,29 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// Returns the records of connected containers whose ports the kernel lacks.
-    fn find_lost_ports(&mut self) -> Result<Vec<Record>, KernelError> {
-        let mut records = Record::read_all(PluginRules::Portmap)?;
+    /// Implements [`model::Firewall::find_heirs`].
+    pub(super) fn find_heirs_of(&mut self, attachment: &AttachmentId) -> Result<Vec<Record>, KernelError> {
+        let Some(own) = Record::read(attachment, PluginRules::Portmap)? else { return Ok(Vec::new()) };
+        if is_complete(self.read_handles(&own.intents)?.as_deref()) {
+            return Ok(Vec::new());
+        }
+        // After another flush, a port must wait for the repair, which restores its restrictions first.
+        let table = Some(self.read_table_handle()?);
+        let mut heirs = Record::read_all(PluginRules::Portmap)?;
+        heirs.retain(|other| other.omitted_in == table && other.rank > own.rank && other.shares_port_with(&own));
+        heirs.sort_by_key(|heir| heir.rank);
+        self.select_lost(heirs)
+    }
+
+    /// Returns the handle of cnm's table, which is 0 if the table is missing.
+    fn read_table_handle(&mut self) -> Result<u64, KernelError> {
+        let Some(nft) = self.nft()? else { return Ok(0) };
+        let Reply::Table { handle, .. } = nft.ask(&[Request::Table(INET)])?.replies[0] else { return Ok(0) };
+        Ok(handle)
+    }
+
+    /// Keeps the records of connected containers whose ports the kernel lacks.
+    fn select_lost(&mut self, mut records: Vec<Record>) -> Result<Vec<Record>, KernelError> {
         if records.is_empty() {
             return Ok(records);
         }
@@ -125,6 +157,12 @@ impl HostFirewall {
         let jump = nft.rules(nat, "PREROUTING")?.into_iter().find(|rule| rule.target() == Some(HOSTPORT_DNAT));
         Ok(jump.map(|jump| format!("{handle};{nat_handle};{};", jump.handle)))
     }
+}
+
+/// Whether the ruleset with these `handles` is known to have the ports of all records.
+fn is_complete(handles: Option<&str>) -> bool {
+    let noted = FILES.read(COMPLETE_RULESET).ok().flatten().unwrap_or_default();
+    handles.is_some_and(|handles| noted.starts_with(handles.as_bytes()))
 }
 
 /// Returns the intents as a record has them.
@@ -156,17 +194,22 @@ pub(super) fn select_unrecorded(attachment: &AttachmentId, intents: &[Intent]) -
     Ok(intents.iter().filter(|intent| matches!(intent, Intent::Vxlan { .. })).cloned().collect())
 }
 
-/// Returns the rank after the container's other networks that share a port with `record`. If there are none, returns
-/// the rank after all other containers, even if the clock was set back.
+/// Returns the rank after the container's other networks, if these have all ports for which `record` competes.
+/// Otherwise, returns the rank after all other containers, even if the clock was set back.
 fn choose_last_rank(record: &Record) -> Result<Rank, KernelError> {
     let mut rivals = Record::read_all(PluginRules::Portmap)?;
     rivals.retain(|other| other.shares_port_with(record));
-    let of_container = rivals.iter().filter(|other| other.attachment.container == record.attachment.container);
-    if let Some(last) = of_container.map(|other| other.rank).max() {
+    let (own, others): (Vec<_>, Vec<_>) =
+        rivals.iter().partition(|other| other.attachment.container == record.attachment.container);
+    let further = own.iter().filter(|other| other.attachment != record.attachment);
+    let earlier_ports = HashSet::<_>::from_iter(further.flat_map(|other| other.host_ports()));
+    let new_ports = HashSet::<_>::from_iter(record.host_ports().filter(|port| !earlier_ports.contains(port)));
+    let waits = others.iter().flat_map(|other| other.host_ports()).any(|port| new_ports.contains(&port));
+    if !waits && let Some(last) = own.iter().map(|other| other.rank).max() {
         return Ok(Rank { position: last.position.saturating_add(1), ..last });
     }
     let after_rivals = rivals.iter().map(|other| other.rank.since + Duration::from_nanos(1));
-    Ok(Rank { since: after_rivals.fold(record.rank.since, SystemTime::max), position: 0 })
+    Ok(Rank::at(after_rivals.fold(record.rank.since, SystemTime::max)))
 }
 
 /// Takes the ports that `owner` publishes out of `publication`, and returns whether there were any.

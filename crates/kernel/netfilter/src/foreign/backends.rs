@@ -81,7 +81,7 @@ fn required_beside_iptables(
 
 impl HostFirewall {
     /// Returns a copy of the intents in which the host's preferred backend replaces [`ForwardingBackend::Auto`].
-    pub(crate) fn resolve_auto_backends(&mut self, intents: &[Intent]) -> Vec<Intent> {
+    pub fn resolve_auto_backends(&mut self, intents: &[Intent]) -> Vec<Intent> {
         let mut intents = intents.to_vec();
         for intent in &mut intents {
             if let Intent::Forward(forwarding) = intent {

@@ -75,7 +75,14 @@ pub(crate) fn find_contradicting(
 ) -> Vec<Element> {
     // An element of `chain_owners` is stale if it meets three conditions: it belongs to this endpoint or to its
     // network, no intent requires it, and some intent contradicts its chain.
-    let tags = [OwnerTag::shared(&attachment.network), attachment.tag()];
+    let tags = [OwnerTag::shared(&attachment.network), attachment.tag()].map(|tag| tag.to_string());
+    let is_own = |chain_owner: &&Element| tags.iter().any(|tag| chain_owner.comment.starts_with(tag));
+    let mut contradicting = Vec::from_iter(chain_owners.iter().filter(is_own).cloned());
+    contradicting.retain(|chain_owner| intents.iter().any(|intent| contradicts(chain_owner, intent)));
+    if contradicting.is_empty() {
+        return contradicting;
+    }
+
     let mut required_elements = RequiredObjects::for_intents(attachment, intents).elements;
     for intent in intents {
         if let Intent::Forward(forwarding) = intent
@@ -84,20 +91,13 @@ pub(crate) fn find_contradicting(
             required_elements.extend(RequiredObjects::beside_iptables(attachment, forwarding).elements);
         }
     }
-    let mut contradicting = Vec::from_iter(
-        chain_owners
-            .iter()
-            .filter(|chain_owner| OwnerTag::read(&chain_owner.comment).is_some_and(|tag| tags.contains(&tag)))
-            .cloned(),
-    );
     contradicting.retain(|chain_owner| !required_elements.iter().any(|element| element.has_same_key(chain_owner)));
-    contradicting.retain(|chain_owner| intents.iter().any(|intent| contradicts(chain_owner, intent)));
     contradicting
 }
 
 /// Whether `intent` shows that a chain is stale.
 ///
-/// The caller has already found that the running plugin does not need the chain. That alone does not make the chain
+/// This holds only if the running plugin does not need the chain. That alone does not make the chain
 /// stale, because it may serve another plugin or another subnet of the network. So each plugin judges only its own
 /// chains:
 ///

@@ -3,8 +3,8 @@
 use cni_protocol::{AddResult, Error, Request};
 use model::interface::has_family;
 use model::{
-    AttachmentId, Change, Driver, Endpoint, Family, KernelNames, LinkName, LockableKernel, Netns, Network, PluginRules,
-    RecordOccasion, Sysctl,
+    AttachmentId, Change, Driver, Endpoint, Family, KernelNames, LinkName, LockableKernel, Netns, Network,
+    RecordOccasion, Recorder, Sysctl,
 };
 
 use super::{chained, del, report, returning};
@@ -139,8 +139,8 @@ impl<D: Driver> PendingAdd<'_, D> {
         intents.extend(sysctl_substitutes);
         firewall::use_kernel_names(&mut session, &mut intents)?;
         firewall::install(kernel, attachment, &intents)?;
-        if self.link.is_some() {
-            kernel.firewall().save_record(PluginRules::Driver, attachment, &intents, RecordOccasion::Add);
+        if let Some(veth) = self.link {
+            kernel.firewall().save_record(Recorder::Driver { veth }, attachment, &intents, RecordOccasion::Add);
         }
 
         let mut session = Session::new(kernel, state);

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use cni_protocol::{AddResult, Error};
 use model::{
     Adjustment, AttachmentId, Backend, Chained, Cleanup, Hairpin, Intent, Kernel, LinkLifetime, LockableKernel,
-    RecordOccasion, Resource,
+    PluginRules, RecordOccasion, Recorder, Resource,
 };
 
 use crate::endpoint::on_host;
@@ -51,7 +51,7 @@ fn save_record<C: Chained>(
 ) {
     for cleanup in plugin.cleanups(attachment) {
         if let Cleanup::Firewall(rules) = cleanup {
-            kernel.firewall().save_record(rules, attachment, intents, occasion);
+            kernel.firewall().save_record(Recorder::Chained(rules), attachment, intents, occasion);
         }
     }
 }
@@ -114,7 +114,25 @@ pub fn del_chained<C: Chained>(
     if let Some(name) = plugin.name_for_refusals(attachment) {
         kernel.firewall().save_refusals(&attachment.network, &name, &addresses);
     }
-    delete(&plugin.cleanups(attachment), kernel, attachment, &intents, &addresses)
+
+    // Another container's ports must not make this DEL fail. A repair restores them.
+    let has_ports = intents.iter().any(|intent| intent.publication().is_some());
+    let heirs = if has_ports { kernel.firewall().find_heirs(attachment).unwrap_or_default() } else { Vec::new() };
+    delete(&plugin.cleanups(attachment), kernel, attachment, &intents, &addresses)?;
+    for (heir, intents) in heirs {
+        let _ = pass_ports_on(kernel, &heir, &intents);
+    }
+    Ok(())
+}
+
+/// Publishes the ports that the ADD of `heir` has left to a container that has now ended.
+fn pass_ports_on(kernel: &mut dyn LockableKernel, heir: &AttachmentId, intents: &[Intent]) -> Result<(), Error> {
+    firewall::install(kernel, heir, intents)?;
+    // The heir's own DEL may have run meanwhile. It deletes the record before the rules.
+    if !kernel.firewall().select_unrecorded(heir, intents)?.is_empty() {
+        kernel.firewall().remove(PluginRules::Portmap, heir, Some(intents))?;
+    }
+    Ok(())
 }
 
 /// Removes the objects that chained plugins have created for an attachment. Does not need the plugins' configurations.

@@ -7,8 +7,8 @@
 
 use cni_protocol::{AddResult, Code, Error, Interface, Request};
 use model::{
-    AttachmentId, Driver, Endpoint, HostLock, Intent, Join, Kernel, KernelNames, Link, LinkKind, LinkSpec, LockMode,
-    LockableKernel, Mac, Netns, Network, OwnerTag, PluginRules, RecordOccasion, SharedResource, leaving_group,
+    AttachmentId, Driver, Endpoint, HostLock, Intent, Join, Kernel, KernelNames, Link, LinkKind, LinkName, LinkSpec,
+    LockMode, LockableKernel, Mac, Netns, Network, OwnerTag, RecordOccasion, Recorder, SharedResource, leaving_group,
 };
 
 use crate::endpoint::{in_sandbox, on_host};
@@ -46,7 +46,7 @@ impl<D: Driver> Verbs<'_, D> {
             if is_on_host && let Some(host_veth) = link {
                 let intents = pending.list_intents(kernel, Some(&host_veth.name))?;
                 kernel.firewall().save_record(
-                    PluginRules::Driver,
+                    Recorder::Driver { veth: host_veth.index },
                     attachment,
                     &intents,
                     RecordOccasion::Missing(added_at),
@@ -129,8 +129,15 @@ impl PendingRepair<'_> {
         resources::repair_all(&mut Session::new(kernel, &mut state), &link_resources)?;
         let intents = self.list_intents(kernel, host_veth.as_deref())?;
         firewall::repair(kernel, attachment, &intents)?;
-        if host_veth.is_some() {
-            kernel.firewall().save_record(PluginRules::Driver, attachment, &intents, RecordOccasion::Repair);
+        if let Some(name) = host_veth
+            && let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name))?
+        {
+            kernel.firewall().save_record(
+                Recorder::Driver { veth: link.index },
+                attachment,
+                &intents,
+                RecordOccasion::Repair,
+            );
         }
 
         let session = &mut Session::new(kernel, &mut state);

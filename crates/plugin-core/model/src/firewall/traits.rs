@@ -23,6 +23,18 @@ pub enum PluginRules {
     Firewall,
 }
 
+/// The plugin that saves the record of its intents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Recorder {
+    /// The network's main plugin.
+    Driver {
+        /// The index of the endpoint's veth on the host.
+        veth: u32,
+    },
+    /// A chained plugin.
+    Chained(PluginRules),
+}
+
 /// Why a plugin saves the record of its intents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordOccasion {
@@ -111,17 +123,23 @@ pub trait Firewall {
     /// The first error. Rules that were already installed stay until the caller calls [`Firewall::remove`].
     fn install(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError>;
 
-    /// Saves the *record* of `plugin`'s intents, from which a repair restores the rules after a flush. A chained
+    /// Saves the *record* of a plugin's intents, from which a repair restores the rules after a flush. A chained
     /// plugin gets a record only if the driver has one. [`Firewall::remove`] deletes it.
     ///
     /// This cannot fail, because a container must start even if no file can be written.
     fn save_record(
         &mut self,
-        _plugin: PluginRules,
+        _recorder: Recorder,
         _attachment: &AttachmentId,
         _intents: &[Intent],
         _occasion: RecordOccasion,
     ) {
+    }
+
+    /// Returns the attachments whose ADD has left a port to `attachment` after a flush, with their intents and in the
+    /// order of their ranks. The kernel does not know that they wait.
+    fn find_heirs(&mut self, _attachment: &AttachmentId) -> Result<Vec<(AttachmentId, Vec<Intent>)>, KernelError> {
+        Ok(Vec::new())
     }
 
     /// Returns the part of a plugin's `intents` whose rules may be missing although the rules of its record exist.
