@@ -36,8 +36,15 @@ fn a_start_between_a_flush_and_the_repair_takes_no_port() {
 
 #[test]
 fn a_port_passes_on_after_a_flush_without_a_repair() {
-    for backend in BACKENDS {
+    // Without masquerading, `portmap` is the first plugin that needs cnm's table.
+    for (backend, masquerades) in BACKENDS.into_iter().flat_map(|backend| [(backend, true), (backend, false)]) {
         let host = host_with(backend);
+        let network = host.read_file("/run/conf/web.conflist").unwrap();
+        assert!(network.contains(r#""ipMasq":true"#), "{network}");
+        host.write_file(
+            "/run/conf/web.conflist",
+            network.replace(r#""ipMasq":true"#, &format!(r#""ipMasq":{masquerades}"#)),
+        );
         let outside = host.outside();
         let [_old, second, third] = ["old", "second", "third"].map(|name| host.sandbox(name));
         let old_pod = Pod::add(&host, "web", "old", &[8080]);

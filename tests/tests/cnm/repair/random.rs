@@ -30,14 +30,14 @@ fn variable(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
-/// Returns the firewall's objects. The rules of a chain are sorted, because the networks' order may differ.
+/// Returns the firewall's objects. The rules of a chain are sorted, because the order of networks and plugins may differ.
 fn read_objects(host: &TestHost) -> BTreeMap<String, Value> {
     let mut objects = host.ruleset().objects;
     // cnm-resolver's tables have no records.
     objects.retain(|key, _| !key.contains(" cnm-"));
     for (key, object) in &mut objects {
         let is_list_of_networks =
-            !key.starts_with("inet ") || key.ends_with(" mark-responses") || key.ends_with(" allow-ports");
+            !key.starts_with("inet ") || key.contains(" mark-responses") || key.ends_with(" allow-ports");
         if is_list_of_networks && let Some(rules) = object.get_mut("rules").and_then(Value::as_array_mut) {
             rules.sort_by_key(Value::to_string);
         }

@@ -50,6 +50,22 @@ fn a_container_without_a_saved_result_gets_the_lists_of_the_file() {
 }
 
 #[test]
+fn a_first_list_reaches_an_unsaved_container_beside_a_saved_one() {
+    let host = host_with("nftables");
+    let outside = host.outside();
+    let [_saved, unsaved] = ["saved", "unsaved"].map(|name| host.sandbox(name));
+    Pod::add(&host, "web", "saved", &[]);
+    Pod::add(&host, "web", "unsaved", &[8080]).forget();
+    let _server = unsaved.echo_on(80);
+
+    host.run(FLUSH);
+    host.cnm("network update web -o allowFrom=198.51.100.2");
+    assert!(outside.query_tcp((PUBLISHED, 8080)).is_some());
+    host.cnm("network update web -o allowFrom=192.0.2.7");
+    assert_eq!(outside.query_tcp((PUBLISHED, 8080)), None);
+}
+
+#[test]
 fn the_records_of_an_earlier_container_with_the_same_id_do_not_count() {
     let host = host_with("nftables");
     let _container = host.sandbox("one");

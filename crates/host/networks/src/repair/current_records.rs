@@ -203,7 +203,7 @@ impl<'a> RecordReader<'a> {
     }
 }
 
-const fn is_restriction(intent: &Intent) -> bool {
+pub(super) const fn is_restriction(intent: &Intent) -> bool {
     matches!(intent, Intent::Restrict(_))
 }
 

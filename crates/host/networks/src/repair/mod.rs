@@ -133,6 +133,7 @@ pub fn repair_with_unsaved(
         Ok(reports) => reports,
         Err(error) => return fail_all(error),
     };
+    restored.follow_plugins(runtime, unsaved, mode);
 
     for (saved, report) in saved_results.iter().zip(&mut reports) {
         let Some(RepairReport { differences, errors, .. }) = restored.reports.remove(&saved.id) else { continue };

@@ -15,26 +15,27 @@ pub(super) fn select_later<'a>(
     runtime: &Runtime,
     candidates: impl Iterator<Item = &'a SavedResult>,
 ) -> Result<Vec<&'a SavedResult>, Error> {
-    let publishers = Vec::from_iter(candidates.filter(|saved| saved.has_port_mappings()));
-    let mut network_counts = HashMap::<_, usize>::new();
-    for saved in &publishers {
-        *network_counts.entry(&saved.id.container).or_default() += 1;
-    }
-
-    let mut ranked = Vec::new();
-    for saved in publishers {
-        // `allowFrom` guards a port in the container's other networks only once its own network has published it.
-        let is_guard = network_counts[&saved.id.container] > 1 && may_have_lists(runtime, saved);
+    let mut publishers = Vec::new();
+    let mut ranks_by_container = HashMap::<_, Vec<_>>::new();
+    for saved in candidates.filter(|saved| saved.has_port_mappings()) {
         let rank = match Record::read(&saved.id, PluginRules::Portmap)? {
             Some(record) => Some(record.rank),
             None => runtime.cache.try_saved_at(saved)?.map(Rank::at),
         };
-        ranked.push((!is_guard, rank, saved));
+        publishers.push((rank, saved));
+        ranks_by_container.entry(&saved.id.container).or_default().push(rank);
     }
-    ranked.sort_by_key(|&(is_plain, rank, _)| (is_plain, rank));
+    // `allowFrom` guards a port in the container's other networks only once its own network has published it. So such
+    // a network precedes the container's others.
+    publishers.sort_by_cached_key(|&(rank, saved)| {
+        let ranks = &ranks_by_container[&saved.id.container];
+        let is_guard = ranks.len() > 1 && may_have_lists(runtime, saved);
+        let place = if is_guard { ranks.iter().copied().fold(rank, Ord::min) } else { rank };
+        (place, !is_guard, rank)
+    });
 
     let mut taken = HashSet::new();
-    let mut later = Vec::from_iter(ranked.into_iter().map(|(_, _, saved)| saved));
+    let mut later = Vec::from_iter(publishers.into_iter().map(|(_, saved)| saved));
     later.retain(|saved| {
         let ports = HashSet::<_>::from_iter(saved.port_mappings().iter().map(|mapping| mapping.host_port));
         let is_taken = !taken.is_disjoint(&ports);

@@ -4,6 +4,7 @@
 //! published ports, by their ranks. So nothing opens before its restrictions are back, and each port keeps its owner.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fs::File;
 
 use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::cache::SavedResult;
@@ -16,7 +17,7 @@ use model::{Firewall, Intent, LockMode, PluginRules};
 use netfilter::records::Record;
 use system::lock::{lock_endpoint, lock_host};
 
-use super::current_records::{CurrentRecords, RecordReader};
+use super::current_records::{CurrentRecords, RecordReader, is_restriction};
 
 /// Selects the containers that have records, but no saved result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,8 +38,6 @@ impl<'a> Unsaved<'a> {
     }
 }
 
-const WITHHELD: &str = "published ports are not restored until the allow-lists and accept rules are";
-
 type Reports = BTreeMap<AttachmentId, RepairReport>;
 
 /// The outcome of [`restore`].
@@ -48,11 +47,27 @@ pub(super) struct Restored {
     pub(super) reports: Reports,
     /// The attachments for which the kernel has the rules of all records now.
     intact: HashSet<AttachmentId>,
+    /// Whether a container lacks allow-lists that only the plugin can restore.
+    lacks_lists: bool,
 }
 
 impl Restored {
     pub(super) fn state_of(&self, id: &AttachmentId) -> RecordState {
         if self.intact.contains(id) { RecordState::Intact } else { RecordState::Unknown }
+    }
+
+    /// Repairs the `unsaved` containers again, after the plugins may have applied their networks' lists.
+    pub(super) fn follow_plugins(&mut self, runtime: &Runtime, unsaved: Unsaved<'_>, mode: RepairMode) {
+        if self.lacks_lists
+            && mode != RepairMode::DryRun
+            && let Ok(again) = restore(runtime, &[], unsaved, mode)
+        {
+            for (id, RepairReport { differences, errors, .. }) in again.reports {
+                let report = self.reports.entry(id).or_default();
+                report.differences.extend(differences);
+                report.errors = errors;
+            }
+        }
     }
 }
 
@@ -82,6 +97,7 @@ pub(super) fn restore(
     }
 
     let Search { mut damaged, mut reports, mut complete, mut kernel, without_lists, .. } = search;
+    let lacks_lists = !without_lists.is_empty();
     if mode == RepairMode::DryRun {
         for Damaged { record, difference } in &damaged {
             reports.entry(record.attachment.clone()).or_default().differences.push(difference.clone());
@@ -94,7 +110,7 @@ pub(super) fn restore(
     // One record stands for all of its network that have the same rules.
     let doubtful = HashSet::<_>::from_iter(damaged.iter().map(|damaged| &damaged.record.attachment.network));
     complete.retain(|id| !doubtful.contains(&id.network));
-    Ok(Restored { reports, intact: complete })
+    Ok(Restored { reports, intact: complete, lacks_lists })
 }
 
 /// Returns the first difference between a record and the kernel.
@@ -162,11 +178,14 @@ impl<'a> Search<'a> {
         if lacks_lists {
             self.without_lists.insert(id.container.clone());
         }
+        let has_ports = records.iter().any(|record| record.plugin == PluginRules::Portmap);
         for mut record in records {
             let intents = self.kernel.host_firewall().resolve_auto_backends(&record.intents);
             let shared = Vec::from_iter(intents.iter().map(Intent::to_shared));
             let compared = self.compared.entry(id.network.clone()).or_default();
-            if compared.contains(&shared) {
+            // The lists have further rules for each published port.
+            let guards_ports = has_ports && shared.iter().any(is_restriction);
+            if !guards_ports && compared.contains(&shared) {
                 continue;
             }
             self.kernel.host_firewall().omit_existing_vxlan_filter(&mut record)?;
@@ -235,37 +254,44 @@ fn restore_damaged(damaged: &[Damaged], mut unguarded: HashSet<String>, reports:
 
     let mut failed_networks = HashSet::new();
     for damaged in networks {
-        if !finish(damaged, reports)? {
+        if !finish(damaged, reports) {
             failed_networks.insert(&damaged.record.attachment.network);
         }
     }
 
-    // The missing rules might close a port, also in the container's other networks. A port that is left to the plugin
-    // must not go to the next rank meanwhile.
+    // The missing rules might close a port, also in the container's other networks.
     let failed = ports.iter().map(|damaged| &damaged.record.attachment);
     unguarded.extend(failed.filter(|id| failed_networks.contains(&id.network)).map(|id| id.container.clone()));
     ports.sort_by_key(|damaged| damaged.record.rank);
-    let mut withheld = HashSet::new();
-    ports.retain(|Damaged { record, .. }| {
-        let must_wait = unguarded.contains(&record.attachment.container)
-            || record.host_ports().any(|port| withheld.contains(&port));
-        if must_wait {
-            withheld.extend(record.host_ports());
-            reports.entry(record.attachment.clone()).or_default().errors.push(Error::config(WITHHELD));
-        }
-        !must_wait
-    });
+    restore_ports(&ports, &unguarded, reports)
+}
 
-    guard_shared_ports(&ports)?;
+/// Restores `ports` in their order. A port that is not restored must not go to the next rank either.
+fn restore_ports(ports: &[&Damaged], unguarded: &HashSet<String>, reports: &mut Reports) -> Result<(), Error> {
+    let is_guarded = |damaged: &&Damaged| !unguarded.contains(&damaged.record.attachment.container);
+    guard_shared_ports(ports.iter().copied().filter(is_guarded))?;
+
+    let mut missing = HashSet::new();
     for damaged in ports {
-        finish(damaged, reports)?;
+        let record = &damaged.record;
+        if !is_guarded(damaged) || record.host_ports().any(|port| missing.contains(&port)) {
+            let error = Error::config("published ports are not restored while rules that precede them are missing");
+            reports.entry(record.attachment.clone()).or_default().errors.push(error);
+        } else if finish(damaged, reports) {
+            continue;
+        }
+        missing.extend(record.host_ports());
     }
     Ok(())
 }
 
+fn lock(mode: LockMode) -> Result<File, Error> {
+    lock_host(mode).map_err(|error| Error::new(Code::TryAgain, error.to_string()))
+}
+
 fn restore_tables(damaged: &[&Damaged]) -> Result<(), Error> {
     // The DEL of a network's last container deletes its records and then takes this lock, to delete the shared rules.
-    let _lock = lock_host(LockMode::Exclusive)?;
+    let _lock = lock(LockMode::Exclusive)?;
     let mut records = Vec::new();
     for Damaged { record, .. } in damaged {
         if !record.is_deleted()? {
@@ -276,31 +302,27 @@ fn restore_tables(damaged: &[&Damaged]) -> Result<(), Error> {
 }
 
 /// Lets each `allowFrom` guard its ports in a container's other networks, before any of these networks opens them.
-fn guard_shared_ports(ports: &[&Damaged]) -> Result<(), Error> {
+fn guard_shared_ports<'a>(ports: impl Iterator<Item = &'a Damaged>) -> Result<(), Error> {
     let mut by_container = HashMap::<_, Vec<_>>::new();
     for Damaged { record, .. } in ports {
         by_container.entry(&record.attachment.container).or_default().push(record);
     }
     for record in by_container.into_values().filter(|records| records.len() > 1).flatten() {
-        let _lock = lock_host(LockMode::Shared)?;
+        let _lock = lock(LockMode::Shared)?;
         linux::host_firewall().guard_ports(record)?;
     }
     Ok(())
 }
 
 /// Installs the rest of a record's rules, and reports the outcome. Returns whether that has succeeded.
-///
-/// # Errors
-/// If a lock is busy. To go on without this record would change the order.
-fn finish(Damaged { record, difference }: &Damaged, reports: &mut Reports) -> Result<bool, Error> {
+fn finish(Damaged { record, difference }: &Damaged, reports: &mut Reports) -> bool {
     let installed = install(record);
     let report = reports.entry(record.attachment.clone()).or_default();
     match &installed {
         Ok(()) => report.differences.push(difference.clone()),
-        Err(error) if error.code == Code::TryAgain => return Err(error.clone()),
         Err(error) => report.errors.push(error.clone()),
     }
-    Ok(installed.is_ok())
+    installed.is_ok()
 }
 
 fn install(record: &Record) -> Result<(), Error> {

@@ -190,7 +190,9 @@ fn skipped(reason: &str) -> Error {
 }
 
 fn unreached(saved: &SavedResult, cause: Error) -> Error {
-    cause.context(format!("the change does not reach {}", name_or_sandbox(saved)))
+    // Without a saved result, only the container's id is known.
+    let name = if saved.netns.is_empty() { saved.id.container.clone() } else { name_or_sandbox(saved) };
+    cause.context(format!("the change does not reach {name}"))
 }
 
 fn containers_of(all: &[SavedResult], network: &str) -> Vec<SavedResult> {

@@ -16,6 +16,7 @@ use crate::firewall::publishing::has_iptables_ports;
 use crate::iptables::host_ports::chains::HOSTPORT_DNAT;
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::tables::NAT;
+use crate::nftables::{RequiredObjects, port_maps, ruleset};
 use crate::records::{self, FILES, PLUGINS, Rank, Record};
 use crate::redirection::Redirection;
 
@@ -92,15 +93,18 @@ impl HostFirewall {
         if let Some(own) = Record::read(attachment, PluginRules::Portmap)? {
             lost.retain(|record| record.rank < own.rank);
         }
+        let mut has_omitted = false;
         for intent in intents.iter_mut() {
             if let Intent::Publish(publication) = intent {
                 for owner in &lost {
-                    if omit_ports_of(owner, attachment, publication)? {
-                        self.has_shared_port = true;
-                        self.omitted_in = Some(self.read_table_handle()?);
-                    }
+                    has_omitted |= omit_ports_of(owner, attachment, publication)?;
                 }
             }
+        }
+        if has_omitted {
+            self.has_shared_port = true;
+            // Ignore the error: the port then passes on only in a repair.
+            self.omitted_in = self.ensure_table().unwrap_or_default();
         }
         intents.retain(|intent| intent.publication().is_none_or(|publication| !publication.ports.is_empty()));
         Ok(())
@@ -113,18 +117,26 @@ impl HostFirewall {
             return Ok(Vec::new());
         }
         // After another flush, a port must wait for the repair, which restores its restrictions first.
-        let table = Some(self.read_table_handle()?);
+        let table @ Some(_) = self.read_table_handle()? else { return Ok(Vec::new()) };
         let mut heirs = Record::read_all(PluginRules::Portmap)?;
         heirs.retain(|other| other.omitted_in == table && other.rank > own.rank && other.shares_port_with(&own));
         heirs.sort_by_key(|heir| heir.rank);
         self.select_lost(heirs)
     }
 
-    /// Returns the handle of cnm's table, which is 0 if the table is missing.
-    fn read_table_handle(&mut self) -> Result<u64, KernelError> {
-        let Some(nft) = self.nft()? else { return Ok(0) };
-        let Reply::Table { handle, .. } = nft.ask(&[Request::Table(INET)])?.replies[0] else { return Ok(0) };
-        Ok(handle)
+    /// Creates cnm's table if it is missing, so that its handle shows the next flush. Returns the handle.
+    fn ensure_table(&mut self) -> Result<Option<u64>, KernelError> {
+        if self.read_table_handle()?.is_none() {
+            ruleset::install(self.required_nft()?, &RequiredObjects::of_bases(&[&port_maps::BASE]))?;
+        }
+        self.read_table_handle()
+    }
+
+    /// Returns the handle of cnm's table. `None` if the table is missing.
+    fn read_table_handle(&mut self) -> Result<Option<u64>, KernelError> {
+        let Some(nft) = self.nft()? else { return Ok(None) };
+        let Reply::Table { handle, .. } = nft.ask(&[Request::Table(INET)])?.replies[0] else { return Ok(None) };
+        Ok(Some(handle))
     }
 
     /// Keeps the records of connected containers whose ports the kernel lacks.

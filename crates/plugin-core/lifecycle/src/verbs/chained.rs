@@ -116,9 +116,10 @@ pub fn del_chained<C: Chained>(
     }
 
     // Another container's ports must not make this DEL fail. A repair restores them.
-    let has_ports = intents.iter().any(|intent| intent.publication().is_some());
+    let cleanups = plugin.cleanups(attachment);
+    let has_ports = cleanups.contains(&Cleanup::Firewall(PluginRules::Portmap));
     let heirs = if has_ports { kernel.firewall().find_heirs(attachment).unwrap_or_default() } else { Vec::new() };
-    delete(&plugin.cleanups(attachment), kernel, attachment, &intents, &addresses)?;
+    delete(&cleanups, kernel, attachment, &intents, &addresses)?;
     for (heir, intents) in heirs {
         let _ = pass_ports_on(kernel, &heir, &intents);
     }
