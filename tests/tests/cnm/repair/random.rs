@@ -30,7 +30,7 @@ fn variable(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
-/// Returns the firewall's objects. The rules of a chain are sorted, because the order of networks and plugins may differ.
+/// Returns the firewall's objects. The rules of a chain are sorted, because networks and plugins take turns.
 fn read_objects(host: &TestHost) -> BTreeMap<String, Value> {
     let mut objects = host.ruleset().objects;
     // cnm-resolver's tables have no records.

@@ -173,6 +173,7 @@ mod slow {
         host.run(FLUSH);
         let lock = host.enter(|| std::fs::File::open("/run/cnm.lock").unwrap());
         // The plugins could add a port under this lock, but the records' transaction needs it alone.
+        #[expect(clippy::disallowed_methods, reason = "the test stands for another process")]
         lock.lock_shared().unwrap();
         assert!(host.cnm_error("repair").contains("lock"));
         assert!(!host.run("nft list ruleset").contains("8080"));

@@ -50,7 +50,8 @@ impl HostFirewall {
         };
 
         let rank = Rank::at(SystemTime::now());
-        let (intents, omitted_in) = (to_recorded(intents), self.omitted_in);
+        let intents = to_recorded(intents);
+        let omitted_in = self.omitted_in;
         let mut record = Record { attachment: attachment.clone(), plugin, veth, rank, intents, omitted_in };
         let old = Record::read(attachment, plugin)?;
         let is_changed_add = |old: &Record| occasion == RecordOccasion::Add && old.intents != record.intents;
