@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
+use std::sync::Mutex;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 use std::{env, thread};
@@ -11,10 +12,10 @@ use cnm_tests::{Random, eventually};
 use serde_json::Value;
 
 use super::PUBLISHED;
+use super::pod::FLUSH;
 use crate::test_host::TestHost;
 
 const OUTSIDE: &str = "198.51.100.2";
-const FLUSH: &str = "nft flush ruleset";
 /// The names and options of the networks. The subnets are 10.80.0.0/24 and the following ones.
 const NETWORKS: [(&str, &str); 6] = [
     ("box", "-o allowTo=198.51.100.2:80 -o allowFrom=192.0.2.7"),
@@ -25,6 +26,15 @@ const NETWORKS: [(&str, &str); 6] = [
     ("direct", "-d ptp -o ipMasq=true -o allowTo=none"),
 ];
 const CONTAINERS: [&str; 5] = ["c0", "c1", "c2", "c3", "c4"];
+
+/// The container sends only under this lock. A packet that is leaving it at the instant of a flush passes, as
+/// docs/reference/allow-lists.md says.
+static SENDING: Mutex<()> = Mutex::new(());
+
+fn flush(host: &TestHost) {
+    let _lock = SENDING.lock().unwrap();
+    host.run(FLUSH);
+}
 
 fn variable(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |value| value.parse().unwrap())
@@ -48,7 +58,7 @@ fn read_objects(host: &TestHost) -> BTreeMap<String, Value> {
 fn assert_records_give_the_rules(host: &TestHost, step: &str) {
     let before = read_objects(host);
     host.run("mv /var/lib/cni/results /var/lib/cni/hidden");
-    host.run(FLUSH);
+    flush(host);
     host.cnm("repair");
     host.run("mv /var/lib/cni/hidden /var/lib/cni/results");
 
@@ -82,7 +92,9 @@ fn the_rules_are_those_of_the_records_and_no_refused_packet_passes() {
     let (stop, stopped) = mpsc::channel::<()>();
     let sender = thread::spawn(move || {
         while stopped.recv_timeout(Duration::from_millis(1)) == Err(RecvTimeoutError::Timeout) {
-            from_inside.send_to(b"out", (OUTSIDE, 514)).unwrap();
+            if let Ok(_lock) = SENDING.try_lock() {
+                from_inside.send_to(b"out", (OUTSIDE, 514)).unwrap();
+            }
             from_outside.send_to(b"port", (PUBLISHED, 514)).unwrap();
             from_outside.send_to(b"direct", ("10.80.0.2", 514)).unwrap();
         }
@@ -112,7 +124,7 @@ fn the_rules_are_those_of_the_records_and_no_refused_packet_passes() {
 
         let is_after_flush = random.below(4) == 0;
         if is_after_flush {
-            host.run(FLUSH);
+            flush(&host);
         }
         host.cnm(&step);
         if is_after_flush {
