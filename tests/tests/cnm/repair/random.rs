@@ -51,6 +51,13 @@ fn read_objects(host: &TestHost) -> BTreeMap<String, Value> {
         if is_list_of_networks && let Some(rules) = object.get_mut("rules").and_then(Value::as_array_mut) {
             rules.sort_by_key(Value::to_string);
         }
+        // The last field of a key only numbers an attachment's ranges, in the order in which they were published.
+        if key.ends_with(" map publishers")
+            && let Some(ranges) = object.get_mut("elem").and_then(Value::as_array_mut)
+        {
+            ranges.iter_mut().for_each(|range| range[0]["concat"][4] = Value::Null);
+            ranges.sort_by_key(Value::to_string);
+        }
     }
     objects
 }
