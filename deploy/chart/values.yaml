@@ -4,6 +4,8 @@
 mode: ""
 # true or false. Empty: a new cluster enforces NetworkPolicies, and an upgraded cluster keeps its behaviour.
 networkPolicy: ""
+# The interface between the nodes, by name or by subnet, or a list of them. Empty: the one with kubelet's address.
+interface: ""
 # The MTU of the pods. Empty: the node's MTU minus the headers of the tunnel.
 mtu: ""
 # The subnets to which pods' packets are not masqueraded.

@@ -100,6 +100,8 @@ spec:
         - {name: MODE, value: ""}
         # true or false. Empty: a new cluster enforces NetworkPolicies, and an upgraded cluster keeps its behaviour.
         - {name: NETWORK_POLICY, value: ""}
+        # The interface between the nodes, by name or by subnet; several with commas. Empty: the one with kubelet's address.
+        - {name: INTERFACE, value: ""}
         # The MTU of the pods. Empty: the node's MTU minus the headers of the tunnel.
         - {name: MTU, value: ""}
         # The subnets to which pods' packets are not masqueraded, with commas between them.

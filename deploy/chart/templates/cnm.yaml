@@ -109,6 +109,8 @@ spec:
         - {name: MODE, value: {{ quote .Values.mode }}}
         # true or false. Empty: a new cluster enforces NetworkPolicies, and an upgraded cluster keeps its behaviour.
         - {name: NETWORK_POLICY, value: "{{ .Values.networkPolicy }}"}
+        # The interface between the nodes, by name or by subnet; several with commas. Empty: the one with kubelet's address.
+        - {name: INTERFACE, value: {{ join "," .Values.interface | quote }}}
         # The MTU of the pods. Empty: the node's MTU minus the headers of the tunnel.
         - {name: MTU, value: {{ .Values.mtu | default "" | quote }}}
         # The subnets to which pods' packets are not masqueraded, with commas between them.

@@ -44,6 +44,8 @@ pub enum Observation {
         redirection: Option<String>,
         /// The index of the output link, or 0 if the packet is for the host.
         output: u32,
+        /// The bits that the packet's mark has had anywhere on its path.
+        mark_bits: u32,
     },
     /// The packet or its reply did not get through.
     Lost(Cause),
@@ -324,7 +326,8 @@ impl<'a> HostProbes<'a> {
             let before_nat = path.iter().rfind(|hop| hop.checkpoint.headers.destination != destination);
             let redirection = before_nat.map(|hop| describe_redirection(hop, &destination.to_string())).transpose()?;
             let redirection = redirection.map(|step| step.text);
-            return Ok(Observation::Passed { destination, redirection, output: last.checkpoint.output });
+            let mark_bits = path.iter().fold(0, |bits, hop| bits | hop.checkpoint.mark);
+            return Ok(Observation::Passed { destination, redirection, output: last.checkpoint.output, mark_bits });
         }
 
         let diagnosis = Diagnosis {

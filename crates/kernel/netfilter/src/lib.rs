@@ -16,7 +16,7 @@ mod nftables;
 pub mod records;
 mod redirection;
 pub mod response_sources;
-mod stamp_filter;
+pub mod stamp_filter;
 #[cfg(test)]
 mod testing;
 mod upgrade;

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, bail, ensure};
 use ipnet::IpNet;
-use pod_routes::{Mode, Node, Nodes};
+use pod_routes::{Interface, Mode, Node, Nodes};
 
 /// The maximum number of subnets in `NO_MASQUERADE`. Each subnet needs a rule, and all rules must fit into one nftables
 /// transaction.
@@ -29,6 +29,8 @@ pub struct Settings {
     pub network_policy: Option<bool>,
     /// `MODE`: how pods' packets get to other nodes.
     pub mode: Option<Mode>,
+    /// `INTERFACE`: the interfaces by which the nodes reach each other.
+    pub interfaces: Vec<Interface>,
     /// `MTU` of the pods' interfaces.
     pub mtu: Option<u16>,
     /// `NO_MASQUERADE`: the destinations to which pods' packets are not masqueraded.
@@ -95,6 +97,7 @@ impl Settings {
             pod_uid: variable("POD_UID"),
             network_policy: parse_flag("NETWORK_POLICY", &value("NETWORK_POLICY"))?,
             mode,
+            interfaces: split_list(&variable("INTERFACE")).map(parse_interface).collect::<Result<_, _>>()?,
             mtu,
             unmasqueraded,
             vxlan_port,
@@ -110,6 +113,7 @@ impl Settings {
         pod_routes::Settings {
             node: self.node.clone(),
             mode: self.mode.unwrap_or_default(),
+            interfaces: self.interfaces.clone(),
             mtu: self.mtu.map(u32::from),
             unmasqueraded: self.unmasqueraded.clone(),
             vxlan_port: self.vxlan_port,
@@ -181,7 +185,22 @@ fn parse_subnets(name: &str, list: &str) -> anyhow::Result<Vec<IpNet>> {
         let subnet = model::parse_padded_subnet(text).map(|subnet| subnet.trunc());
         subnet.with_context(|| format!("{name}: expected a subnet like 10.244.0.0/16, not {text:?}"))
     };
-    list.split(|c: char| c == ',' || c.is_whitespace()).filter(|text| !text.is_empty()).map(parse).collect()
+    split_list(list).map(parse).collect()
+}
+
+fn parse_interface(text: &str) -> anyhow::Result<Interface> {
+    if let Some(subnet) = model::parse_padded_subnet(text).or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from)) {
+        return Ok(Interface::Subnet(subnet.trunc()));
+    }
+    ensure!(
+        text.len() < nix::libc::IFNAMSIZ && !text.contains(['/', ':', '*']),
+        "INTERFACE: expected a name like eth1, or a subnet like 192.168.56.0/24, not {text:?}"
+    );
+    Ok(Interface::Name(text.to_owned()))
+}
+
+fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    list.split(|c: char| c == ',' || c.is_whitespace()).filter(|text| !text.is_empty())
 }
 
 #[cfg(test)]
@@ -201,6 +220,12 @@ mod tests {
         assert_eq!(format!("{:?}", routed.unmasqueraded), "[10.42.0.0/16, fd00:42::/56]");
         assert_eq!((routed.mode, routed.mtu), (Mode::Wireguard, Some(1400)));
         assert_eq!(parse(&[]).unwrap().routed().mode, Mode::Vxlan);
+    }
+
+    #[test]
+    fn an_interface_is_a_name_a_subnet_or_an_address() {
+        let interfaces = parse(&[("INTERFACE", " enP1s0, 192.168.56.7/24 fd00::1")]).unwrap().routed().interfaces;
+        assert_eq!(format!("{interfaces:?}"), r#"[Name("enP1s0"), Subnet(192.168.56.0/24), Subnet(fd00::1/128)]"#);
     }
 
     #[test]
@@ -251,6 +276,8 @@ mod tests {
             ("ENCRYPTED", "ture"),
             ("NETWORK_POLICY", "calico"),
             ("MTU", "0"),
+            ("INTERFACE", "10.0.0.0/33"),
+            ("INTERFACE", "eth*"),
             ("VXLAN_PORT", "0"),
             ("WIREGUARD_PORT", "65536"),
             ("MODE", "host-gw"),

@@ -55,6 +55,8 @@ pub struct Cluster {
     /// One entry for each `podCIDR` of each node: the gateway address, and the node's own IP addresses of the same
     /// family, as its kubelet reports them.
     pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
+    /// The [transit addresses](model::pod_policy::transit_address) of all nodes.
+    pub(crate) transit_addresses: BTreeSet<IpAddr>,
     /// The claims of the nodes that have any, by the node's name.
     claims: BTreeMap<String, NodeClaims>,
     /// For each address, the pods that list it in `status.podIPs`, or for which it is claimed. While an address passes
@@ -265,6 +267,12 @@ impl Cluster {
         self.gateways = gateways;
     }
 
+    /// Replaces the [transit addresses](model::pod_policy::transit_address) of the cluster's nodes.
+    pub fn set_transit_addresses(&mut self, addresses: BTreeSet<IpAddr>) {
+        self.needs_new_filters |= self.transit_addresses != addresses;
+        self.transit_addresses = addresses;
+    }
+
     /// Returns the own IP addresses of each node, by the node's gateway address of the same family.
     #[must_use]
     pub const fn gateways(&self) -> &BTreeMap<IpAddr, Vec<IpAddr>> {
@@ -340,6 +348,12 @@ impl Cluster {
     /// Returns the namespaces that have a policy.
     pub fn namespaces_with_policies(&self) -> impl Iterator<Item = &String> {
         self.namespaces.iter().filter(|(_, namespace)| !namespace.policies.is_empty()).map(|(name, _)| name)
+    }
+
+    /// Returns the namespaces that the API has reported, and that have no policy.
+    pub fn namespaces_without_policies(&self) -> impl Iterator<Item = &String> {
+        let is_open = |namespace: &Namespace| namespace.labels.is_some() && namespace.policies.is_empty();
+        self.namespaces.iter().filter(move |(_, namespace)| is_open(namespace)).map(|(name, _)| name)
     }
 
     /// Returns the number of policies.

@@ -1,6 +1,7 @@
 //! Turns the `ipBlock`s and ports of NetworkPolicies into ranges that do not overlap, because nftables sets refuse
 //! overlapping ranges.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -47,6 +48,19 @@ pub(crate) fn split_aligned((first, last): (u16, u16)) -> Vec<(u16, u16)> {
     }
 }
 
+/// Removes single `addresses` from the inclusive `ranges`. A range that has all addresses of its family stays whole.
+pub(crate) fn remove_addresses(ranges: &[(IpAddr, IpAddr)], addresses: &BTreeSet<IpAddr>) -> Vec<(IpAddr, IpAddr)> {
+    let mut remaining = Vec::new();
+    for &(first, last) in ranges {
+        if first.is_unspecified() && last == IpNet::new_assert(first, 0).broadcast() {
+            remaining.push((first, last));
+        } else {
+            remaining.extend(remove_holes((first, last), addresses.range(first..=last).map(|hole| (*hole, *hole))));
+        }
+    }
+    remaining
+}
+
 /// Returns the ranges of the addresses that are in `subnet`, but in none of the `exceptions`.
 pub(crate) fn subtract(subnet: IpNet, exceptions: &[IpNet]) -> Vec<(IpAddr, IpAddr)> {
     if exceptions.iter().any(|exception| exception.contains(&subnet)) {
@@ -54,19 +68,25 @@ pub(crate) fn subtract(subnet: IpNet, exceptions: &[IpNet]) -> Vec<(IpAddr, IpAd
     }
     let inside = exceptions.iter().filter(|exception| subnet.contains(*exception));
     let holes = merge(inside.map(|hole| (hole.network(), hole.broadcast())).collect());
+    remove_holes((subnet.network(), subnet.broadcast()), holes)
+}
 
+/// Returns what remains of an inclusive range without the `holes`, which are sorted, disjoint and inside of it.
+fn remove_holes(
+    (mut start, end): (IpAddr, IpAddr),
+    holes: impl IntoIterator<Item = (IpAddr, IpAddr)>,
+) -> Vec<(IpAddr, IpAddr)> {
     let mut ranges = Vec::new();
-    let mut start = subnet.network();
     for (first, last) in holes {
         if start < first {
             ranges.push((start, offset_address(first, -1)));
         }
-        if last == subnet.broadcast() {
+        if last == end {
             return ranges;
         }
         start = offset_address(last, 1);
     }
-    ranges.push((start, subnet.broadcast()));
+    ranges.push((start, end));
     ranges
 }
 

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use kube_core::SelectorExt;
-use model::pod_policy::{Changes, Condition, Direction, Filter, Index, Member, Ruleset, UnionParts};
+use model::pod_policy::{Changes, Condition, Direction, Filter, Index, Member, Permit, Ruleset, UnionParts};
 
 use crate::cluster::Cluster;
 use crate::group::{Group, PodSelector};
@@ -94,6 +94,9 @@ impl Translator {
                 permits.extend_from_slice(&policy.permits[&key.direction]);
                 self.groups.extend(policy.groups.clone());
             }
+            if key.direction == Direction::Ingress {
+                exclude_transit_addresses(&mut permits, cluster);
+            }
             let filter = Filter { direction: key.direction, policies: key.policy_names, permits, index: None };
             filters.push((filter, key.named_ports, links));
         }
@@ -127,6 +130,16 @@ impl Translator {
                 }
                 members.insert(condition.clone(), BTreeSet::from_iter(union));
             }
+        }
+    }
+}
+
+/// Removes the nodes' transit addresses from the `ipBlock`s of `permits`. Such an address stands for any client, so
+/// only a block with all addresses admits it.
+fn exclude_transit_addresses(permits: &mut [Permit], cluster: &Cluster) {
+    for condition in permits.iter_mut().flat_map(|permit| &mut permit.conditions) {
+        if let Condition::AddressRanges(blocks) = condition {
+            *blocks = ranges::remove_addresses(blocks, &cluster.transit_addresses);
         }
     }
 }

@@ -79,7 +79,7 @@ impl Uplink {
     pub(crate) fn find(kernel: &mut Linux, node: &Node, assigned: &[(u32, IpNet)]) -> anyhow::Result<Self> {
         let mut assigned = assigned.to_vec();
         assigned.retain(|(_, net)| node.all_addresses().any(|address| address == net.addr()));
-        let source = match node.annotated_address() {
+        let source = match node.chosen_address() {
             None => node.addresses[0],
             Some(annotated) if assigned.iter().any(|(_, net)| net.addr() == annotated) => annotated,
             // No interface has the address in the Node's annotation `cnm.dev/tunnel-address`, so assume that it belongs

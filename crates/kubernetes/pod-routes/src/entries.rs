@@ -126,6 +126,9 @@ impl Entries {
             entries.elements.nodes.extend(peer.node_addresses());
             for (subnet, path) in &peer.routes {
                 entries.add_path(links, peer, *subnet, *path);
+                if peer.must_use_vxlan {
+                    entries.elements.tunnelled.insert(*subnet);
+                }
             }
         }
         entries

@@ -48,6 +48,9 @@ pub struct Advertisement {
     /// The UDP port of the node's tunnel. `None`: the default port of the mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
+    /// The address that the setting `INTERFACE` has chosen for the node's end of the tunnel.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tunnel_address: Option<IpAddr>,
     /// Whether the node enforces NetworkPolicies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub network_policy: bool,
@@ -66,6 +69,8 @@ pub struct Node {
     pub pod_cidrs: Vec<IpNet>,
     /// The content of the annotation `cnm.dev/pod-network`. `None` if cnm has never run on the node.
     pub advertisement: Option<Advertisement>,
+    /// When the Node object was created, in seconds since 1970.
+    pub created_at: i64,
     /// Whether the node's condition `Ready` is true.
     pub is_ready: bool,
     /// Whether the node's condition `NetworkUnavailable` is true.
@@ -83,10 +88,15 @@ impl Node {
         (!is_unusable).then_some(address)
     }
 
-    /// Returns the address in the annotation [`TUNNEL_ADDRESS_ANNOTATION`], if it is usable, followed by the addresses
-    /// that kubelet reports.
+    /// Returns the tunnel address that overrides kubelet's: the annotated one, or else the one that the node has
+    /// advertised.
+    pub(crate) fn chosen_address(&self) -> Option<IpAddr> {
+        self.annotated_address().or_else(|| self.advertisement.as_ref()?.tunnel_address)
+    }
+
+    /// Returns the [chosen address](Self::chosen_address), followed by the addresses that kubelet reports.
     pub(crate) fn all_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.annotated_address().into_iter().chain(self.addresses.iter().copied())
+        self.chosen_address().into_iter().chain(self.addresses.iter().copied())
     }
 }
 

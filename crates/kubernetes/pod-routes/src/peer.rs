@@ -38,6 +38,8 @@ pub struct Peer {
     pub(crate) mac: Mac,
     /// The peer's WireGuard key. `None` in other modes.
     pub(crate) public_key: Option<PublicKey>,
+    /// Whether the packets of the peer's pods are accepted only from the VXLAN tunnel.
+    pub(crate) must_use_vxlan: bool,
     /// Why the peer cannot be reached, or `None` if it can.
     ///
     /// If the cause may be this node's own configuration, for example if both nodes have the same address, the problem
@@ -95,8 +97,16 @@ impl Peer {
             port: remote_advertisement.tunnel_port(),
             mac: vxlan_mac(name),
             public_key: remote_advertisement.public_key,
+            must_use_vxlan: must_use_vxlan(local_advertisement, remote, remote_advertisement),
             obstacle,
         })
+    }
+
+    /// Removes all routes to the peer, because of `obstacle`.
+    pub(crate) fn exclude(&mut self, obstacle: Problem) {
+        self.address = None;
+        self.routes.clear();
+        self.obstacle = Some(obstacle);
     }
 
     /// Returns the addresses of a reachable peer for the nftables sets `nodes4` and `nodes6`: its tunnel address, and
@@ -110,17 +120,30 @@ impl Peer {
         self.address.into_iter().chain(reported_address)
     }
 
-    /// Whether two peers have the same address, WireGuard key or `podCIDR`. Such peers share an entry in the kernel (an
-    /// nftables set element, a WireGuard peer or a route), so updating one peer could delete an entry that the other
-    /// needs.
+    /// Whether two peers have the same address or WireGuard key, or overlapping `podCIDRs`. Such peers share an entry
+    /// in the kernel (an nftables set element, a WireGuard peer or a route), so updating one peer could delete an entry
+    /// that the other needs.
     pub(crate) fn shares_entry_with(&self, other: &Self) -> bool {
         let shares_address = self.node_addresses().any(|address| other.node_addresses().any(|other| other == address));
         let shares_key = self.public_key.is_some() && self.public_key == other.public_key;
-        shares_address || shares_key || self.routes.iter().any(|(subnet, _)| other.has_pod_cidr(*subnet))
+        shares_address || shares_key || self.routes.iter().any(|(subnet, _)| other.overlaps(*subnet))
     }
 
-    fn has_pod_cidr(&self, pod_cidr: IpNet) -> bool {
-        self.routes.iter().any(|(subnet, _)| *subnet == pod_cidr)
+    fn overlaps(&self, pod_cidr: IpNet) -> bool {
+        self.routes.iter().any(|(subnet, _)| subnet.contains(&pod_cidr) || pod_cidr.contains(subnet))
+    }
+}
+
+/// Whether the node `remote` sends its pods' packets to this node only through VXLAN, even while the mode changes.
+///
+/// A node changes its routes before the other nodes learn its new mode. So the current path is not enough to decide.
+fn must_use_vxlan(local: &Advertisement, remote: &Node, remote_advertisement: &Advertisement) -> bool {
+    match local.mode {
+        // The remote node may not know yet that this node has left the mode `direct`.
+        Mode::Vxlan => remote_advertisement.addresses.is_empty(),
+        // A node on the same link may enter the mode `direct` at any time.
+        Mode::Direct => !remote.all_addresses().any(|address| local.addresses.iter().any(|net| net.contains(&address))),
+        Mode::Wireguard => false,
     }
 }
 
@@ -146,6 +169,14 @@ fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address
         ));
     }
     if let Some(address) = tunnel_address
+        && local.chosen_address() == Some(address)
+    {
+        return Some(Problem::critical(
+            format!("node {name} has the tunnel address {address}, which this node has too"),
+            "set INTERFACE (in the chart: interface) to the interface by which the nodes reach each other",
+        ));
+    }
+    if let Some(address) = tunnel_address
         && local.addresses.contains(&address)
     {
         return Some(Problem::critical(
@@ -154,10 +185,8 @@ fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address
         ));
     }
     if let Some(subnet) = remote.pod_cidrs.iter().find(|subnet| overlaps_pod_cidr(local, subnet)) {
-        return Some(Problem::critical(
-            format!("the podCIDR {subnet} of node {name} overlaps this node's podCIDR"),
-            "delete one of the two nodes with `kubectl delete node`, and restart its kubelet",
-        ));
+        // `Router::synchronize` finds out which of the two nodes keeps the podCIDR.
+        return Some(Problem::error(format!("the podCIDR {subnet} of node {name} overlaps this node's podCIDR"), ""));
     }
     if tunnel_address.is_none() {
         return Some(Problem::error(

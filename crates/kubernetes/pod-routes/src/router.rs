@@ -9,49 +9,22 @@ use anyhow::{Context, ensure};
 use ipnet::IpNet;
 use linux::Linux;
 use linux::routing_table::RoutingTable;
-use model::pod_admission::SOCKET;
 use model::{Family, Kernel, Link, Netns, Problem, Route, Severity};
 use pod_tables::pod_table::{PodRules, PodTable, Vtep};
 use system::log;
 
-use crate::device::{self, Uplink, VNI, VXLAN_DEVICE, WIREGUARD_DEVICE};
-use crate::entries::{Entries, Links, NO_LINK};
+use crate::device::{self, Uplink, VNI};
+use crate::duplicates::{DuplicatePodCidr, find_duplicates};
+use crate::entries::{Entries, Links};
 use crate::node::{Advertisement, Mode, Node, Nodes};
 use crate::peer::{Peer, vxlan_mac};
+use crate::settings::Settings;
 use crate::underlay::{Underlay, check_pod_cidrs};
 use crate::wiring::{FirewallInputs, Wiring};
-use crate::{accept, obstacles, pod_subnets, status};
+use crate::{accept, interface, obstacles, pod_subnets};
 
 /// The smallest MTU with which a link can have IPv6.
 const IPV6_MIN_MTU: u32 = 1280;
-
-/// The operator's settings for the routed pod network.
-#[derive(Debug, Clone, Default)]
-pub struct Settings {
-    /// The name of this node.
-    pub node: String,
-    /// How packets get to other nodes.
-    pub mode: Mode,
-    /// The MTU of the pods. The default is the largest MTU that fits into the tunnel.
-    pub mtu: Option<u32>,
-    /// The destinations to which pods' packets are not masqueraded.
-    pub unmasqueraded: Vec<IpNet>,
-    /// The UDP port of VXLAN. The default is 4789.
-    pub vxlan_port: Option<u16>,
-    /// The UDP port of WireGuard. The default is 4796.
-    pub wireguard_port: Option<u16>,
-    /// Whether this node enforces NetworkPolicies. The router does not enforce them itself; it only advertises this
-    /// value in cnm's annotation on the Node.
-    pub network_policy: bool,
-}
-
-impl Settings {
-    /// Returns the UDP port of the mode's tunnel.
-    fn port(&self) -> u16 {
-        let port = if self.mode == Mode::Wireguard { self.wireguard_port } else { self.vxlan_port };
-        port.unwrap_or(self.mode.default_port())
-    }
-}
 
 /// Maintains this node's tunnel device, routes and firewall rules, in the network namespace of the calling thread.
 #[derive(Debug)]
@@ -207,10 +180,14 @@ impl Router {
     ///
     /// # Errors
     /// If pods cannot run on this node. For example, the node may have no `podCIDR`, or its `podCIDR` may overlap the
-    /// nodes' own network ([`crate::PodCidrOverlap`]).
+    /// nodes' own network ([`crate::PodCidrOverlap`]) or an earlier node's `podCIDR` ([`DuplicatePodCidr`]).
     pub fn synchronize(&mut self) -> anyhow::Result<Vec<Problem>> {
         self.wiring = None;
-        let local = find_usable_node(&self.nodes, &self.settings.node)?.clone();
+        let mut local = find_usable_node(&self.nodes, &self.settings.node)?.clone();
+        let mut duplicates = find_duplicates(&self.nodes);
+        if let Some(duplicate) = duplicates.remove(&self.settings.node) {
+            return Err(duplicate.into());
+        }
         let mac = vxlan_mac(&self.settings.node);
         let kernel = &mut Linux::open(None)?;
 
@@ -221,6 +198,9 @@ impl Router {
         // Add the `unreachable` routes first, so that they exist even if the tunnel cannot be created.
         self.synchronize_pod_subnets(kernel, &local, &underlay, &main_routes)?;
 
+        // The Node object has the address that an earlier setting has chosen.
+        let chosen_address = interface::choose_address(kernel, &self.settings.interfaces, &local, &assigned)?;
+        local.advertisement.get_or_insert_default().tunnel_address = chosen_address;
         let uplink = Uplink::find(kernel, &local, &assigned)?;
         let address = uplink.source;
         let largest_mtu = uplink.link.mtu.saturating_sub(self.settings.mode.overhead(address));
@@ -234,7 +214,7 @@ impl Router {
         }
 
         let tunnel = device::create(kernel, self.settings.mode, address, self.settings.port(), mac)?;
-        let wiring = self.plan_wiring(&local, &uplink, &tunnel, mtu)?;
+        let wiring = self.plan_wiring(&local, &uplink, &tunnel, mtu, &duplicates)?;
         let mut entries = Entries::for_peers(wiring.links, wiring.peers.values());
         for subnet in &local.pod_cidrs {
             // Without an `unreachable` route, a packet to an unused local pod address would take the default route, and
@@ -295,10 +275,18 @@ impl Router {
 
     /// Decides how this node reaches each other node, and what it advertises to them in the annotation on its Node
     /// object.
-    fn plan_wiring(&self, local: &Node, uplink: &Uplink, tunnel: &Link, mtu: u32) -> anyhow::Result<Wiring> {
+    fn plan_wiring(
+        &self,
+        local: &Node,
+        uplink: &Uplink,
+        tunnel: &Link,
+        mtu: u32,
+        duplicates: &BTreeMap<String, DuplicatePodCidr>,
+    ) -> anyhow::Result<Wiring> {
         let mode = self.settings.mode;
         let network_policy = self.settings.network_policy;
-        let mut advertisement = Advertisement { mode, network_policy, ..Advertisement::default() };
+        let tunnel_address = local.advertisement.as_ref().and_then(|advertised| advertised.tunnel_address);
+        let mut advertisement = Advertisement { mode, tunnel_address, network_policy, ..Advertisement::default() };
         if self.settings.port() != mode.default_port() {
             advertisement.port = Some(self.settings.port());
         }
@@ -318,8 +306,11 @@ impl Router {
         let mut peers = BTreeMap::new();
         for (name, node) in &self.nodes {
             if *name != self.settings.node
-                && let Some(peer) = Peer::new(local, &advertisement, name, node)
+                && let Some(mut peer) = Peer::new(local, &advertisement, name, node)
             {
+                if let Some(duplicate) = duplicates.get(name) {
+                    peer.exclude(duplicate.to_problem());
+                }
                 peers.insert(name.clone(), peer);
             }
         }
@@ -332,12 +323,15 @@ impl Router {
     /// Returns the settings from which the rules of the pod network's nftables table are built.
     fn plan_rules(&self, uplink: &Uplink, wiring: &Wiring) -> PodRules {
         let mode = self.settings.mode;
+        let FirewallInputs { has_tunnel, tunnelled_masks, .. } = &wiring.firewall_inputs;
+        let checks_sources = mode == Mode::Vxlan || *has_tunnel || !tunnelled_masks.is_empty();
         let vxlan = Vtep {
             address: uplink.source,
             uplink: uplink.link.name.clone(),
             port: self.settings.port(),
             vni: VNI,
-            is_used: wiring.firewall_inputs.has_tunnel,
+            is_used: *has_tunnel,
+            tunnelled_masks: checks_sources.then(|| tunnelled_masks.clone()),
         };
         PodRules {
             pod_cidrs: wiring.pod_cidrs.clone(),
@@ -396,35 +390,4 @@ fn find_usable_node<'a>(nodes: &'a Nodes, name: &str) -> anyhow::Result<&'a Node
     );
     ensure!(!this.addresses.is_empty(), "node {name} has no InternalIP and no ExternalIP; set kubelet's --node-ip");
     Ok(this)
-}
-
-/// Whether a [`Router`] has created its tunnel since the boot.
-pub fn has_tunnel() -> anyhow::Result<bool> {
-    let kernel = &mut Linux::open(None)?;
-    Ok(device::find(kernel, VXLAN_DEVICE)?.is_some() || device::find(kernel, WIREGUARD_DEVICE)?.is_some())
-}
-
-/// Whether the node has something that [`remove`] deletes. The file of the pod subnets outlives a reboot.
-pub fn has_state() -> anyhow::Result<bool> {
-    Ok(has_tunnel()? || std::fs::exists(pod_subnets::FILE).with_context(|| format!("examine {}", pod_subnets::FILE))?)
-}
-
-/// Deletes everything that a [`Router`] has created, and the rules of NetworkPolicies. IP forwarding stays enabled.
-pub fn remove() -> anyhow::Result<()> {
-    let kernel = &mut Linux::open(None)?;
-    device::delete(kernel, VXLAN_DEVICE)?;
-    device::delete(kernel, WIREGUARD_DEVICE)?;
-    // Deleting the tunnel device has deleted the routes through it. Delete the remaining routes, too: the routes that
-    // reach a node without the tunnel, and the `unreachable` routes.
-    let main_routes = RoutingTable::open()?.main_routes()?;
-    let deleted_tunnel = NO_LINK;
-    Entries::from_routes(&main_routes).replace(kernel, deleted_tunnel, &Entries::default())?;
-    pod_subnets::synchronize(kernel, &[], &main_routes)?;
-    accept::remove(kernel)?;
-    PodTable::open()?.delete()?;
-    crate::policies::remove()?;
-    for file in [SOCKET, pod_subnets::FILE, status::FILE, netfilter::settings::CLUSTER_FILE] {
-        system::file::remove(file.as_ref()).with_context(|| format!("delete {file}"))?;
-    }
-    Ok(())
 }

@@ -51,6 +51,8 @@ pub(crate) struct FirewallInputs {
     /// The firewall recognises packets to these subnets by masking the destination address and looking the result up in
     /// an nftables set. So it needs one set and one rule for each netmask.
     pub(crate) direct_masks: BTreeSet<IpNet>,
+    /// The same for the `podCIDRs` whose packets are accepted only from the tunnel.
+    pub(crate) tunnelled_masks: BTreeSet<IpNet>,
     /// Whether any peer is reached through the tunnel.
     pub(crate) has_tunnel: bool,
     /// A few large subnets that together cover the `podCIDRs` of all nodes, for the accept rules.
@@ -60,12 +62,17 @@ pub(crate) struct FirewallInputs {
 impl FirewallInputs {
     pub(crate) fn new(local_pod_cidrs: &[IpNet], peers: &BTreeMap<String, Peer>) -> Self {
         let routes = || peers.values().flat_map(|peer| &peer.routes);
-        let mut direct_masks = BTreeSet::new();
-        for (subnet, _) in routes().filter(|(_, path)| matches!(path, Path::Direct(_))) {
-            direct_masks.insert(IpNet::new_assert(subnet.netmask(), subnet.prefix_len()));
-        }
+        let mask = |(subnet, _): &(IpNet, Path)| IpNet::new_assert(subnet.netmask(), subnet.prefix_len());
+        let direct_masks = routes().filter(|(_, path)| matches!(path, Path::Direct(_))).map(mask).collect();
+        let tunnelled_peers = peers.values().filter(|peer| peer.must_use_vxlan);
+        let tunnelled_masks = tunnelled_peers.flat_map(|peer| &peer.routes).map(mask).collect();
         let accepted_subnets =
             accept::aggregate(local_pod_cidrs.iter().copied().chain(routes().map(|(subnet, _)| *subnet)));
-        Self { direct_masks, has_tunnel: routes().any(|(_, path)| *path == Path::Tunnel), accepted_subnets }
+        Self {
+            direct_masks,
+            tunnelled_masks,
+            has_tunnel: routes().any(|(_, path)| *path == Path::Tunnel),
+            accepted_subnets,
+        }
     }
 }

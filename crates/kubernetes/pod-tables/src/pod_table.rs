@@ -4,7 +4,7 @@
 //! WireGuard), or by a *direct route*, without encapsulation. The table has three jobs:
 //!
 //! - It applies source NAT, for example to the pods' packets that leave the cluster.
-//! - With VXLAN, it accepts the tunnel's packets only from other nodes.
+//! - With VXLAN, it accepts the tunnel's packets only from other nodes, and their pods' packets only from the tunnel.
 //! - With WireGuard, it drops the pods' packets that would bypass the tunnel unencrypted.
 //!
 //! The rules depend on this node's settings ([`PodRules`]). The other nodes' addresses and directly routed subnets are
@@ -12,26 +12,27 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::LazyLock;
 
 use ipnet::IpNet;
 use model::interface::first_address;
+use model::pod_policy::{KUBE_PROXY_MARK, transit_address};
 use model::{Family, KernelError, Protocol};
 use nf_tables::definition::{Chain, set};
 use nf_tables::modules::explain_on_node;
 use nf_tables::private_table::{self, PrivateTable, Rewrite, commit_in_chunks, plan_elements};
 use nf_tables::wire::{
     DataType, Element, Expression, FIRST_REGISTER, Hook, HookPoint, Key, Nft, Operator, Rule, Selector, Set, Table,
-    TableFamily, Verdict, octets,
+    TableFamily, Verdict, intern, octets,
 };
 
 const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-pods" };
 const TO_PODS_CHAIN: &str = "to-other-nodes";
 const SENDERS_CHAIN: &str = "vxlan-senders";
+const OUTSIDE_CHAIN: &str = "outside-of-tunnel";
 /// The prefix of the names of the pods' interfaces on the node.
 const POD_LINK_PREFIX: &str = "veth";
-/// The bit in the firewall mark by which kube-proxy selects the packets that it masquerades.
-const KUBE_PROXY_MARK: u32 = 0x4000;
+/// The prefix of the name of flannel's tunnel device.
+const FLANNEL_LINK_PREFIX: &str = "flannel";
 
 /// The IPv4 addresses of the other nodes.
 static NODES4: Set = Set { table: TABLE, ..set("nodes4", &[DataType::Ipv4]) };
@@ -41,15 +42,37 @@ fn node_set(family: Family) -> &'static Set {
     if family.is_v6() { &NODES6 } else { &NODES4 }
 }
 
-/// Returns the set for the directly routed `podCIDRs` that have the family and prefix length of `net`. One plain set
-/// per prefix length is faster to update than a single interval set, whose elements the kernel copies for each change.
-fn direct_set(net: IpNet) -> &'static Set {
-    fn sets(version: u8, key: &'static [DataType], bits: u8) -> Vec<Set> {
-        (0..=bits).map(|length| Set { table: TABLE, ..set(format!("direct{version}_{length}").leak(), key) }).collect()
-    }
-    static SETS: LazyLock<[Vec<Set>; 2]> =
-        LazyLock::new(|| [sets(4, &[DataType::Ipv4], 32), sets(6, &[DataType::Ipv6], 128)]);
-    &SETS[Family::of(net.addr()) as usize][usize::from(net.prefix_len())]
+/// How this node exchanges packets with the pods of another node's `podCIDR`.
+#[derive(Clone, Copy)]
+enum Transport {
+    Direct,
+    Tunnelled,
+}
+
+/// Returns the set for the `podCIDRs` that have this transport, and the family and prefix length of `net`. One plain
+/// set per prefix length is faster to update than a single interval set, whose elements the kernel copies for each
+/// change.
+fn subnet_set(transport: Transport, net: IpNet) -> &'static Set {
+    let prefix = match transport {
+        Transport::Direct => "direct",
+        Transport::Tunnelled => "tunnelled",
+    };
+    let (version, key): (_, &'static [DataType]) = match net {
+        IpNet::V4(_) => (4, &[DataType::Ipv4]),
+        IpNet::V6(_) => (6, &[DataType::Ipv6]),
+    };
+    intern(format!("{prefix}{version}_{}", net.prefix_len()), |name| Set { table: TABLE, ..set(name, key) })
+}
+
+/// Matches the packets whose `address` is in a subnet with this transport. A set holds only the network addresses of
+/// subnets, so the rule applies their `mask` before the lookup.
+fn match_subnets(address: fn(Family) -> Selector, transport: Transport, mask: IpNet) -> Rule {
+    let family = Family::of(mask.addr());
+    Rule::default().family(family).then([
+        Expression::Load(address(family), FIRST_REGISTER),
+        Expression::Mask(octets(mask.netmask())),
+        Expression::Lookup(subnet_set(transport, mask)),
+    ])
 }
 
 /// The settings of this node from which the rules of `inet cnm-pods` are built.
@@ -84,6 +107,9 @@ pub struct Vtep {
     pub vni: u32,
     /// Whether any node is reached through the tunnel.
     pub is_used: bool,
+    /// The netmasks that occur among [`PodElements::tunnelled`], in the form of [`PodRules::direct_masks`]. `None` if
+    /// the sources of packets are not checked, because all nodes route their pods' packets without the tunnel.
+    pub tunnelled_masks: Option<BTreeSet<IpNet>>,
 }
 
 /// The set elements that describe the other nodes.
@@ -93,12 +119,17 @@ pub struct PodElements {
     pub nodes: BTreeSet<IpAddr>,
     /// The other nodes' `podCIDRs` that this node reaches without the tunnel.
     pub direct: BTreeSet<IpNet>,
+    /// The other nodes' `podCIDRs` whose packets may arrive only through VXLAN.
+    pub tunnelled: BTreeSet<IpNet>,
 }
 
 impl PodElements {
     fn to_elements(&self) -> Vec<Element> {
         let nodes = self.nodes.iter().map(|address| (node_set(Family::of(*address)), *address));
-        let all = nodes.chain(self.direct.iter().map(|subnet| (direct_set(*subnet), subnet.network())));
+        let direct = self.direct.iter().map(|subnet| (subnet_set(Transport::Direct, *subnet), subnet.network()));
+        let tunnelled =
+            self.tunnelled.iter().map(|subnet| (subnet_set(Transport::Tunnelled, *subnet), subnet.network()));
+        let all = nodes.chain(direct).chain(tunnelled);
         all.map(|(set, address)| Element::new(set, Key::default().address(address))).collect()
     }
 }
@@ -122,11 +153,14 @@ impl PodTable {
 
     /// Creates or corrects the table. Returns the number of changes.
     pub fn synchronize(&mut self, rules: &PodRules, elements: &PodElements) -> Result<usize, KernelError> {
-        let direct_sets = rules.direct_masks.iter().copied().map(direct_set);
+        let mut sets = vec![&NODES4, &NODES6];
+        sets.extend(rules.direct_masks.iter().map(|mask| subnet_set(Transport::Direct, *mask)));
+        let tunnelled_masks = rules.vxlan.iter().flat_map(|vxlan| &vxlan.tunnelled_masks).flatten();
+        sets.extend(tunnelled_masks.map(|mask| subnet_set(Transport::Tunnelled, *mask)));
         let table = PrivateTable {
             table: TABLE,
             comment: "the pod network of Kubernetes; made by cnm",
-            sets: [&NODES4, &NODES6].into_iter().chain(direct_sets).collect(),
+            sets,
             elements: Some(elements.to_elements()),
             chains: rules.chains(),
             is_whole: true,
@@ -162,24 +196,12 @@ impl PodRules {
     /// addresses, for example after somebody has restored a saved ruleset.
     fn chains(&self) -> Vec<Chain> {
         let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
-        // The chain `to-other-nodes` applies source NAT to packets for other nodes' pods, so that the replies return
-        // through this node. Only packets with a source outside this node's `podCIDR` need that, such as an external
-        // client's packets to a NodePort. Their new source is this node's own address in its `podCIDR` (the pods'
-        // gateway).
-        let to_pods = self.pod_cidrs.iter().filter_map(|pod_cidr| {
-            let family = Family::of(pod_cidr.addr());
-            let gateway = first_address(*pod_cidr)?;
-            let foreign =
-                Rule::default().family(family).address(Selector::saddr(family), *pod_cidr, Operator::NotEqual);
-            let translated = foreign.then([Expression::Immediate(octets(gateway)), Expression::Snat { family }]);
-            Some(translated.comment(&format!("use the source {gateway}, so that responses return through this node")))
-        });
         // Other nodes trust VXLAN packets that have this node's source address. If a pod crafts a VXLAN packet, another
         // program's source NAT (priority 100) could give it that address. So the chain `postrouting` runs earlier, at
         // priority 98, and drops VXLAN packets to other nodes if their source address is not local.
         let nat = Hook::nat(HookPoint::Postrouting, 98);
         let mut chains = vec![
-            chain(TO_PODS_CHAIN, None, to_pods.collect()),
+            chain(TO_PODS_CHAIN, None, self.to_other_nodes_rules()),
             chain("postrouting", Some(nat), self.postrouting_rules()),
         ];
         // Masquerade after the administrator's NAT chains (priority 100), so that the administrator's rules win: only
@@ -188,19 +210,19 @@ impl PodRules {
         chains.push(chain("masquerading", Some(late_nat), self.masquerading_rules()));
 
         if let Some(vxlan) = &self.vxlan {
-            // If no node is reached through the tunnel, filter VXLAN packets in the input hook instead of prerouting.
-            // The pods' forwarded packets do not pass the input hook, so the filter does not slow them down.
-            let (name, point) =
-                if vxlan.is_used { ("prerouting", HookPoint::Prerouting) } else { ("input", HookPoint::Input) };
             // The VNI is the upper 24 bits of a 32-bit word in the VXLAN header.
             let packets = vxlan.match_vxlan_port().is(Selector::VNI, (vxlan.vni << 8).to_be_bytes());
-            let jump = packets
-                .verdict(Verdict::Goto(SENDERS_CHAIN.into()))
-                .comment(&format!("vni {}, port {}", vxlan.vni, vxlan.port));
-            chains.extend([
-                chain(SENDERS_CHAIN, None, vxlan.sender_rules()),
-                chain(name, Some(Hook { point, ..Hook::RAW }), vec![jump]),
-            ]);
+            let comment = format!("vni {}, port {}", vxlan.vni, vxlan.port);
+            let mut rules = vec![packets.verdict(Verdict::Goto(SENDERS_CHAIN.into())).comment(&comment)];
+            chains.push(chain(SENDERS_CHAIN, None, vxlan.sender_rules()));
+            if let Some(masks) = &vxlan.tunnelled_masks {
+                rules.extend(self.find_pod_sources(masks));
+                chains.push(chain(OUTSIDE_CHAIN, None, self.outside_rules()));
+                chains.push(chain("prerouting", Some(Hook::RAW), rules));
+            } else {
+                // The pods' forwarded packets do not pass the input hook, so the filter does not slow them down.
+                chains.push(chain("input", Some(Hook { point: HookPoint::Input, ..Hook::RAW }), rules));
+            }
         }
         if !self.encrypted.is_empty() {
             let egress = Hook::filter(HookPoint::Postrouting, 0);
@@ -210,6 +232,67 @@ impl PodRules {
             ]);
         }
         chains
+    }
+
+    /// Returns the source NAT for packets to other nodes' pods, so that the replies return through this node. Only
+    /// packets with a source outside this node's `podCIDR` need that.
+    ///
+    /// NetworkPolicies take the gateway address for the node. So a machine that addresses a pod directly gets the
+    /// transit address instead.
+    fn to_other_nodes_rules(&self) -> Vec<Rule> {
+        let mut rules = Vec::new();
+        for &pod_cidr in &self.pod_cidrs {
+            let family = Family::of(pod_cidr.addr());
+            let Some(gateway) = first_address(pod_cidr) else { continue };
+            let foreign =
+                || Rule::default().family(family).address(Selector::saddr(family), pod_cidr, Operator::NotEqual);
+            for (packets, source, sender) in [
+                (foreign().is(Selector::IIF, [0; 4]).saddr_local(), gateway, "this node"),
+                (foreign().redirected(), gateway, "clients of this node's ports"),
+                (foreign(), transit_address(pod_cidr), "machines that route through this node"),
+            ] {
+                let translated = packets.then([Expression::Immediate(octets(source)), Expression::Snat { family }]);
+                rules.push(translated.comment(&format!("use the source {source} for {sender}")));
+            }
+        }
+        rules
+    }
+
+    /// Returns the rules that find the packets which have a pod's source, but come neither from a pod of this node nor
+    /// from the tunnel.
+    fn find_pod_sources(&self, tunnelled_masks: &BTreeSet<IpNet>) -> Vec<Rule> {
+        let mut rules = vec![
+            leave_chain(
+                Rule::default().is(Selector::IIFNAME, POD_LINK_PREFIX),
+                "allow the traffic of this node's pods",
+            ),
+            leave_chain(Rule::default().iifname(self.tunnel), "allow traffic in the tunnel"),
+        ];
+        let examine = |rule: Rule, sender: &str| rule.verdict(Verdict::Goto(OUTSIDE_CHAIN.into())).comment(sender);
+        for pod_cidr in &self.pod_cidrs {
+            rules.push(examine(Rule::default().saddr(*pod_cidr), &format!("packets from {pod_cidr}")));
+        }
+        for mask in tunnelled_masks {
+            let packets = match_subnets(Selector::saddr, Transport::Tunnelled, *mask);
+            rules.push(examine(packets, "packets from other nodes' pods"));
+        }
+        rules
+    }
+
+    /// Returns the rules that drop the packets which [`Self::find_pod_sources`] has found.
+    fn outside_rules(&self) -> Vec<Rule> {
+        let mut rules = vec![
+            leave_chain(Rule::default().iifname("lo"), "allow this node's own traffic"),
+            leave_chain(Rule::default().by_reverse_path(), "allow the interfaces of an earlier pod network"),
+            // At the end of a move, the nodes delete flannel's routes one after the other.
+            leave_chain(Rule::default().is(Selector::IIFNAME, FLANNEL_LINK_PREFIX), "allow flannel's tunnel"),
+        ];
+        for subnet in &self.unmasqueraded {
+            let reason = format!("pods keep their source if they send to a node in {subnet}");
+            rules.push(leave_chain(Rule::default().daddr(*subnet).daddr_local(), &reason));
+        }
+        rules.push(Rule::default().verdict(Verdict::Drop).comment("a pod's address is forged outside of the tunnel"));
+        rules
     }
 
     /// Returns rules that keep pod traffic from entering or leaving the node unencrypted.
@@ -267,12 +350,9 @@ impl PodRules {
             Rule::default().oifname(self.tunnel),
             &format!("packets to other nodes' pods, through {}", self.tunnel),
         ));
-        // A set holds only the network addresses of subnets, so mask the destination address before the lookup.
         rules.extend(self.direct_masks.iter().map(|mask| {
-            let family = Family::of(mask.addr());
-            let load = Expression::Load(Selector::daddr(family), FIRST_REGISTER);
-            let lookup = [load, Expression::Mask(octets(mask.netmask())), Expression::Lookup(direct_set(*mask))];
-            to_pods(Rule::default().family(family).then(lookup), "packets to other nodes' pods, by a direct route")
+            let packets = match_subnets(Selector::daddr, Transport::Direct, *mask);
+            to_pods(packets, "packets to other nodes' pods, by a direct route")
         }));
         rules
     }

@@ -89,7 +89,8 @@ pub use routing::rule::{RoutingRule, RuleAction};
 pub use routing::sandbox::{KeptRoutes, Source, SourceRouting, SourceRule, VrfPort};
 pub use shaping::{
     Classification, HtbClass, IngressQdisc, LIMITED_CLASS, LimitedTraffic, PacketAddress, QdiscChange, Qdiscs,
-    RateLimit, RootQdisc, STAMP_FILTER_HANDLE, Shaping, SubnetFilter, TokenBucket, UNLIMITED_CLASS, UNLIMITED_RATE,
+    RateLimit, RootQdisc, STAMP, STAMP_FILTER_HANDLE, Shaping, SubnetFilter, TokenBucket, UNLIMITED_CLASS,
+    UNLIMITED_RATE,
 };
 pub use tuning::sysctl_value::is_same_sysctl_value;
 pub use tuning::{Attributes, SavedAttributes, Tuning};

@@ -2,8 +2,8 @@
 //! that NetworkPolicies apply from the pod's first packet.
 //!
 //! ADD writes a file for the pod in [`POD_FILES`], and then looks in [`NAMESPACES`] to see whether the pod's Kubernetes
-//! namespace has a NetworkPolicy. If so, ADD sends the requests [`PREPARE`] and [`ADMIT`], and waits until the daemon
-//! has confirmed each of them.
+//! namespace has a NetworkPolicy. If it has one, or may have one, ADD sends the requests [`PREPARE`] and [`ADMIT`], and
+//! waits until the daemon has confirmed each of them.
 //!
 //! During an upgrade, the plugin and the daemon have different versions, so these formats must not change.
 
@@ -12,6 +12,12 @@ pub const NETWORK: &str = "cluster-pods";
 /// The directory in which cnm keeps an empty file for each Kubernetes namespace that has a NetworkPolicy. The directory
 /// survives a reboot.
 pub const NAMESPACES: &str = "/var/lib/cni/cnm-policies";
+/// Like [`NAMESPACES`], for the namespaces that are known to have no NetworkPolicy. The directory exists only while the
+/// cluster has a policy.
+pub const OPEN_NAMESPACES: &str = "/var/lib/cni/cnm-open-namespaces";
+/// An empty file that exists while this node should have rules for NetworkPolicies. Its modification time is when the
+/// daemon has last seen these rules in the kernel.
+pub const LAST_SEEN_FILE: &str = "/run/cnm/policies-last-seen";
 /// The directory in which ADD writes a file for each pod. The file contains the pod's `NAMESPACE/NAME/UID`.
 pub const POD_FILES: &str = "/run/cnm";
 /// The prefix of each pod's file name in the directory [`POD_FILES`]. The rest of the file name is the name of the

@@ -6,7 +6,24 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use ipnet::IpNet;
+
 use crate::Protocol;
+
+/// The bit in the firewall mark by which kube-proxy selects the packets that it masquerades.
+pub const KUBE_PROXY_MARK: u32 = 0x4000;
+
+/// Returns a node's *transit address*: the source that the node gives to another machine's packets when it routes them
+/// to a pod of another node. It is an address of the node's `pod_cidr` that no pod gets. NetworkPolicies must not
+/// mistake such a client for the node, whose own packets have the gateway address.
+#[must_use]
+pub fn transit_address(pod_cidr: IpNet) -> IpAddr {
+    match pod_cidr {
+        // flannel's tunnel has the network address, and a cluster may still be moving from flannel.
+        IpNet::V4(_) => pod_cidr.broadcast(),
+        IpNet::V6(_) => pod_cidr.network(),
+    }
+}
 
 /// The direction of a connection, as a pod sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -153,6 +170,20 @@ pub struct Ruleset {
     /// The addresses that currently match each [`Condition::Peers`], [`Condition::NamedPort`] and
     /// [`Condition::Union`] in the filters.
     pub members: BTreeMap<Condition, BTreeSet<Member>>,
+}
+
+impl Ruleset {
+    /// Returns the interface of each pod that has a filter, with the directions of its filters.
+    #[must_use]
+    pub fn isolated_links(&self) -> BTreeMap<&str, BTreeSet<Direction>> {
+        let mut isolated: BTreeMap<&str, BTreeSet<Direction>> = BTreeMap::new();
+        for (filter, links) in &self.filters {
+            for link in links {
+                isolated.entry(link).or_default().insert(filter.direction);
+            }
+        }
+        isolated
+    }
 }
 
 /// How a [`Ruleset`] differs from its previous version.

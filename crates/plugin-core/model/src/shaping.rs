@@ -350,14 +350,17 @@ pub struct IngressQdisc {
     /// Index of the link to which all packets are redirected; 0 if that link was deleted. `None` if they are not
     /// redirected.
     pub redirect: Option<u32>,
-    /// The number of filters besides the redirect.
+    /// The number of other programs' filters.
     pub others: usize,
-    /// Whether the qdisc holds the filter of a network's allow-lists, which is for the packets that the link sends.
+    /// Whether the qdisc holds the filter of allow-lists or NetworkPolicies for the packets that the link sends.
     pub has_stamp_filter: bool,
 }
 
-/// The handle of the tc filters that close a network with allow-lists while the firewall's rules are missing.
+/// The handle of the tc filters that close a network with allow-lists, or an isolated pod, while the firewall's rules
+/// are missing.
 pub const STAMP_FILTER_HANDLE: u32 = 0x0063_6e6d;
+/// The bit of the packet mark without which such a filter drops a packet.
+pub const STAMP: u32 = 0x2000_0000;
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,8 @@
 //! and through a file in `/run/cnm` that says to which pod a host-side veth leads.
 //!
 //! The daemon keeps a marker file for each Kubernetes namespace that has a NetworkPolicy. In such a namespace, ADD
-//! waits until the daemon has written the pod's rules. Pods in other namespaces start even if the daemon does not run.
+//! waits until the daemon has written the pod's rules. If the cluster has policies, ADD also waits in a namespace that
+//! the daemon has not seen. All other pods start even if the daemon does not run.
 
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
@@ -12,7 +13,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cni_protocol::{Code, Error, Request};
-use model::pod_admission::{ADMIT, DONE, NAMESPACES, NETWORK, POD_FILE_PREFIX, POD_FILES, PREPARE, REFRESH, SOCKET};
+use model::pod_admission::{
+    ADMIT, DONE, LAST_SEEN_FILE, NAMESPACES, NETWORK, OPEN_NAMESPACES, POD_FILE_PREFIX, POD_FILES, PREPARE, REFRESH,
+    SOCKET,
+};
 use model::{AttachmentId, KernelNames};
 use system::file::{self, Access, Durability};
 use system::socket::{self, Framing};
@@ -24,6 +28,15 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// daemon has started.
 const INTERVAL: Duration = Duration::from_millis(100);
 
+/// Whether a Kubernetes namespace has NetworkPolicies.
+#[derive(PartialEq)]
+enum Policies {
+    None,
+    Some,
+    /// The cluster has policies, and this node has not seen the namespace.
+    Unknown,
+}
+
 /// A pod whose ADD is under way.
 pub(crate) struct NewPod {
     /// The pod's Kubernetes namespace.
@@ -33,8 +46,8 @@ pub(crate) struct NewPod {
 }
 
 impl NewPod {
-    /// Reports a new pod to `cnm-kubernetes`, and waits for the pod's firewall rules if its namespace has a
-    /// NetworkPolicy. Call this before the pod's interface is created.
+    /// Reports a new pod to `cnm-kubernetes`, and waits for the pod's firewall rules if its namespace may
+    /// have a NetworkPolicy. Call this before the pod's interface is created.
     ///
     /// Returns `None` if the container is not a pod, or if the network is not the cluster's pod network.
     pub(crate) fn prepare(request: &Request, attachment: &AttachmentId) -> Result<Option<Self>, Error> {
@@ -64,20 +77,28 @@ impl NewPod {
         Ok(Some(pod))
     }
 
-    /// Reports to `cnm-kubernetes` that the pod has got its addresses. If the pod's namespace has a NetworkPolicy,
-    /// waits until the daemon has added the addresses to its nftables sets.
+    /// Reports to `cnm-kubernetes` that the pod has got its addresses. If the pod's namespace may have a
+    /// NetworkPolicy, waits until the daemon has added the addresses to its nftables sets.
     pub(crate) fn admit(&self) -> Result<(), Error> {
-        if self.has_policy() {
+        if self.policies() != Policies::None {
             return self.wait_for_daemon(ADMIT);
         }
         notify(&self.link);
         Ok(())
     }
 
-    /// Whether the pod's namespace has a NetworkPolicy.
-    fn has_policy(&self) -> bool {
-        // If the marker file cannot be examined, assume a policy, so that the pod does not start unprotected.
-        Path::new(NAMESPACES).join(&self.namespace).try_exists().unwrap_or(true)
+    fn policies(&self) -> Policies {
+        // If a marker cannot be examined, assume the worst, so that the pod does not start unprotected.
+        let may_exist = |path: &Path| path.try_exists().unwrap_or(true);
+        if may_exist(&Path::new(NAMESPACES).join(&self.namespace)) {
+            return Policies::Some;
+        }
+        // The second marker counts when somebody has deleted `/var/lib/cni`.
+        let cluster_has_policies = may_exist(Path::new(OPEN_NAMESPACES)) || may_exist(Path::new(LAST_SEEN_FILE));
+        if cluster_has_policies && !Path::new(OPEN_NAMESPACES).join(&self.namespace).exists() {
+            return Policies::Unknown;
+        }
+        Policies::None
     }
 
     /// Repeats the request `verb` until `cnm-kubernetes` confirms it, and fails after [`TIMEOUT`]. Returns at once if
@@ -85,7 +106,7 @@ impl NewPod {
     fn wait_for_daemon(&self, verb: &str) -> Result<(), Error> {
         let mut response = String::new();
         let may_continue = wait_until(TIMEOUT, INTERVAL, || {
-            if !self.has_policy() {
+            if self.policies() == Policies::None {
                 return true;
             }
             response = ask(&format!("{verb} {}", self.link)).unwrap_or_default();
@@ -95,8 +116,12 @@ impl NewPod {
             return Ok(());
         }
         let reason = if response.is_empty() { "cnm's pod on this node does not answer" } else { response.trim() };
-        let msg =
-            format!("the namespace {} has a NetworkPolicy, which cannot be applied yet: {reason}", self.namespace);
+        let namespace = &self.namespace;
+        let msg = if self.policies() == Policies::Unknown {
+            format!("this node does not know yet whether the namespace {namespace} has a NetworkPolicy: {reason}")
+        } else {
+            format!("the namespace {namespace} has a NetworkPolicy, which cannot be applied yet: {reason}")
+        };
         Err(Error::new(Code::TryAgain, msg).with_details("see `kubectl --namespace cnm get pod --output wide`"))
     }
 }

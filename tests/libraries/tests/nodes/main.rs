@@ -2,7 +2,9 @@
 
 mod clear_text;
 mod cluster;
+mod interface;
 mod overlap;
+mod sources;
 mod tunnel_endpoints;
 mod vm;
 

@@ -1,9 +1,9 @@
-//! `podCIDRs` that overlap the nodes' own network.
+//! `podCIDRs` that overlap the nodes' own network, or each other.
 
 use cnm_tests::{Host, Lan};
 use model::Severity;
 use pod_routes::Mode::Vxlan;
-use pod_routes::{Node, Nodes, PodCidrOverlap, Router, Settings};
+use pod_routes::{DuplicatePodCidr, Node, Nodes, PodCidrOverlap, Router, Settings};
 
 use crate::cluster::{Cluster, node};
 
@@ -47,4 +47,23 @@ fn an_overlap_disconnects_neither_running_pods_nor_other_nodes() {
     assert_eq!(problems[0].severity, Severity::Error);
     assert!(problems[0].msg.contains("10.244.1.0/24 overlaps 10.244.0.0/16"));
     cluster.assert_connected();
+}
+
+#[test]
+fn the_later_of_two_nodes_with_one_pod_cidr_is_refused_and_the_earlier_one_stays_reachable() {
+    let mut cluster = Cluster::new(&[Vxlan; 3]);
+    let pod_cidrs = cluster.nodes["node3"].pod_cidrs.clone();
+    let twin = Node { pod_cidrs, created_at: 1, ..cluster.nodes["node2"].clone() };
+    let [first, later, earlier] = &mut cluster.machines[..] else { panic!() };
+
+    for machine in [&mut *first, &mut *earlier] {
+        assert!(!machine.update("node2", Some(twin.clone())));
+        let problems = machine.synchronize();
+        assert!(problems.len() == 1 && !problems[0].is_critical(), "{problems:?}");
+        assert!(problems[0].msg.ends_with("of node node3, so node2 starts no pod"), "{problems:?}");
+    }
+    later.update("node2", Some(twin));
+    let error = later.host.enter(|| later.router.synchronize()).unwrap_err();
+    assert!(error.is::<DuplicatePodCidr>(), "{error}");
+    first.pod.assert_transfers_to(&earlier.pod, earlier.addresses(2)[0], 1000);
 }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use cnm_kubernetes::policy::{Enforcer, ObjectEvent, ObjectName};
 use cnm_tests::{Call, Conf, Host, Lan, Sandbox};
+use model::{AttachmentId, KernelNames};
 use pod_routes::{Mode, NETWORK, Node, Nodes, Router, Settings};
 use serde_json::{Value, json};
 
@@ -38,6 +39,13 @@ pub(crate) struct Pod {
     pub(crate) sandbox: Sandbox,
     pub(crate) node: usize,
     pub(crate) addresses: Addresses,
+}
+
+impl Pod {
+    /// Returns the name of the pod's interface on its node.
+    pub(crate) fn veth(&self) -> String {
+        AttachmentId::new(NETWORK, self.sandbox.name(), "eth0").host_link()
+    }
 }
 
 pub(crate) struct Machine {
@@ -104,11 +112,11 @@ impl Cluster {
     }
 
     pub(crate) fn restart_daemon(&mut self, node: usize) {
-        let gateways = (0..2).flat_map(|node| pod_addresses(node, 1).into_iter().zip(node_addresses(node)));
-        let gateways = gateways.map(|(gateway, address)| (gateway, vec![address])).collect();
+        let subnets = (0..2).flat_map(|node| pod_cidrs(node).into_iter().zip(node_addresses(node)));
+        let subnets = subnets.map(|(subnet, address)| (subnet.parse().unwrap(), vec![address])).collect();
         let machine = &mut self.nodes[node];
         machine.daemon = None;
-        machine.daemon = Some(machine.host.enter(|| Daemon::start(&format!("node{node}"), gateways, &self.objects)));
+        machine.daemon = Some(machine.host.enter(|| Daemon::start(&format!("node{node}"), &subnets, &self.objects)));
     }
 
     /// Creates or replaces an object in the API.

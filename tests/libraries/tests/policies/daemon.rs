@@ -9,6 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use cnm_kubernetes::policy::{Enforcement, Enforcer, Kind, ObjectEvent, ObjectName};
+use ipnet::IpNet;
 use kube::core::DynamicObject;
 use model::pod_admission::{POD_FILES, SOCKET};
 use serde_json::Value;
@@ -23,9 +24,9 @@ pub(crate) struct Daemon {
 }
 
 impl Daemon {
-    pub(crate) fn start(node: &str, gateways: BTreeMap<IpAddr, Vec<IpAddr>>, objects: &[Value]) -> Self {
+    pub(crate) fn start(node: &str, pod_cidrs: &BTreeMap<IpNet, Vec<IpAddr>>, objects: &[Value]) -> Self {
         let mut enforcer = Enforcer::new(node).unwrap();
-        enforcer.configure(Enforcement::On, gateways);
+        enforcer.configure(Enforcement::On, pod_cidrs);
         list(&mut enforcer, Kind::Policy, objects);
         list_pods_if_needed(&mut enforcer, objects);
         assert_eq!(enforcer.report().problems, []);

@@ -1,4 +1,5 @@
-//! Connections that are opened while another program has deleted the rules of the policies.
+//! Connections that are opened while another program has deleted the rules of the policies, and the server has no tc
+//! filters, as on a node with a flowtable.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
@@ -15,6 +16,13 @@ use crate::probes::{deliver, drain};
 use crate::shop::{PORT, Shop, assert_arrives, bind, egress_policy, ingress_policy, peer};
 
 const DELETE_TABLE: &str = "nft delete table inet cnm-policy";
+
+/// Deletes the server's tc filters if it has any, and then its rules with `command`.
+fn open_gap(shop: &Shop, command: &str) {
+    shop.tc("filter delete dev VETH ingress");
+    shop.tc("filter delete dev VETH egress");
+    shop.cluster.nodes[0].host.run(command);
+}
 
 /// Both ends of a TCP connection.
 struct Streams {
@@ -91,7 +99,7 @@ fn assert_only_refused_connections_end(client_node: usize, tracking: Tracking) {
     shop.cluster.apply(&egress);
     assert_eq!(restore(&shop), [""; 0]);
 
-    shop.cluster.nodes[0].host.run(if tracking == Tracking::On { DELETE_TABLE } else { "nft flush ruleset" });
+    open_gap(&shop, if tracking == Tracking::On { DELETE_TABLE } else { "nft flush ruleset" });
     let allowed = open(&shop.client);
     let refused = open(&shop.stranger);
     if tracking == Tracking::Resumed {
@@ -131,7 +139,7 @@ fn an_allowed_connection_from_a_low_port_to_a_high_port_continues() {
     let target = (shop.stranger.addresses[0], 50051);
     let listener = shop.stranger.sandbox.enter(|| TcpListener::bind(target)).unwrap();
 
-    shop.cluster.nodes[0].host.run("nft flush ruleset");
+    open_gap(&shop, "nft flush ruleset");
     let client = shop.server.sandbox.enter(|| TcpStream::connect(target)).unwrap();
     let streams = Streams { client, server: listener.accept().unwrap().0 };
     let messages = restore(&shop);
@@ -154,7 +162,7 @@ fn a_refused_udp_flow_stays_ended_after_another_gap_and_in_a_saved_ruleset() {
         }
     };
 
-    host.run(DELETE_TABLE);
+    open_gap(&shop, DELETE_TABLE);
     for [server, client, stranger] in &sockets {
         establish(client, server);
         establish(stranger, server);
@@ -162,7 +170,7 @@ fn a_refused_udp_flow_stays_ended_after_another_gap_and_in_a_saved_ruleset() {
     restore(&shop);
     assert_only_the_client_passes();
 
-    host.run(DELETE_TABLE);
+    open_gap(&shop, DELETE_TABLE);
     for [server, _, stranger] in &sockets {
         assert_arrives(server, stranger, b"the server sends first");
     }
@@ -192,7 +200,7 @@ fn a_gap_during_a_restart_of_the_daemon_is_noticed_and_a_running_ping_ends() {
     assert_eq!(restore(&shop), [""; 0]);
 
     shop.cluster.nodes[0].daemon = None;
-    shop.cluster.nodes[0].host.run(DELETE_TABLE);
+    open_gap(&shop, DELETE_TABLE);
     assert_eq!(count_replies(), 1);
     shop.cluster.restart_daemon(0);
     assert_eq!(restore(&shop).len(), 1);

@@ -3,9 +3,11 @@
 mod claims;
 mod cluster;
 mod daemon;
+mod flush;
 mod gaps;
 mod generator;
 mod index;
+mod outside;
 mod packets;
 mod pods;
 mod probes;

@@ -32,6 +32,11 @@ impl Shop {
         Self { server, client, stranger, cluster }
     }
 
+    /// Runs `tc ARGUMENTS` on the server's node, with the server's veth for `VETH`.
+    pub(crate) fn tc(&self, arguments: &str) -> String {
+        self.cluster.nodes[0].host.run(&format!("tc {}", arguments.replace("VETH", &self.server.veth())))
+    }
+
     /// Asserts whether the client and the stranger reach the server.
     #[track_caller]
     pub(crate) fn assert_access(&self, [client, stranger]: [bool; 2]) {

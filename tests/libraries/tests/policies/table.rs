@@ -169,7 +169,7 @@ fn an_inspection_undoes_all_damage() {
     let shop = shop_with_all_kinds_of_sets();
     let machine = &shop.cluster.nodes[0];
     // A refused flow from a gap adds the chain `ended`.
-    machine.host.run("nft delete table inet cnm-policy");
+    machine.host.run("nft flush chain inet cnm-policy postrouting");
     let [stranger, server] = [&shop.stranger, &shop.server].map(|pod| bind(pod, pod.addresses[0]));
     assert_arrives(&stranger, &server, b"request");
     drop((stranger, server));

@@ -1,13 +1,17 @@
 //! Probes the connections that every Kubernetes cluster needs: between pods, to a Service, and to the API server.
 
+use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::{PodDns, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
+use ipnet::IpNet;
 use model::Family;
 use model::interface::first_address;
+use model::pod_admission::LAST_SEEN_FILE;
+use model::pod_policy::KUBE_PROXY_MARK;
 use packet_trace::{Cause, CauseKind, DNS_PORT, Entrance, Fault, Observation, Protocol};
 
 use super::cut_off::{CutOff, advise_for_pods};
@@ -73,7 +77,7 @@ impl Prober<'_> {
             return Ok(());
         }
 
-        let remote_cidrs = pod_routes::routed_pod_cidrs().map_err(|error| Error::internal(format!("{error:#}")))?;
+        let remote_cidrs = remote_pod_cidrs()?;
         for family in Family::BOTH {
             let pods = Vec::from_iter(pods.iter().filter(|pod| Family::of(pod.address()) == family));
             let neighbours = pods.iter().zip(pods.iter().skip(1)).map(|(pod, next)| (*pod, next.address()));
@@ -175,11 +179,41 @@ impl Prober<'_> {
             Ok(Observation::Passed { redirection: None, output: 1.., .. }) if need.is_for_service() => {
                 Some(explain_untranslated(need))
             }
+            // kube-proxy always masquerades a pod that reaches itself through a Service.
+            Ok(Observation::Passed { destination, mark_bits, .. })
+                if need.is_for_service() && mark_bits & KUBE_PROXY_MARK != 0 && destination.ip() != source =>
+            {
+                self.report_masqueraded_service(network)?;
+                None
+            }
             Ok(Observation::Passed { .. }) => None,
             Err(error) => Some(inconclusive(error)),
         };
         Ok(ProbedConnection::new(Some(&network.name), source, server, protocol, cause).with_remedy(Some(source.into())))
     }
+
+    /// Reports that kube-proxy hides the clients of Services, if NetworkPolicies on other nodes need their addresses.
+    fn report_masqueraded_service(&mut self, network: &NetworkConfig) -> Result<(), Error> {
+        let has_policies = fs::exists(LAST_SEEN_FILE).map_err(|error| Error::io("examine", LAST_SEEN_FILE, error))?;
+        let error = Error::new(
+            Code::LimitedConnectivity,
+            "kube-proxy masquerades the connections from pods to Services, so the NetworkPolicies on other nodes see \
+             this node instead of the client pod",
+        )
+        .with_details(
+            "in kube-proxy's configuration, set masqueradeAll to false, and clusterCIDR to the pods' subnet; then \
+             restart kube-proxy",
+        );
+        let is_reported = self.results.cut_off.iter().any(|cut_off| cut_off.error == error);
+        if has_policies && !is_reported && !remote_pod_cidrs()?.is_empty() {
+            self.results.cut_off.push(CutOff { network: network.name.clone(), error, is_default_drop: false });
+        }
+        Ok(())
+    }
+}
+
+fn remote_pod_cidrs() -> Result<Vec<IpNet>, Error> {
+    pod_routes::routed_pod_cidrs().map_err(|error| Error::internal(format!("{error:#}")))
 }
 
 /// Explains a probe for a Service's address that the host has routed away unchanged.

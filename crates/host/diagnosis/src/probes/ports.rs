@@ -140,7 +140,7 @@ impl Prober<'_> {
     /// which means that the host would deliver it to a container.
     fn find_cause(&self, port: &Redirection, observation: Observation) -> Option<Cause> {
         let (destination, nat_rule_text, output) = match observation {
-            Observation::Passed { destination, redirection, output } => (destination, redirection, output),
+            Observation::Passed { destination, redirection, output, .. } => (destination, redirection, output),
             Observation::Lost(cause) => return Some(self.explain_missing_address(port).unwrap_or(cause)),
         };
         let address = destination.ip();

@@ -24,6 +24,8 @@ const TC_U32_TERMINAL: u8 = 1;
 const TC_ACT_STOLEN: u32 = 4;
 /// The priority of the filter that redirects packets to an ifb device.
 const REDIRECT_PRIORITY: u16 = 1;
+/// The same in a `clsact`. No later filter sees a redirected packet, so this one runs after cnm's stamp filters.
+const CLSACT_REDIRECT_PRIORITY: u16 = 324;
 /// The bounds for `quantum`, the number of bytes that an HTB class may send at a time. By default, the kernel uses a
 /// tenth of the rate, and warns if the result is too small or too large. So cnm sets `quantum` itself: a tenth of the
 /// rate, within these bounds.
@@ -48,10 +50,14 @@ pub(crate) fn encode(batch: &mut Batch, link: u32, change: &QdiscChange) {
         }
         QdiscChange::Redirect(to) => redirect(batch, (link, INGRESS_HANDLE), REDIRECT_PRIORITY, TCA_EGRESS_REDIR, *to),
         QdiscChange::RedirectInClsact(to) => {
-            redirect(batch, (link, RECEIVED), REDIRECT_PRIORITY, TCA_EGRESS_REDIR, *to)
+            redirect(batch, (link, RECEIVED), CLSACT_REDIRECT_PRIORITY, TCA_EGRESS_REDIR, *to)
         }
         QdiscChange::DeleteRedirect => {
-            batch.message(RTM_DELTFILTER, flags::ACK, &header(link, 0, RECEIVED, filter_info(REDIRECT_PRIORITY, 0)));
+            batch.message(
+                RTM_DELTFILTER,
+                flags::ACK,
+                &header(link, 0, RECEIVED, filter_info(CLSACT_REDIRECT_PRIORITY, 0)),
+            );
             batch.text(TCA_KIND, "u32");
         }
         QdiscChange::DeleteTbf => delete_qdisc(batch, link, ROOT_HANDLE, TC_H_ROOT, "tbf"),

@@ -23,7 +23,7 @@ pub(crate) fn qdiscs(sockets: &mut Sockets, link: u32) -> Result<Qdiscs, KernelE
             let filters = list_filters(sockets, link, RECEIVED)?;
             let redirects_to = |filter: &Filter| if let Filter::Redirect(to) = filter { Some(*to) } else { None };
             let redirect = filters.iter().find_map(redirects_to);
-            let others = filters.iter().filter(|filter| redirects_to(filter).is_none()).count();
+            let others = filters.iter().filter(|filter| !matches!(filter, Filter::Redirect(_) | Filter::Stamp)).count();
             let has_stamp_filter =
                 qdisc.kind == "clsact" && list_filters(sockets, link, SENT)?.contains(&Filter::Stamp);
             Some(IngressQdisc { kind: qdisc.kind, redirect, others, has_stamp_filter })

@@ -153,6 +153,7 @@ pub const NFT_SET_ELEM_INTERVAL_END: u32 = 1;
 pub const NFT_CT_LABELS: u32 = 13;
 pub const NFT_META_NFTRACE: u32 = 12;
 pub const NFT_META_MARK: u32 = 3;
+pub const NFT_META_PKTTYPE: u32 = 19;
 pub const NFT_REG_VERDICT: u32 = 0;
 pub const NFT_TABLE_F_DORMANT: u32 = 1;
 pub const NFT_TABLE_F_OWNER: u32 = 2;

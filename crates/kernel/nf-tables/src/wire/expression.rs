@@ -104,6 +104,8 @@ pub enum Expression {
     SetLabels,
     /// `meta mark set`, with the value in the first register.
     SetMark,
+    /// `meta pkttype set`, with the value in the first register.
+    SetPacketType,
     /// `meta nftrace set`, with the value in the first register.
     SetTrace,
     Verdict(Verdict),
@@ -152,7 +154,7 @@ impl Expression {
     /// Returns the kernel's name for this type of expression (`NFTA_EXPR_NAME`).
     pub(super) const fn name(&self) -> &'static str {
         match self {
-            Self::Load(Selector::Meta(_), _) | Self::SetMark | Self::SetTrace => "meta",
+            Self::Load(Selector::Meta(_), _) | Self::SetMark | Self::SetPacketType | Self::SetTrace => "meta",
             Self::Load(Selector::Ct(_) | Selector::CtOriginal(_) | Selector::CtReply(_), _) | Self::SetLabels => "ct",
             Self::Load(Selector::Payload { .. }, _) | Self::SetPayload { .. } => "payload",
             Self::SocketTransparent => "socket",
@@ -313,6 +315,9 @@ impl Expression {
             }
             Self::SetLabels => write_numbers(&[(NFTA_CT_KEY, NFT_CT_LABELS), (NFTA_CT_SREG, FIRST_REGISTER)]),
             Self::SetMark => write_numbers(&[(NFTA_META_KEY, NFT_META_MARK), (NFTA_META_SREG, FIRST_REGISTER)]),
+            Self::SetPacketType => {
+                write_numbers(&[(NFTA_META_KEY, NFT_META_PKTTYPE), (NFTA_META_SREG, FIRST_REGISTER)])
+            }
             Self::SetTrace => write_numbers(&[(NFTA_META_KEY, NFT_META_NFTRACE), (NFTA_META_SREG, FIRST_REGISTER)]),
             Self::Verdict(verdict) => {
                 write_numbers(&[(NFTA_IMMEDIATE_DREG, NFT_REG_VERDICT)]);

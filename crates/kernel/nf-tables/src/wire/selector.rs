@@ -2,7 +2,7 @@
 
 use model::Family;
 
-use crate::wire::attributes::{NFT_CT_LABELS, NFT_META_MARK};
+use crate::wire::attributes::{NFT_CT_LABELS, NFT_META_MARK, NFT_META_PKTTYPE};
 
 /// `NFT_PAYLOAD_LL_HEADER`: the Ethernet header.
 const LINK_HEADER: u32 = 0;
@@ -37,6 +37,8 @@ impl Selector {
     /// `meta protocol`: the frame's EtherType, such as IPv4 or ARP.
     pub const PROTOCOL: Self = Self::Meta(1);
     pub const MARK: Self = Self::Meta(NFT_META_MARK);
+    /// `meta pkttype`, one byte.
+    pub const PKTTYPE: Self = Self::Meta(NFT_META_PKTTYPE);
     pub const IIF: Self = Self::Meta(4);
     pub const IIFNAME: Self = Self::Meta(6);
     pub const OIFNAME: Self = Self::Meta(7);

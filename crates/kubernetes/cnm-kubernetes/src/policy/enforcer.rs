@@ -16,9 +16,12 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, ensure};
+use ipnet::IpNet;
 use kube::core::DynamicObject;
+use model::interface::first_address;
 use model::network_group;
-use model::pod_admission::{ADMIT, DONE, NAMESPACES, NETWORK};
+use model::pod_admission::{ADMIT, DONE, NAMESPACES, NETWORK, OPEN_NAMESPACES};
+use model::pod_policy::transit_address;
 use netfilter::Conntrack;
 use network_policy::{Announcer, Claim, Cluster, Evaluator, Kind, NodeClaims, ObjectName, Translator};
 use pod_routes::policies;
@@ -27,6 +30,7 @@ use pod_tables::policy_table::{Integrity, PolicyTable};
 pub use self::report::Report;
 use super::gap::Gaps;
 use super::sandboxes;
+use super::veth_filters::VethFilters;
 use crate::outage::Outage;
 
 /// The pause between two full checks of the policies' nftables table, as a multiple of the last check's duration. The
@@ -71,6 +75,7 @@ pub struct Enforcer {
     translator: Translator,
     announcer: Announcer,
     table: PolicyTable,
+    veth_filters: VethFilters,
     /// The times in which the rules were missing from the kernel.
     gaps: Gaps,
     /// The object kinds (policies, pods, namespaces) for which the API has delivered a complete list.
@@ -106,6 +111,7 @@ impl Enforcer {
             // The pods' host-side veths are all in one link group (`IFLA_GROUP`), which is derived from the pod
             // network's name. The rules recognise these interfaces by that group.
             table: PolicyTable::open(network_group(NETWORK))?,
+            veth_filters: VethFilters::default(),
             gaps: Gaps::load()?,
             listed_kinds: BTreeSet::new(),
             outages: BTreeMap::new(),
@@ -118,21 +124,24 @@ impl Enforcer {
         })
     }
 
-    /// Sets whether policies are enforced, and updates the addresses of the cluster's nodes.
-    pub fn configure(&mut self, enforcement: Enforcement, gateways: BTreeMap<IpAddr, Vec<IpAddr>>) {
+    /// Sets whether policies are enforced. `pod_cidrs` maps each `podCIDR` of the cluster to its node's addresses of
+    /// the same family.
+    pub fn configure(&mut self, enforcement: Enforcement, pod_cidrs: &BTreeMap<IpNet, Vec<IpAddr>>) {
         self.needs_scan |= self.enforcement != enforcement;
         self.enforcement = enforcement;
-        self.cluster.set_gateways(gateways);
+        let gateways = pod_cidrs.iter().filter_map(|(subnet, node)| Some((first_address(*subnet)?, node.clone())));
+        self.cluster.set_gateways(gateways.collect());
+        self.cluster.set_transit_addresses(pod_cidrs.keys().copied().map(transit_address).collect());
     }
 
     /// Records an API event without changing the kernel. Pass all events that have already arrived, and then call
     /// [`Enforcer::synchronize`] once.
     pub fn handle(&mut self, kind: Kind, event: ObjectEvent) {
         // Set `needs_scan` in two cases:
-        // - For a policy event, because the files that list the namespaces with policies may need an update.
+        // - For an event of a policy or a namespace, because the files that list the namespaces may need an update.
         // - While the API is still listing the objects of this kind. If this event completes the list, the pods' rules
         //   can be written, which requires a search for the pods' interfaces.
-        self.needs_scan |= kind == Kind::Policy || !self.listed_kinds.contains(&kind);
+        self.needs_scan |= kind != Kind::Pod || !self.listed_kinds.contains(&kind);
         match event {
             ObjectEvent::Changed(object) => self.cluster.set(kind, &ObjectName::of(&object), Some(&object)),
             ObjectEvent::Deleted(name) => self.cluster.set(kind, &name, None),
@@ -207,6 +216,7 @@ impl Enforcer {
             // Clean up after enforcement has been switched off. `configure` sets `needs_scan` when that happens.
             Enforcement::Off if self.needs_scan => {
                 self.gaps = Gaps::default();
+                self.veth_filters.delete_all()?;
                 return policies::remove();
             }
             _ => return Ok(()),
@@ -214,18 +224,34 @@ impl Enforcer {
 
         // If writing the list of namespaces fails, for example on a full disk, still update the firewall rules, and
         // return the error afterwards.
-        let mut written = Ok(());
-        if self.needs_scan {
-            let namespaces = self.cluster.namespaces_with_policies().map(String::as_str).collect();
-            written = policies::write_namespaces(&namespaces).with_context(|| format!("cannot write to {NAMESPACES}"));
-        }
+        let written = if self.needs_scan { self.write_namespaces() } else { Ok(()) };
         if !self.needs_pods() {
+            self.veth_filters.delete_all()?;
             self.table.delete()?;
             self.gaps.reset()?;
         } else if self.has_all_objects() {
             self.write_rules()?;
         }
         written
+    }
+
+    /// Updates the lists from which the CNI plugin learns whether a new pod must wait for its rules.
+    fn write_namespaces(&self) -> anyhow::Result<()> {
+        let describe_open = || format!("cannot write to {OPEN_NAMESPACES}");
+        if self.needs_pods() {
+            policies::create_open_namespaces().with_context(describe_open)?;
+        } else {
+            policies::remove_open_namespaces().with_context(describe_open)?;
+        }
+        let namespaces = self.cluster.namespaces_with_policies().map(String::as_str).collect();
+        policies::write_namespaces(&namespaces).with_context(|| format!("cannot write to {NAMESPACES}"))?;
+
+        // While the watch of policies is behind, a new namespace may have a policy that this node has not received.
+        if self.listed_kinds.contains(&Kind::Namespace) && !self.outages.contains_key(&Kind::Policy) {
+            let open = self.cluster.namespaces_without_policies().map(String::as_str).collect();
+            policies::write_open_namespaces(&open).with_context(describe_open)?;
+        }
+        Ok(())
     }
 
     /// Discards everything that is cached about pods and namespaces.
@@ -264,6 +290,12 @@ impl Enforcer {
         if has_new_filters {
             self.gaps.record_new_filters();
         }
+        // End the connections of a gap while the pods are still closed.
+        if self.gaps.is_due() {
+            let evaluator = Evaluator::new(&self.cluster, self.translator.ruleset());
+            self.gaps.end_connections(&mut self.table, &self.cluster, &evaluator);
+        }
+        self.veth_filters.update(&mut self.table, self.translator.ruleset())?;
         if has_reused_address {
             self.delete_old_connections()?;
         }
@@ -288,14 +320,9 @@ impl Enforcer {
         } else {
             self.synchronize();
         }
-
-        if self.gaps.is_due() && self.table.is_written() {
-            let evaluator = Evaluator::new(&self.cluster, self.translator.ruleset());
-            self.gaps.end_connections(&mut self.table, &self.cluster, &evaluator);
-        }
     }
 
-    /// Returns a message for each time since the last call in which the policies were not in force.
+    /// Returns a message for each time since the last call in which the policies' rules were missing.
     pub fn take_gap_messages(&mut self) -> Vec<String> {
         std::mem::take(&mut self.gaps.messages)
     }
@@ -309,6 +336,7 @@ impl Enforcer {
         let time = SystemTime::now();
         let integrity = self.table.check_thoroughly(self.translator.ruleset()).unwrap_or(Integrity::Unknown);
         self.gaps.record_inspection(integrity, time);
+        self.veth_filters.examine_all_again();
         self.needs_scan = true;
         self.synchronize();
         if let Err(error) = self.delete_old_connections() {
@@ -330,6 +358,7 @@ impl Enforcer {
             .trim()
             .split_once(' ')
             .context("the request names no interface, which is a bug in the CNI plugin")?;
+        self.veth_filters.examine_again(link);
         self.needs_scan = true;
         self.synchronize();
         if let Some(error) = &self.error {

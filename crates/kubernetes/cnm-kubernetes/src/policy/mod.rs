@@ -7,6 +7,7 @@
 mod enforcer;
 mod gap;
 mod sandboxes;
+mod veth_filters;
 
 pub use enforcer::{Enforcement, Enforcer, ObjectEvent, Report};
 pub use network_policy::{CLAIMS_ANNOTATION, Claim, Kind, NodeClaims, ObjectName};

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use model::interface::first_address;
+use ipnet::IpNet;
 use model::{Family, Problem};
-use pod_routes::{Nodes, PodCidrOverlap, Router, Update, policies};
+use pod_routes::{DuplicatePodCidr, Nodes, PodCidrOverlap, Router, Update, find_duplicates, policies};
 use system::log;
 
 use super::earlier_pods::EarlierPods;
@@ -198,10 +198,9 @@ impl RoutedNode {
             let installed = files::read_installed_conflist()?.unwrap_or_default();
             self.router.set_installed_pod_cidrs(valid_subnets(&installed).unwrap_or_default());
             let outcome = self.router.synchronize();
-            if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
-                // The podCIDR overlaps the LAN that connects the nodes, so delete the CNI configuration to keep new
-                // pods from starting. A pod's ADD would give this node the podCIDR's first address (the pods' gateway),
-                // and the LAN's router may have the same address.
+            if outcome.as_ref().is_err_and(|error| error.is::<PodCidrOverlap>() || error.is::<DuplicatePodCidr>()) {
+                // Other machines or another node's pods have addresses of the podCIDR, so delete the CNI configuration
+                // to keep new pods from starting.
                 network_file::remove()?;
             }
             let problems = outcome?;
@@ -282,17 +281,19 @@ impl RoutedNode {
         self.enforcement
     }
 
-    /// Maps the first address of each `podCIDR` (the pods' gateway) to its node's addresses of the same family.
+    /// Maps each `podCIDR` to its node's addresses of the same family.
     #[must_use]
-    pub fn gateways(&self) -> BTreeMap<IpAddr, Vec<IpAddr>> {
-        let mut gateways = BTreeMap::new();
-        for node in self.router.nodes().values() {
-            for gateway in node.pod_cidrs.iter().copied().filter_map(first_address) {
-                let same_family = node.addresses.iter().filter(|address| address.is_ipv6() == gateway.is_ipv6());
-                gateways.insert(gateway, same_family.copied().collect());
+    pub fn pod_cidrs(&self) -> BTreeMap<IpNet, Vec<IpAddr>> {
+        let duplicates = find_duplicates(self.router.nodes());
+        let mut pod_cidrs = BTreeMap::new();
+        for (_, node) in self.router.nodes().iter().filter(|(name, _)| !duplicates.contains_key(*name)) {
+            for pod_cidr in &node.pod_cidrs {
+                let same_family =
+                    node.addresses.iter().filter(|address| address.is_ipv6() == pod_cidr.addr().is_ipv6());
+                pod_cidrs.insert(*pod_cidr, same_family.copied().collect());
             }
         }
-        gateways
+        pod_cidrs
     }
 
     /// Returns the first address in this node's Node object. `None` if no local interface has that address any more.

@@ -68,7 +68,8 @@ pub(super) fn link_elements(direction: Direction, link: &str, chain: &str) -> [E
 }
 
 /// Returns the base chains and [`REFUSE`]. `link_group` is the link group of the pods' interfaces on the node.
-pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
+/// `sender_rule` ends the chain `prerouting`.
+pub(super) fn fixed_chains(link_group: u32, sender_rule: Rule) -> [Chain; 4] {
     const NEIGHBOUR_SOLICITATION: u8 = 135;
     const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
     let rule = Rule::default;
@@ -84,7 +85,8 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
 
     // A pod's source address is forged if the node's route to that address does not lead back to the pod's interface.
     let forged = rule().is(Selector::IIFGROUP, link_group.to_ne_bytes()).not_by_reverse_path();
-    let prerouting = vec![forged.verdict(Verdict::Drop).comment("a pod must not forge its source address")];
+    let prerouting =
+        vec![forged.verdict(Verdict::Drop).comment("a pod must not forge its source address"), sender_rule];
 
     let mut input = vec![established.clone()];
     for kind in [NEIGHBOUR_SOLICITATION, NEIGHBOUR_ADVERTISEMENT] {

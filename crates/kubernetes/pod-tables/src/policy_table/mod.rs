@@ -21,6 +21,7 @@ mod filter;
 mod index;
 mod layout;
 mod sets;
+mod stamps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -80,6 +81,8 @@ struct WrittenObjects {
     chains: BTreeMap<Arc<Filter>, u32>,
     /// The number of each peer chain of the filters' indexes.
     peer_chains: BTreeMap<PeerChainKey, u32>,
+    /// Whether [`PolicyTable::write_stamps`] has run since the filters have last changed.
+    has_stamps: bool,
 }
 
 impl PolicyTable {
@@ -88,7 +91,9 @@ impl PolicyTable {
     /// `link_group` is the group number (`ip link set … group`) by which the rules recognise the pods' host-side
     /// interfaces.
     pub fn open(link_group: u32) -> Result<Self, KernelError> {
-        let fixed_part = part(&LINK_SETS, None, layout::fixed_chains(link_group).into());
+        let sets = Vec::from_iter(LINK_SETS.into_iter().chain(stamps::MAPS));
+        let chains = layout::fixed_chains(link_group, stamps::sender_rule()).into_iter().chain(stamps::chains());
+        let fixed_part = part(&sets, None, chains.collect());
         Ok(Self { nft: Nft::open(&[])?.0, fixed_part, has_ended_chain: false, written: None, handle: None })
     }
 
@@ -152,6 +157,7 @@ impl PolicyTable {
         ruleset: &Ruleset,
         mut steps: Vec<Step>,
     ) -> Result<(), KernelError> {
+        written.has_stamps = false;
         let old_chains = parse_numbered_names(self.nft.chains(Some(TABLE))?.iter().map(|chain| chain.name.clone()));
         let old_sets = parse_numbered_names(self.nft.sets(TABLE)?.into_iter().map(|(name, _)| name));
         let mut taken_numbers = written.numbers();
@@ -316,7 +322,11 @@ impl WrittenObjects {
             let (maps, elements): (Vec<_>, Vec<_>) = index.port_maps(number, &self.peer_chains).into_iter().unzip();
             part(&maps, Some(elements.concat()), chains)
         });
-        conditions.chain(filters).chain([part(&LINK_SETS, Some(self.link_elements(ruleset)), Vec::new())])
+        let mut links = vec![part(&LINK_SETS, Some(self.link_elements(ruleset)), Vec::new())];
+        if self.has_stamps {
+            links.push(stamps::describe(ruleset));
+        }
+        conditions.chain(filters).chain(links)
     }
 }
 

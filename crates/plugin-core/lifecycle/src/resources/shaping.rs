@@ -54,7 +54,7 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
     // If a qdisc already exists, delete the qdiscs of the earlier ADD and try once more.
     if let Some(conflict) = apply_or_find_conflict(kernel, &changes)? {
         earlier::delete_conflicting_qdiscs(kernel, shaping, &host_veth, ifb.as_ref(), &conflict)?;
-        // The qdisc of a network's allow-lists has stayed.
+        // The qdisc of allow-lists or NetworkPolicies has stayed.
         if kernel.qdiscs(host_veth.index)?.ingress.is_some() {
             let add_redirect = |ifb| vec![QdiscChange::RedirectInClsact(ifb)];
             changes = plan_changes(shaping, host_veth.index, ifb.as_ref(), add_redirect);

@@ -72,6 +72,7 @@ fn parse_node(node: core::Node) -> Node {
     let advertisement = annotation.and_then(|value| serde_json::from_value(value).ok());
     let tunnel_address = node.annotations().get(TUNNEL_ADDRESS_ANNOTATION).cloned();
     let pod_cidrs = pod_cidrs(&node);
+    let created_at = node.creation_timestamp().map_or(0, |time| time.0.as_second());
     let status = node.status.unwrap_or_default();
 
     let mut addresses = addresses_of_type(&status, "InternalIP");
@@ -85,6 +86,7 @@ fn parse_node(node: core::Node) -> Node {
         tunnel_address,
         pod_cidrs,
         advertisement,
+        created_at,
         is_ready: has_condition(&status, "Ready"),
         is_network_unavailable: has_condition(&status, "NetworkUnavailable"),
         runtime: runtime_name(&status).unwrap_or_default().to_owned(),

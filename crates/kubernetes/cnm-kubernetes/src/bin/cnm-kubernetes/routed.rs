@@ -107,7 +107,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
 
 /// Returns the data about the nodes that the thread for NetworkPolicies needs.
 fn node_state(node: &RoutedNode) -> NodeState {
-    NodeState { enforcement: node.enforcement(), gateways: node.gateways(), address: node.address() }
+    NodeState { enforcement: node.enforcement(), pod_cidrs: node.pod_cidrs(), address: node.address() }
 }
 
 /// Publishes the node's current problems for the readiness probe and for `cnm status`, and logs new problems.

@@ -48,6 +48,7 @@ impl Enforcer {
         let is_applied = problems.is_empty();
 
         problems.extend(self.gaps.problem());
+        problems.extend(self.veth_filters.problem());
         problems.extend(self.cluster.policy_errors().map(|error| Problem::warning(error, "correct the policy")));
         if let Some(ObjectName { namespace, name }) = &self.pod_with_foreign_plugin {
             let msg = format!(

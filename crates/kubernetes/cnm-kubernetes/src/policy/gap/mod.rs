@@ -1,6 +1,8 @@
 //! Notices gaps, and deals with their connections. A *gap* is a time in which the rules of NetworkPolicies are missing
 //! from the kernel or damaged, for example because another program has flushed the firewall.
 //!
+//! A flush closes the isolated pods. But they are open if only single rules are deleted, or if they have no tc filters.
+//!
 //! Nobody knows when exactly a gap has begun. So it counts from the last check that has found the rules intact.
 
 mod connections;
@@ -13,8 +15,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
 use model::Problem;
+use model::pod_admission::LAST_SEEN_FILE;
 use network_policy::{Cluster, Evaluator};
-use pod_routes::policies::LAST_SEEN_FILE;
 use pod_tables::policy_table::{Integrity, PolicyTable};
 
 use self::connections::EndedConnections;
@@ -120,8 +122,8 @@ impl Gaps {
         let Some(mut gap) = self.pending.take() else { return };
         let milliseconds = gap.start.elapsed().unwrap_or_default().as_millis();
         let restored = format!(
-            "NetworkPolicies were not in force on this node for up to {milliseconds} ms, because another program has \
-             deleted or changed their firewall rules; cnm has restored the rules"
+            "the firewall rules of NetworkPolicies were missing on this node for up to {milliseconds} ms, because \
+             another program has deleted or changed them; cnm has restored the rules"
         );
 
         match self.ended.end_refused(gap.start, table, cluster, evaluator) {
@@ -148,7 +150,8 @@ impl Gaps {
     /// Returns a problem while the refused connections of a gap cannot be ended.
     pub(super) fn problem(&self) -> Option<Problem> {
         let error = self.pending.as_ref()?.error.as_ref()?;
-        let msg = format!("refused clients may have connected while NetworkPolicies were not in force: {error}");
+        let msg =
+            format!("refused clients may have connected while the rules of NetworkPolicies were missing: {error}");
         Some(Problem::error(msg, "cnm keeps trying to end their connections"))
     }
 }

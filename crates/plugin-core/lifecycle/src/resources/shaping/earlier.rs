@@ -85,7 +85,9 @@ pub(super) fn delete_conflicting_qdiscs(
 
 /// Whether another program has created an ingress qdisc, or has added filters to it.
 fn is_foreign(ingress: &IngressQdisc) -> bool {
-    (ingress.kind != "ingress" && !ingress.has_stamp_filter) || ingress.others != 0
+    // A `clsact` outlasts its stamp filters.
+    let is_cnms = ingress.kind == "ingress" || ingress.has_stamp_filter || ingress.redirect.is_some();
+    !is_cnms || ingress.others != 0
 }
 
 /// Returns the changes that delete a link's root qdisc if it is a tbf or an htb.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{KernelError, OwnerTag, leaving_group, network_group, shared_group};
+use model::{KernelError, OwnerTag, STAMP, leaving_group, network_group, shared_group};
 use nf_tables::definition::{BRIDGE, Chain, INET, map};
 use nf_tables::private_table::plan_deletions;
 use nf_tables::wire::{
@@ -17,7 +17,6 @@ use nf_tables::wire::{
 use super::{INTERFACES, ListsId};
 use crate::nftables::definition::Base;
 use crate::nftables::features::forward_filter::match_cnm_link;
-use crate::stamp_filter::STAMP;
 
 /// The link groups of the ports whose frames get the stamp. An element's comment is the hash of its network's name.
 static GROUPS: Set = Set { table: BRIDGE, ..map("allow_groups", &[DataType::Group]) };

@@ -20,6 +20,7 @@ use cnm_kubernetes::policy::{Claim, Enforcement, Enforcer, Kind, NodeClaims, Rep
 use cnm_kubernetes::settings::Settings;
 use futures_util::stream::{self, SelectAll};
 use futures_util::{FutureExt, StreamExt};
+use ipnet::IpNet;
 use model::pod_admission::SOCKET;
 use system::log;
 use system::socket::{self, Replace};
@@ -30,8 +31,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::api::NodeObjects;
 
-/// How often the policies' nftables table is checked. After another program has flushed it, pods are unprotected for up
-/// to this time.
+/// How often the policies' nftables table is checked. After another program has flushed it, isolated pods are closed
+/// for up to this time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the policy thread wakes up while it has no NetworkPolicy to enforce.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,11 +53,8 @@ const MAX_SILENCE: Duration = Duration::from_secs(120);
 pub(crate) struct NodeState {
     /// Whether this node enforces NetworkPolicies.
     pub(crate) enforcement: Enforcement,
-    /// Maps each node's gateway address to the node's own addresses.
-    ///
-    /// When a node sends packets to pods on other nodes, their source is the gateway address. So a policy that allows
-    /// one of the node's own addresses must allow the gateway address as well.
-    pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
+    /// Maps each `podCIDR` to its node's addresses of the same family.
+    pub(crate) pod_cidrs: BTreeMap<IpNet, Vec<IpAddr>>,
     /// This node's address.
     pub(crate) address: Option<IpAddr>,
 }
@@ -182,7 +180,7 @@ async fn run(
                     pods_and_namespaces.clear();
                 }
                 address = state.address;
-                enforcer.configure(state.enforcement, state.gateways);
+                enforcer.configure(state.enforcement, &state.pod_cidrs);
                 enforcer.synchronize();
                 next_check = Instant::now();
             }

@@ -1,15 +1,16 @@
 //! The tc filters that drop the packets of an interface unless nftables has *stamped* them with a bit of the packet
 //! mark. A flush of the firewall deletes the rules that stamp, but not these filters, so it closes the interface.
 
+mod classic;
+mod packet_type;
+
+use std::os::fd::{AsRawFd, OwnedFd};
+
 use model::KernelError;
 use netlink::{Batch, Message, Netlink, flags, read_text, refused};
 use nix::libc::{self, RTM_DELTFILTER, RTM_GETQDISC, RTM_GETTFILTER, RTM_NEWQDISC, RTM_NEWTFILTER, sock_filter};
-use nix::libc::{BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W};
 use nix::libc::{ENODEV, ENOENT, TCA_KIND, TCA_OPTIONS};
 use nix::net::if_::if_nametoindex;
-
-/// The bit of the packet mark.
-pub(crate) const STAMP: u32 = 0x2000_0000;
 
 /// `TC_H_CLSACT`, the place of the qdisc that holds the filters. A qdisc `ingress` takes the same place.
 const QDISC_PARENT: u32 = 0xffff_fff1;
@@ -19,19 +20,32 @@ const QDISC_KIND: &str = "clsact";
 const HEADER: usize = 20;
 /// The filters' handle, which tells them from other programs' filters.
 const HANDLE: u32 = model::STAMP_FILTER_HANDLE;
-const PRIORITY: u32 = 323;
+
+/// What the filters protect. The value is their priority, so one interface can have the filters of both.
+#[derive(Debug, Clone, Copy)]
+enum Protection {
+    NetworkPolicies = 322,
+    AllowLists = 323,
+}
+
+/// What a filter runs.
+enum Program {
+    Classic(&'static [sock_filter]),
+    Loaded(OwnedFd),
+}
 
 /// The packets that a filter examines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Direction {
-    /// The packets that a bridge passes to the host.
+pub enum Direction {
+    /// The packets that a bridge or a veth passes to the host.
     FromContainers,
     /// The packets that the host sends or routes through a bridge or a veth.
     ToContainers,
 }
 
 impl Direction {
-    pub(crate) const BOTH: [Self; 2] = [Self::FromContainers, Self::ToContainers];
+    /// Both directions, in the order of [`StampFilters::replace`].
+    pub const BOTH: [Self; 2] = [Self::FromContainers, Self::ToContainers];
 
     const fn parent(self) -> u32 {
         match self {
@@ -39,79 +53,32 @@ impl Direction {
             Self::ToContainers => 0xffff_fff3,
         }
     }
-
-    /// Returns the filter's program in classic BPF.
-    fn program(self) -> Vec<sock_filter> {
-        const WITHOUT_OPTIONS: u32 = 0x45;
-        const FRAGMENT_OFFSET: u32 = 0x1fff;
-        const FROM_DHCP_SERVER_TO_CLIENT: u32 = 67 << 16 | 68;
-        let load_mark = load(BPF_W, (libc::SKF_AD_OFF + libc::SKF_AD_MARK).cast_unsigned());
-        let load_ether_type = load(BPF_H, 12);
-        // `TC_ACT_SHOT`, and `TC_ACT_UNSPEC`, which leaves the packet to the next filter.
-        let [drop, pass] = [2, u32::MAX].map(|verdict| instruction(BPF_RET, verdict, 0, 0));
-        match self {
-            // nftables stamps only frames without a mark, so any mark counts.
-            Self::FromContainers => vec![
-                load_mark,
-                if_equal(0, 0, 3),
-                load_ether_type,
-                if_equal(libc::ETH_P_ARP.cast_unsigned(), 1, 0),
-                drop,
-                pass,
-            ],
-            // DHCP servers send through packet sockets, which bypass nftables.
-            Self::ToContainers => vec![
-                load_mark,
-                if_any_bit(STAMP, 12, 0),
-                load_ether_type,
-                if_equal(libc::ETH_P_IPV6.cast_unsigned(), 9, 0),
-                if_equal(libc::ETH_P_IP.cast_unsigned(), 0, 9),
-                load(BPF_B, 14), // The IP version, and the header's length.
-                if_equal(WITHOUT_OPTIONS, 0, 6),
-                load(BPF_H, 20),
-                if_any_bit(FRAGMENT_OFFSET, 4, 0),
-                load(BPF_B, 23), // The protocol.
-                if_equal(libc::IPPROTO_UDP.cast_unsigned(), 0, 2),
-                load(BPF_W, 34), // Both ports.
-                if_equal(FROM_DHCP_SERVER_TO_CLIENT, 1, 0),
-                drop,
-                pass,
-            ],
-        }
-    }
-}
-
-/// A jump skips `if_true` or `if_false` instructions.
-const fn instruction(code: u32, value: u32, if_true: u8, if_false: u8) -> sock_filter {
-    sock_filter { code: code as u16, jt: if_true, jf: if_false, k: value }
-}
-
-const fn load(size: u32, offset: u32) -> sock_filter {
-    instruction(BPF_LD | size | BPF_ABS, offset, 0, 0)
-}
-
-const fn if_equal(value: u32, if_true: u8, if_false: u8) -> sock_filter {
-    instruction(BPF_JMP | BPF_JEQ, value, if_true, if_false)
-}
-
-const fn if_any_bit(bits: u32, if_true: u8, if_false: u8) -> sock_filter {
-    instruction(BPF_JMP | BPF_JSET, bits, if_true, if_false)
 }
 
 /// The filters of one interface.
-pub(crate) struct StampFilters {
+pub struct StampFilters {
+    protection: Protection,
     socket: Netlink,
     device: String,
     index: u32,
     /// The kind of the qdisc at [`QDISC_PARENT`].
     qdisc: Option<String>,
     /// The directions that have their filter.
-    pub(crate) installed: Vec<Direction>,
+    pub installed: Vec<Direction>,
 }
 
 impl StampFilters {
-    /// Looks the filters up. Returns `None` if the interface does not exist.
+    /// Looks up the filters of allow-lists. Returns `None` if the interface does not exist.
     pub(crate) fn read(device: &str) -> Result<Option<Self>, KernelError> {
+        Self::read_for(Protection::AllowLists, device)
+    }
+
+    /// Looks up the filters of NetworkPolicies on a pod's veth. Returns `None` if the veth does not exist.
+    pub fn of_pod(veth: &str) -> Result<Option<Self>, KernelError> {
+        Self::read_for(Protection::NetworkPolicies, veth)
+    }
+
+    fn read_for(protection: Protection, device: &str) -> Result<Option<Self>, KernelError> {
         let fail = |error| KernelError::io(format!("look up the tc filters of {device}"), &error);
         let index = match if_nametoindex(device) {
             Err(nix::errno::Errno::ENODEV) => return Ok(None),
@@ -122,7 +89,7 @@ impl StampFilters {
         let mut batch = socket.batch();
         batch.message(RTM_GETQDISC, flags::ECHO | flags::ACK, &header(index, 0, QDISC_PARENT, 0));
         for direction in Direction::BOTH {
-            begin_filter_message(&mut batch, RTM_GETTFILTER, 0, index, direction);
+            begin_filter_message(&mut batch, RTM_GETTFILTER, 0, index, protection, direction);
         }
         let mut qdisc = None;
         let read_kind = |message: Message<'_>| {
@@ -134,19 +101,23 @@ impl StampFilters {
         let replies = socket.exchange(&batch, read_kind).map_err(fail)?;
         let found = Direction::BOTH.into_iter().zip(&replies[1..]).filter(|(_, reply)| reply.is_ok());
         let installed = found.map(|(direction, _)| direction).collect();
-        Ok(Some(Self { socket, device: device.to_owned(), index, qdisc, installed }))
+        Ok(Some(Self { protection, socket, device: device.to_owned(), index, qdisc, installed }))
     }
 
     /// Whether another kind of qdisc has the place of the filters.
-    pub(crate) fn is_place_taken(&self) -> bool {
+    #[must_use]
+    pub fn is_place_taken(&self) -> bool {
         self.qdisc.as_ref().is_some_and(|kind| kind != QDISC_KIND)
     }
 
     /// Creates the `wanted` filters, and deletes the others. The qdisc stays, because it may hold other filters.
-    pub(crate) fn replace(mut self, wanted: &[Direction]) -> Result<(), KernelError> {
+    pub fn replace(mut self, wanted: &[Direction]) -> Result<(), KernelError> {
         if self.installed == wanted {
             return Ok(());
         }
+        let what = format!("change the tc filters of {}", self.device);
+        // A loaded program must stay open until the kernel has the request.
+        let mut programs = Vec::new();
         let create = flags::CREATE | flags::EXCL;
         let mut batch = self.socket.batch();
         if self.qdisc.is_none() {
@@ -156,15 +127,18 @@ impl StampFilters {
         for direction in Direction::BOTH {
             match (self.installed.contains(&direction), wanted.contains(&direction)) {
                 (false, true) => {
-                    begin_filter_message(&mut batch, RTM_NEWTFILTER, create, self.index, direction);
-                    batch.nest(TCA_OPTIONS, |options| write_program(options, &direction.program()));
+                    begin_filter_message(&mut batch, RTM_NEWTFILTER, create, self.index, self.protection, direction);
+                    let program = Program::new(self.protection, direction)?;
+                    batch.nest(TCA_OPTIONS, |options| program.write(options));
+                    programs.push(program);
                 }
-                (true, false) => begin_filter_message(&mut batch, RTM_DELTFILTER, 0, self.index, direction),
+                (true, false) => {
+                    begin_filter_message(&mut batch, RTM_DELTFILTER, 0, self.index, self.protection, direction)
+                }
                 _ => {}
             }
         }
 
-        let what = format!("change the tc filters of the allow-lists on {}", self.device);
         let replies = self.socket.exchange(&batch, |_| {}).map_err(|error| KernelError::io(&what, &error))?;
         match replies.into_iter().find_map(Result::err) {
             None => Ok(()),
@@ -192,23 +166,45 @@ fn header(index: u32, handle: u32, parent: u32, info: u32) -> Vec<u8> {
     [0, index, handle, parent, info].map(u32::to_ne_bytes).concat()
 }
 
-fn begin_filter_message(batch: &mut Batch, kind: u16, more_flags: u16, index: u32, direction: Direction) {
+fn begin_filter_message(
+    batch: &mut Batch,
+    kind: u16,
+    more_flags: u16,
+    index: u32,
+    protection: Protection,
+    direction: Direction,
+) {
     // All protocols: a filter for IP would not see a frame with the VLAN id 0.
-    let info = PRIORITY << 16 | u32::from((libc::ETH_P_ALL as u16).to_be());
+    let info = (protection as u32) << 16 | u32::from((libc::ETH_P_ALL as u16).to_be());
     batch.message(kind, flags::ACK | more_flags, &header(index, HANDLE, direction.parent(), info));
     batch.text(TCA_KIND, "bpf");
 }
 
-fn write_program(options: &mut Batch, program: &[sock_filter]) {
-    const TCA_BPF_OPS_LEN: u16 = 4;
-    const TCA_BPF_OPS: u16 = 5;
-    const TCA_BPF_FLAGS: u16 = 8;
-    const TCA_BPF_FLAG_ACT_DIRECT: u32 = 1;
-    let mut bytes = Vec::new();
-    for sock_filter { code, jt, jf, k } in program {
-        bytes.extend([&code.to_ne_bytes()[..], &[*jt, *jf], &k.to_ne_bytes()].concat());
+impl Program {
+    fn new(protection: Protection, direction: Direction) -> Result<Self, KernelError> {
+        Ok(match (protection, direction) {
+            (Protection::AllowLists, Direction::FromContainers) => Self::Classic(classic::FROM_BRIDGE),
+            (Protection::AllowLists, Direction::ToContainers) => Self::Classic(classic::TO_CONTAINERS),
+            (Protection::NetworkPolicies, Direction::FromContainers) => {
+                Self::Loaded(packet_type::load().map_err(|error| KernelError::io("load a BPF program", &error))?)
+            }
+            (Protection::NetworkPolicies, Direction::ToContainers) => Self::Classic(classic::TO_POD),
+        })
     }
-    options.attribute(TCA_BPF_OPS_LEN, &(program.len() as u16).to_ne_bytes());
-    options.attribute(TCA_BPF_OPS, &bytes);
-    options.u32(TCA_BPF_FLAGS, TCA_BPF_FLAG_ACT_DIRECT);
+
+    fn write(&self, options: &mut Batch) {
+        const TCA_BPF_OPS_LEN: u16 = 4;
+        const TCA_BPF_OPS: u16 = 5;
+        const TCA_BPF_FD: u16 = 6;
+        const TCA_BPF_FLAGS: u16 = 8;
+        const TCA_BPF_FLAG_ACT_DIRECT: u32 = 1;
+        match self {
+            Self::Classic(program) => {
+                options.attribute(TCA_BPF_OPS_LEN, &(program.len() as u16).to_ne_bytes());
+                options.attribute(TCA_BPF_OPS, &classic::encode(program));
+            }
+            Self::Loaded(program) => options.u32(TCA_BPF_FD, program.as_raw_fd().cast_unsigned()),
+        }
+        options.u32(TCA_BPF_FLAGS, TCA_BPF_FLAG_ACT_DIRECT);
+    }
 }

@@ -1,6 +1,7 @@
 //! The round of a node with routed pods, on a real kernel. The test plays the Kubernetes API.
 
-use std::fs;
+mod addresses;
+mod node;
 
 use anyhow::anyhow;
 use cnm_kubernetes::node_api::NodeEvent;
@@ -8,98 +9,13 @@ use cnm_kubernetes::policy::Enforcement;
 use cnm_kubernetes::routed::RoutedNode;
 use cnm_kubernetes::settings::Settings;
 use cnm_kubernetes::{files, network_file};
-use cnm_tests::{Host, Lan, Sandbox, eventually};
+use cnm_tests::{Host, Lan, eventually};
 use futures_util::FutureExt;
 use model::{KernelNames, Problem};
-use pod_routes::{Node, Nodes, Update};
-use serde_json::{Value, json};
+use pod_routes::{Node, Nodes};
+use serde_json::json;
 
-/// A daemon on its host, and the host's Node object in the API.
-struct TestNode {
-    name: String,
-    object: Node,
-    daemon: RoutedNode,
-    host: Host,
-    patch_count: usize,
-}
-
-impl TestNode {
-    /// Starts a daemon that has not heard from the API yet.
-    fn start(lan: &Lan, number: u8) -> Self {
-        let host = Host::new();
-        lan.connect(&host, 100 + number);
-        host.run("mount -t tmpfs none /var/lib");
-        host.run("mkdir -p /etc/cni/net.d /var/lib/cni /var/lib/kubelet/cnm");
-
-        let name = format!("node{number}");
-        let object = Node {
-            addresses: vec![[10, 1, 2, 100 + number].into()],
-            pod_cidrs: vec![format!("10.244.{number}.0/24").parse().unwrap()],
-            advertisement: None,
-            tunnel_address: None,
-            is_ready: true,
-            is_network_unavailable: true,
-            ..Node::default()
-        };
-        let settings = Settings::parse(|variable| match variable {
-            "NODE_NAME" => name.clone(),
-            "NETWORK_POLICY" => "false".into(),
-            _ => String::new(),
-        });
-        let daemon = host.enter(|| RoutedNode::new(settings.unwrap())).unwrap();
-        Self { name, object, daemon, host, patch_count: 0 }
-    }
-
-    /// Starts a daemon to which the API has listed only its own node.
-    fn listed(lan: &Lan, number: u8) -> Self {
-        let mut node = Self::start(lan, number);
-        let nodes = Nodes::from([(node.name.clone(), node.object.clone())]);
-        assert_eq!(node.send(NodeEvent::All(nodes)), Update::NeedsFullSync);
-        node
-    }
-
-    fn send(&mut self, event: NodeEvent) -> Update {
-        self.host.enter(|| self.daemon.handle(Ok(event)))
-    }
-
-    fn event(&self) -> NodeEvent {
-        NodeEvent::One(self.name.clone(), Some(self.object.clone()))
-    }
-
-    /// Runs a round, and passes the patched Node object back to the daemon, as the API's watch would.
-    fn run_round(&mut self) -> Vec<Problem> {
-        let problems = self.host.enter(|| {
-            let round = self.daemon.run_round(async |patch| {
-                self.object.advertisement = Some(patch.advertisement.clone());
-                self.object.is_network_unavailable &= !patch.clears_network_unavailable;
-                self.patch_count += 1;
-                Ok(())
-            });
-            round.now_or_never().unwrap()
-        });
-        self.send(self.event());
-        problems
-    }
-
-    fn network(&self) -> Value {
-        serde_json::from_str(&self.network_file().unwrap()).unwrap()
-    }
-
-    fn change_pod_cidr(&mut self, pod_cidr: &str) {
-        self.object.pod_cidrs = vec![pod_cidr.parse().unwrap()];
-        self.send(self.event());
-    }
-
-    fn network_file(&self) -> Option<String> {
-        self.host.enter(|| fs::read_to_string(files::INSTALLED_CONFLIST).ok())
-    }
-}
-
-#[track_caller]
-fn assert_unready(problems: &[Problem], reason: &str) {
-    let first = problems.iter().find(|problem| problem.is_critical());
-    assert!(first.is_some_and(|problem| problem.to_string().contains(reason)), "{reason}: {problems:?}");
-}
+use crate::node::{TestNode, assert_unready};
 
 #[test]
 fn a_node_without_the_api_gets_no_network_and_says_why() {
@@ -408,60 +324,6 @@ fn a_pod_cidr_inside_a_wider_lan_is_refused_unless_the_node_has_used_it() {
     node.run_round();
     let problems = node.run_round();
     assert!(problems.len() == 1 && problems[0].is_warning() && problems[0].msg.contains("overlaps"), "{problems:?}");
-}
-
-/// Returns the address of a new pod in the network of a configuration file.
-fn connect_pod(node: &TestNode, network: &str, name: &str) -> Result<(Sandbox, String), String> {
-    let pod = node.host.sandbox(name);
-    let directory = node.host.plugins().directory();
-    let output =
-        node.host.try_run(&format!("env CNI_PATH={directory}:/run/plugins {directory}/cnm connect {network} {name}"));
-    if !output.status.success() {
-        return Err(output.error_text());
-    }
-    let address = pod.addresses("eth0")[0].address.addr().to_string();
-    Ok((pod, address))
-}
-
-#[test]
-fn a_new_pod_gets_no_address_of_a_running_pod_of_another_network() {
-    let lan_host = Host::new();
-    let lan = Lan::new(&lan_host);
-    let mut node = TestNode::listed(&lan, 1);
-    let ipam = json!({"type": "host-local", "subnet": "10.244.1.0/24"});
-    let bridge = json!({"type": "bridge", "bridge": "cni0", "isGateway": true, "ipam": ipam});
-    let flannel = json!({"cniVersion": "0.3.1", "name": "cbr0", "plugins": [bridge]});
-    node.host.write_file("/etc/cni/net.d/10-flannel.conflist", flannel.to_string());
-    node.host.run("mkdir -p /var/lib/kubelet/cnm /run/plugins");
-    for name in ["ptp", "host-local", "portmap", "bandwidth"] {
-        node.host.run(&format!("ln -s {}/{name} /run/plugins/cnm-{name}", node.host.plugins().directory()));
-    }
-    let (first, _) = connect_pod(&node, "cbr0", "first").unwrap();
-
-    node.run_round();
-    // The runtime has begun this ADD before it has noticed cnm's file.
-    let (_late, late_address) = connect_pod(&node, "cbr0", "late").unwrap();
-    let refusal = connect_pod(&node, "cluster-pods", "early").unwrap_err();
-    assert!(refusal.contains("confirms-the-podCIDR"), "{refusal}");
-    let problems = node.run_round();
-
-    assert!(
-        matches!(&problems[..], [one] if one.is_warning() && one.msg.ends_with("first (eth0), late (eth0)")),
-        "{problems:?}"
-    );
-    assert_eq!(late_address, "10.244.1.3");
-    let (_new, new_address) = connect_pod(&node, "cluster-pods", "new").unwrap();
-    assert_eq!(new_address, "10.244.1.4");
-
-    // The runtime calls no DEL of the earlier network.
-    first.run("ip link delete eth0");
-    drop(first);
-    eventually("the address is free", || {
-        node.run_round();
-        let files = node.host.list_directory("/var/lib/cni/networks/cluster-pods");
-        let has = |address: &str| files.iter().any(|file| file == address);
-        if has("10.244.1.3") && !has("10.244.1.2") { Ok(()) } else { Err(format!("{files:?}")) }
-    });
 }
 
 #[test]
