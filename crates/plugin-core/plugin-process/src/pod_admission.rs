@@ -94,7 +94,8 @@ impl NewPod {
             return Policies::Some;
         }
         // The second marker counts when somebody has deleted `/var/lib/cni`.
-        let cluster_has_policies = may_exist(Path::new(OPEN_NAMESPACES)) || may_exist(Path::new(LAST_SEEN_FILE));
+        let has_lost_markers = may_exist(Path::new(LAST_SEEN_FILE)) && !Path::new(NAMESPACES).exists();
+        let cluster_has_policies = may_exist(Path::new(OPEN_NAMESPACES)) || has_lost_markers;
         if cluster_has_policies && !Path::new(OPEN_NAMESPACES).join(&self.namespace).exists() {
             return Policies::Unknown;
         }
@@ -118,7 +119,10 @@ impl NewPod {
         let reason = if response.is_empty() { "cnm's pod on this node does not answer" } else { response.trim() };
         let namespace = &self.namespace;
         let msg = if self.policies() == Policies::Unknown {
-            format!("this node does not know yet whether the namespace {namespace} has a NetworkPolicy: {reason}")
+            format!(
+                "this node does not know yet whether the namespace {namespace} has a NetworkPolicy, or the API has no \
+                 such namespace: {reason}"
+            )
         } else {
             format!("the namespace {namespace} has a NetworkPolicy, which cannot be applied yet: {reason}")
         };

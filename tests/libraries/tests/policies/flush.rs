@@ -65,8 +65,8 @@ fn no_datagram_reaches_an_isolated_pod_through_many_flushes_and_its_flows_contin
     let is_done = AtomicBool::new(false);
     let sent = thread::scope(|scope| {
         let sender = scope.spawn(|| flood(&stranger, &server, &is_done));
-        for _ in 0..20 {
-            shop.cluster.nodes[0].host.run(FLUSH);
+        for damage in [FLUSH, "nft flush table inet cnm-policy"].repeat(10) {
+            shop.cluster.nodes[0].host.run(damage);
             restore(&mut shop);
         }
         is_done.store(true, Ordering::Relaxed);

@@ -114,6 +114,7 @@ impl PolicyTable {
                 written
             }
             None => {
+                self.withdraw_stamps_after_flush()?;
                 let steps = self.fixed_part.plan(&mut self.nft, Rewrite::All)?.begin(&mut self.nft)?;
                 self.commit(&steps)?;
                 if self.has_ended_chain {

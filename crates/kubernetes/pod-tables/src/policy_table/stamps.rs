@@ -47,6 +47,18 @@ impl PolicyTable {
         Ok(())
     }
 
+    /// Empties the maps if another program has flushed the chains. Otherwise restoring these chains would stamp packets
+    /// that the empty chains of the filters have not judged.
+    pub(super) fn withdraw_stamps_after_flush(&mut self) -> Result<(), KernelError> {
+        for chain in chains() {
+            if self.nft.rules(TABLE, &chain.name)?.is_empty() {
+                let steps = plan_elements(self.nft.elements(&MAPS)?, &[]);
+                return self.commit(&steps);
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the node has a flowtable. The packets that it forwards skip all chains, and so get no stamp.
     pub fn has_flowtables(&mut self) -> Result<bool, KernelError> {
         self.nft.has_flowtables()

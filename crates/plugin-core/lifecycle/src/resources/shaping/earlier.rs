@@ -32,7 +32,7 @@ pub(super) fn delete_omitted_limits(kernel: &mut dyn Kernel, shaping: &Shaping, 
         delete_all(kernel, &root_deletions(host_veth))?;
     }
     if shaping.egress.is_none() {
-        if is_foreign(&ingress) {
+        if is_foreign(&ingress, &ifb) {
             // The redirection is in a qdisc that must stay, and would drop all packets without the ifb device. So
             // delete only the limit on that device.
             return delete_all(kernel, &root_deletions(ifb.index));
@@ -71,7 +71,7 @@ pub(super) fn delete_conflicting_qdiscs(
         changes.extend(root_deletions(host_veth.index));
     }
     if let Some(ifb) = ifb {
-        if let Some(ingress) = ingress.as_ref().filter(|ingress| is_foreign(ingress)) {
+        if let Some(ingress) = ingress.as_ref().filter(|ingress| is_foreign(ingress, ifb)) {
             return Err(refuse(&host_veth.name, format!("the qdisc {} with another program's filters", ingress.kind)));
         }
         if let RootQdisc::Other(kind) = kernel.qdiscs(ifb.index)?.root {
@@ -84,10 +84,19 @@ pub(super) fn delete_conflicting_qdiscs(
 }
 
 /// Whether another program has created an ingress qdisc, or has added filters to it.
-fn is_foreign(ingress: &IngressQdisc) -> bool {
+fn is_foreign(ingress: &IngressQdisc, ifb: &Link) -> bool {
     // A `clsact` outlasts its stamp filters.
-    let is_cnms = ingress.kind == "ingress" || ingress.has_stamp_filter || ingress.redirect.is_some();
+    let is_cnms = match ingress.redirect {
+        _ if ingress.kind == "ingress" => true,
+        Some(to) => is_own_redirect(to, ifb),
+        None => ingress.has_stamp_filter,
+    };
     !is_cnms || ingress.others != 0
+}
+
+/// Whether a redirection to the link `to` is cnm's. A redirection to 0 has led to an ifb device that is deleted.
+const fn is_own_redirect(to: u32, ifb: &Link) -> bool {
+    to == ifb.index || to == 0
 }
 
 /// Returns the changes that delete a link's root qdisc if it is a tbf or an htb.
@@ -97,8 +106,7 @@ pub(super) fn root_deletions(link: u32) -> [Change; 2] {
 
 /// Returns the change that ends the redirection to `ifb`. It deletes a qdisc `ingress`, but not a shared `clsact`.
 pub(super) fn redirect_deletion(link: u32, ingress: Option<&IngressQdisc>, ifb: &Link) -> Change {
-    // A redirection to 0 has led to an ifb device that is deleted.
-    let is_own = |to: u32| to == ifb.index || to == 0;
+    let is_own = |to: u32| is_own_redirect(to, ifb);
     let is_shared = ingress.is_some_and(|ingress| ingress.kind == "clsact" && ingress.redirect.is_some_and(is_own));
     let change = if is_shared { QdiscChange::DeleteRedirect } else { QdiscChange::DeleteIngress };
     Change::Qdisc(LinkName::Index(link), change)
