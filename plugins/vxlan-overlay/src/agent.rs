@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use agent_protocol::{CONFIG_FILE, EMPTY_SANDBOX_PREFIX, LinkSettings, LocalSource, Request as AgentRequest};
+use agent_protocol::{CONFIG_FILE, EMPTY_SANDBOX_PREFIX, LinkSettings, Request as AgentRequest, SavedTunnel};
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Code, Command, Error, Request};
 use ipnet::IpNet;
@@ -20,6 +20,7 @@ use model::{Context, LinkName, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, 
 
 use crate::errors::kernel_error;
 use crate::subnet::{HostSubnets, Subnets};
+use crate::underlay::Underlay;
 
 /// The advice for a host that belongs to a cluster, but whose agent has stopped or hangs.
 const RESTART_AGENT: &str = "run: systemctl restart overlay-agent";
@@ -27,8 +28,11 @@ const RESTART_AGENT: &str = "run: systemctl restart overlay-agent";
 /// This host's settings of an overlay, which `overlay-agent` is asked to compare with the other hosts' settings.
 pub(crate) struct LocalSettings<'a> {
     pub(crate) vxlan: &'a Vxlan,
-    /// How the VXLAN device's local address was chosen: automatically, from a configured interface, or explicitly.
-    pub(crate) local_source: LocalSource,
+    pub(crate) underlay: &'a Underlay,
+    /// See [`agent_protocol::AdmitRequest::interface`].
+    pub(crate) interface: Option<&'a String>,
+    /// Whether the configuration says `encrypted: false`.
+    pub(crate) allows_clear_text: bool,
     pub(crate) mtu: u32,
     pub(crate) encrypted: bool,
     pub(crate) ingress: bool,
@@ -103,7 +107,10 @@ impl LocalSettings<'_> {
                 encrypted: self.encrypted,
             },
             local: self.vxlan.local,
-            local_source: Some(self.local_source),
+            local_source: Some(self.underlay.source),
+            interface: self.interface.cloned(),
+            vpn_subnets: self.underlay.vpn_subnets.clone(),
+            allows_clear_text: self.allows_clear_text,
             host_subnets: self.subnets.map(|subnets| subnets.host.clone()).unwrap_or_default(),
             host_prefixes: self.divided().iter().copied().collect(),
             requested: requested.into_iter().collect(),
@@ -123,7 +130,7 @@ impl LocalSettings<'_> {
     fn has_moved(&self, context: &Context<'_>, saved: &str) -> Result<bool, Error> {
         // The VXLAN device exists as long as the host has a container in the network.
         let device = LinkName::Name(format!("vx{}", self.vxlan.vni));
-        Ok(parse_tunnel_address(saved).is_some_and(|address| address != self.vxlan.local)
+        Ok(parse_tunnel(saved).is_some_and(|tunnel| tunnel.address != self.vxlan.local)
             && context.host.link(&device).map_err(kernel_error)?.is_none())
     }
 
@@ -186,15 +193,19 @@ pub(crate) fn tunnel_address(request: &Request, context: &Context<'_>, vni: u32)
     if let Ok(line) = send(context, &AgentRequest::Tunnel { vni }) {
         return Ok(Json::parse(line.as_bytes()).ok().and_then(|json| Node::root(&json).ip("address").ok().flatten()));
     }
-    let file = read_state_file(request, context, &format!("{vni}.json"))?;
-    Ok(file.and_then(|(_, content)| parse_tunnel_address(&content)))
+    Ok(saved_tunnel(request, context, vni)?.map(|tunnel| tunnel.address))
 }
 
-/// Returns this host's tunnel address from `saved`, the content of the agent's state file for a network.
-fn parse_tunnel_address(saved: &str) -> Option<IpAddr> {
-    let json = Json::parse(saved.as_bytes()).ok()?;
-    let tunnel = Node::root(&json).object("tunnel").ok().flatten()?;
-    tunnel.ip("address").ok().flatten()
+/// Returns the tunnel in the agent's state file for the network `vni`.
+pub(crate) fn saved_tunnel(request: &Request, context: &Context<'_>, vni: u32) -> Result<Option<SavedTunnel>, Error> {
+    let file = read_state_file(request, context, &format!("{vni}.json"))?;
+    Ok(file.and_then(|(_, content)| parse_tunnel(&content)))
+}
+
+/// Returns the tunnel in `saved`, the content of the agent's state file for a network.
+fn parse_tunnel(saved: &str) -> Option<SavedTunnel> {
+    let mut file: serde_json::Value = serde_json::from_str(saved).ok()?;
+    serde_json::from_value(file.get_mut("tunnel")?.take()).ok()
 }
 
 fn send(context: &Context<'_>, request: &AgentRequest) -> io::Result<String> {

@@ -1,10 +1,11 @@
 //! Parses the configuration of `vxlan-overlay`.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use bridge::{Bridge, OtherHosts};
 use cni_protocol::json::Node;
 use cni_protocol::{Code, Command, Error, Request};
+use model::Link;
 use model::configuration::{container_name, is_deleting};
 use model::keys::bridge::{ICC, INTERNAL, PROMISC_MODE, VLAN, VLAN_TRUNK};
 use model::keys::vxlan_overlay as keys;
@@ -12,6 +13,7 @@ use model::{Context, ControlPlane, LinkKind, LinkName, Mac, Route, Vxlan, addres
 
 use crate::agent::{LocalSettings, Response, tunnel_address};
 use crate::errors::kernel_error;
+use crate::late_underlay;
 use crate::peers::Peers;
 use crate::port::check_port;
 use crate::subnet::{Division, Subnets};
@@ -253,14 +255,13 @@ impl Tunnel {
         let underlay_conf = UnderlayConf::parse(&conf)?;
         let mut peers = Peers::parse(request)?;
 
-        let has_agent = peers.control_plane() == Some(ControlPlane::OverlayAgent);
-        let preferred = if has_agent && !underlay_conf.encrypted {
-            preferred_address(request, context, vni, &underlay_conf)?
+        let (underlay, mtu) = if peers.control_plane() == Some(ControlPlane::OverlayAgent) {
+            resolve_with_agent(request, context, vni, &underlay_conf, requested_mtu)?
         } else {
-            None
+            let underlay = underlay_conf.resolve(request, context, &mut peers, None)?;
+            let mtu = choose_mtu(request, requested_mtu, &underlay)?;
+            (underlay, mtu)
         };
-        let underlay = underlay_conf.resolve(request, context, &mut peers, preferred)?;
-        let mtu = choose_mtu(request, requested_mtu, &underlay)?;
 
         let vxlan = Vxlan {
             vni,
@@ -290,7 +291,9 @@ impl Tunnel {
         let conf = request.conf();
         let settings = LocalSettings {
             vxlan: &self.vxlan,
-            local_source: self.underlay_conf.local_source(&self.underlay),
+            underlay: &self.underlay,
+            interface: self.underlay_conf.device.as_ref().or(self.underlay.local_device.as_ref()),
+            allows_clear_text: keys::ENCRYPTED.get(&conf)? == Some(false),
             mtu: self.mtu,
             encrypted: self.underlay_conf.encrypted,
             ingress: keys::INGRESS.read(&conf)?,
@@ -349,24 +352,38 @@ fn runtime_flag(request: &Request, key: &str) -> Result<bool, Error> {
     request.runtime_config()?.map_or(Ok(false), |node| node.flag(key))
 }
 
-/// Proposes the VXLAN device's local address, for a network that uses `overlay-agent`.
+/// Returns the underlay and the MTU of a network that uses `overlay-agent`.
 ///
-/// - If the device already exists, returns its current address, so that running containers stay connected.
-/// - If the device does not exist and the configuration sets neither `underlay` nor `local`, returns the address that
-///   the agent chooses.
-/// - In all other cases, returns `None`. The address then follows from `underlay` or `local`.
-fn preferred_address(
+/// An existing VXLAN device keeps its address, so that running containers stay connected. Otherwise the agent chooses
+/// the address, unless the configuration sets `underlay` or `local`.
+fn resolve_with_agent(
     request: &Request,
     context: &Context<'_>,
     vni: u32,
     conf: &UnderlayConf,
-) -> Result<Option<IpAddr>, Error> {
+    requested_mtu: Option<u32>,
+) -> Result<(Underlay, u32), Error> {
     let device = context.host.link(&LinkName::Name(format!("vx{vni}"))).map_err(kernel_error)?;
-    Ok(match device.map(|device| device.kind) {
-        Some(LinkKind::Vxlan(existing)) => Some(existing.local),
-        _ if conf.is_default() => tunnel_address(request, context, vni)?,
-        _ => None,
-    })
+    let existing = if let Some(Link { kind: LinkKind::Vxlan(vxlan), .. }) = device { Some(vxlan) } else { None };
+    let preferred = match existing {
+        Some(vxlan) => Some(vxlan.local),
+        None if conf.is_default() => tunnel_address(request, context, vni)?,
+        None => None,
+    };
+
+    let resolved = conf.resolve(request, context, &mut Peers::ControlPlane(ControlPlane::OverlayAgent), preferred);
+    let has_preferred = resolved.as_ref().is_ok_and(|underlay| Some(underlay.local) == preferred);
+    if !has_preferred && let Some(late) = late_underlay::find(request, context, vni, conf, device.as_ref())? {
+        return Ok((late.underlay, requested_mtu.unwrap_or(late.mtu)));
+    }
+
+    let mut underlay = resolved?;
+    // A device that was created before its underlay interface is not bound to it.
+    if existing.is_some_and(|vxlan| vxlan.underlay == 0) {
+        underlay.bound_index = 0;
+    }
+    let mtu = choose_mtu(request, requested_mtu, &underlay)?;
+    Ok((underlay, mtu))
 }
 
 /// Returns the MTU of the overlay: `requested`, or the MTU of the underlay minus the VXLAN headers.

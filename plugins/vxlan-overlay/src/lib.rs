@@ -15,6 +15,7 @@
 mod agent;
 mod conf;
 mod errors;
+mod late_underlay;
 mod peer_routes;
 mod peers;
 mod port;

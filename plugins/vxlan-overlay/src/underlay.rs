@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use agent_protocol::LocalSource;
+use agent_protocol::SavedTunnel;
 use cni_protocol::json::Node;
 use cni_protocol::{Code, Command, Error, Request};
 use ipnet::IpNet;
@@ -26,6 +27,8 @@ use crate::peers::{Peers, is_set};
 pub(crate) struct Underlay {
     /// Source address of the VXLAN packets.
     pub(crate) local: IpAddr,
+    /// How the address `local` was chosen.
+    pub(crate) source: LocalSource,
     /// The name of the interface that the configuration key `underlay` selects. If the key gives an alternative name
     /// (`altname`), this field has the interface's primary name.
     pub(crate) named_device: Option<String>,
@@ -106,16 +109,11 @@ impl UnderlayConf {
         self.device.is_none() && self.local.is_none()
     }
 
-    /// Returns how the tunnel address was chosen. It is either the default address, an address of the interface to
-    /// which the VXLAN device is bound, or an address that the configuration fixes.
-    pub(crate) const fn local_source(&self, underlay: &Underlay) -> LocalSource {
-        if self.is_default() {
-            LocalSource::Default
-        } else if self.local.is_none() && underlay.bound_index != 0 {
-            LocalSource::Interface
-        } else {
-            LocalSource::Fixed
-        }
+    /// Whether this configuration may have resulted in the `saved` tunnel.
+    pub(crate) fn describes(&self, saved: &SavedTunnel) -> bool {
+        self.is_default() == (saved.source == LocalSource::Default)
+            && self.local.is_none_or(|local| local == saved.address)
+            && (self.device.is_none() || self.device == saved.interface)
     }
 
     /// Finds this host's source address, interface and MTU for VXLAN packets. Removes this host from `peers`.
@@ -170,14 +168,21 @@ impl UnderlayConf {
             path_mtu
         };
 
-        let vpn_subnets = match bound_device.as_ref().or(local_device.as_ref()).filter(|device| is_vpn(device)) {
+        let vpn_subnets = match bound_device.as_ref().or(local_device.as_ref()).filter(|device| device.is_vpn()) {
             Some(device) => vpn_subnets(command, host, device, local)?,
             None => BTreeSet::new(),
+        };
+        let source = if self.is_default() {
+            LocalSource::Default
+        } else if self.local.is_none() && bound_device.is_some() {
+            LocalSource::Interface
+        } else {
+            LocalSource::Fixed
         };
         let bound_index = bound_device.map_or(0, |device| device.index);
         let interfaces = interfaces.into_iter().map(|link| link.name).collect();
         let local_device = local_device.map(|link| link.name);
-        Ok(Underlay { local, named_device, local_device, interfaces, bound_index, mtu, vpn_subnets })
+        Ok(Underlay { local, source, named_device, local_device, interfaces, bound_index, mtu, vpn_subnets })
     }
 
     /// Looks up the interface that the configuration selects by `underlay` or `encrypted`, if any.
@@ -267,8 +272,9 @@ fn find_encrypted_underlay(request: &Request, context: &Context<'_>) -> Result<L
     if !host.has_feature(KernelFeature::Wireguard).map_err(kernel_error)? {
         let msg = format!("encrypted: the kernel lacks {}", KernelFeature::Wireguard);
         let code = if request.command == Command::Status { Code::NotAvailable } else { Code::InvalidConfig };
-        return Err(Error::new(code, msg)
-            .with_details("install the module, or create the network without encryption on all hosts"));
+        return Err(Error::new(code, msg).with_details(
+            "install the module, or create the network with `-o encrypted=false` on all hosts, which sends clear text",
+        ));
     }
     // The kernel may lack WireGuard even though the check above has passed, because `has_feature` returns true when it
     // cannot list the kernel's modules. So the message mentions that possibility.
@@ -317,7 +323,7 @@ fn default_route_links(host: &dyn Host) -> Result<Vec<Link>, Error> {
     links.filter_map(Result::transpose).collect()
 }
 
-fn device_with_address(host: &dyn Host, address: IpAddr) -> Result<Option<Link>, Error> {
+pub(crate) fn device_with_address(host: &dyn Host, address: IpAddr) -> Result<Option<Link>, Error> {
     match host.route_to(address).map_err(kernel_error)? {
         Some(route) if route.local => {
             Ok(Some(host.link(&LinkName::Index(route.link)).map_err(kernel_error)?.unwrap_or_default()))
@@ -328,16 +334,11 @@ fn device_with_address(host: &dyn Host, address: IpAddr) -> Result<Option<Link>,
 
 /// Returns the first address of an interface. If `family` is `None`, IPv4 is preferred, so that all hosts choose the
 /// same address family.
-fn first_address(host: &dyn Host, device: &Link, family: Option<Family>) -> Result<Option<IpAddr>, Error> {
+pub(crate) fn first_address(host: &dyn Host, device: &Link, family: Option<Family>) -> Result<Option<IpAddr>, Error> {
     let mut addresses = host.addresses(device.index).map_err(kernel_error)?;
     addresses.retain(|net| !net.addr().is_loopback() && family.is_none_or(|family| Family::of(net.addr()) == family));
     addresses.sort_by_key(|net| net.addr().is_ipv6());
     Ok(addresses.first().map(|net| net.addr()))
-}
-
-/// Returns whether the link is of a kind that VPNs use.
-fn is_vpn(link: &Link) -> bool {
-    ["wireguard", "tun", "ovpn", "ovpn-dco", "xfrm", "vti", "vti6"].contains(&link.kind.name())
 }
 
 /// Returns the subnets that contain the other hosts, for an overlay that runs over the VPN interface `vpn`. Each subnet

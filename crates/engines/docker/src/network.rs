@@ -23,6 +23,7 @@ use ipnet::IpNet;
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
 use networks::create::checks::{check_bursts, check_configuration, check_conflicts, has_dns};
+use networks::create::defaults::Defaults;
 use networks::engines::multi_engine;
 use networks::new_network::NewNetwork;
 use networks::remove::{IfInUse, remove_network};
@@ -51,6 +52,8 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     let NetworkSettings { ref options, internal } = request.settings;
     check_ipam_driver(runtime, request, &subnets)?;
     check_options(options)?;
+    let mut options = options.clone();
+    let defaults = Defaults::add_protections(&mut options, check_options)?;
     check_one_subnet_per_family(&subnets)?;
 
     // Lock, so that no network that is created concurrently gets the same subnet.
@@ -64,7 +67,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         ranges: Vec::new(),
         internal,
         dns: has_dns(runtime),
-        options: options.clone(),
+        options,
         labels: BTreeMap::new(),
     };
 
@@ -80,14 +83,14 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         // because the user may delete that overlay (`cnm rm`, `podman network rm`) before Docker starts its first
         // container.
         let mut with_inherited = NewNetwork { name: existing.name.clone(), ..new.to_new_network() };
-        multi_engine::inherit_options(&mut with_inherited, Origin::Docker, &networks)?;
+        multi_engine::inherit_options(runtime, &mut with_inherited, Origin::Docker, &networks)?;
         check_inherited_options(&new, &with_inherited)?;
         new.options = with_inherited.options;
     } else {
         check_subnets_are_free(runtime, &new, &networks)?;
     }
 
-    check_configuration(runtime, &network)?;
+    check_configuration(runtime, &network).map_err(|error| defaults.explain(error))?;
     warn_of_missing_cluster(runtime, &network);
     new.write().map(|()| json!({}))
 }
@@ -287,17 +290,19 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
     }
 
     let mut new = network.to_new_network();
-    let existing = multi_engine::inherit_options(&mut new, Origin::Docker, &networks)?;
+    let existing = multi_engine::inherit_options(runtime, &mut new, Origin::Docker, &networks)?;
     check_inherited_options(&network, &new)?;
     network.options = new.options;
 
     let cni = network.to_cni(&runtime.config_dir)?;
+    let defaults = Defaults::add_protections(&mut BTreeMap::new(), |_| Ok(()))?;
+    let explain = |error: Error| defaults.explain(error.into());
     if let Some(existing) = existing {
-        multi_engine::check_same_overlay_settings(&cni, existing)?;
+        multi_engine::check_same_overlay_settings(&cni, existing).map_err(explain)?;
         // Docker joins the existing overlay, so skip the remaining steps, which are for a new overlay.
         return network.write().map(|()| cni);
     }
-    check_conflicts(runtime, &cni, &networks)?;
+    check_conflicts(runtime, &cni, &networks).map_err(explain)?;
     // Let the plugins check the configuration again. During `CreateNetwork`, the network's short id stood in for its
     // name. `overlay-agent` needs the real name to compare the new settings with the settings of the overlay's running
     // containers.

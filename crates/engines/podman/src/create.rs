@@ -9,7 +9,7 @@ use cni_runtime::metadata::{Metadata, Origin};
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use ipnet::IpNet;
 use model::ALLOW_LIST_KEYS;
-use model::keys::bridge::{BRIDGE, GATEWAY_MODE_IPV4, GATEWAY_MODE_IPV6, MTU};
+use model::keys::bridge::{BRIDGE, GATEWAY_MODE_IPV4, GATEWAY_MODE_IPV6};
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
 use networks::create::checks::{check_bursts, check_configuration, check_conflicts, complete_subnets, has_dns};
@@ -117,7 +117,7 @@ fn validate_and_complete(
     let networks = store::networks(runtime)?;
     let mut new = network.to_new_network(driver);
     let options_before_inheriting = new.options.clone();
-    let existing = multi_engine::inherit_options(&mut new, Origin::Podman, &networks)?;
+    let existing = multi_engine::inherit_options(runtime, &mut new, Origin::Podman, &networks)?;
     for (name, value) in new.options.iter().filter(|(name, _)| !options_before_inheriting.contains_key(*name)) {
         document.set_option(name, value);
     }
@@ -148,10 +148,10 @@ fn validate_and_complete(
     new.dns = wants_dns(network) && has_dns(runtime);
     document.set_flags(&new);
     if driver == Driver::Bridge && !definitions::MTU_OPTION_NAMES.iter().any(|name| new.options.contains_key(*name)) {
-        // Save the MTU as 0, which means "choose it later". When `setup` connects the first container, it derives the
+        // Postpone the choice of the MTU. When `setup` connects the first container, it derives the
         // MTU from the uplink. Choosing the MTU here would be wrong for rootless podman, which runs `setup` in another
         // network namespace with a different uplink.
-        document.set_option(MTU.name, "0");
+        document.postpone_mtu();
     }
 
     networks::create::checks::check_name_length(&new.name)?;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use networks::new_network::{NewNetwork, NewSubnet};
 use networks::store::podman::IPAM_DRIVER;
+use networks::store::podman::UPLINK_MTU;
 use serde_json::{Value, json};
 
 /// podman's JSON description of a new network. It is kept as raw JSON, so that fields which the driver does not know
@@ -41,6 +42,12 @@ impl NetworkDocument {
         // Tell podman that the IPAM driver is `dhcp`, although `host-local` assigns the addresses. Otherwise podman
         // would assign addresses itself, without knowing which addresses other hosts and runtimes use.
         self.use_dhcp();
+    }
+
+    /// Marks the network as one whose MTU follows the uplink. The mark is not among the options, because tools like
+    /// Ansible compare those with the ones that the user gave.
+    pub(crate) fn postpone_mtu(&mut self) {
+        self.0["ipam_options"][UPLINK_MTU] = json!("true");
     }
 
     pub(crate) fn use_dhcp(&mut self) {

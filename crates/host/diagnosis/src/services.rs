@@ -2,13 +2,13 @@
 //!
 //! The source is the files of DNS names, from which the resolver also chooses the replicas that get connections.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
 
-use agent_protocol::status::Status;
+use agent_protocol::status::{LostReplica, Status};
 use cni_protocol::Error;
-use model::{Family, Readiness, VirtualAddress, aliases};
+use model::{Family, Readiness, VirtualAddress, group_by_service};
 use resolver_client::{Container, Directory};
 use serde::{Serialize, Serializer};
 
@@ -22,6 +22,9 @@ pub struct Service {
     pub virtual_addresses: Vec<IpAddr>,
     /// The replicas, sorted by name.
     pub replicas: Vec<Replica>,
+    /// The replicas on hosts that are down. They are not among `replicas`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<LostReplica>,
 }
 
 /// A container of a [`Service`].
@@ -66,7 +69,7 @@ impl Service {
         let is_used = |family: &Family| replicas.iter().any(|replica| replica.address(*family).is_some());
         let address = VirtualAddress::of(network, name);
         let virtual_addresses = Family::BOTH.into_iter().filter(is_used).map(|family| address.ip(family)).collect();
-        Self { name: name.to_owned(), virtual_addresses, replicas }
+        Self { name: name.to_owned(), virtual_addresses, replicas, lost: Vec::new() }
     }
 
     /// Reads the service `name`, which may be any DNS name, and may have no replicas.
@@ -80,6 +83,12 @@ impl Service {
     #[must_use]
     pub fn count_ready(&self) -> usize {
         self.replicas.iter().filter(|replica| replica.readiness == Readiness::Ready).count()
+    }
+
+    /// Counts all replicas, including those on hosts that are down.
+    #[must_use]
+    pub const fn count_known(&self) -> usize {
+        self.replicas.len() + self.lost.len()
     }
 
     /// Whether a replica is on another host.
@@ -131,26 +140,25 @@ pub fn read_services(network: &str) -> Result<Vec<Service>, Error> {
 /// Returns the services of a network's `containers`, sorted by name.
 #[must_use]
 pub fn find_services(network: &str, containers: &[Container]) -> Vec<Service> {
-    let mut by_name: BTreeMap<String, Vec<&Container>> = BTreeMap::new();
-    let mut all_aliases = HashSet::new();
-    for container in containers {
-        let own_aliases = aliases(&container.id, &container.names);
-        all_aliases.extend(own_aliases.iter().map(|alias| alias.to_ascii_lowercase()));
+    let by_name = group_by_service(containers, |container| (&container.id, &container.names));
+    by_name.iter().map(|(name, replicas)| Service::new(network, name, replicas)).collect()
+}
 
-        let mut own_names = HashSet::new();
-        for (position, name) in container.names.iter().enumerate() {
-            let name = name.to_ascii_lowercase();
-            // After the aliases, `api.dns.podman` is only another form of `api`.
-            let has_domain = position > own_aliases.len()
-                && name.match_indices('.').any(|(dot, _)| own_names.contains(&name[..dot]));
-            if !has_domain && own_names.insert(name.clone()) {
-                by_name.entry(name).or_default().push(container);
+/// Adds what only `overlay-agent` remembers of a network's services: the replicas on hosts that are down, and the
+/// services that have just lost their last container.
+pub fn add_lost_replicas(services: &mut Vec<Service>, network: &str, status: &Status) {
+    let overlays = status.networks.iter().filter(|overlay| overlay.definition.name == network);
+    for remembered in overlays.flat_map(|overlay| &overlay.services) {
+        let lost = remembered.lost.clone();
+        match services.iter_mut().find(|service| service.name == remembered.name) {
+            Some(service) => service.lost = lost,
+            None if remembered.known == lost.len() => {
+                services.push(Service { lost, ..Service::new(network, &remembered.name, &[]) });
             }
+            None => {}
         }
     }
-
-    by_name.retain(|name, replicas| replicas.len() > 1 || all_aliases.contains(name));
-    by_name.iter().map(|(name, replicas)| Service::new(network, name, replicas)).collect()
+    services.sort_by(|one, other| one.name.cmp(&other.name));
 }
 
 /// Sets the hosts of the replicas in `network` from the `status` of `overlay-agent`.

@@ -23,6 +23,8 @@ pub(super) enum RepairTarget {
     Ingress { network: String },
     /// The task of updating this host after podman has created or removed overlay networks.
     PodmanNetworks,
+    /// The task of applying other hosts' changes of allow-lists.
+    ClusterLists,
     /// The task of reading the saved results. While it fails, it is unknown which containers need a check.
     SavedResults,
     /// The firewall rules of the containers that have no saved result.

@@ -216,6 +216,13 @@ impl<'a> Watcher<'a> {
             self.failures.record(RepairTarget::Uplinks, task, result);
         }
 
+        if self.network.is_none()
+            && (summary.scope == CheckScope::All || self.failures.is_due(&RepairTarget::ClusterLists))
+        {
+            let result = networks::update::apply_cluster_edits(self.runtime);
+            self.failures.record(RepairTarget::ClusterLists, "follow `cnm network update` of another host", result);
+        }
+
         let is_retry_due = self.failures.next_retry().is_some_and(|time| time <= Instant::now());
         let needs_check = summary.has_damage() || summary.has_podman_changed || summary.has_new_results;
         if !needs_check && !is_retry_due {

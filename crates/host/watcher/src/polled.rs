@@ -9,6 +9,7 @@ use std::{fs, io, thread};
 use cni_protocol::json::Json;
 use cni_runtime::runtime::Runtime;
 use model::KernelError;
+use model::PENDING_LISTS_FILE;
 use netfilter::settings::{FILE, FirewallSettings};
 use system::daemon::UPGRADE_INTERVAL;
 
@@ -97,12 +98,12 @@ fn poll(runtime: &Runtime, mut known: KnownFiles, sender: &Sender<Event>) {
     }
 }
 
-/// Returns the modification time and length of the networks' files and of the host's settings. The time of the
-/// settings' directory shows a file that was created and deleted again.
+/// Returns the modification time and length of the networks' files, of the host's settings, and of the file that shows
+/// other hosts' changes. The time of the settings' directory shows a file that was created and deleted again.
 fn list_file_versions(config_dir: &Path) -> Vec<(SystemTime, u64)> {
     let networks = fs::read_dir(config_dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let settings = Path::new(FILE).ancestors().take(2).map(Path::to_owned);
-    let files = networks.chain(settings).filter_map(|path| path.metadata().ok());
+    let files = networks.chain(settings).chain([PENDING_LISTS_FILE.into()]).filter_map(|path| path.metadata().ok());
     files.filter_map(|file| Some((file.modified().ok()?, file.len()))).collect()
 }
 

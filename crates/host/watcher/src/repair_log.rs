@@ -4,11 +4,16 @@
 //! moment. Its repair is harmless, and no reason for a warning. So the log waits until such a DEL would have ended.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use cni_protocol::Error;
 use cni_runtime::cache::{Cache, SavedResult};
+use model::REPAIR_COUNT_FILE;
+use system::file::{self, Access, Durability};
 use system::log;
+use system::user_namespace::is_rootless_podman;
 
 use super::failures::one_line;
 
@@ -52,6 +57,20 @@ impl RepairLog {
             let difference = one_line(std::slice::from_ref(&first.difference));
             let connections = if count == 1 { "connection" } else { "connections" };
             log::warn(format!("repaired {count} {connections} in {names}{causes}: {difference}"));
+            if !is_rootless_podman()
+                && let Err(error) = add_to_count(count)
+            {
+                log::warn(format!("cannot count the repairs in {REPAIR_COUNT_FILE}: {error}"));
+            }
         }
     }
+}
+
+/// Adds repairs to the number that `overlay-agent` serves as a metric.
+fn add_to_count(repairs: usize) -> io::Result<()> {
+    let path = Path::new(REPAIR_COUNT_FILE);
+    // A missing file is a counter that begins at 0.
+    let old = fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<usize>().ok()).unwrap_or_default();
+    let new = format!("{}\n", old + repairs);
+    file::replace(path, &path.with_extension("new"), new.as_bytes(), Access::Public, Durability::Volatile)
 }

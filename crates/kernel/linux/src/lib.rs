@@ -36,7 +36,7 @@ pub use monitor::{HostChange, HostMonitor, open_address_monitor};
 pub use netns::{
     Sandbox, SandboxError, netns_cookie, netns_of_socket, netns_paths_of_processes, run_in_netns, run_in_netns_of,
 };
-pub use proc_net::list_sockets;
+pub use proc_net::{list_listeners, list_sockets};
 pub use route::{find_lan_user, is_own_address, outside_address};
 pub use router_solicitation::solicit_routers;
 

@@ -35,6 +35,7 @@ pub use nftables::features::allow_lists::learned::learned_addresses;
 pub use nftables::features::allow_lists::learner::{Answer, Learner};
 pub use nftables::features::allow_lists::outer_host::{PASTA_HOST, ROOTLESS_ALLOW_FROM};
 pub use nftables::features::allow_lists::presence::{has_allow_lists, is_interface_restricted};
+pub use nftables::features::allow_lists::refusal_counts::{RefusalCount, count_refusals};
 pub use nftables::features::allow_lists::refusal_sets::{add_learned_names, read_counted_refusals};
 pub use nftables::features::allow_lists::refusals;
 pub use nftables::features::allow_lists::state_files::{

@@ -58,6 +58,21 @@ pub fn replace_process(program: impl AsRef<OsStr>, arguments: impl IntoIterator<
     Command::new(program).args(arguments).exec()
 }
 
+/// Like [`replace_process`], but the program reads `input` from its standard input. Only the first 4,096 bytes are
+/// passed, which is the smallest capacity of a pipe.
+pub fn replace_process_with_input(
+    program: &Path,
+    arguments: impl IntoIterator<Item = OsString>,
+    input: &[u8],
+) -> io::Result<!> {
+    let (reader, mut writer) = io::pipe()?;
+    io::Write::write_all(&mut writer, &input[..input.len().min(libc::PIPE_BUF)])?;
+    drop(writer);
+
+    nix::unistd::dup2_stdin(reader)?;
+    Err(replace_process(program, arguments))
+}
+
 /// Limits for a child process, which is killed if it exceeds any of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {

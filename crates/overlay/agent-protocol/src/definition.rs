@@ -21,6 +21,14 @@ fn is_safety_option(name: &str) -> bool {
     }
 }
 
+/// Sorts the entries of an allow-list, which commas separate.
+#[must_use]
+pub fn sort_entries(list: &str) -> String {
+    let mut entries = Vec::from_iter(list.split(','));
+    entries.sort_unstable();
+    entries.join(",")
+}
+
 /// The definition of an overlay: everything that `cnm network create` needs to create the same network on another host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -42,6 +50,9 @@ pub struct OverlayDefinition {
     /// Whether WireGuard encrypts the packets between the hosts.
     #[serde(default)]
     pub encrypted: bool,
+    /// Whether the user has chosen `encrypted=false`, which lets hosts with public tunnel addresses join.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allows_clear_text: bool,
     /// Whether ports of containers are published on every host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ingress: bool,
@@ -116,6 +127,7 @@ impl OverlayDefinition {
         Self {
             host_prefixes: request.host_prefixes.clone(),
             ingress: request.ingress,
+            allows_clear_text: request.allows_clear_text,
             internal: request.internal.or(self.internal),
             ..self.with_links(request.vni, &request.definition)
         }
@@ -174,6 +186,16 @@ impl OverlayDefinition {
         Some(options)
     }
 
+    /// Returns the options with the entries of each allow-list in alphabetical order, because their order has no
+    /// meaning.
+    fn sorted_options(&self) -> Option<BTreeMap<String, String>> {
+        let mut options = self.options.clone()?;
+        for (_, list) in options.iter_mut().filter(|(name, _)| ALLOW_LIST_KEYS.contains(&name.as_str())) {
+            *list = sort_entries(list);
+        }
+        Some(options)
+    }
+
     /// Whether the overlay is known to have `allowTo` or `allowFrom`.
     #[must_use]
     pub fn has_allow_lists(&self) -> bool {
@@ -200,9 +222,10 @@ impl OverlayDefinition {
             subnets,
             host_prefixes,
             encrypted,
+            allows_clear_text: _,
             ingress,
             internal: _,
-            options,
+            options: _,
             version: _,
             creator: _,
             created: _,
@@ -216,7 +239,7 @@ impl OverlayDefinition {
             .or_else(|| Difference::of_values("option `encrypted`", encrypted, &other.encrypted))
             .or_else(|| Difference::of_values("option `ingress`", ingress, &other.ingress))
             .or_else(|| Difference::of_values("option `internal`", &self.internal?, &other.internal?))
-            .or_else(|| Difference::of_maps("option", "the default", options.as_ref()?, other.options.as_ref()?))
+            .or_else(|| Difference::of_maps("option", "the default", &self.sorted_options()?, &other.sorted_options()?))
     }
 }
 

@@ -9,6 +9,7 @@
 
 mod definition;
 mod difference;
+pub mod lists;
 mod problem_json;
 pub mod status;
 pub mod token;
@@ -20,7 +21,7 @@ use ipnet::IpNet;
 use model::{Problem, Readiness};
 use serde::{Deserialize, Serialize};
 
-pub use crate::definition::{CreateFlags, Creator, OverlayDefinition};
+pub use crate::definition::{CreateFlags, Creator, OverlayDefinition, sort_entries};
 pub use crate::difference::Difference;
 pub use crate::problem_json::ProblemJson;
 use crate::status::Status;
@@ -178,6 +179,27 @@ pub enum Request {
         /// The host's name or address.
         host: String,
     },
+    /// Reports that the user runs `cnm cluster join`. If this host was removed from the cluster, it joins as a new
+    /// host.
+    Join {},
+    /// Asks whether the packets of a new overlay would cross the Internet.
+    Exposure {},
+    /// Asks for the cluster's edits of allow-lists.
+    Lists {},
+    /// Passes edits of an overlay's allow-lists, which this host has applied, to the other hosts.
+    EditLists {
+        /// The overlay's name.
+        network: String,
+        /// The edits. The agent sets their times.
+        edits: Vec<lists::ListEdit>,
+    },
+    /// Reports that this host has applied other hosts' edits of an overlay's allow-lists.
+    ConfirmLists {
+        /// The overlay's name.
+        network: String,
+        /// The edits, as the agent has listed them.
+        edits: Vec<lists::ListEdit>,
+    },
     /// Removes this host from the cluster. The caller must stop the agent afterwards.
     Leave {},
 }
@@ -197,6 +219,15 @@ pub struct AdmitRequest {
     /// How the plugin has chosen the tunnel address `local`.
     #[serde(default)]
     pub local_source: Option<LocalSource>,
+    /// The interface that the network's configuration names, or else the interface that has the address `local`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interface: Option<String>,
+    /// The subnets that are reachable only through that interface, if it belongs to a VPN.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub vpn_subnets: BTreeSet<IpNet>,
+    /// Whether the network's configuration says `encrypted=false`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allows_clear_text: bool,
     /// The host subnets from which the plugin intends to assign addresses to this host's containers.
     ///
     /// A range that lies in one of the subnets in `host_prefixes` is only a proposal: the agent may choose a different
@@ -224,6 +255,26 @@ pub struct AdmitRequest {
     /// Whether containers are cut off from other networks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub internal: Option<bool>,
+}
+
+/// A network's tunnel on this host, as the plugin has last described it. The agent saves it under the key `tunnel` of
+/// the network's state file, so that ADD can create the tunnel while the agent or the underlay is missing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SavedTunnel {
+    /// This host's tunnel address.
+    pub address: IpAddr,
+    /// How that address was chosen.
+    pub source: LocalSource,
+    /// See [`AdmitRequest::interface`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interface: Option<String>,
+    /// The MTU inside the overlay. Files of releases before 0.10.0 lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u32>,
+    /// See [`AdmitRequest::vpn_subnets`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub vpn_subnets: BTreeSet<IpNet>,
 }
 
 /// Serializes [`LinkSettings`] inside an [`AdmitRequest`], where `encrypted` is omitted if it is false.
@@ -339,7 +390,17 @@ pub enum Response {
         /// The host subnets that the removed host had.
         subnets: BTreeSet<IpNet>,
     },
-    /// The response to [`Request::Status`] and [`Request::Examine`].
+    /// The response to [`Request::Exposure`].
+    Exposure {
+        /// A globally routable tunnel address of this host or another one, unless a VPN or a LAN has the tunnels.
+        address: Option<IpAddr>,
+    },
+    /// The response to [`Request::Lists`], [`Request::EditLists`] and [`Request::ConfirmLists`].
+    Lists {
+        /// The overlays whose lists have edits.
+        lists: Vec<lists::NetworkLists>,
+    },
+    /// The response to [`Request::Status`], [`Request::Examine`] and [`Request::Join`].
     Status(Status),
 }
 

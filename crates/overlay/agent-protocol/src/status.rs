@@ -1,6 +1,7 @@
 //! The status of the cluster, which this host's `overlay-agent` reports for `cnm overlay` and for the metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
@@ -21,6 +22,11 @@ pub struct Status {
     pub address: Option<SocketAddr>,
     /// The host subnets of this host.
     pub subnets: BTreeSet<IpNet>,
+    /// The fingerprint of the key with which this host sends. `None` if the cluster has no key.
+    pub key: Option<String>,
+    /// Whether `cnm cluster rm` has removed this host, which has not joined again.
+    #[serde(rename = "removed", skip_serializing_if = "std::ops::Not::not")]
+    pub is_removed: bool,
     /// The format version of the nftables sets in which the agent lists the hosts that may send VXLAN packets.
     pub firewall_layout: u32,
     /// The other hosts.
@@ -63,6 +69,9 @@ pub struct Host {
     pub version: Option<String>,
     /// Time since the last heartbeat of the host's agent arrived, directly or relayed by other hosts.
     pub silence_seconds: f64,
+    /// The fingerprint of the key with which the host sends, if known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
     /// Round trip time of a ping. `None` if the host has not answered.
     pub round_trip_seconds: Option<f64>,
     /// Whether container traffic to the host is encrypted. `None` if the two hosts have no network in common.
@@ -133,6 +142,34 @@ pub struct Network {
     pub definition: LinkSettings,
     /// The containers and gateways of all hosts.
     pub endpoints: Vec<EndpointStatus>,
+    /// The services, including those that have just lost their last replica.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<ServiceStatus>,
+    /// How many more containers this host can give an address. `None` if the agent does not divide the subnets.
+    #[serde(default, rename = "freeAddresses", skip_serializing_if = "Option::is_none")]
+    pub free_addresses: Option<u32>,
+}
+
+/// A service of an overlay.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceStatus {
+    /// The name that the replicas share.
+    pub name: String,
+    /// The number of ready replicas.
+    pub ready: usize,
+    /// The number of all replicas, including the `lost` ones.
+    pub known: usize,
+    /// The replicas on hosts that are down.
+    pub lost: Vec<LostReplica>,
+}
+
+/// A replica on a host that is down.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostReplica {
+    /// The container's name.
+    pub name: String,
+    /// The host's name.
+    pub host: String,
 }
 
 /// An interface in an overlay: a container's interface, or the bridge with which a host acts as a gateway.
@@ -145,4 +182,11 @@ pub struct EndpointStatus {
     /// The endpoint's IP addresses, and its container's names and published ports.
     #[serde(flatten)]
     pub endpoint: crate::EndpointDetails,
+}
+
+/// Formats the replica like `db (host3, host is down)`.
+impl fmt::Display for LostReplica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({}, host is down)", self.name, self.host)
+    }
 }

@@ -15,6 +15,7 @@ mod simulation;
 mod state;
 #[cfg(test)]
 mod tests;
+mod underlay;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -52,6 +53,7 @@ pub async fn run(config: &Path, socket: &Path, state: &Path, signals: Signals) -
 /// Runs the main loop until SIGTERM, and restarts the loop whenever this host's address changes. State files that
 /// cannot be saved in the directory `state` are saved in the directory `fallback`.
 async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> anyhow::Result<()> {
+    process.underlay = state::read_underlay(state, fallback);
     let Some(mut address) = wait_for_address(&mut process).await else { return Ok(()) };
     let mut state = StateDirectory::open(state, fallback, &process.config.name, address.ip())?;
     let mut is_behind_nat = false;
@@ -61,6 +63,7 @@ async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> any
             Exit::Terminated => return Ok(()),
             // The restarted main loop advertises the host's WireGuard address instead of `address`.
             Exit::BehindNat => is_behind_nat = true,
+            Exit::Rejoin => state.replace_id(),
             Exit::AddressChanged => {
                 // Remember the host's old address, so that `cnm overlay` can warn about the change. No warning is
                 // needed if the host has only returned to an earlier address: from A to B, and back to A.
@@ -82,7 +85,7 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
     loop {
         let signal = tokio::select! {
             signal = process.signals.next() => Some(signal),
-            address = process.machine.find_address(&process.config) => match address {
+            address = process.machine.find_address(&process.config) => match address.and_then(|ip| process.check_address(ip)) {
                 Ok(address) => return Some(SocketAddr::new(address, process.config.port)),
                 Err(error) => {
                     let reason = format!("{error:#}");

@@ -22,7 +22,7 @@ const SETTINGS: [(&str, &str); 7] = [
     ("address", r#"an IP address in quotes, without a prefix length: address = "192.0.2.1""#),
     ("insecure", "true or false, without quotes: insecure = false"),
     ("key", r#"the cluster's key in quotes, or a list of keys: key = "…" or key = ["…", "…"]"#),
-    ("metrics", r#"a loopback address and a port in quotes: metrics = "127.0.0.1:9794""#),
+    ("metrics", r#"an address and a port in quotes: metrics = "127.0.0.1:9794""#),
     ("name", r#"a name in quotes: name = "web1""#),
     ("port", "a number up to 65535, without quotes: port = 4794"),
     ("seeds", r#"addresses or host names, each in quotes: seeds = ["192.0.2.1", "web2"]"#),
@@ -55,7 +55,7 @@ pub struct Config {
     pub port: u16,
     /// Name of this host in messages and in `cnm overlay`.
     pub name: String,
-    /// The loopback address and port on which the agent serves Prometheus metrics. `None` disables the metrics.
+    /// The address and port on which the agent serves Prometheus metrics. `None` disables the metrics.
     pub metrics: Option<SocketAddr>,
 }
 
@@ -141,12 +141,6 @@ impl Config {
         }
 
         let file: ConfigFile = toml::from_str(text).map_err(|error| describe_toml_error(&error, text))?;
-        if let Some(metrics) = file.metrics {
-            ensure!(
-                metrics.ip().is_loopback(),
-                "metrics: {metrics} is not a loopback address: use one like 127.0.0.1:9794"
-            );
-        }
 
         let port = file.port.unwrap_or(AGENT_PORT);
         let mut seeds = Vec::new();

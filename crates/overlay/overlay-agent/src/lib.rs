@@ -15,6 +15,7 @@ pub mod config;
 pub mod host;
 mod ingress;
 pub mod kernel;
+mod monitoring;
 mod names;
 pub mod networks;
 pub mod notifications;

@@ -6,7 +6,7 @@ use agent_protocol::Vni;
 pub(crate) use model::Problem;
 
 /// The remedy for hosts between which NAT breaks an overlay.
-pub(crate) const NAT_ADVICE: &str = "create the network with `-o encrypted` on all hosts, which needs the kernel module \
+pub(crate) const NAT_ADVICE: &str = "create the network with `-o encrypted=true` on all hosts, which needs the kernel module \
     `wireguard`; or connect the hosts by a VPN, and set `address` to each host's VPN address";
 
 /// Returns an error report about `host` as a whole, rather than about one of its networks.

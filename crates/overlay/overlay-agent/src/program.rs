@@ -1,5 +1,6 @@
 //! The entry point of `overlay-agent`: its command line, its log and systemd's watchdog.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -98,7 +99,14 @@ fn print_new_key() -> ExitCode {
 
 #[expect(clippy::print_stdout, reason = "the token is the output")]
 async fn print_token(config: &Config) -> anyhow::Result<()> {
-    let seeds = vec![own_address::find(config).await?];
+    let own = own_address::find(config).await?;
+
+    // Hosts outside of this host's private network reach the cluster only at a public address.
+    let is_public = |address: &IpAddr| model::is_public_subnet((*address).into());
+    let seeds = match config.seeds.first().and_then(|seed| seed.parse().ok()) {
+        Some(seed) if is_public(&seed) && !is_public(&own) => vec![seed],
+        _ => vec![own],
+    };
     println!("{}", Token { port: config.port, seeds, keys: config.encoded_keys.clone() });
     Ok(())
 }

@@ -44,11 +44,11 @@ pub use description::resource::{BridgeEntries, Resource, SharedResource, Sysctl}
 pub use dns::server::{DnsEntry, DnsServer, RuntimeResolver, is_domain_name};
 pub use dns::service::{
     DOCKER_GATEWAY_BRIDGE, EndpointMode, Readiness, ReadinessCauses, SHORT_ID_LENGTH, VIRTUAL_DOMAIN, VIRTUAL_PREFIX,
-    VirtualAddress, aliases, service_of_virtual_name, virtual_name,
+    VirtualAddress, aliases, group_by_service, service_of_virtual_name, virtual_name,
 };
 pub use firewall::allow_list::{
     ALLOW_LIST_KEYS, AllowEntry, AllowList, AllowLists, AllowedPeer, NOT_PUBLIC, NamePattern, PortRange, Restriction,
-    is_public_subnet, misspelt_allow_list_key, similar_allow_list_key,
+    is_globally_routable, is_public_subnet, misspelt_allow_list_key, similar_allow_list_key,
 };
 pub use firewall::backend::Backend;
 pub use firewall::forwarding::{ACCEPT_PUBLISHED_PORTS, Forwarding, ForwardingBackend, Ingress};
@@ -81,6 +81,7 @@ pub use link::{
 };
 pub use overlay_agent::{
     ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKET,
+    PENDING_LISTS_FILE, REPAIR_COUNT_FILE,
 };
 pub use problem::{Problem, Severity};
 pub use routing::policy_rule::{LinkNetwork, PolicyRule};

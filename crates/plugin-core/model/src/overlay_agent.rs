@@ -23,3 +23,9 @@ pub const OVERLAY_AGENT_DIRECTORY: &str = "/var/lib/cni/overlay-agent";
 /// [`OVERLAY_AGENT_DIRECTORY`]. If the same file exists in both directories, the copy in this fallback directory is the
 /// newer one.
 pub const OVERLAY_AGENT_FALLBACK: &str = "/run/overlay-agent.state";
+
+/// The file that `overlay-agent` writes while this host has not applied another host's change of an allow-list.
+pub const PENDING_LISTS_FILE: &str = "/run/overlay-agent.lists";
+
+/// The file with the number of connections that the watcher has repaired since the boot, for the agent's metrics.
+pub const REPAIR_COUNT_FILE: &str = "/run/cnm-repair.count";

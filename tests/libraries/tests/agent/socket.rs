@@ -110,6 +110,7 @@ fn status() -> Status {
         hosts: vec![Host {
             idle_networks: Default::default(),
             unacknowledged: false,
+            key: None,
             name: "two".into(),
             address: ([192, 0, 2, 8], 4794).into(),
             alive: true,
@@ -125,6 +126,8 @@ fn status() -> Status {
         networks: vec![Network {
             vni: 94,
             definition,
+            services: Vec::new(),
+            free_addresses: None,
             endpoints: vec![endpoint("one", [10, 94, 7, 3]), endpoint("two", [10, 94, 8, 3])],
         }],
         refused_datagrams: [("WrongKey".to_owned(), 3)].into(),
@@ -190,7 +193,7 @@ fn metrics_are_served_by_http() {
             let directory = tempfile::tempdir().unwrap();
             let mut server = Server::open(&directory.path().join("agent.sock")).unwrap();
             let address = ([127, 0, 0, 1], 9094).into();
-            metrics::serve(address, server.client()).await.unwrap();
+            metrics::serve(address, server.client()).unwrap();
             let read = thread::spawn(move || {
                 let mut client = TcpStream::connect(address).unwrap();
                 client.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
@@ -214,8 +217,8 @@ fn metrics_are_served_by_http() {
         assert!(response.lines().any(|one| one == line), "{line} in {response}");
     }
 
-    let page = include_str!("../../../../docs/reference/overlay-agent.md");
-    for metric in response.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
+    let page = include_str!("../../../../docs/monitoring.md");
+    for metric in response.lines().filter_map(|line| line.strip_prefix("# TYPE overlay_agent_")?.split(' ').next()) {
         assert!(page.contains(&format!("`{metric}")), "{metric} is not documented");
     }
 }

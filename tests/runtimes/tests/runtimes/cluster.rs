@@ -16,6 +16,11 @@ mod real_programs {
         systemd
     }
 
+    /// Returns a command with the token at the end of what `cnm cluster init` has printed.
+    fn join_command(printed: &str) -> String {
+        format!("cnm cluster join {}", printed.split_whitespace().last().expect("a token"))
+    }
+
     /// Runs the six commands with an engine. `create` is the part of its `network create` that is the same on all
     /// hosts.
     fn assert_containers_talk(engine: &str, create: &str, run: &str) {
@@ -33,7 +38,7 @@ mod real_programs {
         let [first, second] = &hosts;
 
         let printed = first.run("cnm cluster init");
-        let joined = second.try_run(printed.lines().last().expect("the line for other hosts")).text();
+        let joined = second.try_run(&join_command(&printed)).text();
         assert!(joined.contains("is a member of the cluster") && joined.contains("h1"), "{joined}");
         first.run(&format!("{engine} network create {create} shop"));
         first.run(&format!("{engine} run -d --name web --network shop {run} busybox sleep 600"));
@@ -153,6 +158,14 @@ mod real_programs {
         host.run("podman rm --force web db");
         host.run("podman network rm shop");
 
+        host.machine().write_file("/etc/cni/cnm.toml", "default-network-opts.overlay.allowTo = \"none\"\n");
+        assert_refused(&format!("{create_in_docker} shop"), "/etc/cni/cnm.toml");
+        host.machine().write_file("/etc/cni/cnm.toml", "default-network-opts.overlay.icc = false\n");
+        host.run(&format!("{create_in_docker} shop"));
+        assert!(host.run("cnm network inspect --format {{.Options}} shop").contains("icc:false"));
+        host.run("docker network rm shop");
+        host.run("rm /etc/cni/cnm.toml");
+
         // Docker keeps the options of a network that it has joined, also before its first container.
         host.run("podman network create -d overlay -o icc=false --subnet 10.94.0.0/16 shop");
         host.run(&format!("{create_in_docker} shop"));
@@ -182,7 +195,7 @@ mod real_programs {
              ExecStop=sh -c 'touch /root/stopped; until test -e /root/end; do sleep 0.1; done'\n",
         );
         let [first, second] = [boot(first, "h1"), boot(second, "h2")];
-        second.run(first.run("cnm cluster init").lines().last().expect("the line for other hosts"));
+        second.run(&join_command(&first.run("cnm cluster init")));
 
         for host in [&first, &second] {
             host.run("cnm network create -d overlay -o ingress --subnet 10.94.0.0/16 shop");

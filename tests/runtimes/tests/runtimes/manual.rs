@@ -35,19 +35,18 @@ mod real_programs {
 
     /// Types each command once, and compares its output.
     fn type_commands(commands: &[ShownCommand], hosts: &[Systemd; 2]) {
-        let mut token = String::new();
         for ShownCommand { hosts: indexes, line, output } in commands {
             for host in indexes.iter().map(|index| &hosts[*index]) {
-                host.machine()
-                    .write_file("/root/line", format!("cd /root; exec 2>&1; {}", line.replace("TOKEN", &token)));
+                let mut typed = line.clone();
+                if line.starts_with("cnm cluster join") {
+                    typed = format!("echo {} | {line}", hosts[0].run("cnm cluster token").trim());
+                }
+                host.machine().write_file("/root/line", format!("cd /root; exec 2>&1; {typed}"));
                 let printed = host.run("sh /root/line");
                 // podman warns of the control groups of the test's systemd, which have nothing to do with networks.
                 let lines = printed.lines().filter(|line| !line.contains("Failed to add conmon to cgroupfs"));
                 let printed = lines.collect::<Vec<_>>().join("\n");
                 assert!(is_shown(&printed, &output.replace("TOKEN", "…")), "{line} prints:\n{printed}");
-                if output.contains("TOKEN") {
-                    printed.split_whitespace().last().expect("the token").clone_into(&mut token);
-                }
             }
         }
     }

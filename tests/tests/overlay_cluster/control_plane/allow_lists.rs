@@ -50,9 +50,12 @@ fn the_lists_hold_on_each_host_and_for_ingress_and_can_change() {
         host.cnm("repair");
     };
     change(&first);
-    second.wait_for_problem("status", &["allowTo", "cnm repair"]);
+    second.wait_for_output("status", "the option `allowTo` is internet on this host");
     web.assert_reaches(address);
     change(&second);
+    eventually("the lists are equal", || {
+        Some(second.cnm("status")).filter(|text| !text.contains("option `allowTo`")).ok_or_else(String::new)
+    });
     second.wait_for_no_problems();
 
     let mut third = Member::in_lan(&lan, 3);
@@ -61,27 +64,6 @@ fn the_lists_hold_on_each_host_and_for_ingress_and_can_change() {
         assert_open(container, &["10.1.2.20:80"]);
         assert_refused(container, &["198.51.100.2:80"]);
     }
-}
-
-#[test]
-fn an_update_warns_that_the_first_list_cuts_the_host_off_until_the_others_have_one() {
-    let (first, second, _lan) = two_members();
-    first.cnm("network create -d overlay shop");
-    second.wait_for_network("shop");
-    let (web, _) = first.connect("shop", "web");
-    let (_db, address) = second.connect("shop", "db");
-    wait_until_reached(&web, address, "the containers are connected");
-
-    let warns = |host: &Member, list: &str| {
-        let output = host.try_cnm(&format!("network update shop -o allowTo={list}"));
-        assert!(output.status.success(), "{}", output.error_text());
-        output.error_text().contains("cut off")
-    };
-    assert!(warns(&first, "internet"));
-    eventually("the host is cut off", || if web.ping(address) { Err(String::new()) } else { Ok(()) });
-    warns(&second, "internet");
-    wait_until_reached(&web, address, "the containers are connected again");
-    assert!(!warns(&first, "none"));
 }
 
 #[test]

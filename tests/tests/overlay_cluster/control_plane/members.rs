@@ -79,6 +79,26 @@ impl Member {
         self.agent = None;
     }
 
+    /// Waits until the agent's log has `words`.
+    #[track_caller]
+    pub(crate) fn wait_for_log(&self, words: &str) {
+        eventually(&format!("{} logs {words:?}", self.name), || {
+            match self.read_file("/run/agent.log").unwrap_or_default() {
+                log if log.contains(words) => Ok(()),
+                log => Err(log),
+            }
+        });
+    }
+
+    /// Waits until `cnm` prints `words`, whatever its exit status is.
+    #[track_caller]
+    pub(crate) fn wait_for_output(&self, line: &str, words: &str) {
+        eventually(&format!("cnm {line} prints {words:?}"), || match self.try_cnm(line).text() {
+            text if text.contains(words) => Ok(()),
+            text => Err(text),
+        });
+    }
+
     /// Runs `cnm cluster rm` for a host whose agent has ended. That host answers no pings meanwhile, as if it were off.
     pub(crate) fn remove_host(&self, other: &Self) {
         other.run(
@@ -155,6 +175,24 @@ pub(crate) fn two_members() -> (Member, Member, Lan) {
     first.cnm("cluster init");
     first.start_agent();
     let mut second = Member::in_lan(&lan, 2);
+    second.join(&first);
+    (first, second, lan)
+}
+
+/// Creates two hosts in a cluster that have only these addresses.
+pub(crate) fn public_members(addresses: [&str; 2]) -> (Member, Member, Lan) {
+    let mut first = Member::new(1);
+    let lan = Lan::new(&first);
+    let mut second = Member::in_lan(&lan, 2);
+    for (host, address) in [&first, &second].into_iter().zip(addresses) {
+        let (flag, default) = if address.contains(':') { ("nodad", "::/0") } else { ("", "0.0.0.0/0") };
+        host.run("ip address flush dev eth0 scope global");
+        host.run(&format!("ip address add {address} dev eth0 {flag}"));
+        host.run(&format!("ip route replace {default} dev eth0"));
+    }
+
+    first.cnm("cluster init");
+    first.start_agent();
     second.join(&first);
     (first, second, lan)
 }

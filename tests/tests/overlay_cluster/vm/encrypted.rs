@@ -76,6 +76,34 @@ fn assert_tunnels_are_closed(host: &Node, target: &str) {
 
 mod main_path {
     use super::*;
+    use crate::control_plane::members::{public_members, wait_until_reached};
+
+    /// The README's commands for two hosts, with `cnm` in place of podman.
+    #[test]
+    fn hosts_with_public_addresses_encrypt_by_default_also_after_a_late_agent() {
+        require_features(&[Feature::WireGuard]);
+        let (first, mut second, _lan) = public_members(["11.0.0.1/24", "11.0.0.2/24"]);
+        first
+            .run("nft add table inet test ; add chain inet test input { type filter hook prerouting priority -400 ; }");
+        first.run("nft add rule inet test input iifname eth0 udp dport 4789 counter");
+
+        first.cnm("network create -d overlay shop");
+        second.wait_for_network("shop");
+        second.cnm("network create -d overlay shop");
+        let ((_web, web), (client, _)) = (first.connect("shop", "web"), second.connect("shop", "client"));
+        wait_until_reached(&client, web, "through WireGuard");
+
+        second.cnm("disconnect shop client");
+        second.kill_agent();
+        second.run("ip link delete cnmwg");
+        second.cnm("connect shop client");
+        second.start_agent();
+        wait_until_reached(&client, web, "after the agent's start");
+
+        let rules = first.run("nft list table inet test");
+        assert!(rules.contains("counter packets 0 "), "{rules}");
+        second.wait_for_no_problems();
+    }
 
     #[test]
     fn an_encrypted_overlay_sends_nothing_in_clear_text_and_excludes_hosts_without_the_new_key() {

@@ -13,8 +13,8 @@ pub(crate) enum ClusterCommand {
     ///
     /// Writes a new secret key for the cluster to /etc/overlay-agent.toml, and starts overlay-agent.
     Init {
-        /// Address at which the other hosts reach this host. Default: the address of the interface that has the default
-        /// route
+        /// Address at which the other hosts reach this host, which NAT may translate. Default: the address of the
+        /// interface that has the default route
         #[arg(long, value_name = "IP")]
         address: Option<IpAddr>,
         #[arg(long, hide = true, value_parser = unsupported("use --address"))]
@@ -44,8 +44,8 @@ pub(crate) enum ClusterCommand {
     ///
     /// If a host still answers pings, waits for up to a minute in case its agent is only restarting.
     ///
-    /// A removed host rejoins when it comes back, if it still has the cluster's secret key. To keep the host out,
-    /// rotate the key.
+    /// A removed host stays out until it runs `cnm cluster join` again. It still has the cluster's secret key, so
+    /// rotate the key if somebody else gets that machine.
     #[command(alias = "remove")]
     Rm {
         /// Names or addresses of the hosts

@@ -165,7 +165,7 @@ struct UnsupportedOptions {
         num_args = 0..=1,
         default_missing_value = "true",
         require_equals = true,
-        value_parser = unsupported("use -o ingress instead; it works with any overlay network")
+        value_parser = unsupported("use -o ingress=true instead; it works with any overlay network")
     )]
     ingress: Option<!>,
 }

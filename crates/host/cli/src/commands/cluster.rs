@@ -27,7 +27,12 @@ const MAX_TOKEN_BYTES: u64 = 64 * 1024;
 pub(crate) fn run(runtime: &Runtime, command: ClusterCommand, style: Style) -> Result<Output, Error> {
     match command {
         ClusterCommand::Init { address, .. } => init(runtime, address, style),
-        ClusterCommand::Join { token, .. } => join(runtime, &read_token(token)?, style),
+        ClusterCommand::Join { token: Some(token), .. } if !["", "-"].contains(&token.as_str()) => {
+            let Err(error) = hide_token(&token);
+            Err(Error::new(Code::Io, format!("cannot hide the token: {error}"))
+                .with_details("run `cnm cluster join`, and paste it"))
+        }
+        ClusterCommand::Join { .. } => join(runtime, &read_token()?, style),
         ClusterCommand::Token => {
             let token = membership::token()?.to_string();
             Ok(Output::new(format!("{token}\n"), json!({"token": token})))
@@ -49,6 +54,11 @@ fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Outp
         ));
     }
     warn_of_closed_ports(runtime, &token);
+    let ports = if model::is_globally_routable(own_address) {
+        format!("{} and {}", token.port, token.port + 1)
+    } else {
+        format!("{VXLAN_PORT} and {}", token.port)
+    };
     let mut text = format!(
         "{}\n",
         style.green(&format!("this host ({own_address}) has started a new cluster that other hosts can join"))
@@ -57,9 +67,10 @@ fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Outp
         text += &start_advice(program);
     }
     text += &format!(
-        "Open the UDP ports {VXLAN_PORT} and {} between the hosts. The token below contains the cluster's key, so keep \
-         it secret. On each other host, run:\n\n  cnm cluster join {token}\n",
-        token.port
+        "Open the UDP ports {ports} between the hosts. On each other host, run this command, and paste the token at its \
+         prompt. The token contains the cluster's key, so keep it secret.\n\n  cnm cluster join\n\nThe token is at the \
+         end of this line, with which a bash script joins without showing it in the process list:\n\n  cnm cluster join \
+         <<< {token}\n"
     );
     Ok(Output::new(text, json!({"token": token.to_string(), "running": started == Started::Running})))
 }
@@ -93,12 +104,16 @@ fn start_advice(program: &Path) -> String {
     )
 }
 
-/// Parses the token in the argument. If the argument is missing or `-`, reads the token from the standard input.
-fn read_token(argument: Option<String>) -> Result<Token, Error> {
-    let mut text = argument.filter(|text| text != "-").unwrap_or_default();
-    if text.is_empty() {
-        text = read_input().map_err(|error| Error::new(Code::Io, format!("cannot read the token: {error}")))?;
-    }
+/// Executes this process again with `token` on its standard input instead of among its arguments, which every user can
+/// read. Returns only if that fails.
+fn hide_token(token: &str) -> io::Result<!> {
+    let arguments = std::env::args_os().skip(1).map(|argument| if argument == token { "-".into() } else { argument });
+    system::process::replace_process_with_input(&std::env::current_exe()?, arguments, token.as_bytes())
+}
+
+/// Reads the token from the standard input.
+fn read_token() -> Result<Token, Error> {
+    let text = read_input().map_err(|error| Error::new(Code::Io, format!("cannot read the token: {error}")))?;
     text.parse().map_err(|reason| {
         Error::config(format!("the token is not valid: {reason}"))
             .with_details("to get the token, run `cnm cluster token` on a host of the cluster")
@@ -154,7 +169,7 @@ fn list(style: Style) -> Result<Output, Error> {
     let this_host = [
         format!("{} (this host)", cell(status.name.as_deref().unwrap_or_default())),
         status.address.map(|address| address.ip().to_string()).unwrap_or_default(),
-        "running".to_owned(),
+        if status.is_removed { "removed" } else { "running" }.to_owned(),
         String::new(),
         list_subnets(&status.subnets),
         status.version.clone().unwrap_or_default(),
@@ -205,6 +220,12 @@ fn remove(runtime: &Runtime, hosts: &[String]) -> Output {
             Ok(host) => removed.push(host),
             Err(error) => errors.push(error),
         }
+    }
+    if !removed.is_empty() {
+        runtime.note(
+            "a removed host stays out until it runs `cnm cluster join`, but it still has the cluster's key. Rotate the key \
+             if somebody else gets that machine, its disk or a backup of it",
+        );
     }
     Output {
         text: removed.iter().map(|host| describe_removed_host(host, "is removed")).collect(),

@@ -4,7 +4,7 @@ use agent_protocol::status::{Encryption, EndpointStatus, Host, Network, Status};
 use agent_protocol::{OverlayDefinition, Vni};
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
-use diagnosis::services::{Service, set_hosts};
+use diagnosis::services::{Service, add_lost_replicas, set_hosts};
 use model::Problem;
 use networks::cluster::{agent, definitions};
 use serde::Serialize;
@@ -53,6 +53,7 @@ fn list_services(runtime: &Runtime, status: &Status) -> Vec<OverlayService> {
     for network in status.networks.iter().map(|network| &network.definition.name) {
         let mut services = services::read_or_warn(runtime, network);
         set_hosts(&mut services, network, status);
+        add_lost_replicas(&mut services, network, status);
         listed.extend(services.into_iter().map(|service| OverlayService { network: network.clone(), service }));
     }
     listed
@@ -78,9 +79,10 @@ fn list_remote_overlays(runtime: &Runtime, status: &Status) -> Vec<RemoteOverlay
 fn text(status: &Status, services: &[OverlayService], remote_overlays: &[RemoteOverlay], style: Style) -> String {
     let hosts: Vec<_> = status.hosts.iter().map(host_row).collect();
     let mut text =
-        style.table(["HOST", "ADDRESS", "AGENT", "LAST CONTACT", "ROUND TRIP", "ENCRYPTED", "VERSION"], &hosts);
+        style.table(["HOST", "ADDRESS", "AGENT", "LAST CONTACT", "ROUND TRIP", "ENCRYPTED", "VERSION", "KEY"], &hosts);
     if let Some(version) = &status.version {
-        text += &format!("overlay-agent of this host: {}\n", cell(version));
+        let key = status.key.as_deref().map(|key| format!(", key {}", cell(key))).unwrap_or_default();
+        text += &format!("overlay-agent of this host: {}{key}\n", cell(version));
     }
 
     let endpoints =
@@ -111,12 +113,17 @@ fn text(status: &Status, services: &[OverlayService], remote_overlays: &[RemoteO
 }
 
 fn service_row(OverlayService { network, service }: &OverlayService) -> [String; 5] {
+    let mut replicas = Vec::from_iter(service.lost.iter().map(ToString::to_string));
+    if !service.replicas.is_empty() {
+        replicas.push(services::list_replicas(service, Length::Short));
+    }
+
     [
         cell(network),
         cell(&service.name),
         services::list_virtual_addresses(service),
-        format!("{}/{}", service.count_ready(), service.replicas.len()),
-        fit(&services::list_replicas(service, Length::Short), usize::MAX),
+        format!("{}/{}", service.count_ready(), service.count_known()),
+        fit(&replicas.join(", "), usize::MAX),
     ]
 }
 
@@ -124,7 +131,7 @@ fn remote_overlay_row(network: &RemoteOverlay) -> [String; 3] {
     [cell(&network.name), cell(&network.subnets.join(", ")), cell(&network.hosts.join(", "))]
 }
 
-fn host_row(host: &Host) -> [String; 7] {
+fn host_row(host: &Host) -> [String; 8] {
     let encrypted = host.encryption.map(|encryption| match encryption {
         Encryption::All => "yes",
         Encryption::Some => "some networks",
@@ -138,6 +145,7 @@ fn host_row(host: &Host) -> [String; 7] {
         round_trip(host),
         encrypted.unwrap_or_default().to_owned(),
         host.version.as_deref().map(cell).unwrap_or_default(),
+        host.key.as_deref().map(cell).unwrap_or_default(),
     ]
 }
 

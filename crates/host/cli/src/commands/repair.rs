@@ -26,8 +26,10 @@ use crate::output::{Output, Style, escape_control_characters};
 /// report for all attachments.
 pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Style) -> Result<Output, Error> {
     let network = network_name(runtime, arguments)?;
+    // Report a failure only after the rest of the repair.
+    let lists_result = if arguments.dry_run { Ok(()) } else { networks::update::apply_cluster_edits(runtime) };
     if arguments.ingress {
-        repair::join_ingress_networks(runtime, network.as_deref())?;
+        repair::join_ingress_networks(runtime, network.as_deref()).and(lists_result)?;
         return Ok(Output::new(String::new(), json!([])));
     }
 
@@ -39,7 +41,7 @@ pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Styl
         runtime.warn(format!("published ports may stay closed: {error}"));
     }
     let Repaired { changes, summary, json } = repair_containers(runtime, network.as_deref(), mode, style)?;
-    Ok(Output::new(changes + &summary, json))
+    Ok(Output { errors: Vec::from_iter(lists_result.err()), ..Output::new(changes + &summary, json) })
 }
 
 /// `cnm repair --watch`. Returns only if it fails.

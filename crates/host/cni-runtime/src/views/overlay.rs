@@ -55,6 +55,11 @@ impl OverlayConf<'_> {
         keys::INGRESS.read(&self.0).unwrap_or_default()
     }
 
+    /// Whether the configuration says `encrypted: false`.
+    pub fn allows_clear_text(&self) -> bool {
+        matches!(keys::ENCRYPTED.get(&self.0), Ok(Some(false)))
+    }
+
     /// Returns the key `peers`.
     pub fn peers(&self) -> Result<Vec<IpAddr>, Error> {
         keys::PEERS.read(&self.0)?.iter().map(Node::as_ip).collect()

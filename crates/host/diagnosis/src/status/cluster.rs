@@ -6,6 +6,7 @@ use networks::store::attachments::Attachments;
 use packet_trace::Namespace;
 
 use super::findings::Findings;
+use super::health;
 use crate::cluster::{self, ClusterFindings, Coverage, list_overlays};
 use crate::probes::sender::Sender;
 use crate::probes::{self, ProbedPorts, Probes};
@@ -33,6 +34,8 @@ pub(super) fn examine_and_probe(
     if let Some(status) = status {
         record_tested_paths(findings, status, networks);
     }
+
+    health::examine_services(findings, networks, status);
 
     let ports = if coverage == Coverage::WholeHost { ProbedPorts::All } else { ProbedPorts::OfNetworks };
     probes::run(sender, networks, attachments, ports)

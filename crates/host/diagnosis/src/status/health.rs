@@ -1,12 +1,15 @@
-//! The part of `cnm status` that checks whether the health of containers is up to date.
+//! The part of `cnm status` that checks whether services are ready, and whether the health of containers is up to date.
 
+use agent_protocol::status::Status;
 use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
 use model::{Problem, Readiness};
 use networks::readiness::{engine_problem, is_health_followed};
 use resolver_client::Directory;
 use system::message::short_list;
 
 use super::findings::Findings;
+use crate::services::{add_lost_replicas, read_services, set_hosts};
 
 const MAX_NAMED_CONTAINERS: usize = 5;
 /// The engines whose health checks the watcher reads, each with a command that shows what is wrong with it.
@@ -16,6 +19,38 @@ const ENGINES: [(&str, &str); 2] = [("Docker", "systemctl status docker"), ("pod
 pub(super) fn examine(findings: &mut Findings) {
     let outcome = if is_health_followed() { examine_engines(findings) } else { examine_unfollowed(findings) };
     findings.record_check("that the health of containers is up to date", outcome);
+}
+
+/// Adds a warning for each service of the `networks` that has replicas, but no ready one. `status` is the agent's.
+pub(super) fn examine_services(findings: &mut Findings, networks: &[NetworkConfig], status: Option<&Status>) {
+    for network in networks.iter().map(|network| &network.name) {
+        let mut services = match read_services(network) {
+            Ok(services) => services,
+            Err(error) => {
+                findings.not_examined.push(format!("the services of network {network}, because {error}"));
+                continue;
+            }
+        };
+        if let Some(status) = status {
+            set_hosts(&mut services, network, status);
+            add_lost_replicas(&mut services, network, status);
+        }
+
+        for service in services.iter().filter(|service| service.count_ready() == 0 && service.count_known() > 0) {
+            let lost = service.lost.iter().map(ToString::to_string);
+            let replicas = Vec::from_iter(lost.chain(service.replicas.iter().map(ToString::to_string)));
+            let msg = format!(
+                "service {} has no ready replica (0 of {}): {}",
+                service.name,
+                service.count_known(),
+                short_list(&replicas, MAX_NAMED_CONTAINERS)
+            );
+            findings.add_warning(
+                network,
+                Error::config(msg).with_details("look at these containers, or start another replica"),
+            );
+        }
+    }
 }
 
 fn examine_engines(findings: &mut Findings) -> Result<(), Error> {

@@ -13,6 +13,7 @@ use system::daemon::has_systemd;
 use system::process::{self, Call};
 use system::programs;
 
+use super::agent_files;
 use crate::daemon_socket::Listener;
 
 /// The name of the agent's binary and of its systemd unit.
@@ -81,6 +82,11 @@ pub fn is_set_up() -> bool {
     // An agent that has run without `CONFIG_FILE` uses another file.
     let ids = [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].map(|directory| Path::new(directory).join("id"));
     ids.into_iter().chain([CONFIG_FILE.into()]).any(|file| !matches!(file.try_exists(), Ok(false)))
+}
+
+/// Whether this host's agent knows another host, or has known one before it was stopped.
+pub(crate) fn may_know_other_hosts() -> bool {
+    agent_files::may_remember_hosts() || ask::<Status>(&Request::Status {}).is_ok_and(|status| !status.hosts.is_empty())
 }
 
 /// Returns advice that says why the agent does not answer, and what to do.

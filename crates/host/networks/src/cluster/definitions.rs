@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::time::SystemTime;
 
+use agent_protocol::AGENT_PORT;
 use agent_protocol::{CreateFlags, Creator, Difference, OverlayDefinition, Request, VXLAN_PORT};
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::NetworkConfig;
@@ -37,19 +38,39 @@ struct NetworkResponse {
 }
 
 #[derive(Deserialize)]
+struct ExposureResponse {
+    address: Option<IpAddr>,
+}
+
+#[derive(Deserialize)]
 struct NetworksResponse {
     networks: Vec<OverlayDefinition>,
 }
 
-/// Fills in the settings that the user has omitted for a new overlay from the cluster's overlay of the same name. Does
-/// nothing if there is no such overlay, or if `overlay-agent` is not running.
-pub fn inherit_options(new: &mut NewNetwork) {
+/// Fills in the settings that the user has omitted for a new overlay from the cluster's overlay of the same name. An
+/// overlay that is new to the cluster gets encryption if its packets would cross the Internet. Does nothing if
+/// `overlay-agent` is not running.
+pub fn inherit_options(runtime: &Runtime, new: &mut NewNetwork) {
     // An EVPN overlay does not use `overlay-agent`, so the cluster has no definition of it.
     if new.driver != Driver::Overlay || new.options.get(CONTROL_PLANE.name).is_some_and(|name| name == "evpn") {
         return;
     }
     if let Some(network) = find(&new.name) {
-        copy_missing_settings(new, network);
+        return copy_missing_settings(new, network);
+    }
+
+    // The key `underlay` excludes encryption. The agent refuses such an overlay if its address is public.
+    if !new.options.contains_key(ENCRYPTED.name)
+        && !new.options.contains_key(UNDERLAY.name)
+        && let Ok(ExposureResponse { address: Some(address) }) = agent::ask(&Request::Exposure {})
+    {
+        new.options.insert(ENCRYPTED.name.to_owned(), "true".to_owned());
+        runtime.note(format!(
+            "{} is encrypted, because the hosts reach each other at public addresses such as {address}; open the UDP port \
+             of WireGuard between them, by default {}",
+            new.name,
+            AGENT_PORT + 1
+        ));
     }
 }
 
@@ -222,8 +243,8 @@ pub(crate) fn copy_missing_settings(new: &mut NewNetwork, network: OverlayDefini
     if let Some(mtu) = network.mtu {
         set_missing_option(new, MTU.name, mtu.to_string());
     }
-    if network.encrypted {
-        set_missing_option(new, ENCRYPTED.name, "true".to_owned());
+    if network.encrypted || network.allows_clear_text {
+        set_missing_option(new, ENCRYPTED.name, network.encrypted.to_string());
     }
     if network.ingress {
         set_missing_option(new, INGRESS.name, "true".to_owned());
@@ -378,6 +399,7 @@ pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
         subnets,
         host_prefixes,
         encrypted,
+        allows_clear_text: overlay.allows_clear_text(),
         ingress,
         internal: Some(network.driver_conf().is_internal()),
         options: (network.metadata.origin != Origin::Other).then(|| cluster_options(&network.metadata.options)),

@@ -78,13 +78,16 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
     if let Some(address) = address
         && !linux::is_own_address(address)?
     {
-        return Err(Error::config(format!("--address: this host does not have the address {address}"))
-            .with_details("`ip address show` lists this host's addresses"));
+        check_translated_address(address)?;
+        runtime.note(format!(
+            "this host does not have the address {address}, so cnm expects that NAT translates it to this host. \
+             Overlays across NAT are encrypted"
+        ));
     }
 
     // To make the agent advertise `--address` as its own address, configure that address as the only seed. This works
     // because the agent advertises the source address of its route to the first seed. For a local address, that source
-    // is the address itself.
+    // is the address itself. For an address that NAT translates, it is the private address behind it.
     let seeds = address.into_iter().collect();
     agent_files::write_first_configuration(&Token {
         port: AGENT_PORT,
@@ -100,6 +103,16 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
         .with_details("specify the address: cnm cluster init --address ADDRESS")
     })?;
     Ok((token, start_agent(runtime)?))
+}
+
+/// Checks that `address`, which this host lacks, can be the public side of a NAT in front of this host.
+fn check_translated_address(address: IpAddr) -> Result<(), Error> {
+    let is_public = |address: IpAddr| model::is_public_subnet(address.into());
+    if is_public(address) && linux::stable_source(address).is_ok_and(|own| !is_public(own)) {
+        return Ok(());
+    }
+    Err(Error::config(format!("--address: this host does not have the address {address}"))
+        .with_details("`ip address show` lists this host's addresses"))
 }
 
 /// Joins the cluster that a token describes.
@@ -134,6 +147,10 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
     }
 
     let started = start_agent(runtime)?;
+    if started == Started::Running {
+        // Ignore errors: an agent without an address answers no such request, and the caller waits for contact.
+        let _ = agent::ask::<Status>(&Request::Join {});
+    }
     if started == Started::Running && !reaches_a_seed(token)? {
         let seeds = Vec::from_iter(token.seeds.iter().map(ToString::to_string)).join(", ");
         match agent_files::add_seeds(&token.seeds) {
@@ -192,9 +209,7 @@ fn are_own_addresses(addresses: &[IpAddr]) -> Result<bool, Error> {
 
 /// Whether an earlier [`join`] wrote the agent's configuration file, but no other host has ever answered.
 fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
-    let has_contact = agent_files::may_remember_hosts()
-        || agent::ask::<Status>(&Request::Status {}).is_ok_and(|status| !status.hosts.is_empty());
-    if has_contact {
+    if agent::may_know_other_hosts() {
         return Ok(false);
     }
 
@@ -208,7 +223,7 @@ fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
 /// # Errors
 /// If no host answers before the timeout.
 pub fn wait_for_contact(token: &Token) -> Result<Status, Error> {
-    let has_contact = |status: &Status| status.hosts.iter().any(|host| host.alive);
+    let has_contact = |status: &Status| !status.is_removed && status.hosts.iter().any(|host| host.alive);
     if wait_for_status(has_contact)? {
         return agent::examine_hosts();
     }

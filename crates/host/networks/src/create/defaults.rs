@@ -8,17 +8,19 @@ use std::collections::BTreeMap;
 
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
+use model::ALLOW_LIST_KEYS;
 use model::Family;
 use model::keys::bridge::{
     GATEWAY_MODE_IPV4, GATEWAY_MODE_IPV6, ICC, IP_MASQ, OUTBOUND_ADDRESS_IPV4, OUTBOUND_ADDRESS_IPV6,
 };
-use model::keys::vxlan_overlay::{ENCRYPTED, INGRESS};
+use model::keys::vxlan_overlay::INGRESS;
 use serde_json::Value;
 
 use crate::cluster::definitions;
 use crate::create::settings::{CreateSettings, FILE};
 use crate::new_network::error::{Cause, NetworkError};
 use crate::new_network::options::{self, ENABLE_IPV4, ENABLE_IPV6};
+use crate::new_network::safety_options::protects;
 use crate::new_network::{Driver, Families, complete_default_routes, may_differ_between_hosts, parsed_options};
 use crate::store;
 
@@ -131,17 +133,23 @@ impl Defaults {
     /// settings, so in that case only these defaults are returned:
     ///
     /// - Options that may differ between hosts, such as `underlay`.
-    /// - `encrypted`. If this host's `cnm.toml` demands encryption, joining an unencrypted overlay must fail.
+    /// - Options that protect, such as `encrypted`, so that joining an overlay without them fails. An allow-list of the
+    ///   overlay counts as that protection, whatever its entries are.
     pub fn read_options(runtime: &Runtime, name: &str, driver: Driver) -> Result<OptionValues, Error> {
         let mut defaults = CreateSettings::read()?.network_options(driver.name())?;
         if driver != Driver::Overlay || defaults.is_empty() {
             return Ok(defaults);
         }
 
-        let exists_on_host = store::read_networks(runtime)?.networks.iter().any(|network| network.name == name);
-        if exists_on_host || definitions::find(name).is_some() {
+        let networks = store::read_networks(runtime)?.networks;
+        let on_host = networks.iter().find(|network| network.name == name);
+        let in_cluster = definitions::find(name);
+        if on_host.is_some() || in_cluster.is_some() {
+            let existing = in_cluster.or_else(|| definitions::definition(on_host?)).and_then(|overlay| overlay.options);
+            let has_list =
+                |key: &str| ALLOW_LIST_KEYS.contains(&key) && existing.iter().any(|options| options.contains_key(key));
             defaults.retain(|option, value| {
-                let applies = option == ENCRYPTED.name || may_differ_between_hosts(option);
+                let applies = (protects(option, value) && !has_list(option)) || may_differ_between_hosts(option);
                 if !applies {
                     runtime.note(format!("{name} exists already; ignoring the default {option}={value} in {FILE}"));
                 }
@@ -151,12 +159,40 @@ impl Defaults {
         Ok(defaults)
     }
 
+    /// Adds the protecting defaults for overlays to the `options` of a Docker network, whose name is not known yet.
+    ///
+    /// # Errors
+    /// If the file is invalid, or `check` refuses one of these defaults.
+    pub fn add_protections(
+        options: &mut OptionValues,
+        check: impl Fn(&OptionValues) -> Result<(), Error>,
+    ) -> Result<Self, Error> {
+        let mut defaults = CreateSettings::read()?.network_options(Driver::Overlay.name())?;
+        defaults.retain(|name, value| protects(name, value));
+        let choices = Choices {
+            driver: Driver::Overlay,
+            internal: false,
+            dhcp: false,
+            other_ipam: None,
+            families: Families::default(),
+        };
+        let added = Self::add(&choices, options, defaults);
+
+        for (name, value) in &added.options {
+            let option = OptionValues::from([(name.clone(), value.clone())]);
+            check(&option).map_err(|error| added.explain(NetworkError::of_options(&[name], error)))?;
+        }
+        Ok(added)
+    }
+
     /// Adds a hint to an error if the option that caused it comes from `/etc/cni/cnm.toml`, not from the command line.
     pub fn explain(&self, NetworkError { mut error, cause }: NetworkError) -> Error {
-        let Cause::Options(causes) = cause else { return error };
+        let causes = if let Cause::Options(causes) = cause { causes } else { Vec::new() };
         for (name, value) in &self.options {
             let names = options::names_of(self.driver, name).unwrap_or_default();
-            if causes.iter().any(|cause| cause == name || names.contains(&cause.as_str())) {
+            // A difference from an existing overlay names its option only in the message.
+            let is_named = names.iter().any(|name| error.msg.contains(&format!("`{name}`")));
+            if is_named || causes.iter().any(|cause| cause == name || names.contains(&cause.as_str())) {
                 let separator = if error.details.is_empty() { "" } else { "; " };
                 error.details.push_str(&format!("{separator}{name}={value} is from default-network-opts in {FILE}"));
             }

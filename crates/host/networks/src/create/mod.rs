@@ -5,6 +5,7 @@
 
 pub mod checks;
 pub mod defaults;
+mod existing;
 pub mod next_hops;
 mod plugin_names;
 mod pool;
@@ -77,14 +78,16 @@ pub fn create(runtime: &Runtime, mut new: NewNetwork, flags: &CreateOptions) -> 
     if let Some(interface) = &flags.interface_name {
         new.options.insert(new.driver.interface_option().to_owned(), interface.clone());
     }
+    let requested = new.clone();
     let default_options = Defaults::read_options(runtime, &new.name, new.driver)?;
     let defaults = Defaults::add(&choices(&new, flags)?, &mut new.options, default_options);
-    create_with_defaults(runtime, new, flags, &defaults).map_err(|error| defaults.explain(error))
+    create_with_defaults(runtime, &requested, new, flags, &defaults).map_err(|error| defaults.explain(error))
 }
 
-/// Creates a network whose options already include the defaults from `/etc/cni/cnm.toml`.
+/// Creates a network whose options already include the defaults from `/etc/cni/cnm.toml`. `requested` lacks them.
 fn create_with_defaults(
     runtime: &Runtime,
+    requested: &NewNetwork,
     mut new: NewNetwork,
     flags: &CreateOptions,
     defaults: &Defaults,
@@ -112,7 +115,10 @@ fn create_with_defaults(
     }
     // `find_exact_network` also matches network ids. Only a network with the same name is a conflict.
     match find_exact_network(&networks, name) {
-        Some(network) if flags.ignore => return Ok(network.clone()),
+        Some(network) if flags.ignore => {
+            existing::check_protections(runtime, requested, network)?;
+            return Ok(network.clone());
+        }
         Some(network) if network.name == *name => return Err(store::name_in_use(network).into()),
         _ => {}
     }
@@ -122,6 +128,7 @@ fn create_with_defaults(
         && let Some(overlay) =
             remote_overlays::list(runtime, &networks).into_iter().find(|overlay| overlay.name == *name)
     {
+        existing::check_protections(runtime, requested, &overlay)?;
         return Ok(overlay);
     }
     check_name_is_allowed(name)?;
@@ -203,7 +210,7 @@ fn build_conflist(
 ) -> Result<Conflist, NetworkError> {
     let mut new = requested.clone();
     new.dns = requested.dns && has_dns(runtime);
-    definitions::inherit_options(&mut new);
+    definitions::inherit_options(runtime, &mut new);
     if new.internal && !requested.internal {
         runtime.note(format!("{} is created with --internal, as on the other hosts", new.name));
     }

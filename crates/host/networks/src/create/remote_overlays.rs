@@ -8,12 +8,14 @@ use cni_protocol::Error;
 use cni_runtime::configuration::{NetworkConfig, find_network};
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
+use model::ALLOW_LIST_KEYS;
 use model::{ACCEPT_PUBLISHED_PORTS, Family};
 
 use crate::cluster::definitions;
 use crate::create::settings::CreateSettings;
 use crate::create::{CreateOptions, create};
 use crate::new_network::options::names_of;
+use crate::new_network::safety_options::protects;
 use crate::new_network::safety_options::{is_outbound_address, overlay_key};
 use crate::new_network::{Driver, Families, NewNetwork, may_differ_between_hosts};
 use crate::store::snapshot::HostSnapshot;
@@ -137,7 +139,13 @@ fn settings_for_this_host(runtime: &Runtime, overlay: &OverlayDefinition) -> Res
         may_differ_between_hosts(option) && names.iter().any(|name| defaults.contains_key(*name))
     };
     let mut new = definitions::to_new_network(overlay);
-    new.options.retain(|option, _| !has_default(option));
+    // A copied option would count as the user's choice, and so replace a default that protects.
+    let is_protected = |option: &str| {
+        let names = names_of(Driver::Overlay, option).unwrap_or_default();
+        let mut values = names.iter().filter_map(|name| defaults.get(*name));
+        !ALLOW_LIST_KEYS.contains(&option) && values.any(|value| protects(option, value))
+    };
+    new.options.retain(|option, _| !has_default(option) && !is_protected(option));
 
     let name = &overlay.name;
     let advice = |option: &str| {

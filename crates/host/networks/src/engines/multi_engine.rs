@@ -84,12 +84,13 @@ pub fn is_joinable(network: &NetworkConfig, engine: Origin) -> bool {
 /// # Errors
 /// If the name belongs to a network on this host that `engine` cannot join.
 pub fn inherit_options<'a>(
+    runtime: &Runtime,
     new: &mut NewNetwork,
     engine: Origin,
     networks: &'a [NetworkConfig],
 ) -> Result<Option<&'a NetworkConfig>, Error> {
     let Some(existing) = networks.iter().find(|other| other.name == new.name) else {
-        definitions::inherit_options(new);
+        definitions::inherit_options(runtime, new);
         return Ok(None);
     };
     if new.driver != Driver::Overlay || !is_joinable(existing, engine) {

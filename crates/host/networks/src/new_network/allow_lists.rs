@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use agent_protocol::sort_entries;
 use cni_protocol::Error;
 use cni_runtime::runtime::is_rootless_podman;
 use model::keys::{bridge, firewall};
@@ -49,7 +50,7 @@ pub(crate) fn parse(driver: Driver, key: &str, options: &BTreeMap<String, String
 pub(crate) fn shorten(options: &mut BTreeMap<String, String>) {
     for (name, value) in options {
         if ALLOW_LIST_KEYS.contains(&name.as_str()) && value.len() > MAX_ADVERTISED_BYTES {
-            *value = format!("{LONG_LIST}{}", OwnerTag::short_hash(value));
+            *value = format!("{LONG_LIST}{}", OwnerTag::short_hash(&sort_entries(value)));
         }
     }
 }

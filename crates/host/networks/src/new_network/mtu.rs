@@ -29,8 +29,7 @@ impl Conflist {
         }
     }
 
-    /// Chooses the MTU of a bridge network whose `mtu` is 0. cnm's driver for podman saves 0 when it creates a network,
-    /// to postpone the choice until a container starts.
+    /// Chooses the MTU of a bridge network whose `mtu` is 0, which postpones the choice until a container starts.
     pub(crate) fn choose_postponed_mtu(&mut self) {
         if self.main_plugin()[MTU.name] == 0 {
             choose_bridge_mtu(self.main_plugin_mut());

@@ -67,6 +67,14 @@ pub(super) fn is_protecting(name: &str) -> bool {
     })
 }
 
+/// Whether an option with this value protects a network's containers.
+pub fn protects(name: &str, value: &str) -> bool {
+    const OPEN_WORDS: [&str; 2] = ["routed", "nat-unprotected"];
+
+    is_protecting(name)
+        && parse_flag(value).map_or(!OPEN_WORDS.contains(&value), |flag| flag != is_permissive_flag(name))
+}
+
 /// Whether an option is a boolean that gives more access if it is true, as an empty value makes it.
 fn is_permissive_flag(name: &str) -> bool {
     let mut options = OPTIONS.iter().filter(|option| option.names.contains(&name));

@@ -1,8 +1,12 @@
 //! `cnm network update`: changes a network's [live keys](model::keys::live) in its file, and in its running containers.
 
+mod cluster_lists;
 mod file;
 mod values;
 
+use std::path::Path;
+
+use agent_protocol::lists::{ListEdit, NetworkLists};
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
@@ -16,10 +20,13 @@ use cni_runtime::sandbox::{self, without_var};
 use engine_client::podman::internals::lock_networks;
 use installed_runtimes::ignored_keys;
 use model::LockMode;
+use model::PENDING_LISTS_FILE;
 use model::keys::firewall::ALLOW_TO;
+use model::keys::vxlan_overlay::ENCRYPTED;
 
 use self::file::ChangedFile;
 pub use self::values::{Edit, NewValue};
+use crate::cluster::agent;
 use crate::cluster::definitions;
 use crate::cni_status::safety_keys::check_names;
 use crate::cni_status::{check_plugins, is_invalid_configuration};
@@ -29,17 +36,71 @@ use crate::engines::multi_engine;
 use crate::repair::{Outcome, Unsaved, join_ingress_networks, repair_with_unsaved};
 use crate::{ingress, store};
 
-/// Changes the keys of the network `argument`. Returns the network, and the keys' new values.
+/// What an update has done.
+pub struct Update {
+    /// The network, as it was before.
+    pub network: NetworkConfig,
+    /// The keys' new values.
+    pub values: Vec<NewValue>,
+    /// What the overlay's other hosts must change.
+    shared: Vec<ListEdit>,
+}
+
+/// Who has asked for an update.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Requester {
+    User,
+    OtherHost,
+}
+
+/// Changes the keys of the network `argument`. An overlay's allow-lists change on all of its hosts.
 ///
 /// # Errors
 /// If a value is invalid, or does not reach all running containers. The files and rules are then as before, unless the
 /// error says otherwise.
-pub fn update(
+pub fn update(runtime: &Runtime, argument: &str, edits: &[(String, Edit)]) -> Result<Update, Error> {
+    refuse_podmans_own(runtime, argument)?;
+    // An earlier change of another host must not undo this one. If it fails, this update may be the remedy.
+    apply_cluster_edits(runtime).unwrap_or_else(|error| runtime.warn(error));
+
+    let mut update = update_this_host(runtime, argument, edits, Requester::User)?;
+    if !update.shared.is_empty() {
+        cluster_lists::publish(runtime, &update.network.name, std::mem::take(&mut update.shared))?;
+    }
+    Ok(update)
+}
+
+/// Applies the changes of allow-lists that `cnm network update` has made on other hosts. Continues after a failure.
+pub fn apply_cluster_edits(runtime: &Runtime) -> Result<(), Error> {
+    if is_rootless_podman() || matches!(Path::new(PENDING_LISTS_FILE).try_exists(), Ok(false)) {
+        return Ok(());
+    }
+
+    let mut errors = Vec::new();
+    for lists in cluster_lists::read_all()?.iter().filter(|lists| lists.edits.iter().any(|edit| edit.is_pending)) {
+        let context = format!("cannot apply another host's change of network {}", lists.network);
+        errors.extend(apply_pending(runtime, lists).err().map(|error| error.context(context)));
+    }
+    join_errors(&errors)
+}
+
+fn apply_pending(runtime: &Runtime, lists: &NetworkLists) -> Result<(), Error> {
+    let network = store::network(runtime, &lists.network)?;
+    if definitions::is_agent_overlay(&network) {
+        let edits = cluster_lists::to_own_edits(runtime, &network, lists)?;
+        if !edits.is_empty() {
+            update_this_host(runtime, &lists.network, &edits, Requester::OtherHost)?;
+        }
+    }
+    cluster_lists::confirm(lists)
+}
+
+fn update_this_host(
     runtime: &Runtime,
     argument: &str,
     edits: &[(String, Edit)],
-) -> Result<(NetworkConfig, Vec<NewValue>), Error> {
-    refuse_podmans_own(runtime, argument)?;
+    requester: Requester,
+) -> Result<Update, Error> {
     let name = store::network(runtime, argument)?.name;
     let read = || -> Result<Vec<NetworkConfig>, Error> {
         Ok(multi_engine::descriptions(runtime)?.into_iter().filter(|network| network.name == name).collect())
@@ -55,7 +116,21 @@ pub fn update(
         return Err(Error::config(format!("network {name} is built in, and has no file"))
             .with_details("create a network of your own with `cnm network create`"));
     }
-    let values = values::compute(runtime, &network, edits)?;
+    let has_other_hosts = definitions::is_agent_overlay(&network) && agent::may_know_other_hosts();
+    let in_cluster = if has_other_hosts { cluster_lists::read(&name) } else { Ok(NetworkLists::default()) };
+    let cluster_edits = in_cluster.as_ref().map_or(&[][..], |lists| &lists.edits);
+    let values = values::compute(runtime, &network, edits, cluster_edits)?;
+
+    let mut shared = Vec::new();
+    if has_other_hosts && requester == Requester::User {
+        shared = cluster_lists::describe_change(runtime, &network, &values)?;
+    }
+    if !shared.is_empty() {
+        in_cluster.map_err(|error| {
+            error.context(format!("network {name} is unchanged, because its other hosts cannot follow"))
+        })?;
+    }
+
     let mut files = Vec::new();
     for description in read()? {
         let file = ChangedFile::prepare(runtime, &description, &values)?;
@@ -65,7 +140,6 @@ pub fn update(
     refuse_skipped_containers(runtime, &name).map_err(|error| error.context(format!("network {name} is unchanged")))?;
 
     let changes_allow_to = values.iter().any(|value| value.key.name == ALLOW_TO.name);
-    let splits_overlay = definitions::is_agent_overlay(&network) && gains_or_loses_list(runtime, &network, &values);
     let applied = files.iter().try_for_each(ChangedFile::write).and_then(|()| apply(runtime, &network));
     if let Err(error) = applied {
         return Err(undo(runtime, &network, &files, error));
@@ -77,11 +151,8 @@ pub fn update(
     }
 
     drop((podman_lock, files_lock, network_lock));
-    if splits_overlay {
-        runtime.warn(format!(
-            "the hosts of an overlay must have the same kinds of lists, so this host's containers in {name} are cut off \
-             from each host that has not run this command yet"
-        ));
+    if values.iter().any(|value| value.key.name == ENCRYPTED.name) {
+        definitions::define(&store::network(runtime, &name)?);
     }
     if network.overlay().is_some() {
         join_ingress_networks(runtime, Some(&name)).unwrap_or_else(|error| runtime.warn(error));
@@ -98,7 +169,7 @@ pub fn update(
         }
         Err(error) => runtime.warn(error),
     }
-    Ok((network, values))
+    Ok(Update { network, values, shared })
 }
 
 /// Fails for a network of podman's own drivers. podman's package brings a CNI file `podman`, which podman 5 ignores.
@@ -233,13 +304,4 @@ fn choose_gateways(runtime: &Runtime, network: &str) -> Result<(), Error> {
         }
     }
     Ok(())
-}
-
-/// Whether `values` give a network an allow-list that it lacks, or take one away.
-fn gains_or_loses_list(runtime: &Runtime, network: &NetworkConfig, values: &[NewValue]) -> bool {
-    let Ok(lists) = runtime.allow_lists(network) else { return false };
-    lists
-        .by_key()
-        .into_iter()
-        .any(|(key, list)| values.iter().any(|value| value.key.name == key && value.text.is_some() != list.is_some()))
 }

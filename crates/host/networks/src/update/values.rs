@@ -1,8 +1,10 @@
 //! Computes and checks the values that `cnm network update` writes.
 
 use std::collections::BTreeMap;
+use std::collections::HashSet;
 use std::net::IpAddr;
 
+use agent_protocol::lists::ListEdit;
 use cni_protocol::Error;
 use cni_protocol::json::Json;
 use cni_runtime::configuration::NetworkConfig;
@@ -11,6 +13,7 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use model::keys::firewall::ALLOW_TO;
 use model::keys::misspelling::most_similar;
+use model::keys::vxlan_overlay::ENCRYPTED;
 use model::keys::vxlan_overlay::PEERS;
 use model::keys::{self, Declaration, ValueType, bridge};
 use model::{ALLOW_LIST_KEYS, AllowList};
@@ -53,26 +56,39 @@ impl NewValue {
     }
 }
 
-/// Applies `edits`, each for the key of its name, to a network's current values.
+/// Applies `edits`, each for the key of its name, to a network's current values. An entry that `cluster_edits` have
+/// removed may be removed again, because users repeat a command on each host.
 pub(super) fn compute(
     runtime: &Runtime,
     network: &NetworkConfig,
     edits: &[(String, Edit)],
+    cluster_edits: &[ListEdit],
 ) -> Result<Vec<NewValue>, Error> {
-    if let Some((name, edit)) = edits.iter().find(|(name, _)| keys::live().all(|(_, key)| key.name != name)) {
-        return Err(refuse_bare_entries(network, name, edit).unwrap_or_else(|| refuse_key(network, name)));
+    let mut values = Vec::new();
+    for (name, edit) in edits.iter().filter(|(name, _)| keys::live().all(|(_, key)| key.name != name)) {
+        if !accepts_clear_text(network, name, edit) {
+            return Err(refuse_bare_entries(network, name, edit).unwrap_or_else(|| refuse_key(network, name)));
+        }
+        values.push(NewValue { plugin: "vxlan-overlay", key: ENCRYPTED.declaration, text: Some("false".into()) });
     }
 
-    let mut values = Vec::new();
     for (plugin, key) in keys::live() {
         let of_key = Vec::from_iter(edits.iter().filter(|(name, _)| name == key.name).map(|(_, edit)| edit));
         if !of_key.is_empty() {
-            let text = edit_value(runtime, network, key, &of_key)
+            let text = edit_value(runtime, network, key, &of_key, cluster_edits)
                 .map_err(|error| error.context(format!("option {}", key.name)))?;
             values.push(NewValue { plugin, key, text });
         }
     }
     Ok(values)
+}
+
+/// Whether an edit says `encrypted=false` for an overlay without encryption. That changes nothing in the containers,
+/// and records the user's decision.
+fn accepts_clear_text(network: &NetworkConfig, name: &str, edit: &Edit) -> bool {
+    let is_unencrypted =
+        network.overlay().is_some_and(|overlay| overlay.settings().is_ok_and(|settings| !settings.encrypted));
+    name == ENCRYPTED.name && is_unencrypted && matches!(edit, Edit::Set(text) if matches!(parse_flag(text), Ok(false)))
 }
 
 /// Returns an error if `name` is a list of entries instead of a key, as in `--add pypi.org:443`.
@@ -115,6 +131,7 @@ fn edit_value(
     network: &NetworkConfig,
     key: &Declaration,
     edits: &[&Edit],
+    cluster_edits: &[ListEdit],
 ) -> Result<Option<String>, Error> {
     let is_peers = key.name == PEERS.name;
     if is_peers && (network.value_of("vxlan-overlay", PEERS.name).is_none() || edits.contains(&&Edit::Unset)) {
@@ -136,7 +153,7 @@ fn edit_value(
         Edit::Set(text) if key.value_type == ValueType::Flag => return Ok(Some(parse_flag(text)?.to_string())),
         _ if key.value_type == ValueType::Flag => return Err(Error::config("it is no list; set it with -o")),
         Edit::Set(text) => parse_entries(key, text)?,
-        Edit::Add(_) | Edit::Remove(_) => edit_list(key, read_entries(runtime, network, key)?, edits)?,
+        Edit::Add(_) | Edit::Remove(_) => edit_list(key, read_entries(runtime, network, key)?, edits, cluster_edits)?,
     };
     match entries.join(",") {
         text if is_peers && text.is_empty() => Err(Error::config("the list must have this host's address")),
@@ -159,7 +176,15 @@ fn read_entries(runtime: &Runtime, network: &NetworkConfig, key: &Declaration) -
     }
 }
 
-fn edit_list(key: &Declaration, mut entries: Vec<String>, edits: &[&Edit]) -> Result<Vec<String>, Error> {
+fn edit_list(
+    key: &Declaration,
+    mut entries: Vec<String>,
+    edits: &[&Edit],
+    cluster_edits: &[ListEdit],
+) -> Result<Vec<String>, Error> {
+    let removals = cluster_edits.iter().filter(|edit| edit.list == key.name && !edit.is_listed);
+    let removed = HashSet::<&String>::from_iter(removals.map(|edit| &edit.entry));
+
     for edit in edits {
         let (Edit::Add(text) | Edit::Remove(text)) = edit else { continue };
         let named = parse_entries(key, text)?;
@@ -172,6 +197,7 @@ fn edit_list(key: &Declaration, mut entries: Vec<String>, edits: &[&Edit]) -> Re
                 (Edit::Add(_), true) => {}
                 (Edit::Add(_), false) => entries.push(entry),
                 (_, true) => entries.retain(|other| *other != entry),
+                (_, false) if removed.contains(&entry) => {}
                 (_, false) => {
                     return Err(Error::config(format!("the list has no entry {entry}"))
                         .with_details("`cnm network inspect` shows its entries"));

@@ -56,6 +56,8 @@ pub struct ListedRule {
     /// The verdict at the end of the rule.
     pub verdict: Option<Verdict>,
     pub effect: Effect,
+    /// The packets that the rule's counter has seen, if it has one.
+    pub packets: Option<u64>,
 }
 
 impl ListedRule {
@@ -68,6 +70,10 @@ impl ListedRule {
     pub fn target(&self) -> Option<&str> {
         self.verdict.as_ref().and_then(Verdict::chain)
     }
+}
+
+fn be64(value: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(value.try_into().ok()?))
 }
 
 /// Reads a big-endian 32-bit number. Returns 0 if `value` is too short.
@@ -164,6 +170,9 @@ pub(super) fn rule(attributes: Attributes<'_>) -> Option<ListedRule> {
         handle: rule_handle(attributes)?,
         comment: rule_comment(attributes),
         effect: effect(attributes, verdict.as_ref()),
+        packets: expressions(attributes)
+            .find(|(name, _)| name == b"counter\0")
+            .and_then(|(_, data)| be64(data.find(NFTA_COUNTER_PACKETS)?)),
         verdict,
     })
 }
@@ -310,7 +319,6 @@ pub struct CountedElement {
 }
 
 pub(super) fn counted_elements(set: &'static Set, message: &Message<'_>) -> Vec<CountedElement> {
-    let be64 = |bytes: &[u8]| Some(u64::from_be_bytes(*bytes.first_chunk()?));
     let list = message.attributes(HEADER).find(NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
     let elements = Attributes::inside(list).filter_map(|(_, bytes)| {
         let attributes = Attributes::inside(bytes);

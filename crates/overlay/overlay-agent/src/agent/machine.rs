@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use super::dataplane::Dataplane;
 use super::encryption::Encryption;
 use super::own_address;
+use super::underlay::Underlay;
 use crate::clock::RESTART_GRACE_PERIOD;
 use crate::cluster::{Cluster, PersistentState};
 use crate::config::Config;
@@ -33,6 +34,12 @@ pub(super) trait Machine {
     fn find_changed_address(&self, config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr>;
     /// Whether `address` is assigned to this host.
     fn has_address(&self, address: IpAddr) -> bool;
+
+    /// Returns the interface that has `address`. See [`Underlay::of_address`].
+    fn underlay_of(&self, address: IpAddr) -> Option<Underlay>;
+
+    /// Returns the source address of the route to `peer`.
+    fn source_towards(&self, peer: IpAddr) -> Option<IpAddr>;
     /// Opens the WireGuard device. `underlay` is the agent's IP address and port outside of the WireGuard tunnels. See
     /// [`Encryption::open`].
     fn open_encryption(&self, config: &Config, id: HostId, underlay: SocketAddr, is_behind_nat: bool) -> Encryption;
@@ -45,8 +52,9 @@ pub(super) trait Machine {
     ) -> anyhow::Result<Cluster>;
     /// Returns the [`Dataplane`].
     ///
-    /// `drained_path` is the file that lists the drained containers.
-    fn open_dataplane(&self, drained_path: PathBuf) -> Result<Dataplane, KernelError>;
+    /// `drained_path` is the file that lists the drained containers, and `servers_path` lists the host's servers at
+    /// ingress ports.
+    fn open_dataplane(&self, drained_path: PathBuf, servers_path: PathBuf) -> Result<Dataplane, KernelError>;
     /// Subscribes to the netlink notifications that concern overlays. See [`kernel::watch_overlays`].
     fn watch_overlays(&self) -> io::Result<Notifications>;
     /// Watches the files with the DNS names of local containers. See [`names::watch_files`].
@@ -71,6 +79,14 @@ impl Machine for RealMachine {
         own_address::is_assigned(address)
     }
 
+    fn underlay_of(&self, address: IpAddr) -> Option<Underlay> {
+        Underlay::of_address(address)
+    }
+
+    fn source_towards(&self, peer: IpAddr) -> Option<IpAddr> {
+        linux::stable_source(peer).ok()
+    }
+
     fn open_encryption(&self, config: &Config, id: HostId, underlay: SocketAddr, is_behind_nat: bool) -> Encryption {
         Encryption::open(config, id, underlay, is_behind_nat)
     }
@@ -84,9 +100,9 @@ impl Machine for RealMachine {
         Cluster::start(config, addresses, state).await
     }
 
-    fn open_dataplane(&self, drained_path: PathBuf) -> Result<Dataplane, KernelError> {
+    fn open_dataplane(&self, drained_path: PathBuf, servers_path: PathBuf) -> Result<Dataplane, KernelError> {
         let kernel = OverlayTables::open(RESTART_GRACE_PERIOD)?;
-        let ingress = Ingress::open(drained_path)?;
+        let ingress = Ingress::open(drained_path, servers_path)?;
         Ok(Dataplane::new(kernel, Box::new(Directory::unlocked()), Box::new(ingress)))
     }
 

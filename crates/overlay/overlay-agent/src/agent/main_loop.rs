@@ -4,13 +4,14 @@
 //! Each event yields a `Work` value, which `perform` then carries out.
 
 mod requests;
+mod tunnels;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_protocol::{AdmitRequest, HostSubnets, LocalSource, Request};
+use agent_protocol::{AdmitRequest, HostSubnets, Request};
 use anyhow::Context;
 use system::log;
 use tokio::time::Instant;
@@ -23,13 +24,13 @@ use super::signals::Signal;
 use super::state::StateDirectory;
 use crate::api::socket::PendingRequest;
 use crate::clock::ticks;
-use crate::cluster::{Changes, Cluster};
+use crate::cluster::{Changes, Cluster, PendingEdits};
 use crate::networks::{EndpointChanges, Vni};
 use crate::notifications::{Notifications, Received};
 use crate::probe::paths::Paths;
 use crate::probe::port_test;
 use crate::probe::sockets::ProbeSockets;
-use crate::problem::{Problem, network_problem};
+use crate::problem::Problem;
 
 /// How often the kernel's FDB and neighbour entries are checked and repaired, even if no change was reported.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
@@ -42,6 +43,12 @@ const PORT_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long `cnm overlay` reports that the address of this host has changed.
 const ADDRESS_NOTICE: Duration = Duration::from_secs(600);
 
+/// How long after `cnm cluster join` this host may take to learn that it was removed, and still join again.
+const JOIN_TIME: Duration = Duration::from_secs(20);
+
+/// How long this host may take to apply another host's edit of an allow-list, before that is reported.
+const APPLY_TIME: Duration = Duration::from_secs(10);
+
 /// Why the main loop has ended.
 pub(super) enum Exit {
     /// The agent has received SIGTERM.
@@ -50,6 +57,8 @@ pub(super) enum Exit {
     AddressChanged,
     /// This host has turned out to be behind NAT, so other hosts cannot reach it directly.
     BehindNat,
+    /// The user has let this removed host join the cluster again.
+    Rejoin,
 }
 
 /// What the main loop must do after an event.
@@ -93,6 +102,10 @@ pub(super) struct Agent<'a> {
     last_status_request: Option<AdmitRequest>,
     /// The current problems that have been logged, so that each is logged only once.
     logged_problems: BTreeSet<Problem>,
+    /// The pending edits of allow-lists when they were last announced on this host, and the time of that.
+    pending_lists: Option<(PendingEdits, Instant)>,
+    /// Whether a container or a host has changed since the services were last counted.
+    are_services_outdated: bool,
 }
 
 impl<'a> Agent<'a> {
@@ -112,7 +125,7 @@ impl<'a> Agent<'a> {
         tokio::spawn(port_test::serve(probe_sockets.clone(), cluster.members().socket().port_tests()));
         Ok(Self {
             cluster,
-            dataplane: machine.open_dataplane(process.drained_path.clone())?,
+            dataplane: machine.open_dataplane(process.drained_path.clone(), state.path_of("servers.json"))?,
             notifications: machine.watch_overlays().context("cannot receive notifications from the kernel")?,
             process,
             state,
@@ -122,6 +135,8 @@ impl<'a> Agent<'a> {
             paths: Paths::default(),
             last_status_request: None,
             logged_problems: BTreeSet::new(),
+            pending_lists: None,
+            are_services_outdated: true,
         })
     }
 
@@ -146,7 +161,7 @@ impl<'a> Agent<'a> {
                     Changes::All => Work::Everything,
                 },
                 _ = repair.tick() => self.on_repair_tick()?,
-                _ = tunnels.tick() => self.on_tunnel_tick(),
+                _ = tunnels.tick() => self.on_tunnel_tick()?,
                 _ = poll.tick() => self.on_poll_tick().await,
                 _ = port_probes.tick() => if self.dataplane.ingress.probe() { Work::LocalPorts } else { Work::Nothing },
                 Some(result) = self.liveness.next() => self.on_ping_result(&result),
@@ -170,23 +185,54 @@ impl<'a> Agent<'a> {
     /// address has disappeared from this host, also gives the device another address.
     fn on_repair_tick(&mut self) -> anyhow::Result<Work> {
         self.save_state();
-        let address = self.encryption.addresses.underlay.ip();
-        self.process
-            .tunnel_addresses
-            .update(&mut self.dataplane.kernel, address, |vni| self.state.local_source(vni))?;
+        self.remember_underlay();
+        self.update_tunnel_addresses()?;
         Ok(Work::Everything)
     }
 
-    /// Updates the WireGuard peers and the round-trip times to other hosts. If a round-trip time has changed, returns
-    /// `Work::Everything`, which rewrites the DNS server's files with the new time.
-    fn on_tunnel_tick(&mut self) -> Work {
+    /// Updates the tunnels, the services and the round-trip times to other hosts. If a round-trip time has changed,
+    /// returns `Work::Everything`, which rewrites the DNS server's files with the new time.
+    fn on_tunnel_tick(&mut self) -> anyhow::Result<Work> {
         self.encryption.update(&mut self.cluster, &self.process.config);
         // Save a newly seen host at once, so that the agent still knows it after a crash. `cnm network rm` needs all
         // known hosts: it lists the unreachable ones, because the network may still exist on them.
         if self.cluster.members().known.hosts.len() > self.state.hosts.len() {
             self.save_state();
         }
-        if self.dataplane.round_trips.update(self.paths.round_trips()) { Work::Everything } else { Work::Nothing }
+        if self.process.underlay.as_ref().is_none_or(|proven| proven.underlay.address.addr() != self.own_ip()) {
+            self.remember_underlay();
+        }
+        if self.has_stray_tunnel() {
+            self.update_tunnel_addresses()?;
+        }
+
+        self.process.host_log.update(self.cluster.members());
+        self.update_services();
+
+        let has_changed = self.dataplane.round_trips.update(self.paths.round_trips());
+        Ok(if has_changed { Work::Everything } else { Work::Nothing })
+    }
+
+    fn update_services(&mut self) {
+        if std::mem::take(&mut self.are_services_outdated) {
+            self.process.services.update(self.cluster.members(), &self.dataplane.local);
+        }
+    }
+
+    /// Saves the pending edits of allow-lists, and lets the watcher and systemd know of them through a file.
+    fn announce_pending_lists(&mut self) {
+        let pending = self.cluster.pending_list_edits();
+        if self.pending_lists.as_ref().is_some_and(|(announced, _)| *announced == pending) {
+            return;
+        }
+        self.state.save_cluster(&self.cluster);
+
+        let path = &self.process.pending_lists_path;
+        let written = if pending.is_empty() { system::file::remove(path).map(drop) } else { std::fs::write(path, "") };
+        if let Err(error) = written {
+            log::warn(format!("cannot update {}: {error}", path.display()));
+        }
+        self.pending_lists = Some((pending, Instant::now()));
     }
 
     /// Does the frequent checks.
@@ -196,6 +242,15 @@ impl<'a> Agent<'a> {
             return Work::Exit(Exit::BehindNat);
         }
 
+        let is_joining = self.process.join_requested.is_some_and(|time| time.elapsed() < JOIN_TIME);
+        if is_joining && self.cluster.members().is_removed() {
+            log::info("this host joins the cluster again");
+            self.cluster.demote_claims();
+            self.state.save_claims(&self.cluster);
+            return Work::Exit(Exit::Rejoin);
+        }
+
+        self.announce_pending_lists();
         self.liveness.ping_late_hosts(self.cluster.members(), &self.paths, &self.probe_sockets);
         self.paths.measure_due(&self.probe_sockets);
         self.dataplane.restore_firewall(&self.cluster);
@@ -269,6 +324,7 @@ impl<'a> Agent<'a> {
 
     /// Does the work that an event needs. Returns `Some` if the main loop must end.
     async fn perform(&mut self, work: Work) -> anyhow::Result<Option<Exit>> {
+        self.are_services_outdated |= !matches!(work, Work::Nothing);
         match work {
             Work::Nothing => {}
             Work::LocalPorts => self.dataplane.update_ports(&mut self.cluster).await?,
@@ -285,7 +341,9 @@ impl<'a> Agent<'a> {
     async fn update(&mut self, scope: UpdateScope<'_>) -> anyhow::Result<Option<Exit>> {
         let address = self.encryption.addresses.underlay.ip();
         let seeds = self.cluster.members().seed_addresses();
-        if let Some(new_address) = self.process.machine.find_changed_address(&self.process.config, address, &seeds) {
+        if let Some(new_address) = self.process.machine.find_changed_address(&self.process.config, address, &seeds)
+            && self.process.check_address(new_address).is_ok()
+        {
             log::info(format!("the address of this host has changed from {address} to {new_address}"));
             return Ok(Some(Exit::AddressChanged));
         }
@@ -310,7 +368,20 @@ impl<'a> Agent<'a> {
     }
 
     fn problems(&self) -> Vec<Problem> {
+        // Every other problem would be a consequence of these.
+        if let Some(problem) = self.cluster.removal_problem().or_else(|| self.lost_address_problem()) {
+            return vec![problem];
+        }
+
         let mut problems = self.cluster.problems();
+        problems.extend(self.clear_text_problems());
+        if let Some((pending, _)) = self.pending_lists.as_ref().filter(|(_, time)| time.elapsed() >= APPLY_TIME) {
+            for network in pending.keys() {
+                let msg =
+                    format!("network {network}: this host has not applied another host's change of an allow-list");
+                problems.push(Problem::error(msg, "run `cnm repair`"));
+            }
+        }
         problems.extend(self.paths.problems(&self.dataplane.local, self.cluster.members()));
         problems.extend(self.dataplane.ingress.problems());
         problems.extend(self.state.problem());
@@ -325,27 +396,6 @@ impl<'a> Agent<'a> {
                           /etc/overlay-agent.toml. This notice disappears after ten minutes";
             let msg = format!("the address of this host has changed from {previous} to {address}");
             problems.push(Problem::warning(msg, advice));
-        }
-        problems
-    }
-
-    /// Returns a problem for each network whose tunnel address differs from the agent's address. A difference is no
-    /// problem if the network's configuration sets the tunnel address or the underlay interface explicitly.
-    fn tunnel_address_problems(&self) -> Vec<Problem> {
-        let agent_address = self.encryption.addresses.underlay.ip();
-        let mut problems = Vec::new();
-        for (&vni, network) in &self.dataplane.local {
-            if network.vtep != agent_address && self.state.local_source(vni) == Some(LocalSource::Default) {
-                let what = format!(
-                    "its tunnels use {} as this host's address, but overlay-agent uses {agent_address}",
-                    network.vtep
-                );
-                let advice = "the tunnels keep their address as long as any host has containers in this network. \
-                              To switch to the agent's address, remove the network on all hosts and \
-                              create it again with the same settings. To keep the tunnels' address, set the network's \
-                              option `local` to it";
-                problems.push(network_problem(vni, &network.definition.name, &self.process.config.name, &what, advice));
-            }
         }
         problems
     }

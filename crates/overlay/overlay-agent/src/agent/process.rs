@@ -13,10 +13,12 @@ use tokio::time::Instant;
 
 use super::machine::Machine;
 use super::signals::Signals;
+use super::underlay::ProvenUnderlay;
 use crate::api::metrics;
 use crate::api::socket::{PendingRequest, Server};
 use crate::config::Config;
 use crate::kernel::TunnelAddresses;
+use crate::monitoring::{HostLog, Services};
 use crate::probe::examine;
 
 /// The state that survives when the agent restarts its main loop after a change of the host's address.
@@ -43,6 +45,14 @@ pub(super) struct Process {
     pub(super) previous_address: Option<(IpAddr, Instant)>,
     /// The original source address of each VXLAN device whose source address the agent has changed.
     pub(super) tunnel_addresses: TunnelAddresses,
+    /// The underlay on which the agent has last reached its cluster.
+    pub(super) underlay: Option<ProvenUnderlay>,
+    /// When the user has last run `cnm cluster join`.
+    pub(super) join_requested: Option<Instant>,
+    /// The file that exists while edits of allow-lists are pending ([`model::PENDING_LISTS_FILE`]).
+    pub(super) pending_lists_path: PathBuf,
+    pub(super) services: Services,
+    pub(super) host_log: HostLog,
 }
 
 impl Process {
@@ -55,7 +65,7 @@ impl Process {
         let config = Config::read(config_path)?;
         let server = Server::open(socket)?;
         if let Some(address) = config.metrics {
-            metrics::serve(address, server.client()).await?;
+            metrics::serve(address, server.client())?;
         }
 
         // Tell systemd that the agent is ready, because the socket already queues requests. The host may not have an IP
@@ -79,7 +89,20 @@ impl Process {
             names_changed,
             previous_address: None,
             tunnel_addresses: TunnelAddresses::default(),
+            underlay: None,
+            join_requested: None,
+            pending_lists_path: socket.with_extension("lists"),
+            services: Services::default(),
+            host_log: HostLog::default(),
         })
+    }
+
+    /// Returns `address` if the agent may use it. See [`ProvenUnderlay::check_replacement`].
+    pub(super) fn check_address(&self, address: IpAddr) -> anyhow::Result<IpAddr> {
+        if let Some(proven) = &self.underlay {
+            proven.check_replacement(self.machine.underlay_of(address).as_ref(), &self.config)?;
+        }
+        Ok(address)
     }
 
     pub(super) fn remember_ingress_request(&mut self, request: &Request) {

@@ -6,6 +6,8 @@
 //! | `hosts.json` | the other hosts of the cluster |
 //! | `networks.json` | the catalog |
 //! | `seeds.json` | the seeds that are known to have been cluster members |
+//! | `lists.json` | the cluster's edits of allow-lists |
+//! | `underlay.json` | the interface by which the agent has last reached the cluster |
 //! | `VNI.json` | this host's claim in the network with that VNI |
 //!
 //! Other programs use the claim files, too: ADD reads them while the agent is not running, and `cnm network rm`
@@ -22,7 +24,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use agent_protocol::{AdmitRequest, HostSubnets, LocalSource};
+use agent_protocol::{AdmitRequest, HostSubnets, SavedTunnel};
 use anyhow::{Context, bail};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -30,8 +32,9 @@ use sha2::{Digest, Sha256};
 use system::file::{self, Access, Durability};
 use system::log;
 
+use super::underlay::ProvenUnderlay;
 use crate::cluster::stored::{OwnClaimKeys, StoredCatalog, StoredHost, StoredSubnets};
-use crate::cluster::{Catalog, Cluster, KnownHost, OwnClaim, PersistentState};
+use crate::cluster::{Catalog, Cluster, KnownHost, ListEdits, OwnClaim, PersistentState};
 use crate::host::HostId;
 use crate::networks::Vni;
 use crate::problem::Problem;
@@ -46,6 +49,8 @@ pub(crate) struct StateDirectory {
     pub(super) hosts: Vec<KnownHost>,
     catalog: Catalog,
     proven_seeds: BTreeSet<SocketAddr>,
+    list_edits: ListEdits,
+    underlay: Option<ProvenUnderlay>,
     claims: BTreeMap<Vni, SavedClaim>,
     /// The files that still have to be written to the state directory, each with the location of its current content.
     unsaved: BTreeMap<StateFile, Location>,
@@ -62,6 +67,8 @@ enum StateFile {
     Networks,
     /// The seeds that the agent has seen as cluster members at least once.
     Seeds,
+    Lists,
+    Underlay,
     /// This host's claim in one network, as a [`SavedClaim`].
     Claim(Vni),
 }
@@ -91,14 +98,6 @@ struct SavedClaim {
     tunnel: Option<SavedTunnel>,
 }
 
-/// This host's tunnel address in a network, and how that address was chosen. It is saved so that ADD can read it while
-/// the agent is not running.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct SavedTunnel {
-    address: IpAddr,
-    source: LocalSource,
-}
-
 impl StateFile {
     fn path_in(self, directory: &Path) -> PathBuf {
         match self {
@@ -106,6 +105,8 @@ impl StateFile {
             Self::Hosts => directory.join("hosts.json"),
             Self::Networks => directory.join("networks.json"),
             Self::Seeds => directory.join("seeds.json"),
+            Self::Lists => directory.join("lists.json"),
+            Self::Underlay => directory.join("underlay.json"),
             Self::Claim(vni) => directory.join(format!("{vni}.json")),
         }
     }
@@ -127,6 +128,8 @@ impl StateDirectory {
         state.hosts = hosts.into_iter().map(Into::into).collect();
         state.catalog = state.load::<StoredCatalog>(StateFile::Networks)?.unwrap_or_default().open(&state.hosts);
         state.proven_seeds = state.load(StateFile::Seeds)?.unwrap_or_default();
+        state.list_edits = state.load(StateFile::Lists)?.unwrap_or_default();
+        state.underlay = state.load(StateFile::Underlay)?.flatten();
         for vni in &list_claims(path)? | &list_claims(fallback)? {
             let claim = state.load(StateFile::Claim(vni))?;
             state.claims.extend(claim.map(|claim| (vni, claim)));
@@ -150,6 +153,7 @@ impl StateDirectory {
             hosts: self.hosts.clone(),
             catalog: self.catalog.clone(),
             proven_seeds: self.proven_seeds.clone(),
+            list_edits: self.list_edits.clone(),
         }
     }
 
@@ -170,7 +174,7 @@ impl StateDirectory {
         for (&vni, own) in cluster.claims() {
             if self.claims.get(&vni).is_none_or(|saved| saved.own != *own) {
                 let host_subnets = cluster.host_subnets(vni).map(StoredSubnets);
-                let tunnel = self.claims.get(&vni).and_then(|saved| saved.tunnel);
+                let tunnel = self.claims.get(&vni).and_then(|saved| saved.tunnel.clone());
                 self.claims.insert(vni, SavedClaim { own: own.clone(), host_subnets, expires: own.expires(), tunnel });
                 self.save(StateFile::Claim(vni));
             }
@@ -183,7 +187,7 @@ impl StateDirectory {
     /// Nothing is written if they are unchanged.
     pub(crate) fn save_admission(&mut self, request: &AdmitRequest, host_subnets: Option<&HostSubnets>) {
         let Some(saved) = self.claims.get_mut(&request.vni) else { return };
-        let tunnel = request.local_source.map(|source| SavedTunnel { address: request.local, source }).or(saved.tunnel);
+        let tunnel = describe_tunnel(request, saved.tunnel.as_ref()).or_else(|| saved.tunnel.clone());
         let host_subnets = host_subnets.cloned().map(StoredSubnets);
         if saved.host_subnets != host_subnets || saved.tunnel != tunnel {
             saved.host_subnets = host_subnets;
@@ -192,15 +196,36 @@ impl StateDirectory {
         }
     }
 
-    /// Returns how the plugin `vxlan-overlay` has chosen the tunnel address of a network. Returns `None` if the plugin
-    /// has not reported this to the agent.
-    pub(crate) fn local_source(&self, vni: Vni) -> Option<LocalSource> {
-        Some(self.claims.get(&vni)?.tunnel?.source)
+    /// Returns a network's tunnel, if the plugin `vxlan-overlay` has described it to the agent.
+    pub(crate) fn tunnel(&self, vni: Vni) -> Option<&SavedTunnel> {
+        self.claims.get(&vni)?.tunnel.as_ref()
+    }
+
+    /// Returns the path of a further file in the state directory.
+    pub(crate) fn path_of(&self, name: &str) -> PathBuf {
+        self.path.join(name)
+    }
+
+    /// Gives this host a new id, so that the cluster takes it for a new host.
+    pub(crate) fn replace_id(&mut self) {
+        self.id = rand::random();
+        self.save(StateFile::Id);
+    }
+
+    pub(crate) fn save_underlay(&mut self, underlay: &ProvenUnderlay) {
+        if self.underlay.as_ref() != Some(underlay) {
+            self.underlay = Some(underlay.clone());
+            self.save(StateFile::Underlay);
+        }
     }
 
     /// Saves the hosts, networks and seeds of the cluster, if they have changed.
     pub(crate) fn save_cluster(&mut self, cluster: &Cluster) {
-        let PersistentState { hosts, catalog, proven_seeds, .. } = cluster.persistent_state();
+        let PersistentState { hosts, catalog, proven_seeds, list_edits, .. } = cluster.persistent_state();
+        if list_edits != self.list_edits {
+            self.list_edits = list_edits;
+            self.save(StateFile::Lists);
+        }
         if hosts != self.hosts {
             self.hosts = hosts;
             self.save(StateFile::Hosts);
@@ -223,7 +248,8 @@ impl StateDirectory {
             let claims: Vec<StateFile> = self.claims.keys().map(|vni| StateFile::Claim(*vni)).collect();
             claims
                 .into_iter()
-                .chain([StateFile::Hosts, StateFile::Networks, StateFile::Seeds, StateFile::Id])
+                .chain([StateFile::Hosts, StateFile::Networks, StateFile::Seeds, StateFile::Lists])
+                .chain([StateFile::Underlay, StateFile::Id])
                 .for_each(|file| self.save(file));
         }
 
@@ -342,6 +368,8 @@ impl StateDirectory {
             StateFile::Hosts => write(&path, &Vec::from_iter(self.hosts.iter().cloned().map(StoredHost::from))),
             StateFile::Networks => write(&path, &StoredCatalog::new(self.catalog.clone())),
             StateFile::Seeds => write(&path, &self.proven_seeds),
+            StateFile::Lists => write(&path, &self.list_edits),
+            StateFile::Underlay => write(&path, &self.underlay),
             StateFile::Claim(vni) => match self.claims.get(&vni) {
                 Some(claim) => write(&path, claim),
                 // On a read-only file system, unlink(2) fails even for a missing file.
@@ -350,6 +378,30 @@ impl StateDirectory {
             },
         }
     }
+}
+
+/// Reads the proven underlay, which the agent needs before it has an address. [`StateDirectory::open`] reports a
+/// damaged file.
+pub(super) fn read_underlay(path: &Path, fallback: &Path) -> Option<ProvenUnderlay> {
+    let parse = |directory| serde_json::from_slice(&fs::read(StateFile::Underlay.path_in(directory)).ok()?).ok();
+    [fallback, path].into_iter().find_map(parse)
+}
+
+/// Returns the tunnel that `request` describes. `saved` is the network's previous tunnel.
+fn describe_tunnel(request: &AdmitRequest, saved: Option<&SavedTunnel>) -> Option<SavedTunnel> {
+    let mut vpn_subnets = request.vpn_subnets.clone();
+    // Only ADD lists the VPN's routes.
+    if let Some(saved) = saved.filter(|saved| !request.claim && saved.address == request.local) {
+        vpn_subnets.extend(&saved.vpn_subnets);
+    }
+
+    Some(SavedTunnel {
+        address: request.local,
+        source: request.local_source?,
+        interface: request.interface.clone(),
+        mtu: Some(request.definition.mtu),
+        vpn_subnets,
+    })
 }
 
 /// Derives a host id that is stable across reboots, for a host that cannot save a random id.

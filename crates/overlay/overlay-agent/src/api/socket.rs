@@ -23,7 +23,8 @@ use crate::problem::Problem;
 
 /// The timeout of a client's connection, from accept to response.
 pub(crate) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_REQUEST_BYTES: u64 = 64 * 1024;
+/// The longest request has the edits of a long allow-list.
+const MAX_REQUEST_BYTES: u64 = 16 << 20;
 /// Pause after a connection could not be accepted. The reason is usually that too many files are open.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 

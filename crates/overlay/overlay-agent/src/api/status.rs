@@ -35,7 +35,13 @@ pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, 
         for (member, host) in members.others().zip(&hosts) {
             endpoints.extend(member.endpoints_in(vni).map(|endpoint| endpoint_status(&host.name, endpoint)));
         }
-        networks.push(Network { vni, definition: network.definition.clone(), endpoints });
+        networks.push(Network {
+            vni,
+            definition: network.definition.clone(),
+            endpoints,
+            services: Vec::new(),
+            free_addresses: None,
+        });
     }
 
     let statistics = members.statistics();
@@ -43,6 +49,8 @@ pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, 
         name: Some(own_name.to_owned()),
         address: Some(members.own_address()),
         subnets: members.own_subnets(),
+        key: members.own_key(),
+        is_removed: members.is_removed(),
         hosts,
         networks,
         sent_bytes: statistics.sent,
@@ -64,6 +72,7 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
         alive: !members.is_unreachable(member.address),
         down: false,
         version: Some(member.announcement.version.clone()),
+        key: member.announcement.key.clone(),
         silence_seconds: members.heartbeat_age(member).as_secs_f64(),
         round_trip_seconds: None,
         encryption: encryption(member, local),
@@ -79,6 +88,7 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
         alive: false,
         down: true,
         version: Some(host.version.clone()),
+        key: None,
         silence_seconds: unix_time().saturating_sub(host.last_heartbeat) as f64,
         round_trip_seconds: None,
         encryption: None,

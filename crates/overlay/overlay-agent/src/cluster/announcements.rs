@@ -8,6 +8,7 @@
 //! | `VNI` | `NetworkAnnouncement`: a network whose links exist on the host |
 //! | `claim VNI` | `Claim`: the host subnets that the host has reserved in a network |
 //! | `network NAME` | an entry of the `Catalog` |
+//! | `list NETWORK LIST ENTRY` | the latest edit of an entry of an allow-list |
 //! | `absent ADDRESS ID` | `KnownHost`: another host, which is unreachable or has left the cluster |
 //!
 //! In addition, each network has its own instance, in which only the hosts of that network take part. There, a host
@@ -28,6 +29,7 @@ use system::log;
 use system::release::is_too_old;
 
 use super::catalog::Catalog;
+use super::list_edits::Edits;
 use crate::host::HostId;
 use crate::networks::{EndpointDetails, LinkSettings, Vni};
 use crate::wireguard::Tunnel;
@@ -38,6 +40,9 @@ pub(super) const HOST: &str = "host";
 const CLAIM: &str = "claim ";
 /// The prefix of the gossip key `network NAME`, whose value is a [`Catalog`] entry.
 const NETWORK: &str = "network ";
+
+/// The prefix of the gossip keys whose values are [`Edits`].
+const LIST: &str = "list ";
 /// The prefix of the gossip key `absent ADDRESS ID`, whose value describes an unreachable or removed host.
 const ABSENT: &str = "absent ";
 
@@ -50,7 +55,7 @@ pub(crate) struct HostAnnouncement {
     pub(super) epoch: u64,
     /// The host's id, which stays the same when its address changes.
     #[serde(default)]
-    pub(super) id: HostId,
+    pub(crate) id: HostId,
     /// The version of the agent. With the defaults, even an agent that announces neither is reported as outdated.
     #[serde(default)]
     pub(crate) version: String,
@@ -60,6 +65,12 @@ pub(crate) struct HostAnnouncement {
     /// Whether the host has left the cluster, and its agent is about to end.
     #[serde(default, rename = "left", skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_left: bool,
+    /// The fingerprint of the key with which the host sends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key: Option<String>,
+    /// For each overlay in which the host has applied all edits of allow-lists that it knows, their checksum.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) lists: BTreeMap<String, u64>,
 }
 
 /// A host's reservation of host subnets in one network: the ranges from which only this host assigns addresses.
@@ -89,7 +100,7 @@ impl Claim {
 /// reservations during that time, so one of the reachable hosts advertises this announcement on its behalf.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownHost {
-    pub(super) id: HostId,
+    pub(crate) id: HostId,
     pub(crate) name: String,
     /// The UDP address of the host's agent.
     pub(crate) address: SocketAddr,
@@ -111,7 +122,11 @@ pub struct KnownHost {
     /// Whether the host has left the cluster, or was removed. The announcement is then a tombstone: it reserves no host
     /// subnets, and overrides older announcements of the host.
     #[serde(default, rename = "removed", skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_removed: bool,
+    pub(crate) is_removed: bool,
+    /// Whether `cnm cluster rm` has written the tombstone. It then never expires, and keeps the host's id out of the
+    /// cluster.
+    #[serde(default, rename = "final", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_final: bool,
 }
 
 impl KnownHost {
@@ -192,6 +207,7 @@ pub(crate) struct Member {
     /// Normally, only the reachable member with the lowest id has this task, and the other members' lists are empty.
     pub(super) absent: Vec<KnownHost>,
     pub(super) catalog: Catalog,
+    pub(super) list_edits: Edits,
 }
 
 impl Member {
@@ -199,7 +215,16 @@ impl Member {
         let networks = BTreeMap::new();
         let endpoints = BTreeMap::new();
         let claims = BTreeMap::new();
-        Self { address, announcement, networks, endpoints, claims, absent: Vec::new(), catalog: Catalog::default() }
+        Self {
+            address,
+            announcement,
+            networks,
+            endpoints,
+            claims,
+            absent: Vec::new(),
+            catalog: Catalog::default(),
+            list_edits: Edits::new(),
+        }
     }
 
     /// Encodes this member's announcements as key-value pairs for the membership gossip. Endpoints are not included,
@@ -208,7 +233,7 @@ impl Member {
         let absent = self.absent.iter().map(|host| (format!("{} {}", host.address, host.id), host));
         let announcements = encode("", [(HOST, &self.announcement)]).chain(encode("", &self.networks));
         let announcements = announcements.chain(encode(CLAIM, &self.claims)).chain(encode(NETWORK, &self.catalog.0));
-        announcements.chain(encode(ABSENT, absent)).collect()
+        announcements.chain(encode(LIST, &self.list_edits)).chain(encode(ABSENT, absent)).collect()
     }
 
     /// Decodes one entry of [`Member::encode`] into this member. Unknown and invalid entries are ignored.
@@ -219,6 +244,8 @@ impl Member {
             self.claims.extend(decode(value).map(|claim| (vni, claim)));
         } else if let Some(name) = key.strip_prefix(NETWORK) {
             self.catalog.0.extend(decode(value).map(|entry| (name.to_owned(), entry)));
+        } else if let Some(entry) = key.strip_prefix(LIST) {
+            self.list_edits.extend(decode(value).map(|edit| (entry.to_owned(), edit)));
         } else if key.starts_with(ABSENT) {
             self.absent.extend(decode::<KnownHost>(value));
         }

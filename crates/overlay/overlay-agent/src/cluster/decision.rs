@@ -21,6 +21,7 @@
 
 use agent_protocol::{AdmitRequest, Creator, Difference, OverlayDefinition};
 use model::ALLOW_LIST_KEYS;
+use model::Severity;
 
 use super::announcements::HostDefinition;
 use super::catalog::Entry;
@@ -207,10 +208,13 @@ impl Decision<'_> {
         // New hosts create the overlay from the catalog. So report every difference from the catalog's settings, even a
         // difference that does not disturb the traffic.
         let from_catalog = self.entry.authoritative().and_then(|in_catalog| own.network.difference(in_catalog));
-        if problems.is_empty()
-            && let Some(difference) = current.and_then(|current| own.network.conflict(current)).or(from_catalog)
-        {
-            problems.push(difference_problem(&own.network, &difference, CLUSTER, "this host"));
+        let describe = |difference: &Difference| difference_problem(&own.network, difference, CLUSTER, "this host");
+        if problems.is_empty() {
+            let conflict =
+                current.and_then(|current| own.network.conflict(current)).map(|conflict| describe(&conflict));
+            problems.extend(
+                conflict.or(from_catalog.map(|difference| soften_for_lists(describe(&difference), &difference))),
+            );
         }
         problems.extend(self.removal_problem());
         problems
@@ -262,7 +266,17 @@ fn compare(
         }
         _ => "the host whose value you want to change",
     };
-    Some(difference_problem(here, &difference, other.host, wrong_host))
+    let problem = difference_problem(here, &difference, other.host, wrong_host);
+    Some(if conflict.is_none() { soften_for_lists(problem, &difference) } else { problem })
+}
+
+/// Makes a difference in the entries of a list a warning, because a host may have entries for its local networks.
+fn soften_for_lists(problem: Problem, difference: &Difference) -> Problem {
+    if is_about_list(difference) { Problem { severity: Severity::Warning, ..problem } } else { problem }
+}
+
+fn is_about_list(difference: &Difference) -> bool {
+    ALLOW_LIST_KEYS.iter().any(|key| difference.setting.contains(key))
 }
 
 /// Describes why a host that is cut off cannot change a setting that `other_host` uses.
@@ -287,7 +301,7 @@ pub(super) fn difference_problem(
     let Difference { setting, here, there } = difference;
     let what = format!("the {setting} is {here} on this host and {there} on {other_host}");
     let remedy = "remove the network, and create it again with the same command or file as on the other hosts";
-    let advice = if ALLOW_LIST_KEYS.iter().any(|key| setting.contains(key)) {
+    let advice = if is_about_list(difference) {
         format!(
             "on {wrong_host}, add, change or remove the list in the network's file like on the other host, and run `cnm repair`"
         )

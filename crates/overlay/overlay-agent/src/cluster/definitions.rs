@@ -4,7 +4,7 @@
 //! which this module edits.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use agent_protocol::{OverlayDefinition, Vni};
 
@@ -31,6 +31,9 @@ impl Cluster {
     ///   agree with the other hosts' settings, so this function does not write them to the catalog.
     pub fn define_network(&mut self, mut network: OverlayDefinition) {
         if network.version.is_some() {
+            if self.members.decide(&network.name).others.is_empty() {
+                self.void_list_edits(&network.name);
+            }
             self.write_creation(network.clone());
         } else {
             network.version = self.claims.get(network.vni).and_then(|claim| claim.network.version);
@@ -221,6 +224,29 @@ impl Cluster {
         // A host that is cut off cannot write a new network to the catalog. The hosts that it reaches can still copy
         // it.
         definition.or_else(|| others.into_iter().map(|copy| copy.network).max_by_key(rank_details))
+    }
+
+    /// Whether this host uses a network, has reserved addresses in it, or has just removed it.
+    pub(crate) fn has_joined(&self, vni: Vni, name: &str) -> bool {
+        let was_unencrypted = self.members.removed_here.get(name).is_some_and(|network| !network.encrypted);
+        self.subscriptions.local().any(|(local, _)| *local == vni)
+            || self.claims.get(vni).is_some_and(|claim| !claim.subnets.is_empty() && !claim.network.encrypted)
+            || (was_unencrypted && self.members.decide(name).definition.is_some())
+    }
+
+    /// Whether the user has said `encrypted=false` for a network, on any of its hosts.
+    pub(crate) fn allows_clear_text(&self, name: &str) -> bool {
+        let Decision { definition, own, others, .. } = self.members.decide(name);
+        let copies = own.iter().chain(&others).map(|copy| &copy.network);
+        copies.chain(&definition).any(|network| network.allows_clear_text)
+    }
+
+    /// Returns the VNI and the name of each network that this host has without encryption.
+    pub(crate) fn unencrypted_networks(&self) -> BTreeMap<Vni, &str> {
+        let claimed = self.claims.iter().filter(|(_, claim)| !claim.network.encrypted);
+        let running = self.subscriptions.local().map(|(vni, network)| (*vni, &network.local.definition));
+        let running = running.filter(|(_, links)| !links.encrypted).map(|(vni, links)| (vni, links.name.as_str()));
+        claimed.map(|(vni, claim)| (vni, claim.network.name.as_str())).chain(running).collect()
     }
 
     /// Whether this host must use the cluster's definition when it creates the network `name`.

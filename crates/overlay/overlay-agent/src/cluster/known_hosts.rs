@@ -57,7 +57,9 @@ impl KnownHosts {
         let mut known = Self::default();
         saved.iter().for_each(|host| known.insert(host.clone()));
         known.expire();
-        known.expired_at_start = if known.hosts.is_empty() { saved.to_vec() } else { Vec::new() };
+        if known.hosts.values().all(|host| host.is_final) {
+            known.expired_at_start = saved.iter().filter(|host| !host.is_final).cloned().collect();
+        }
         known
     }
 
@@ -83,6 +85,17 @@ impl KnownHosts {
         self.insert(KnownHost { is_removed: true, last_heartbeat, vteps, claims, ..host });
     }
 
+    /// Returns the ids that `cnm cluster rm` has excluded from the cluster.
+    pub(super) fn excluded_ids(&self) -> BTreeSet<HostId> {
+        self.hosts.values().filter(|host| host.is_final).map(|host| host.id).collect()
+    }
+
+    /// Stores a final tombstone in place of all other announcements of its host.
+    pub(super) fn exclude(&mut self, tombstone: KnownHost) {
+        self.hosts.retain(|_, host| host.id != tombstone.id);
+        self.insert(tombstone);
+    }
+
     /// Returns the hosts for the state file. The last heartbeat of a live host is rounded down to the hour, so that the
     /// file does not change every second.
     pub(super) fn to_saved(&self) -> Vec<KnownHost> {
@@ -93,13 +106,16 @@ impl KnownHosts {
         }
         // If no host is known, write the expired announcements back to the state file. They are the only evidence that
         // this host has been in a cluster before, and the agent needs that evidence after its next restart, too.
-        if hosts.is_empty() { self.expired_at_start.clone() } else { hosts }
+        if hosts.iter().all(|host| host.is_final) {
+            hosts.extend(self.expired_at_start.iter().cloned());
+        }
+        hosts
     }
 
     /// Forgets the hosts that have sent no heartbeat for 30 days, which frees their host subnets.
     pub(super) fn expire(&mut self) {
         let now = unix_time();
-        self.hosts.retain(|_, host| now.saturating_sub(host.last_heartbeat) < CLAIM_LIFETIME_SECONDS);
+        self.hosts.retain(|_, host| host.is_final || now.saturating_sub(host.last_heartbeat) < CLAIM_LIFETIME_SECONDS);
     }
 
     /// Notes whether the agent or its host has just resumed from a pause. Call it before each update of the
@@ -146,6 +162,7 @@ impl KnownHosts {
             idle: member.idle_networks(),
             claims: claims.clone(),
             is_removed: false,
+            is_final: false,
         };
         if announcement.has_left { self.remove(host) } else { self.insert(host) }
     }
@@ -153,6 +170,9 @@ impl KnownHosts {
     /// Stores the announcement of an unreachable host, which a third host has advertised. Does nothing if this host
     /// already has an announcement that is at least as new.
     pub(super) fn add_absent(&mut self, absent: &KnownHost) {
+        if self.hosts.values().any(|host| host.is_final && host.id == absent.id) {
+            return;
+        }
         if self.hosts.get(&(absent.address, absent.id)).is_some_and(|host| host.last_heartbeat >= absent.last_heartbeat)
         {
             return;
@@ -189,21 +209,22 @@ impl KnownHosts {
         })
     }
 
-    /// Returns the tombstones that must be advertised to the cluster. `alive` lists the hosts that currently send
-    /// heartbeats.
+    /// Returns the tombstones that must be advertised to the cluster. `alive` lists the members that currently send
+    /// heartbeats, and `excluded_alive` the excluded hosts that do.
     ///
     /// The newest [`ADVERTISED_REMOVALS`] tombstones are always included. An older tombstone is included only if some
     /// host has missed the removal. There are two signs of that:
     /// - The removed host still sends heartbeats.
     /// - A live host still lists the removed host as a member.
-    pub(super) fn removals(&self, alive: &[&Member]) -> Vec<&KnownHost> {
+    pub(super) fn removals(&self, alive: &[&Member], excluded_alive: &BTreeSet<HostId>) -> Vec<&KnownHost> {
         let absent = alive.iter().flat_map(|host| &host.absent).filter(|host| !host.is_removed).map(|host| host.id);
         let member_ids: BTreeSet<HostId> = absent.chain(alive.iter().map(|host| host.announcement.id)).collect();
 
         let mut removed = Vec::from_iter(self.removed());
         removed.sort_by_key(|host| Reverse(host.last_heartbeat));
-        let is_needed =
-            |(rank, host): &(usize, &KnownHost)| *rank < ADVERTISED_REMOVALS || member_ids.contains(&host.id);
+        let is_needed = |(rank, host): &(usize, &KnownHost)| {
+            *rank < ADVERTISED_REMOVALS || member_ids.contains(&host.id) || excluded_alive.contains(&host.id)
+        };
         removed.into_iter().enumerate().filter(is_needed).map(|(_, host)| host).collect()
     }
 
@@ -220,7 +241,7 @@ impl KnownHosts {
     pub(super) fn remove_previous_addresses(&mut self, own_id: HostId, alive: &[&Member]) {
         let keys: BTreeSet<_> = alive.iter().map(|host| (host.address, host.announcement.id)).collect();
         let ids: BTreeSet<HostId> = alive.iter().map(|host| host.announcement.id).chain([own_id]).collect();
-        self.hosts.retain(|key, host| keys.contains(key) || !ids.contains(&host.id));
+        self.hosts.retain(|key, host| host.is_final || keys.contains(key) || !ids.contains(&host.id));
 
         let removal_times: BTreeMap<HostId, u64> = self.removed().map(|host| (host.id, host.last_heartbeat)).collect();
         self.hosts.retain(|key, host| {
@@ -264,8 +285,16 @@ mod tests {
 
     fn member(id: HostId) -> Member {
         let name = format!("host{id}");
-        let announcement =
-            HostAnnouncement { name, epoch: 1, id, version: String::new(), tunnel: None, has_left: false };
+        let announcement = HostAnnouncement {
+            name,
+            epoch: 1,
+            id,
+            version: String::new(),
+            tunnel: None,
+            has_left: false,
+            key: None,
+            lists: BTreeMap::new(),
+        };
         Member::new(([198, 18, (id >> 8) as u8, id as u8], 4794).into(), announcement)
     }
 
@@ -277,7 +306,9 @@ mod tests {
         for (host, last_heartbeat) in hosts.iter().cloned().zip(0..) {
             known.insert(KnownHost { is_removed: true, last_heartbeat, ..host });
         }
-        let ids = |alive: &[&Member]| -> Vec<HostId> { known.removals(alive).iter().map(|host| host.id).collect() };
+        let ids = |alive: &[&Member]| -> Vec<HostId> {
+            known.removals(alive, &BTreeSet::new()).iter().map(|host| host.id).collect()
+        };
 
         let latest: Vec<HostId> = (0..1000).rev().take(ADVERTISED_REMOVALS).collect();
         assert_eq!(ids(&[&member(2000)]), latest);

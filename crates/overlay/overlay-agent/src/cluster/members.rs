@@ -23,6 +23,7 @@ use super::gossip::instance::{Instance, MEMBERSHIP_INSTANCE};
 use super::gossip::replicas::{REPORT_TIMEOUT, Replicas};
 use super::gossip::seeds::Seeds;
 use super::known_hosts::{KnownHosts, RECENTLY_DOWN_SECONDS};
+use super::list_edits::ListEdits;
 use super::subnets::claims::Competition;
 use crate::clock::{RESTART_GRACE_PERIOD, unix_time};
 use crate::config::Config;
@@ -53,6 +54,7 @@ pub struct Members {
     /// The other hosts and their reserved host subnets.
     pub(crate) known: KnownHosts,
     pub(super) catalog: Catalog,
+    pub(super) list_edits: ListEdits,
     /// The last settings of each network that the user has removed on this host, by network name.
     ///
     /// A user changes a network for the whole cluster by removing it on one host, and creating it there with new
@@ -88,8 +90,16 @@ impl Members {
         let seeds = Seeds::contact(config.seeds.clone(), addresses.underlay, gossip.clone());
 
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        let announcement =
-            HostAnnouncement { name: config.name.clone(), epoch: 1, id, version, tunnel: None, has_left: false };
+        let announcement = HostAnnouncement {
+            name: config.name.clone(),
+            epoch: 1,
+            id,
+            version,
+            tunnel: None,
+            has_left: false,
+            key: config.preshared_keys.describe_first(),
+            lists: BTreeMap::new(),
+        };
         let this = Member::new(address, announcement);
         Ok(Self {
             id,
@@ -101,6 +111,7 @@ impl Members {
             replicas: Replicas::new(),
             known,
             catalog: Catalog::default(),
+            list_edits: ListEdits::default(),
             removed_here: BTreeMap::new(),
             being_removed: BTreeMap::new(),
             proven_seeds: BTreeSet::new(),
@@ -108,7 +119,8 @@ impl Members {
         })
     }
 
-    /// Applies the seeds, the keys and the name of a new configuration. Returns whether the name has changed.
+    /// Applies the seeds, the keys and the name of a new configuration. Returns whether this host's announcement has
+    /// changed.
     pub(super) fn reload(&mut self, config: &Config) -> bool {
         let address = self.addresses.underlay;
         if config.port != address.port() || config.address.is_some_and(|configured| configured != address.ip()) {
@@ -120,9 +132,10 @@ impl Members {
 
         self.socket.set_keys(config.keys.clone());
         self.seeds.replace(config.seeds.clone());
-        let has_changed = self.this.announcement.name != config.name;
-        self.this.announcement.name.clone_from(&config.name);
-        has_changed
+        let name = config.name.clone();
+        let key = config.preshared_keys.describe_first();
+        let new = HostAnnouncement { name, key, ..self.this.announcement.clone() };
+        std::mem::replace(&mut self.this.announcement, new) != self.this.announcement
     }
 
     /// Copies the other hosts' announcements from the gossip state. Returns whether any announcement has changed.
@@ -204,15 +217,15 @@ impl Members {
         }
 
         let has_lowest_id = alive.iter().map(|host| host.announcement.id).all(|other_id| other_id > *id);
-        let removals = known.removals(&alive).into_iter();
+        let removals = known.removals(&alive, &replicas.excluded_alive).into_iter();
         let absent: Vec<KnownHost> = if has_lowest_id {
             known.absent().chain(removals).cloned().collect()
         } else {
             // Advertising the removed hosts is the job of the host with the lowest id, but that host may not know of
             // every removal yet. So this host adds the removals that are missing from all other live hosts' lists.
             let advertised = alive.iter().flat_map(|host| &host.absent).filter(|host| host.is_removed);
-            let advertised: BTreeSet<_> = advertised.map(|host| (host.address, host.id)).collect();
-            removals.filter(|host| !advertised.contains(&(host.address, host.id))).cloned().collect()
+            let advertised: BTreeSet<_> = advertised.map(|host| (host.address, host.id, host.is_final)).collect();
+            removals.filter(|host| !advertised.contains(&(host.address, host.id, host.is_final))).cloned().collect()
         };
         known.expire();
 
@@ -279,7 +292,7 @@ impl Members {
     }
 
     /// Whether the agent was started a moment ago, so that other hosts may not have answered yet.
-    pub(super) fn is_starting(&self) -> bool {
+    pub(crate) fn is_starting(&self) -> bool {
         self.replicas.listening_time() < ANSWER_TIMEOUT
     }
 
@@ -297,7 +310,7 @@ impl Members {
     /// Like [`Members::others`], but omits the stale entry that this host leaves behind when its IP address changes.
     ///
     /// The stale entry has this host's id. A running clone of this machine has that id too, but is not omitted.
-    pub(super) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
+    pub(crate) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
         self.others().filter(|host| host.announcement.id != self.id || self.replicas.outlives_relay_delay(host.address))
     }
 
@@ -352,7 +365,7 @@ impl Members {
     /// Returns no hosts just after the agent's start, when the other hosts may not have answered yet.
     pub(crate) fn hosts_down(&self) -> impl Iterator<Item = &KnownHost> {
         self.known.iter().filter(|host| {
-            let is_listed = !self.is_starting() && is_shown_while_down(host);
+            let is_listed = !self.is_starting() && !self.is_removed() && is_shown_while_down(host);
             is_listed && !self.others().any(|member| member.address == host.address)
         })
     }
@@ -367,6 +380,11 @@ impl Members {
         let uses_other_underlay =
             |host: &KnownHost| host.vteps.get(&vni).is_some_and(|vtep| *vtep != host.address.ip());
         if self.known.iter().any(uses_other_underlay) { None } else { Some(self.addresses.underlay.ip()) }
+    }
+
+    /// Returns the fingerprint of the key with which this host sends.
+    pub(crate) fn own_key(&self) -> Option<String> {
+        self.this.announcement.key.clone()
     }
 
     pub(crate) fn own_subnets(&self) -> BTreeSet<IpNet> {

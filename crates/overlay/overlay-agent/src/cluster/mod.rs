@@ -14,6 +14,7 @@ mod decision;
 mod definitions;
 mod gossip;
 mod known_hosts;
+mod list_edits;
 mod members;
 mod merge;
 mod problems;
@@ -45,6 +46,8 @@ pub(crate) use announcements::Member;
 pub use catalog::Catalog;
 use gossip::schedule::{CHECK_INTERVAL, REMEMBER_INTERVAL, Schedule};
 use known_hosts::KnownHosts;
+pub use list_edits::ListEdits;
+pub(crate) use list_edits::PendingEdits;
 pub use members::Members;
 pub(crate) use removal::Refusal;
 pub use subnets::claims::OwnClaim;
@@ -66,6 +69,8 @@ pub struct PersistentState {
     pub catalog: Catalog,
     /// The seeds that the agent has seen as members of the cluster at least once, by address.
     pub proven_seeds: BTreeSet<SocketAddr>,
+    /// The cluster's edits of allow-lists.
+    pub list_edits: ListEdits,
 }
 
 /// This host's membership in the cluster. The caller must keep awaiting [`Cluster::changed`], because the gossip state
@@ -111,16 +116,25 @@ impl Cluster {
         members.this.claims = claims.advertised();
         members.catalog = state.catalog;
         members.proven_seeds = state.proven_seeds;
+        members.list_edits = state.list_edits;
+        members.exclude_removed_hosts();
         let subscriptions = Subscriptions::new(schedule.wake.clone());
         Ok(Self { members, subscriptions, claims, view: View::default(), schedule, agent_overlays: Vec::new() })
     }
 
     /// Returns what the next agent process needs for its start.
     pub(crate) fn persistent_state(&self) -> PersistentState {
-        let Members { id, known, catalog, proven_seeds, .. } = &self.members;
+        let Members { id, known, catalog, proven_seeds, list_edits, .. } = &self.members;
         let claims = self.claims.networks.clone();
         let hosts = known.to_saved();
-        PersistentState { id: *id, claims, hosts, catalog: catalog.clone(), proven_seeds: proven_seeds.clone() }
+        PersistentState {
+            id: *id,
+            claims,
+            hosts,
+            catalog: catalog.clone(),
+            proven_seeds: proven_seeds.clone(),
+            list_edits: list_edits.clone(),
+        }
     }
 
     /// Waits until hosts, endpoints or problems have changed, and returns the changes. Cancel safe.
@@ -212,8 +226,10 @@ impl Cluster {
     fn remember_and_expire(&mut self) {
         self.accept_own_removal();
         let Self { members, subscriptions, claims, view, schedule, .. } = self;
+        view.is_outdated |= members.exclude_removed_hosts();
         schedule.needs_write |= members.update_known_hosts();
         schedule.needs_write |= members.merge_catalogs();
+        schedule.needs_write |= members.merge_list_edits();
         members.note_proven_seeds();
         view.is_outdated |= members.forget_previous_addresses(|host| subscriptions.has_all_endpoints_of(host));
 
@@ -305,8 +321,7 @@ impl Cluster {
 
     /// Applies the seeds, the keys and the name of a new configuration.
     pub fn reload(&mut self, config: &Config) {
-        let has_new_name = self.members.reload(config);
-        if has_new_name && !self.subscriptions.networks.is_empty() {
+        if self.members.reload(config) {
             self.schedule.needs_write = true;
         }
     }
@@ -341,6 +356,15 @@ impl Cluster {
     /// Returns the host subnets of this host in a network.
     pub fn host_subnets(&self, vni: Vni) -> Option<HostSubnets> {
         self.claims.host_subnets(vni, &self.subscriptions.usage(vni, &self.members, &self.view), self.members.id)
+    }
+
+    /// Returns how many more containers this host can give an address in a network. `None` if the agent does not divide
+    /// the network's subnets.
+    pub(crate) fn count_free_addresses(&self, vni: Vni) -> Option<u32> {
+        let usage = self.subscriptions.usage(vni, &self.members, &self.view);
+        let own = self.claims.get(vni)?;
+        let others = Vec::from_iter(self.members.known.iter().filter_map(|host| host.claims.get(&vni)));
+        Some(u32::try_from(usage.count_available(own, &others)?).unwrap_or(u32::MAX))
     }
 
     /// Returns this host's networks with `ingress`, each with the range of ingress addresses that this host uses in the

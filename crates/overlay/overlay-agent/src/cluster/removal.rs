@@ -1,7 +1,7 @@
 //! Takes a host out of the cluster, which immediately frees its host subnets.
 //!
-//! To remove a host, an agent writes a tombstone ([`KnownHost`]). An agent that is too old to know about removals
-//! accepts the tombstone, too, as an ordinary newer announcement.
+//! To remove a host, an agent writes a final tombstone ([`KnownHost`]). From then on, all agents ignore that host's id,
+//! and the host's own agent ignores them. `cnm cluster join` gives the host a new id.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -83,7 +83,12 @@ impl Cluster {
         for host in &down {
             members.catalog.end_exemptions(host.id, host.last_heartbeat);
         }
-        down.into_iter().for_each(|host| members.known.remove(host));
+        for host in down {
+            // A running host has the same id if it is a clone of the removed one.
+            let is_final = host.id != members.id
+                && members.replicas.live_hosts(&members.this).all(|live| live.announcement.id != host.id);
+            members.known.remove(KnownHost { is_final, ..host });
+        }
         // `None` makes the update of the known hosts, and of the advertised tombstones, due at once.
         schedule.last_known_hosts_update = None;
         schedule.request_write();
@@ -97,6 +102,21 @@ impl Cluster {
         let subnets = self.members.own_subnets();
         self.advertise_claims();
         subnets
+    }
+
+    /// Returns a problem if this host was removed from the cluster.
+    pub(crate) fn removal_problem(&self) -> Option<Problem> {
+        self.members.is_removed().then(|| {
+            Problem::error(
+                "this host was removed from its cluster with `cnm cluster rm`, and stays out of all overlays",
+                "to take part again, run `cnm cluster join` with a token of the cluster; otherwise run `cnm cluster leave`",
+            )
+        })
+    }
+
+    /// Lets other hosts keep the subnets that they have reserved since this host's removal.
+    pub(crate) fn demote_claims(&mut self) {
+        self.claims.demote(u64::MAX, unix_time() + 1);
     }
 
     /// Checks whether this host was removed from the cluster while it was down. If so, lowers the priority of its
@@ -118,6 +138,24 @@ impl Cluster {
         if self.claims.demote(removed_at, removed_at.max(unix_time())) {
             self.advertise_claims();
         }
+    }
+}
+
+impl Members {
+    /// Whether `cnm cluster rm` has removed this host.
+    pub(crate) const fn is_removed(&self) -> bool {
+        self.replicas.is_removed
+    }
+
+    /// Stores the final tombstones that live hosts advertise, and ignores the removed hosts from now on. Returns
+    /// whether a host's state was dropped.
+    pub(super) fn exclude_removed_hosts(&mut self) -> bool {
+        let excluded = self.known.excluded_ids();
+        let advertised = self.replicas.live_hosts(&self.this).flat_map(|host| &host.absent);
+        for tombstone in advertised.filter(|host| host.is_final && !excluded.contains(&host.id)) {
+            self.known.exclude(tombstone.clone());
+        }
+        self.replicas.exclude(self.known.excluded_ids(), self.id)
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) struct StoredHost {
     claims: BTreeMap<Vni, StoredClaim>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     removed: bool,
+    #[serde(default, rename = "final", skip_serializing_if = "std::ops::Not::not")]
+    is_final: bool,
 }
 
 impl From<StoredHost> for KnownHost {
@@ -45,6 +47,7 @@ impl From<StoredHost> for KnownHost {
             idle: host.idle,
             claims: convert_values(host.claims),
             is_removed: host.removed,
+            is_final: host.is_final,
         }
     }
 }
@@ -61,6 +64,7 @@ impl From<KnownHost> for StoredHost {
             idle: host.idle,
             claims: convert_values(host.claims),
             removed: host.is_removed,
+            is_final: host.is_final,
         }
     }
 }
@@ -181,6 +185,8 @@ struct StoredDefinition {
     #[serde(default)]
     encrypted: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    allows_clear_text: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     ingress: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     internal: Option<bool>,
@@ -227,6 +233,7 @@ impl From<StoredDefinition> for OverlayDefinition {
             subnets: stored.subnets,
             host_prefixes: stored.host_prefixes,
             encrypted: stored.encrypted,
+            allows_clear_text: stored.allows_clear_text,
             ingress: stored.ingress,
             internal: stored.internal.or(internal_flag),
             options: stored.options,
@@ -247,6 +254,7 @@ impl From<OverlayDefinition> for StoredDefinition {
             subnets: network.subnets,
             host_prefixes: network.host_prefixes,
             encrypted: network.encrypted,
+            allows_clear_text: network.allows_clear_text,
             ingress: network.ingress,
             internal: network.internal,
             options: network.options,

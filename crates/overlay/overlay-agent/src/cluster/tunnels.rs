@@ -30,6 +30,29 @@ impl Members {
         self.socket.statistics().seen_as.get(&agent).copied()
     }
 
+    /// Returns the address at which this host reaches each other host, which is a NAT router's if there is no direct
+    /// path. Returns the seeds while no host is known.
+    pub(crate) fn outer_addresses(&self) -> Vec<IpAddr> {
+        let statistics = self.statistics();
+        let mut addresses = Vec::from_iter(self.known.iter().map(|host| {
+            let is_direct =
+                statistics.authenticated.contains(&host.address) && !is_wireguard_address(host.address.ip());
+            match statistics.translated.get(&host.address) {
+                Some(source) if !is_direct => source.ip(),
+                _ => host.address.ip(),
+            }
+        }));
+        if addresses.is_empty() {
+            addresses.extend(self.seed_addresses().iter().map(SocketAddr::ip));
+        }
+        addresses
+    }
+
+    /// Returns the other hosts' tunnel addresses in a network.
+    pub(crate) fn tunnel_addresses(&self, vni: Vni) -> Vec<IpAddr> {
+        self.known.iter().filter_map(|host| host.vteps.get(&vni).copied()).collect()
+    }
+
     /// Whether this host's own address is listed in the setting `seeds`.
     pub(crate) fn is_seed(&self) -> bool {
         self.seed_addresses().into_iter().any(|seed| self.is_own_address(seed))

@@ -15,6 +15,7 @@ mod notifications;
 mod outages;
 mod plan;
 mod probes;
+mod servers;
 mod unready;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ use model::{
 use netfilter::{HeldPort, HostFirewall, IngressPorts};
 use tokio::time::Instant;
 
+use self::servers::Servers;
 use crate::clock::RESTART_GRACE_PERIOD;
 use crate::kernel::OverlayTables;
 use crate::networks::{
@@ -116,6 +118,7 @@ pub(crate) struct Ingress {
     /// The nftables generation id at the start of the last update of `balanced_ports`.
     balanced_ports_generation: Option<u32>,
     probes: Probes,
+    servers: Servers,
     unready: UnreadyLinks,
     outages: Outages,
     /// The load-balanced ports and their target containers, as last written to nftables. Empty before the first write,
@@ -146,7 +149,7 @@ impl RoutingMesh for Ingress {
     }
 
     fn problems(&self) -> Vec<Problem> {
-        self.problems.iter().cloned().chain(self.probes.problems()).collect()
+        self.problems.iter().cloned().chain(self.probes.problems()).chain(self.servers.problems()).collect()
     }
 
     fn probe(&mut self) -> bool {
@@ -263,11 +266,15 @@ impl RoutingMesh for Ingress {
 
 impl Ingress {
     /// Opens the netlink sockets in the current network namespace. `drained_path` is the file in which
-    /// [`RoutingMesh::change_readiness`] saves the drained containers.
-    pub(crate) fn open(drained_path: PathBuf) -> Result<Self, KernelError> {
+    /// [`RoutingMesh::change_readiness`] saves the drained containers, and `servers_path` the file of [`Servers`].
+    pub(crate) fn open(drained_path: PathBuf, servers_path: PathBuf) -> Result<Self, KernelError> {
+        let mut firewall = HostFirewall::new(linux::is_own_address);
+        // If the ports cannot be listed, all count as new, so that no server loses its address.
+        let servers = Servers::open(servers_path, firewall.ingress_ports().unwrap_or_default());
         Ok(Self {
             linux: Linux::open(None)?,
-            firewall: HostFirewall::new(linux::is_own_address),
+            firewall,
+            servers,
             started: Instant::now(),
             notifications: None,
             local_ports: Vec::new(),
@@ -366,7 +373,8 @@ impl Ingress {
         networks: &[IngressNetwork<'_>],
         addresses: &BTreeMap<ContainerAddress, IpAddr>,
     ) -> Result<(), KernelError> {
-        let (ports, problems) = plan::ports(networks, addresses, &self.local_ports);
+        let (mut ports, problems) = plan::ports(networks, addresses, &self.local_ports);
+        self.servers.exempt(&mut ports, &self.local_ports.iter().map(|held| (held.protocol, held.port)).collect())?;
         self.firewall.set_ingress_hosts(&plan::hosts(networks))?;
 
         let generation = self.firewall.generation().ok();

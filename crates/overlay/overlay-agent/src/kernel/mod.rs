@@ -40,7 +40,7 @@ pub(crate) use notifications::overlay_notifications;
 pub use notifications::watch_overlays;
 use overlay::{Devices, Overlay, Tables};
 use plan::endpoint_entries;
-pub(crate) use tunnel_addresses::TunnelAddresses;
+pub(crate) use tunnel_addresses::{TunnelAddresses, TunnelOptions};
 
 /// The forwarding and neighbour tables of the overlays on a host.
 #[derive(Debug)]

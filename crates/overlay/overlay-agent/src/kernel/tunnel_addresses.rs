@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use agent_protocol::LocalSource;
 use ipnet::IpNet;
 use model::{KernelError, Link, Vxlan};
 use system::log;
@@ -13,7 +12,18 @@ use system::log;
 use super::OverlayTables;
 use super::overlay::control_plane_overlay;
 use crate::host::is_wireguard_address;
-use crate::networks::Vni;
+
+/// Which addresses a tunnel may get.
+pub(crate) enum TunnelOptions {
+    Fixed,
+    /// The tunnel reaches the other hosts only from this address.
+    Required(IpAddr),
+    /// A lost address is replaced by the agent's address, if that is given, or by another address of the interface.
+    Replaceable {
+        interface: Option<String>,
+        agent_address: Option<IpAddr>,
+    },
+}
 
 /// Switches VXLAN devices to another tunnel address when the host's addresses change, and remembers the original
 /// addresses.
@@ -24,19 +34,15 @@ pub(crate) struct TunnelAddresses {
 }
 
 impl TunnelAddresses {
-    /// Makes the overlays' VXLAN devices send from addresses that the host has.
-    ///
-    /// `source` returns how a network's source address was chosen. An address that the network's configuration sets
-    /// (`LocalSource::Fixed`) is never changed.
+    /// Makes the overlays' VXLAN devices send from addresses that the host has. `describe` is called with each device's
+    /// settings. An address that the network's configuration sets (`LocalSource::Fixed`) is never changed.
     pub(crate) fn update(
         &mut self,
         kernel: &mut OverlayTables,
-        host_address: IpAddr,
-        source: impl Fn(Vni) -> Option<LocalSource>,
+        describe: impl Fn(&Vxlan) -> TunnelOptions,
     ) -> Result<(), KernelError> {
         let links = kernel.host.links()?;
-        let mut overlays: Vec<(&Link, Vxlan)> = links.iter().filter_map(control_plane_overlay).collect();
-        overlays.retain(|(_, vxlan)| source(vxlan.vni) != Some(LocalSource::Fixed));
+        let overlays: Vec<(&Link, Vxlan)> = links.iter().filter_map(control_plane_overlay).collect();
         self.originals.retain(|index, original| {
             overlays.iter().any(|(device, vxlan)| device.index == *index && vxlan.local != *original)
         });
@@ -46,8 +52,21 @@ impl TunnelAddresses {
 
         let addresses = kernel.host.addresses()?;
         for (device, vxlan) in overlays {
-            let original = self.originals.get(&device.index).copied();
-            let chosen = choose(&vxlan, original, host_address, &addresses);
+            let chosen = match describe(&vxlan) {
+                TunnelOptions::Fixed => None,
+                TunnelOptions::Required(address) => {
+                    self.originals.insert(device.index, address);
+                    Some(address)
+                }
+                TunnelOptions::Replaceable { interface, agent_address } => {
+                    let named = links.iter().find(|link| Some(&link.name) == interface.as_ref());
+                    let underlay =
+                        if vxlan.underlay == 0 { named.map_or(0, |link| link.index) } else { vxlan.underlay };
+                    let original = self.originals.get(&device.index).copied();
+                    choose(&Vxlan { underlay, ..vxlan }, original, agent_address, &addresses)
+                }
+            };
+
             if let Some(address) = chosen.filter(|address| *address != vxlan.local) {
                 log::info(format!("{}: the tunnel address has changed from {} to {address}", device.name, vxlan.local));
                 self.originals.entry(device.index).or_insert(vxlan.local);
@@ -65,21 +84,22 @@ impl TunnelAddresses {
 /// The result is the first of these addresses that the host has:
 /// 1. `original`: the address that the device had before the agent switched it to a substitute, if that has happened.
 /// 2. The device's current address.
-/// 3. An address of the interface to which the device is bound, or `host_address` if the device is not bound.
-fn choose(vxlan: &Vxlan, original: Option<IpAddr>, host_address: IpAddr, addresses: &[(u32, IpNet)]) -> Option<IpAddr> {
+/// 3. `agent_address`.
+/// 4. An address of the interface `vxlan.underlay`.
+fn choose(
+    vxlan: &Vxlan,
+    original: Option<IpAddr>,
+    agent_address: Option<IpAddr>,
+    addresses: &[(u32, IpNet)],
+) -> Option<IpAddr> {
     let is_present = |address: &IpAddr| addresses.iter().any(|(_, net)| net.addr() == *address);
     if let Some(address) = original.into_iter().chain([vxlan.local]).find(is_present) {
         return Some(address);
     }
 
     let of_interface = addresses.iter().filter(|(link, _)| *link == vxlan.underlay);
-    let mut replacements: Vec<IpAddr> = of_interface.map(|(_, net)| net.addr()).collect();
-    let is_bound = vxlan.underlay != 0;
-    if !is_bound && is_present(&host_address) {
-        replacements.push(host_address);
-    }
-
-    replacements.into_iter().find(|address| {
+    let mut replacements = agent_address.into_iter().filter(is_present).chain(of_interface.map(|(_, net)| net.addr()));
+    replacements.find(|address| {
         let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
         // Replace a WireGuard address only with another WireGuard address. With any other source address, an encrypted
         // network would send its packets in clear text.
@@ -99,7 +119,8 @@ mod tests {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let vxlan = Vxlan { vni: 94, port: 4789, local: ip(local), group: None, underlay, learning: false };
         let addresses: Vec<_> = addresses.iter().map(|(link, address)| (*link, ip(address).into())).collect();
-        choose(&vxlan, original.map(ip), ip(PUBLIC), &addresses).map(|address| address.to_string())
+        let agent_address = if underlay == 0 { Some(ip(PUBLIC)) } else { None };
+        choose(&vxlan, original.map(ip), agent_address, &addresses).map(|address| address.to_string())
     }
 
     #[test]

@@ -41,6 +41,11 @@ impl PresharedKeys {
         self.0.is_empty()
     }
 
+    /// Returns a short fingerprint of the first key, with which this host sends, for people to compare.
+    pub(crate) fn describe_first(&self) -> Option<String> {
+        self.0.first().map(|(fingerprint, _)| format!("{:08x}", fingerprint >> 32))
+    }
+
     /// Returns the fingerprints by which this host advertises which keys it has.
     pub(super) fn fingerprints(&self) -> Vec<Fingerprint> {
         self.0.iter().map(|(fingerprint, _)| *fingerprint).collect()

@@ -1,6 +1,7 @@
 //! Services: names that several containers, the *replicas*, share. This module ranks replicas, and derives a service's
 //! virtual address.
 
+use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -138,6 +139,35 @@ pub fn virtual_name(service: &str) -> String {
 #[must_use]
 pub fn service_of_virtual_name(name: &str) -> Option<&str> {
     name.strip_suffix(VIRTUAL_DOMAIN)?.strip_suffix('.')
+}
+
+/// Returns the replicas of each service among `containers`, by the service's name in lower case. A service is an alias,
+/// or another name that several containers share. `id_and_names` returns a container's id and its DNS names.
+pub fn group_by_service<T>(
+    containers: &[T],
+    id_and_names: impl Fn(&T) -> (&str, &[String]),
+) -> BTreeMap<String, Vec<&T>> {
+    let mut by_name: BTreeMap<String, Vec<&T>> = BTreeMap::new();
+    let mut all_aliases = HashSet::new();
+    for container in containers {
+        let (id, names) = id_and_names(container);
+        let own_aliases = aliases(id, names);
+        all_aliases.extend(own_aliases.iter().map(|alias| alias.to_ascii_lowercase()));
+
+        let mut own_names = HashSet::new();
+        for (position, name) in names.iter().enumerate() {
+            let name = name.to_ascii_lowercase();
+            // After the aliases, `api.dns.podman` is only another form of `api`.
+            let has_domain = position > own_aliases.len()
+                && name.match_indices('.').any(|(dot, _)| own_names.contains(&name[..dot]));
+            if !has_domain && own_names.insert(name.clone()) {
+                by_name.entry(name).or_default().push(container);
+            }
+        }
+    }
+
+    by_name.retain(|name, replicas| replicas.len() > 1 || all_aliases.contains(name));
+    by_name
 }
 
 /// Returns the aliases among a container's DNS names. `id` is the container id.

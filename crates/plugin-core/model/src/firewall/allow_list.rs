@@ -13,7 +13,7 @@ use cni_protocol::json::{Json, Node};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-pub use self::internet::{NOT_PUBLIC, is_public_subnet};
+pub use self::internet::{NOT_PUBLIC, is_globally_routable, is_public_subnet};
 pub use self::names::NamePattern;
 use self::spelling::{find_server_of_url, respell};
 use crate::Protocol;

@@ -180,6 +180,12 @@ pub struct Link {
 }
 
 impl Link {
+    /// Whether the link is of a kind that VPNs use.
+    #[must_use]
+    pub fn is_vpn(&self) -> bool {
+        ["wireguard", "tun", "ovpn", "ovpn-dco", "xfrm", "vti", "vti6"].contains(&self.kind.name())
+    }
+
     /// Returns the ifindex of the parent that a new macvlan or ipvlan gets if it is created on this link. `kind` is the
     /// new link's kind.
     ///

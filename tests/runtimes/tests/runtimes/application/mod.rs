@@ -6,6 +6,7 @@ mod life;
 mod moving;
 pub(crate) mod nginx;
 mod outages;
+mod several_hosts;
 mod site;
 
 mod slow {
@@ -20,6 +21,11 @@ mod slow {
         fn with_podman_and_compose() {
             assert_works_through_its_life(Setup::Compose);
         }
+    }
+
+    #[test]
+    fn on_several_hosts() {
+        super::several_hosts::assert_runs_unattended();
     }
 
     #[test]

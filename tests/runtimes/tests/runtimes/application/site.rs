@@ -18,7 +18,7 @@ httpd -p 8000 -h /www; sleep 9999 & wait
 "#;
 
 /// The files of the images, beside busybox.
-const IMAGE_FILES: [(&str, &str); 5] = [
+pub(super) const IMAGE_FILES: [(&str, &str); 5] = [
     ("app", APP),
     ("db", "trap 'exit 0' TERM; httpd -p 5432 -h /www; sleep 9999 & wait"),
     ("www/cgi-bin/order", "#!/bin/sh\necho; echo $(wget -qO- db:5432/row) $(cat /etc/hostname)"),

@@ -27,9 +27,11 @@ enum Step {
     Freeze,
     Thaw,
     Reboot,
+    /// The host reboots, and starts its daemons and a container before it has its address.
+    BootBeforeUnderlay,
     SwitchOff,
     SwitchOn,
-    /// Removes the hosts that are switched off from the cluster.
+    /// Removes the hosts that are switched off from the cluster. They stay out until all faults end.
     Forget,
     Isolate,
     Cut,
@@ -50,7 +52,7 @@ enum Step {
 }
 
 /// The steps with their weights.
-const WEIGHTS: [(Step, usize); 26] = [
+const WEIGHTS: [(Step, usize); 27] = [
     (Step::Run, 22),
     (Step::RunAgain, 8),
     (Step::Attach, 4),
@@ -63,6 +65,7 @@ const WEIGHTS: [(Step, usize); 26] = [
     (Step::Freeze, 3),
     (Step::Thaw, 3),
     (Step::Reboot, 3),
+    (Step::BootBeforeUnderlay, 3),
     (Step::SwitchOff, 2),
     (Step::SwitchOn, 3),
     (Step::Forget, 2),
@@ -121,6 +124,7 @@ fn perform(world: &mut World, step: Step, random: &mut Random) {
                 world.join_all();
             }
             Step::ReturnAfterRemoval => return_after_removal(world, host, network, number),
+            Step::BootBeforeUnderlay => boot_before_underlay(world, host, network),
             Step::ChangeWhileCutOff => change_while_cut_off(world, host, network, number),
             Step::Create | Step::Change | Step::Remove => define(system, step, network, number, removed),
             _ => use_containers(system, step, network, (&format!("c{started}"), number), removed),
@@ -278,6 +282,16 @@ fn define(system: &mut System, step: Step, network: &Network, number: usize, rem
     system.attempt(&format!("network create -d overlay {flags} {name}"));
 }
 
+fn boot_before_underlay(world: &mut World, host: usize, network: &Network) {
+    break_or_mend(world, Step::Reboot, host, 0);
+    world.machines[host].system.iter().for_each(|system| drop(system.run("ip -4 address flush dev eth0")));
+    world.restart_daemons();
+
+    let name = format!("c{}", world.started);
+    run(world.machines[host].system.as_mut().expect("a running machine"), &name, network.name, None, "");
+    world.machines[host].set_address(&world.lan);
+}
+
 fn return_after_removal(world: &mut World, host: usize, network: &Network, number: usize) {
     // After the pause, the other hosts accept that the host is down.
     for step in [Step::Thaw, Step::SwitchOff, Step::Pause] {
@@ -338,6 +352,12 @@ pub(super) fn end_faults(world: &mut World) {
     for step in [Step::Heal, Step::Thaw, Step::SwitchOn, Step::Join] {
         break_or_mend(world, step, 0, 0);
         world.restart_daemons();
+    }
+
+    // A removed host needs a moment to learn of its removal.
+    if world.machines.iter().any(|machine| machine.was_outside) {
+        break_or_mend(world, Step::Pause, 0, 1);
+        world.join_removed();
     }
 }
 

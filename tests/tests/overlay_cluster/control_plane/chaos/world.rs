@@ -144,6 +144,15 @@ impl World {
         self.machines.iter_mut().flat_map(|machine| &mut machine.system).for_each(System::restart_daemons);
     }
 
+    /// Follows the advice of `cnm status` on the machines that were removed from the cluster.
+    pub(super) fn join_removed(&self) {
+        let is_removed = |system: &System| system.cnm_json("overlay")["removed"] == true;
+        let Some((_, sponsor)) = self.systems().find(|(_, system)| !is_removed(system)) else { return };
+        for (_, system) in self.systems().filter(|(_, system)| is_removed(system)) {
+            system.attempt(&format!("cluster join {}", sponsor.cnm("cluster token")));
+        }
+    }
+
     /// Lets the machines that are no members join, if a member can print the token.
     pub(super) fn join_all(&mut self) {
         let sponsor = self.systems().find(|(_, system)| system.is_member() && !system.is_frozen);

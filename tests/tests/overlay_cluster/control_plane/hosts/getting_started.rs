@@ -17,7 +17,7 @@ fn follow(text: &str, hosts: &mut [Member; 2]) {
         let line = &command.line;
         for &index in command.hosts {
             let printed = if line.starts_with("cnm cluster join") {
-                run(&hosts[index], &line.replace("TOKEN", hosts[0].cnm("cluster token").trim()))
+                run(&hosts[index], &format!("echo {} | {line}", hosts[0].cnm("cluster token").trim()))
             } else {
                 run(&hosts[index], line)
             };

@@ -5,7 +5,7 @@ use cnm_tests::{Lan, Watcher, eventually};
 use crate::control_plane::members::{Member, add_private_link, two_members, wait_until_reached};
 
 /// Returns the tunnel address of a host's only VXLAN device.
-fn tunnel_address(host: &Member) -> String {
+pub(super) fn tunnel_address(host: &Member) -> String {
     let device = host.json("ip -j -d link show type vxlan");
     device[0]["linkinfo"]["info_data"]["local"].as_str().unwrap_or_default().to_owned()
 }
@@ -89,32 +89,27 @@ fn a_network_with_containers_keeps_its_address_and_status_says_so() {
 }
 
 #[test]
-fn a_tunnel_has_its_address_again_after_a_loss_and_a_configured_one_never_changes() {
-    for (option, is_configured) in [("", false), ("-o underlay=private0", true), ("-o underlay=172.30.0.N", true)] {
+fn a_tunnel_does_not_move_to_the_uplink_while_its_private_address_is_lost() {
+    for option in ["", "-o underlay=private0", "-o underlay=172.30.0.N"] {
         let (first, second, _lan) = private_members();
         for (host, last) in [(&first, "1"), (&second, "2")] {
             host.cnm(&format!("network create -d overlay --disable-dns {} shop", option.replace('N', last)));
         }
         let ((web, _), (_db, db)) = (first.connect("shop", "web"), second.connect("shop", "db"));
         wait_until_reached(&web, db, option);
+        eventually("the underlay is saved", || {
+            second.read_file("/var/lib/cni/overlay-agent/underlay.json").ok_or_else(String::new)
+        });
 
         second.run("ip address flush dev private0");
-        eventually("the agent uses the public address", || match second.cnm_json("overlay")["address"].clone() {
-            address if address == "10.1.2.11:4794" && (is_configured || tunnel_address(&second) == "10.1.2.11") => {
-                Ok(())
-            }
-            address => Err(address.to_string()),
-        });
-        second.run("ip address add 172.30.0.2/24 dev private0");
-        first.wait_for("h2", "address", "172.30.0.2:4794");
-        eventually("the tunnel has its address", || {
-            Some(tunnel_address(&second)).filter(|local| local == "172.30.0.2").ok_or_else(String::new)
-        });
-        // The other host still lists this host at its public address.
+        second.wait_for("h1", "down", true);
+        second.wait_for_problem("status", &["has lost its address 172.30.0.2", "bring private0 up"]);
+        assert!(second.cnm_fails("cluster rm h1").contains("has lost its address"));
         let _new = second.connect("shop", "new");
+        assert_eq!(tunnel_address(&second), "172.30.0.2", "{option}");
+
+        second.run("ip address add 172.30.0.2/24 dev private0");
         wait_until_reached(&web, db, option);
-        let log = second.read_file("/run/agent.log").unwrap();
-        assert_eq!(log.contains("the tunnel address has changed"), !is_configured, "{option}: {log}");
     }
 }
 

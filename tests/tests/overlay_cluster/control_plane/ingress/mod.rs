@@ -2,6 +2,7 @@
 
 mod before_agent;
 pub(crate) mod faults;
+mod servers;
 mod speed;
 pub(crate) mod updates;
 

@@ -24,6 +24,9 @@ const MACVLAN_METRIC: u32 = 99;
 /// The key in podman's `ipam_options` that holds the value of `--ipam-driver`.
 pub const IPAM_DRIVER: &str = "driver";
 
+/// The key in podman's `ipam_options` by which cnm's driver marks a network whose MTU follows the uplink.
+pub const UPLINK_MTU: &str = "cnm_uplink_mtu";
+
 /// cnm's drivers, each with its name in `podman network create --driver`.
 pub const DRIVERS: [(&str, Driver); 3] =
     [("overlay", Driver::Overlay), ("cnm-bridge", Driver::Bridge), ("cnm-macvlan", Driver::Macvlan)];
@@ -206,8 +209,12 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
     let mut conflist = new.conflist()?;
     conflist.add_capability(PluginKind::Dnsname, STARTING);
     conflist.mark_created_by_engine(PODMAN_ID, &network.id, &user_options);
-    // A network without the option `mtu=0` keeps the kernel's default MTU.
-    conflist.choose_postponed_mtu();
+    // A network with neither that mark nor the option `mtu=0` keeps the kernel's default MTU.
+    if network.ipam_options.as_ref().is_some_and(|options| options.contains_key(UPLINK_MTU)) {
+        conflist.choose_missing_mtu();
+    } else {
+        conflist.choose_postponed_mtu();
+    }
     if is_rootless_podman() {
         // Rootless podman cannot write to the directory in which `host-local` normally saves its addresses.
         conflist.set_reservation_directory(&state_directory().join("networks"));

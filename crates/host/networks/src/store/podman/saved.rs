@@ -55,11 +55,21 @@ pub(crate) fn subnets_by_network() -> Vec<(String, Vec<IpNet>)> {
         // podman ignores invalid files, too.
         let Ok(network) = network else { continue };
         let name = network["name"].as_str().unwrap_or_default().to_owned();
-        let entries = network["subnets"].as_array().into_iter().flatten();
-        let subnets = entries.filter_map(|entry| entry["subnet"].as_str()?.parse().ok()).collect();
-        networks.push((name, subnets));
+        networks.push((name, subnets_of(&network)));
     }
     networks
+}
+
+/// Returns the subnets of the networks with podman's own driver `bridge`.
+pub(crate) fn own_bridge_subnets() -> Vec<IpNet> {
+    let networks = read_all().into_iter().filter_map(|(_, network)| network.ok());
+    let bridges = networks.filter(|network| network["driver"] == "bridge" && network["options"]["mode"] != "unmanaged");
+    bridges.flat_map(|network| subnets_of(&network)).collect()
+}
+
+fn subnets_of(network: &Value) -> Vec<IpNet> {
+    let entries = network["subnets"].as_array().into_iter().flatten();
+    entries.filter_map(|entry| entry["subnet"].as_str()?.parse().ok()).collect()
 }
 
 /// Returns a warning for each podman network that has an allow-list as a label, but none of cnm's drivers.

@@ -7,13 +7,14 @@
 //! created.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::sync::{Mutex, PoisonError};
 
 use model::{Family, Protocol};
 use nf_tables::balancing::choose;
 use nf_tables::definition::{INET, set};
+use nf_tables::wire::Verdict;
 use nf_tables::wire::{ANONYMOUS, DataType, Element, Expression, Key, Rule, Selector, Set, Step, Value, register};
 
 use crate::nftables::ingress::targets::IngressPorts;
@@ -38,13 +39,15 @@ pub(super) struct PortChain<'a> {
     pub(super) ports: RangeInclusive<u16>,
     /// The containers that serve the first of the chain's ports.
     targets: &'a BTreeSet<SocketAddr>,
+    /// See [`PortTargets::exempt`](super::targets::PortTargets::exempt).
+    exempt: &'a BTreeSet<IpAddr>,
 }
 
 /// Returns the load-balancing chains for `ports`, by chain name. A port that no container serves gets no chain.
 pub(super) fn port_chains(ports: &IngressPorts) -> BTreeMap<String, PortChain<'_>> {
     let mut chains: Vec<PortChain<'_>> = Vec::new();
     for (&(protocol, number), port) in ports.iter().filter(|(_, port)| !port.targets.is_empty()) {
-        let next = PortChain { protocol, ports: number..=number, targets: &port.targets };
+        let next = PortChain { protocol, ports: number..=number, targets: &port.targets, exempt: &port.exempt };
         match chains.last_mut() {
             Some(chain) if chain.is_continued_by(&next) => chain.ports = *chain.ports.start()..=number,
             _ => chains.push(next),
@@ -90,6 +93,7 @@ impl PortChain<'_> {
         self.protocol == next.protocol
             && self.ports.end().checked_add(1) == Some(*next.ports.start())
             && self.targets.iter().map(SocketAddr::ip).eq(next.targets.iter().map(SocketAddr::ip))
+            && self.exempt == next.exempt
             && self.has_one_target_port()
             && next.has_one_target_port()
     }
@@ -113,6 +117,16 @@ impl PortChain<'_> {
     pub(super) fn plan_rules(&self, last_set_id: &mut u32) -> Vec<Step> {
         let name = self.name();
         let mut steps = vec![Step::EnsureChain(INET, name.clone()), Step::FlushChain(INET, name.clone())];
+        for address in self.exempt {
+            let rule = match *address {
+                IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Rule::default(),
+                IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Rule::default().family(Family::V4),
+                address => Rule::default().daddr(address.into()),
+            };
+            let rule = rule.verdict(Verdict::Return).comment("leave this address to the host's own server");
+            steps.push(Step::AddRule(INET, name.clone(), rule));
+        }
+
         for family in Family::BOTH {
             let of_family = self.targets.iter().filter(|target| Family::of(target.ip()) == family);
             let targets = of_family.map(|target| {

@@ -2,7 +2,7 @@
 //! containers that serve each port.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use model::Protocol;
 
@@ -25,6 +25,9 @@ pub struct PortTargets {
     pub unreachable: BTreeSet<SocketAddr>,
     /// Whether a TCP connection gets a second try when a container refuses it.
     pub retries: bool,
+    /// The addresses at which the port is left to a server of the host. `0.0.0.0` stands for all IPv4 addresses, and
+    /// `::` for all addresses.
+    pub exempt: BTreeSet<IpAddr>,
 }
 
 impl PortTargets {

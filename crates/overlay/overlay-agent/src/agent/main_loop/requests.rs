@@ -82,6 +82,22 @@ impl Agent<'_> {
                 self.change_readiness(std::slice::from_ref(link), &|causes| causes.health = health)
             }
             Request::Leave {} => return self.leave(pending),
+            Request::Join {} => {
+                self.process.join_requested = Some(Instant::now());
+                return self.examine(pending);
+            }
+            Request::Exposure {} => Response::Exposure { address: self.find_exposure() },
+            Request::Lists {} => Response::Lists { lists: self.cluster.describe_lists() },
+            Request::EditLists { network, edits } => {
+                self.cluster.edit_lists(network, edits);
+                self.state.save_cluster(&self.cluster);
+                Response::Lists { lists: self.cluster.describe_lists() }
+            }
+            Request::ConfirmLists { network, edits } => {
+                self.cluster.confirm_lists(network, edits);
+                self.announce_pending_lists();
+                Response::Lists { lists: self.cluster.describe_lists() }
+            }
             Request::Status {} | Request::Examine {} | Request::Remove { .. } => return self.examine(pending),
         };
         pending.respond(response);
@@ -124,6 +140,7 @@ impl Agent<'_> {
     /// Answers a request for which [`Self::examine`] has probed other hosts.
     pub(super) fn respond_after_probes(&mut self, pending: PendingRequest, results: examine::Results) {
         results.clear_ended_faults(&mut self.paths);
+        self.update_services();
         self.log_problems();
         let response = match &pending.request {
             Request::Remove { host } => self.remove_host(host, &results),
@@ -133,6 +150,11 @@ impl Agent<'_> {
     }
 
     fn remove_host(&mut self, host: &str, results: &examine::Results) -> Response {
+        // A host without contact considers all others down, and a removal is final.
+        if let Some(problem) = self.cluster.removal_problem().or_else(|| self.lost_address_problem()) {
+            return Response::refused(problem);
+        }
+
         match self.cluster.remove_host(host, &results.answering_hosts()) {
             Ok((host, subnets)) => {
                 self.state.save_cluster(&self.cluster);
@@ -147,6 +169,10 @@ impl Agent<'_> {
         let members = self.cluster.members();
         let mut status = status::collect(members, &self.process.config.name, &self.dataplane.local, self.problems());
         status::add_round_trips(&mut status.hosts, &self.paths.round_trips());
+        for network in &mut status.networks {
+            network.services = self.process.services.describe(network.vni);
+            network.free_addresses = self.cluster.count_free_addresses(network.vni);
+        }
         results.add_to(&mut status, members);
         Response::Status(status)
     }
@@ -173,7 +199,11 @@ impl Agent<'_> {
 
     /// Decides whether a container may join the overlay that `request` describes, and prepares this host for the ADD.
     async fn admit(&mut self, request: &AdmitRequest, arrived_at: Instant) -> Admission {
-        if let Some(problem) = self.encryption.find_problem(request, &self.process.config.name) {
+        let removal = if request.connected { None } else { self.cluster.removal_problem() };
+        if let Some(problem) = removal
+            .or_else(|| self.encryption.find_problem(request, &self.process.config.name))
+            .or_else(|| self.refuse_clear_text(request))
+        {
             return Admission::Refused(problem);
         }
 

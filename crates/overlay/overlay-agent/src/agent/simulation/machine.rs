@@ -16,6 +16,7 @@ use super::sockets::Sockets;
 use crate::agent::dataplane::Dataplane;
 use crate::agent::encryption::Encryption;
 use crate::agent::machine::Machine;
+use crate::agent::underlay::Underlay;
 use crate::clock::RESTART_GRACE_PERIOD;
 use crate::cluster::{Cluster, PersistentState};
 use crate::config::Config;
@@ -50,6 +51,14 @@ impl Machine for SimulatedMachine {
         self.kernels[self.host].state().has_address(None, ip)
     }
 
+    fn underlay_of(&self, _: IpAddr) -> Option<Underlay> {
+        None
+    }
+
+    fn source_towards(&self, _: IpAddr) -> Option<IpAddr> {
+        Some(self.kernels[self.host].state().vtep())
+    }
+
     fn open_encryption(&self, _: &Config, id: HostId, underlay: SocketAddr, is_behind_nat: bool) -> Encryption {
         let tunnel = self.kernels[self.host].state().router.map(|_| wireguard_address(id).into());
         Encryption::without_device(OwnAddresses { underlay, tunnel, is_behind_nat })
@@ -66,7 +75,7 @@ impl Machine for SimulatedMachine {
         Cluster::start_on(self.lan.interface_with_tunnel(source, tunnel), own, config, state).await
     }
 
-    fn open_dataplane(&self, _: PathBuf) -> Result<Dataplane, KernelError> {
+    fn open_dataplane(&self, _: PathBuf, _: PathBuf) -> Result<Dataplane, KernelError> {
         let tables = OverlayTables::new(Box::new(self.kernels[self.host].clone()), RESTART_GRACE_PERIOD);
         Ok(Dataplane::new(tables, Box::new(self.names.clone()), Box::new(self.mesh.clone())))
     }

@@ -25,6 +25,7 @@ use super::schedule::CHECK_INTERVAL;
 use crate::cluster::announcements::{
     ChangedEndpoints, Endpoints, HOST, HostAnnouncement, Member, changed_endpoints, decode,
 };
+use crate::host::HostId;
 use crate::networks::Vni;
 
 /// A host counts as alive for this long after its last heartbeat has arrived.
@@ -51,6 +52,12 @@ pub(in crate::cluster) struct Replicas {
     /// Whether the gossip state of every live agent has fully arrived. Agents that are still joining do not count,
     /// because they have not written their state yet. False while this host knows no other agent.
     pub(in crate::cluster) has_all_states: bool,
+    /// The removed hosts, whose states are ignored.
+    excluded: BTreeSet<HostId>,
+    /// The ids among `excluded` whose agents send heartbeats.
+    pub(in crate::cluster) excluded_alive: BTreeSet<HostId>,
+    /// Whether this host itself was removed, and so ignores all states.
+    pub(in crate::cluster) is_removed: bool,
     clock: Clock,
 }
 
@@ -131,7 +138,15 @@ pub(in crate::cluster) struct CopiedEndpoints {
 impl Replicas {
     pub(in crate::cluster) fn new() -> Self {
         let clock = Clock { now: Duration::ZERO, last: Instant::now(), resumed: Instant::now() };
-        Self { hosts: BTreeMap::new(), histories: HashMap::new(), has_all_states: false, clock }
+        Self {
+            hosts: BTreeMap::new(),
+            histories: HashMap::new(),
+            has_all_states: false,
+            excluded: BTreeSet::new(),
+            excluded_alive: BTreeSet::new(),
+            is_removed: false,
+            clock,
+        }
     }
 
     /// Returns all hosts whose gossip state is stored here. The list may include this host's previous agent process.
@@ -200,6 +215,16 @@ impl Replicas {
         }
     }
 
+    /// Ignores the hosts with these `ids` from now on, or all hosts if `own_id` is among them. Returns whether that has
+    /// dropped a copy.
+    pub(in crate::cluster) fn exclude(&mut self, ids: BTreeSet<HostId>, own_id: HostId) -> bool {
+        let count = self.hosts.len();
+        self.is_removed = ids.contains(&own_id);
+        self.hosts.retain(|_, replica| !self.is_removed && !ids.contains(&replica.host.announcement.id));
+        self.excluded = ids;
+        self.hosts.len() < count
+    }
+
     /// Updates the copies of the other hosts from their gossip `states`, and notes their heartbeats. Returns whether
     /// any copy has changed.
     ///
@@ -212,6 +237,7 @@ impl Replicas {
         self.clock.advance();
         // One of the states is this process's own, so more than one means that another agent is known.
         self.has_all_states = states.len() > 1;
+        self.excluded_alive.clear();
 
         // After an agent's restart, chitchat has several states for one address. Select the state with the highest
         // epoch, and then the latest heartbeat.
@@ -236,6 +262,13 @@ impl Replicas {
             else {
                 continue;
             };
+            if self.is_removed || self.excluded.contains(&announcement.id) {
+                if self.clock.now - last_heartbeat < HEARTBEAT_TIMEOUT {
+                    self.excluded_alive.insert(announcement.id);
+                }
+                continue;
+            }
+
             let rank = (announcement.epoch, last_heartbeat);
             if newest.get(&address).is_none_or(|(highest, ..)| rank > *highest) {
                 newest.insert(address, (rank, id, state));

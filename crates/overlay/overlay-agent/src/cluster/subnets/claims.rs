@@ -396,6 +396,9 @@ mod tests {
             definition: settings,
             local: [192, 0, 2, 7].into(),
             local_source: None,
+            interface: None,
+            vpn_subnets: BTreeSet::new(),
+            allows_clear_text: false,
             host_subnets: Vec::new(),
             host_prefixes: [(subnet, 24)].into(),
             requested: [].into(),
@@ -427,6 +430,7 @@ mod tests {
             vteps: BTreeMap::new(),
             claims: [(94, earlier)].into(),
             is_removed: false,
+            is_final: false,
         });
         let lost = Settled::Lost { network: "web".into(), subnet: preferred, replacement: Some(next) };
         assert_eq!(claims.settle(&competition(&rivals), start + CLAIM_TIME), [lost]);

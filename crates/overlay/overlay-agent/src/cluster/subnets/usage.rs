@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use model::Mac;
 
+use crate::cluster::announcements::Claim;
 use crate::cluster::announcements::Endpoints;
 use crate::networks::LocalNetwork;
 
@@ -68,6 +69,22 @@ impl Usage<'_> {
     pub(in crate::cluster) fn count_free(&self, subnet: IpNet) -> u128 {
         let local = self.local_addresses().filter(|address| subnet.contains(address)).count();
         capacity(subnet).saturating_sub((local + self.remote_addresses(subnet).len()) as u128)
+    }
+
+    /// Counts the free addresses in this host's claim `own`, and in the host subnets that none of the `others` has
+    /// claimed either. The network's fullest subnet counts.
+    pub(in crate::cluster) fn count_available(&self, own: &Claim, others: &[&Claim]) -> Option<u128> {
+        let counts = own.network.host_prefixes.iter().filter_map(|(subnet, prefix)| {
+            let is_inside = |host_subnet: &&IpNet| subnet.contains(*host_subnet);
+            let free: u128 = own.subnets.keys().filter(is_inside).map(|own| self.count_free(*own)).sum();
+
+            let claimed = others.iter().chain([&own]).flat_map(|claim| claim.subnets.keys()).filter(is_inside);
+            let total = 1_u128.checked_shl(prefix.checked_sub(subnet.prefix_len())?.into())?;
+            let unclaimed = total.saturating_sub(HashSet::<&IpNet>::from_iter(claimed).len() as u128);
+            let size = capacity(IpNet::new(subnet.addr(), *prefix).ok()?);
+            Some(free.saturating_add(unclaimed.saturating_mul(size)))
+        });
+        counts.min()
     }
 
     /// Returns the number of addresses that may have been assigned although the kernel does not show them yet.

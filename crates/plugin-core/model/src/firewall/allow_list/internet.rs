@@ -1,5 +1,7 @@
 //! The addresses of the entry `internet`.
 
+use std::net::IpAddr;
+
 use ipnet::IpNet;
 
 /// The addresses that `internet` does not include.
@@ -26,4 +28,14 @@ pub const NOT_PUBLIC: &[&str] = &[
 pub fn is_public_subnet(subnet: IpNet) -> bool {
     let mut excluded = NOT_PUBLIC.iter().filter_map(|text| text.parse::<IpNet>().ok());
     !excluded.any(|other| other.contains(&subnet) || subnet.contains(&other))
+}
+
+/// Whether packets to an address can cross the Internet: it is public, and not reserved for documentation.
+#[must_use]
+pub fn is_globally_routable(address: IpAddr) -> bool {
+    const DOCUMENTATION: [&str; 5] =
+        ["192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32", "3fff::/20"];
+
+    let mut reserved = DOCUMENTATION.iter().filter_map(|text| text.parse::<IpNet>().ok());
+    is_public_subnet(address.into()) && !reserved.any(|subnet| subnet.contains(&address))
 }

@@ -30,7 +30,8 @@ declare_keys! {
     /// and minus 150 with `encrypted`.
     MTU: Number = key(bridge::MTU.name).default(Described("the underlay's MTU minus 50"));
     /// WireGuard [encrypts](../../encryption.md) the packets between the hosts. Needs `overlay-agent` and an open
-    /// UDP port, 4795 by default.
+    /// UDP port, 4795 by default. A host with a public tunnel address
+    /// [needs this key](../../encryption.md#the-default), either `true` or `false`.
     ENCRYPTED: Flag = key("encrypted").default(Off).safety(Restricts).option(Field);
     /// The interface or address by which the other hosts reach this host, like `eth1` or `192.0.2.1`.
     UNDERLAY: Text = key("underlay").safety(Restricts).option(Host)

@@ -17,6 +17,7 @@ use nf_tables::wire::{Nft, Operator, Request, Rule, Selector, SetOperation, Verd
 
 use super::learned::{AddressRecord, NameGroup};
 use super::outer_host::OuterHost;
+use super::refusal_counts;
 use super::sets::ListSets;
 use super::{ALLOWED_LABEL, FORGED_LABEL, INTERFACES, ListsId, REFUSE_CHAIN, accept_allowed, refusal_sets};
 use crate::nftables::features::forward_filter::chain;
@@ -88,6 +89,7 @@ pub(crate) fn describe(
         to.extend(subnets.iter().copied().map(allow_gateway_pings));
         sets.sets.extend(Family::BOTH.map(|family| refusal_sets::of(id, family)));
         to.extend(Family::BOTH.into_iter().flat_map(|family| refusal_sets::rules(id, family)));
+        to.extend(Family::BOTH.map(refusal_counts::rule));
         to.push(refuse(Rule::default(), "allowTo has no entry for the destination"));
     }
     let from = lists.from.as_ref().map(|list| from_rules(&mut sets, list));
@@ -189,6 +191,7 @@ fn from_rules(sets: &mut ListSets, list: &AllowList) -> Vec<Rule> {
         let rule = Rule::default().lookup(&[Selector::ct_original_saddr(family)], set);
         rules.push(allow(rule, "allowFrom has the client"));
     }
+    rules.extend(Family::BOTH.map(refusal_counts::rule));
     rules.push(refuse(Rule::default(), "allowFrom has no entry for the client"));
     rules
 }

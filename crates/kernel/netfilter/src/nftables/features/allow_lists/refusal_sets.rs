@@ -6,13 +6,14 @@ use std::time::{Duration, SystemTime};
 
 use model::keys::firewall::ALLOW_TO;
 use model::{AllowEntry, AllowList, AllowedPeer, Family, KernelError, PortRange, Protocol};
-use nf_tables::definition::{PROBE_TTL, set};
+use nf_tables::definition::set;
 use nf_tables::private_table::commit_in_chunks;
 use nf_tables::wire::DataType::{self, Ipv4, Ipv6, Port};
 use nf_tables::wire::{CountedElement, Element, Expression, Nft, Rule, Selector, Set, Step, Value, intern};
 
 use super::ListsId;
 use super::learned::RecordFile;
+use super::refusal_counts::without_probes;
 use super::refusals::{self, MAX_RECORDS, Refusal, RefusalKind};
 use super::state_files::{self, SavedLists};
 
@@ -32,8 +33,7 @@ pub(super) fn of(id: &ListsId, family: Family) -> &'static Set {
 /// full.
 pub(super) fn rules(id: &ListsId, family: Family) -> [Rule; 3] {
     let [tcp, udp] = [Protocol::Tcp, Protocol::Udp].map(Protocol::number);
-    let ttl = Selector::ttl(family);
-    let real = || Rule::default().family(family).differs(ttl, [PROBE_TTL]).differs(ttl, [PROBE_TTL - 1]);
+    let real = || without_probes(family);
     let others = real().differs(Selector::L4PROTO, [tcp]).differs(Selector::L4PROTO, [udp]);
     let port = Selector::CT_ORIGINAL_DPORT;
     // ICMP's type is at the offset of the source port, so all pings share an element.

@@ -1,0 +1,65 @@
+//! Checks that `cnm network create --ignore` does not accept a network that is less protected than the requested one.
+
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::Runtime;
+use model::AllowList;
+use serde_json::json;
+
+use crate::new_network::safety_options::protects;
+use crate::new_network::{NewNetwork, parsed_options};
+use crate::store::local_subnets::LocalSubnets;
+
+/// Fails if the `existing` network lacks an allow-list or another protection that the user has `requested`.
+pub(super) fn check_protections(
+    runtime: &Runtime,
+    requested: &NewNetwork,
+    existing: &NetworkConfig,
+) -> Result<(), Error> {
+    check_lists(runtime, requested, existing)?;
+
+    let lacks = |what: String| {
+        Error::config(format!("network {} exists already, without {what}", existing.name))
+            .with_details("remove the network, and repeat the command")
+    };
+    if requested.internal && !existing.driver_conf().is_internal() {
+        return Err(lacks("--internal".into()));
+    }
+
+    let driver = requested.driver.with_mode(&requested.options).unwrap_or(requested.driver);
+    for (name, value) in requested.options.iter().filter(|(name, value)| protects(name, value)) {
+        // An option that is invalid by itself sets no key.
+        let Ok(parsed) = parsed_options::parse(driver, &[(name.clone(), value.clone())].into()) else { continue };
+        for (key, wanted) in parsed.keys.iter().filter(|(_, wanted)| wanted.is_boolean()) {
+            if existing.value_of(&existing.main_plugin().name, key).is_none_or(|actual| json!(actual) != *wanted) {
+                return Err(lacks(format!("{name}={wanted}")));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn check_lists(runtime: &Runtime, requested: &NewNetwork, existing: &NetworkConfig) -> Result<(), Error> {
+    let name = &existing.name;
+    for key in model::ALLOW_LIST_KEYS {
+        let Some(text) = requested.options.get(key) else { continue };
+        let wanted = AllowList::parse_option(key, text)?;
+        let option = system::message::quote(&format!("{key}={}", wanted.to_strings().join(",")));
+        let advice = format!("to give it the list, run: cnm network update {name} -o {option}");
+
+        let lists = runtime.allow_lists(existing)?;
+        let Some((_, Some(actual))) = lists.by_key().into_iter().find(|(other, _)| *other == key) else {
+            return Err(Error::config(format!("network {name} exists already, without {key}")).with_details(advice));
+        };
+
+        let local = if existing.overlay().is_some() { LocalSubnets::read(runtime)? } else { LocalSubnets::default() };
+        if let Some(extra) = actual.0.iter().find(|entry| !wanted.0.contains(entry) && !local.contain(entry)) {
+            let msg = format!("network {name} exists already, and its {key} also has {extra}");
+            return Err(Error::config(msg).with_details(advice));
+        }
+        if let Some(missing) = wanted.0.iter().find(|entry| !actual.0.contains(entry)) {
+            runtime.warn(format!("network {name} exists already, and its {key} lacks {missing}; {advice}"));
+        }
+    }
+    Ok(())
+}

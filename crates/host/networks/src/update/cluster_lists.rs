@@ -1,0 +1,134 @@
+//! Exchanges the changes of an overlay's allow-lists with the other hosts, through `overlay-agent`.
+
+use std::time::Duration;
+
+use agent_protocol::Request;
+use agent_protocol::lists::{ListEdit, NetworkLists};
+use cni_protocol::{Code, Error};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::Runtime;
+use model::{ALLOW_LIST_KEYS, AllowList};
+use serde::Deserialize;
+use system::wait::wait_until;
+
+use super::values::{Edit, NewValue};
+use crate::cluster::agent;
+use crate::store::local_subnets::LocalSubnets;
+
+/// How long the other hosts may take to apply a change.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Deserialize)]
+struct ListsResponse {
+    lists: Vec<NetworkLists>,
+}
+
+/// Returns the cluster's edits of all overlays.
+pub(super) fn read_all() -> Result<Vec<NetworkLists>, Error> {
+    Ok(agent::require::<ListsResponse>(&Request::Lists {})?.lists)
+}
+
+/// Returns the cluster's edits of one overlay.
+pub(super) fn read(network: &str) -> Result<NetworkLists, Error> {
+    Ok(read_all()?.into_iter().find(|lists| lists.network == network).unwrap_or_default())
+}
+
+/// Returns the edits by which the other hosts follow the new `values` of an overlay. It omits the entries for this
+/// host's local networks.
+pub(super) fn describe_change(
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    values: &[NewValue],
+) -> Result<Vec<ListEdit>, Error> {
+    let mut edits = Vec::new();
+    for NewValue { key, text, .. } in values.iter().filter(|value| ALLOW_LIST_KEYS.contains(&value.key.name)) {
+        // An invalid list has no entry that the other hosts could share.
+        let lists = runtime.allow_lists(network).unwrap_or_default();
+        let old = lists.by_key().into_iter().find(|(name, _)| *name == key.name).and_then(|(_, list)| list.cloned());
+        let new = text.as_ref().map(|text| AllowList::parse_option(key.name, text)).transpose()?;
+        let edit = |entry, is_listed| ListEdit { list: key.name.to_owned(), entry, is_listed, ..ListEdit::default() };
+        if old.is_some() != new.is_some() {
+            edits.push(edit(String::new(), new.is_some()));
+        }
+
+        let local = LocalSubnets::read(runtime)?;
+        let old = old.unwrap_or_default().0;
+        let new = new.unwrap_or_default().0;
+        let added = new.iter().filter(|entry| !old.contains(entry)).map(|entry| (entry, true));
+        let removed = old.iter().filter(|entry| !new.contains(entry)).map(|entry| (entry, false));
+        for (entry, is_listed) in added.chain(removed) {
+            if local.contain(entry) {
+                runtime.note(format!("{entry} is in a local network, so the other hosts do not follow this change"));
+            } else {
+                edits.push(edit(entry.to_string(), is_listed));
+            }
+        }
+    }
+    Ok(edits)
+}
+
+/// Passes `edits` to the other hosts, and waits until the running ones have applied them.
+///
+/// # Errors
+/// If a running host has not applied them in time. It still does so later.
+pub(super) fn publish(runtime: &Runtime, network: &str, edits: Vec<ListEdit>) -> Result<(), Error> {
+    agent::require::<ListsResponse>(&Request::EditLists { network: network.to_owned(), edits })
+        .map_err(|error| error.context(format!("only this host has the change of network {network}")))?;
+
+    wait_until(APPLY_TIMEOUT, POLL_INTERVAL, || read(network).is_ok_and(|lists| lists.lagging_hosts.is_empty()));
+    let NetworkLists { lagging_hosts, absent_hosts, .. } = read(network)?;
+    if !absent_hosts.is_empty() {
+        runtime.note(format!("these hosts get the change when they return: {}", absent_hosts.join(", ")));
+    }
+    if lagging_hosts.is_empty() {
+        return Ok(());
+    }
+
+    let msg =
+        format!("this host has the change of network {network}, but these hosts do not: {}", lagging_hosts.join(", "));
+    Err(Error::new(Code::TryAgain, msg).with_details(
+        "run `cnm repair` there, and keep cnm-repair.service running; on a host with an older cnm, repeat this command",
+    ))
+}
+
+/// Translates the pending edits of `lists` to edits of this host's overlay `network`.
+pub(super) fn to_own_edits(
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    lists: &NetworkLists,
+) -> Result<Vec<(String, Edit)>, Error> {
+    let local = LocalSubnets::read(runtime)?;
+    let mut own_edits = Vec::new();
+    for (key, list) in runtime.allow_lists(network)?.by_key() {
+        let (of_list, of_entries): (Vec<&ListEdit>, _) =
+            lists.edits.iter().filter(|edit| edit.list == key).partition(|edit| edit.entry.is_empty());
+        let must_exist = of_list.iter().find(|edit| edit.is_pending).map(|edit| edit.is_listed);
+
+        match (list, must_exist) {
+            (Some(_), Some(false)) => own_edits.push((key.to_owned(), Edit::Unset)),
+            (None, Some(true)) => {
+                let listed = of_entries.iter().filter(|edit| edit.is_listed).map(|edit| edit.entry.as_str());
+                let text = Vec::from_iter(listed).join(",");
+                own_edits.push((key.to_owned(), Edit::Set(if text.is_empty() { "none".into() } else { text })));
+            }
+            (None, _) => {}
+            (Some(_), _) => {
+                for edit in of_entries.iter().filter(|edit| edit.is_pending) {
+                    if edit.is_listed {
+                        own_edits.push((key.to_owned(), Edit::Add(edit.entry.clone())));
+                    } else if !AllowList::parse_option(key, &edit.entry)?.0.iter().any(|entry| local.contain(entry)) {
+                        own_edits.push((key.to_owned(), Edit::Remove(edit.entry.clone())));
+                    }
+                }
+            }
+        }
+    }
+    Ok(own_edits)
+}
+
+/// Tells the agent that this host has applied the pending edits of `lists`.
+pub(super) fn confirm(lists: &NetworkLists) -> Result<(), Error> {
+    let edits = lists.edits.iter().filter(|edit| edit.is_pending).cloned().collect();
+    agent::require::<ListsResponse>(&Request::ConfirmLists { network: lists.network.clone(), edits }).map(drop)
+}
