@@ -15,7 +15,7 @@ use cni_protocol::json::Node;
 use cni_protocol::{Code, Command, Error, Request};
 use ipnet::IpNet;
 use model::keys::vxlan_overlay::{CONTROL_PLANE, ENCRYPTED, FDB, GROUP, LOCAL, NEIGHBOURS, PEERS, UNDERLAY};
-use model::{Context, ENCRYPTED_UNDERLAY, Family, Host, KernelFeature, Link, LinkKind, LinkName, Netns};
+use model::{Context, ControlPlane, ENCRYPTED_UNDERLAY, Family, Host, KernelFeature, Link, LinkKind, LinkName, Netns};
 
 use crate::agent::add_agent_advice;
 use crate::errors::{kernel_error, not_found, not_found_code};
@@ -46,8 +46,8 @@ pub(crate) struct Underlay {
     pub(crate) bound_index: u32,
     /// The MTU between the hosts, in bytes. `None` if it is unknown.
     pub(crate) mtu: Option<u32>,
-    /// The subnets that are reachable only through a VPN. While the VPN is down, packets to them must not leak through
-    /// the default route.
+    /// The subnets that are reachable only through a VPN or a private network. While that is down, packets to them
+    /// must not leak through the default route.
     pub(crate) vpn_subnets: BTreeSet<IpNet>,
 }
 
@@ -168,9 +168,11 @@ impl UnderlayConf {
             path_mtu
         };
 
-        let vpn_subnets = match bound_device.as_ref().or(local_device.as_ref()).filter(|device| device.is_vpn()) {
-            Some(device) => vpn_subnets(command, host, device, local)?,
-            None => BTreeSet::new(),
+        let has_agent = matches!(peers, Peers::ControlPlane(ControlPlane::OverlayAgent));
+        let vpn_subnets = match bound_device.as_ref().or(local_device.as_ref()) {
+            Some(device) if device.is_vpn() => vpn_subnets(command, host, device, local)?,
+            Some(device) if has_agent && command == Command::Add => private_subnets(host, device, local)?,
+            _ => BTreeSet::new(),
         };
         let source = if self.is_default() {
             LocalSource::Default
@@ -369,6 +371,24 @@ fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> 
     // Omit this host's own address, and the other address family.
     subnets.retain(|net| net.addr() != local && net.addr().is_ipv4() == local.is_ipv4());
     Ok(subnets)
+}
+
+/// Returns the subnet of the tunnel address `local`, if its `device` leads to a private network: the host reaches the
+/// Internet by another interface, which would get the packets while `device` is down.
+fn private_subnets(host: &dyn Host, device: &Link, local: IpAddr) -> Result<BTreeSet<IpNet>, Error> {
+    // Only a default route leads to these addresses, which are reserved for documentation.
+    let elsewhere = match local {
+        IpAddr::V4(_) => IpAddr::from([203, 0, 113, 254]),
+        IpAddr::V6(_) => IpAddr::from([0x3fff, 0, 0, 0, 0, 0, 0, 1]),
+    };
+    let uplink = host.route_to(elsewhere).map_err(kernel_error)?;
+    if uplink.is_none_or(|route| route.link == device.index || route.others.contains(&device.index)) {
+        return Ok(BTreeSet::new());
+    }
+
+    let addresses = host.addresses(device.index).map_err(kernel_error)?;
+    let subnets = addresses.iter().filter(|net| net.addr() == local).map(IpNet::trunc);
+    Ok(subnets.filter(|net| net.addr() != local).collect())
 }
 
 /// Returns whether the interface can send packets to other hosts. `lo` and dummy devices cannot.

@@ -20,6 +20,7 @@ const NOT_STATE: &[&str] = &[
     "/run/cnm-dns.lock",
     "/run/cnm-networks.lock",
     "/run/.cnm-tests-",
+    "/run/overlay-agent.log",
     "/run/cnm-records/complete-ruleset",
     // On a timer, the agent saves in these files what it has learned from other hosts.
     "/var/lib/cni/overlay-agent/hosts.",

@@ -90,7 +90,10 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         check_subnets_are_free(runtime, &new, &networks)?;
     }
 
-    check_configuration(runtime, &network).map_err(|error| defaults.explain(error))?;
+    // The default of `encrypted` depends on the cluster's overlay of the same name, so `complete_from_api` checks it.
+    let mut checked = new.clone();
+    checked.options.entry("encrypted".into()).or_insert_with(|| "false".into());
+    check_configuration(runtime, &checked.to_cni(&runtime.config_dir)?).map_err(|error| defaults.explain(error))?;
     warn_of_missing_cluster(runtime, &network);
     new.write().map(|()| json!({}))
 }

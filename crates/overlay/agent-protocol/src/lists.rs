@@ -1,5 +1,7 @@
 //! The edits by which `cnm network update` changes an overlay's allow-lists on all hosts.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The addition or removal of one entry of an allow-list.
@@ -30,4 +32,22 @@ pub struct NetworkLists {
     pub lagging_hosts: Vec<String>,
     /// The hosts that have the overlay, and send no heartbeats.
     pub absent_hosts: Vec<String>,
+    /// The options that each other host advertises for the overlay, among them its lists.
+    pub other_options: Vec<BTreeMap<String, String>>,
+}
+
+impl NetworkLists {
+    /// Returns the entries of the list `key` on each other host; `None` for a host without that list.
+    pub fn of_other_hosts(&self, key: &str) -> Vec<Option<Vec<&str>>> {
+        let mut lists = Vec::new();
+        for text in self.other_options.iter().map(|options| options.get(key)) {
+            lists.push(text.map(|text| text.split(',').filter(|entry| !["", "none"].contains(entry)).collect()));
+        }
+        lists
+    }
+
+    /// Whether the latest edit of the `entry` of the list `key` has added it. `None` without an edit.
+    pub fn is_listed(&self, key: &str, entry: &str) -> Option<bool> {
+        self.edits.iter().find(|edit| edit.list == key && edit.entry == entry).map(|edit| edit.is_listed)
+    }
 }

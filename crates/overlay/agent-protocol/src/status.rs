@@ -23,6 +23,7 @@ pub struct Status {
     /// The host subnets of this host.
     pub subnets: BTreeSet<IpNet>,
     /// The fingerprint of the key with which this host sends. `None` if the cluster has no key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// Whether `cnm cluster rm` has removed this host, which has not joined again.
     #[serde(rename = "removed", skip_serializing_if = "std::ops::Not::not")]

@@ -402,9 +402,11 @@ mod tests {
     }
 
     #[test]
-    fn metrics_are_served_on_loopback_only() {
-        assert!(error("insecure = true\nmetrics = '0.0.0.0:9794'").contains("not a loopback address"));
-        Config::parse("insecure = true\nmetrics = '[::1]:9794'").unwrap();
+    fn metrics_are_served_at_the_named_address() {
+        for address in ["10.1.2.10:9794", "[::1]:9794"] {
+            let config = Config::parse(&format!("insecure = true\nmetrics = '{address}'")).unwrap();
+            assert_eq!(config.metrics, address.parse().ok());
+        }
     }
 
     #[test]

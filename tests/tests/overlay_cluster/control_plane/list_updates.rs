@@ -80,7 +80,10 @@ fn concurrent_updates_both_count_and_do_not_change_a_later_overlay() {
     first.cnm("network create -d overlay -o allowTo=10.1.2.1,10.1.2.20 shop");
     second.wait_for_network("shop");
     second.cnm("network create -d overlay shop");
-    first.wait_for_output("cluster ls", ".0/26");
+    eventually("the first host knows that both have the overlay", || match first.cnm("cluster ls") {
+        hosts if hosts.matches("/26").count() == 2 => Ok(()),
+        hosts => Err(hosts),
+    });
 
     second.kill_agent();
     first.wait_for("h2", "alive", false);

@@ -31,7 +31,7 @@ fn a_service_without_a_ready_replica_stays_listed_and_is_logged() {
     first.remove_host(&second);
     first.wait_for_log("host h2 (10.1.2.11) was removed");
     first.wait_for_output("overlay", "0/0");
-    assert!(!first.cnm("status").contains("service db"));
+    assert!(first.cnm("status").contains("service db has no ready replica (0 of 0)"));
 }
 
 fn switch_off(host: &mut Member) {

@@ -128,7 +128,7 @@ fn the_agent_can_refuse_a_network_before_an_address_is_assigned() {
     let question = agent.join().expect("the agent");
     let expected = serde_json::json!({"check": {
         "name": "blue", "vni": 42, "port": 4789, "mtu": 1450, "subnets": ["10.94.0.0/16"],
-        "local": "192.0.2.1", "localSource": "interface", "parts": ["10.94.1.0/24"],
+        "local": "192.0.2.1", "localSource": "interface", "interface": "up0", "parts": ["10.94.1.0/24"],
         "hostPrefixes": {"10.94.0.0/16": 24}, "requested": [], "claim": true, "internal": false,
     }});
     assert_eq!(question, expected);

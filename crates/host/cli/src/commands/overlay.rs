@@ -185,10 +185,10 @@ mod tests {
             "problems": [{"vni": null, "host": null, "msg": "three uses another key", "details": "write the same key"}],
         });
         let expected = "\
-HOST    ADDRESS           AGENT     LAST CONTACT   ROUND TRIP   ENCRYPTED   VERSION
-two     192.0.2.8:4794    running   0.1 s ago      2.1 ms       yes         -
-three   192.0.2.9:4794    silent    4.0 s ago      -            -           0.2.0
-four    192.0.2.10:4794   down      5 h ago        -            -           -
+HOST    ADDRESS           AGENT     LAST CONTACT   ROUND TRIP   ENCRYPTED   VERSION   KEY
+two     192.0.2.8:4794    running   0.1 s ago      2.1 ms       yes         -         -
+three   192.0.2.9:4794    silent    4.0 s ago      -            -           0.2.0     -
+four    192.0.2.10:4794   down      5 h ago        -            -           -         -
 
 NETWORK   CONTAINER      ADDRESSES   MAC                 HOST
 web       (gateway)      10.94.7.1   02:42:0a:5e:07:03   one

@@ -21,7 +21,7 @@ pub(super) fn examine(findings: &mut Findings) {
     findings.record_check("that the health of containers is up to date", outcome);
 }
 
-/// Adds a warning for each service of the `networks` that has replicas, but no ready one. `status` is the agent's.
+/// Adds a warning for each service of the `networks` that has no ready replica. `status` is the agent's.
 pub(super) fn examine_services(findings: &mut Findings, networks: &[NetworkConfig], status: Option<&Status>) {
     for network in networks.iter().map(|network| &network.name) {
         let mut services = match read_services(network) {
@@ -36,18 +36,16 @@ pub(super) fn examine_services(findings: &mut Findings, networks: &[NetworkConfi
             add_lost_replicas(&mut services, network, status);
         }
 
-        for service in services.iter().filter(|service| service.count_ready() == 0 && service.count_known() > 0) {
+        for service in services.iter().filter(|service| service.count_ready() == 0) {
             let lost = service.lost.iter().map(ToString::to_string);
             let replicas = Vec::from_iter(lost.chain(service.replicas.iter().map(ToString::to_string)));
-            let msg = format!(
-                "service {} has no ready replica (0 of {}): {}",
-                service.name,
-                service.count_known(),
-                short_list(&replicas, MAX_NAMED_CONTAINERS)
-            );
+            let mut msg = format!("service {} has no ready replica (0 of {})", service.name, service.count_known());
+            if !replicas.is_empty() {
+                msg = format!("{msg}: {}", short_list(&replicas, MAX_NAMED_CONTAINERS));
+            }
             findings.add_warning(
                 network,
-                Error::config(msg).with_details("look at these containers, or start another replica"),
+                Error::config(msg).with_details("look at its containers, or start another replica"),
             );
         }
     }

@@ -17,7 +17,7 @@ use cni_protocol::{Code, Error};
 use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
 use linux::Linux;
-use model::{OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKET};
+use model::{OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKET, PENDING_LISTS_FILE};
 use serde::{Deserialize, Serialize};
 use system::daemon::has_systemd;
 use system::file;
@@ -294,7 +294,9 @@ pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
             fs::remove_dir_all(directory).map_err(|error| Error::io("delete", directory, error))?;
         }
     }
-    file::remove(Path::new(CONFIG_FILE)).map_err(|error| Error::io("delete", CONFIG_FILE, error))?;
+    for path in [PENDING_LISTS_FILE, CONFIG_FILE] {
+        file::remove(Path::new(path)).map_err(|error| Error::io("delete", path, error))?;
+    }
     Ok(removed)
 }
 

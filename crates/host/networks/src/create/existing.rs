@@ -7,7 +7,7 @@ use model::AllowList;
 use serde_json::json;
 
 use crate::new_network::safety_options::protects;
-use crate::new_network::{NewNetwork, parsed_options};
+use crate::new_network::{Driver, NewNetwork, parsed_options};
 use crate::store::local_subnets::LocalSubnets;
 
 /// Fails if the `existing` network lacks an allow-list or another protection that the user has `requested`.
@@ -22,7 +22,8 @@ pub(super) fn check_protections(
         Error::config(format!("network {} exists already, without {what}", existing.name))
             .with_details("remove the network, and repeat the command")
     };
-    if requested.internal && !existing.driver_conf().is_internal() {
+    let can_be_internal = matches!(requested.driver, Driver::Bridge | Driver::Overlay);
+    if requested.internal && can_be_internal && !existing.driver_conf().is_internal() {
         return Err(lacks("--internal".into()));
     }
 
@@ -30,9 +31,12 @@ pub(super) fn check_protections(
     for (name, value) in requested.options.iter().filter(|(name, value)| protects(name, value)) {
         // An option that is invalid by itself sets no key.
         let Ok(parsed) = parsed_options::parse(driver, &[(name.clone(), value.clone())].into()) else { continue };
-        for (key, wanted) in parsed.keys.iter().filter(|(_, wanted)| wanted.is_boolean()) {
-            if existing.value_of(&existing.main_plugin().name, key).is_none_or(|actual| json!(actual) != *wanted) {
-                return Err(lacks(format!("{name}={wanted}")));
+        let main = (&*existing.main_plugin().name, &parsed.keys);
+        for (plugin, keys) in parsed.chained_plugin_keys.iter().map(|(plugin, keys)| (*plugin, keys)).chain([main]) {
+            for (key, wanted) in keys.iter().filter(|(key, _)| !model::ALLOW_LIST_KEYS.contains(&key.as_str())) {
+                if existing.value_of(plugin, key).is_none_or(|actual| json!(actual) != *wanted) {
+                    return Err(lacks(format!("{name}={value}")));
+                }
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Exchanges the changes of an overlay's allow-lists with the other hosts, through `overlay-agent`.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use agent_protocol::Request;
@@ -34,34 +35,55 @@ pub(super) fn read(network: &str) -> Result<NetworkLists, Error> {
     Ok(read_all()?.into_iter().find(|lists| lists.network == network).unwrap_or_default())
 }
 
-/// Returns the edits by which the other hosts follow the new `values` of an overlay. It omits the entries for this
-/// host's local networks.
+/// Returns the edits by which the other hosts follow the user's `requested` edits, which result in the new `values`.
+/// It omits the entries for this host's local networks.
 pub(super) fn describe_change(
     runtime: &Runtime,
     network: &NetworkConfig,
+    requested: &[(String, Edit)],
     values: &[NewValue],
+    in_cluster: &NetworkLists,
 ) -> Result<Vec<ListEdit>, Error> {
     let mut edits = Vec::new();
     for NewValue { key, text, .. } in values.iter().filter(|value| ALLOW_LIST_KEYS.contains(&value.key.name)) {
+        let key = key.name;
         // An invalid list has no entry that the other hosts could share.
         let lists = runtime.allow_lists(network).unwrap_or_default();
-        let old = lists.by_key().into_iter().find(|(name, _)| *name == key.name).and_then(|(_, list)| list.cloned());
-        let new = text.as_ref().map(|text| AllowList::parse_option(key.name, text)).transpose()?;
-        let edit = |entry, is_listed| ListEdit { list: key.name.to_owned(), entry, is_listed, ..ListEdit::default() };
-        if old.is_some() != new.is_some() {
+        let old = lists.by_key().into_iter().find(|(name, _)| *name == key).and_then(|(_, list)| list.cloned());
+        let new = text.as_ref().map(|text| AllowList::parse_option(key, text)).transpose()?;
+        let others = in_cluster.of_other_hosts(key);
+        let edit = |entry, is_listed| ListEdit { list: key.to_owned(), entry, is_listed, ..ListEdit::default() };
+        if old.is_some() != new.is_some() || others.iter().any(|list| list.is_some() != new.is_some()) {
             edits.push(edit(String::new(), new.is_some()));
         }
 
-        let local = LocalSubnets::read(runtime)?;
         let old = old.unwrap_or_default().0;
         let new = new.unwrap_or_default().0;
-        let added = new.iter().filter(|entry| !old.contains(entry)).map(|entry| (entry, true));
-        let removed = old.iter().filter(|entry| !new.contains(entry)).map(|entry| (entry, false));
-        for (entry, is_listed) in added.chain(removed) {
-            if local.contain(entry) {
+        let mut concerned = Vec::new();
+        for (_, request) in requested.iter().filter(|(name, _)| name == key) {
+            if let Edit::Add(text) | Edit::Remove(text) = request {
+                concerned.extend(AllowList::parse_option(key, text)?.0);
+                continue;
+            }
+            // Another host may have an entry that only a later version of cnm knows.
+            let elsewhere =
+                others.iter().flatten().flatten().filter_map(|text| AllowList::parse_option(key, text).ok());
+            concerned.extend(elsewhere.flat_map(|list| list.0).chain(old.iter().chain(&new).cloned()));
+        }
+
+        let local = LocalSubnets::read(runtime)?;
+        let mut seen = HashSet::new();
+        for entry in concerned.iter().filter(|entry| seen.insert(entry.to_string())) {
+            let text = entry.to_string();
+            let is_listed = new.contains(entry);
+            let changes_here = old.contains(entry) != is_listed;
+            let differs_elsewhere = in_cluster.is_listed(key, &text) != Some(is_listed)
+                && others.iter().any(|list| list.as_ref().is_some_and(|list| list.contains(&&*text)) != is_listed);
+
+            if !local.contain(entry) && (changes_here || differs_elsewhere) {
+                edits.push(edit(text, is_listed));
+            } else if changes_here {
                 runtime.note(format!("{entry} is in a local network, so the other hosts do not follow this change"));
-            } else {
-                edits.push(edit(entry.to_string(), is_listed));
             }
         }
     }
@@ -73,8 +95,11 @@ pub(super) fn describe_change(
 /// # Errors
 /// If a running host has not applied them in time. It still does so later.
 pub(super) fn publish(runtime: &Runtime, network: &str, edits: Vec<ListEdit>) -> Result<(), Error> {
-    agent::require::<ListsResponse>(&Request::EditLists { network: network.to_owned(), edits })
-        .map_err(|error| error.context(format!("only this host has the change of network {network}")))?;
+    // Without edits, an earlier change may still be missing on a host.
+    if !edits.is_empty() {
+        agent::require::<ListsResponse>(&Request::EditLists { network: network.to_owned(), edits })
+            .map_err(|error| error.context(format!("only this host has the change of network {network}")))?;
+    }
 
     wait_until(APPLY_TIMEOUT, POLL_INTERVAL, || read(network).is_ok_and(|lists| lists.lagging_hosts.is_empty()));
     let NetworkLists { lagging_hosts, absent_hosts, .. } = read(network)?;

@@ -19,10 +19,9 @@ use cni_runtime::runtime::{Runtime, is_rootless_podman, lock_network};
 use cni_runtime::sandbox::{self, without_var};
 use engine_client::podman::internals::lock_networks;
 use installed_runtimes::ignored_keys;
-use model::LockMode;
-use model::PENDING_LISTS_FILE;
 use model::keys::firewall::ALLOW_TO;
 use model::keys::vxlan_overlay::ENCRYPTED;
+use model::{ALLOW_LIST_KEYS, LockMode, PENDING_LISTS_FILE};
 
 use self::file::ChangedFile;
 pub use self::values::{Edit, NewValue};
@@ -42,8 +41,8 @@ pub struct Update {
     pub network: NetworkConfig,
     /// The keys' new values.
     pub values: Vec<NewValue>,
-    /// What the overlay's other hosts must change.
-    shared: Vec<ListEdit>,
+    /// What the overlay's other hosts must change. `None` if the update does not concern them.
+    shared: Option<Vec<ListEdit>>,
 }
 
 /// Who has asked for an update.
@@ -64,8 +63,8 @@ pub fn update(runtime: &Runtime, argument: &str, edits: &[(String, Edit)]) -> Re
     apply_cluster_edits(runtime).unwrap_or_else(|error| runtime.warn(error));
 
     let mut update = update_this_host(runtime, argument, edits, Requester::User)?;
-    if !update.shared.is_empty() {
-        cluster_lists::publish(runtime, &update.network.name, std::mem::take(&mut update.shared))?;
+    if let Some(shared) = update.shared.take() {
+        cluster_lists::publish(runtime, &update.network.name, shared)?;
     }
     Ok(update)
 }
@@ -118,17 +117,22 @@ fn update_this_host(
     }
     let has_other_hosts = definitions::is_agent_overlay(&network) && agent::may_know_other_hosts();
     let in_cluster = if has_other_hosts { cluster_lists::read(&name) } else { Ok(NetworkLists::default()) };
-    let cluster_edits = in_cluster.as_ref().map_or(&[][..], |lists| &lists.edits);
-    let values = values::compute(runtime, &network, edits, cluster_edits)?;
+    let known = in_cluster.as_ref().cloned().unwrap_or_default();
+    let values = values::compute(runtime, &network, edits, &known)?;
 
-    let mut shared = Vec::new();
-    if has_other_hosts && requester == Requester::User {
-        shared = cluster_lists::describe_change(runtime, &network, &values)?;
-    }
-    if !shared.is_empty() {
-        in_cluster.map_err(|error| {
-            error.context(format!("network {name} is unchanged, because its other hosts cannot follow"))
-        })?;
+    let mut shared = None;
+    let names_a_list = values.iter().any(|value| ALLOW_LIST_KEYS.contains(&value.key.name));
+    if has_other_hosts && names_a_list && requester == Requester::User {
+        let changes = cluster_lists::describe_change(runtime, &network, edits, &values, &known)?;
+        match in_cluster {
+            Ok(_) => shared = Some(changes),
+            Err(_) if changes.is_empty() => {}
+            Err(error) => {
+                return Err(
+                    error.context(format!("network {name} is unchanged, because its other hosts cannot follow"))
+                );
+            }
+        }
     }
 
     let mut files = Vec::new();

@@ -1,10 +1,9 @@
 //! Computes and checks the values that `cnm network update` writes.
 
 use std::collections::BTreeMap;
-use std::collections::HashSet;
 use std::net::IpAddr;
 
-use agent_protocol::lists::ListEdit;
+use agent_protocol::lists::NetworkLists;
 use cni_protocol::Error;
 use cni_protocol::json::Json;
 use cni_runtime::configuration::NetworkConfig;
@@ -56,13 +55,13 @@ impl NewValue {
     }
 }
 
-/// Applies `edits`, each for the key of its name, to a network's current values. An entry that `cluster_edits` have
-/// removed may be removed again, because users repeat a command on each host.
+/// Applies `edits`, each for the key of its name, to a network's current values. An entry that this host lacks
+/// may be removed if another host has it, or has removed it: users repeat a command on each host.
 pub(super) fn compute(
     runtime: &Runtime,
     network: &NetworkConfig,
     edits: &[(String, Edit)],
-    cluster_edits: &[ListEdit],
+    in_cluster: &NetworkLists,
 ) -> Result<Vec<NewValue>, Error> {
     let mut values = Vec::new();
     for (name, edit) in edits.iter().filter(|(name, _)| keys::live().all(|(_, key)| key.name != name)) {
@@ -75,7 +74,7 @@ pub(super) fn compute(
     for (plugin, key) in keys::live() {
         let of_key = Vec::from_iter(edits.iter().filter(|(name, _)| name == key.name).map(|(_, edit)| edit));
         if !of_key.is_empty() {
-            let text = edit_value(runtime, network, key, &of_key, cluster_edits)
+            let text = edit_value(runtime, network, key, &of_key, in_cluster)
                 .map_err(|error| error.context(format!("option {}", key.name)))?;
             values.push(NewValue { plugin, key, text });
         }
@@ -131,7 +130,7 @@ fn edit_value(
     network: &NetworkConfig,
     key: &Declaration,
     edits: &[&Edit],
-    cluster_edits: &[ListEdit],
+    in_cluster: &NetworkLists,
 ) -> Result<Option<String>, Error> {
     let is_peers = key.name == PEERS.name;
     if is_peers && (network.value_of("vxlan-overlay", PEERS.name).is_none() || edits.contains(&&Edit::Unset)) {
@@ -153,7 +152,7 @@ fn edit_value(
         Edit::Set(text) if key.value_type == ValueType::Flag => return Ok(Some(parse_flag(text)?.to_string())),
         _ if key.value_type == ValueType::Flag => return Err(Error::config("it is no list; set it with -o")),
         Edit::Set(text) => parse_entries(key, text)?,
-        Edit::Add(_) | Edit::Remove(_) => edit_list(key, read_entries(runtime, network, key)?, edits, cluster_edits)?,
+        Edit::Add(_) | Edit::Remove(_) => edit_list(key, read_entries(runtime, network, key)?, edits, in_cluster)?,
     };
     match entries.join(",") {
         text if is_peers && text.is_empty() => Err(Error::config("the list must have this host's address")),
@@ -180,10 +179,10 @@ fn edit_list(
     key: &Declaration,
     mut entries: Vec<String>,
     edits: &[&Edit],
-    cluster_edits: &[ListEdit],
+    in_cluster: &NetworkLists,
 ) -> Result<Vec<String>, Error> {
-    let removals = cluster_edits.iter().filter(|edit| edit.list == key.name && !edit.is_listed);
-    let removed = HashSet::<&String>::from_iter(removals.map(|edit| &edit.entry));
+    let elsewhere = Vec::from_iter(in_cluster.of_other_hosts(key.name).into_iter().flatten().flatten());
+    let is_known = |entry: &str| elsewhere.contains(&entry) || in_cluster.is_listed(key.name, entry).is_some();
 
     for edit in edits {
         let (Edit::Add(text) | Edit::Remove(text)) = edit else { continue };
@@ -197,7 +196,7 @@ fn edit_list(
                 (Edit::Add(_), true) => {}
                 (Edit::Add(_), false) => entries.push(entry),
                 (_, true) => entries.retain(|other| *other != entry),
-                (_, false) if removed.contains(&entry) => {}
+                (_, false) if is_known(&entry) => {}
                 (_, false) => {
                     return Err(Error::config(format!("the list has no entry {entry}"))
                         .with_details("`cnm network inspect` shows its entries"));

@@ -165,7 +165,8 @@ impl Cluster {
         let known = &members.list_edits;
 
         let mut all = Vec::new();
-        for network in known.networks() {
+        let defined = members.catalog.0.keys().map(String::as_str);
+        for network in defined.chain(known.networks()).collect::<BTreeSet<&str>>() {
             let mut lists = NetworkLists { network: network.to_owned(), ..NetworkLists::default() };
             for (key, edit) in known.of_network(network) {
                 let Some((list, entry)) = key[network.len() + 1..].split_once(' ') else { continue };
@@ -180,6 +181,11 @@ impl Cluster {
 
             let checksum = known.checksum(network);
             for copy in members.decide(network).others {
+                lists.other_options.extend(copy.network.options.clone());
+                if lists.edits.is_empty() {
+                    continue;
+                }
+
                 let mut running = members.others().filter(|host| !members.is_unreachable(host.address));
                 match running.find(|host| host.announcement.id == copy.id) {
                     Some(host) if host.announcement.lists.get(network) == Some(&checksum) => {}

@@ -36,8 +36,11 @@ pub(super) struct Servers {
     reserved: BTreeMap<Server, Instant>,
     /// The servers that get no connections, because they have started after the port.
     hidden: BTreeSet<Server>,
-    /// The ports that are not new.
-    published: BTreeSet<Port>,
+    /// The ports that are not new, each with the time at which it last had a container. A port stays here while its
+    /// containers restart, so that no server can take it then.
+    published: BTreeMap<Port, Instant>,
+    /// The ports that have a container.
+    active: BTreeSet<Port>,
     last_check: Option<Instant>,
 }
 
@@ -48,7 +51,8 @@ impl Servers {
         let saved: Vec<Server> =
             fs::read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
         let reserved = saved.into_iter().map(|server| (server, Instant::now())).collect();
-        Self { path, reserved, hidden: BTreeSet::new(), published: published.into_iter().collect(), last_check: None }
+        let published = published.into_iter().map(|port| (port, Instant::now())).collect();
+        Self { path, reserved, hidden: BTreeSet::new(), published, active: BTreeSet::new(), last_check: None }
     }
 
     /// Sets the addresses that `ports` leave to this host's servers. `held` are the ports that local containers
@@ -58,11 +62,13 @@ impl Servers {
         let active = ports.iter().filter(|(_, port)| !port.targets.is_empty()).map(|(port, _)| *port);
         let active = BTreeSet::from_iter(active);
 
+        self.published.retain(|port, seen| self.active.contains(port) || seen.elapsed() < RESERVATION_TIME);
         let is_due = self.last_check.is_none_or(|time| time.elapsed() >= CHECK_INTERVAL);
-        if is_due || !active.is_subset(&self.published) {
+        if is_due || !active.is_subset(&self.active) {
             self.check(&active)?;
         }
-        self.published = active;
+        self.published.extend(active.union(&self.active).map(|port| (*port, Instant::now())));
+        self.active = active;
         self.reserved.retain(|(port, _), seen| !held.contains(port) && seen.elapsed() < RESERVATION_TIME);
         self.hidden.retain(|(port, _)| !held.contains(port));
 
@@ -91,7 +97,7 @@ impl Servers {
                 // No port is published at the other loopback addresses.
                 let clashes =
                     active.contains(&port) && (!address.ip().is_loopback() || address.ip() == Ipv4Addr::LOCALHOST);
-                if self.reserved.contains_key(&server) || (clashes && !self.published.contains(&port)) {
+                if self.reserved.contains_key(&server) || (clashes && !self.published.contains_key(&port)) {
                     self.reserved.insert(server, Instant::now());
                 } else if clashes {
                     self.hidden.insert(server);
@@ -120,7 +126,7 @@ impl Servers {
         };
 
         let mut problems = Vec::new();
-        for server in self.reserved.keys().filter(|(port, _)| self.published.contains(port)) {
+        for server in self.reserved.keys().filter(|(port, _)| self.active.contains(port)) {
             let msg = format!("{}, so connections to that address do not reach the containers", describe(server));
             let details =
                 format!("{}. The port gets the address five minutes after the server has ended", advice(server));

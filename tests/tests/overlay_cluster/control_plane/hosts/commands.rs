@@ -18,11 +18,13 @@ fn two_commands_make_a_cluster_and_its_overlay_is_created_once() {
     assert!(first.cnm_fails("cluster init").contains("in a cluster already"));
     first.start_agent();
     let line = printed.lines().last().unwrap().trim();
-    assert_eq!(line, format!("cnm cluster join {}", first.cnm("cluster token").trim()));
+    assert_eq!(line, format!("cnm cluster join <<< {}", first.cnm("cluster token").trim()));
+    let pasted = line;
+    let line = line.replace("<<< ", "");
 
     let mut second = Member::in_lan(&lan, 2);
     assert!(second.cnm_fails(&line[4..line.len() - 3]).contains("its end is missing"));
-    second.write_file("/run/token", format!("{line}\r\n"));
+    second.write_file("/run/token", format!("{pasted}\r\n"));
     let from_stdin = format!("{} cluster join </run/token", second.plugins().program("cnm").display());
     assert!(second.start("sh", &["-c", &from_stdin]).finish().expect_success().contains("cnm has written"));
     second.start_agent();
@@ -129,6 +131,8 @@ fn hosts_that_leave_or_are_removed_give_their_subnets_back() {
     second.cnm("disconnect shop db");
     second.run("ip link set eth0 up");
     second.start_agent();
+    second.wait_for_problem("status", &["was removed from its cluster"]);
+    second.cnm(&format!("cluster join {}", first.cnm("cluster token")));
     first.wait_for("h2", "alive", true);
     first.wait_for("h2", "subnets", Value::Array(Vec::new()));
     assert_eq!(fourth.cnm_json("cluster ls")[0]["subnets"].as_array().map(Vec::len), Some(1));

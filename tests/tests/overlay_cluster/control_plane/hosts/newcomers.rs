@@ -127,6 +127,10 @@ fn create_and_fail(first: &Member, second: &mut Member) {
 fn assert_removal_wins(first: &Member, second: &mut Member) {
     wait_until_gone(first, "shop");
     second.start_agent();
+    assert_network_stays_removed(first, second);
+}
+
+fn assert_network_stays_removed(first: &Member, second: &Member) {
     second.cnm("repair --ingress");
     second.wait_for_problem("status", &["has removed the network"]);
     first.wait_for("h2", "alive", true);
@@ -157,7 +161,13 @@ fn a_removal_wins_against_a_host_that_was_taken_out_of_the_cluster_afterwards() 
     create_and_fail(&first, &mut second);
     first.cnm("network rm shop");
     first.remove_host(&second);
-    assert_removal_wins(&first, &mut second);
+    wait_until_gone(&first, "shop");
+
+    second.start_agent();
+    second.wait_for_problem("status", &["was removed from its cluster"]);
+    // The command may report the removed network as a problem.
+    second.try_cnm(&format!("cluster join {}", first.cnm("cluster token")));
+    assert_network_stays_removed(&first, &second);
 }
 
 #[test]

@@ -292,7 +292,7 @@ fn copies_of_a_virtual_machine_get_different_subnets() {
 }
 
 #[test]
-fn the_subnet_that_a_removed_host_claims_around_its_return_is_reserved() {
+fn a_removed_host_that_claims_a_subnet_around_its_return_stays_out() {
     for delay in (0..8).map(|step| SECOND / 2 * step) {
         with_hosts(3, async |simulation| {
             simulation.partition(|host| host == 2);
@@ -306,14 +306,18 @@ fn the_subnet_that_a_removed_host_claims_around_its_return_is_reserved() {
             };
             let claim_later = async {
                 sleep(SECOND * 2).await;
-                claim(simulation, 2).await.subnets
+                simulation.admit(2, request(simulation, 2)).await.ok()
             };
-            let ((), subnets) = tokio::join!(reunite, claim_later);
+            let ((), claimed) = tokio::join!(reunite, claim_later);
             sleep(SECOND * 6).await;
 
+            let refusal = simulation.admit(2, request(simulation, 2)).await.unwrap_err();
+            assert!(refusal.contains("was removed"), "after {delay:?}: {refusal}");
             simulation.stop(0).await;
             let saved = fs::read_to_string(simulation.state_directory(0).join("hosts.json")).unwrap();
-            assert!(saved.contains(&subnets.first().unwrap().to_string()), "after {delay:?}: {saved}");
+            for subnet in claimed.into_iter().flat_map(|claimed| claimed.subnets) {
+                assert!(!saved.contains(&subnet.to_string()), "after {delay:?}: {saved}");
+            }
         });
     }
 }
