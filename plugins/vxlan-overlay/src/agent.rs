@@ -6,12 +6,15 @@
 //!
 //! If the agent has never run, the plugin derives the host subnet from the last bits of the tunnel address.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use agent_protocol::{CONFIG_FILE, EMPTY_SANDBOX_PREFIX, LinkSettings, Request as AgentRequest, SavedTunnel};
+use agent_protocol::{
+    CONFIG_FILE, EMPTY_SANDBOX_PREFIX, LinkSettings, LocalSource, Request as AgentRequest, SavedTunnel,
+};
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Code, Command, Error, Request};
 use ipnet::IpNet;
@@ -20,7 +23,6 @@ use model::{Context, LinkName, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, 
 
 use crate::errors::kernel_error;
 use crate::subnet::{HostSubnets, Subnets};
-use crate::underlay::Underlay;
 
 /// The advice for a host that belongs to a cluster, but whose agent has stopped or hangs.
 const RESTART_AGENT: &str = "run: systemctl restart overlay-agent";
@@ -28,7 +30,10 @@ const RESTART_AGENT: &str = "run: systemctl restart overlay-agent";
 /// This host's settings of an overlay, which `overlay-agent` is asked to compare with the other hosts' settings.
 pub(crate) struct LocalSettings<'a> {
     pub(crate) vxlan: &'a Vxlan,
-    pub(crate) underlay: &'a Underlay,
+    /// How the VXLAN device's local address was chosen: automatically, from a configured interface, or explicitly.
+    pub(crate) local_source: LocalSource,
+    /// See [`agent_protocol::AdmitRequest::vpn_subnets`].
+    pub(crate) vpn_subnets: &'a BTreeSet<IpNet>,
     /// See [`agent_protocol::AdmitRequest::interface`].
     pub(crate) interface: Option<&'a String>,
     /// Whether the configuration says `encrypted: false`.
@@ -107,9 +112,9 @@ impl LocalSettings<'_> {
                 encrypted: self.encrypted,
             },
             local: self.vxlan.local,
-            local_source: Some(self.underlay.source),
+            local_source: Some(self.local_source),
             interface: self.interface.cloned(),
-            vpn_subnets: self.underlay.vpn_subnets.clone(),
+            vpn_subnets: self.vpn_subnets.clone(),
             allows_clear_text: self.allows_clear_text,
             host_subnets: self.subnets.map(|subnets| subnets.host.clone()).unwrap_or_default(),
             host_prefixes: self.divided().iter().copied().collect(),

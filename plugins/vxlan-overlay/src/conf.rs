@@ -291,7 +291,8 @@ impl Tunnel {
         let conf = request.conf();
         let settings = LocalSettings {
             vxlan: &self.vxlan,
-            underlay: &self.underlay,
+            local_source: self.underlay.source,
+            vpn_subnets: &self.underlay.vpn_subnets,
             interface: self.underlay_conf.device.as_ref().or(self.underlay.local_device.as_ref()),
             allows_clear_text: keys::ENCRYPTED.get(&conf)? == Some(false),
             mtu: self.mtu,

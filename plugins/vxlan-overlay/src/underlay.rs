@@ -373,8 +373,8 @@ fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> 
     Ok(subnets)
 }
 
-/// Returns the subnet of the tunnel address `local`, if its `device` leads to a private network: the host reaches the
-/// Internet by another interface, which would get the packets while `device` is down.
+/// Returns the subnets around the tunnel address `local`, if its `device` leads to a private network: the host reaches
+/// the Internet by another interface, which would get the packets while `device` is down.
 fn private_subnets(host: &dyn Host, device: &Link, local: IpAddr) -> Result<BTreeSet<IpNet>, Error> {
     // Only a default route leads to these addresses, which are reserved for documentation.
     let elsewhere = match local {
@@ -386,9 +386,9 @@ fn private_subnets(host: &dyn Host, device: &Link, local: IpAddr) -> Result<BTre
         return Ok(BTreeSet::new());
     }
 
-    let addresses = host.addresses(device.index).map_err(kernel_error)?;
-    let subnets = addresses.iter().filter(|net| net.addr() == local).map(IpNet::trunc);
-    Ok(subnets.filter(|net| net.addr() != local).collect())
+    let mut subnets = vpn_subnets(Command::Add, host, device, local)?;
+    subnets.retain(|net| net.contains(&local));
+    Ok(subnets)
 }
 
 /// Returns whether the interface can send packets to other hosts. `lo` and dummy devices cannot.

@@ -10,7 +10,6 @@ mod frr;
 mod hosts;
 pub(super) mod ingress;
 mod limits;
-mod list_updates;
 pub(crate) mod members;
 mod monitoring;
 mod names;

@@ -3,11 +3,12 @@
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
-use model::AllowList;
+use cni_runtime::views::GatewayMode;
+use model::{AllowList, Family};
 use serde_json::json;
 
 use crate::new_network::safety_options::protects;
-use crate::new_network::{Driver, NewNetwork, parsed_options};
+use crate::new_network::{NewNetwork, parsed_options};
 use crate::store::local_subnets::LocalSubnets;
 
 /// Fails if the `existing` network lacks an allow-list or another protection that the user has `requested`.
@@ -22,13 +23,16 @@ pub(super) fn check_protections(
         Error::config(format!("network {} exists already, without {what}", existing.name))
             .with_details("remove the network, and repeat the command")
     };
-    let can_be_internal = matches!(requested.driver, Driver::Bridge | Driver::Overlay);
-    if requested.internal && can_be_internal && !existing.driver_conf().is_internal() {
+    if requested.internal && !is_internal(existing) {
         return Err(lacks("--internal".into()));
     }
 
     let driver = requested.driver.with_mode(&requested.options).unwrap_or(requested.driver);
     for (name, value) in requested.options.iter().filter(|(name, value)| protects(name, value)) {
+        if name == "isolate" && !is_isolated(existing, value) {
+            return Err(lacks(format!("{name}={value}")));
+        }
+
         // An option that is invalid by itself sets no key.
         let Ok(parsed) = parsed_options::parse(driver, &[(name.clone(), value.clone())].into()) else { continue };
         let main = (&*existing.main_plugin().name, &parsed.keys);
@@ -41,6 +45,23 @@ pub(super) fn check_protections(
         }
     }
     Ok(())
+}
+
+/// Whether a network is as `--internal` makes it. In a LAN, that flag only omits the default route.
+fn is_internal(network: &NetworkConfig) -> bool {
+    let ipam = json!(network.value_of(&network.main_plugin().name, "ipam"));
+    let has_routes = ipam["routes"].as_array().is_some_and(|routes| !routes.is_empty());
+    network.driver_conf().is_internal() || (network.bridge_name().is_none() && !has_routes)
+}
+
+/// Whether a network is isolated as the option `isolate` with this `value` requests.
+fn is_isolated(network: &NetworkConfig, value: &str) -> bool {
+    if value == "strict" {
+        return network.metadata.options.get("isolate").is_some_and(|actual| actual == value);
+    }
+    let conf = network.driver_conf();
+    conf.is_internal()
+        || [Family::V4, Family::V6].map(|family| conf.gateway_mode(family)).contains(&Some(GatewayMode::Nat))
 }
 
 fn check_lists(runtime: &Runtime, requested: &NewNetwork, existing: &NetworkConfig) -> Result<(), Error> {

@@ -77,8 +77,8 @@ pub(super) fn describe_change(
             let text = entry.to_string();
             let is_listed = new.contains(entry);
             let changes_here = old.contains(entry) != is_listed;
-            let differs_elsewhere = in_cluster.is_listed(key, &text) != Some(is_listed)
-                && others.iter().any(|list| list.as_ref().is_some_and(|list| list.contains(&&*text)) != is_listed);
+            let differs_elsewhere =
+                others.iter().any(|list| list.as_ref().is_some_and(|list| list.contains(&&*text)) != is_listed);
 
             if !local.contain(entry) && (changes_here || differs_elsewhere) {
                 edits.push(edit(text, is_listed));

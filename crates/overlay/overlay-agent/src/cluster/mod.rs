@@ -15,6 +15,7 @@ mod definitions;
 mod gossip;
 mod known_hosts;
 mod list_edits;
+mod list_exchange;
 mod members;
 mod merge;
 mod problems;

@@ -6,6 +6,7 @@ mod commands;
 mod getting_started;
 mod keys;
 mod late_underlay;
+mod list_updates;
 mod membership;
 mod newcomers;
 mod removal;

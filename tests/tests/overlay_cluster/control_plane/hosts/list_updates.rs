@@ -3,7 +3,7 @@
 use cnm_tests::connectivity::allow_lists::{assert_open, assert_refused};
 use cnm_tests::{Watcher, eventually};
 
-use super::members::{Member, two_members, wait_until_reached};
+use crate::control_plane::members::{Member, two_members, wait_until_reached};
 
 const ROUTER: &str = "10.1.2.1:80";
 const STATION: &str = "10.1.2.20:80";
@@ -117,6 +117,9 @@ fn create_with_ignore_refuses_a_network_that_is_less_protected() {
     host.cnm("network create open");
     host.cnm("network create -o icc=false -o allowTo=host,internet closed");
 
+    host.cnm("network create -o isolate=false shared");
+    host.cnm("network create --ignore -o isolate=true open");
+    assert!(host.cnm_fails("network create --ignore -o isolate=true shared").contains("without isolate=true"));
     for flags in ["-o allowTo=none", "-o allowFrom=10.1.2.1", "-o icc=false", "--internal"] {
         let error = host.cnm_fails(&format!("network create --ignore {flags} open"));
         assert!(error.contains("exists already, without"), "{flags}: {error}");
