@@ -88,7 +88,7 @@ mod main_path {
         }
         let [first, second] = &hosts;
         let printed = first.run("cnm cluster init");
-        second.run(printed.lines().last().expect("the line for other hosts"));
+        second.run(&printed.lines().last().expect("the line for other hosts").replace("<<< ", ""));
         first.run("cnm network create -d overlay shop");
         for (host, sandbox) in [(first, "web"), (second, "client")] {
             host.run(&format!("cnm sandbox create {sandbox}"));

@@ -77,7 +77,7 @@ mod real_programs {
         let (hosts, lan) = start_hosts(engines);
         hosts.iter().for_each(install);
         let printed = hosts[0].run("cnm cluster init");
-        hosts[1].run(printed.lines().last().expect("the line for other hosts"));
+        hosts[1].run(&printed.lines().last().expect("the line for other hosts").replace("<<< ", ""));
         (hosts, lan)
     }
 

@@ -70,7 +70,7 @@ impl World {
 
         let sites = in_parallel(hosts, |(index, host)| Site::install(host, index, old, new));
         let printed = sites[0].run("cnm cluster init").expect("a cluster");
-        sites[1].run(printed.lines().last().expect("the line for other hosts")).expect("a member");
+        sites[1].run(&printed.lines().last().expect("the line for other hosts").replace("<<< ", "")).expect("a member");
         Self {
             connections: Mutex::default(),
             processes: BTreeMap::new(),
