@@ -60,7 +60,7 @@ const CREATE: &[Case] = &[
         &["--config-only"],
         Refused { command: "create --config-only n", instead: "run the complete command on each host" },
     ),
-    (&["--ingress"], Refused { command: "create --ingress n", instead: "use -o ingress instead" }),
+    (&["--ingress"], Refused { command: "create --ingress n", instead: "use -o ingress=true instead" }),
 ];
 
 const CONNECT: &[Case] = &[

@@ -63,6 +63,7 @@ fn a_new_network_has_the_mtu_of_the_uplink() {
     let saved = podman.read_file(file).expect("the network");
     let mut network: serde_json::Value = serde_json::from_str(&saved).expect("JSON");
     network.as_object_mut().expect("an object").remove("options");
+    network["ipam_options"].as_object_mut().expect("an object").remove("cnm_uplink_mtu");
     podman.write_file(file, network.to_string());
     assert_eq!(mtu("web"), 1500);
 }
