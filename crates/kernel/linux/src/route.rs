@@ -112,7 +112,8 @@ const fn type_of(link: u32) -> u8 {
 }
 
 /// The errors with which the kernel answers a lookup if there is no route.
-const NO_ROUTE: [Errno; 3] = [Errno::ENETUNREACH, Errno::EHOSTUNREACH, Errno::ESRCH];
+/// `EACCES` comes from a `prohibit` route or rule.
+const NO_ROUTE: [Errno; 4] = [Errno::ENETUNREACH, Errno::EHOSTUNREACH, Errno::ESRCH, Errno::EACCES];
 
 /// Returns the route by which a network namespace sends packets to an address. `None` if it has no such route.
 pub(crate) fn lookup(sockets: &mut Sockets, netns: Netns, to: IpAddr) -> Result<Option<RouteLookup>, KernelError> {
