@@ -51,7 +51,7 @@ pub(crate) struct FirewallInputs {
     /// The firewall recognises packets to these subnets by masking the destination address and looking the result up in
     /// an nftables set. So it needs one set and one rule for each netmask.
     pub(crate) direct_masks: BTreeSet<IpNet>,
-    /// The same for the `podCIDRs` whose packets are accepted only from the tunnel.
+    /// The netmasks of the `podCIDRs` whose packets are accepted only from the tunnel.
     pub(crate) tunnelled_masks: BTreeSet<IpNet>,
     /// Whether any peer is reached through the tunnel.
     pub(crate) has_tunnel: bool,

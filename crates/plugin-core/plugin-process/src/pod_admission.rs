@@ -93,7 +93,7 @@ impl NewPod {
         if may_exist(&Path::new(NAMESPACES).join(&self.namespace)) {
             return Policies::Some;
         }
-        // The second marker counts when somebody has deleted `/var/lib/cni`.
+        // The second marker counts if `/var/lib/cni` was deleted.
         let has_lost_markers = may_exist(Path::new(LAST_SEEN_FILE)) && !Path::new(NAMESPACES).exists();
         let cluster_has_policies = may_exist(Path::new(OPEN_NAMESPACES)) || has_lost_markers;
         if cluster_has_policies && !Path::new(OPEN_NAMESPACES).join(&self.namespace).exists() {

@@ -95,6 +95,10 @@ impl Device {
             QdiscChange::DeleteRedirect => {
                 ingress.as_mut().and_then(|ingress| ingress.redirect.take()).map(drop).ok_or((ENOENT, ""))
             }
+            // A `clsact` has no filters at the parent of a qdisc `ingress`.
+            QdiscChange::Redirect(_) if ingress.as_ref().is_some_and(|ingress| ingress.kind == "clsact") => {
+                Err((EINVAL, ""))
+            }
             QdiscChange::Redirect(to) | QdiscChange::RedirectInClsact(to) => match ingress {
                 // A second filter is no error. The first one redirects the packets.
                 Some(ingress) => {

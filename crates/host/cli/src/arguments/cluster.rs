@@ -45,7 +45,7 @@ pub(crate) enum ClusterCommand {
     /// If a host still answers pings, waits for up to a minute in case its agent is only restarting.
     ///
     /// A removed host stays out until it runs `cnm cluster join` again. It still has the cluster's secret key, so
-    /// rotate the key if somebody else gets that machine.
+    /// rotate the key if that machine leaves your control.
     #[command(alias = "remove")]
     Rm {
         /// Names or addresses of the hosts

@@ -224,7 +224,7 @@ fn remove(runtime: &Runtime, hosts: &[String]) -> Output {
     if !removed.is_empty() {
         runtime.note(
             "a removed host stays out until it runs `cnm cluster join`, but it still has the cluster's key. Rotate the key \
-             if somebody else gets that machine, its disk or a backup of it",
+             if that machine, its disk or a backup of it leaves your control",
         );
     }
     Output {

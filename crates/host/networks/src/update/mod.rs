@@ -45,7 +45,7 @@ pub struct Update {
     shared: Option<Vec<ListEdit>>,
 }
 
-/// Who has asked for an update.
+/// The origin of an update: this host's command, or another host.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Requester {
     User,

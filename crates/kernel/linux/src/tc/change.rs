@@ -24,7 +24,8 @@ const TC_U32_TERMINAL: u8 = 1;
 const TC_ACT_STOLEN: u32 = 4;
 /// The priority of the filter that redirects packets to an ifb device.
 const REDIRECT_PRIORITY: u16 = 1;
-/// The same in a `clsact`. No later filter sees a redirected packet, so this one runs after cnm's stamp filters.
+/// The priority of the redirecting filter in a `clsact`. No later filter sees a redirected packet, so this one runs
+/// after cnm's stamp filters.
 const CLSACT_REDIRECT_PRIORITY: u16 = 324;
 /// The bounds for `quantum`, the number of bytes that an HTB class may send at a time. By default, the kernel uses a
 /// tenth of the rate, and warns if the result is too small or too large. So cnm sets `quantum` itself: a tenth of the

@@ -12,6 +12,7 @@ use nf_tables::private_table::{PrivateTable, Rewrite, plan_deletions};
 use nf_tables::wire::{Element, Nft, Request, Step};
 use system::lock::lock_learned_addresses;
 
+use crate::nftables::features::allow_lists::refusal_counts;
 use crate::conntrack::{Conntrack, resets};
 use crate::firewall::host::HostFirewall;
 use crate::foreign::backends::{delete_accepts, forwardings};
@@ -96,6 +97,16 @@ impl WantedLists {
     /// Whether the kernel has exactly the wanted rules and elements.
     fn is_intact(&self, nft: &mut Nft, restriction: &Restriction) -> Result<bool, KernelError> {
         Ok(self.is_applied && self.describe(restriction)?.is_intact(nft)?)
+    }
+
+    /// Like [`Self::is_intact`], but ignores missing counters.
+    fn are_enforced(&self, nft: &mut Nft, restriction: &Restriction) -> Result<bool, KernelError> {
+        if !self.is_applied {
+            return Ok(false);
+        }
+        let mut lists = self.describe(restriction)?;
+        refusal_counts::omit_if_absent(nft, &mut lists)?;
+        lists.is_intact(nft)
     }
 
     /// Whether the lists are applied to the endpoint's subnets, and not flushed. Comparing them is too slow for ADD.
@@ -278,7 +289,7 @@ impl HostFirewall {
         let wanted = WantedLists::look_up(nft, ListsId::of(&attachment.network, restriction), restriction)?;
         let required = RequiredObjects::for_allow_lists(attachment, restriction, &wanted.id);
         let mut differences = Vec::from_iter(restriction.bypass.clone());
-        if !wanted.is_intact(nft, restriction)? {
+        if !wanted.are_enforced(nft, restriction)? {
             differences.push("the rules for allowTo and allowFrom differ from the network's configuration".into());
         }
         if wanted.is_device_taken || !wanted.device_steps.is_empty() {

@@ -1,11 +1,14 @@
 //! Counts the packets that each allow-list refuses, for the metrics. A counter restarts when its chain is written
 //! again.
 
+use nf_tables::private_table::PrivateTable;
 use model::{ALLOW_LIST_KEYS, Family, KernelError};
 use nf_tables::definition::{INET, PROBE_TTL};
 use nf_tables::wire::{Expression, Nft, Rule, Selector};
 
 use super::state_files;
+
+const COMMENT: &str = "count for the metrics, except probes";
 
 /// The number of packets that an allow-list has refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +29,19 @@ pub(super) fn without_probes(family: Family) -> Rule {
 
 /// Returns the rule that counts the packets which reach the end of a list's chain.
 pub(super) fn rule(family: Family) -> Rule {
-    without_probes(family).then([Expression::Counter]).comment("count for the metrics, except probes")
+    without_probes(family).then([Expression::Counter]).comment(COMMENT)
+}
+
+/// Removes the counters from the description of each chain that has none in the kernel, like the chains of the last
+/// release. Such lists hold all the same.
+pub(crate) fn omit_if_absent(nft: &mut Nft, lists: &mut PrivateTable) -> Result<(), KernelError> {
+    for chain in &mut lists.chains {
+        let wants_counters = chain.rules.iter().any(|rule| rule.comment == COMMENT);
+        if wants_counters && nft.rules(INET, &chain.name)?.iter().all(|rule| rule.comment != COMMENT) {
+            chain.rules.retain(|rule| rule.comment != COMMENT);
+        }
+    }
+    Ok(())
 }
 
 /// Reads the counters of a network's lists.
