@@ -28,11 +28,13 @@ pub enum Feature {
     Esp,
     /// WireGuard devices.
     WireGuard,
+    /// Flowtables of nftables.
+    Flowtable,
 }
 
 impl Feature {
     /// All features.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::VlanFiltering,
         Self::VlanDevices,
         Self::Ipvlan,
@@ -41,6 +43,7 @@ impl Feature {
         Self::Netem,
         Self::Esp,
         Self::WireGuard,
+        Self::Flowtable,
     ];
 
     /// Returns the feature's option in the kernel's configuration.
@@ -55,6 +58,7 @@ impl Feature {
             Self::Netem => "CONFIG_NET_SCH_NETEM",
             Self::Esp => "CONFIG_INET_ESP",
             Self::WireGuard => "CONFIG_WIREGUARD",
+            Self::Flowtable => "CONFIG_NFT_FLOW_OFFLOAD",
         }
     }
 
@@ -70,6 +74,7 @@ impl Feature {
             Self::Esp => &["ip xfrm state add src 192.0.2.1 dst 192.0.2.2 proto esp spi 1 mode tunnel \
                  aead rfc4106(gcm(aes)) 0x0102030405060708090a0b0c0d0e0f1011121314 128"],
             Self::WireGuard => &["ip link add name w type wireguard"],
+            Self::Flowtable => &["nft add table inet t", "nft add flowtable inet t f { hook ingress priority 0; }"],
         }
     }
 
@@ -140,6 +145,6 @@ mod tests {
         for (index, feature) in Feature::ALL.into_iter().enumerate() {
             assert_eq!(feature as usize, index);
         }
-        assert_eq!(Feature::ALL.len(), Feature::WireGuard as usize + 1);
+        assert_eq!(Feature::ALL.len(), Feature::Flowtable as usize + 1);
     }
 }

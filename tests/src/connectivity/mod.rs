@@ -1,6 +1,7 @@
 //! A connectivity matrix: containers in every kind of network, and concurrent probes of who reaches whom.
 
 pub mod allow_lists;
+pub mod fast_path;
 pub mod listed_names;
 mod networks;
 mod questions;

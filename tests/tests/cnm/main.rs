@@ -7,6 +7,7 @@ mod command_line;
 mod documents;
 mod endpoints;
 mod examples;
+mod fast_path;
 mod installation;
 mod many_containers;
 mod neighbours;

@@ -3,6 +3,7 @@
 mod arguments;
 mod commands;
 mod container_names;
+mod fast_path;
 mod filter;
 mod graph;
 mod hosts;

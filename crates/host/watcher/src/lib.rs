@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 use cni_protocol::Error;
 use cni_runtime::cache::Tracker;
 use cni_runtime::runtime::Runtime;
+use fast_path::{FastPath, HostKind};
 use model::Problem;
 use netfilter::admin_rules::{AdminRulesRecorder, describe_loss};
 use system::daemon::{UPGRADE_INTERVAL, watch_binary};
@@ -72,6 +73,12 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<!, Error> {
                 .with_details("check the free memory and the task limit (TasksMax of cnm-repair.service)")
         })?;
     }
+    // The watcher of a single network runs in cnm's pod, whose daemon has the fast path.
+    let _fast_path = network.is_none().then(|| FastPath::start(HostKind::Other)).transpose().map_err(|error| {
+        Error::internal(format!("cannot start the thread of the fast path: {error}"))
+            .with_details("check the free memory and the task limit (TasksMax of cnm-repair.service)")
+    })?;
+
     let mut watcher = Watcher::new(runtime, network);
     loop {
         let timeout = watcher.next_round().saturating_duration_since(Instant::now());

@@ -28,7 +28,13 @@ pub(crate) fn apply(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> 
 /// A list that only deletes links (`DeleteLink`) is an exception: its changes are sent one by one, in a way that avoids
 /// waiting until the kernel has freed each link.
 fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec<Result<(), KernelError>> {
-    let indexes: Vec<_> = changes.iter().map(|change| link_index(sockets, netns, change)).collect();
+    let prepare = |change: &Change| {
+        if let (Netns::Sandbox, Change::AddAddress(_, address)) = (netns, change) {
+            netfilter::wait_for_walk(address.net.addr())?;
+        }
+        link_index(sockets, netns, change)
+    };
+    let indexes: Vec<_> = changes.iter().map(prepare).collect();
     if indexes.iter().all(Result::is_err) {
         return indexes.into_iter().map(|index| index.map(drop)).collect();
     }

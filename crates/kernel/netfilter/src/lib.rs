@@ -21,12 +21,14 @@ pub mod stamp_filter;
 mod testing;
 mod upgrade;
 
+pub use conntrack::background::wait_for_walk;
 pub use conntrack::{Connection, Conntrack, IsOwnAddress, TrackedConnection};
 pub use firewall::{HostFirewall, ListRules};
 pub use foreign::default_drop::DefaultDropChain;
 pub use foreign::kube_proxy::EmptyService;
 pub use foreign::{commands, refusal, settings};
 pub use iptables::interfaces::ListLinks;
+pub use iptables::programs::list_legacy_tables;
 pub use monitor::admin_rules;
 pub use monitor::host::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use monitor::notifications::{NFTABLES_GROUP, concerns_published_ports};
@@ -46,3 +48,6 @@ pub use nftables::ingress::targets::{IngressPorts, PortTargets};
 pub use nftables::ports::HeldPort;
 pub use redirection::Redirection;
 pub use stamp_filter::is_closed_without_rules;
+
+/// The packet marks by which cnm's accept rules recognise packets. They never choose a route.
+pub const ACCEPT_MARKS: [u32; 2] = [foreign::subnet_chain::RESPONSE_MARK, netavark::exemptions::MARK];

@@ -2,7 +2,9 @@
 //!
 //! Methods like [`Chain::create`] do not change the kernel. They return [`Step`]s, which the caller commits.
 
-use crate::wire::{DataType, Hook, Rule, Set, Step, Table, TableFamily, Value};
+use model::KernelError;
+
+use crate::wire::{DataType, Hook, Nft, Rule, Set, Step, Table, TableFamily, Value};
 
 /// cnm's table for IP packets.
 pub const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
@@ -12,6 +14,8 @@ pub const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm" };
 pub const GATEWAY_DNS_TABLE: &str = "cnm-gateway-dns";
 /// The name of the tables that keep the host from routing between its own interfaces, in the families `ip` and `ip6`.
 pub const ROUTING_BLOCK_TABLE: &str = "cnm-forwarding";
+/// The name of the table with cnm's flowtable.
+pub const FAST_PATH_TABLE: &str = "cnm-fast-path";
 /// The beginning of the names of all tracers' tables. A random number follows.
 pub const TRACE_TABLE_PREFIX: &str = "cnm-trace-";
 
@@ -64,3 +68,8 @@ impl Chain {
 /// The TTL or hop limit with which cnm sends its test packets, so that its counters can leave them out. Other packets
 /// start with 64, 128 or 255. A packet mark would not survive the way from a container to its host.
 pub const PROBE_TTL: u8 = 77;
+
+/// Whether another program has a flowtable. Unlike cnm's, it may forward the packets of an interface with tc filters.
+pub fn has_foreign_flowtable(nft: &mut Nft) -> Result<bool, KernelError> {
+    Ok(nft.tables_with_flowtables()?.iter().any(|table| table != FAST_PATH_TABLE))
+}

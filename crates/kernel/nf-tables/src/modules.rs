@@ -71,7 +71,7 @@ pub fn is_old_kernel() -> bool {
 }
 
 /// Returns the version of the running kernel: major, minor.
-fn kernel_version() -> Option<(u32, u32)> {
+pub fn kernel_version() -> Option<(u32, u32)> {
     let system = nix::sys::utsname::uname().ok()?;
     let text = system.release().to_str()?;
     let mut numbers = text.split(|c: char| !c.is_ascii_digit()).map(str::parse);

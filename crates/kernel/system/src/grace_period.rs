@@ -7,10 +7,11 @@
 //! - With [`send_in_child`], a forked child sends the request that deletes the link.
 //! - With [`ParkedSocket::new`], a kernel thread closes the netfilter socket.
 //!
-//! If either function returns `None`, the caller has to make the blocking call itself.
+//! If either function returns `None`, the caller has to make the blocking call itself. [`finish_in_child`] does the
+//! same for other slow work.
 
 use std::fs;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -19,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use nix::libc;
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 
-use crate::process::{pidfd, prepare_child};
+use crate::process::{block_termination_signals, pidfd, prepare_child};
 
 /// The inode of the machine's own PID namespace (`PROC_PID_INIT_INO`).
 const INITIAL_PID_NAMESPACE: u64 = 0xefff_fffc;
@@ -70,6 +71,45 @@ pub fn send_in_child(socket: BorrowedFd<'_>, message: &[u8]) -> Option<OwnedFd> 
         }
         libc::_exit(0)
     }
+}
+
+/// Runs `work` in a forked child, which may outlive this process. Returns `false` if the caller must do the work.
+///
+/// The child keeps only the descriptors in `kept`, so it holds neither the caller's other locks nor the pipes to the
+/// container runtime. It blocks SIGTERM, which systemd sends when the caller's unit ends.
+#[must_use]
+pub fn finish_in_child(kept: &[BorrowedFd<'_>], work: impl FnOnce()) -> bool {
+    if !IS_ENABLED.load(Ordering::Relaxed) || !are_orphans_reaped() {
+        return false;
+    }
+    let Ok(null) = fs::File::options().read(true).write(true).open("/dev/null") else { return false };
+    let Ok(open) = list_descriptors() else { return false };
+    // SAFETY: the process has one thread, as `enable_background_waits` demands. The child ends without running
+    // destructors, and `work` uses none of the descriptors that are closed under their owners.
+    unsafe {
+        let child = libc::fork();
+        if child != 0 {
+            return child > 0;
+        }
+        // Ignore errors: the work can be done all the same.
+        let _ = block_termination_signals();
+        for standard in 0..=2 {
+            libc::dup2(null.as_raw_fd(), standard);
+        }
+        for descriptor in open {
+            if descriptor > 2 && kept.iter().all(|kept| kept.as_raw_fd() != descriptor) {
+                libc::close(descriptor);
+            }
+        }
+        work();
+        libc::_exit(0)
+    }
+}
+
+fn list_descriptors() -> std::io::Result<Vec<RawFd>> {
+    let names = fs::read_dir("/proc/self/fd")?.map(|entry| Ok(entry?.file_name()));
+    let names = names.collect::<std::io::Result<Vec<_>>>()?;
+    Ok(names.iter().filter_map(|name| name.to_str()?.parse().ok()).collect())
 }
 
 /// Whether PID 1 of this PID namespace is known to reap orphans. In a container, PID 1 may be any program.

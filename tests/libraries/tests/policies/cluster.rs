@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use cnm_kubernetes::policy::{Enforcer, ObjectEvent, ObjectName};
 use cnm_tests::{Call, Conf, Host, Lan, Sandbox};
+use fast_path::{FastPath, HostKind};
 use model::{AttachmentId, KernelNames};
 use pod_routes::{Mode, NETWORK, Node, Nodes, Router, Settings};
 use serde_json::{Value, json};
@@ -50,6 +51,8 @@ impl Pod {
 
 pub(crate) struct Machine {
     pub(crate) daemon: Option<Daemon>,
+    /// Does nothing on a kernel without flowtables.
+    _fast_path: FastPath,
     router: Router,
     pub(crate) host: Host,
 }
@@ -95,7 +98,8 @@ impl Cluster {
 
             let settings = Settings { node: format!("node{node}"), mode, ..Settings::default() };
             let router = host.enter(|| Router::new(settings, node_objects.clone())).unwrap();
-            Machine { daemon: None, router, host }
+            let _fast_path = host.enter(|| FastPath::start(HostKind::KubernetesNode)).unwrap();
+            Machine { daemon: None, _fast_path, router, host }
         });
         for (machine, object) in nodes.iter_mut().zip(node_objects.values_mut()) {
             machine.synchronize_routes();

@@ -1,4 +1,6 @@
-//! Policies with WireGuard and with kube-proxy's mode IPVS, which need their kernel modules.
+//! Policies with WireGuard, with kube-proxy's mode IPVS and with the fast path, which need their kernel modules.
+
+mod fast_path;
 
 use std::net::SocketAddr;
 

@@ -13,6 +13,7 @@ use serde_json::json;
 use system::process::is_root;
 
 use crate::container_names::insert_names;
+use crate::fast_path::FastPathStatus;
 use crate::hosts::port_test_table;
 use crate::output::{Output, Style, escape_control_characters, sort_key};
 
@@ -42,6 +43,10 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     }
 
     tables.push(probes_text(&report.probes, style));
+    let fast_path = FastPathStatus::examine(snapshot.networks_without_warnings()?);
+    if !fast_path.is_unwanted {
+        tables.push(escape_control_characters(&fast_path.to_line()));
+    }
     tables.retain(|table| !table.is_empty());
     if !report.default_drop_chains.is_empty() {
         tables.push(default_drop::describe(&report.default_drop_chains));
@@ -59,7 +64,9 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     if report.findings.problems.is_empty() {
         text += &format!("\n{}\n", summarize(&report.findings, &report.probes, style));
     }
-    Ok(Output::new(text, json!(report)).with_problems(&report.findings.problems))
+    let mut json = json!(report);
+    json["fastPath"] = json!(fast_path);
+    Ok(Output::new(text, json).with_problems(&report.findings.problems))
 }
 
 /// Returns the last line for a host without a `problem:`. It says "no problems" only if nothing above contradicts it.

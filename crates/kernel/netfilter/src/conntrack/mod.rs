@@ -5,6 +5,7 @@
 //! entry makes the kernel decide again. TCP connections end by themselves, so their entries are deleted only for
 //! ingress ports.
 
+pub(crate) mod background;
 pub(crate) mod resets;
 mod socket;
 
@@ -31,6 +32,14 @@ const UDP_AND_SCTP: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
 /// Other containers may publish the same host ports, and their connections must be kept. For that purpose,
 /// `valid_redirections` lists the current mappings of these ports for all containers.
 pub(crate) fn delete_misdirected(
+    redirections: &[Redirection],
+    valid_redirections: &[Redirection],
+    is_own_address: IsOwnAddress,
+) -> Result<(), KernelError> {
+    background::run(redirections, || walk_for_misdirected(redirections, valid_redirections, is_own_address))
+}
+
+fn walk_for_misdirected(
     redirections: &[Redirection],
     valid_redirections: &[Redirection],
     is_own_address: IsOwnAddress,

@@ -158,6 +158,16 @@ impl Conntrack {
         self.delete(&flows)
     }
 
+    /// Deletes the UDP and SCTP connections that are redirected to `address`.
+    pub(super) fn delete_redirected_to(&mut self, address: IpAddr) -> Result<(), KernelError> {
+        let is_wanted = |flow: &Flow| {
+            let is_redirected = flow.reply_source.ip() == address && flow.destination != address;
+            is_redirected && matches!(Protocol::of_number(flow.protocol), Some(Protocol::Udp | Protocol::Sctp))
+        };
+        let flows = self.dump_all(|message| parse_flow(message).filter(is_wanted))?;
+        self.delete(&flows)
+    }
+
     /// Deletes the connections to virtual addresses that lead to none of the address's `replicas`, so that their next
     /// packet is load-balanced again. Keeps a TCP or SCTP connection that has had a reply.
     pub fn delete_misdirected(&mut self, replicas: &BTreeMap<IpAddr, &BTreeSet<IpAddr>>) -> Result<(), KernelError> {

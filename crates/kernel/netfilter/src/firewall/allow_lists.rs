@@ -12,7 +12,6 @@ use nf_tables::private_table::{PrivateTable, Rewrite, plan_deletions};
 use nf_tables::wire::{Element, Nft, Request, Step};
 use system::lock::lock_learned_addresses;
 
-use crate::nftables::features::allow_lists::refusal_counts;
 use crate::conntrack::{Conntrack, resets};
 use crate::firewall::host::HostFirewall;
 use crate::foreign::backends::{delete_accepts, forwardings};
@@ -20,6 +19,7 @@ use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
 use crate::nftables::features::allow_lists::chains::ExistingSources;
 use crate::nftables::features::allow_lists::learned::{AddressRecord, RecordFile};
 use crate::nftables::features::allow_lists::outer_host::OuterHost;
+use crate::nftables::features::allow_lists::refusal_counts;
 use crate::nftables::features::allow_lists::{ALLOWED_LABEL, BASE, ListsId, MARKER, chains, refusal_sets, state_files};
 use crate::nftables::{RequiredObjects, owners, ruleset};
 

@@ -3,6 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use nix::net::if_::if_nametoindex;
 use model::errno::EADDRINUSE;
 use model::{AttachmentId, Backend, Family, Intent, KernelError, KernelNames, OwnerTag, Protocol, Publication};
 use nf_tables::wire::{Nft, Reply};
@@ -284,7 +285,10 @@ impl HostFirewall {
             errors.add(reference::delete_ports(nft, attachment));
         }
         errors.add(iptables::host_ports::remove(nft, attachment, &mut interfaces, &mut deleted));
-        errors.add(conntrack::delete_redirected(&deleted));
+        let walk = || conntrack::delete_redirected(&deleted);
+        // Another project's plugin would not wait for the walk before it gives the address to the next container.
+        let has_own_link = || if_nametoindex(attachment.host_link().as_str()).is_ok();
+        errors.add(if !deleted.is_empty() && has_own_link() { conntrack::background::run(&deleted, walk) } else { walk() });
         errors.into_result()
     }
 

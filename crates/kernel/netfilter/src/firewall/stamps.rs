@@ -2,6 +2,7 @@
 //! [filters](crate::stamp_filter) on its interface, and the rules that stamp its packets.
 
 use model::{AttachmentId, KernelError, Link, Restriction, shared_group};
+use nf_tables::definition::has_foreign_flowtable;
 use system::user_namespace::run_path;
 
 use crate::firewall::host::HostFirewall;
@@ -121,8 +122,8 @@ impl HostFirewall {
         {
             wanted.push(Direction::FromContainers);
         }
-        // The packets that a flowtable forwards skip all chains.
-        if !self.required_nft()?.has_flowtables()? {
+        // The packets that another program's flowtable forwards skip all chains.
+        if !has_foreign_flowtable(self.required_nft()?)? {
             wanted.push(Direction::ToContainers);
         }
         Ok(wanted)

@@ -31,7 +31,9 @@ pub const ALLOWED_TABLES: &str = "allowedTables";
 pub const FORBIDDEN_TABLES: &str = "forbiddenTables";
 /// The key for [`FirewallSettings::routes_between_interfaces`].
 pub const ROUTE_BETWEEN_INTERFACES: &str = "routeBetweenInterfaces";
-const KEYS: [&str; 4] = [ACCEPT_PUBLISHED_PORTS, ALLOWED_TABLES, FORBIDDEN_TABLES, ROUTE_BETWEEN_INTERFACES];
+/// The key for [`FirewallSettings::fast_path`].
+pub const FAST_PATH: &str = "fastPath";
+const KEYS: [&str; 5] = [ACCEPT_PUBLISHED_PORTS, ALLOWED_TABLES, FORBIDDEN_TABLES, ROUTE_BETWEEN_INTERFACES, FAST_PATH];
 
 /// The content of [`FILE`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -43,6 +45,8 @@ pub struct FirewallSettings {
     /// The key `routeBetweenInterfaces`: whether the host may route between its own interfaces after cnm has enabled IP
     /// forwarding.
     pub routes_between_interfaces: bool,
+    /// The key `fastPath`: whether established TCP connections may skip the firewall. `None` if the file lacks the key.
+    pub fast_path: Option<bool>,
     /// The tables are named as in the file: `inet filter`.
     allowed_tables: Vec<String>,
     forbidden_tables: Vec<String>,
@@ -70,6 +74,7 @@ impl FirewallSettings {
         self.allowed_tables.extend(cluster.allowed_tables);
         self.forbidden_tables.extend(cluster.forbidden_tables);
         self.accepts_published = self.accepts_published.or(cluster.accepts_published);
+        self.fast_path = self.fast_path.or(cluster.fast_path);
         self
     }
 
@@ -121,6 +126,9 @@ impl FirewallSettings {
         let accepts_published = root.optional_flag(ACCEPT_PUBLISHED_PORTS)?.map(|accepts| accepts && !is_closed);
         let routes_between_interfaces = root.optional_flag(ROUTE_BETWEEN_INTERFACES)? == Some(true)
             && !document.values_of(ROUTE_BETWEEN_INTERFACES).contains(&&Json::Bool(false));
+        let is_forbidden = document.values_of(FAST_PATH).contains(&&Json::Bool(false));
+        let fast_path = root.optional_flag(FAST_PATH)?.map(|is_wanted| is_wanted && !is_forbidden);
+
         let allowed_tables = parse_tables(&root, ALLOWED_TABLES)?;
         let mut forbidden_tables = Vec::new();
         for tables in document.values_of(FORBIDDEN_TABLES) {
@@ -133,7 +141,7 @@ impl FirewallSettings {
             )));
         }
         let mistakes = KEYS.iter().filter_map(|key| find_mistake(&document, key)).collect();
-        Ok(Self { accepts_published, routes_between_interfaces, allowed_tables, forbidden_tables, mistakes })
+        Ok(Self { accepts_published, routes_between_interfaces, fast_path, allowed_tables, forbidden_tables, mistakes })
     }
 
     /// Returns the content of a file with these settings.
@@ -147,6 +155,9 @@ impl FirewallSettings {
             if !tables.is_empty() {
                 document.set(key, Json::Array(tables.iter().cloned().map(Json::String).collect()));
             }
+        }
+        if let Some(is_wanted) = self.fast_path {
+            document.set(FAST_PATH, is_wanted.into());
         }
         if self.routes_between_interfaces {
             document.set(ROUTE_BETWEEN_INTERFACES, Json::Bool(true));

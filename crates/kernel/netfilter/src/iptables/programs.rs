@@ -134,7 +134,7 @@ pub(crate) fn has_legacy_table(family: Family, table: &str) -> Result<bool, Kern
 }
 
 /// Returns the names of the tables of `iptables-legacy`, one in each line.
-fn list_legacy_tables(family: Family) -> Result<String, KernelError> {
+pub fn list_legacy_tables(family: Family) -> Result<String, KernelError> {
     // /proc/net would show the network namespace of the main thread, not of this thread.
     let file = format!("/proc/thread-self/net/{}", if family.is_v6() { "ip6_tables_names" } else { "ip_tables_names" });
     match std::fs::read_to_string(&file) {

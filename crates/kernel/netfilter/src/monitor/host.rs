@@ -12,6 +12,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink::{Message, Netlink};
+use nf_tables::definition::FAST_PATH_TABLE;
 use nf_tables::definition::{GATEWAY_DNS_TABLE, INET, ROUTING_BLOCK_TABLE, TRACE_TABLE_PREFIX};
 use nf_tables::wire::{Event, Hook, Nft, Notification};
 use nix::libc::ENOBUFS;
@@ -144,8 +145,8 @@ fn damage_of(
     let is_cnm_table = [INET.name, GATEWAY_DNS_TABLE, ROUTING_BLOCK_TABLE].contains(&table.as_str());
     let has_marker = |marker: &[u8]| message.payload.windows(marker.len()).any(|bytes| bytes == marker);
     match event {
-        // Ignore the temporary tables of `cnm trace`.
-        _ if table.starts_with(TRACE_TABLE_PREFIX) => None,
+        // Ignore the temporary tables of `cnm trace`, and the fast path's cache.
+        _ if table.starts_with(TRACE_TABLE_PREFIX) || table == FAST_PATH_TABLE => None,
         Event::TableDeleted if table == INET.name => Some(FirewallDamage::TableDeleted),
         Event::TableDeleted if is_cnm_table => Some(FirewallDamage::RulesDeleted),
         Event::ChainDeleted | Event::SetDeleted | Event::RuleDeleted(_) | Event::ElementsDeleted { .. }

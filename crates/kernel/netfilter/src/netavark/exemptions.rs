@@ -17,7 +17,7 @@ use super::nftables::plan_element;
 use super::{Bridge, Isolation, Selection, comment_of};
 
 /// The mark of an exempt packet. It differs from the mark of a response, which the isolation rules may drop.
-pub(super) const MARK: u32 = 0x106d;
+pub(crate) const MARK: u32 = 0x106d;
 
 const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-isolation" };
 /// Before `mark-responses` (-1), which would otherwise give a response its own mark.

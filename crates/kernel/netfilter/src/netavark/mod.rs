@@ -4,7 +4,7 @@
 //! sends the packets from its bridges to the same chain, so it need not know podman's networks. Connections in the
 //! other direction are stopped by the gateway mode.
 
-mod exemptions;
+pub(crate) mod exemptions;
 mod iptables;
 mod nftables;
 

@@ -161,3 +161,12 @@ pub const NFT_TABLE_F_OWNER: u32 = 2;
 /// An attribute of a batch, with the generation number that the ruleset is expected to have. The kernel refuses the
 /// batch if the ruleset has another number (`linux/netfilter/nfnetlink.h`).
 pub const NFNL_BATCH_GENID: u16 = 1;
+pub const NFTA_DEVICE_NAME: u16 = 1;
+pub const NFTA_FLOWTABLE_NAME: u16 = 2;
+pub const NFTA_FLOWTABLE_HOOK: u16 = 3;
+pub const NFTA_FLOWTABLE_FLAGS: u16 = 7;
+pub const NFTA_FLOWTABLE_HOOK_NUM: u16 = 1;
+pub const NFTA_FLOWTABLE_HOOK_PRIORITY: u16 = 2;
+pub const NFTA_FLOWTABLE_HOOK_DEVS: u16 = 3;
+pub const NFTA_FLOW_TABLE_NAME: u16 = 1;
+pub const NFT_FLOWTABLE_COUNTER: u32 = 2;

@@ -67,6 +67,8 @@ pub enum Expression {
     /// Loads the largest TCP MSS that fits the path MTU in both directions. nft writes this as `rt mtu`, although the
     /// value is an MSS.
     RouteMss,
+    /// Loads one byte that says whether IPsec encrypts the packet on its route: `rt ipsec`.
+    RouteIpsec,
     /// Lowers the MSS option of a TCP packet to the value in the first register.
     LowerMss,
     /// Hashes `length` bytes, starting at the first register, and stores the hash there: `jhash … mod <modulus>`.
@@ -138,6 +140,8 @@ pub enum Expression {
     /// `reject with tcp reset`.
     RejectWithReset,
     Counter,
+    /// `flow add @<flowtable>`: both directions of the connection skip routing and all chains from now on.
+    AddFlow(&'static str),
     /// A match or target of iptables (`nft_compat`).
     Xtables {
         is_target: bool,
@@ -160,7 +164,7 @@ impl Expression {
             Self::SocketTransparent => "socket",
             Self::Fib { .. } => "fib",
             Self::ToNetworkOrder(_) => "byteorder",
-            Self::RouteMss | Self::Load(Selector::NextHop(_), _) => "rt",
+            Self::RouteMss | Self::RouteIpsec | Self::Load(Selector::NextHop(_), _) => "rt",
             Self::LowerMss => "exthdr",
             Self::Hash { .. } => "hash",
             Self::Mask(_) | Self::SetBits(_) => "bitwise",
@@ -172,6 +176,7 @@ impl Expression {
             Self::Snat { .. } | Self::Dnat { .. } | Self::DnatAddress { .. } => "nat",
             Self::Reject | Self::RejectWithReset => "reject",
             Self::Counter => "counter",
+            Self::AddFlow(_) => "flow_offload",
             Self::Xtables { is_target: false, .. } => "match",
             Self::Xtables { is_target: true, .. } => "target",
         }
@@ -215,6 +220,10 @@ impl Expression {
             Self::RouteMss => {
                 const TCPMSS: u32 = 3;
                 write_numbers(&[(NFTA_RT_DREG, FIRST_REGISTER), (NFTA_RT_KEY, TCPMSS)]);
+            }
+            Self::RouteIpsec => {
+                const XFRM: u32 = 4;
+                write_numbers(&[(NFTA_RT_DREG, FIRST_REGISTER), (NFTA_RT_KEY, XFRM)]);
             }
             Self::LowerMss => {
                 const TCP_OPTION: u32 = 1;
@@ -349,6 +358,7 @@ impl Expression {
                 data.attribute(NFTA_COUNTER_BYTES, &0u64.to_be_bytes());
                 data.attribute(NFTA_COUNTER_PACKETS, &0u64.to_be_bytes());
             }
+            Self::AddFlow(flowtable) => data.text(NFTA_FLOW_TABLE_NAME, flowtable),
             Self::Xtables { name, revision, data: structure, .. } => {
                 // `NFTA_MATCH_*` and `NFTA_TARGET_*` have the same numbers, so this also encodes a match.
                 data.text(NFTA_TARGET_NAME, name);

@@ -29,6 +29,7 @@ pub(super) enum MessageType {
     DelElement = 14,
     NewGeneration = 15,
     GetGeneration = 16,
+    NewFlowtable = 22,
     GetFlowtable = 23,
     DestroyTable = 26,
     DestroyChain = 27,

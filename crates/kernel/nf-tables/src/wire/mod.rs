@@ -22,7 +22,7 @@ mod step;
 pub use effect::Effect;
 pub use expression::{Expression, FIRST_REGISTER, Operator, SetOperation, nfproto, register};
 pub use message::HEADER;
-pub use notification::{Event, Notification};
+pub use notification::{ChangedPlace, Event, Notification};
 pub use object::HookPoint;
 pub use object::{Hook, Table, TableFamily, Verdict};
 pub use read::{

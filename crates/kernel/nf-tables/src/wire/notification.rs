@@ -5,10 +5,39 @@
 
 use netlink::{Message, read_text};
 
-use crate::wire::attributes::{NFTA_GEN_PROC_NAME, NFTA_SET_ELEM_LIST_SET, NFTA_TABLE_NAME};
+use crate::wire::attributes::{
+    NFTA_CHAIN_NAME, NFTA_GEN_PROC_NAME, NFTA_RULE_CHAIN, NFTA_SET_ELEM_LIST_SET, NFTA_TABLE_NAME,
+};
 use crate::wire::message::{HEADER, MessageType};
 use crate::wire::object::Hook;
 use crate::wire::read::{self, ListedChain, ListedRule};
+
+/// The table and the chain that a notification is about.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ChangedPlace {
+    pub table: String,
+    /// Empty if the change concerns neither a chain nor a rule.
+    pub chain: String,
+}
+
+impl ChangedPlace {
+    /// Parses a notification of any kind. Returns `None` for the end of a transaction.
+    pub fn read(message: &Message<'_>) -> Option<Self> {
+        use MessageType::{DelChain, DelRule, DestroyChain, DestroyRule, NewChain, NewGeneration, NewRule};
+        let is = |kinds: &[MessageType]| kinds.iter().any(|kind| kind.number() == message.kind);
+        let text = |attribute| message.attributes(HEADER).find(attribute).map(read_text).unwrap_or_default();
+        let chain = if is(&[NewGeneration]) {
+            return None;
+        } else if is(&[NewRule, DelRule, DestroyRule]) {
+            text(NFTA_RULE_CHAIN)
+        } else if is(&[NewChain, DelChain, DestroyChain]) {
+            text(NFTA_CHAIN_NAME)
+        } else {
+            String::new()
+        };
+        Some(Self { table: text(NFTA_TABLE_NAME), chain })
+    }
+}
 
 /// A notification of nf_tables.
 pub struct Notification {

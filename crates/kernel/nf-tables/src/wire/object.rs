@@ -24,9 +24,16 @@ impl TableFamily {
         self as u8
     }
 
+    /// Converts an `NFPROTO_*` number. Returns `None` for the family `arp`.
+    pub fn of_number(number: u8) -> Option<Self> {
+        [Self::Inet, Self::Ipv4, Self::Ipv6, Self::Netdev, Self::Bridge]
+            .into_iter()
+            .find(|family| family.number() == number)
+    }
+
     /// Converts an `NFPROTO_*` number to the family `inet`, `ip` or `ip6`. Returns `None` for all other families.
     pub fn of_ip(number: u8) -> Option<Self> {
-        [Self::Inet, Self::Ipv4, Self::Ipv6].into_iter().find(|family| family.number() == number)
+        Self::of_number(number).filter(|family| !matches!(family, Self::Netdev | Self::Bridge))
     }
 }
 

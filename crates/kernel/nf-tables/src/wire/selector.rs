@@ -40,6 +40,7 @@ impl Selector {
     /// `meta pkttype`, one byte.
     pub const PKTTYPE: Self = Self::Meta(NFT_META_PKTTYPE);
     pub const IIF: Self = Self::Meta(4);
+    pub const OIF: Self = Self::Meta(5);
     pub const IIFNAME: Self = Self::Meta(6);
     pub const OIFNAME: Self = Self::Meta(7);
     pub const OIFTYPE: Self = Self::Meta(9);
@@ -48,12 +49,17 @@ impl Selector {
     pub const L4PROTO: Self = Self::Meta(16);
     pub const IIFGROUP: Self = Self::Meta(21);
     pub const OIFGROUP: Self = Self::Meta(22);
+    /// `meta random`: a new 32-bit number for each packet.
+    pub const RANDOM: Self = Self::Meta(24);
     /// `meta iifkind`: the kind of the input interface, such as `bridge`.
     pub const IIFKIND: Self = Self::Meta(26);
     pub const OIFKIND: Self = Self::Meta(27);
     pub const CT_STATE: Self = Self::Ct(0);
     pub const CT_DIRECTION: Self = Self::Ct(1);
     pub const CT_STATUS: Self = Self::Ct(2);
+    pub const CT_MARK: Self = Self::Ct(3);
+    /// `ct id`: a 32-bit hash that differs between connections, even if they have the same ports.
+    pub const CT_ID: Self = Self::Ct(23);
     pub const CT_LABEL: Self = Self::Ct(NFT_CT_LABELS);
     /// `ct original proto-dst`: the destination port before NAT.
     pub const CT_ORIGINAL_DPORT: Self = Self::CtOriginal(12);

@@ -22,6 +22,8 @@ use crate::wire::object::{Table, user_data};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataType {
     Ifname,
+    /// The index of a network interface.
+    Ifindex,
     Ipv4,
     Ipv6,
     Ether,
@@ -47,6 +49,7 @@ impl DataType {
             Self::Protocol => 12,
             Self::Port => 13,
             Self::Mark => 19,
+            Self::Ifindex => 20,
             Self::Group => 35,
             Self::Ifname => 41,
         }
@@ -55,7 +58,7 @@ impl DataType {
     /// Returns the size of the type in a key, in bytes. Each part of a key is padded to 32 bits.
     pub const fn length(self) -> usize {
         match self {
-            Self::Ipv4 | Self::Mark | Self::Protocol | Self::Port | Self::Group | Self::Integer => 4,
+            Self::Ipv4 | Self::Mark | Self::Protocol | Self::Port | Self::Group | Self::Integer | Self::Ifindex => 4,
             Self::Ether => 8,
             Self::Ipv6 | Self::Ifname => 16,
         }
@@ -74,7 +77,7 @@ impl DataType {
             Self::Ipv6 => <[u8; 16]>::try_from(bytes).map_or_else(|_| "?".into(), |b| Ipv6Addr::from(b).to_string()),
             Self::Ether => Mac([octet(0), octet(1), octet(2), octet(3), octet(4), octet(5)]).to_string(),
             Self::Group => u32::from_be_bytes([octet(0), octet(1), octet(2), octet(3)]).to_string(),
-            Self::Integer => netlink::read_u32(bytes).to_string(),
+            Self::Integer | Self::Ifindex => netlink::read_u32(bytes).to_string(),
             Self::Mark => format!("{:#010x}", netlink::read_u32(bytes)),
             Self::Protocol => {
                 Protocol::of_number(octet(0)).map_or_else(|| octet(0).to_string(), |protocol| protocol.to_string())
@@ -243,7 +246,8 @@ impl Set {
         // names and numbers with their bytes reversed. `KEY_BYTE_ORDER` is the type of this user data entry, and the
         // entry's value is 1 for host byte order.
         const KEY_BYTE_ORDER: u8 = 0;
-        let is_host_order = matches!(self.key, [DataType::Ifname | DataType::Integer | DataType::Group]);
+        let is_host_order =
+            matches!(self.key, [DataType::Ifname | DataType::Ifindex | DataType::Integer | DataType::Group]);
         SetType {
             flags: anonymous_flags | kind | interval_flag | concatenation_flag,
             key: type_of(self.key),

@@ -328,10 +328,12 @@ impl Nft {
         self.list(MessageType::GetSet, Some(table), |_| {}, each, || format!("the sets of {table}"))
     }
 
-    /// Whether any table has a flowtable.
-    pub fn has_flowtables(&mut self) -> Result<bool, KernelError> {
-        let each = |listed: &mut Vec<()>, _: Message<'_>| listed.push(());
-        Ok(!self.list(MessageType::GetFlowtable, None, |_| {}, each, || "the flowtables".into())?.is_empty())
+    /// Returns the names of the tables that have a flowtable.
+    pub fn tables_with_flowtables(&mut self) -> Result<Vec<String>, KernelError> {
+        let each = |listed: &mut Vec<String>, message: Message<'_>| {
+            listed.extend(message.attributes(HEADER).find(NFTA_TABLE_NAME).map(netlink::read_text));
+        };
+        self.list(MessageType::GetFlowtable, None, |_| {}, each, || "the flowtables".into())
     }
 
     /// Returns the rules of a chain. If the chain does not exist, there are none.

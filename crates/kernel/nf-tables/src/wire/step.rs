@@ -36,6 +36,9 @@ pub enum Step {
     AddChain(Table, String, Option<Hook>),
     /// Creates a base chain in a hook (`NF_NETDEV_*`) of a device. The table must have the family `netdev`.
     AddDeviceChain { table: Table, name: String, device: String, hook_number: u32, priority: i32 },
+    /// Creates a flowtable unless it exists, and adds at most [`MAX_STEPS`] devices to it. Its hook comes after the
+    /// devices' ingress chains.
+    AddFlowtable { table: Table, name: &'static str, devices: Vec<String> },
     /// Creates a chain without a hook. Succeeds if the chain exists.
     EnsureChain(Table, String),
     /// Adds a rule at the end of a chain.
@@ -67,6 +70,7 @@ impl Step {
             Self::AddSet(set) => (MessageType::NewSet, flags::CREATE, set.table),
             Self::DeleteSet(table, _) => (MessageType::DelSet, 0, *table),
             Self::AddChain(table, ..) | Self::AddDeviceChain { table, .. } => (MessageType::NewChain, NEW, *table),
+            Self::AddFlowtable { table, .. } => (MessageType::NewFlowtable, flags::CREATE, *table),
             Self::EnsureChain(table, _) => (MessageType::NewChain, flags::CREATE, *table),
             Self::DeleteChain(table, _) => (MessageType::DelChain, 0, *table),
             Self::AddRule(table, ..) | Self::AddRuleAfter(table, ..) => {
@@ -90,6 +94,18 @@ impl Step {
                     hook.be32(NFTA_HOOK_HOOKNUM, *hook_number);
                     hook.be32(NFTA_HOOK_PRIORITY, priority.cast_unsigned());
                     hook.text(NFTA_HOOK_DEV, device);
+                });
+            }
+            Self::AddFlowtable { name, devices, .. } => {
+                batch.text(NFTA_FLOWTABLE_NAME, name);
+                // With this flag, conntrack's accounting includes the flowtable's packets.
+                batch.be32(NFTA_FLOWTABLE_FLAGS, NFT_FLOWTABLE_COUNTER);
+                batch.nest(NFTA_FLOWTABLE_HOOK, |hook| {
+                    hook.be32(NFTA_FLOWTABLE_HOOK_NUM, NF_NETDEV_INGRESS);
+                    hook.be32(NFTA_FLOWTABLE_HOOK_PRIORITY, i32::MAX.cast_unsigned());
+                    hook.nest(NFTA_FLOWTABLE_HOOK_DEVS, |list| {
+                        devices.iter().for_each(|device| list.text(NFTA_DEVICE_NAME, device));
+                    });
                 });
             }
             Self::AddSet(set) => set.write(batch),
@@ -127,6 +143,7 @@ impl Step {
             Self::AddTable(table, _) | Self::AddOwnedTable(table) => format!("create {table}"),
             Self::WakeTable(table) => format!("clear the flag dormant of {table}"),
             Self::DeleteTable(table) => format!("delete {table}"),
+            Self::AddFlowtable { table, name, .. } => format!("write flowtable {name} of {table}"),
             Self::AddSet(set) => format!("create {set}"),
             Self::DeleteSet(table, name) => format!("delete set {name} of {table}"),
             Self::FlushSet(table, name) => format!("delete the elements of set {name} of {table}"),

@@ -31,7 +31,7 @@ impl VethFilters {
     /// [`VethFilters::problem`] reports it.
     pub(super) fn update(&mut self, table: &mut PolicyTable, ruleset: &Ruleset) -> anyhow::Result<()> {
         let mut wanted = plan(ruleset);
-        self.is_hindered_by_flowtable = !wanted.is_empty() && table.has_flowtables()?;
+        self.is_hindered_by_flowtable = !wanted.is_empty() && table.has_foreign_flowtable()?;
         if self.is_hindered_by_flowtable {
             wanted.clear();
         }

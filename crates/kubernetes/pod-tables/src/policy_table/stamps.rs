@@ -6,6 +6,7 @@
 
 use model::pod_policy::{Direction, Ruleset};
 use model::{KernelError, STAMP};
+use nf_tables::definition::has_foreign_flowtable;
 use nf_tables::definition::{Chain, map};
 use nf_tables::private_table::{PrivateTable, plan_elements};
 use nf_tables::wire::{
@@ -59,9 +60,9 @@ impl PolicyTable {
         Ok(())
     }
 
-    /// Whether the node has a flowtable. The packets that it forwards skip all chains, and so get no stamp.
-    pub fn has_flowtables(&mut self) -> Result<bool, KernelError> {
-        self.nft.has_flowtables()
+    /// Whether another program has a flowtable. The packets that it forwards skip all chains, and so get no stamp.
+    pub fn has_foreign_flowtable(&mut self) -> Result<bool, KernelError> {
+        has_foreign_flowtable(&mut self.nft)
     }
 }
 

@@ -3,7 +3,8 @@
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use cnm_tests::{Host, Namespace, UPLINK};
+use cnm_tests::{Host, Namespace, UPLINK, eventually};
+use serde_json::json;
 
 use crate::portmap::{mapping, network, portmap, wait_for_outside};
 
@@ -91,4 +92,74 @@ fn a_second_add_keeps_connections() {
     assert!(id(&before).is_some(), "{before:?}");
     host.add_chained(&conf, &one, &first).succeeds();
     assert_eq!(id(&tracked(&host, "-p udp --orig-port-dst 5353 -o id")), id(&before));
+}
+
+/// Gives the host so many tracked connections that the plugin leaves their walk to a child process.
+fn add_many_connections(host: &Host) {
+    host.set_sysctl("net/netfilter/nf_conntrack_udp_timeout", "600");
+    let socket = client(host);
+    for port in 10_000..30_000 {
+        socket.send_to(b"", ("127.0.0.2", port)).expect("send");
+    }
+    let count = host.read_file("/proc/sys/net/netfilter/nf_conntrack_count").expect("connection tracking");
+    assert!(count.trim().parse::<u32>().expect("a number") >= 20_000, "{count}");
+}
+
+fn list_walks(host: &Host) -> Vec<String> {
+    host.list_directory("/run").into_iter().filter(|name| name.starts_with("cnm-conntrack-")).collect()
+}
+
+#[test]
+fn on_a_busy_host_no_udp_client_loses_its_port_or_reaches_the_next_holder_of_the_address() {
+    const PORT: u16 = 53;
+    for backend in ["nftables", "iptables"] {
+        let host = Host::new();
+        host.require_program("conntrack");
+        let outside = host.outside();
+        let web = network("web", 2);
+        let same_address = web.clone().with("args", json!({"cni": {"ips": ["10.1.2.77"]}}));
+        // This container keeps the bridge and the firewall rules.
+        let (keeper, kept) = host.attach(&web, "keeper");
+        host.add_chained(&portmap(&web, &[mapping(8080, 80, "tcp")]).with("backend", backend), &keeper, &kept).succeeds();
+        wait_for_outside(&keeper);
+        add_many_connections(&host);
+        let conf = portmap(&web, &[mapping(5353, PORT, "udp")]).with("backend", backend);
+        let client = client(&outside);
+        let next = host.sandbox("next");
+        let wrong_server = next.enter(|| UdpSocket::bind(("0.0.0.0", PORT))).expect("a socket");
+        wrong_server.set_nonblocking(true).expect("a socket");
+
+        for round in 0..5 {
+            let (one, attached) = host.attach(&same_address, &format!("one{round}"));
+            let _server = one.echo_on(PORT);
+            client.send_to(b"?", (UPLINK[0], 5353)).expect("send");
+            host.add_chained(&conf, &one, &attached).succeeds();
+            eventually("the walk has ended", || if list_walks(&host).is_empty() { Ok(()) } else { Err(String::new()) });
+            assert!(is_answered(&client, 5353, LIMIT), "{backend}");
+
+            host.del(&conf, &one).succeeds_silently();
+            host.del(&same_address, &one).succeeds_silently();
+            host.add(&same_address, &next).succeeds();
+            assert!(!is_answered(&client, 5353, Duration::from_millis(200)), "{backend}");
+            assert!(wrong_server.recv(&mut [0; 64]).is_err(), "{backend}");
+            assert_eq!(tracked(&host, "-p udp --reply-src 10.1.2.77"), [""; 0]);
+            host.del(&same_address, &next).succeeds_silently();
+        }
+    }
+}
+
+#[test]
+fn the_next_holder_of_an_address_finishes_a_killed_walk() {
+    let host = Host::new();
+    host.require_program("conntrack");
+    let _outside = host.outside();
+    host.run(&format!(
+        "conntrack -I -p udp -t 600 -s 198.51.100.2 -d {} --sport 4000 --dport 5353 --dst-nat 10.1.2.2:53",
+        UPLINK[0]
+    ));
+    assert_eq!(tracked(&host, "-p udp --reply-src 10.1.2.2").len(), 1);
+    host.write_file("/run/cnm-conntrack-10.1.2.2", "");
+
+    let _container = host.attach(&network("web", 2), "next");
+    assert_eq!((tracked(&host, "-p udp --reply-src 10.1.2.2"), list_walks(&host)), (vec![], vec![]));
 }

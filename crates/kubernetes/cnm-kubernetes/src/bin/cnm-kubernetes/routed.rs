@@ -14,6 +14,7 @@ use cnm_kubernetes::routed::metrics::Metrics;
 use cnm_kubernetes::routed::{RoutedNode, metrics};
 use cnm_kubernetes::settings::Settings;
 use cnm_kubernetes::{files, network_file};
+use fast_path::{FastPath, HostKind};
 use futures_util::StreamExt;
 use kube::Client;
 use model::Problem;
@@ -45,6 +46,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
     let mut node = RoutedNode::new(settings.clone())?;
     let mut repairer = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
     let policies = PolicyThread::start(settings)?;
+    let _fast_path = FastPath::start(HostKind::KubernetesNode).context("start the thread of the fast path")?;
     let watch_nodes = || api::parse_nodes(policies.read_claims_from(api::watch_node_objects(client)));
     let mut events = watch_nodes();
     let mut reporter = Reporter { api_service: settings.api_service, ..Reporter::default() };

@@ -1,9 +1,9 @@
 //! Counts the packets that each allow-list refuses, for the metrics. A counter restarts when its chain is written
 //! again.
 
-use nf_tables::private_table::PrivateTable;
 use model::{ALLOW_LIST_KEYS, Family, KernelError};
 use nf_tables::definition::{INET, PROBE_TTL};
+use nf_tables::private_table::PrivateTable;
 use nf_tables::wire::{Expression, Nft, Rule, Selector};
 
 use super::state_files;
