@@ -273,7 +273,7 @@ fuzz:
 # ---- Measure
 
 bench: needs-root image ## measure, and write benches/results.md (root)
-	@scripts/install-packages bench
+	@scripts/install-packages bench test-vm
 	scripts/debian-root 13
 	scripts/debian-root sid
 	$(NO_PIE) scripts/cargo-static build --release $(LOCKED) -p cnm-benches --examples

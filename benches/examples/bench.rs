@@ -29,8 +29,8 @@ For the section `commands`:
   --networks N        networks of the large host in the table of CPU times (50)
   --only TEXT         only the cases whose name contains TEXT
 
-The other sections are published-ports, counts, packets, two-hosts, rule-costs, many-networks, allow-lists, dns and
-virtual-addresses.";
+The other sections are published-ports, counts, packets, two-hosts, fast-path, rule-costs, many-networks, allow-lists,
+dns and virtual-addresses.";
 
 struct Options {
     section: String,
@@ -97,6 +97,7 @@ fn main() -> Result<()> {
         "commands" => measure_commands(&ours, &options)?,
         "packets" => data_path::run(&paths, &options.netavark)?,
         "two-hosts" => two_hosts::run(&paths)?,
+        "fast-path" => data_path::flowtables::run(&paths)?,
         "rule-costs" => rule_costs::run(&paths)?,
         "many-networks" => many_networks::run(&paths, &options.netavark)?,
         "allow-lists" => allow_lists::run(&ours)? + &listed_names::run(&ours)?,

@@ -56,21 +56,37 @@ struct Sockets {
 /// # Errors
 /// If a client does not reach its server.
 pub fn measure(paths: Vec<Path>) -> Result<Vec<Rates>> {
-    measure_kinds(paths, KINDS)
+    measure_kinds(paths, KINDS, ROUNDS)
+}
+
+/// Like [`measure`], for a machine whose clocks count instructions, and so have almost no noise.
+pub(crate) fn count_instructions(paths: Vec<Path>) -> Result<Vec<Rates>> {
+    measure_kinds(paths, KINDS, 15)
 }
 
 /// Measures only the new connections of all paths.
 pub(crate) fn measure_connections(paths: Vec<Path>) -> Result<Vec<f64>> {
     let [_, connections, _] = KINDS;
-    Ok(measure_kinds(paths, [connections])?.concat())
+    Ok(measure_kinds(paths, [connections], ROUNDS)?.concat())
 }
 
-fn measure_kinds<const N: usize>(paths: Vec<Path>, kinds: [(Operation, usize); N]) -> Result<Vec<[f64; N]>> {
+fn measure_kinds<const N: usize>(
+    paths: Vec<Path>,
+    kinds: [(Operation, usize); N],
+    rounds: usize,
+) -> Result<Vec<[f64; N]>> {
     // Use a new thread, so that no thread has to switch back to its original namespace.
-    std::thread::spawn(move || measure_here(paths, kinds)).join().ok().context("the measurement has panicked")?
+    std::thread::spawn(move || measure_here(paths, kinds, rounds))
+        .join()
+        .ok()
+        .context("the measurement has panicked")?
 }
 
-fn measure_here<const N: usize>(paths: Vec<Path>, kinds: [(Operation, usize); N]) -> Result<Vec<[f64; N]>> {
+fn measure_here<const N: usize>(
+    paths: Vec<Path>,
+    kinds: [(Operation, usize); N],
+    rounds: usize,
+) -> Result<Vec<[f64; N]>> {
     let mut processor = CpuSet::new();
     processor.set(sched_getcpu()?)?;
     sched_setaffinity(Pid::from_raw(0), &processor)?;
@@ -80,14 +96,14 @@ fn measure_here<const N: usize>(paths: Vec<Path>, kinds: [(Operation, usize); N]
     let mut rates = vec![[0.0; N]; count];
     for (kind, (operation, repetitions)) in kinds.into_iter().enumerate() {
         let mut times = vec![Vec::new(); count];
-        for round in 0..ROUNDS {
+        for round in 0..rounds {
             for index in (0..count).map(|turn| if round % 2 == 0 { turn } else { count - 1 - turn }) {
                 times[index].push(all[index].take_turn(operation, repetitions)?);
             }
         }
         for (rates, mut times) in rates.iter_mut().zip(times) {
             times.sort_unstable();
-            rates[kind] = repetitions as f64 / times[ROUNDS / 2].as_secs_f64();
+            rates[kind] = repetitions as f64 / times[rounds / 2].as_secs_f64();
         }
     }
     Ok(rates)
@@ -164,7 +180,7 @@ impl Sockets {
 }
 
 /// Sends one byte in each direction.
-fn exchange((client, server): &(TcpStream, TcpStream)) -> Result<()> {
+pub(crate) fn exchange((client, server): &(TcpStream, TcpStream)) -> Result<()> {
     for (mut sender, mut receiver) in [(client, server), (server, client)] {
         sender.write_all(b"?")?;
         receiver.read_exact(&mut [0])?;

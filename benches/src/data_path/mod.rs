@@ -1,6 +1,7 @@
 //! The CPU cost of traffic on one host, compared with the reference plugins and netavark, and with BIG TCP.
 
 pub mod allow_lists;
+pub mod flowtables;
 pub mod listed_names;
 pub mod many_networks;
 pub mod rule_costs;

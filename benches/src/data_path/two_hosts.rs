@@ -29,7 +29,7 @@ const STALL: Duration = Duration::from_millis(900);
 
 /// Whether each pod has a host port. The measured connections never use it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum HostPort {
+pub(super) enum HostPort {
     None,
     Published,
 }
@@ -90,10 +90,10 @@ fn compare_pods(paths: &Paths, port: HostPort) -> Result<String> {
 
     let pods = match port {
         HostPort::None => "pods",
-        HostPort::Published => "pods with a host port",
+        HostPort::Published => "with a host port",
     };
     let mut rows = row(&format!("{pods}, VXLAN, against flannel's VXLAN"), rates[0], rates[1]);
-    rows += &row(&format!("{pods}, direct routes, against kindnet"), rates[2], rates[3]);
+    rows += &row(&format!("{pods}, direct routes, against kindnet without flowtable"), rates[2], rates[3]);
     Ok(rows)
 }
 
@@ -103,7 +103,7 @@ fn connect_hosts(sandboxes: usize) -> Result<[Host; 2]> {
     Ok(hosts)
 }
 
-fn path([first, second]: &[Host; 2]) -> Result<Path> {
+pub(super) fn path([first, second]: &[Host; 2]) -> Result<Path> {
     Ok(Path { client: first.netns(Some(0))?, server: second.netns(Some(0))?, address: SERVER, port: SERVER.port() })
 }
 
@@ -174,10 +174,16 @@ impl Drop for Overlay {
 
 /// Creates two hosts with the links, routes and rules that flannel creates: the reference plugins `bridge` and
 /// `portmap`, a VXLAN device with a route to the other host's subnet, masquerading, and two accept rules.
-fn wire_like_flannel(reference: &path::Path, port: HostPort) -> Result<[Host; 2]> {
+pub(super) fn wire_like_flannel(reference: &path::Path, port: HostPort) -> Result<[Host; 2]> {
     let hosts = connect_hosts(1)?;
     for (host, (own, other)) in hosts.iter().zip([(1, 2), (2, 1)]) {
-        attach(host, reference, own, port, json!({"type": "bridge", "isDefaultGateway": true, "mtu": 1450}))?;
+        attach(
+            host,
+            reference,
+            own,
+            port,
+            json!({"type": "bridge", "isDefaultGateway": true, "hairpinMode": true, "mtu": 1450}),
+        )?;
 
         let (all, subnet) = ("10.94.0.0/16", format!("10.94.{own}.0/24"));
         let script = format!(
@@ -221,7 +227,7 @@ fn attach(host: &Host, plugins: &path::Path, number: u8, port: HostPort, mut con
 }
 
 /// Creates two nodes with cnm's routed pod network.
-fn route_pods(plugins: &path::Path, mode: Mode, port: HostPort) -> Result<[Host; 2]> {
+pub(super) fn route_pods(plugins: &path::Path, mode: Mode, port: HostPort) -> Result<[Host; 2]> {
     let (hosts, mut nodes) = (connect_hosts(1)?, Nodes::new());
     for number in [1, 2] {
         let (addresses, pod_cidrs) = (vec![[192, 0, 2, number].into()], vec![format!("10.94.{number}.0/24").parse()?]);
@@ -245,7 +251,7 @@ fn route_pods(plugins: &path::Path, mode: Mode, port: HostPort) -> Result<[Host;
 
 /// Creates two hosts with what kindnet creates: the reference plugins `ptp` and `portmap`, a direct route, and
 /// masquerading.
-fn wire_like_kindnet(reference: &path::Path, port: HostPort) -> Result<[Host; 2]> {
+pub(super) fn wire_like_kindnet(reference: &path::Path, port: HostPort) -> Result<[Host; 2]> {
     let hosts = connect_hosts(1)?;
     for (host, (own, other)) in hosts.iter().zip([(1, 2), (2, 1)]) {
         attach(host, reference, own, port, json!({"type": "ptp", "mtu": 1500}))?;

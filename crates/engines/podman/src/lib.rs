@@ -47,7 +47,7 @@ pub fn run(driver: Driver) -> ExitCode {
 /// Runs the subcommand in `arguments`. Returns the JSON response, or `None` if the caller has nothing to print.
 fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
     let runtime = Runtime::from_environment().with_warning_handler(|warning| eprintln!("{warning}"));
-    let runtime = runtime.with_engine_networks(networks::store::read_engine_network);
+    let runtime = runtime.with_engine_networks(networks::store::read_engine_network).with_chain_process();
     match arguments {
         ["info"] => Ok(Some(json!({"version": env!("CARGO_PKG_VERSION"), "api_version": API_VERSION}))),
         ["create"] => create::create(&runtime, driver, parse(&read_input()?)?).map(Some),

@@ -73,14 +73,20 @@ impl Batch {
         // a space, and the plugin's stdout.
         let reply = process.as_mut()?.ask(&format!("{}\n{request}\n", Value::Object(variables))).unwrap_or_default();
 
-        match reply.split_once(' ') {
-            Some(("0", stdout)) => Some(Ok(stdout.into())),
-            Some(("1", stdout)) => Some(Err(Error::from_delegate(stdout.as_bytes(), &[], "exit status 1"))),
-            _ => {
-                *process = None;
-                None
-            }
+        let result = parse_reply(&reply);
+        if result.is_none() {
+            *process = None;
         }
+        result
+    }
+}
+
+/// Parses a plugin's exit status and stdout. Returns `None` if the line is no reply.
+pub(crate) fn parse_reply(line: &str) -> Option<Result<Vec<u8>, Error>> {
+    match line.split_once(' ')? {
+        ("0", stdout) => Some(Ok(stdout.into())),
+        ("1", stdout) => Some(Err(Error::from_delegate(stdout.as_bytes(), &[], "exit status 1"))),
+        _ => None,
     }
 }
 
@@ -88,11 +94,15 @@ impl Batch {
 ///
 /// Returns `None` for a script, because it may be a wrapper that must see each call.
 fn start(program: &Path) -> Option<Coprocess> {
-    let mut magic = [0; 4];
-    File::open(program).ok()?.read_exact(&mut magic).ok()?;
-    if magic != *b"\x7fELF" {
+    if !is_binary(program) {
         return None;
     }
 
     Coprocess::start(&Call { arguments: &[BATCH_ARGUMENT], ..Call::new(program) }).ok()
+}
+
+/// Whether a file is an ELF executable.
+pub(crate) fn is_binary(program: &Path) -> bool {
+    let mut magic = [0; 4];
+    File::open(program).and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == *b"\x7fELF"
 }

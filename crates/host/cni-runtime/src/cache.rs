@@ -95,6 +95,11 @@ impl Cache {
         Self { directory: directory.into() }
     }
 
+    /// Returns the directory of [`Cache::new`].
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
     fn default_result_directory(&self) -> PathBuf {
         self.directory.join("results")
     }

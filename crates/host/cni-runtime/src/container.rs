@@ -42,9 +42,19 @@ pub fn engine_id(saved: &SavedResult) -> Option<&str> {
 /// Returns the name of an attachment's container. If the container has no name, returns the name or path of its
 /// sandbox.
 ///
-/// Scripts read this value in JSON output. Output for people prefers [`name_in_id`].
+/// Scripts read this value in JSON output. Output for people has [`display_name`].
 pub fn name_or_sandbox(saved: &SavedResult) -> String {
     unique_name(saved).unwrap_or_else(|| short_name(&saved.netns).to_owned())
+}
+
+/// Returns the name by which people know an attachment's container.
+pub fn display_name(saved: &SavedResult) -> String {
+    name_in_id(saved).map_or_else(|| name_or_sandbox(saved), str::to_owned)
+}
+
+/// Whether an engine has made up this name of a network namespace.
+pub fn is_generated_sandbox_name(name: &str) -> bool {
+    name.starts_with("netns-") || name.starts_with("cni-")
 }
 
 /// Returns the id of a container for which [`name_or_sandbox`] has only a path like `/proc/PID/ns/net`. `ctr` passes

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use system::lock::lock_endpoint;
 
 use crate::cache::{Object, STARTING_UNTIL, SavedResult};
+use crate::chain_process::ChainProcess;
 use crate::configuration::{NetworkConfig, Plugin, read_directory};
 use crate::endpoint::{LinkState, Locator};
 use crate::metadata::Origin;
@@ -67,6 +68,24 @@ impl<'a> PluginChain<'a> {
     /// Runs a plugin with `request` on its stdin, and returns its stdout.
     pub(crate) fn send(&self, command: &str, plugin: &Plugin, request: &Value) -> Result<Vec<u8>, Error> {
         self.runtime.call(command, plugin, request, &self.variables)
+    }
+
+    /// Like [`Self::send`], but through `process` if the runtime and the plugin allow that.
+    fn send_through(
+        &self,
+        process: &mut ChainProcess,
+        command: Command,
+        plugin: &Plugin,
+        request: &Value,
+    ) -> Result<Vec<u8>, Error> {
+        let command = command.as_str();
+        if self.runtime.has_chain_process
+            && let Ok(program) = self.runtime.find(plugin)
+            && let Some(output) = process.call(&program, &self.runtime.variables(command, &self.variables), request)
+        {
+            return output.map_err(|error| error.context(format!("{} ({command})", plugin.name)));
+        }
+        self.send(command, plugin, request)
     }
 
     /// Calls `binary` instead of the installed `plugin`, with the saved result as `prevResult`.
@@ -148,9 +167,11 @@ impl<'a> PluginChain<'a> {
     /// # Errors
     /// The error of the plugin whose ADD failed. If the rollback fails too, its errors are appended to the details.
     fn add(&self, ifname_state: IfnameState) -> Result<Object, Error> {
+        let mut process = ChainProcess::default();
         let mut result = None;
         for (index, plugin) in self.network.plugins.iter().enumerate() {
-            let added = self.send(Command::Add.as_str(), plugin, &self.add_request(plugin, result.as_ref()));
+            let added =
+                self.send_through(&mut process, Command::Add, plugin, &self.add_request(plugin, result.as_ref()));
             match added.and_then(|stdout| self.parse_add_output(plugin, &stdout)) {
                 Ok(next) => result = Some(next),
                 // Skip the rollback if an interface named `CNI_IFNAME` existed before this ADD, and the main plugin
@@ -173,11 +194,12 @@ impl<'a> PluginChain<'a> {
     fn del(&self, plugins: &[Plugin], prev_result: Option<&Object>) -> Vec<Error> {
         // DEL receives `prevResult` only since CNI 0.4.0.
         let prev_result = if self.version >= Version::V0_4_0 { prev_result } else { None };
+        let mut process = ChainProcess::default();
         let errors = plugins.iter().rev().filter_map(|plugin| {
             let mut request = self.request(plugin, prev_result);
             // Let `host-local` remember which container had the released addresses, in case that container restarts.
             self.enable_stable_addresses(&mut request);
-            self.send(Command::Del.as_str(), plugin, &request).err()
+            self.send_through(&mut process, Command::Del, plugin, &request).err()
         });
         errors.collect()
     }

@@ -182,7 +182,7 @@ impl Runtime {
     }
 
     /// Whether a file is known to be one of cnm's plugins.
-    fn is_own_plugin_binary(&self, binary: &Path) -> bool {
+    pub(crate) fn is_own_plugin_binary(&self, binary: &Path) -> bool {
         if binary.metadata().is_err_and(|error| !is_failed_read(&error)) {
             return false;
         }

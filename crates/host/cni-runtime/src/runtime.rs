@@ -45,6 +45,8 @@ pub struct Runtime {
     pub cache: Cache,
     /// The plugin processes that are reused between calls. `None` unless [`Runtime::batched`] has created this runtime.
     batch: Option<Arc<Mutex<Batch>>>,
+    /// Whether the plugins of an ADD or DEL share one process.
+    pub(crate) has_chain_process: bool,
     warning_handler: Option<fn(&str)>,
     pub(crate) read_engine_network: ReadEngineNetwork,
 }
@@ -71,6 +73,7 @@ impl Runtime {
             path: variable("CNI_PATH").unwrap_or_else(default_path),
             cache: Cache::new(state_directory()),
             batch: None,
+            has_chain_process: false,
             warning_handler: None,
             read_engine_network: |_, _| Ok(None),
         }
@@ -89,6 +92,12 @@ impl Runtime {
     #[must_use]
     pub fn with_engine_networks(self, read_engine_network: ReadEngineNetwork) -> Self {
         Self { read_engine_network, ..self }
+    }
+
+    /// Lets cnm's plugins share one process for each ADD and DEL, which is faster.
+    #[must_use]
+    pub fn with_chain_process(self) -> Self {
+        Self { has_chain_process: true, ..self }
     }
 
     /// Reports that something is wrong, although the action continues.
@@ -168,7 +177,7 @@ impl Runtime {
         container: &ContainerVariables,
     ) -> Result<Vec<u8>, Error> {
         let variables = self.variables(command, container);
-        // ADD and DEL always run in their own process, as with other runtimes.
+        // ADD and DEL must not see the cached lists of a batch.
         let is_batched = self.batch.is_some()
             && ![Command::Add, Command::Del].map(Command::as_str).contains(&command)
             && self.is_own_plugin(&plugin.name);
@@ -199,7 +208,7 @@ impl Runtime {
 
     /// Whether the installed plugin of this type is cnm's. Only cnm's plugins can list their configuration keys.
     pub fn is_own_plugin(&self, plugin_name: &str) -> bool {
-        self.supported_keys(plugin_name).is_some()
+        delegate::find(&self.path, plugin_name).is_ok_and(|binary| self.is_own_plugin_binary(&binary))
     }
 
     /// Asks a plugin which configuration keys it supports. Returns `None` if the plugin is not installed, or cannot

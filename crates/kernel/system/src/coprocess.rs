@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 use std::thread::{self, JoinHandle};
 
-use crate::process::{self, Call};
+use crate::process::{self, Call, Output};
 
 /// A running child process that reads each request from its stdin, and responds with one line on its stdout. It shares
 /// this process's stderr, and is killed on drop.
@@ -37,6 +37,16 @@ impl Coprocess {
         let mut line = String::new();
         self.stdout.read_line(&mut line)?;
         if line.pop() == Some('\n') { Ok(line) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    }
+
+    /// Waits until a child that has stopped responding has ended, and says how: `signal: killed`.
+    pub fn ending(&mut self) -> String {
+        // Ignore an error: the child has usually ended already.
+        let _ = self.child.kill();
+        match self.child.wait() {
+            Ok(status) => Output { status, stdout: Vec::new(), stderr: Vec::new() }.ending(),
+            Err(error) => error.to_string(),
+        }
     }
 }
 

@@ -10,7 +10,7 @@
 use std::io::{self, BufRead, Write};
 
 use cni_protocol::json::{Json, Node};
-use cni_protocol::{Plugin, respond};
+use cni_protocol::{Plugin, Reply, respond};
 
 /// The command-line argument that selects batch mode.
 pub const BATCH_ARGUMENT: &str = "--batch";
@@ -31,8 +31,12 @@ pub(crate) fn serve_batch(plugin: &dyn Plugin, inherited: fn(&str) -> Option<Str
 
         let mut configuration = configuration?;
         let reply = respond(plugin, &variable, &mut || Ok(std::mem::take(&mut configuration)));
-        // The reply must be one line. Replacing newlines is safe, because in JSON they are only white space.
-        io::stdout().write_all(format!("{} {}\n", reply.exit, reply.stdout.replace('\n', " ")).as_bytes())?;
+        write_reply(&reply)?;
     }
     Ok(())
+}
+
+/// Writes a reply as one line. Replacing newlines is safe, because in JSON they are only white space.
+pub(crate) fn write_reply(reply: &Reply) -> io::Result<()> {
+    io::stdout().write_all(format!("{} {}\n", reply.exit, reply.stdout.replace('\n', " ")).as_bytes())
 }

@@ -3,10 +3,10 @@
 
 use std::collections::{HashMap, HashSet};
 
-use nix::net::if_::if_nametoindex;
 use model::errno::EADDRINUSE;
 use model::{AttachmentId, Backend, Family, Intent, KernelError, KernelNames, OwnerTag, Protocol, Publication};
 use nf_tables::wire::{Nft, Reply};
+use nix::net::if_::if_nametoindex;
 use system::user_namespace::is_rootless_podman;
 
 use crate::conntrack;
@@ -288,7 +288,11 @@ impl HostFirewall {
         let walk = || conntrack::delete_redirected(&deleted);
         // Another project's plugin would not wait for the walk before it gives the address to the next container.
         let has_own_link = || if_nametoindex(attachment.host_link().as_str()).is_ok();
-        errors.add(if !deleted.is_empty() && has_own_link() { conntrack::background::run(&deleted, walk) } else { walk() });
+        errors.add(if !deleted.is_empty() && has_own_link() {
+            conntrack::background::run(&deleted, walk)
+        } else {
+            walk()
+        });
         errors.into_result()
     }
 

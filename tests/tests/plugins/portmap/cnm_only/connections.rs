@@ -120,7 +120,8 @@ fn on_a_busy_host_no_udp_client_loses_its_port_or_reaches_the_next_holder_of_the
         let same_address = web.clone().with("args", json!({"cni": {"ips": ["10.1.2.77"]}}));
         // This container keeps the bridge and the firewall rules.
         let (keeper, kept) = host.attach(&web, "keeper");
-        host.add_chained(&portmap(&web, &[mapping(8080, 80, "tcp")]).with("backend", backend), &keeper, &kept).succeeds();
+        host.add_chained(&portmap(&web, &[mapping(8080, 80, "tcp")]).with("backend", backend), &keeper, &kept)
+            .succeeds();
         wait_for_outside(&keeper);
         add_many_connections(&host);
         let conf = portmap(&web, &[mapping(5353, PORT, "udp")]).with("backend", backend);

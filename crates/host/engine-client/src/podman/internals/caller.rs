@@ -2,6 +2,7 @@
 
 use std::os::unix::process::parent_id;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::{fs, iter};
 
 /// How far up podman can be among a driver's ancestors. netavark and the driver's first process are between them.
@@ -21,7 +22,12 @@ pub struct Caller {
 
 impl Caller {
     /// Finds podman among this process's ancestors. Under another name, like `docker`, it is netavark's parent.
-    pub fn find() -> Option<Self> {
+    pub fn find() -> Option<&'static Self> {
+        static CALLER: LazyLock<Option<Caller>> = LazyLock::new(Caller::search);
+        CALLER.as_ref()
+    }
+
+    fn search() -> Option<Self> {
         let parent = Self::of_process(parent_id().to_string());
         let mut ancestors = Vec::from_iter(iter::successors(parent, Self::parent).take(MAX_ANCESTORS));
         let position_of = |name: &str| ancestors.iter().position(|process| process.program.ends_with(name));

@@ -40,28 +40,30 @@ impl Settings {
     ///
     /// Starting podman is slow, so it is asked for its version only if the versions would find different values.
     pub fn look_up<T: PartialEq>(get: impl Fn(&Self) -> T) -> Result<T, Error> {
-        let caller = Caller::find();
-        let modules = caller.as_ref().map(Caller::modules).unwrap_or_default();
-        let value_with = |order| Self::read(&CONTAINERS_CONF, order, &modules).map(|settings| get(&settings));
+        let modules = Caller::find().map(Caller::modules).unwrap_or_default();
+        let list_files = |order| CONTAINERS_CONF.list_present(order, &modules);
+        let files = list_files(FileOrder::Podman5)?;
+        let value = get(&Self::parse(&files)?);
 
-        let value = value_with(FileOrder::Podman5)?;
-        if value == value_with(FileOrder::Podman4)?
-            && value == value_with(FileOrder::Podman5_7)?
-            && value == value_with(FileOrder::Podman6)?
-        {
-            return Ok(value);
+        for order in [FileOrder::Podman4, FileOrder::Podman5_7, FileOrder::Podman6] {
+            let other_files = list_files(order)?;
+            if other_files != files && get(&Self::parse(&other_files)?) != value {
+                let Some(version) = Podman::default().version()? else { break };
+                return Ok(get(&Self::parse(&list_files(FileOrder::of_version(version))?)?));
+            }
         }
-        match Podman::default().version()? {
-            Some(version) => value_with(FileOrder::of_version(version)),
-            None => Ok(value),
-        }
+        Ok(value)
     }
 
     fn read(files: &Files, order: FileOrder, modules: &[&str]) -> Result<Self, Error> {
+        Self::parse(&files.list_present(order, modules)?)
+    }
+
+    fn parse(files: &[PathBuf]) -> Result<Self, Error> {
         let mut settings = Self::default();
-        for file in files.list(order, modules)? {
-            if let Some(text) = read_if_present(&file)? {
-                settings.add_file(&file, &text);
+        for file in files {
+            if let Some(text) = read_if_present(file)? {
+                settings.add_file(file, &text);
             }
         }
         Ok(settings)

@@ -63,9 +63,9 @@ pub(super) fn variable(name: &str) -> Option<PathBuf> {
 }
 
 impl Files {
-    /// Lists the files of this process's user. They need not exist, and a later one overrides the earlier ones.
+    /// Lists the files of this process's user. A later one overrides the earlier ones.
     /// `modules` are the values of podman's flag `--module`.
-    pub(super) fn list(&self, order: FileOrder, modules: &[&str]) -> Result<Vec<PathBuf>, Error> {
+    pub(super) fn list_present(&self, order: FileOrder, modules: &[&str]) -> Result<Vec<PathBuf>, Error> {
         let user = rootless_user();
         let personal = personal_directory(user.as_deref())?;
         let mut files = match (variable(self.variable), order) {
@@ -83,6 +83,7 @@ impl Files {
             files.extend(find_first(personal, &Path::new("containers.conf.modules").join(module))?);
         }
         files.extend(variable(&format!("{}_OVERRIDE", self.variable)));
+        files.retain(|file| !matches!(file.try_exists(), Ok(false)));
         Ok(files)
     }
 
