@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use linux::DhcpSocket;
+use linux::PacketSocket;
 use model::Mac;
 
 use crate::binding::Binding;
@@ -70,7 +70,7 @@ pub(crate) enum Responder {
 }
 
 pub(crate) struct Client<'a> {
-    pub(crate) socket: DhcpSocket,
+    pub(crate) socket: PacketSocket,
     pub(crate) mac: Mac,
     /// The random transaction id (`xid`) of the client's messages.
     pub(crate) id: u32,

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use model::LockMode;
 use nix::unistd::{AccessFlags, access};
+use system::file::check_free_space;
 use system::lock::try_lock_file;
 
 use crate::allocate::next_free;
@@ -53,7 +54,7 @@ fn check_writable(directory: &Path) -> Result<(), Error> {
     let flags = AccessFlags::W_OK | AccessFlags::X_OK;
     for path in directory.ancestors().map(|path| if path.as_os_str().is_empty() { Path::new(".") } else { path }) {
         match access(path, flags) {
-            Ok(()) => return Ok(()),
+            Ok(()) => return check_free_space(path).map_err(|error| Error::io("write to", path, error)),
             Err(nix::Error::ENOENT) => {}
             Err(errno) => return Err(Error::io("write to", path, io::Error::from(errno))),
         }

@@ -29,7 +29,7 @@ fn status_and_check_name_the_chain_that_drops_the_packets_of_a_network_without_a
     host.cnm("status old");
 
     host.cnm("disconnect old web");
-    let status = host.cnm("status old");
+    let status = host.cnm("status -v old");
     assert!(status.contains("adds no accept rules") && status.contains("not probed: network old"), "{status}");
 }
 

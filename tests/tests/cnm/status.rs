@@ -119,7 +119,7 @@ fn routes_that_leave_containers_connected_are_no_problem() {
     host.ip_batch(&["rule delete priority 20", "route delete default"]);
     container.assert_reaches(OUTSIDE[0]);
     assert_no_problem(&host);
-    assert!(host.cnm("status").contains("not examined: network web: forwarding to other networks"));
+    assert!(host.cnm("status -v").contains("not examined: network web: forwarding to other networks"));
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn a_default_route_that_multus_has_replaced_is_no_difference() {
 fn status_says_what_it_has_not_examined() {
     let (host, _outside, _container) = host_with_container();
     let _unsaved = host.attach(&Conf::bridge("other").subnet("10.9.0.0/24"), "unsaved");
-    let text = host.cnm("status");
+    let text = host.cnm("status --verbose");
     for words in ["the host's routes to and from containers", "not examined: network other: 1 container has no saved"] {
         assert!(text.contains(words), "{text}");
     }

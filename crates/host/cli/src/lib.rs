@@ -29,7 +29,7 @@ use networks::connect::name_files;
 use networks::privileges::require_root;
 use networks::remove::IfInUse;
 use networks::remove::prune::wait_for_deleted_sandboxes;
-use output::{Output, OutputFormat, Style, escape_control_characters};
+use output::{Detail, Output, OutputFormat, Style, escape_control_characters};
 use rootless::UseOfPodman;
 use serde_json::json;
 use system::process::is_root;
@@ -55,7 +55,7 @@ pub fn run(units: &[(&str, &str)]) -> ExitCode {
 
 fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error> {
     let runtime = Runtime::from_environment()
-        .with_warning_handler(|warning| eprintln!("{warning}"))
+        .with_warning_handler(|warning| eprintln!("{}", escape_control_characters(warning)))
         .with_engine_networks(networks::store::read_engine_network);
     let style = Style::for_stream(&io::stdout());
     match command {
@@ -69,7 +69,9 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
         }
         Command::Sandbox(SandboxCommand::Ls) => sandbox::list(&runtime, style),
         Command::Cluster(command) => require_root().and_then(|()| cluster::run(&runtime, command, style)),
-        Command::Overlay => require_root().and_then(|()| overlay::overlay(&runtime, style)),
+        Command::Overlay { verbose } => {
+            require_root().and_then(|()| overlay::overlay(&runtime, Detail::from_flag(verbose), style))
+        }
         Command::Drain { container, undo } => {
             rootless::enter_namespaces_for(&runtime, &[], UseOfPodman::CnmNetworks)?;
             require_root()?;
@@ -155,12 +157,12 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         // Any user may ask for the status of one network, so there is no `require_root` here. Without root, the status
         // leaves out the checks of the host and of the containers. Some networks need root nevertheless: those whose
         // CNI version is 1.1.0 or later.
-        NetworkCommand::Status { network: Some(network) } => {
-            run_batched(runtime, |runtime| status::of_network(runtime, &network, style))
+        NetworkCommand::Status { network: Some(network), verbose } => {
+            run_batched(runtime, |runtime| status::of_network(runtime, &network, Detail::from_flag(verbose), style))
         }
-        NetworkCommand::Status { network: None } => {
+        NetworkCommand::Status { network: None, verbose } => {
             require_root()?;
-            run_batched(runtime, |runtime| status::of_host(runtime, style))
+            run_batched(runtime, |runtime| status::of_host(runtime, Detail::from_flag(verbose), style))
         }
         NetworkCommand::Trace(arguments) => {
             require_root()?;

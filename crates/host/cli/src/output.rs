@@ -47,6 +47,19 @@ pub(crate) enum Length {
     Full,
 }
 
+/// Whether a command prints only what needs attention or, with `--verbose`, everything.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Detail {
+    Brief,
+    Verbose,
+}
+
+impl Detail {
+    pub(crate) const fn from_flag(verbose: bool) -> Self {
+        if verbose { Self::Verbose } else { Self::Brief }
+    }
+}
+
 /// Asks a yes/no question on stderr, and reads the answer from stdin. Returns `true` if the answer is `y` or `yes`.
 pub(crate) fn confirm(question: &str) -> Result<bool, Error> {
     eprint!("{question} [y/N] ");
@@ -72,7 +85,8 @@ impl Style {
     }
 
     fn with_ansi_code(self, code: &str, text: &str) -> String {
-        if self.colour && !text.is_empty() { format!("\u{1b}[{code}m{text}\u{1b}[0m") } else { text.to_owned() }
+        let text = escape_control_characters(text);
+        if self.colour && !text.is_empty() { format!("\u{1b}[{code}m{text}\u{1b}[0m") } else { text }
     }
 
     pub(crate) fn bold(self, text: &str) -> String {
@@ -95,7 +109,7 @@ impl Style {
     /// port 80`) may be empty.
     pub(crate) fn field(self, label: &str, value: &str, remark: &str) -> String {
         let remark = if remark.is_empty() { String::new() } else { format!("  {}", self.dim(remark)) };
-        format!("  {}{value}{remark}\n", self.dim(&format!("{label:<13}")))
+        format!("  {}{}{remark}\n", self.dim(&format!("{label:<13}")), escape_control_characters(value))
     }
 
     /// Formats a problem and its remedy, preceded by an empty line.
@@ -118,9 +132,11 @@ impl Style {
     /// Like [`Style::table`], for a number of columns that is known only at run time. Rows may have fewer cells than
     /// headings.
     pub(crate) fn columns(self, headings: &[String], rows: &[impl AsRef<[String]>]) -> String {
+        let to_one_line = |cell: &String| fit(cell, usize::MAX);
+        let rows = Vec::from_iter(rows.iter().map(|row| Vec::from_iter(row.as_ref().iter().map(to_one_line))));
         let mut widths: Vec<usize> = headings.iter().map(|heading| width(heading)).collect();
-        for row in rows {
-            for (column, cell) in widths.iter_mut().zip(row.as_ref()) {
+        for row in &rows {
+            for (column, cell) in widths.iter_mut().zip(row) {
                 *column = (*column).max(width(cell));
             }
         }
@@ -142,7 +158,7 @@ impl Style {
 
         add_line(headings, &|_, heading| self.bold(heading));
         for row in rows {
-            add_line(row.as_ref(), &|column, cell| match column {
+            add_line(&row, &|column, cell| match column {
                 _ if cell == "-" => self.dim(cell),
                 0 => self.bold(cell),
                 _ => cell.to_owned(),

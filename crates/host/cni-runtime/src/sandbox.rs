@@ -8,6 +8,7 @@ use linux::{Linux, SandboxError, named_netns};
 use model::{Kernel, KernelError, LinkName, Netns};
 use sha2::{Digest, Sha512};
 use system::lock::lock_sandbox;
+use system::message::quote;
 
 /// A sandbox, identified by its path. The network namespace need not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,13 +102,17 @@ impl Sandbox {
             SandboxError::Missing => (
                 format!("there is no sandbox {name} ({path} does not exist)"),
                 format!(
-                    "create it with `cnm sandbox create {name}`, or pass the network namespace as /proc/PID/ns/net \
-                     (`docker inspect` and `podman inspect` show the PID)"
+                    "create it with `cnm sandbox create {}`, or pass the network namespace as /proc/PID/ns/net \
+                     (`docker inspect` and `podman inspect` show the PID)",
+                    quote(name)
                 ),
             ),
             SandboxError::NotANetns => (
                 format!("{path} is a file, but not a network namespace"),
-                format!("if the file is left over from a deleted sandbox, remove it with `cnm sandbox rm {name}`"),
+                format!(
+                    "if the file is left over from a deleted sandbox, remove it with `cnm sandbox rm {}`",
+                    quote(name)
+                ),
             ),
             SandboxError::HostNetns | SandboxError::Unreadable(_) => {
                 (format!("cannot open {path}: {reason}"), String::new())

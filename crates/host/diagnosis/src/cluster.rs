@@ -9,6 +9,7 @@ use cni_runtime::configuration::NetworkConfig;
 use model::{Problem, Severity};
 use networks::cluster::definitions;
 use packet_trace::Namespace;
+use system::message::quote;
 
 use crate::probes::cluster_ports::{self, ClusterPorts};
 use crate::probes::sender::Sender;
@@ -86,11 +87,7 @@ fn list_reported_problems(status: &Status, networks: &[NetworkConfig], coverage:
 
 /// Returns a warning for each closed VXLAN port that the agent has tested, but does not report. It reports only the
 /// ports of overlays that both hosts use at present.
-pub(crate) fn list_unused_closed_paths(
-    status: &Status,
-    networks: &[NetworkConfig],
-    coverage: Coverage,
-) -> Vec<Problem> {
+fn list_unused_closed_paths(status: &Status, networks: &[NetworkConfig], coverage: Coverage) -> Vec<Problem> {
     let is_joined = |vni: Vni| status.networks.iter().any(|network| network.vni == vni);
     let overlays = Vec::from_iter(networks.iter().filter_map(definitions::definition));
     let is_examined = |port: u16| {
@@ -124,7 +121,7 @@ fn list_host_problems(status: &Status, networks: &[NetworkConfig], coverage: Cov
         if coverage == Coverage::WholeHost || !common_overlays.is_empty() {
             let network = with_containers.or(common_overlays.first()).map(|(_, name)| (*name).clone());
             let severity = if with_containers.is_some() { Severity::Error } else { Severity::Warning };
-            problems.push(Problem { network, severity, ..unreachable_host_problem(host) });
+            problems.push(Problem { network, severity, ..unreachable_host_problem(status, host) });
         }
     }
     problems
@@ -133,15 +130,19 @@ fn list_host_problems(status: &Status, networks: &[NetworkConfig], coverage: Cov
 /// Returns the problem to report for a host whose agent sends no heartbeats.
 ///
 /// A host that does not answer pings either (`down`) is reported as down. For any other host, only the agent is
-/// reported as unreachable.
-fn unreachable_host_problem(Host { name, down, address, .. }: &Host) -> Problem {
+/// reported as unreachable. Removing a host is advised only if the fault cannot be this host's, or a wrong key.
+fn unreachable_host_problem(status: &Status, host: &Host) -> Problem {
+    let Host { name, down, address, .. } = host;
     let problem = if *down {
-        // The shell would split a host name that contains a space, so the advice has the host's address in that case.
-        let argument = if name.contains(' ') { address.ip().to_string() } else { name.clone() };
-        Problem::error(
-            format!("{name} is down"),
-            format!("start that host; if it is gone for good, run: cnm cluster rm {argument}"),
-        )
+        let advice = if !status.hosts.iter().any(Host::has_contact) {
+            "this host reaches no other host, so check its own network, VPN and cluster key first; then start that host"
+                .to_owned()
+        } else if status.problems.iter().any(|problem| is_about(problem, host)) {
+            "run `cnm status` on that host".to_owned()
+        } else {
+            format!("start that host; if it is gone for good, run: cnm cluster rm {}", quote(name))
+        };
+        Problem::error(format!("{name} is down"), advice)
     } else {
         let msg = format!("the agent of {name} is unreachable, so this host may miss container changes there");
         let port = address.port();

@@ -175,12 +175,6 @@ pub struct HostConfig {
     pub port_bindings: PortBindings,
     /// The values of `--dns`.
     pub dns: Vec<String>,
-    /// The values of `--dns-search`.
-    pub dns_search: Vec<String>,
-    /// The values of `--add-host`, like `db:192.0.2.7`.
-    pub extra_hosts: Vec<String>,
-    /// The values of `--link`, like `/db:/app/alias`.
-    pub links: Vec<String>,
     restart_policy: RestartPolicy,
 }
 

@@ -3,8 +3,12 @@
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
+use cni_protocol::{Code, Error};
+use cni_runtime::configuration::{NetworkConfig, Plugin};
+use cni_runtime::plugin_kind::PluginKind;
 use system::programs::is_own_binary;
 use system::running::{RunningProcess, Signal};
 use system::socket::{self, Framing, peer};
@@ -13,6 +17,8 @@ use system::socket::{self, Framing, peer};
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a daemon that is working gets that time. After that, it counts as being in an endless loop.
 const MAX_PING_TIMEOUTS: usize = 12;
+const VERDICT_LIFETIME: Duration = Duration::from_secs(30);
+const DHCP_DAEMON: &str = "dhcp daemon";
 
 /// The state of a daemon, as found by connecting to its socket.
 #[derive(Debug)]
@@ -71,7 +77,7 @@ pub fn on_demand_daemons() -> [OnDemandDaemon; 2] {
             is_needed: || true,
         },
         OnDemandDaemon {
-            name: "dhcp daemon",
+            name: DHCP_DAEMON,
             socket: dhcp,
             ping: (dhcp::PING, Framing::Line),
             is_needed: dhcp::has_leases,
@@ -95,24 +101,36 @@ pub enum DaemonHealth {
     Hung,
 }
 
+enum Ping {
+    /// The daemon has answered, or need not.
+    Fine,
+    Refused,
+    /// The daemon's process is `None` if it runs in another PID namespace.
+    Unanswered(Option<RunningProcess>),
+}
+
 impl OnDemandDaemon {
-    /// Pings the daemon, and kills it if it does not answer in time.
-    pub fn ping_and_kill_if_hung(&self) -> DaemonHealth {
+    fn ping(&self) -> Ping {
         if !(self.is_needed)() {
-            return DaemonHealth::Fine;
+            return Ping::Fine;
         }
         let connection = UnixStream::connect(&self.socket);
         let (process, stream) = match (Listener::from_connection(&connection), &connection) {
             (Listener::Running(process), Ok(stream)) => (process, stream),
-            (Listener::Dead, _) => return DaemonHealth::Dead,
-            _ => return DaemonHealth::Fine,
+            (Listener::Dead, _) => return Ping::Refused,
+            _ => return Ping::Fine,
         };
+        let hangs = self.hangs(stream, PING_TIMEOUT, || process.as_ref()?.main_thread_ticks());
+        if hangs { Ping::Unanswered(process) } else { Ping::Fine }
+    }
 
-        if !self.hangs(stream, PING_TIMEOUT, || process.as_ref()?.main_thread_ticks()) {
-            return DaemonHealth::Fine;
-        }
-
-        let Some(process) = process else { return DaemonHealth::Fine };
+    /// Pings the daemon, and kills it if it does not answer in time.
+    pub fn ping_and_kill_if_hung(&self) -> DaemonHealth {
+        let process = match self.ping() {
+            Ping::Unanswered(Some(process)) => process,
+            Ping::Refused => return DaemonHealth::Dead,
+            Ping::Fine | Ping::Unanswered(None) => return DaemonHealth::Fine,
+        };
         // Never kill the reference plugin's DHCP daemon, which uses the same socket path.
         let is_cnm_daemon =
             self.name == resolver_client::PROGRAM || is_own_binary(&process.path("exe")).unwrap_or(false);
@@ -138,6 +156,29 @@ impl OnDemandDaemon {
         }
         has_timed_out
     }
+}
+
+/// Fails if a daemon hangs that the plugins of `network` would wait for. Pings the daemons at most once in
+/// [`VERDICT_LIFETIME`], so that a command for many containers waits only once.
+pub(crate) fn check_daemons_of(network: &NetworkConfig) -> Result<(), Error> {
+    let has_dhcp = network.plugins.iter().filter_map(Plugin::ipam).any(|ipam| ipam.name() == Some("dhcp"));
+    let is_used = |name: &&str| if *name == DHCP_DAEMON { has_dhcp } else { network.has_plugin(PluginKind::Dnsname) };
+    match list_hung_daemons().into_iter().find(is_used) {
+        Some(name) => Err(Error::new(Code::NotAvailable, format!("{name} does not answer"))
+            .with_details("run `cnm repair`, which restarts it")),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn list_hung_daemons() -> Vec<&'static str> {
+    static VERDICT: Mutex<Option<(Vec<&'static str>, Instant)>> = Mutex::new(None);
+    let mut verdict = VERDICT.lock().unwrap_or_else(PoisonError::into_inner);
+    verdict.take_if(|(_, time)| time.elapsed() > VERDICT_LIFETIME);
+    let (names, _) = verdict.get_or_insert_with(|| {
+        let hung = on_demand_daemons().into_iter().filter(|daemon| matches!(daemon.ping(), Ping::Unanswered(_)));
+        (hung.map(|daemon| daemon.name).collect(), Instant::now())
+    });
+    names.clone()
 }
 
 /// Kills the daemons that do not answer, and returns their names.

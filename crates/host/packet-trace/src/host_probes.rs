@@ -21,6 +21,7 @@ use crate::entrance::Entrance;
 use crate::namespace::Namespace;
 use crate::path::Hop;
 use crate::probe::{Probe, Protocol, Role, random, random_port};
+use crate::report::Fault;
 use crate::report::{Cause, CauseKind};
 use crate::sender::{find_uplink, send_raw};
 use crate::session::Session;
@@ -196,7 +197,7 @@ impl<'a> HostProbes<'a> {
         let exit = path.last().map(|hop| hop.checkpoint);
         let Some((exit, connection)) = exit.zip(probe.connection()) else { return Ok(None) };
         if let Some(doubt) = self.doubt_way_back(source, exit.headers.source.ip(), masquerading) {
-            return Ok(Some(Cause::new(CauseKind::Unknown, doubt)));
+            return Ok(Some(doubt));
         }
 
         // Create the conntrack entry, without which firewalls would treat the reply as invalid. The kernel has none,
@@ -213,15 +214,16 @@ impl<'a> HostProbes<'a> {
 
     /// Says why a real reply may not find this host, if a container's `source` address has become `translated`. The
     /// simulated reply arrives in any case.
-    fn doubt_way_back(&self, source: IpAddr, translated: IpAddr, masquerading: Masquerading) -> Option<String> {
-        let what = if translated == source && masquerading == Masquerading::Expected {
-            "no rule masquerades the packet"
+    fn doubt_way_back(&self, source: IpAddr, translated: IpAddr, masquerading: Masquerading) -> Option<Cause> {
+        let (what, fault) = if translated == source && masquerading == Masquerading::Expected {
+            ("no rule masquerades the packet", Some(Fault::NoMasquerading))
         } else if translated != source && linux::is_own_address(translated) == Ok(false) {
-            "NAT gives the packet an address that is not this host's"
+            ("NAT gives the packet an address that is not this host's", None)
         } else {
             return None;
         };
-        Some(format!("{what}, so replies arrive only if other machines route {translated} to this host"))
+        let text = format!("{what}, so replies arrive only if other machines route {translated} to this host");
+        Some(Cause { fault, ..Cause::new(CauseKind::Unknown, text) })
     }
 
     /// Simulates a remote machine's reply to a container's probe. If the reply is lost, returns the cause.

@@ -245,6 +245,8 @@ pub enum Fault {
     NoNeighbour(IpAddr),
     /// kube-proxy has no endpoint for the Service.
     NoEndpoints,
+    /// The host has not masqueraded a probe whose network asks for that.
+    NoMasquerading,
     /// The host or another machine has reported this MTU.
     TooLarge(u16),
 }

@@ -8,7 +8,6 @@
 
 mod address;
 mod change;
-mod dhcp_socket;
 mod kernel;
 mod kernel_feature;
 mod link;
@@ -16,6 +15,7 @@ mod monitor;
 pub mod named_netns;
 pub mod neighbour;
 mod netns;
+mod packet_socket;
 mod proc_net;
 mod route;
 mod router_solicitation;
@@ -28,7 +28,6 @@ mod sysctl;
 mod tc;
 
 pub use address::{prefer_stable_source, stable_source};
-pub use dhcp_socket::DhcpSocket;
 pub use kernel::{Linux, host_firewall};
 pub use link::list_all as list_host_links;
 pub use link::{Injector, add_alternative_name, set_tunnel_address};
@@ -36,6 +35,7 @@ pub use monitor::{HostChange, HostMonitor, open_address_monitor};
 pub use netns::{
     Sandbox, SandboxError, netns_cookie, netns_of_socket, netns_paths_of_processes, run_in_netns, run_in_netns_of,
 };
+pub use packet_socket::PacketSocket;
 pub use proc_net::{list_listeners, list_sockets};
 pub use route::{find_lan_user, is_own_address, outside_address};
 pub use router_solicitation::solicit_routers;

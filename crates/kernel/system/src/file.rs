@@ -8,6 +8,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use model::errno::is_temporary;
+use nix::errno::Errno;
+use nix::sys::statvfs::statvfs;
 use nix::unistd::geteuid;
 
 use crate::user_namespace::is_in_user_namespace;
@@ -169,6 +171,14 @@ pub fn file_names(directory: &Path) -> io::Result<Vec<String>> {
     }
     names.sort();
     Ok(names)
+}
+
+/// Fails with `ENOSPC` if the file system of a path has no free block or inode. The path need not exist yet.
+pub fn check_free_space(path: &Path) -> io::Result<()> {
+    let Some(space) = path.ancestors().find_map(|path| statvfs(path).ok()) else { return Ok(()) };
+    // A file system without a limit reports a total of 0.
+    let is_full = space.blocks() > 0 && space.blocks_free() == 0 || space.files() > 0 && space.files_free() == 0;
+    if is_full { Err(Errno::ENOSPC.into()) } else { Ok(()) }
 }
 
 #[cfg(test)]

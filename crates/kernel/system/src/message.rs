@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+pub use model::quote;
+
 /// Joins the first `limit` items with commas, and counts the rest: `web, db and 3 more`.
 pub fn short_list(items: impl IntoIterator<Item = impl Display>, limit: usize) -> String {
     let mut items = items.into_iter();
@@ -13,17 +15,6 @@ pub fn short_list(items: impl IntoIterator<Item = impl Display>, limit: usize) -
 #[must_use]
 pub fn and_more(omitted: usize) -> String {
     if omitted == 0 { String::new() } else { format!(" and {omitted} more") }
-}
-
-/// Quotes a word for a shell, if necessary.
-#[must_use]
-pub fn quote(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 #[cfg(test)]

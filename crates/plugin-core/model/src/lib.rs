@@ -39,6 +39,7 @@ pub use description::driver::{
 };
 pub use description::host::Host;
 pub use description::host_device::{host_device, is_attached_by_cnm};
+pub use description::limits::Limit;
 pub use description::plugin_kind;
 pub use description::resource::{BridgeEntries, Resource, SharedResource, Sysctl};
 pub use dns::server::{DnsEntry, DnsServer, RuntimeResolver, is_domain_name};
@@ -83,6 +84,7 @@ pub use overlay_agent::{
     ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKET,
     PENDING_LISTS_FILE, REPAIR_COUNT_FILE,
 };
+pub use problem::quote;
 pub use problem::{Problem, Severity};
 pub use routing::policy_rule::{LinkNetwork, PolicyRule};
 pub use routing::route::{Address, Route};

@@ -1,5 +1,6 @@
 //! Which commands `cnm` accepts, from which users, and what it prints.
 
+mod advice;
 mod docker_commands;
 mod drain;
 mod graph;

@@ -3,6 +3,7 @@
 mod c_libraries;
 mod command_line;
 mod healthy_hosts;
+mod limits;
 mod other_programs;
 mod random;
 mod remedies;

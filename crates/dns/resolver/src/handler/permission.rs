@@ -65,7 +65,11 @@ impl<'a> Permission<'a> {
         if !self.forwarding.is_empty() || is_probe || is_reverse || NamePattern::exact(&query.name).is_none() {
             return Vec::new();
         }
-        self.refusing.into_iter().map(|(network, writer)| (writer, name_sender(network, sender))).collect()
+        // A container with a second network leaves by the one that allows something.
+        let is_closed = |writer: &ListWriter| writer.allow_to().is_some_and(|list| list.0.is_empty());
+        let are_all_closed = self.refusing.iter().all(|(_, writer)| is_closed(writer));
+        let ways_out = self.refusing.into_iter().filter(|(_, writer)| are_all_closed || !is_closed(writer));
+        ways_out.map(|(network, writer)| (writer, name_sender(network, sender))).collect()
     }
 }
 

@@ -16,11 +16,11 @@ pub(super) fn networks() -> Vec<CompletionCandidate> {
     networks.into_iter().map(|network| CompletionCandidate::new(network.name)).collect()
 }
 
-/// The names of all named network namespaces (`ip netns`), and of the containers that are connected to a network.
+/// The names of the user's network namespaces (`ip netns`), and of the containers that are connected to a network.
 pub(super) fn sandboxes() -> Vec<CompletionCandidate> {
     let saved_results = Runtime::from_environment().cache.read().unwrap_or_default().saved_results;
     let mut names: BTreeSet<String> = saved_results.iter().filter_map(container::name).map(str::to_owned).collect();
-    names.extend(named_netns::list().unwrap_or_default());
+    names.extend(named_netns::list().into_iter().flatten().filter(|name| !container::is_generated_sandbox_name(name)));
     names.into_iter().map(CompletionCandidate::new).collect()
 }
 

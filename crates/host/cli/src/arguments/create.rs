@@ -38,9 +38,16 @@ Examples:
   cnm network create -d overlay cluster      # the same command on each host
   cnm network create -d overlay --subnet 10.128.0.0/14 -o hostPrefix=26 many";
 
+/// The arguments that only `--help` shows, so that `-h` fits a screen.
+const RARE_ARGUMENTS: [&str; 7] =
+    ["aux_address", "ipv4", "label", "route", "interface_name", "ipam_driver", "ipam_opt"];
+
 /// Adds the list of driver options and the examples to the help of `create`.
 pub(super) fn add_help(create: Command) -> Command {
-    create.after_help(format!("{INTRODUCTION}\n{}\n{EXAMPLES}", option_help()))
+    let create = RARE_ARGUMENTS.iter().fold(create, |create, id| create.mut_arg(id, |arg| arg.hide_short_help(true)));
+    create
+        .after_help(format!("`--help` has the driver options, and further flags.\n\n{EXAMPLES}"))
+        .after_long_help(format!("{INTRODUCTION}\n{}\n{EXAMPLES}", option_help()))
 }
 
 /// The arguments of `create`.
@@ -77,7 +84,7 @@ pub(crate) struct CreateArguments {
     /// Label for `cnm ls --filter label=KEY=VALUE`. Can be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) label: Vec<(String, String)>,
-    /// Driver option from the list below. Can be repeated
+    /// Driver option. Can be repeated
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = parse_driver_option)]
     #[arg(add = ArgValueCandidates::new(candidates::options))]
     pub(crate) options: Vec<(String, Option<String>)>,

@@ -103,7 +103,11 @@ pub(crate) enum Command {
     ///
     /// A service is an alias, or a name that several containers share. A replica that is not ready is marked with the
     /// cause, and with "still used" if it gets new connections because no other replica is better.
-    Overlay,
+    Overlay {
+        /// Also list the hosts' gateways, and the MAC addresses
+        #[arg(short, long)]
+        verbose: bool,
+    },
     /// Stop sending new connections to a container, so that it can be shut down
     ///
     /// Run the command on the container's host. It returns after the other hosts have been informed. DNS, virtual
@@ -202,13 +206,16 @@ pub(crate) enum NetworkCommand {
     /// Checks the daemons, whether each network accepts new containers, whether connected containers are intact, and
     /// how the kernel routes their packets. Traces test packets from each network towards the outside, and to published
     /// ports; these packets never leave the host. For every other host of the cluster, tests the round-trip time, VXLAN
-    /// port and path MTU. Lists what could not be examined.
+    /// port and path MTU.
     ///
     /// The exit status is 1 if a problem affects running or new containers. Warnings do not change the exit status.
     Status {
         /// Name or ID of the network. Default: the whole host
         #[arg(add = ArgValueCandidates::new(candidates::networks))]
         network: Option<String>,
+        /// Also list idle daemons, the probes that have passed, and what was and was not examined
+        #[arg(short, long)]
+        verbose: bool,
     },
     /// Follow a connection through this host, and name what stops it
     ///
@@ -299,7 +306,7 @@ impl NetworkCommand {
             Self::Disconnect(arguments) | Self::Del(arguments) => from_ref(&arguments.attachment.network),
             Self::Check(arguments) => from_ref(&arguments.network),
             Self::Update(arguments) => from_ref(&arguments.network),
-            Self::Status { network } | Self::Refused { network, .. } => network.as_slice(),
+            Self::Status { network, .. } | Self::Refused { network, .. } => network.as_slice(),
             Self::Prune(arguments) => arguments.network.as_slice(),
             Self::Repair(arguments) => arguments.network.as_slice(),
             Self::Create(_) | Self::Exists { .. } | Self::Reload { .. } => return None,

@@ -173,7 +173,7 @@ fn the_manual_contains_all_commands() {
 
 #[test]
 fn the_help_of_create_lists_the_options_however_it_is_requested() {
-    for line in ["create --help", "network create -h", "help create", "network help create"] {
+    for line in ["create --help", "network create --help", "help create", "network help create"] {
         assert!(
             error(line).contains(
                 "

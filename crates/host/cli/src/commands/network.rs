@@ -9,12 +9,11 @@
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::{NetworkConfig, find_exact_network, find_network};
-use cni_runtime::container::name_in_id;
+use cni_runtime::container::display_name;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::id::short_id;
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::Runtime;
-use cni_runtime::sandbox::short_name;
 use networks::cluster::definitions::{self, OverlayRemoval};
 use networks::create::remote_overlays::{self, is_remote_overlay};
 use networks::default_drop::find_undecided_chains;
@@ -327,16 +326,12 @@ fn pretty(network: &NetworkConfig, locator: &Locator, endpoints: Option<Vec<&Sav
     }
 
     if let Some(mut endpoints) = endpoints.filter(|endpoints| !endpoints.is_empty()) {
-        endpoints.sort_by_cached_key(|endpoint| sort_key(sandbox_name(endpoint)));
+        endpoints.sort_by_cached_key(|endpoint| sort_key(&display_name(endpoint)));
         let rows: Vec<[String; 5]> = endpoints.into_iter().map(|endpoint| endpoint_row(locator, endpoint)).collect();
         text.push('\n');
         text.push_str(&style.table(["SANDBOX", "INTERFACE", "ADDRESSES", "STATE", "CONTAINER"], &rows));
     }
     text
-}
-
-fn sandbox_name(saved: &SavedResult) -> &str {
-    name_in_id(saved).unwrap_or_else(|| short_name(&saved.netns))
 }
 
 fn endpoint_row(locator: &Locator, saved: &SavedResult) -> [String; 5] {
@@ -347,5 +342,5 @@ fn endpoint_row(locator: &Locator, saved: &SavedResult) -> [String; 5] {
     };
     let id = short_id(&saved.id.container).to_owned();
     let addresses = saved.addresses().join(", ");
-    [sandbox_name(saved).to_owned(), saved.id.ifname.clone(), addresses, state.to_owned(), id]
+    [display_name(saved), saved.id.ifname.clone(), addresses, state.to_owned(), id]
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::hosts::{agent_state, last_contact, round_trip};
 use crate::ingress_ports::port_rows;
-use crate::output::{Length, Output, Style, cell, fit};
+use crate::output::{Detail, Length, Output, Style, cell, fit};
 use crate::services;
 
 /// An overlay network that has no container on this host. Its containers cannot be listed, because `overlay-agent`
@@ -35,7 +35,7 @@ struct OverlayService {
 }
 
 /// Shows the hosts, overlays, containers, services, ingress ports and problems that `overlay-agent` on this host knows.
-pub(crate) fn overlay(runtime: &Runtime, style: Style) -> Result<Output, Error> {
+pub(crate) fn overlay(runtime: &Runtime, detail: Detail, style: Style) -> Result<Output, Error> {
     let (status, mut json) = agent::status_with_json()?;
     let remote_overlays = list_remote_overlays(runtime, &status);
     if !remote_overlays.is_empty() {
@@ -45,7 +45,7 @@ pub(crate) fn overlay(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     if !services.is_empty() {
         json["services"] = json!(services);
     }
-    Ok(Output::new(text(&status, &services, &remote_overlays, style), json))
+    Ok(Output::new(text(&status, &services, &remote_overlays, detail, style), json))
 }
 
 fn list_services(runtime: &Runtime, status: &Status) -> Vec<OverlayService> {
@@ -76,7 +76,13 @@ fn list_remote_overlays(runtime: &Runtime, status: &Status) -> Vec<RemoteOverlay
     networks
 }
 
-fn text(status: &Status, services: &[OverlayService], remote_overlays: &[RemoteOverlay], style: Style) -> String {
+fn text(
+    status: &Status,
+    services: &[OverlayService],
+    remote_overlays: &[RemoteOverlay],
+    detail: Detail,
+    style: Style,
+) -> String {
     let hosts: Vec<_> = status.hosts.iter().map(host_row).collect();
     let mut text =
         style.table(["HOST", "ADDRESS", "AGENT", "LAST CONTACT", "ROUND TRIP", "ENCRYPTED", "VERSION", "KEY"], &hosts);
@@ -85,10 +91,7 @@ fn text(status: &Status, services: &[OverlayService], remote_overlays: &[RemoteO
         text += &format!("overlay-agent of this host: {}{key}\n", cell(version));
     }
 
-    let endpoints =
-        status.networks.iter().flat_map(|network| network.endpoints.iter().map(|entry| endpoint_row(entry, network)));
-    let endpoints: Vec<_> = endpoints.collect();
-    text += &format!("\n{}", style.table(["NETWORK", "CONTAINER", "ADDRESSES", "MAC", "HOST"], &endpoints));
+    text += &format!("\n{}", endpoint_table(status, detail, style));
     if !services.is_empty() {
         let rows: Vec<_> = services.iter().map(service_row).collect();
         text += &format!("\n{}", style.table(["NETWORK", "SERVICE", "VIRTUAL ADDRESS", "READY", "REPLICAS"], &rows));
@@ -149,6 +152,19 @@ fn host_row(host: &Host) -> [String; 8] {
     ]
 }
 
+fn endpoint_table(status: &Status, detail: Detail, style: Style) -> String {
+    let all = status.networks.iter().flat_map(|network| network.endpoints.iter().map(move |entry| (entry, network)));
+    if detail == Detail::Verbose {
+        let rows = Vec::from_iter(all.map(|(entry, network)| endpoint_row(entry, network)));
+        return style.table(["NETWORK", "CONTAINER", "ADDRESSES", "MAC", "HOST"], &rows);
+    }
+    let rows = all.filter(|(entry, _)| !entry.endpoint.names.is_empty()).map(|(entry, network)| {
+        let [network, container, addresses, _, host] = endpoint_row(entry, network);
+        [network, container, addresses, host]
+    });
+    style.table(["NETWORK", "CONTAINER", "ADDRESSES", "HOST"], &Vec::from_iter(rows))
+}
+
 fn endpoint_row(entry: &EndpointStatus, network: &Network) -> [String; 5] {
     // An endpoint without names is not a container, but a host's gateway in the overlay.
     let container = if entry.endpoint.names.is_empty() { "(gateway)" } else { entry.endpoint.short_name() };
@@ -202,6 +218,10 @@ web       8080/tcp            web (two, unhealthy)
 problem: three uses another key
   write the same key
 ";
-        assert_eq!(text(&Status::deserialize(status).unwrap(), &[], &[], Style::PLAIN), expected);
+        let status = Status::deserialize(status).unwrap();
+        assert_eq!(text(&status, &[], &[], Detail::Verbose, Style::PLAIN), expected);
+
+        let brief = text(&status, &[], &[], Detail::Brief, Style::PLAIN);
+        assert!(brief.contains("web       web            10.94.8.4   two\n") && !brief.contains("gateway"), "{brief}");
     }
 }

@@ -2,11 +2,10 @@
 //! networks that no container uses.
 
 use cni_protocol::{AttachmentId, Error};
-use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::container::display_name;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
-use cni_runtime::sandbox::short_name;
 use networks::remove::prune::{self, PruneOptions, Report};
 use networks::remove::remove_unused;
 use serde_json::{Value, json};
@@ -14,6 +13,7 @@ use serde_json::{Value, json};
 use crate::arguments::PruneArguments;
 use crate::filter::{Usage, is_selected};
 use crate::inspect::endpoints_json;
+use crate::output::fit;
 use crate::output::{Output, Style, confirm};
 
 /// Returns the networks that `cnm prune` should remove because no container uses them. Like `docker network prune`, it
@@ -84,8 +84,10 @@ fn report_text(report: &Report, options: &PruneOptions, style: Style) -> String 
     }
 
     let mut text = format!("{}: {} {disconnected}, {} kept\n", report.network, report.removed.len(), report.kept.len());
-    for SavedResult { id: AttachmentId { container, ifname, .. }, netns, .. } in &report.removed {
-        text.push_str(&format!("  {} {ifname} of {} ({container})\n", style.bold("-"), short_name(netns)));
+    for saved in &report.removed {
+        let AttachmentId { container, ifname, .. } = &saved.id;
+        let line = format!("{ifname} of {} ({container})", display_name(saved));
+        text.push_str(&format!("  {} {}\n", style.bold("-"), fit(&line, usize::MAX)));
     }
     if !report.links.is_empty() {
         text.push_str(&format!("  {deleted}: {}\n", report.links.join(", ")));

@@ -4,15 +4,17 @@ use std::collections::HashMap;
 use std::io;
 
 use cni_protocol::{AttachmentId, Code, Error};
+use cni_runtime::container::{display_name, is_generated_sandbox_name};
 use engine_client::storage::engine_command;
 use linux::named_netns;
 use networks::connect::name_files;
 use networks::remove::IfInUse;
 use networks::store::snapshot::HostSnapshot;
 use serde_json::json;
+use system::message::quote;
 
 use crate::inspect::endpoints_json;
-use crate::output::{Output, Style};
+use crate::output::{Output, Style, cell};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
@@ -26,14 +28,14 @@ pub(crate) fn create(runtime: &Runtime, name: &str, style: Style) -> Result<Outp
     let path = named_netns::create(name).map_err(|error| {
         if error.kind() == io::ErrorKind::AlreadyExists {
             return Error::new(Code::InvalidNetns, format!("cannot create sandbox {name}: it exists already"))
-                .with_details(format!("choose another name, or remove it with `cnm sandbox rm {name}`"));
+                .with_details(format!("choose another name, or remove it with `cnm sandbox rm {}`", quote(name)));
         }
         Error::new(Code::InvalidNetns, format!("cannot create sandbox {name}: {error}"))
     })?;
     let path = path.to_string_lossy();
     // Delete the DNS files that an earlier sandbox of this name may have left in `/etc/netns`.
     name_files::update(runtime, &path, []);
-    let text = format!("{} {path}\n", style.green(&format!("created sandbox {name}:")));
+    let text = format!("{} {}\n", style.green(&format!("created sandbox {name}:")), cell(&path));
     Ok(Output::new(text, json!({"name": name, "path": path})))
 }
 
@@ -48,7 +50,9 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
     };
     if !named_netns::path(name).exists() {
         return Err(match engine_command(name) {
-            Some(engine) => missing().with_details(format!("{name} is a {engine} container: use `{engine} rm {name}`")),
+            Some(engine) => {
+                missing().with_details(format!("{name} is a {engine} container: use `{engine} rm {}`", quote(name)))
+            }
             None => missing(),
         });
     }
@@ -61,8 +65,10 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
     {
         let msg = format!("sandbox {name} is still connected: {}", networks_text(&connected));
         return Err(Error::new(Code::InvalidNetns, msg).with_details(format!(
-            "disconnect it with `cnm disconnect {network} {name} --ifname {ifname}`; or remove it with --force, and \
-             then run `cnm prune` to clean up"
+            "disconnect it with `cnm disconnect {network} {} --ifname {}`; or remove it with --force, and \
+             then run `cnm prune` to clean up",
+            quote(name),
+            quote(ifname)
         )));
     }
 
@@ -98,6 +104,8 @@ pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
             "endpoints": connected.as_ref().map(|connected| endpoints_json(&locator, connected.iter().copied())),
         }));
         let state = if is_namespace { "exists" } else { "unmounted" };
+        let container = connected.iter().flatten().next().filter(|_| is_generated_sandbox_name(&name));
+        let name = container.map_or(name, |saved| display_name(saved));
         let networks = connected.map_or_else(|| "?".to_owned(), networks_text);
         rows.push([name, state.to_owned(), networks]);
     }

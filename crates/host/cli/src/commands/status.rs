@@ -15,17 +15,18 @@ use system::process::is_root;
 use crate::container_names::insert_names;
 use crate::fast_path::FastPathStatus;
 use crate::hosts::port_test_table;
-use crate::output::{Output, Style, escape_control_characters, sort_key};
+use crate::output::{Detail, Output, Style, escape_control_characters, sort_key};
 
 /// Executes `cnm status` without an argument, which checks the whole host.
-pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> {
+pub(crate) fn of_host(runtime: &Runtime, detail: Detail, style: Style) -> Result<Output, Error> {
     // Fetch the names and ports of new Docker containers from Docker's API, because the checks need them.
     docker_driver::catch_up(runtime, Containers::New);
     let snapshot = &HostSnapshot::new(runtime);
     let mut report = status::examine_host(snapshot)?;
     report.networks.sort_by_cached_key(|network| sort_key(&network.name));
 
-    let daemons: Vec<_> = report.daemons.iter().map(|daemon| [daemon.name, daemon.state].map(str::to_owned)).collect();
+    let daemons = report.daemons.iter().filter(|daemon| detail == Detail::Verbose || daemon.state != "not needed");
+    let daemons = Vec::from_iter(daemons.map(|daemon| [daemon.name, daemon.state].map(str::to_owned)));
     let mut tables = vec![style.table(["DAEMON", "STATE"], &daemons)];
     if !report.networks.is_empty() {
         let rows: Vec<_> = report.networks.iter().map(network_row).collect();
@@ -42,7 +43,7 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
         tables.push(port_test_table(&report.hosts, style));
     }
 
-    tables.push(probes_text(&report.probes, style));
+    tables.push(probes_text(&report.probes, detail, style));
     let fast_path = FastPathStatus::examine(snapshot.networks_without_warnings()?);
     if !fast_path.is_unwanted {
         tables.push(escape_control_characters(&fast_path.to_line()));
@@ -57,10 +58,11 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
         ));
     }
 
-    let mut text = tables.join("\n")
-        + "\n"
-        + &scope_text(&report.findings, style)
-        + &findings_text(snapshot, &report.findings, style);
+    if detail == Detail::Verbose {
+        tables.push(scope_text(&report.findings, style));
+    }
+
+    let mut text = tables.join("\n") + &findings_text(snapshot, &report.findings, style);
     if report.findings.problems.is_empty() {
         text += &format!("\n{}\n", summarize(&report.findings, &report.probes, style));
     }
@@ -121,7 +123,7 @@ fn network_row(network: &NetworkStatus) -> [String; 4] {
 /// - `asked`: whether cnm has called the network's plugins with the CNI command STATUS.
 /// - `unchecked`: the number of containers that were not checked, for example because another project's plugin has
 ///   connected them.
-pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
+pub(crate) fn of_network(runtime: &Runtime, argument: &str, detail: Detail, style: Style) -> Result<Output, Error> {
     if is_root() {
         docker_driver::catch_up(runtime, Containers::New);
     }
@@ -147,9 +149,13 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
             network.version
         );
     }
-    text += &format!("\n{}{}", scope_text(&findings, style), findings_text(snapshot, &findings, style));
+    text += "\n";
+    if detail == Detail::Verbose {
+        text += &scope_text(&findings, style);
+    }
+    text += &findings_text(snapshot, &findings, style);
     text += &lists_line(&network.name, allow_lists.as_ref(), &findings);
-    text += &probes_text(&probes, style);
+    text += &probes_text(&probes, detail, style);
     if is_root() {
         let saved_results = Vec::from_iter(snapshot.attachments()?.of(&network.name).cloned());
         text += &default_drop::advise_opening_ports(&saved_results).unwrap_or_default();
@@ -175,11 +181,13 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     Ok(Output::new(text, json).with_problems(&findings.problems))
 }
 
-/// Formats a table with the results of the test packets, followed by a line for each test that was skipped.
-fn probes_text(probes: &Probes, style: Style) -> String {
-    let rows = Vec::from_iter(probes.outbound.iter().chain(&probes.pods).chain(&probes.ports).map(probe_row));
+/// Formats a table of the probes that have not passed. `--verbose` adds the others, and those that were skipped.
+fn probes_text(probes: &Probes, detail: Detail, style: Style) -> String {
+    let all = probes.outbound.iter().chain(&probes.pods).chain(&probes.ports);
+    let needs_attention = |probe: &&ProbedConnection| probe.is_finding() || probe.state == "unknown";
+    let rows = Vec::from_iter(all.filter(|probe| detail == Detail::Verbose || needs_attention(probe)).map(probe_row));
     let mut text = if rows.is_empty() { String::new() } else { style.table(["PROBE", "NETWORK", "RESULT"], &rows) };
-    for subject in &probes.not_probed {
+    for subject in probes.not_probed.iter().filter(|_| detail == Detail::Verbose) {
         text += &format!("{} {}\n", style.dim("not probed:"), escape_control_characters(subject));
     }
     text
@@ -187,7 +195,7 @@ fn probes_text(probes: &Probes, style: Style) -> String {
 
 fn probe_row(ProbedConnection { network, from, to, protocol, state, cause }: &ProbedConnection) -> [String; 3] {
     let result = cause.as_ref().map_or(state.to_string(), |cause| format!("{state}: {}", cause.text));
-    [format!("{from} → {to}/{protocol}"), network.clone().unwrap_or_default(), escape_control_characters(&result)]
+    [format!("{from} → {to}/{protocol}"), network.clone().unwrap_or_default(), result]
 }
 
 fn scope_text(findings: &Findings, style: Style) -> String {

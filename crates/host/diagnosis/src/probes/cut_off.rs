@@ -5,8 +5,11 @@
 use std::net::SocketAddr;
 
 use cni_protocol::{Code, Error};
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::container::display_name;
 use cni_runtime::plugin_kind::PluginKind;
+use engine_client::podman::netavark::{self, FirewallDriver};
 use ipnet::IpNet;
 use model::Family;
 use netfilter::HostFirewall;
@@ -18,8 +21,9 @@ use networks::default_drop::{
     ChainPorts, advise_allowing_table, default_drop_chains, find_undecided_chains, has_accept_rules,
 };
 use networks::properties::{forwarding_device, has_pod_routes};
-use packet_trace::{Cause, CauseKind, DroppingRule};
+use packet_trace::{Cause, CauseKind, DroppingRule, Fault};
 
+use super::ProbedConnection;
 use super::way_out::WayOut;
 use crate::firewall_remedy::with_all_pods;
 
@@ -69,6 +73,17 @@ pub(super) fn explain(loss: &Loss<'_>) -> Result<CutOff, Error> {
     let obstacle = find_obstacle(loss, kind)?;
     let error = Error::new(Code::LimitedConnectivity, describe(loss, &obstacle)).with_details(advise(loss, &obstacle));
     Ok(CutOff { network: loss.network.name.clone(), error, is_default_drop: kind != RefusalKind::Explicit })
+}
+
+/// Returns the problem of a container that leaves through podman's own network, if netavark has not masqueraded `probe`.
+pub(super) fn explain_flushed_netavark(saved: &SavedResult, probe: &ProbedConnection) -> Option<CutOff> {
+    let has_no_firewall = || netavark::read_firewall_driver() == Ok(FirewallDriver::Named("none".into()));
+    if probe.cause.as_ref()?.fault != Some(Fault::NoMasquerading) || has_no_firewall() {
+        return None;
+    }
+    let msg = format!("{} leaves through a network of podman that has lost its masquerading", display_name(saved));
+    let error = Error::new(Code::LimitedConnectivity, msg).with_details("run `podman network reload --all`");
+    Some(CutOff { network: saved.id.network.clone(), error, is_default_drop: false })
 }
 
 /// An obstacle comes before those whose remedy it would defeat: a plugin adds no rules to an unlisted table.

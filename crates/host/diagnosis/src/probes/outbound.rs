@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_choice::has_foreign_link;
 use model::Family;
 use packet_trace::{Entrance, Masquerading, Protocol};
@@ -96,9 +97,12 @@ impl Prober<'_> {
             for index in 0..CONTAINERS_PER_NETWORK {
                 // Finding a container's way out takes time, and the first probe usually passes.
                 clients.extend(candidates.next());
-                let Some((_, way_out)) = clients.get(index) else { break };
+                let Some((saved, way_out)) = clients.get(index) else { break };
                 let connection = self.probe_container(network, way_out, outside_address)?;
                 if !connection.is_closed() {
+                    if way_out.is_added_by_engine && network.metadata.origin == Origin::Podman {
+                        self.results.cut_off.extend(cut_off::explain_flushed_netavark(saved, &connection));
+                    }
                     self.results.outbound.push(connection);
                     return Ok(());
                 }

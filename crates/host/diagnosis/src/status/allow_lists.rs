@@ -10,6 +10,7 @@ use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::runtime::Runtime;
 use cni_runtime::views::GatewayMode;
 use linux::Linux;
+use model::keys::firewall::ALLOW_TO;
 use model::{ALL_LINKS, ALLOW_LIST_KEYS, AllowList, AllowLists, Family, Kernel, Netns};
 use networks::cni_status::safety_keys::{check_label, check_names};
 use networks::connect::bypass::{Bypass, effective_lists, leads_around};
@@ -35,6 +36,8 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &Netw
     if let Err(error) = check_internal_network(network, &lists) {
         findings.add_warning(&network.name, error);
     }
+    let mut bypasses = Vec::new();
+    let mut has_confined_container = false;
     for saved in attachments.of(&network.name) {
         let name = container::name_or_sandbox(saved);
         match lacks_rules(saved) {
@@ -51,12 +54,18 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &Netw
             continue;
         }
         match find_bypass(runtime, &lists, saved, attachments) {
-            Ok(None) => {}
-            Ok(Some(bypass)) => {
-                findings.add_warning(&network.name, bypass.describe(&name));
-            }
+            Ok(None) => has_confined_container = true,
+            Ok(Some(bypass)) => bypasses.push((name, bypass)),
             Err(error) => findings.not_examined.push(format!("the other interfaces of {name}: {error}")),
         }
+    }
+
+    // Like an internal network, one with `allowTo=none` confines a database, whose clients need a second network. In an
+    // overlay, the database may be on another host.
+    let is_back_network =
+        lists.to == Some(AllowList::default()) && (has_confined_container || network.overlay().is_some());
+    for (name, bypass) in bypasses.iter().filter(|(_, bypass)| !is_back_network || bypass.key != ALLOW_TO.name) {
+        findings.add_warning(&network.name, bypass.describe(name));
     }
 }
 

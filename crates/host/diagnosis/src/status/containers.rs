@@ -16,6 +16,7 @@ use cni_runtime::runtime::Runtime;
 use linux::Linux;
 use model::Problem;
 use netfilter::{HostFirewall, admin_rules};
+use networks::cni_status::duplicate_addresses;
 use system::message::and_more;
 
 use super::findings::{Findings, network_problem};
@@ -180,6 +181,14 @@ pub(super) fn examine_port_conflicts(
                 findings.add(network_problem(&id.network, Error::config(msg).with_details(advice)));
             }
         }
+    }
+}
+
+/// Reports the addresses of a network's containers that another machine has, too.
+pub(super) fn examine_addresses(findings: &mut Findings, network: &NetworkConfig, attachments: &Attachments) {
+    match duplicate_addresses::find(network, attachments) {
+        Ok(errors) => errors.into_iter().for_each(|error| findings.add(network_problem(&network.name, error))),
+        Err(error) => findings.record_check("addresses that another machine has", Err(error)),
     }
 }
 

@@ -13,6 +13,7 @@ use networks::store::attachments::Attachments;
 use networks::store::subnets::{describe_hidden_dns_server, host_dns_servers};
 use packet_trace::{Answer, Container, Namespace, ask};
 use resolver_client::{Directory, OwnServers};
+use system::message::quote;
 use system::wait::try_wait_until;
 
 use super::findings::Findings;
@@ -67,7 +68,8 @@ fn examine_pending_servers(
             let container = name_or_sandbox(saved);
             let msg = format!("the DNS queries of {container} wait, because podman has not named its DNS servers");
             let log = Directory::unlocked().log();
-            let advice = format!("`podman inspect {container}` must work; {} has its error, if any", log.display());
+            let advice =
+                format!("`podman inspect {}` must work; {} has its error, if any", quote(&container), log.display());
             findings.add_warning(&saved.id.network, Error::internal(msg).with_details(advice));
             break;
         }

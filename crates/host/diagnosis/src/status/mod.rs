@@ -29,7 +29,8 @@ use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_choice::has_foreign_link;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
-use model::{Problem, Severity};
+use model::Problem;
+use networks::store;
 use serde::Serialize;
 use system::process::is_root;
 use system::progress;
@@ -120,9 +121,7 @@ pub fn examine_host(snapshot: &HostSnapshot<'_>) -> Result<Report, Error> {
     }
 
     for (file, reason) in invalid_files {
-        let severity = invalid_file_severity(runtime, &file, &networks);
-        let msg = format!("{} cannot be used: {reason}", file.display());
-        report.findings.add(Problem::new(severity, msg, format!("correct the error, or delete {}", file.display())));
+        report.findings.add(describe_invalid_file(runtime, &file, &reason, &networks));
     }
 
     let is_agent_down = report.add_cluster_and_probes(&networks, attachments);
@@ -162,6 +161,7 @@ pub fn examine_host(snapshot: &HostSnapshot<'_>) -> Result<Report, Error> {
         }
         let unchecked = containers.report(findings, name);
         allow_lists::examine(findings, runtime, network, attachments);
+        containers::examine_addresses(findings, network, attachments);
 
         report.networks.push(NetworkStatus {
             name: name.clone(),
@@ -190,19 +190,23 @@ pub fn examine_host(snapshot: &HostSnapshot<'_>) -> Result<Report, Error> {
     Ok(report)
 }
 
-/// Decides whether an invalid configuration file is reported as an error or only as a warning. It is an error in either
-/// of these cases:
+/// Returns the problem of an invalid configuration file. It is only a warning, except in these cases:
 ///
 /// - The file configures the network of Kubernetes pods.
 /// - A network has containers but no valid file, and the file mentions that network or cannot be read.
-fn invalid_file_severity(runtime: &Runtime, file: &Path, networks: &[NetworkConfig]) -> Severity {
+fn describe_invalid_file(runtime: &Runtime, file: &Path, reason: &str, networks: &[NetworkConfig]) -> Problem {
     let content = fs::read(file).map(|bytes| InvalidFile::new(file, &bytes));
     let may_mention = |name: &str| match &content {
         Ok(content) => content.mentions(name),
         Err(error) => error.kind() != io::ErrorKind::NotFound,
     };
-    let has_containers = networks.iter().any(|network| network.is_from_cached_result && may_mention(&network.name));
-    if is_for_pods(&runtime.config_dir, file) || has_containers { Severity::Error } else { Severity::Warning }
+    let network = networks.iter().find(|network| network.is_from_cached_result && may_mention(&network.name));
+    let msg = format!("{} cannot be used: {reason}", file.display());
+    if is_for_pods(&runtime.config_dir, file) || network.is_some() {
+        Problem { network: network.map(|network| network.name.clone()), ..Problem::error(msg, "correct the error") }
+    } else {
+        Problem::warning(msg, format!("correct the error, or delete {} if no network needs it", file.display()))
+    }
 }
 
 /// Whether a network appears to be in use: it has a container, is meant for pods, or was created by cnm, podman or
@@ -309,6 +313,7 @@ pub fn examine_network(snapshot: &HostSnapshot<'_>, argument: &str) -> Result<Ne
         }
         _ => snapshot.network(argument)?,
     };
+    store::refuse_ignored_file(runtime, &network)?;
     let mut findings = Findings::default();
     let has_status = examine_cni_status(&mut findings, snapshot, &network)?;
     if !is_root() {
@@ -325,6 +330,7 @@ pub fn examine_network(snapshot: &HostSnapshot<'_>, argument: &str) -> Result<Ne
     let unchecked = containers.report(&mut findings, &network.name);
     containers.report_unsaved(&mut findings);
     allow_lists::examine(&mut findings, runtime, &network, attachments);
+    containers::examine_addresses(&mut findings, &network, attachments);
     dns::examine(&mut findings, networks, attachments);
     plans::examine(&mut findings, runtime, attachments, Some(&network.name));
     containers::examine_port_conflicts(&mut findings, runtime, attachments, Some(&network.name));

@@ -45,7 +45,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], cover
         Err(error) => {
             // For a single network, the plugins report the file if they need it.
             if matches!(coverage, Coverage::WholeHost) {
-                findings.add(Problem::error(error.to_string(), "correct or delete the file"));
+                findings.add(Problem::error(error.to_string(), "correct the file"));
             }
             Err(error.into())
         }

@@ -6,7 +6,7 @@ use model::Family;
 use packet_trace::{Cause, CauseKind, Forwarder, Protocol, Source};
 use system::message::quote;
 
-use super::inventory::{Inventory, KnownContainer, PublishedPort, State};
+use super::inventory::{Inventory, KnownContainer, PublishedPort};
 use super::target::{Target, format_target};
 
 /// The command line of `cnm trace`.
@@ -51,11 +51,6 @@ impl<'a> Connection<'a> {
     /// Returns the client if it is a container with a network namespace other than the host's.
     pub(super) fn isolated_client(&self) -> Option<&'a KnownContainer> {
         self.client.filter(|client| client.has_netns())
-    }
-
-    /// Like [`Self::isolated_client`], but also returns a client that has ended, and would get such a namespace.
-    pub(super) fn client_with_networks(&self) -> Option<&'a KnownContainer> {
-        self.client.filter(|client| client.has_netns() || client.state == State::Stopped && !client.uses_host_network)
     }
 
     pub(super) fn is_host_address(&self, address: IpAddr) -> bool {

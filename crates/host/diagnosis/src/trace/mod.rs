@@ -22,7 +22,7 @@ mod server;
 mod service;
 mod target;
 
-use cni_protocol::Error;
+use cni_protocol::{Code, Error};
 use networks::store::snapshot::HostSnapshot;
 use packet_trace::{Cause, CauseKind, Namespace, Report, Source, Step, StepKind};
 
@@ -30,7 +30,7 @@ use self::addresses::probe_server;
 use self::connection::Connection;
 pub use self::connection::TraceOptions;
 pub use self::continuation::Continuation;
-use self::inventory::{Inventory, State};
+use self::inventory::{Inventory, KnownContainer, State};
 use self::prober::Prober;
 pub use self::remedy::Correctable;
 use self::server::{Resolved, Server};
@@ -58,16 +58,19 @@ pub fn trace(snapshot: &HostSnapshot<'_>, options: &TraceOptions) -> Result<(Rep
 
 fn trace_any_client(prober: &Prober<'_>) -> Result<Report, Error> {
     if let Some(client) = prober.client.filter(|client| client.state == State::Stopped) {
-        return follow_up::ended_client::examine(prober, client);
+        return Err(stopped_client_error(client));
     }
 
     let report = trace_running_client(prober);
     // A client that exits during the trace would look like a fault of its links or its DNS server.
     let has_reached = report.as_ref().is_ok_and(|report| report.cause.is_none());
     let Some(client) = prober.client.filter(|client| !has_reached && client.has_ended()) else { return report };
-    let client = client.clone().into_ended();
-    let connection = Connection { source: Source::Host(None), client: Some(&client), ..prober.connection };
-    follow_up::ended_client::examine(&Prober { connection, ..*prober }, &client)
+    Err(stopped_client_error(&client.clone().into_ended()))
+}
+
+fn stopped_client_error(client: &KnownContainer) -> Error {
+    let msg = format!("container {} {}", client.name, client.describe_stop());
+    Error::new(Code::UnknownContainer, msg).with_details(Correctable::Stopped(client))
 }
 
 fn trace_running_client(prober: &Prober<'_>) -> Result<Report, Error> {

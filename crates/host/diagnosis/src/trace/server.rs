@@ -9,6 +9,7 @@ use cni_runtime::id::is_prefix_of;
 use model::Family;
 use netfilter::HostFirewall;
 use packet_trace::{Cause, CauseKind, Resolution, RootDirectory, Source, StubResolver};
+use system::message::quote;
 use system::message::short_list;
 
 use super::causes::{explain_lost_netns, format_target};
@@ -302,7 +303,7 @@ pub(super) fn rank_addresses(prober: &Prober<'_>, server: &Server) -> Result<Vec
     let mut addresses = server.addresses.clone();
     if addresses.is_empty() {
         return Err(Error::config(format!("{name} has no address"))
-            .with_details(format!("if it is a container, connect it first: cnm connect NETWORK {name}")));
+            .with_details(format!("if it is a container, connect it first: cnm connect NETWORK {}", quote(name))));
     }
 
     let client_families = Vec::from_iter(addresses_of(source).into_iter().map(Family::of));

@@ -21,6 +21,7 @@ use model::{OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKE
 use serde::{Deserialize, Serialize};
 use system::daemon::has_systemd;
 use system::file;
+use system::message::quote;
 use system::programs::{self, systemctl};
 use system::running::Signal;
 use system::wait::wait_until;
@@ -307,7 +308,7 @@ fn announce_leaving(runtime: &Runtime) -> Result<Removed, Error> {
     let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
     let is_reached = hosts.iter().any(|host| !host.down && host.silence_seconds < MAX_SILENCE_SECONDS);
     if !is_reached && !hosts.is_empty() {
-        let name = &removed.host;
+        let name = quote(&removed.host);
         runtime.warn(format!(
             "no other host has answered; if they still list this host, run there: cnm cluster rm {name}"
         ));

@@ -1,10 +1,13 @@
 //! Checks whether a network is ready for new containers, mainly by calling its plugins with CNI's STATUS command.
 
 pub(crate) mod default_bridge;
+pub mod duplicate_addresses;
 pub(crate) mod host_addresses;
 mod misspelt_keys;
 pub mod safety_keys;
 pub(crate) mod unknown_keys;
+
+use std::path::Path;
 
 use cni_protocol::{ALL_PROBLEMS, Code, Command, Error, OWN_IPAM_ONLY, Version};
 use cni_runtime::configuration::{NetworkConfig, Plugin};
@@ -14,6 +17,7 @@ use serde_json::{Value, json};
 use system::process::is_root;
 
 use crate::cni_status::host_addresses::check_host_addresses;
+use crate::daemon_socket;
 use crate::new_network::options::replace_key_with_option;
 use crate::privileges::require_root;
 
@@ -25,6 +29,12 @@ use crate::privileges::require_root;
 /// # Errors
 /// The first problem that the checks find.
 pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
+    daemon_socket::check_daemons_of(network)?;
+    for directory in [Path::new("/run"), runtime.cache.directory()] {
+        system::file::check_free_space(directory).map_err(|error| {
+            Error::io("write to", directory, error).with_details("free some space in that file system")
+        })?;
+    }
     let all_called = check_plugins(runtime, network).map_err(|error| {
         replace_key_with_option(default_bridge::explain(network, error), &network.metadata.options, None)
     })?;

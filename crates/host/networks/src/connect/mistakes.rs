@@ -10,6 +10,7 @@ use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::Sandbox;
 use engine_client::storage::engine_command;
 use serde::de::IgnoredAny;
+use system::message::quote;
 
 use crate::cluster::agent;
 use crate::connect::target::Selector;
@@ -37,7 +38,9 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
         let is_container_second = is_sandbox_known || engine_command(sandbox).is_some();
         if store::network(runtime, sandbox).is_ok() && (is_container_first || !is_container_second) {
             return lookup_error.with_details(format!(
-                "the arguments seem to be swapped; the network comes first: `cnm {command} {sandbox} {network}`"
+                "the arguments seem to be swapped; the network comes first: `cnm {command} {} {}`",
+                quote(sandbox),
+                quote(network)
             ));
         }
         // If the container belongs to Docker or podman, suggest that engine's command. The user may mean one of the
@@ -59,9 +62,10 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
         return error.with_details(engine_advice(engine, selector, command));
     }
     if command != "check" {
+        let arguments = format!("{command} {} {}", quote(network), quote(sandbox));
         error.details = format!(
-            "if {sandbox} is a container of Docker or podman, use `docker network {command} {network} {sandbox}` or \
-             `podman network {command} {network} {sandbox}`\n  otherwise, {}",
+            "if {sandbox} is a container of Docker or podman, use `docker network {arguments}` or \
+             `podman network {arguments}`\n  otherwise, {}",
             error.details
         );
     }
@@ -74,8 +78,10 @@ fn engine_advice(engine: &str, selector: &Selector, command: &str) -> String {
     // connected container.
     let command = if command == "check" { "connect" } else { command };
     format!(
-        "{sandbox} is a {engine} container: use `{engine} network {command} {network} {sandbox}`; the network must be \
-         listed in `{engine} network ls`"
+        "{sandbox} is a {engine} container: use `{engine} network {command} {} {}`; the network must be \
+         listed in `{engine} network ls`",
+        quote(network),
+        quote(sandbox)
     )
 }
 

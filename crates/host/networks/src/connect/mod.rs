@@ -31,6 +31,7 @@ use cni_runtime::port_mapping::PORT_MAPPINGS;
 use cni_runtime::runtime::Runtime;
 use model::{LockMode, Mac};
 use serde_json::json;
+use system::message::quote;
 
 use crate::cni_status::{default_bridge, safety_keys, unknown_keys};
 use crate::connect::attach::Connector;
@@ -197,7 +198,8 @@ fn check_network_none_is_alone(
          excludes all other networks",
         network.name
     );
-    Err(Error::new(Code::InvalidEnvironment, msg).with_details(format!("first run `cnm disconnect {other} {sandbox}`")))
+    Err(Error::new(Code::InvalidEnvironment, msg)
+        .with_details(format!("first run `cnm disconnect {other} {}`", quote(sandbox))))
 }
 
 /// Checks that each requested address is in a subnet of the network, and is not used by a container on this host.
@@ -322,8 +324,10 @@ fn remove_earlier_attachment(
         let msg = format!("interface {ifname} of {sandbox} is already connected to network {network}");
         let free_ifname = target.sandbox.free_ifname(prefix)?;
         return Err(Error::new(Code::InvalidEnvironment, msg).with_details(format!(
-            "disconnect it with `cnm disconnect {network} {sandbox} --ifname {ifname}`, or use another \
-             interface: --ifname {free_ifname}"
+            "disconnect it with `cnm disconnect {network} {} --ifname {}`, or use another interface: --ifname {}",
+            quote(sandbox),
+            quote(ifname),
+            quote(&free_ifname)
         )));
     }
     if *network == target.network {

@@ -9,6 +9,7 @@ use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{Sandbox, short_name};
+use system::message::quote;
 
 use crate::store;
 
@@ -182,8 +183,10 @@ impl<'a> ResolvedSelector<'a> {
             };
             let names: Vec<&str> = connected.iter().map(|saved| saved.id.ifname.as_str()).collect();
             return Err(error.with_details(format!(
-                "it is connected through {}: use `cnm {command} {network} {sandbox} --ifname {other}{id}`",
-                names.join(", ")
+                "it is connected through {}: use `cnm {command} {network} {} --ifname {}{id}`",
+                names.join(", "),
+                quote(sandbox),
+                quote(other)
             )));
         };
 

@@ -161,11 +161,15 @@ pub(crate) fn json_or_text(value: &str) -> Value {
 }
 
 fn unknown_option<'a>(driver: Driver, name: &str, known: impl Iterator<Item = &'a OptionSpec>) -> Error {
-    let known = known.filter(|option| !matches!(option.setting, Unsupported));
-    let known: Vec<&str> = known.flat_map(|option| option.names.iter().copied()).collect();
-    let details = match most_similar(name, &known) {
+    let known = Vec::from_iter(known.filter(|option| !matches!(option.setting, Unsupported)));
+    let all_names = Vec::from_iter(known.iter().flat_map(|option| option.names.iter().copied()));
+    let details = match most_similar(name, &all_names) {
         Some(similar) => format!("did you mean {similar}?"),
-        None => format!("its options are {}", known.join(", ")),
+        None => {
+            let shortest = known.iter().filter_map(|option| option.names.iter().copied().min_by_key(|name| name.len()));
+            let names = Vec::from_iter(shortest.filter(|name| !name.starts_with("com.docker."))).join(", ");
+            format!("its options are {names}; `cnm network create --help` also has Docker's names")
+        }
     };
     let mode = if driver == Driver::UnmanagedBridge { " with mode=unmanaged" } else { "" };
     Error::config(format!("the driver {}{mode} has no option {name}", driver.name())).with_details(details)

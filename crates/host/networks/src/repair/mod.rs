@@ -164,7 +164,15 @@ fn call_plugins(
     mode: RepairMode,
 ) -> Result<Vec<RepairReport>, Error> {
     let locator = Locator::default();
+    // A real repair has killed such daemons.
+    let has_hung_daemon = mode == RepairMode::DryRun && !daemon_socket::list_hung_daemons().is_empty();
     let repair_one = |runtime: &Runtime, saved: &SavedResult| {
+        if has_hung_daemon
+            && let Ok(network) = network_of(runtime, saved)
+            && let Err(error) = daemon_socket::check_daemons_of(&network)
+        {
+            return RepairReport { errors: vec![error], ..RepairReport::default() };
+        }
         match repair_attachment(runtime, &locator, saved, restored.state_of(&saved.id), mode) {
             // A DEL has removed the attachment during the repair. That explains any differences or errors, so ignore
             // them.

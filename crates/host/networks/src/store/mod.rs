@@ -33,6 +33,7 @@ use linux::named_netns;
 use model::PluginRules;
 use model::keys::misspelling::most_similar;
 use netfilter::records::Record;
+use system::message::quote;
 use system::process::is_root;
 
 use self::invalid_file::guess_network_names;
@@ -106,7 +107,7 @@ pub(crate) fn network_in_file(runtime: &Runtime, name: &str) -> Option<NetworkCo
 
 /// Fails if another definition of `network` would be used in place of an invalid file, or of a file that restricts
 /// its containers.
-pub(crate) fn refuse_ignored_file(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+pub fn refuse_ignored_file(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
     for (file, reason) in read_candidates(&runtime.config_dir, name)?.invalid_files {
         if !guess_network_names(&file).contains(name) {
@@ -151,7 +152,7 @@ pub fn network_or_suggest_create(runtime: &Runtime, argument: &str) -> Result<Ne
     network_or_advice(
         runtime,
         argument,
-        &format!("{LIST_ADVICE}; if you want a new one, `cnm network create {argument}` creates it"),
+        &format!("{LIST_ADVICE}; if you want a new one, `cnm network create {}` creates it", quote(argument)),
     )
 }
 

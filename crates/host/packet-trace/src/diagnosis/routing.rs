@@ -102,6 +102,10 @@ pub(super) fn explain_wrong_turn(path: &[Hop<'_>], namespaces: &[&Namespace]) ->
 
     let cause = explain_diversion(&describe(hop)?, container);
     Ok(Some(match pod_routes::accepted_subnet(subnet) {
+        // Without that route, the host's own route to the container would apply.
+        _ if !route.is_by_rule() && has_own_route => {
+            cause.with_advice("delete or narrow that route, or give the network a subnet that the route does not cover")
+        }
         _ if !route.is_by_rule() => cause,
         Ok(Some(_)) => cause.with_advice(POD_DIVERSION_ADVICE),
         _ => cause.with_advice(WrongSetting::DivertedSubnet(subnet).remedy(host)),
@@ -113,7 +117,7 @@ pub(super) fn explain_diversion(route: &str, destination: &Namespace) -> Cause {
     let text = format!("{route} diverts the packet away from {}, which is its destination", destination.name);
     Cause::new(CauseKind::Routing, text)
         .with_fault(Fault::Diversion)
-        .with_advice("delete or narrow that route, or give the network a subnet that the route does not cover")
+        .with_advice("check that the sender has an address in the destination's subnet, or a route to that subnet")
 }
 
 /// Explains why a packet has passed the prerouting hook, but has reached neither the input nor the forward hook.

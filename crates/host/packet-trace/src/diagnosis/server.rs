@@ -29,9 +29,8 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol, reaction: Reaction) -> 
     if !namespace.run(|| linux::is_own_address(destination.ip()))?? && namespace.link_with(destination.ip()).is_none() {
         let text =
             format!("policy routing {place} diverts the packet to a local transparent proxy, but no proxy accepts it");
-        return Ok(
-            Cause::new(CauseKind::Server, text).with_advice("start the transparent proxy, or delete its `ip rule`")
-        );
+        return Ok(Cause::new(CauseKind::Server, text)
+            .with_advice("start the transparent proxy; `ip rule` shows the diversion"));
     }
     let mut listeners = namespace.listeners(protocol);
     listeners.retain(|listener| listener.address.port() == destination.port());

@@ -9,6 +9,7 @@ use std::time::Duration;
 use agent_protocol::{AdmitRequest, HostSubnets};
 use ipnet::IpNet;
 use system::log;
+use system::message::quote;
 use system::message::short_list;
 
 use super::Cluster;
@@ -253,13 +254,18 @@ fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet)
     let mut down: Vec<&KnownHost> = claimants.filter(|host| !members.sends_heartbeats(host)).collect();
     down.sort_by_key(|host| host.last_heartbeat);
     if !down.is_empty() {
-        let names: Vec<&str> = down.iter().take(MAX_NAMES).map(|host| host.name.as_str()).collect();
         let listed = short_list(down.iter().map(|host| &host.name), MAX_NAMES);
         what.push_str(&format!(", and these hosts are down: {listed}"));
+    }
+    // If this host hears no other host, the fault is probably its own.
+    if !down.is_empty() && members.known.iter().any(|host| members.sends_heartbeats(host)) {
+        let names = Vec::from_iter(down.iter().take(MAX_NAMES).map(|host| quote(&host.name)));
         advice = format!(
             "if they are gone for good, free their subnets with `cnm cluster rm {}`; otherwise, {advice}",
             names.join(" ")
         );
+    } else if !down.is_empty() {
+        advice = "this host reaches no other host, so check its own network, VPN and cluster key first".to_owned();
     }
     refuse(request, &members.this, &what, &advice)
 }

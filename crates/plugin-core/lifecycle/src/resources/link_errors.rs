@@ -10,6 +10,7 @@
 
 use cni_protocol::{Code, Error};
 use model::errno::{EBUSY, EINVAL};
+use model::quote;
 use model::{
     ALL_LINKS, KernelError, Link, LinkInOtherNetns, LinkKind, LinkName, LinkSpec, MacvlanMode, Netns, OwnerTag, Parent,
     SearchResult, Vxlan, is_network_alias, is_shared_group, network_alias, shared_group,
@@ -24,9 +25,9 @@ pub(super) fn unusable(link: &Link, spec: &LinkSpec, network: &str, difference: 
     // The link group shows whether cnm has created the link for this network.
     let advice = if link.group == shared_group(network) {
         format!(
-            "to use the new configuration, remove the link with: ip link del {}; cnm creates it again when the next \
-             container starts",
-            spec.name
+            "to use the new configuration, stop the network's containers, and remove the link with: ip link del {}; cnm \
+             creates it again when the next container starts",
+            quote(&spec.name)
         )
     } else if !link.is_a(&spec.kind) {
         format!("this network needs a {} of this name: rename or remove the existing interface", spec.kind.name())
@@ -157,7 +158,8 @@ fn parent_in_use(kind: &LinkKind, parent: &str) -> Error {
     Error::internal(format!("failed to create {kind}: {parent} has another use that conflicts with this network"))
         .with_details(format!(
             "{parent} is a port of a bridge or bond, or is already the parent of {other_kind}; set the key \
-             `master` to that bridge or bond, or to another interface; see: ip -d link show {parent}"
+             `master` to that bridge or bond, or to another interface; see: ip -d link show {}",
+            quote(parent)
         ))
 }
 

@@ -9,6 +9,7 @@
 
 use cni_protocol::Error;
 use model::configuration::MAX_LINK_NAME;
+use model::quote;
 use model::{ALL_LINKS, Change, Kernel, KernelError, Link, LinkInOtherNetns, LinkName, LinkSpec, Netns, SearchResult};
 
 use super::link::{self, is_created_by_cnm};
@@ -68,7 +69,7 @@ fn complete(session: &mut Session<'_>, network: &str, link: &Link, spec: &LinkSp
     session.apply(Netns::Host, Change::Up(LinkName::Index(link.index), true)).map_err(|error| {
         let trunk = spec.attached_to().unwrap_or_default();
         Error::internal(format!("{} does not come up: {error}", spec.name))
-            .with_details(format!("is {trunk} up? bring it up with: ip link set {trunk} up"))
+            .with_details(format!("is {trunk} up? bring it up with: ip link set {} up", quote(trunk)))
     })
 }
 

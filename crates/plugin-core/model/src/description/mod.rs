@@ -5,6 +5,7 @@ pub(crate) mod chained;
 pub(crate) mod driver;
 pub(crate) mod host;
 pub(crate) mod host_device;
+pub(crate) mod limits;
 pub(crate) mod parent;
 pub mod plugin_kind;
 pub(crate) mod resource;

@@ -81,7 +81,7 @@ fn cnm_reaches_the_users_containers_without_root() {
     let _ = cnm("check web one").expect_success();
     let _ = cnm("status web").expect_success();
     podman.shell("/opt/cni/bin/cnm network create roots; touch /etc/overlay-agent.toml");
-    let status = cnm("status").expect_success();
+    let status = cnm("status -v").expect_success();
     assert!(status.contains("not examined: root's networks and daemons") && !status.contains("roots "), "{status}");
     assert!(status.lines().any(|line| line.starts_with("overlay-agent") && line.ends_with("unknown")), "{status}");
     assert!(cnm("inspect web --pretty").expect_success().contains("connected"));
@@ -115,6 +115,9 @@ fn a_user_traces_the_containers_of_podmans_own_networks() {
     let text = trace("198.51.100.2 host:8080").expect_success();
     let (_, caveat) = text.split_once("REACHED\nbut: ").unwrap_or_else(|| panic!("{text}"));
     assert!(caveat.ends_with("run as root: cnm trace 198.51.100.2 host:8080\n"), "{text}");
+
+    let text = trace("app 198.51.100.1:5000").text();
+    assert!(text.ends_with("remedy: connect to host.containers.internal:5000\n"), "{text}");
 
     podman.command("run -d --name alone --network pasta local/busybox sleep 1000");
     let text = trace("alone 198.51.100.1:5000").text();

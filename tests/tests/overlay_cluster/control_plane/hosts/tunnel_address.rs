@@ -104,6 +104,8 @@ fn a_tunnel_does_not_move_to_the_uplink_while_its_private_address_is_lost() {
         second.run("ip address flush dev private0");
         second.wait_for("h1", "down", true);
         second.wait_for_problem("status", &["has lost its address 172.30.0.2", "bring private0 up"]);
+        let status = second.cnm_fails("status");
+        assert!(status.contains("h1 is down") && !status.contains("cnm cluster rm"), "{status}");
         assert!(second.cnm_fails("cluster rm h1").contains("has lost its address"));
         let _new = second.connect("shop", "new");
         assert_eq!(tunnel_address(&second), "172.30.0.2", "{option}");

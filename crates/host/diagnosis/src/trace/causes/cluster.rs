@@ -13,7 +13,6 @@ use crate::probes::cluster_ports::needs::{Traffic, Urgency};
 use crate::trace::connection::Connection;
 use crate::trace::inventory::KnownContainer;
 use crate::trace::inventory::cluster::{ClusterFacts, KnownOverlay};
-use crate::trace::remedy;
 
 /// The length of a probe without `--size`, at most.
 const SMALL_PROBE: u16 = 128;
@@ -130,38 +129,13 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
         return None;
     }
     let name = &path.overlay.name;
-    let advice = remedy::recreate_network(name, "with another subnet, on all hosts");
     let cause = failure.restate(format!("{address} is in the network {name}, but no container has that address"));
-    Some(cause.with_advice(format!("use the container's name; for another machine, the subnets overlap, so {advice}")))
+    Some(cause.with_advice(super::overlap::UNPROVEN_OVERLAP))
 }
 
 /// Returns what would stop any probe to another host's container.
 pub(crate) fn explain_path(facts: &ClusterFacts, address: IpAddr) -> Option<Cause> {
     Path::to(facts, address, None)?.find_fault(SMALL_PROBE.into())
-}
-
-/// Returns what would keep this host from the other hosts of an overlay that has no container here at present.
-pub(crate) fn explain_idle_overlay(facts: &ClusterFacts, overlay: &KnownOverlay) -> Option<Cause> {
-    let members = Vec::from_iter(facts.hosts().filter(|host| host.tunnel_addresses.contains_key(&overlay.vni)));
-    let is_closed_to_all = |port: &&ClosedPort| {
-        let is_peer = |host: &&Host| port.peers.iter().any(|(peer, _)| *peer == host.tunnel_addresses[&overlay.vni]);
-        port.refusal.need.port == overlay.port && members.iter().all(is_peer)
-    };
-    if let Some(port) = facts.own_ports.closed.iter().find(is_closed_to_all) {
-        return Some(to_cause(CauseKind::Firewall, port.to_problem()));
-    }
-
-    let is_cut_off = |host: &&Host| {
-        let tunnel = (host.tunnel_addresses[&overlay.vni], overlay.port).into();
-        host.ports.iter().any(|port| port.address == tunnel && !port.open)
-    };
-    if let Some(host) = members.first()
-        && members.iter().all(is_cut_off)
-        && let Some(problem) = problems_of(facts, host).min_by_key(|problem| problem.vni)
-    {
-        return Some(to_cause(CauseKind::Firewall, problem.clone()));
-    }
-    find_missing_host_in(facts, overlay).map(|problem| to_cause(CauseKind::Unknown, problem))
 }
 
 /// Adds a problem that can account for a loss, but does not prove it.

@@ -9,7 +9,7 @@ pub(super) mod cluster;
 mod firewall;
 mod host_ports;
 pub(super) mod isolation;
-mod macvlan;
+mod limits;
 pub(super) mod mtu;
 pub(super) mod names;
 pub(super) mod overlap;
@@ -98,13 +98,14 @@ pub(super) fn explain(failure: &Failure<'_>) -> Option<Cause> {
     let explanations = [
         // A list's rule says exactly why it has refused the probe.
         allow_lists::explain,
+        // What a driver cannot do is certain, and needs no guess.
+        limits::explain,
         // The client has the wrong port or address, so opening the way to it is useless.
         ports::explain,
         host_ports::explain,
         overlap::explain,
         // The networks separate the two ends on purpose, which no firewall rule should undo.
         remote_containers::explain,
-        macvlan::explain,
         isolation::explain,
         // The way is broken.
         cluster::explain,

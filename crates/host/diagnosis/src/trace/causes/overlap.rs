@@ -100,6 +100,9 @@ fn is_before_bridge(failure: &Failure<'_>) -> bool {
     matches!(failure.connection.source, Source::Elsewhere { .. }) && !failure.cause.is_for_reply
 }
 
+pub(super) const UNPROVEN_OVERLAP: &str =
+    "for a container, use its name; if another machine has the address, the network needs another subnet";
+
 fn explain_covered_machine(failure: &Failure<'_>, covering: &CoveringNetwork<'_>, machine: IpAddr) -> Cause {
     let CoveringNetwork { network, subnet, hidden_route, .. } = covering;
     let name = &network.name;
@@ -122,9 +125,7 @@ fn explain_covered_machine(failure: &Failure<'_>, covering: &CoveringNetwork<'_>
         None => {
             let text =
                 format!("{machine} is in the subnet {subnet} of the network {name}, but no container has that address");
-            let advice =
-                format!("for a container, use its name; for another machine, the subnets overlap, so {advice}");
-            failure.restate(text).with_advice(advice)
+            failure.restate(text).with_advice(UNPROVEN_OVERLAP)
         }
     }
 }
@@ -146,7 +147,9 @@ fn explain_diverted_container(failure: &Failure<'_>) -> Option<Cause> {
             let Some(route) = connection.inventory.host.routes.get(&address) else { continue };
             let is_bridge =
                 find_bridge(&connection.inventory.host, subnet).is_some_and(|bridge| route.links == [bridge.index]);
-            if is_bridge || route.dst.prefix_len() < MIN_ROUTE_PREFIX {
+            // Without a gateway address, the host would not reach the container in another subnet either.
+            let has_gateway = connection.inventory.host.addresses.iter().any(|(_, own)| subnet.contains(&own.addr()));
+            if is_bridge || !has_gateway || route.dst.prefix_len() < MIN_ROUTE_PREFIX {
                 continue;
             }
             let link = connection.inventory.host.links.get(&route.links[0]).map_or("?", |link| &link.name);

@@ -43,7 +43,7 @@ pub(crate) fn explain(failure: &Failure<'_>) -> Option<Cause> {
         ),
         None => format!("{address} is in the network {network} of the host {}", host.name),
     };
-    let Some(client) = connection.client_with_networks() else {
+    let Some(client) = connection.isolated_client() else {
         let cause = failure.restate(format!("{subject}, and this host has no container in that network"));
         let advice = format!("publish the port, and connect to {}", host.address.ip());
         return (!facts.is_joined(overlay)).then(|| Cause { kind: CauseKind::Routing, ..cause.with_advice(advice) });

@@ -60,7 +60,7 @@ fn parse_project<'a>(container: &'a str, service: &str) -> Option<&'a str> {
 /// Warns if several Compose projects have the name in the client's networks, and its `addresses` lead to a project
 /// other than the client's.
 pub(crate) fn check_projects(connection: &Connection<'_>, addresses: &[IpAddr], report: &mut Report) {
-    let Some(client) = connection.client_with_networks() else { return };
+    let Some(client) = connection.isolated_client() else { return };
     let name = &connection.options.to.name;
     let mut servers = Vec::new();
     for server in connection.inventory.netns_owners() {

@@ -50,8 +50,11 @@ fn explain_missing_masquerading(failure: &Failure<'_>) -> Option<Cause> {
         return None;
     }
     let text = format!("the network {} should masquerade the packet, but no firewall rule does", network.name);
+    let mut cause = explain_missing_rule(failure, client, text);
+    if network.is_of_netavark() && cause.advice.is_none() {
+        cause = cause.with_advice(reload(client));
+    }
     // cnm leaves some destinations unmasqueraded on purpose. Its rules are then intact, and there is no remedy.
-    let cause = explain_missing_rule(failure, client, text);
     if cause.advice.is_some() { Some(Cause { kind: CauseKind::Firewall, ..cause }) } else { None }
 }
 
@@ -97,10 +100,12 @@ pub(super) fn explain_missing_rule(failure: &Failure<'_>, container: &KnownConta
         ),
         // podman reloads only the networks of a container that runs.
         Engine::Podman if container.state == State::Paused => Some(Correctable::Paused(container).into()),
-        Engine::Podman if container.saved_results.is_empty() => {
-            Some(Correctable::LostByNetavark(container.infra_container.as_ref().unwrap_or(&container.name)).into())
-        }
+        Engine::Podman if container.saved_results.is_empty() => Some(reload(container)),
         _ => None,
     };
     Cause { advice, ..failure.restate(text) }
+}
+
+fn reload(container: &KnownContainer) -> String {
+    Correctable::LostByNetavark(container.infra_container.as_ref().unwrap_or(&container.name)).into()
 }

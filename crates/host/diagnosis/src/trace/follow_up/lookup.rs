@@ -12,7 +12,7 @@ use super::virtual_address;
 use crate::trace::causes::describe_networks;
 use crate::trace::causes::names::{self, explain_missing_host, is_near};
 use crate::trace::causes::resolvers::{FailedLookup, explain_unused_resolver};
-use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork, State};
+use crate::trace::inventory::{Engine, KnownContainer, KnownNetwork};
 use crate::trace::prober::Prober;
 use crate::trace::remedy::Correctable;
 use crate::trace::service;
@@ -27,7 +27,7 @@ pub(crate) fn explain(lookup: &Lookup<'_>, server: IpAddr, answer: &Answer) -> R
 }
 
 /// Returns the facts about a lookup that need no query.
-pub(super) fn record_name<'a>(prober: &'a Prober<'a>) -> Result<FailedLookup<'a>, Error> {
+fn record_name<'a>(prober: &'a Prober<'a>) -> Result<FailedLookup<'a>, Error> {
     let mut facts = FailedLookup::without_queries(prober);
     let networks = prober.client.into_iter().flat_map(KnownContainer::networks);
     for overlay in networks.filter(|network| network.driver == "overlay") {
@@ -58,7 +58,7 @@ fn is_intercepted(client: &KnownContainer) -> bool {
 }
 
 /// Explains a name like `api.vip.internal` or `vip.api`. `None` if it may be a public name, or if it should resolve.
-pub(super) fn explain_virtual_name(prober: &Prober<'_>, lookup: &FailedLookup<'_>) -> Result<Option<Cause>, Error> {
+fn explain_virtual_name(prober: &Prober<'_>, lookup: &FailedLookup<'_>) -> Result<Option<Cause>, Error> {
     let full_name = lookup.name.to_ascii_lowercase();
     let internal_name = service_of_virtual_name(full_name.trim_end_matches('.'));
     let Some(name) = internal_name.or(full_name.strip_prefix(VIRTUAL_PREFIX)) else { return Ok(None) };
@@ -66,7 +66,7 @@ pub(super) fn explain_virtual_name(prober: &Prober<'_>, lookup: &FailedLookup<'_
         return Ok(None);
     }
     let traced = service::find_by_name(prober, name)?;
-    let Some(client) = prober.client_with_networks() else {
+    let Some(client) = prober.isolated_client() else {
         return Ok(traced.map(|traced| virtual_address::explain_unresolved(prober, &traced)));
     };
     if let Some(traced) = traced {
@@ -79,14 +79,10 @@ pub(super) fn explain_virtual_name(prober: &Prober<'_>, lookup: &FailedLookup<'_
         return Ok(Some(lookup.failure(reason).with_advice(advice)));
     }
 
-    let has_ended = client.state == State::Stopped;
-    let is_cnms = |network: &&KnownNetwork| {
-        client.saved_results.iter().any(|saved| saved.id.network == network.name)
-            || has_ended && prober.inventory.configurations.iter().any(|file| file.name == network.name)
-    };
+    let is_cnms = |network: &&KnownNetwork| client.saved_results.iter().any(|saved| saved.id.network == network.name);
     for network in client.networks().filter(is_cnms).filter(|network| network.has_dns) {
         // A name in `vip.internal` resolves even without a replica.
-        if internal_name.is_some() && !has_ended {
+        if internal_name.is_some() {
             return Ok(explain_unused_resolver(lookup, client));
         }
         let name = service::strip_domain(name, &network.name)?;

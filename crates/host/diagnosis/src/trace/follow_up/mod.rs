@@ -1,8 +1,6 @@
 //! Sends further probes and queries where the first one leaves the cause open.
 
 pub(super) mod dns_servers;
-pub(super) mod ended_client;
-mod ended_lookup;
 pub(super) mod lookup;
 mod proxy;
 pub(super) mod virtual_address;
@@ -36,7 +34,6 @@ fn explain(prober: &Prober<'_>, destination: SocketAddr, report: &mut Report) ->
     }
     if report.cause.is_none() {
         report.hints.extend(mtu::find_hint(prober, destination, report));
-        report.hints.extend(proxy::find_http_proxy_hint(prober));
         report.caveats.extend(cluster::list_path_problems(prober, report));
     } else {
         report.hints.extend(cluster::list_path_problems(prober, report));

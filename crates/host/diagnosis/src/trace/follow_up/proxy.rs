@@ -13,7 +13,6 @@ use system::running::RunningProcess;
 use crate::trace::inventory::{KnownContainer, State};
 use crate::trace::prober::Prober;
 use crate::trace::remedy::Correctable;
-use crate::trace::target::Target;
 
 /// The programs that bind a published port only to reserve it. They leave its connections to the firewall's NAT.
 const PORT_HOLDERS: [&str; 5] = ["conmon", "dockerd", "crio", "podman", "sleep"];
@@ -113,49 +112,4 @@ fn explain_frozen_server(prober: &Prober<'_>, process: &RunningProcess) -> Optio
     let mut paused = prober.inventory.containers.iter().filter(|container| container.state == State::Paused);
     let server = paused.find(|container| container.pid.is_some_and(has_process))?;
     Some(Cause::new(CauseKind::Server, format!("{} is paused", server.name)).with_advice(Correctable::Paused(server)))
-}
-
-/// Returns a hint if the client's HTTP programs would not connect to the server, but to a proxy.
-pub(super) fn find_http_proxy_hint(prober: &Prober<'_>) -> Option<String> {
-    const HTTPS_PORT: u16 = 443;
-    let Target { name, port, protocol: Protocol::Tcp } = &prober.options.to else { return None };
-    let client = prober.client?;
-    let environment = system::running::read_words(format!("/proc/{}/environ", client.pid?)).ok()?;
-    let variables = Vec::from_iter(environment.iter().filter_map(|variable| variable.split_once('=')));
-    let find =
-        |wanted: &str| variables.iter().find(|(key, value)| key.eq_ignore_ascii_case(wanted) && !value.is_empty());
-
-    // The value is not printed, because it may have a password.
-    let (variable, _) = find(if *port == HTTPS_PORT { "https_proxy" } else { "http_proxy" })?;
-    if find("no_proxy").is_some_and(|(_, list)| list.split(',').any(|exception| is_excepted(name, exception.trim()))) {
-        return None;
-    }
-    Some(format!(
-        "{} has {variable}, so its HTTP clients connect to that proxy instead, unless NO_PROXY lists {name}",
-        client.name
-    ))
-}
-
-/// Whether an entry of `NO_PROXY` covers a name or address.
-fn is_excepted(name: &str, exception: &str) -> bool {
-    if let (Some(subnet), Ok(address)) = (model::parse_padded_subnet(exception), name.parse::<IpAddr>()) {
-        return subnet.contains(&address);
-    }
-    let domain = exception.trim_start_matches('.');
-    exception == "*" || name == domain || name.ends_with(&format!(".{domain}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_proxy_covers_whole_labels_and_subnets() {
-        for (name, exception) in [("web", "web"), ("a.shop", ".shop"), ("a.shop", "shop"), ("10.1.2.3", "10.0.0.0/8")] {
-            assert!(is_excepted(name, exception), "{name} {exception}");
-        }
-        for (name, exception) in [("web", "eb"), ("web", ""), ("11.1.2.3", "10.0.0.0/8")] {
-            assert!(!is_excepted(name, exception), "{name} {exception}");
-        }
-    }
 }

@@ -144,9 +144,6 @@ pub(super) fn describe_container(
     let is_one_off = label("oneoff").as_deref() == Some("True");
     let service = if is_one_off { None } else { label("project").zip(label("service")) };
 
-    let added_hosts = container.host_config.extra_hosts.iter().filter_map(|entry| entry.split([':', '=']).next());
-    let linked_hosts = container.host_config.links.iter().flat_map(|link| link.split([':', '/']));
-
     KnownContainer {
         name: container.name().to_owned(),
         id: container.id.clone(),
@@ -158,7 +155,6 @@ pub(super) fn describe_container(
         is_one_off,
         // podman-compose sets the label even without a unit.
         is_of_unit: service.is_none() && container.config.labels.contains_key("PODMAN_SYSTEMD_UNIT"),
-        extra_hosts: added_hosts.chain(linked_hosts).map(str::to_owned).collect(),
         netns_owner: mode.strip_prefix("container:").map(str::to_owned),
         is_restarting: container.state.restarting,
         crash_status: container.state.crash_status(),
@@ -166,7 +162,6 @@ pub(super) fn describe_container(
         service: service.map(|(project, name)| ComposeService { project, name }),
         attachments: attachments.collect(),
         ports,
-        has_search_domains: !container.host_config.dns_search.is_empty(),
         dns_servers: container.host_config.dns.iter().filter_map(|server| server.parse().ok()).collect(),
         ..KnownContainer::default()
     }

@@ -77,9 +77,14 @@ impl KnownNetwork {
         model::ALLOW_LIST_KEYS.iter().any(|key| self.options.contains_key(*key))
     }
 
+    /// Whether the network has podman's own driver `bridge`.
+    pub(crate) fn is_of_netavark(&self) -> bool {
+        self.engine == Engine::Podman && self.engine_driver == "bridge"
+    }
+
     /// Returns how well the network keeps out the containers of other networks.
     pub(crate) fn isolation(&self) -> Isolation {
-        let is_podmans_own = self.engine == Engine::Podman && self.engine_driver == "bridge";
+        let is_podmans_own = self.is_of_netavark();
         match self.options.get("isolate").map(String::as_str) {
             _ if self.is_internal => Isolation::Closed,
             Some("false") => Isolation::Open,
@@ -189,10 +194,6 @@ pub(crate) struct KnownContainer {
     pub(crate) ports: Vec<PublishedPort>,
     /// The DNS servers of the option `--dns`.
     pub(crate) dns_servers: Vec<IpAddr>,
-    /// Whether it has the option `--dns-search`.
-    pub(crate) has_search_domains: bool,
-    /// The names that `--add-host` and `--link` put into `/etc/hosts`.
-    pub(crate) extra_hosts: Vec<String>,
     /// Whether a systemd unit creates the container anew for each start.
     pub(crate) is_of_unit: bool,
     /// Whether the container has ended since its engine has described it.

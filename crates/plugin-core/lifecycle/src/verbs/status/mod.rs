@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use cni_protocol::json::Json;
 use cni_protocol::{AddResult, Code, Error, Request};
 use model::errno::EOPNOTSUPP;
+use model::quote;
 use model::{
     AttachmentId, Driver, Endpoint, Join, Kernel, KernelFeature, Link, LinkKind, LinkName, LinkSpec, Mac, MacvlanMode,
     Need, Netns, Network, Parent, SharedResource,
@@ -158,7 +159,7 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
         Need::Parent(name) => refuse_down(&find_parent(kernel, &name)?),
         Need::NotDown(name) => match kernel.link(Netns::Host, &LinkName::Name(name.clone()))? {
             Some(link) if !link.up => Err(Error::new(Code::LimitedConnectivity, format!("{name} is down"))
-                .with_details(format!("the containers on {name} are cut off; run: ip link set {name} up"))),
+                .with_details(format!("the containers on {name} are cut off; run: ip link set {} up", quote(&name)))),
             _ => Ok(()),
         },
         Need::VlanFiltering(bridge) => check_bridge_filters_vlans(kernel, &bridge),
@@ -204,7 +205,7 @@ fn check_bridge_filters_vlans(kernel: &mut dyn Kernel, name: &str) -> Result<(),
     match kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.map(|link| link.kind) {
         None => check_vlan_filtering(kernel),
         Some(LinkKind::Bridge { vlan_filtering: false }) => {
-            let advice = format!("switch it on with: ip link set {name} type bridge vlan_filtering 1");
+            let advice = format!("switch it on with: ip link set {} type bridge vlan_filtering 1", quote(name));
             Err(not_available(format!("bridge {name} has VLAN filtering off")).with_details(advice))
         }
         Some(_) => Ok(()),
@@ -293,7 +294,7 @@ fn check_parent(
 fn find_parent(kernel: &mut dyn Kernel, name: &str) -> Result<Link, Error> {
     kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.ok_or_else(|| {
         Error::new(Code::NotAvailable, format!("the parent interface {name} is missing"))
-            .with_details(format!("create it, or change the network's parent; see: ip link show {name}"))
+            .with_details(format!("create it, or change the network's parent; see: ip link show {}", quote(name)))
     })
 }
 
@@ -304,7 +305,7 @@ fn refuse_down(parent: &Link) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::new(Code::LimitedConnectivity, format!("the parent interface {name} is down"))
-        .with_details(format!("bring it up with: ip link set {name} up")))
+        .with_details(format!("bring it up with: ip link set {} up", quote(name))))
 }
 
 fn check_kernel_features(

@@ -7,10 +7,9 @@ use model::Problem;
 use serde_json::json;
 
 use super::*;
-use crate::cluster::{Coverage, list_unused_closed_paths};
 use crate::probes::cluster_ports::closed::{Direction, Refusal, group};
 use crate::probes::cluster_ports::needs::{PortNeed, Traffic, Urgency};
-use crate::trace::causes::cluster::{examine_arrival, explain_idle_overlay};
+use crate::trace::causes::cluster::examine_arrival;
 use crate::trace::causes::remote_containers::explain_pause;
 use crate::trace::causes::resolved_names::check_projects;
 use crate::trace::inventory::cluster::{ClusterFacts, KnownOverlay};
@@ -85,8 +84,7 @@ fn a_healthy_cluster_is_not_blamed() {
     assert_says(
         host.explain_missing_neighbour(),
         "no container has that address",
-        "use the container's name; for another machine, the subnets overlap, so create the network shop again with \
-         another subnet, on all hosts, and keep all its other settings",
+        super::super::overlap::UNPROVEN_OVERLAP,
     );
     assert_says(host.explain_name("wbe"), "no container", "if you mean web, use that name");
     assert_says(host.explain_name("postgres"), "in another network, such as inner", "");
@@ -244,24 +242,6 @@ fn a_client_that_this_host_has_not_heard_of_does_not_reach_its_server() {
     let host = ClusterFacts { status: None, ..cluster() }.into_host();
     host.connect("10.1.2.9", "app:80", |connection| examine_arrival(connection, &mut report));
     assert_says(report.cause, "where 10.1.2.9 is; overlay-agent does not answer", "cnm status");
-}
-
-#[test]
-fn closed_ports_are_named_for_an_overlay_without_a_container_here() {
-    let mut cluster = cluster();
-    let overlay = cluster.overlays[1].clone();
-    assert!(explain_idle_overlay(&cluster, &overlay).is_none());
-
-    cluster.second_host().ports[0].open = false;
-    cluster.problems = list_unused_closed_paths(cluster.status.as_ref().unwrap(), &[], Coverage::WholeHost);
-    let remedy = "open UDP port 4789 in the firewalls of both hosts and between them";
-    assert_says(explain_idle_overlay(&cluster, &overlay), "VXLAN", remedy);
-    cluster.own_ports.closed = group(vec![refusal(Traffic::Vxlan, Some("192.0.2.2"), Urgency::Later)]);
-    assert_says(
-        explain_idle_overlay(&cluster, &overlay),
-        "chain INPUT",
-        "ufw allow from 192.0.2.2 to any port 4789 proto udp",
-    );
 }
 
 #[test]

@@ -15,21 +15,6 @@ fn a_server_in_another_network_is_named() {
 }
 
 #[test]
-fn a_client_that_has_crashed_is_compared_without_queries() {
-    let mut host = Host::with_app();
-    host.inventory.containers[0].stop().is_restarting = true;
-    host.run("db", &["back"]);
-    host.run("cache", &["shop"]);
-    let explain = |connection: &Connection<'_>| {
-        super::super::names::explain(&FailedLookup::without_queries(connection), connection.client?)
-    };
-    assert_says(host.connect("app", "db", explain), "db is in the network back", "docker network connect back app");
-    for name in ["cache", "intranet", "www.example.com"] {
-        assert!(host.connect("app", name, explain).is_none(), "{name}");
-    }
-}
-
-#[test]
 fn a_stopped_server_is_started_unless_it_has_crashed() {
     let mut host = Host::with_app();
     host.run("db", &["shop"]).stop();

@@ -1,5 +1,6 @@
-//! The socket of the DHCP client. It is a packet socket (packet(7)), because the container's link has no IP address
-//! until the client has got a lease.
+//! Packet sockets (packet(7)), for ARP and for the DHCP client, whose link has no IP address before the lease.
+
+mod arp;
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
@@ -12,8 +13,6 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::Linux;
 
-/// `ETH_P_IP` in network byte order.
-const IPV4: u16 = (libc::ETH_P_IP as u16).to_be();
 const ADDRESS_LENGTH: socklen_t = size_of::<sockaddr_ll>() as socklen_t;
 /// Offset of the protocol number in the IPv4 header.
 const IP_PROTOCOL_OFFSET: u32 = 9;
@@ -43,11 +42,13 @@ const fn instruction(code: u32, k: u32, skipped: u8) -> sock_filter {
     sock_filter { code: code as u16, jt: 0, jf: skipped, k }
 }
 
-/// A socket that sends complete IPv4 packets on one link, and receives packets for the DHCP client port.
+/// A socket that sends and receives the packets of one protocol on one link, without their Ethernet header.
 #[derive(Debug)]
-pub struct DhcpSocket {
+pub struct PacketSocket {
     socket: OwnedFd,
     link: c_int,
+    /// The EtherType.
+    protocol: c_int,
 }
 
 impl Linux {
@@ -55,21 +56,30 @@ impl Linux {
     ///
     /// # Errors
     /// When the link does not exist, or without `CAP_NET_RAW`.
-    pub fn open_dhcp_socket(&mut self, netns: Netns, link: u32) -> Result<DhcpSocket, KernelError> {
-        let opened = self.sockets.run_in(netns, || DhcpSocket::open(link.cast_signed()))?;
+    pub fn open_dhcp_socket(&mut self, netns: Netns, link: u32) -> Result<PacketSocket, KernelError> {
+        let opened = self.sockets.run_in(netns, || PacketSocket::for_dhcp(link))?;
         opened.map_err(|error| KernelError::io(format!("open a packet socket for link {link} {netns}"), &error))
     }
 }
 
-impl DhcpSocket {
-    fn open(link: c_int) -> io::Result<Self> {
+impl PacketSocket {
+    fn open(link: u32, protocol: c_int) -> io::Result<Self> {
         let kind = libc::SOCK_DGRAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
         // With protocol 0, the socket receives nothing until it is bound to the link.
         // SAFETY: socket(2) takes only integers, and no pointers.
         let descriptor = Errno::result(unsafe { libc::socket(libc::AF_PACKET, kind, 0) })?;
         // SAFETY: the kernel has just created this descriptor, and nothing else uses it.
-        let socket = Self { socket: unsafe { OwnedFd::from_raw_fd(descriptor) }, link };
+        Ok(Self { socket: unsafe { OwnedFd::from_raw_fd(descriptor) }, link: link.cast_signed(), protocol })
+    }
 
+    fn for_arp(link: u32) -> io::Result<Self> {
+        Self::open(link, libc::ETH_P_ARP)?.bind(libc::ETH_P_ARP)
+    }
+
+    /// Opens a socket that sends IPv4 packets, and receives those for the DHCP client port.
+    fn for_dhcp(link: u32) -> io::Result<Self> {
+        let socket = Self::open(link, libc::ETH_P_IP)?;
+        let descriptor = socket.socket.as_raw_fd();
         let mut filter = FILTER;
         let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
         let value = (&raw const program).cast();
@@ -81,20 +91,24 @@ impl DhcpSocket {
 
         // Bind to `ETH_P_ALL`, not to IPv4: if the link is a bridge port, a socket for a single protocol receives
         // nothing.
-        let address =
-            sockaddr_ll { sll_protocol: (libc::ETH_P_ALL as u16).to_be(), ..socket.address(Mac::PLACEHOLDER) };
-        // SAFETY: the pointer and the length describe `address`, which outlives the call.
-        Errno::result(unsafe { libc::bind(descriptor, (&raw const address).cast(), ADDRESS_LENGTH) })?;
-        Ok(socket)
+        socket.bind(libc::ETH_P_ALL)
     }
 
-    /// Returns the socket address for sending IPv4 packets to `mac` on this socket's link.
+    /// Lets the socket receive the packets with this EtherType.
+    fn bind(self, protocol: c_int) -> io::Result<Self> {
+        let address = sockaddr_ll { sll_protocol: (protocol as u16).to_be(), ..self.address(Mac::PLACEHOLDER) };
+        // SAFETY: the pointer and the length describe `address`, which outlives the call.
+        Errno::result(unsafe { libc::bind(self.socket.as_raw_fd(), (&raw const address).cast(), ADDRESS_LENGTH) })?;
+        Ok(self)
+    }
+
+    /// Returns the socket address for sending packets to `mac` on this socket's link.
     fn address(&self, mac: Mac) -> sockaddr_ll {
         let mut bytes = [0; 8];
         bytes[..6].copy_from_slice(&mac.0);
         sockaddr_ll {
             sll_family: libc::AF_PACKET as u16,
-            sll_protocol: IPV4,
+            sll_protocol: (self.protocol as u16).to_be(),
             sll_ifindex: self.link,
             sll_hatype: 0,
             sll_pkttype: 0,
@@ -103,7 +117,7 @@ impl DhcpSocket {
         }
     }
 
-    /// Sends an IPv4 packet to the machine with this MAC address.
+    /// Sends a packet to the machine with this MAC address.
     ///
     /// # Errors
     /// When the kernel does not send it, for example because the link was deleted.
@@ -118,7 +132,7 @@ impl DhcpSocket {
         Errno::result(sent).map(drop).map_err(io::Error::from)
     }
 
-    /// Waits for an IPv4 packet until `deadline`. Returns its length, and the MAC address of its sender. `None` if no
+    /// Waits for a packet until `deadline`. Returns its length, and the MAC address of its sender. `None` if no
     /// packet has arrived.
     ///
     /// # Errors
