@@ -16,7 +16,7 @@ pub(crate) struct FailedLookup<'a> {
     pub(crate) name: &'a str,
     /// The name without the name or domain of one of the client's overlays.
     pub(crate) short_name: String,
-    /// The client's first DNS server. `None` if the client has ended.
+    /// The client's first DNS server, if it has one.
     pub(crate) first_server: Option<IpAddr>,
     /// Whether a DNS server has said that the name has no address, instead of failing.
     pub(crate) is_denied: bool,
