@@ -376,18 +376,21 @@ fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> 
 /// Returns the subnets around the tunnel address `local`, if its `device` leads to a private network: the host reaches
 /// the Internet by another interface, which would get the packets while `device` is down.
 fn private_subnets(host: &dyn Host, device: &Link, local: IpAddr) -> Result<BTreeSet<IpNet>, Error> {
-    // Only a default route leads to these addresses, which are reserved for documentation.
-    let elsewhere = match local {
-        IpAddr::V4(_) => IpAddr::from([203, 0, 113, 254]),
-        IpAddr::V6(_) => IpAddr::from([0x3fff, 0, 0, 0, 0, 0, 0, 1]),
-    };
-    let uplink = host.route_to(elsewhere).map_err(kernel_error)?;
-    if uplink.is_none_or(|route| route.link == device.index || route.others.contains(&device.index)) {
+    const MAIN_TABLE: u32 = 254;
+    let mut defaults = host.default_routes().map_err(kernel_error)?;
+    defaults.retain(|route| route.family == Family::of(local));
+    let best = defaults.iter().map(|route| route.priority).min();
+    if best.is_none() || defaults.iter().any(|route| Some(route.priority) == best && route.link == device.index) {
         return Ok(BTreeSet::new());
     }
 
+    // The `unreachable` routes go into the main table, so that table must have a better route for each of them.
+    let routes = host.routes(device.index).map_err(kernel_error)?;
+    let is_in_main = |net: &IpNet| {
+        routes.iter().any(|route| route.dst == *net && route.table.is_none_or(|table| table == MAIN_TABLE))
+    };
     let mut subnets = vpn_subnets(Command::Add, host, device, local)?;
-    subnets.retain(|net| net.contains(&local));
+    subnets.retain(|net| net.contains(&local) && (is_in_main(net) || !device.up));
     Ok(subnets)
 }
 

@@ -155,7 +155,7 @@ fn a_renamed_macvlan_is_left_alone() {
     host.cnm("connect lan web");
     rename_interface(&pod);
 
-    assert!(host.cnm("status").contains("has renamed its interface"));
+    assert!(host.cnm("status -v").contains("has renamed its interface"));
     host.cnm("repair");
     host.cnm("prune");
     assert!(has_link(&pod, "eth0-nic"));

@@ -47,7 +47,7 @@ fn run(host: HostKind, stop: &Receiver<!>) {
             Ok(Ending::NotWanted) => IDLE_INTERVAL,
             Err(error) => {
                 if logged_error.as_ref() != Some(&error) {
-                    log::warn(format!("the fast path is off, so packets are slower: {error}"));
+                    log::warn(format!("the fast path is off: {error}"));
                 }
                 logged_error = Some(error);
                 RETRY_INTERVAL

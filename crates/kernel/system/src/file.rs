@@ -8,7 +8,6 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use model::errno::is_temporary;
-use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::geteuid;
 
@@ -173,12 +172,22 @@ pub fn file_names(directory: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Fails with `ENOSPC` if the file system of a path has no free block or inode. The path need not exist yet.
+/// Fails with `ENOSPC` if the file system of a path is full. The path need not exist yet.
 pub fn check_free_space(path: &Path) -> io::Result<()> {
-    let Some(space) = path.ancestors().find_map(|path| statvfs(path).ok()) else { return Ok(()) };
-    // A file system without a limit reports a total of 0.
-    let is_full = space.blocks() > 0 && space.blocks_free() == 0 || space.files() > 0 && space.files_free() == 0;
-    if is_full { Err(Errno::ENOSPC.into()) } else { Ok(()) }
+    const PLENTY: u64 = 256;
+    let Some((directory, space)) = path.ancestors().find_map(|path| Some((path, statvfs(path).ok()?))) else {
+        return Ok(());
+    };
+    if space.blocks_available() > PLENTY && space.files_available() > PLENTY {
+        return Ok(());
+    }
+
+    // File systems keep reserves, of which root may use some, so only a write gives certainty.
+    let file = File::options().write(true).custom_flags(nix::libc::O_TMPFILE).open(directory);
+    match file.and_then(|mut file| file.write_all(&[0; 4096])) {
+        Err(error) if error.kind() == ErrorKind::StorageFull => Err(error),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]

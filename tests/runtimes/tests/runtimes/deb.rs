@@ -277,9 +277,11 @@ fn systemd_runs_overlay_agent() {
         for command in ["reload", "restart", "is-active"] {
             systemd.run(&format!("systemctl {command} overlay-agent"));
         }
-        eventually("the host is in the network with ingress again", || match systemd.try_run("cnm overlay").text() {
-            text if text.contains("10.95.") && systemd.try_run("ip link show vx95").status.success() => Ok(()),
-            text => Err(text),
+        eventually("the host is in the network with ingress again", || {
+            match systemd.try_run("cnm overlay --verbose").text() {
+                text if text.contains("10.95.") && systemd.try_run("ip link show vx95").status.success() => Ok(()),
+                text => Err(text),
+            }
         });
         if has_podman {
             assert_follows_podman(&systemd);

@@ -17,6 +17,7 @@ fn a_healthy_application_has_a_short_status() {
 
     let status = host.cnm("status");
     assert!(status.ends_with("\nno problems\n") && status.lines().count() <= 12, "{status}");
+    assert!(status.contains("allowTo=none (another network leads out of it for app)"), "{status}");
     let verbose = host.cnm("status --verbose");
     assert!(verbose.contains("examined:") && verbose.contains(":8080/tcp"), "{verbose}");
 

@@ -24,7 +24,7 @@ fn containers_of_the_reference_plugins_are_left_alone() {
     drop(watcher);
     assert_eq!(states(&host.cnm_json("repair")), ["notChecked"; 2]);
     assert!(host.cnm("upgrade").contains("not checked\n  another project's plugin has connected the container\n"));
-    assert_eq!(host.run_cnm("status").text().matches("1 container was not checked: another project's").count(), 2);
+    assert_eq!(host.run_cnm("status -v").text().matches("1 container was not checked: another project's").count(), 2);
     before.compare(&host.snapshot().without(&["file /run/repair.log"])).unwrap();
     host.cnm("prune --force");
     assert_eq!(host.saved_results().len(), 2);

@@ -168,6 +168,6 @@ fn status_ends_with_no_problems_only_without_warnings_and_dropped_probes() {
 fn a_drop_by_an_allow_list_is_no_finding() {
     let host = Host::new();
     let site = Site::new(Shell::new(&host), "-o allowTo=none -o allowFrom=192.0.2.7");
-    let status = site.shell.run("cnm status");
+    let status = site.shell.run("cnm status -v");
     assert!(status.contains("closed: the network's option allowTo") && !status.contains("dropped probe"), "{status}");
 }

@@ -41,7 +41,7 @@ fn a_container_is_probed_only_in_the_network_by_which_it_leaves() {
     let site = bridge_site(&host);
     site.shell.run("cnm network create --subnet 10.81.0.0/24 second; cnm connect second client");
     let route = site.client.run("ip route get 203.0.113.213");
-    let text = site.shell.run("cnm status");
+    let text = site.shell.run("cnm status -v");
     assert_eq!(text.contains("10.81.0.2 → "), route.contains("10.81.0.1"), "{route}{text}");
     assert_eq!(text.contains("network second: its containers leave by other"), route.contains("10.80.0.1"), "{text}");
 }
@@ -73,7 +73,7 @@ fn another_projects_plugin_causes_no_problem_if_it_fails_its_check_or_is_elsewhe
 
     let text = site.shell.run("CNI_PATH=$CNI_PATH:/run/plugins cnm status");
     assert!(text.contains("warning:") && text.contains("not implemented") && !text.contains("cnm repair"), "{text}");
-    let text = site.shell.run("cnm status");
+    let text = site.shell.run("cnm status -v");
     assert!(text.contains("the plugin acme is not in cnm's CNI_PATH") && !text.contains("warning:"), "{text}");
 
     // cnm's own part of the chain is still examined.

@@ -10,12 +10,13 @@ use docker_driver::Containers;
 use networks::default_drop;
 use networks::store::snapshot::HostSnapshot;
 use serde_json::json;
+use system::message::short_list;
 use system::process::is_root;
 
 use crate::container_names::insert_names;
 use crate::fast_path::FastPathStatus;
 use crate::hosts::port_test_table;
-use crate::output::{Detail, Output, Style, escape_control_characters, sort_key};
+use crate::output::{Detail, Output, Style, cell, escape_control_characters, sort_key};
 
 /// Executes `cnm status` without an argument, which checks the whole host.
 pub(crate) fn of_host(runtime: &Runtime, detail: Detail, style: Style) -> Result<Output, Error> {
@@ -98,11 +99,14 @@ fn lists_line(network: &str, lists: Option<&ListsInForce>, findings: &Findings) 
         let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
         options.push(format!("{key}={}{more}", shown.join(",")));
     }
-    let state = match lists {
+    let mut state = match lists {
         None => "unknown".to_owned(),
         Some(_) if options.is_empty() => return String::new(),
         Some(_) => options.join("; "),
     };
+    if let Some(names) = findings.unconfined.get(network) {
+        state += &format!(" (another network leads out of it for {})", cell(&short_list(names, MAX_ENTRIES)));
+    }
     if let Some(runtimes) = findings.allow_lists_ignored_by.get(network) {
         format!("lists for {network}, which {} would ignore: {state}\n", runtimes.join(" and "))
     } else if let Some(runtimes) = findings.unknown_runtimes.get(network) {

@@ -64,8 +64,12 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &Netw
     // overlay, the database may be on another host.
     let is_back_network =
         lists.to == Some(AllowList::default()) && (has_confined_container || network.overlay().is_some());
-    for (name, bypass) in bypasses.iter().filter(|(_, bypass)| !is_back_network || bypass.key != ALLOW_TO.name) {
-        findings.add_warning(&network.name, bypass.describe(name));
+    for (name, bypass) in bypasses {
+        if is_back_network && bypass.key == ALLOW_TO.name {
+            findings.unconfined.entry(network.name.clone()).or_default().push(name);
+        } else {
+            findings.add_warning(&network.name, bypass.describe(&name));
+        }
     }
 }
 

@@ -57,6 +57,9 @@ pub struct Findings {
     /// The runtimes that may use a restricted network, and whose plugins are unknown, by the network's name.
     #[serde(skip)]
     pub unknown_runtimes: BTreeMap<String, Vec<String>>,
+    /// The containers that may leave a network with `allowTo=none` through another one, by the network's name.
+    #[serde(skip)]
+    pub unconfined: BTreeMap<String, Vec<String>>,
 }
 
 impl Findings {

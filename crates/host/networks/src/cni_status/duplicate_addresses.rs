@@ -7,7 +7,7 @@ use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use linux::Linux;
-use model::{Kernel, LinkName, Netns};
+use model::{ALL_LINKS, Kernel, Link, Netns};
 
 use crate::properties::driver;
 use crate::store::attachments::Attachments;
@@ -24,12 +24,14 @@ pub fn find(network: &NetworkConfig, attachments: &Attachments) -> Result<Vec<Er
 
     let mut by_parent = BTreeMap::<_, BTreeMap<_, _>>::new();
     for saved in attachments.of(&network.name).filter(|saved| !attachments.is_deleted(saved)) {
-        let name = LinkName::Name(saved.id.ifname.clone());
-        let link = Linux::read_netns(&attachments.locator().path(saved), |kernel| kernel.link(Netns::Sandbox, &name))?;
-        let Some(link) = link.flatten().filter(|link| link.parent_netns.is_some()) else { continue };
+        let netns = attachments.locator().path(saved);
+        let links = Linux::read_netns(&netns, |kernel| kernel.links(Netns::Sandbox, ALL_LINKS))?.unwrap_or_default();
+        let is_macvlan = |link: &&Link| link.name == saved.id.ifname && link.parent_netns.is_some();
+        let Some(link) = links.iter().find(is_macvlan) else { continue };
+        let macs = Vec::from_iter(links.iter().filter_map(|link| link.mac));
         for address in saved.ips() {
             if let IpAddr::V4(address) = address {
-                by_parent.entry(link.parent).or_default().insert(address, (saved, link.mac));
+                by_parent.entry(link.parent).or_default().insert(address, (saved, macs.clone()));
             }
         }
     }
@@ -37,8 +39,8 @@ pub fn find(network: &NetworkConfig, attachments: &Attachments) -> Result<Vec<Er
     let mut duplicates = Vec::new();
     for (parent, containers) in by_parent {
         for (address, mac) in Linux::open(None)?.ask_who_has(parent, containers.keys().copied())? {
-            // Some switches send the question back to this host.
-            if let Some((saved, _)) = containers.get(&address).filter(|(_, own)| *own != Some(mac)) {
+            // The container itself can answer: through a second interface, or if the switch reflects frames.
+            if let Some((saved, _)) = containers.get(&address).filter(|(_, own)| !own.contains(&mac)) {
                 let name = container::display_name(saved);
                 let error = Error::config(format!("another machine ({mac}) also has the address {address} of {name}"));
                 duplicates.push(error.with_details(

@@ -8,7 +8,7 @@ use model::{AllowList, Family};
 use serde_json::json;
 
 use crate::new_network::safety_options::protects;
-use crate::new_network::{NewNetwork, parsed_options};
+use crate::new_network::{Driver, NewNetwork, parsed_options};
 use crate::store::local_subnets::LocalSubnets;
 
 /// Fails if the `existing` network lacks an allow-list or another protection that the user has `requested`.
@@ -23,7 +23,7 @@ pub(super) fn check_protections(
         Error::config(format!("network {} exists already, without {what}", existing.name))
             .with_details("remove the network, and repeat the command")
     };
-    if requested.internal && !is_internal(existing) {
+    if requested.internal && !is_internal(existing, requested.driver) {
         return Err(lacks("--internal".into()));
     }
 
@@ -48,10 +48,12 @@ pub(super) fn check_protections(
 }
 
 /// Whether a network is as `--internal` makes it. In a LAN, that flag only omits the default route.
-fn is_internal(network: &NetworkConfig) -> bool {
+fn is_internal(network: &NetworkConfig, driver: Driver) -> bool {
     let ipam = json!(network.value_of(&network.main_plugin().name, "ipam"));
-    let has_routes = ipam["routes"].as_array().is_some_and(|routes| !routes.is_empty());
-    network.driver_conf().is_internal() || (network.bridge_name().is_none() && !has_routes)
+    let mut destinations = ipam["routes"].as_array().into_iter().flatten().filter_map(|route| route["dst"].as_str());
+    let has_default_route = ipam["type"] == "dhcp" || destinations.any(|destination| destination.ends_with("/0"));
+    let is_in_lan = matches!(driver, Driver::Macvlan | Driver::Ipvlan) && network.bridge_name().is_none();
+    network.driver_conf().is_internal() || (is_in_lan && !has_default_route)
 }
 
 /// Whether a network is isolated as the option `isolate` with this `value` requests.

@@ -126,8 +126,13 @@ pub(super) fn to_own_edits(
     let local = LocalSubnets::read(runtime)?;
     let mut own_edits = Vec::new();
     for (key, list) in runtime.allow_lists(network)?.by_key() {
-        let (of_list, of_entries): (Vec<&ListEdit>, _) =
+        let (of_list, mut of_entries): (Vec<&ListEdit>, Vec<_>) =
             lists.edits.iter().filter(|edit| edit.list == key).partition(|edit| edit.entry.is_empty());
+        // Only this host decides about the entries for its local networks.
+        of_entries.retain(|edit| {
+            !AllowList::parse_option(key, &edit.entry)
+                .is_ok_and(|parsed| parsed.0.iter().any(|entry| local.contain(entry)))
+        });
         let must_exist = of_list.iter().find(|edit| edit.is_pending).map(|edit| edit.is_listed);
 
         match (list, must_exist) {
@@ -140,11 +145,9 @@ pub(super) fn to_own_edits(
             (None, _) => {}
             (Some(_), _) => {
                 for edit in of_entries.iter().filter(|edit| edit.is_pending) {
-                    if edit.is_listed {
-                        own_edits.push((key.to_owned(), Edit::Add(edit.entry.clone())));
-                    } else if !AllowList::parse_option(key, &edit.entry)?.0.iter().any(|entry| local.contain(entry)) {
-                        own_edits.push((key.to_owned(), Edit::Remove(edit.entry.clone())));
-                    }
+                    let entry = edit.entry.clone();
+                    own_edits
+                        .push((key.to_owned(), if edit.is_listed { Edit::Add(entry) } else { Edit::Remove(entry) }));
                 }
             }
         }

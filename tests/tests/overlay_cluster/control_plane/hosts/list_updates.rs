@@ -127,4 +127,9 @@ fn create_with_ignore_refuses_a_network_that_is_less_protected() {
     assert!(host.cnm_fails("network create --ignore -o allowTo=host closed").contains("also has internet"));
     host.cnm("network create --ignore -o icc=false -o allowTo=internet,host closed");
     host.cnm("network create --ignore closed");
+
+    let lan = "-d macvlan -o parent=eth0 --internal --subnet 10.1.2.0/24 --route 10.200.0.0/24,10.1.2.9 lan";
+    host.cnm(&format!("network create {lan}"));
+    host.cnm(&format!("network create --ignore {lan}"));
+    assert!(host.cnm_fails("network create --ignore --internal lan").contains("without --internal"));
 }

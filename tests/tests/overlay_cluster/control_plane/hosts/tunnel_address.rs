@@ -116,6 +116,18 @@ fn a_tunnel_does_not_move_to_the_uplink_while_its_private_address_is_lost() {
 }
 
 #[test]
+fn only_the_private_subnets_of_the_main_table_are_kept_off_the_uplink() {
+    let (first, _second, _lan) = private_members();
+    first.run("ip route add 172.30.0.0/16 via 172.30.0.2 table 101");
+    first.run("ip route add blackhole 203.0.113.0/24");
+    first.cnm("network create -d overlay --disable-dns shop");
+    let _web = first.connect("shop", "web");
+
+    let routes = first.run("ip route show type unreachable");
+    assert!(routes.contains("172.30.0.0/24") && !routes.contains("172.30.0.0/16"), "{routes}");
+}
+
+#[test]
 fn an_underlay_with_an_alternative_name_works_again_after_it_was_deleted() {
     const NAME: &str = "the-private-network-card";
     let (first, second, _lan) = two_members();

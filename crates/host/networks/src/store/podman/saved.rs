@@ -61,7 +61,7 @@ pub(crate) fn subnets_by_network() -> Vec<(String, Vec<IpNet>)> {
 }
 
 /// Returns the subnets of the networks with podman's own driver `bridge`.
-pub(crate) fn own_bridge_subnets() -> Vec<IpNet> {
+pub fn own_bridge_subnets() -> Vec<IpNet> {
     let networks = read_all().into_iter().filter_map(|(_, network)| network.ok());
     let bridges = networks.filter(|network| network["driver"] == "bridge" && network["options"]["mode"] != "unmanaged");
     bridges.flat_map(|network| subnets_of(&network)).collect()
