@@ -87,7 +87,7 @@ fn compare_ports(Paths { ours, reference, .. }: &Paths) -> Result<String> {
     Ok(rows)
 }
 
-/// Counts all instructions of the machine, including those of the daemon and of the kernel's workers.
+/// Counts all instructions of the machine, including the daemon's and the kernel workers'.
 fn compare_busy_nodes(paths: &Paths) -> Result<String> {
     let nodes = route_pods(&paths.ours, Mode::Direct, HostPort::None)?;
     nodes[0].script("nft add table ip kube-proxy; sysctl -qw net.netfilter.nf_conntrack_udp_timeout=900", "")?;

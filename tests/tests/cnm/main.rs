@@ -7,7 +7,6 @@ mod command_line;
 mod documents;
 mod endpoints;
 mod examples;
-mod fast_path;
 mod installation;
 mod many_containers;
 mod neighbours;

@@ -7,7 +7,6 @@
 
 mod batch;
 pub mod cache;
-mod chain_process;
 pub mod configuration;
 pub mod container;
 pub mod endpoint;

@@ -1,6 +1,8 @@
 //! Calls the plugins of a network for one attachment. ADD and CHECK call the plugins in the order of the configuration,
 //! and DEL calls them in reverse order. A request is the JSON that a plugin gets on stdin.
 
+mod process;
+
 use std::path::Path;
 
 use cni_protocol::json::{Json, Node, same_key};
@@ -16,8 +18,8 @@ use plugin_process::delegate;
 use serde_json::{Value, json};
 use system::lock::lock_endpoint;
 
+use self::process::ChainProcess;
 use crate::cache::{Object, STARTING_UNTIL, SavedResult};
-use crate::chain_process::ChainProcess;
 use crate::configuration::{NetworkConfig, Plugin, read_directory};
 use crate::endpoint::{LinkState, Locator};
 use crate::metadata::Origin;

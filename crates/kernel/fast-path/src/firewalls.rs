@@ -1,4 +1,4 @@
-//! Tells the rules of the host's own firewall from those of cnm and of Kubernetes.
+//! Tells the host's own firewall from the rules of cnm and of Kubernetes.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,6 @@
 //! cnm beside the firewalls of other programs.
 
+mod fast_path;
 mod many_networks;
 mod permissions;
 mod precedence;

@@ -104,8 +104,10 @@ pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
             "endpoints": connected.as_ref().map(|connected| endpoints_json(&locator, connected.iter().copied())),
         }));
         let state = if is_namespace { "exists" } else { "unmounted" };
-        let container = connected.iter().flatten().next().filter(|_| is_generated_sandbox_name(&name));
-        let name = container.map_or(name, |saved| display_name(saved));
+        let name = match connected.iter().flatten().next() {
+            Some(saved) if is_generated_sandbox_name(&name) => display_name(saved),
+            _ => name,
+        };
         let networks = connected.map_or_else(|| "?".to_owned(), networks_text);
         rows.push([name, state.to_owned(), networks]);
     }

@@ -191,7 +191,10 @@ fn probes_text(probes: &Probes, detail: Detail, style: Style) -> String {
     let needs_attention = |probe: &&ProbedConnection| probe.is_finding() || probe.state == "unknown";
     let rows = Vec::from_iter(all.filter(|probe| detail == Detail::Verbose || needs_attention(probe)).map(probe_row));
     let mut text = if rows.is_empty() { String::new() } else { style.table(["PROBE", "NETWORK", "RESULT"], &rows) };
-    for subject in probes.not_probed.iter().filter(|_| detail == Detail::Verbose) {
+    if detail == Detail::Brief {
+        return text;
+    }
+    for subject in &probes.not_probed {
         text += &format!("{} {}\n", style.dim("not probed:"), escape_control_characters(subject));
     }
     text

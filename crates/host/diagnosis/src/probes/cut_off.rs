@@ -76,7 +76,7 @@ pub(super) fn explain(loss: &Loss<'_>) -> Result<CutOff, Error> {
     Ok(CutOff { network: loss.network.name.clone(), error, is_default_drop: kind != RefusalKind::Explicit })
 }
 
-/// Returns the problem of a container that leaves through podman's own network, if netavark has not masqueraded `probe`.
+/// Returns the problem of a container that leaves through podman's own network, if `probe` was not masqueraded.
 pub(super) fn explain_flushed_netavark(saved: &SavedResult, probe: &ProbedConnection) -> Option<CutOff> {
     let is_managed = || own_bridge_subnets().iter().any(|subnet| subnet.contains(&probe.from));
     let has_no_firewall = || netavark::read_firewall_driver() == Ok(FirewallDriver::Named("none".into()));

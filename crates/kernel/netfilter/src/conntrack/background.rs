@@ -64,7 +64,7 @@ pub fn wait_for_walk(address: IpAddr) -> Result<(), KernelError> {
     let path = path_of(address);
     let fail = |error| KernelError::io(format!("lock {path}"), &error);
     let file = match File::open(&path) {
-        // Under RootlessKit, the file may be that of the host's root.
+        // Under RootlessKit, the file may belong to the host's root.
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => return Ok(()),
         file => file.map_err(fail)?,
     };

@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn printed_settings_keep_every_key() {
         let text = r#"{"acceptPublishedPorts": false, "allowedTables": ["ip a"], "forbiddenTables": ["ip b"],
-                       "routeBetweenInterfaces": true}"#;
+                       "routeBetweenInterfaces": true, "fastPath": false}"#;
         let settings = FirewallSettings::parse(text).unwrap();
         assert!(KEYS.iter().all(|key| text.contains(key)));
         assert_eq!(FirewallSettings::parse(&settings.to_json().to_string()).unwrap(), settings);

@@ -79,9 +79,9 @@ fn explain_hairpin(failure: &Failure<'_>) -> Option<Cause> {
 /// pasta copies the host's address into podman's network namespace, so that namespace keeps the packets.
 fn explain_rootless(failure: &Failure<'_>) -> Option<Cause> {
     let Failure { connection, destination, cause, .. } = *failure;
-    let (_, network, _) = find_client_port(failure).filter(|_| connection.inventory.host.is_rootless)?;
+    let (_, network, _) = find_client_port(failure)?;
     let is_gateway = connection.inventory.networks.iter().any(|other| other.subnet_with(destination.ip()).is_some());
-    let is_copy = connection.is_host_address(destination.ip()) && !is_gateway;
+    let is_copy = connection.inventory.host.is_rootless && connection.is_host_address(destination.ip()) && !is_gateway;
     if !is_copy || cause.kind != CauseKind::Server || failure.server().is_some() {
         return None;
     }
