@@ -15,7 +15,9 @@ use cni_protocol::json::Node;
 use cni_protocol::{Code, Command, Error, Request};
 use ipnet::IpNet;
 use model::keys::vxlan_overlay::{CONTROL_PLANE, ENCRYPTED, FDB, GROUP, LOCAL, NEIGHBOURS, PEERS, UNDERLAY};
-use model::{Context, ControlPlane, ENCRYPTED_UNDERLAY, Family, Host, KernelFeature, Link, LinkKind, LinkName, Netns};
+use model::{
+    Context, ControlPlane, ENCRYPTED_UNDERLAY, Family, Host, KernelFeature, Link, LinkKind, LinkName, Netns, Route,
+};
 
 use crate::agent::add_agent_advice;
 use crate::errors::{kernel_error, not_found, not_found_code};
@@ -358,7 +360,11 @@ fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> 
     let addresses = host.addresses(vpn.index).map_err(kernel_error)?;
     let mut subnets: BTreeSet<IpNet> = addresses.iter().filter(|net| net.addr() == local).map(IpNet::trunc).collect();
     if command == Command::Add {
-        let routes = host.routes(vpn.index).map_err(kernel_error)?.into_iter().map(|route| route.dst);
+        // A route of another table counts only if the host's own packets take it, as with Tailscale.
+        let is_taken = |route: &Route| {
+            is_in_main_table(route) || matches!(host.route_to(route.dst.addr()), Ok(Some(way)) if way.link == vpn.index)
+        };
+        let routes = host.routes(vpn.index).map_err(kernel_error)?.into_iter().filter(is_taken).map(|route| route.dst);
         // Skip prefixes shorter than /8: VPNs use them to override the default route, and the host must still reach
         // those destinations while the VPN is down.
         for destination in routes {
@@ -376,7 +382,6 @@ fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> 
 /// Returns the subnets around the tunnel address `local`, if its `device` leads to a private network: the host reaches
 /// the Internet by another interface, which would get the packets while `device` is down.
 fn private_subnets(host: &dyn Host, device: &Link, local: IpAddr) -> Result<BTreeSet<IpNet>, Error> {
-    const MAIN_TABLE: u32 = 254;
     let mut defaults = host.default_routes().map_err(kernel_error)?;
     defaults.retain(|route| route.family == Family::of(local));
     let best = defaults.iter().map(|route| route.priority).min();
@@ -386,12 +391,15 @@ fn private_subnets(host: &dyn Host, device: &Link, local: IpAddr) -> Result<BTre
 
     // The `unreachable` routes go into the main table, so that table must have a better route for each of them.
     let routes = host.routes(device.index).map_err(kernel_error)?;
-    let is_in_main = |net: &IpNet| {
-        routes.iter().any(|route| route.dst == *net && route.table.is_none_or(|table| table == MAIN_TABLE))
-    };
+    let is_in_main = |net: &IpNet| routes.iter().any(|route| route.dst == *net && is_in_main_table(route));
     let mut subnets = vpn_subnets(Command::Add, host, device, local)?;
     subnets.retain(|net| net.contains(&local) && (is_in_main(net) || !device.up));
     Ok(subnets)
+}
+
+fn is_in_main_table(route: &Route) -> bool {
+    const MAIN_TABLE: u32 = 254;
+    route.table.is_none_or(|table| table == MAIN_TABLE)
 }
 
 /// Returns whether the interface can send packets to other hosts. `lo` and dummy devices cannot.

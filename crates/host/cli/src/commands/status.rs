@@ -179,6 +179,9 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, detail: Detail, styl
     if !findings.allow_lists_ignored_by.is_empty() {
         json["allowListsIgnoredBy"] = json!(findings.allow_lists_ignored_by);
     }
+    if !findings.unconfined.is_empty() {
+        json["unconfined"] = json!(findings.unconfined);
+    }
     if unchecked > 0 {
         json["unchecked"] = json!(unchecked);
     }

@@ -21,7 +21,7 @@ use networks::default_drop::{
     ChainPorts, advise_allowing_table, default_drop_chains, find_undecided_chains, has_accept_rules,
 };
 use networks::properties::{forwarding_device, has_pod_routes};
-use networks::store::podman::own_bridge_subnets;
+use networks::store::podman::is_in_unmanaged_network;
 use packet_trace::{Cause, CauseKind, DroppingRule, Fault};
 
 use super::ProbedConnection;
@@ -78,9 +78,11 @@ pub(super) fn explain(loss: &Loss<'_>) -> Result<CutOff, Error> {
 
 /// Returns the problem of a container that leaves through podman's own network, if `probe` was not masqueraded.
 pub(super) fn explain_flushed_netavark(saved: &SavedResult, probe: &ProbedConnection) -> Option<CutOff> {
-    let is_managed = || own_bridge_subnets().iter().any(|subnet| subnet.contains(&probe.from));
     let has_no_firewall = || netavark::read_firewall_driver() == Ok(FirewallDriver::Named("none".into()));
-    if probe.cause.as_ref()?.fault != Some(Fault::NoMasquerading) || !is_managed() || has_no_firewall() {
+    if probe.cause.as_ref()?.fault != Some(Fault::NoMasquerading)
+        || is_in_unmanaged_network(probe.from)
+        || has_no_firewall()
+    {
         return None;
     }
     let msg = format!("{} leaves through a network of podman that has lost its masquerading", display_name(saved));

@@ -58,7 +58,7 @@ pub struct Findings {
     #[serde(skip)]
     pub unknown_runtimes: BTreeMap<String, Vec<String>>,
     /// The containers that may leave a network with `allowTo=none` through another one, by the network's name.
-    #[serde(skip)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unconfined: BTreeMap<String, Vec<String>>,
 }
 

@@ -7,6 +7,7 @@ use cni_runtime::views::GatewayMode;
 use model::{AllowList, Family};
 use serde_json::json;
 
+use super::CreateOptions;
 use crate::new_network::safety_options::protects;
 use crate::new_network::{Driver, NewNetwork, parsed_options};
 use crate::store::local_subnets::LocalSubnets;
@@ -15,6 +16,7 @@ use crate::store::local_subnets::LocalSubnets;
 pub(super) fn check_protections(
     runtime: &Runtime,
     requested: &NewNetwork,
+    flags: &CreateOptions,
     existing: &NetworkConfig,
 ) -> Result<(), Error> {
     check_lists(runtime, requested, existing)?;
@@ -23,11 +25,20 @@ pub(super) fn check_protections(
         Error::config(format!("network {} exists already, without {what}", existing.name))
             .with_details("remove the network, and repeat the command")
     };
-    if requested.internal && !is_internal(existing, requested.driver) {
+    let driver = requested.driver.with_mode(&requested.options).unwrap_or(requested.driver);
+    let has_parent =
+        flags.interface_name.is_some() || ["parent", "master"].iter().any(|name| requested.options.contains_key(*name));
+    let is_in_lan = match driver {
+        Driver::UnmanagedBridge => existing.driver_conf().is_unmanaged()?,
+        Driver::Macvlan | Driver::Ipvlan => has_parent && existing.main_plugin().name == driver.plugin(),
+        _ => false,
+    };
+    // In a LAN, `--internal` only omits the default route.
+    let is_internal = existing.driver_conf().is_internal() || (is_in_lan && !has_default_route(existing));
+    if requested.internal && !is_internal {
         return Err(lacks("--internal".into()));
     }
 
-    let driver = requested.driver.with_mode(&requested.options).unwrap_or(requested.driver);
     for (name, value) in requested.options.iter().filter(|(name, value)| protects(name, value)) {
         if name == "isolate" && !is_isolated(existing, value) {
             return Err(lacks(format!("{name}={value}")));
@@ -47,13 +58,10 @@ pub(super) fn check_protections(
     Ok(())
 }
 
-/// Whether a network is as `--internal` makes it. In a LAN, that flag only omits the default route.
-fn is_internal(network: &NetworkConfig, driver: Driver) -> bool {
+fn has_default_route(network: &NetworkConfig) -> bool {
     let ipam = json!(network.value_of(&network.main_plugin().name, "ipam"));
     let mut destinations = ipam["routes"].as_array().into_iter().flatten().filter_map(|route| route["dst"].as_str());
-    let has_default_route = ipam["type"] == "dhcp" || destinations.any(|destination| destination.ends_with("/0"));
-    let is_in_lan = matches!(driver, Driver::Macvlan | Driver::Ipvlan) && network.bridge_name().is_none();
-    network.driver_conf().is_internal() || (is_in_lan && !has_default_route)
+    ipam["type"] == "dhcp" || destinations.any(|destination| destination.ends_with("/0"))
 }
 
 /// Whether a network is isolated as the option `isolate` with this `value` requests.

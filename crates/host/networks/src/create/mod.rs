@@ -116,7 +116,7 @@ fn create_with_defaults(
     // `find_exact_network` also matches network ids. Only a network with the same name is a conflict.
     match find_exact_network(&networks, name) {
         Some(network) if flags.ignore => {
-            existing::check_protections(runtime, requested, network)?;
+            existing::check_protections(runtime, requested, flags, network)?;
             return Ok(network.clone());
         }
         Some(network) if network.name == *name => return Err(store::name_in_use(network).into()),
@@ -128,7 +128,7 @@ fn create_with_defaults(
         && let Some(overlay) =
             remote_overlays::list(runtime, &networks).into_iter().find(|overlay| overlay.name == *name)
     {
-        existing::check_protections(runtime, requested, &overlay)?;
+        existing::check_protections(runtime, requested, flags, &overlay)?;
         return Ok(overlay);
     }
     check_name_is_allowed(name)?;

@@ -131,5 +131,8 @@ fn create_with_ignore_refuses_a_network_that_is_less_protected() {
     let lan = "-d macvlan -o parent=eth0 --internal --subnet 10.1.2.0/24 --route 10.200.0.0/24,10.1.2.9 lan";
     host.cnm(&format!("network create {lan}"));
     host.cnm(&format!("network create --ignore {lan}"));
-    assert!(host.cnm_fails("network create --ignore --internal lan").contains("without --internal"));
+    for driver in ["bridge", "macvlan"] {
+        let error = host.cnm_fails(&format!("network create --ignore -d {driver} --internal lan"));
+        assert!(error.contains("without --internal"), "{driver}: {error}");
+    }
 }

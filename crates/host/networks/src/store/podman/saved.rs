@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -61,10 +62,17 @@ pub(crate) fn subnets_by_network() -> Vec<(String, Vec<IpNet>)> {
 }
 
 /// Returns the subnets of the networks with podman's own driver `bridge`.
-pub fn own_bridge_subnets() -> Vec<IpNet> {
+pub(crate) fn own_bridge_subnets() -> Vec<IpNet> {
     let networks = read_all().into_iter().filter_map(|(_, network)| network.ok());
     let bridges = networks.filter(|network| network["driver"] == "bridge" && network["options"]["mode"] != "unmanaged");
     bridges.flat_map(|network| subnets_of(&network)).collect()
+}
+
+/// Whether an address belongs to a network with `mode=unmanaged`, for which netavark creates no rules.
+pub fn is_in_unmanaged_network(address: IpAddr) -> bool {
+    let networks = read_all().into_iter().filter_map(|(_, network)| network.ok());
+    let unmanaged = networks.filter(|network| network["options"]["mode"] == "unmanaged");
+    unmanaged.flat_map(|network| subnets_of(&network)).any(|subnet| subnet.contains(&address))
 }
 
 fn subnets_of(network: &Value) -> Vec<IpNet> {
