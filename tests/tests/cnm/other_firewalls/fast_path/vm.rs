@@ -62,7 +62,9 @@ mod main_path {
         host.cnm("create --disable-dns --subnet 10.95.0.0/24 -o allowTo=10.1.2.20:5432 closed");
         let app = host.sandbox("app");
         host.cnm("connect closed app");
-        site.nft("table inet own { chain forward { type filter hook forward priority 0; ct state invalid drop; counter; }; }");
+        // Count only TCP: in hairpin mode, the router solicitations of a container pass the chain, too.
+        let rules = "ct state invalid drop; meta l4proto tcp counter";
+        site.nft(&format!("table inet own {{ chain forward {{ type filter hook forward priority 0; {rules}; }}; }}"));
         let watcher = site.watch();
 
         let published = site.connect_station();
