@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use crate::{Namespace, eventually};
 
-/// So many round trips give a suitable connection the fast path, except once in millions of tries.
+/// The number of round trips in [`Conversation::talk`]. The fast path samples packets at random, so it misses a
+/// connection of this length only once in millions of tries.
 const ROUND_TRIPS: usize = 250;
 
 /// Both ends of a TCP connection.

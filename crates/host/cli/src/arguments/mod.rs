@@ -104,7 +104,7 @@ pub(crate) enum Command {
     /// A service is an alias, or a name that several containers share. A replica that is not ready is marked with the
     /// cause, and with "still used" if it gets new connections because no other replica is better.
     Overlay {
-        /// Also list the hosts' gateways, and the MAC addresses
+        /// Print each host's gateway in the overlays, and a column with MAC addresses
         #[arg(short, long)]
         verbose: bool,
     },
@@ -213,7 +213,7 @@ pub(crate) enum NetworkCommand {
         /// Name or ID of the network. Default: the whole host
         #[arg(add = ArgValueCandidates::new(candidates::networks))]
         network: Option<String>,
-        /// Also list idle daemons, the probes that have passed, and what was and was not examined
+        /// Print all daemons and probes, and which checks were run or skipped
         #[arg(short, long)]
         verbose: bool,
     },

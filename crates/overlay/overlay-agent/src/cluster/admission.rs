@@ -257,7 +257,7 @@ fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet)
         let listed = short_list(down.iter().map(|host| &host.name), MAX_NAMES);
         what.push_str(&format!(", and these hosts are down: {listed}"));
     }
-    // If this host hears no other host, the fault is probably its own.
+    // If no other host is reachable, the fault is probably on this host.
     if !down.is_empty() && members.known.iter().any(|host| members.sends_heartbeats(host)) {
         let names = Vec::from_iter(down.iter().take(MAX_NAMES).map(|host| quote(&host.name)));
         advice = format!(
