@@ -8,7 +8,7 @@ use crate::{Namespace, eventually};
 
 /// The number of round trips in [`Conversation::talk`]. The fast path samples packets at random, so it misses a
 /// connection of this length only once in millions of tries.
-const ROUND_TRIPS: usize = 250;
+const ROUND_TRIPS: usize = 1000;
 
 /// Both ends of a TCP connection.
 #[derive(Debug)]

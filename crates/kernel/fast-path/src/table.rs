@@ -25,7 +25,7 @@ const RECORD_CHAIN: &str = "record";
 /// left the flowtable.
 const OLDEST_KERNEL: (u32, u32) = (5, 18);
 /// The rules examine one in this many packets, so that a short connection rarely pays for a flow.
-const SAMPLING: u32 = 8;
+const SAMPLING: u32 = 32;
 /// How long a record lasts. A connection whose samples are further apart gains nothing from the fast path.
 const RECORD_SECONDS: u64 = 4;
 /// How many deleted interfaces may stay in the table.
