@@ -9,9 +9,11 @@ pub(crate) mod background;
 pub(crate) mod resets;
 mod socket;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 
+use itertools::Itertools;
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
 use crate::conntrack::socket::Flow;
@@ -36,33 +38,28 @@ pub(crate) fn delete_misdirected(
     valid_redirections: &[Redirection],
     is_own_address: IsOwnAddress,
 ) -> Result<(), KernelError> {
-    background::run(redirections, || walk_for_misdirected(redirections, valid_redirections, is_own_address))
-}
+    let walk = || {
+        let valid_redirections = by_port(valid_redirections);
+        let mut is_host_address = with_cache(is_own_address);
 
-fn walk_for_misdirected(
-    redirections: &[Redirection],
-    valid_redirections: &[Redirection],
-    is_own_address: IsOwnAddress,
-) -> Result<(), KernelError> {
-    let valid_redirections = by_port(valid_redirections);
-    let mut host_addresses = HostAddresses::new(is_own_address);
-
-    delete_flows_if(redirections, &mut |redirection, flow| {
-        let same_port = valid_redirections.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
-        // Keep a connection that another publisher of this port has answered. An unanswered one may lead to the
-        // container's internal network, if that network has published the port first.
-        let is_answered = flow.has_reply && same_port.iter().any(|other| other.target == flow.reply_source);
-        // A connection to a container on another host of an overlay leads to an ingress address.
-        if redirection.target == flow.reply_source || is_answered || is_ingress_address(flow.reply_source.ip()) {
-            return Ok(false);
-        }
-        if let Some(host) = redirection.host {
-            return Ok(host == flow.destination);
-        }
-        // The port is published at all of the host's addresses, so delete the connection if it was sent to any of them.
-        // A connection to another machine only happens to use the same port number, and is kept.
-        host_addresses.contains(flow.destination)
-    })
+        delete_flows_if(redirections, &mut |redirection, flow| {
+            let same_port = valid_redirections.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
+            // Keep a connection that another publisher of this port has answered. An unanswered one may lead to the
+            // container's internal network, if that network has published the port first.
+            let is_answered = flow.has_reply && same_port.iter().any(|other| other.target == flow.reply_source);
+            // A connection to a container on another host of an overlay leads to an ingress address.
+            if redirection.target == flow.reply_source || is_answered || is_ingress_address(flow.reply_source.ip()) {
+                return Ok(false);
+            }
+            if let Some(host) = redirection.host {
+                return Ok(host == flow.destination);
+            }
+            // The port is published at all of the host's addresses, so delete the connection if it was sent to any of
+            // them. A connection to another machine only happens to use the same port number, and is kept.
+            is_host_address(flow.destination)
+        })
+    };
+    background::run(redirections, walk)
 }
 
 /// Deletes the UDP and SCTP connections that were redirected by the `deleted` port mappings.
@@ -109,7 +106,7 @@ pub(crate) fn delete_without_target(
         }
     }
 
-    let mut host_addresses = HostAddresses::new(is_own_address);
+    let mut is_host_address = with_cache(is_own_address);
     for ((family, protocol), ports) in requests {
         let mut conntrack = Conntrack::open()?;
         let mut selected = Vec::new();
@@ -130,7 +127,7 @@ pub(crate) fn delete_without_target(
             } else if !is_redirected {
                 // The connection has no DNAT. If it is addressed to this host, it began while no container served the
                 // port. Delete it, so that the client's next packet is redirected to a container.
-                host_addresses.contains(target.ip())?
+                is_host_address(target.ip())?
             } else {
                 // The connection is redirected, but to none of the port's old or new containers. Delete it if its DNAT
                 // target is an ingress address. Such a connection is left over from a previous `overlay-agent` process.
@@ -145,34 +142,19 @@ pub(crate) fn delete_without_target(
     Ok(())
 }
 
-/// A cache that asks the kernel only once per address whether the address belongs to the host.
-struct HostAddresses {
-    is_own_address: IsOwnAddress,
-    cache: BTreeMap<IpAddr, bool>,
-}
-
-impl HostAddresses {
-    const fn new(is_own_address: IsOwnAddress) -> Self {
-        Self { is_own_address, cache: BTreeMap::new() }
-    }
-
-    fn contains(&mut self, address: IpAddr) -> Result<bool, KernelError> {
-        if let Some(is_own) = self.cache.get(&address) {
-            return Ok(*is_own);
-        }
-        let is_own = (self.is_own_address)(address)?;
-        self.cache.insert(address, is_own);
-        Ok(is_own)
+/// Returns a function that asks the kernel only once per address whether the address belongs to the host.
+fn with_cache(is_own_address: IsOwnAddress) -> impl FnMut(IpAddr) -> Result<bool, KernelError> {
+    let mut cache = BTreeMap::new();
+    move |address| match cache.entry(address) {
+        Entry::Occupied(entry) => Ok(*entry.get()),
+        Entry::Vacant(entry) => Ok(*entry.insert(is_own_address(address)?)),
     }
 }
 
 /// Groups the UDP and SCTP redirections by host port.
 fn by_port(redirections: &[Redirection]) -> HashMap<HostPort, Vec<&Redirection>> {
-    let mut by_port: HashMap<_, Vec<&Redirection>> = HashMap::new();
-    for redirection in redirections.iter().filter(|redirection| UDP_AND_SCTP.contains(&redirection.protocol)) {
-        by_port.entry(redirection.host_port()).or_default().push(redirection);
-    }
-    by_port
+    let long_lived = redirections.iter().filter(|redirection| UDP_AND_SCTP.contains(&redirection.protocol));
+    long_lived.into_group_map_by(|redirection| redirection.host_port())
 }
 
 /// Calls `must_delete` for each UDP or SCTP connection to a host port of `redirections`. Deletes the connections for
@@ -187,9 +169,7 @@ fn delete_flows_if(
     }
 
     let mut conntrack = Conntrack::open()?;
-    for (family, protocol) in
-        Family::BOTH.into_iter().flat_map(|family| UDP_AND_SCTP.map(|protocol| (family, protocol)))
-    {
+    for (family, protocol) in Family::BOTH.into_iter().cartesian_product(UDP_AND_SCTP) {
         let host_ports = by_port.keys().filter(|port| (port.family, port.protocol) == (family, protocol));
         let ports: BTreeSet<u16> = host_ports.map(|port| port.port).collect();
         if ports.is_empty() {

@@ -21,8 +21,8 @@ pub use self::single::Connection;
 
 /// The number of netfilter's conntrack subsystem (`NFNL_SUBSYS_CTNETLINK`). It is the upper byte of a message type.
 const SUBSYSTEM: u16 = 1;
-/// The type of the message that changes a conntrack entry (`IPCTNL_MSG_CT_NEW` without `NLM_F_CREATE`).
-const UPDATE: u16 = SUBSYSTEM << 8;
+/// The type of the message that changes a conntrack entry, or creates it with `NLM_F_CREATE` (`IPCTNL_MSG_CT_NEW`).
+const NEW: u16 = SUBSYSTEM << 8;
 /// The type of the message that reads conntrack entries (`IPCTNL_MSG_CT_GET`).
 const GET: u16 = SUBSYSTEM << 8 | 1;
 /// The type of the message that deletes a conntrack entry (`IPCTNL_MSG_CT_DELETE`).
@@ -218,7 +218,7 @@ impl Conntrack {
             let labels = message.attributes(HEADER).find(CTA_LABELS)?;
             if labels.iter().zip(&mask).any(|(byte, mask)| byte & mask != 0) { parse_flow(message) } else { None }
         })?;
-        self.change("relabel", UPDATE, &flows, |batch| {
+        self.change("relabel", NEW, &flows, |batch| {
             batch.attribute(CTA_LABELS, &vec![0; mask.len()]);
             batch.attribute(CTA_LABELS_MASK, &mask);
         })

@@ -6,9 +6,6 @@ use std::time::{Duration, SystemTime};
 use model::errno::EEXIST;
 use model::pod_policy::PodConnection;
 
-use super::single::{
-    CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE, CTA_TIMEOUT, IPS_CONFIRMED, NEW, write_tuple,
-};
 use super::*;
 
 // These constants have the same names and values as in the kernel's netfilter headers.
@@ -68,12 +65,7 @@ impl Conntrack {
         // A `struct nf_ct_tcp_flags` has the flags, and then the mask of the flags to change.
         let tcp_flags = [IP_CT_TCP_FLAG_SACK_PERM | IP_CT_TCP_FLAG_BE_LIBERAL; 2];
 
-        let mut batch = self.socket.batch();
-        batch.message(NEW, flags::ACK | flags::CREATE | flags::EXCL, &header(Family::of(client.ip())));
-        write_tuple(&mut batch, CTA_TUPLE_ORIG, connection);
-        write_tuple(&mut batch, CTA_TUPLE_REPLY, Connection { source: server, destination: client, ..connection });
-        batch.be32(CTA_TIMEOUT, IDLE_SECONDS);
-        batch.be32(CTA_STATUS, SEEN_REPLY | IPS_ASSURED | IPS_CONFIRMED);
+        let mut batch = self.begin_creation(connection, IDLE_SECONDS, SEEN_REPLY | IPS_ASSURED);
         batch.nest(CTA_PROTOINFO, |info| {
             info.nest(CTA_PROTOINFO_TCP, |tcp| {
                 tcp.u8(CTA_PROTOINFO_TCP_STATE, TCP_CONNTRACK_ESTABLISHED);

@@ -9,20 +9,15 @@ use netlink::{Batch, flags};
 
 use super::*;
 
-/// The type of the netlink message that creates a conntrack entry (`IPCTNL_MSG_CT_NEW`).
-pub(super) const NEW: u16 = SUBSYSTEM << 8;
 // The `CTA_*`, `TCP_*` and `IPS_*` constants have the same names and values as in the kernel's netfilter headers.
-pub(super) const CTA_PROTOINFO: u16 = 4;
 const CTA_NAT_SRC: u16 = 6;
-pub(super) const CTA_TIMEOUT: u16 = 7;
-pub(super) const CTA_PROTOINFO_TCP: u16 = 1;
-pub(super) const CTA_PROTOINFO_TCP_STATE: u16 = 1;
+const CTA_TIMEOUT: u16 = 7;
 const CTA_NAT_V4_MINIP: u16 = 1;
 const CTA_NAT_V6_MINIP: u16 = 4;
 const CTA_NAT_PROTO: u16 = 3;
 const CTA_PROTONAT_PORT_MIN: u16 = 1;
 const TCP_CONNTRACK_SYN_SENT: u8 = 1;
-pub(super) const IPS_CONFIRMED: u32 = 1 << 3;
+const IPS_CONFIRMED: u32 = 1 << 3;
 /// Packets do not extend the timeout of a connection with this status.
 const IPS_FIXED_TIMEOUT: u32 = 1 << 10;
 /// The timeout of a conntrack entry that [`Conntrack::create_tcp`] creates.
@@ -43,13 +38,8 @@ impl Conntrack {
     /// Creates a short-lived conntrack entry for a TCP connection in the state `SYN_SENT`. `translated` is the client's
     /// address and port after source NAT.
     pub fn create_tcp(&mut self, connection: Connection, translated: SocketAddr) -> Result<(), KernelError> {
-        let Connection { source, destination, .. } = connection;
-        let mut batch = self.socket.batch();
-        batch.message(NEW, flags::ACK | flags::CREATE | flags::EXCL, &header(Family::of(source.ip())));
-        write_tuple(&mut batch, CTA_TUPLE_ORIG, connection);
-        write_tuple(&mut batch, CTA_TUPLE_REPLY, Connection { source: destination, destination: source, ..connection });
-        batch.be32(CTA_TIMEOUT, LIFETIME_SECONDS);
-        batch.be32(CTA_STATUS, IPS_CONFIRMED | IPS_FIXED_TIMEOUT);
+        let source = connection.source;
+        let mut batch = self.begin_creation(connection, LIFETIME_SECONDS, IPS_FIXED_TIMEOUT);
         batch.nest(CTA_PROTOINFO, |info| {
             info.nest(CTA_PROTOINFO_TCP, |tcp| tcp.u8(CTA_PROTOINFO_TCP_STATE, TCP_CONNTRACK_SYN_SENT));
         });
@@ -72,6 +62,18 @@ impl Conntrack {
         self.send_one(&batch, "delete a tracked connection")
     }
 
+    /// Begins the message that creates a confirmed entry with the further `status` bits.
+    pub(super) fn begin_creation(&mut self, connection: Connection, timeout_seconds: u32, status: u32) -> Batch {
+        let Connection { source, destination, .. } = connection;
+        let mut batch = self.socket.batch();
+        batch.message(NEW, flags::ACK | flags::CREATE | flags::EXCL, &header(Family::of(source.ip())));
+        write_tuple(&mut batch, CTA_TUPLE_ORIG, connection);
+        write_tuple(&mut batch, CTA_TUPLE_REPLY, Connection { source: destination, destination: source, ..connection });
+        batch.be32(CTA_TIMEOUT, timeout_seconds);
+        batch.be32(CTA_STATUS, IPS_CONFIRMED | status);
+        batch
+    }
+
     pub(super) fn send_one(&mut self, batch: &Batch, what: &str) -> Result<(), KernelError> {
         let replies = self.socket.exchange(batch, |_| {}).map_err(|error| KernelError::io(what, &error))?;
         replies.into_iter().try_for_each(|reply| reply.map_err(|refusal| refused(what, refusal)))
@@ -80,7 +82,7 @@ impl Conntrack {
 
 /// Writes a connection's addresses, protocol and ports as a conntrack tuple. `attribute` selects the direction:
 /// `CTA_TUPLE_ORIG` or `CTA_TUPLE_REPLY`.
-pub(super) fn write_tuple(batch: &mut Batch, attribute: u16, Connection { protocol, source, destination }: Connection) {
+fn write_tuple(batch: &mut Batch, attribute: u16, Connection { protocol, source, destination }: Connection) {
     batch.nest(attribute, |tuple| {
         tuple.nest(CTA_TUPLE_IP, |addresses| {
             addresses.ip(if source.is_ipv6() { CTA_IP_V6_SRC } else { CTA_IP_V4_SRC }, source.ip());
