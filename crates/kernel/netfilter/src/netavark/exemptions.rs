@@ -13,7 +13,7 @@ use nf_tables::wire::{
 };
 use system::user_namespace::is_in_user_namespace;
 
-use super::nftables::plan_element;
+use super::nftables::{plan_element, remove_elements};
 use super::{Bridge, Isolation, Selection, comment_of};
 
 /// The mark of an exempt packet. It differs from the mark of a response, which the isolation rules may drop.
@@ -45,19 +45,7 @@ pub(super) fn add(nft: &mut Nft, bridge: &Bridge) -> Result<(), KernelError> {
 
 /// Removes the selected bridges. The last one takes the table with it.
 pub(super) fn remove(nft: &mut Nft, is_selected: Selection<'_>) -> Result<(), KernelError> {
-    nft.transact(|nft| {
-        if !nft.ask(&[Request::Table(TABLE)])?.replies[0].exists() {
-            return Ok((None, Vec::new()));
-        }
-
-        let generation = nft.generation()?;
-        let elements = nft.elements(&SETS)?;
-        if elements.iter().all(|element| is_selected(&element.comment)) {
-            return Ok((Some(generation), vec![Step::DeleteTable(TABLE)]));
-        }
-        let selected = elements.into_iter().filter(|element| is_selected(&element.comment));
-        Ok((Some(generation), selected.map(Step::DeleteElement).collect()))
-    })
+    remove_elements(nft, Request::Table(TABLE), &SETS, is_selected, |_| Ok(vec![Step::DeleteTable(TABLE)]))
 }
 
 fn element_of(bridge: &Bridge) -> Element {

@@ -10,13 +10,13 @@ use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::Encoding;
 use crate::iptables::programs::{self, Program, Variant};
 use crate::iptables::rule::{Match, Rule, comment, quote};
-use crate::iptables::tables::{FILTER, Iptables, RequiredRule, Tables, change_all, find_iptables_variants, has_chain};
+use crate::iptables::tables::{FILTER, Iptables, RequiredRule, Tables, change_all, find_iptables_variants};
 use crate::iptables::unused::delete_empty_tables;
 
 /// netavark's chain that selects one of the next two for the packets from its isolated bridges.
 const FROM_ISOLATED: &str = "NETAVARK_ISOLATION_1";
 /// netavark's chain that drops the packets to its isolated bridges.
-const TO_ISOLATED: &str = "NETAVARK_ISOLATION_2";
+pub(super) const TO_ISOLATED: &str = "NETAVARK_ISOLATION_2";
 /// netavark's chain that drops the packets to all its bridges.
 const TO_ALL: &str = "NETAVARK_ISOLATION_3";
 /// A chain that only netavark creates.
@@ -29,10 +29,6 @@ enum Form {
     Tracked,
     /// By the tags of [`exemptions`].
     Tagged,
-}
-
-pub(super) fn has_isolation_chains(nft: Option<&mut Nft>) -> Result<bool, KernelError> {
-    has_chain(nft, FILTER, TO_ISOLATED)
 }
 
 pub(super) fn is_intact(mut nft: Option<&mut Nft>, bridge: &Bridge) -> Result<bool, KernelError> {

@@ -13,6 +13,7 @@ use model::{Family, KernelError, OwnerTag};
 use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::forward_accept::ISOLATION_CHAIN;
+use crate::iptables::tables::{FILTER, has_chain};
 
 /// The chain that drops the packets from `strict` networks to cnm's open bridges.
 const OPEN_CHAIN: &str = "CNM-OPEN";
@@ -67,7 +68,7 @@ impl HostFirewall {
         {
             drivers.push(FirewallDriver::Nftables);
         }
-        if iptables::has_isolation_chains(self.nft()?)? {
+        if has_chain(self.nft()?, FILTER, iptables::TO_ISOLATED)? {
             drivers.push(FirewallDriver::Iptables);
         }
         Ok(drivers)

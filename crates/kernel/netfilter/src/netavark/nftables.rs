@@ -7,8 +7,7 @@ use model::KernelError;
 use nf_tables::definition::{Chain, set};
 use nf_tables::private_table::{PrivateTable, Rewrite};
 use nf_tables::wire::{
-    DataType, Element, Hook, Key, ListedRule, Nft, Reply, Request, Rule, Selector, Set, Step, Table, TableFamily,
-    Verdict,
+    DataType, Element, Hook, Key, ListedRule, Nft, Request, Rule, Selector, Set, Step, Table, TableFamily, Verdict,
 };
 
 use super::{Bridge, ISOLATION_CHAIN, Isolation, OPEN_CHAIN, Selection, comment_of};
@@ -108,17 +107,28 @@ fn is_jump_to_open(rule: &ListedRule) -> bool {
 }
 
 pub(super) fn remove(nft: &mut Nft, is_selected: Selection<'_>) -> Result<(), KernelError> {
+    remove_elements(nft, Request::Set(&NORMAL), &SETS, is_selected, plan_deletion)
+}
+
+/// Deletes the selected elements of the `sets`, if the object `required` exists. If no element would stay, commits the
+/// steps of `plan_last` instead.
+pub(super) fn remove_elements(
+    nft: &mut Nft,
+    required: Request<'_>,
+    sets: &[&'static Set],
+    is_selected: Selection<'_>,
+    plan_last: fn(&mut Nft) -> Result<Vec<Step>, KernelError>,
+) -> Result<(), KernelError> {
     nft.transact(|nft| {
-        let view = nft.ask(&[Request::Set(&NORMAL)])?;
-        if !view.replies.iter().all(Reply::exists) {
+        if !nft.ask(&[required])?.replies[0].exists() {
             return Ok((None, Vec::new()));
         }
 
         let generation = nft.generation()?;
         let (selected, others): (Vec<Element>, Vec<Element>) =
-            nft.elements(&SETS)?.into_iter().partition(|element| is_selected(&element.comment));
+            nft.elements(sets)?.into_iter().partition(|element| is_selected(&element.comment));
         if others.is_empty() {
-            return Ok((Some(generation), plan_deletion(nft)?));
+            return Ok((Some(generation), plan_last(nft)?));
         }
         Ok((Some(generation), selected.into_iter().map(Step::DeleteElement).collect()))
     })
