@@ -20,7 +20,8 @@ use nf_tables::wire::{
 };
 use nix::libc::ARPHRD_ETHER;
 
-use crate::response_sources::{is_supported, open};
+use crate::errors::open_nftables;
+use crate::response_sources::is_supported;
 
 /// The table in the container.
 pub const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-clients" };
@@ -65,14 +66,14 @@ impl Server {
 
 /// Whether the calling thread's network namespace has the rules that mark TCP requests.
 pub fn are_sockets_marked() -> Result<bool, KernelError> {
-    let Some((mut nft, _)) = open(TABLE)? else { return Ok(false) };
+    let Some((mut nft, _)) = open_nftables(Request::Table(TABLE))? else { return Ok(false) };
     Ok(nft.ask(&[Request::Chain(TABLE, SOCKETS_CHAIN)])?.replies[0].exists())
 }
 
 /// Creates or restores the table in the calling thread's network namespace. Without `servers`, deletes it. Does nothing
 /// if the kernel lacks nftables.
 pub fn restore(servers: &[Server]) -> Result<(), KernelError> {
-    match open(TABLE)? {
+    match open_nftables(Request::Table(TABLE))? {
         Some((mut nft, _)) if !servers.is_empty() => describe(servers)?.restore(&mut nft, Rewrite::Damaged),
         Some((mut nft, table)) if table.exists() => nft.commit(&[Step::DeleteTable(TABLE)]),
         _ => Ok(()),
@@ -81,7 +82,7 @@ pub fn restore(servers: &[Server]) -> Result<(), KernelError> {
 
 /// Whether [`restore`] would change nothing.
 pub fn are_intact(servers: &[Server]) -> Result<bool, KernelError> {
-    let Some((mut nft, table)) = open(TABLE)? else { return Ok(true) };
+    let Some((mut nft, table)) = open_nftables(Request::Table(TABLE))? else { return Ok(true) };
     if servers.is_empty() { Ok(!table.exists()) } else { describe(servers)?.is_intact(&mut nft) }
 }
 

@@ -1,10 +1,20 @@
 //! Recognises a kernel without nftables, and collects the errors of a cleanup that continues after a failure.
 
 use model::KernelError;
+use nf_tables::wire::{Nft, Reply, Request};
 use nix::libc::{EINVAL, EPROTONOSUPPORT};
 
 /// The errors of a kernel without nf_tables.
 pub(crate) const NO_NFTABLES_ERRORS: [i32; 2] = [EINVAL, EPROTONOSUPPORT];
+
+/// Opens a socket, and looks up one object. `None` if the kernel lacks nftables.
+pub(crate) fn open_nftables(request: Request<'_>) -> Result<Option<(Nft, Reply)>, KernelError> {
+    match Nft::open(&[request]) {
+        Ok((nft, mut view)) => Ok(Some((nft, view.replies.remove(0)))),
+        Err(error) if NO_NFTABLES_ERRORS.contains(&error.errno) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
 
 /// The errors of a cleanup that continues after a failure.
 #[derive(Debug, Default)]

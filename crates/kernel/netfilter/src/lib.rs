@@ -37,8 +37,9 @@ pub use nftables::features::allow_lists::learned::learned_addresses;
 pub use nftables::features::allow_lists::learner::{Answer, Learner};
 pub use nftables::features::allow_lists::outer_host::{PASTA_HOST, ROOTLESS_ALLOW_FROM};
 pub use nftables::features::allow_lists::presence::{has_allow_lists, is_interface_restricted};
-pub use nftables::features::allow_lists::refusal_counts::{RefusalCount, count_refusals};
-pub use nftables::features::allow_lists::refusal_sets::{add_learned_names, read_counted_refusals};
+pub use nftables::features::allow_lists::refusal_counts::{
+    RefusalCount, add_learned_names, count_refusals, read_counted_refusals,
+};
 pub use nftables::features::allow_lists::refusals;
 pub use nftables::features::allow_lists::state_files::{
     ALLOW_LISTS_DIRECTORY, SavedLists, applied_allow_lists, applied_value, save_applied_value,
@@ -47,7 +48,6 @@ pub use nftables::ingress::hosts::IngressHost;
 pub use nftables::ingress::targets::{IngressPorts, PortTargets};
 pub use nftables::ports::HeldPort;
 pub use redirection::Redirection;
-pub use stamp_filter::is_closed_without_rules;
 
 /// The packet marks by which cnm's accept rules recognise packets. They never choose a route.
 pub const ACCEPT_MARKS: [u32; 2] = [foreign::subnet_chain::RESPONSE_MARK, netavark::exemptions::MARK];

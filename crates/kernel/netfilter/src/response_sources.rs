@@ -14,12 +14,12 @@ use nf_tables::definition::{Chain, set};
 use nf_tables::private_table::{PrivateTable, Rewrite};
 use nf_tables::wire::DataType::{self, Ipv4, Ipv6, Port};
 use nf_tables::wire::{
-    Element, Hook, HookPoint, Key, Nft, Operator, Reply, Request, Rule, Selector, Set, SetOperation, Step, Table,
+    Element, Hook, HookPoint, Key, Operator, Reply, Request, Rule, Selector, Set, SetOperation, Step, Table,
     TableFamily, Value, intern,
 };
 use nix::libc::EPERM;
 
-use crate::errors::NO_NFTABLES_ERRORS;
+use crate::errors::open_nftables;
 
 /// The table in the container.
 pub const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-responses" };
@@ -42,7 +42,7 @@ pub struct ResponseSource {
 /// Creates or restores the rules in the calling thread's network namespace. Without `sources`, deletes them. Does
 /// nothing if the kernel lacks nftables, or refuses to rewrite packets, as it does in a user namespace.
 pub fn restore(sources: &[ResponseSource]) -> Result<(), KernelError> {
-    match open(TABLE)? {
+    match open_nftables(Request::Table(TABLE))? {
         Some((mut nft, _)) if !sources.is_empty() => match describe(sources).restore(&mut nft, Rewrite::Damaged) {
             Err(error) if error.errno == EPERM => Ok(()),
             restored => restored,
@@ -54,7 +54,7 @@ pub fn restore(sources: &[ResponseSource]) -> Result<(), KernelError> {
 
 /// Whether [`restore`] would change nothing.
 pub fn are_intact(sources: &[ResponseSource]) -> Result<bool, KernelError> {
-    let Some((mut nft, table)) = open(TABLE)? else { return Ok(true) };
+    let Some((mut nft, table)) = open_nftables(Request::Table(TABLE))? else { return Ok(true) };
     if sources.is_empty() {
         return Ok(!table.exists());
     }
@@ -66,19 +66,10 @@ pub fn are_intact(sources: &[ResponseSource]) -> Result<bool, KernelError> {
 
 /// Whether the kernel accepts the rules in the calling thread's network namespace.
 pub fn is_supported() -> Result<bool, KernelError> {
-    let Some((mut nft, _)) = open(TABLE)? else { return Ok(false) };
+    let Some((mut nft, _)) = open_nftables(Request::Table(TABLE))? else { return Ok(false) };
     let sample = ResponseSource { link: "lo".into(), address: Ipv4Addr::LOCALHOST.into(), ports: BTreeSet::from([1]) };
     let steps = describe(&[sample]).plan(&mut nft, Rewrite::All)?.begin(&mut nft)?;
     Ok(!matches!(nft.dry_run(&steps)?, Some((_, EPERM))))
-}
-
-/// Opens nftables, and reads `table`. `None` if the kernel lacks nftables.
-pub(crate) fn open(table: Table) -> Result<Option<(Nft, Reply)>, KernelError> {
-    match Nft::open(&[Request::Table(table)]) {
-        Ok((nft, mut view)) => Ok(Some((nft, view.replies.remove(0)))),
-        Err(error) if NO_NFTABLES_ERRORS.contains(&error.errno) => Ok(None),
-        Err(error) => Err(error),
-    }
 }
 
 fn describe(sources: &[ResponseSource]) -> PrivateTable {

@@ -14,13 +14,14 @@ use system::lock::lock_learned_addresses;
 
 use crate::conntrack::{Conntrack, resets};
 use crate::firewall::host::HostFirewall;
-use crate::foreign::backends::{delete_accepts, forwardings};
+use crate::foreign::forward_accept::forwardings;
 use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
 use crate::nftables::features::allow_lists::chains::ExistingSources;
 use crate::nftables::features::allow_lists::learned::{AddressRecord, RecordFile};
 use crate::nftables::features::allow_lists::outer_host::OuterHost;
-use crate::nftables::features::allow_lists::refusal_counts;
-use crate::nftables::features::allow_lists::{ALLOWED_LABEL, BASE, ListsId, MARKER, chains, refusal_sets, state_files};
+use crate::nftables::features::allow_lists::{
+    ALLOWED_LABEL, BASE, ListsId, MARKER, chains, refusal_counts, state_files,
+};
 use crate::nftables::{RequiredObjects, owners, ruleset};
 
 /// What a name has between the [`ListsId`] and the hash of the lists.
@@ -105,7 +106,7 @@ impl WantedLists {
             return Ok(false);
         }
         let mut lists = self.describe(restriction)?;
-        refusal_counts::omit_if_absent(nft, &mut lists)?;
+        refusal_counts::omit_absent_counters(nft, &mut lists)?;
         lists.is_intact(nft)
     }
 
@@ -242,30 +243,25 @@ impl HostFirewall {
         if let Err(error) = ruleset::install(nft, &required) {
             return self.check_allow_list_support().and(Err(error));
         }
-        match new_objects {
-            Some(objects) => {
-                let has_running_containers = is_repair || state_files::read_lists(&wanted.id)?.is_some();
-                if is_repair {
-                    state_files::mark_replaced(&wanted.id, &restriction.lists)?;
-                }
-                wanted.apply(nft, &objects, &restriction.lists)?;
-                let stamps = self.install_stamps(attachment, restriction);
-                if has_running_containers {
-                    resets::provoke_packets(&Vec::from_iter(wanted.subnets(restriction)))?;
-                }
-                stamps
-            }
+        let Some(objects) = new_objects else {
+            wanted.add_device(nft)?;
             // While the interface had no lists, another network's lists may have labelled its connections.
-            None if is_repair && !wanted.device_steps.is_empty() => {
-                wanted.add_device(nft)?;
+            if is_repair && !wanted.device_steps.is_empty() {
                 Conntrack::open()?.clear_label(ALLOWED_LABEL)?;
-                self.install_stamps(attachment, restriction)
             }
-            None => {
-                wanted.add_device(nft)?;
-                self.install_stamps(attachment, restriction)
-            }
+            return self.install_stamps(&attachment.network, restriction);
+        };
+
+        let has_running_containers = is_repair || state_files::read_lists(&wanted.id)?.is_some();
+        if is_repair {
+            state_files::mark_replaced(&wanted.id, &restriction.lists)?;
         }
+        wanted.apply(nft, &objects, &restriction.lists)?;
+        let stamps = self.install_stamps(&attachment.network, restriction);
+        if has_running_containers {
+            resets::provoke_packets(&Vec::from_iter(wanted.subnets(restriction)))?;
+        }
+        stamps
     }
 
     /// Returns a message for each difference between the lists in `intents` and the kernel's.
@@ -296,7 +292,7 @@ impl HostFirewall {
             differences.push(format!("the rules for allowTo and allowFrom do not apply to {}", restriction.device));
         }
         differences.extend(ruleset::compare(nft, &required)?);
-        differences.extend(self.compare_stamps(attachment, restriction)?);
+        differences.extend(self.compare_stamps(&attachment.network, restriction)?);
         Ok(differences)
     }
 
@@ -336,10 +332,10 @@ impl HostFirewall {
         state_files::delete(&OwnerTag::network_hash(network))
     }
 
-    /// See [`refusal_sets::save`]. Ignores errors, because DEL must work even with a full disk.
+    /// See [`refusal_counts::save`]. Ignores errors, because DEL must work even with a full disk.
     pub(super) fn save_refusals_of(&mut self, network: &str, name_of: &dyn Fn(&str) -> Option<String>) {
         for id in state_files::list_ids(network).unwrap_or_default() {
-            let _ = self.required_nft().and_then(|nft| refusal_sets::save(nft, &id, name_of));
+            let _ = self.required_nft().and_then(|nft| refusal_counts::save(nft, &id, name_of));
         }
     }
 
@@ -363,7 +359,7 @@ impl HostFirewall {
         }
         if !markers.is_empty() {
             let is_marker = |chain_owner: &Element| markers.contains(chain_owner);
-            ruleset::delete_owner_elements(self.required_nft()?, &is_marker, &delete_accepts(&attachment.network))?;
+            ruleset::delete_owner_elements(self.required_nft()?, &attachment.network, &is_marker)?;
         }
         // After a flush, no marker leads to the filters.
         if let Some(filters) = self.find_unused_filters(device)? {

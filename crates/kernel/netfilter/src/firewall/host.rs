@@ -6,14 +6,14 @@
 //! findings from one step to the next.
 
 use model::errno::{EAFNOSUPPORT, ENOENT, EOPNOTSUPP};
-use model::{AttachmentId, Backend, Family, Intent, KernelError, RoutingRule, RuleConflict};
+use model::{AttachmentId, Backend, Family, Intent, KernelError, RoutingRule};
 use nf_tables::modules;
 use nf_tables::wire::{Nft, Reply, cache};
 
 use crate::conntrack::IsOwnAddress;
 use crate::errors::NO_NFTABLES_ERRORS;
 use crate::foreign::firewalld::ZoneMembers;
-use crate::foreign::forward_accept::{DEFAULT_ADMIN_CHAIN, ForwardAccept};
+use crate::foreign::forward_accept::{DEFAULT_ADMIN_CHAIN, ForwardAccept, forwardings};
 use crate::foreign::iptables_accept::{self, Depth};
 use crate::foreign::iptables_legacy::{self, SubnetState};
 use crate::foreign::marker_chains::has_other_accept_setting;
@@ -21,6 +21,7 @@ use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
 use crate::foreign::settings::FirewallSettings;
 use crate::iptables::interfaces::ListLinks;
 use crate::iptables::programs;
+use crate::nftables::features::router_advertisements;
 use crate::nftables::ruleset::InstallFindings;
 use crate::nftables::{RequiredObjects, layout, ruleset};
 
@@ -59,14 +60,12 @@ pub struct HostFirewall {
     /// Whether `install` has found rules that may have been restored from a saved ruleset, for example by `nft -f`.
     /// Such rules can belong to deleted containers.
     pub(crate) has_found_restored_rules: bool,
-    /// Whether `install` has found that the network or endpoint needs a shared chain that it did not use before.
+    /// Whether `install` has found a sign of a changed configuration, and so must search for the stale chains from the
+    /// earlier configuration. There are two signs:
     ///
-    /// One possible cause is a changed configuration, such as a new subnet. So if this flag is set, `install` searches
-    /// for stale chains from the earlier configuration.
-    pub(crate) has_new_owners: bool,
-    /// Whether `install` has found that the setting `acceptPublishedPorts` has changed since the network's rules were
-    /// created. If so, `install` searches for chains that are left from the earlier setting.
-    pub(crate) has_changed_accept_setting: bool,
+    /// - The network or endpoint needs a shared chain that it did not use before, for example for a new subnet.
+    /// - The setting `acceptPublishedPorts` has changed since the network's rules were created.
+    pub(crate) may_be_reconfigured: bool,
     /// Whether `install` has published a port that another attachment publishes, too.
     pub(super) has_shared_port: bool,
     /// The handles of the ruleset, if `install` has found that it has the ports of all records.
@@ -97,8 +96,7 @@ impl HostFirewall {
             planned_members: Vec::new(),
             has_differences: false,
             has_found_restored_rules: false,
-            has_new_owners: false,
-            has_changed_accept_setting: false,
+            may_be_reconfigured: false,
             has_shared_port: false,
             complete_ruleset: None,
             omitted_in: None,
@@ -186,8 +184,7 @@ impl HostFirewall {
             required.remove_accepts();
         }
 
-        // `Intent::Forward` comes only from the `firewall` plugin.
-        let is_firewall_plugin = intents.iter().any(|intent| matches!(intent, Intent::Forward(_)));
+        let is_firewall_plugin = forwardings(intents).next().is_some();
         let admin_chain = admin_chain(intents);
         let accepts = required.accepts();
         let mut requests = iptables_accept::requests(&accepts);
@@ -218,7 +215,7 @@ impl HostFirewall {
 
         let findings = result.map_err(|error| explain_missing_feature(error, nft))?;
         self.remember_findings(findings);
-        self.has_changed_accept_setting |= is_firewall_plugin && has_other_accept_setting(&accepts, &last_replies);
+        self.may_be_reconfigured |= is_firewall_plugin && has_other_accept_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
 
         // The host may also need accept rules in iptables-legacy. Creating them depends on whether an earlier ADD
@@ -233,12 +230,9 @@ impl HostFirewall {
     }
 
     /// Compares the rule that drops containers' router advertisements, unless the kernel lacks nftables for bridges.
-    pub(super) fn compare_router_advertisements(
-        &mut self,
-        attachment: &AttachmentId,
-    ) -> Result<Vec<String>, KernelError> {
+    pub(super) fn compare_router_advertisements(&mut self) -> Result<Vec<String>, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
-        let required = RequiredObjects::for_intents(attachment, &[Intent::DropRouterAdvertisements]);
+        let required = RequiredObjects::of_bases(&[&router_advertisements::BASE]);
         let differences = ruleset::compare(nft, &required)?;
         if differences.is_empty() {
             return Ok(differences);
@@ -246,29 +240,6 @@ impl HostFirewall {
         let repair = ruleset::plan_chains(nft, &required)?;
         let is_refused = |(_, errno)| NO_BRIDGE_FAMILY_ERRORS.contains(&errno);
         Ok(if !repair.is_empty() && nft.dry_run(&repair)?.is_some_and(is_refused) { Vec::new() } else { differences })
-    }
-
-    /// Returns the conflicts with existing rules that would make [`HostFirewall::install_nftables`] fail. For example,
-    /// another network may already masquerade an overlapping subnet on the same bridge.
-    pub(super) fn find_nftables_conflicts(
-        &mut self,
-        attachment: &AttachmentId,
-        intents: &[Intent],
-    ) -> Result<Vec<RuleConflict>, KernelError> {
-        let required = RequiredObjects {
-            chains: RequiredObjects::for_intents(attachment, intents).chains,
-            ..RequiredObjects::default()
-        };
-        if required.chains.is_empty() {
-            return Ok(Vec::new());
-        }
-
-        self.required_nft()?;
-        // Only a replacement makes such a table searchable, and this function must not change anything.
-        if self.has_unknown_layout {
-            return Ok(Vec::new());
-        }
-        ruleset::find_conflicts(self.required_nft()?, &required, attachment, intents)
     }
 
     /// Adds the nftables rules that a subnet gets even if iptables does its masquerading. These rules drop invalid
@@ -296,7 +267,7 @@ impl HostFirewall {
     /// Remembers whether `ruleset::install` has found signs of stale chains, so that cnm searches for such chains
     /// afterwards.
     pub(crate) const fn remember_findings(&mut self, findings: InstallFindings) {
-        self.has_new_owners |= findings.has_new_owners;
+        self.may_be_reconfigured |= findings.has_new_owners;
         self.has_found_restored_rules |= findings.had_loaded_owners;
     }
 
@@ -327,10 +298,7 @@ impl HostFirewall {
             // The main plugin and `firewall` usually need the same rules.
             let admin_chain = admin_chain(intents);
             let name = format!("{admin_chain} {accepts:?} {:?}", FirewallSettings::read()?);
-            differences.extend(nft.compare_once(&name, |nft| {
-                let replies = nft.ask(&iptables_accept::requests(&accepts))?.replies;
-                iptables_accept::compare(nft, &accepts, &replies, admin_chain)
-            })?);
+            differences.extend(nft.compare_once(&name, |nft| iptables_accept::compare(nft, &accepts, admin_chain))?);
             differences.extend(iptables_legacy::compare(nft, &accepts)?);
             differences.extend(self.compare_zone(intents, &accepts)?);
         }
@@ -351,9 +319,5 @@ pub(crate) fn explain_missing_feature(error: KernelError, nft: &mut Nft) -> Kern
 
 /// Returns the name of the iptables chain for the administrator's own rules, which the plugin `firewall` can set.
 fn admin_chain(intents: &[Intent]) -> &str {
-    let configured = intents.iter().find_map(|intent| match intent {
-        Intent::Forward(forwarding) => Some(forwarding.admin_chain.as_str()),
-        _ => None,
-    });
-    configured.unwrap_or(DEFAULT_ADMIN_CHAIN)
+    forwardings(intents).next().map_or(DEFAULT_ADMIN_CHAIN, |forwarding| &forwarding.admin_chain)
 }

@@ -8,7 +8,8 @@ use nf_tables::definition::INET;
 use nf_tables::modules;
 
 use crate::firewall::host::HostFirewall;
-use crate::iptables;
+use crate::iptables::host_ports::chains::HOSTPORT_DNAT;
+use crate::iptables::tables::{NAT, has_chain};
 use crate::nftables::port_maps::{BASE, LOOPBACK_INPUT_CHAIN};
 use crate::nftables::{RequiredObjects, layout, ruleset};
 
@@ -18,14 +19,13 @@ impl HostFirewall {
         let Some(nft) = self.nft()? else { return Ok(false) };
         Ok(!modules::is_old_kernel()
             && nft.rules(INET, LOOPBACK_INPUT_CHAIN)?.is_empty()
-            && !iptables::host_ports::has_shared_chain(nft)?)
+            && !has_chain(Some(nft), NAT, HOSTPORT_DNAT)?)
     }
 
     /// Installs the rules with nftables.
     pub fn restore_loopback_filter(&mut self) -> Result<(), KernelError> {
         layout::require_known(self.required_nft()?)?;
-        let mut required = RequiredObjects::of_bases(&[&BASE]);
-        required.lists_rules = true;
+        let required = RequiredObjects { lists_rules: true, ..RequiredObjects::of_bases(&[&BASE]) };
         ruleset::install(self.required_nft()?, &required).map(drop)
     }
 }

@@ -9,19 +9,18 @@
 
 mod allow_lists;
 pub(crate) mod host;
-mod ingress;
 mod layout;
 mod loopback_filter;
+mod overlay;
 mod publishing;
 mod recording;
 mod rendering;
 mod restricted_ports;
-mod revert_to_reference;
 mod routing_block;
 mod stale;
 mod stamps;
 mod uninstall;
-mod vxlan_filter;
+mod zone_members;
 
 pub use host::{HostFirewall, ListRules};
 
@@ -37,11 +36,10 @@ use model::{
 use crate::errors::Errors;
 use crate::foreign::forward_accept::has_accept_rules;
 use crate::foreign::settings::FirewallSettings;
-use crate::foreign::{backends, zones};
+use crate::foreign::zones;
 use crate::iptables::interfaces::{Interfaces, ListLinks};
 use crate::iptables::masquerade::{self, Masqueraded};
 use crate::nftables::layout::compare as compare_layout;
-use crate::nftables::vxlan::Overlay;
 use crate::nftables::{RequiredObjects, reference, ruleset, vxlan_senders};
 use crate::records;
 
@@ -66,8 +64,7 @@ impl Firewall for HostFirewall {
     }
 
     fn check_settings(&mut self) -> Result<(), KernelError> {
-        FirewallSettings::read()?;
-        Ok(())
+        FirewallSettings::read().map(drop)
     }
 
     fn block_routing(&mut self, family: Family, interfaces: BlockedInterfaces) -> Result<(), KernelError> {
@@ -86,7 +83,17 @@ impl Firewall for HostFirewall {
         if has_accept_rules(intents) {
             self.check_settings()?;
         }
-        self.find_nftables_conflicts(attachment, intents)
+        let chains = RequiredObjects::for_intents(attachment, intents).chains;
+        if chains.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        self.required_nft()?;
+        // Only a replacement makes such a table searchable, and this function must not change anything.
+        if self.has_unknown_layout {
+            return Ok(Vec::new());
+        }
+        ruleset::find_conflicts(self.required_nft()?, chains, attachment, intents)
     }
 
     fn needs_exclusive_lock(&mut self, intents: &[Intent]) -> bool {
@@ -128,10 +135,9 @@ impl Firewall for HostFirewall {
         // - A saved ruleset has brought back allow-lists.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let may_contradict = is_conflict
-            || self.has_new_owners
+            || self.may_be_reconfigured
             || self.has_found_restored_rules
             || self.has_differences
-            || self.has_changed_accept_setting
             || self.has_loaded_lists(&attachment.network, intents)?;
         if may_contradict {
             let has_deleted_chains = self.delete_contradicting(attachment, intents)?;
@@ -224,12 +230,12 @@ impl Firewall for HostFirewall {
         let intents = self.resolve_auto_backends(intents);
         let mut differences = self.compare_filter_beside_iptables(attachment, &intents)?;
         if intents.contains(&Intent::DropRouterAdvertisements) {
-            differences.extend(self.compare_router_advertisements(attachment)?);
+            differences.extend(self.compare_router_advertisements()?);
         }
         differences.extend(self.compare_forwarding_additions(attachment, &intents)?);
         differences.extend(self.compare_port_additions(attachment, &intents)?);
         if let Some(restriction) = allow_lists::find_restriction(&intents) {
-            differences.extend(self.compare_stamp_filters(attachment, restriction)?);
+            differences.extend(self.compare_stamp_filters(&attachment.network, restriction)?);
         }
         self.has_differences |= !differences.is_empty();
         Ok(differences)
@@ -278,8 +284,8 @@ impl Firewall for HostFirewall {
         let isolation = self.remove_isolation(network).and(record_deletion);
         let Some(nft) = self.nft()? else { return isolation };
         let is_network_tag = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
-        let deletion = ruleset::delete_owners(nft, &is_network_tag, &backends::delete_accepts(network))
-            .and_then(|()| vxlan_senders::delete(nft, network));
+        let deletion =
+            ruleset::delete_owners(nft, network, &is_network_tag).and_then(|()| vxlan_senders::delete(nft, network));
         self.allow_for_unknown_layout(deletion)?;
         self.delete_list_files(network).and(isolation)
     }
@@ -302,7 +308,7 @@ impl Firewall for HostFirewall {
                 let mut errors = Errors::default();
                 let mut nft = errors.ok_or_store(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
-                    errors.add(ruleset::remove_invalid(nft, network, &tags, &backends::delete_accepts(network)));
+                    errors.add(ruleset::remove_invalid(nft, network, &tags));
                     // Deleting a network's rules only marks its subnets and interfaces for removal from firewalld's
                     // zones. Call firewalld to remove them.
                     errors.add(zones::remove_leaving(nft, network));
@@ -347,20 +353,6 @@ impl HostFirewall {
     pub fn with_routing_rules(mut self, list_rules: ListRules) -> Self {
         self.list_rules = list_rules;
         self
-    }
-
-    /// Returns the VNIs of the overlays that `overlay-agent` does not manage, because they use another control plane,
-    /// such as EVPN.
-    pub fn overlays_of_other_control_planes(&mut self) -> Result<Vec<u32>, KernelError> {
-        vxlan_senders::of_other_control_planes(self.required_nft()?)
-    }
-
-    /// Makes the firewall accept an overlay's VXLAN packets only from `hosts`.
-    ///
-    /// The call has an effect only if the overlay's hosts are discovered at run time, for example by `overlay-agent`
-    /// (`VxlanSenders::Dynamic`). The caller need not hold the host lock.
-    pub fn set_vxlan_hosts(&mut self, network: &str, port: u16, vni: u32, hosts: &[IpAddr]) -> Result<(), KernelError> {
-        vxlan_senders::set_hosts(self.required_nft()?, network, Overlay { port, vni }, hosts)
     }
 
     /// Creates the missing nftables or iptables rules for `intents`.

@@ -1,8 +1,9 @@
 //! Installs, compares and deletes the rules for published ports, with either backend: nftables or iptables. Also
 //! recognises and deletes the rules that the reference plugin `portmap` has written before cnm replaced it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
+use itertools::Itertools;
 use model::errno::EADDRINUSE;
 use model::{AttachmentId, Backend, Family, Intent, KernelError, KernelNames, OwnerTag, Protocol, Publication};
 use nf_tables::wire::{Nft, Reply};
@@ -12,9 +13,9 @@ use system::user_namespace::is_rootless_podman;
 use crate::conntrack;
 use crate::errors::Errors;
 use crate::firewall::host::{HostFirewall, explain_missing_feature};
-use crate::firewall::ingress::check_ingress_enabled;
+use crate::firewall::overlay::check_ingress_enabled;
 use crate::iptables;
-use crate::iptables::host_ports::Occasion;
+use crate::iptables::host_ports::{Compared, Occasion};
 use crate::iptables::interfaces::Interfaces;
 use crate::nftables::features::allow_lists::host_ports;
 use crate::nftables::ports::direct::{self, DirectPorts};
@@ -163,10 +164,8 @@ impl HostFirewall {
 
     /// Returns the host ports that both backends publish: each with its redirection in iptables, and in nftables.
     pub fn redirections_in_both_backends(&mut self) -> Result<Vec<[Redirection; 2]>, KernelError> {
-        let mut by_port: HashMap<HostPort, Vec<Redirection>> = HashMap::new();
-        for redirection in iptables::host_ports::list_redirections(self.nft()?)? {
-            by_port.entry(redirection.host_port()).or_default().push(redirection);
-        }
+        let in_iptables = iptables::host_ports::list_redirections(self.nft()?)?;
+        let by_port = in_iptables.into_iter().into_group_map_by(Redirection::host_port);
         let mut pairs = Vec::new();
         if !by_port.is_empty()
             && let Some(nft) = self.nft()?
@@ -220,22 +219,15 @@ impl HostFirewall {
             }
         }
 
-        for publication in publications(intents, Backend::Iptables) {
-            let missing = iptables::host_ports::compare(self.nft()?, attachment, publication)?;
-            // Do not report missing iptables rules if nftables publishes the ports instead. The default backend depends
-            // on the state of the host, so ADD may have used a different backend than this call does.
-            if !missing.is_empty() && !self.is_published_by_nftables(attachment, publication)? {
-                differences.extend(missing);
-            }
-        }
+        differences.extend(self.compare_iptables_ports(attachment, intents, Compared::Reference)?);
 
         let all = all_publications(intents);
-        let direct_ports = DirectPorts::new(attachment, &all);
+        // The containers of the reference plugin have no chain for direct ports.
         if !all.is_empty()
             && let Some(nft) = self.nft()?
-            && direct_ports.exist(nft)?
+            && direct::has_chain(nft, &attachment.tag())?
         {
-            differences.extend(direct_ports.compare(nft)?);
+            differences.extend(DirectPorts::new(attachment, &all).compare(nft)?);
         }
         Ok(differences)
     }
@@ -253,22 +245,27 @@ impl HostFirewall {
         {
             differences.extend(DirectPorts::new(attachment, &all).compare(nft)?);
         }
+        differences.extend(self.compare_iptables_ports(attachment, intents, Compared::Additions)?);
+        Ok(differences)
+    }
+
+    fn compare_iptables_ports(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+        compared: Compared,
+    ) -> Result<Vec<String>, KernelError> {
+        let mut differences = Vec::new();
         for publication in publications(intents, Backend::Iptables) {
-            let missing = iptables::host_ports::compare_additions(self.nft()?, attachment, publication)?;
-            if !missing.is_empty() && !self.is_published_by_nftables(attachment, publication)? {
+            let missing = iptables::host_ports::compare(self.nft()?, attachment, publication, compared)?;
+            // Do not report missing iptables rules if nftables publishes the ports instead. The default backend depends
+            // on the state of the host, so ADD may have used a different backend than this call does.
+            let is_in_nftables = |nft| Ok(nftables::ports::compare(nft, attachment, &[publication])?.is_empty());
+            if !missing.is_empty() && !self.nft()?.map_or(Ok::<_, KernelError>(false), is_in_nftables)? {
                 differences.extend(missing);
             }
         }
         Ok(differences)
-    }
-
-    fn is_published_by_nftables(
-        &mut self,
-        attachment: &AttachmentId,
-        publication: &Publication,
-    ) -> Result<bool, KernelError> {
-        let nft = self.nft()?;
-        nft.map_or(Ok(false), |nft| Ok(nftables::ports::compare(nft, attachment, &[publication])?.is_empty()))
     }
 
     /// Deletes an attachment's published ports from both backends. Also deletes the conntrack entries that lead to

@@ -16,13 +16,9 @@ use crate::redirection::Redirection;
 impl HostFirewall {
     pub(super) fn restrict_ports(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
         let Some(rules) = self.describe_port_rules(attachment, intents)? else { return Ok(()) };
-        if self.is_internal(&rules.device)? {
-            return Ok(());
-        }
         let is_repair = self.has_differences;
         let nft = self.required_nft()?;
-        let mut required = RequiredObjects::of_bases(&[&PORTS_BASE]);
-        required.lists_rules = is_repair;
+        let required = RequiredObjects { lists_rules: is_repair, ..RequiredObjects::of_bases(&[&PORTS_BASE]) };
         ruleset::install(nft, &required)?;
 
         // `portmap` may have other ports than in an earlier ADD, whereas `firewall` has read them from the kernel.
@@ -43,9 +39,6 @@ impl HostFirewall {
         intents: &[Intent],
     ) -> Result<Vec<String>, KernelError> {
         let Some(rules) = self.describe_port_rules(attachment, intents)? else { return Ok(Vec::new()) };
-        if self.is_internal(&rules.device)? {
-            return Ok(Vec::new());
-        }
         let nft = self.required_nft()?;
         if !rules.is_installed(nft)? {
             return Ok(vec!["the rules that apply allowFrom to the published ports are missing".into()]);
@@ -86,8 +79,10 @@ impl HostFirewall {
         if !redirections.is_empty()
             && let Some(device) = device
             && let Some(nft) = self.nft()?
+            && let Some(rules) = HostPortRules::describe(nft, attachment, device, &redirections)?
+            && !self.is_internal(device)?
         {
-            return HostPortRules::describe(nft, attachment, device, &redirections);
+            return Ok(Some(rules));
         }
         Ok(None)
     }

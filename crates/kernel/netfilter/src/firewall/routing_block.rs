@@ -7,50 +7,36 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
 use model::{BlockedInterfaces, Family, KernelError};
 use nf_tables::definition::{Chain, ROUTING_BLOCK_TABLE, set};
 use nf_tables::private_table::{self, PrivateTable, Rewrite};
-use nf_tables::wire::DataType::{self, Ifname};
-use nf_tables::wire::{
-    Element, Hook, HookPoint, Key, MAX_STEPS, Request, Rule, Selector, Set, Table, TableFamily, Verdict,
-};
+use nf_tables::wire::DataType::Ifname;
+use nf_tables::wire::{Element, Hook, HookPoint, Key, MAX_STEPS, Request, Rule, Selector, Set, Table, Verdict};
 use system::file::{self, Access, Durability};
 use system::user_namespace::{netns_inode, run_path};
 
 use super::host::HostFirewall;
 use crate::foreign::settings::{FILE, FirewallSettings, ROUTE_BETWEEN_INTERFACES};
+use crate::iptables::nf_tables_variant::nft_table;
 
 const DIRECTORY: &str = "/run/cnm-forwarding";
 const CHAIN: &str = "forward";
 
-/// The sets of one family's table, for the fields of [`BlockedInterfaces`].
-struct Sets {
-    inputs: Set,
-    outputs: Set,
-    bridges: Set,
+static SETS4: [Set; 3] = define_sets(Family::V4);
+static SETS6: [Set; 3] = define_sets(Family::V6);
+
+/// Returns the sets of one family's table, for the fields of [`BlockedInterfaces`].
+const fn define_sets(family: Family) -> [Set; 3] {
+    [
+        Set { table: table(family), ..set("inputs", &[Ifname]) },
+        Set { table: table(family), ..set("outputs", &[Ifname]) },
+        Set { table: table(family), ..set("bridges", &[Ifname, Ifname]) },
+    ]
 }
 
-impl Sets {
-    const fn new(family: TableFamily) -> Self {
-        const fn define(family: TableFamily, name: &'static str, key: &'static [DataType]) -> Set {
-            Set { table: Table { family, name: ROUTING_BLOCK_TABLE }, ..set(name, key) }
-        }
-        Self {
-            inputs: define(family, "inputs", &[Ifname]),
-            outputs: define(family, "outputs", &[Ifname]),
-            bridges: define(family, "bridges", &[Ifname, Ifname]),
-        }
-    }
-
-    fn of(family: Family) -> &'static Self {
-        static V4: Sets = Sets::new(TableFamily::Ipv4);
-        static V6: Sets = Sets::new(TableFamily::Ipv6);
-        if family.is_v6() { &V6 } else { &V4 }
-    }
-}
-
-fn table(family: Family) -> Table {
-    Sets::of(family).inputs.table
+const fn table(family: Family) -> Table {
+    nft_table(family, ROUTING_BLOCK_TABLE)
 }
 
 impl HostFirewall {
@@ -83,7 +69,7 @@ impl HostFirewall {
     /// Whether the table of the routing block is as its record and the host's settings say.
     pub fn is_routing_block_intact(&mut self, family: Family) -> Result<bool, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(true) };
-        match read_record_in_force(family)? {
+        match Self::blocked_interfaces(family)? {
             Some(interfaces) => describe(family, &interfaces).is_intact(nft),
             None => Ok(!nft.ask(&[Request::Table(table(family))])?.replies[0].exists() || is_run_read_only()),
         }
@@ -92,7 +78,7 @@ impl HostFirewall {
     /// Restores the table of the routing block. Deletes it if the host's settings lift the block, or if a saved ruleset
     /// has brought it back after a boot. Returns whether the block is in force.
     pub fn repair_routing_block(&mut self, family: Family) -> Result<bool, KernelError> {
-        let interfaces = read_record_in_force(family)?;
+        let interfaces = Self::blocked_interfaces(family)?;
         match &interfaces {
             Some(interfaces) => self.write_routing_block(family, interfaces)?,
             None => _ = private_table::delete(self.required_nft()?, table(family))?,
@@ -102,7 +88,10 @@ impl HostFirewall {
 
     /// Returns the interfaces of the routing block, or `None` if no block is in force.
     pub fn blocked_interfaces(family: Family) -> Result<Option<BlockedInterfaces>, KernelError> {
-        read_record_in_force(family)
+        match read_record(family)? {
+            Some(_) if FirewallSettings::read()?.routes_between_interfaces => Ok(None),
+            interfaces => Ok(interfaces),
+        }
     }
 
     /// Returns the remedy for a connection that the routing block drops.
@@ -146,7 +135,7 @@ impl HostFirewall {
 }
 
 fn describe(family: Family, interfaces: &BlockedInterfaces) -> PrivateTable {
-    let Sets { inputs, outputs, bridges } = Sets::of(family);
+    let [inputs, outputs, bridges] = if family.is_v6() { &SETS6 } else { &SETS4 };
     let key = |name: &str| Key::default().ifname(name);
     let mut elements = Vec::from_iter(interfaces.inputs.iter().map(|name| Element::new(inputs, key(name))));
     elements.extend(interfaces.outputs.iter().map(|name| Element::new(outputs, key(name))));
@@ -176,13 +165,6 @@ fn record_path(family: Family) -> Result<PathBuf, KernelError> {
     Ok(run_path(DIRECTORY).join(format!("{}-ipv{version}", netns_inode()?)))
 }
 
-fn read_record_in_force(family: Family) -> Result<Option<BlockedInterfaces>, KernelError> {
-    match read_record(family)? {
-        Some(_) if FirewallSettings::read()?.routes_between_interfaces => Ok(None),
-        interfaces => Ok(interfaces),
-    }
-}
-
 /// Reads a record. It has three lines with interface names: the inputs, the outputs and the bridges.
 fn read_record(family: Family) -> Result<Option<BlockedInterfaces>, KernelError> {
     let path = record_path(family)?;
@@ -203,7 +185,7 @@ fn write_record(family: Family, interfaces: &BlockedInterfaces) -> Result<(), Ke
         return Ok(());
     }
     let BlockedInterfaces { inputs, outputs, bridges } = interfaces;
-    let lines = [inputs, outputs, bridges].map(|names| Vec::from_iter(names.iter().map(String::as_str)).join(" "));
+    let lines = [inputs, outputs, bridges].map(|names| names.iter().join(" "));
     let path = record_path(family)?;
     let temporary = path.with_extension(std::process::id().to_string());
     file::replace(&path, &temporary, (lines.join("\n") + "\n").as_bytes(), Access::Public, Durability::Volatile)

@@ -12,13 +12,12 @@ use nf_tables::wire::Nft;
 use crate::conntrack;
 use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
-use crate::foreign::backends::{delete_accepts, forwardings};
-use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
+use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept, forwardings};
 use crate::foreign::iptables_accept;
 use crate::foreign::marker_chains::{existing_accepts, parse_comment};
 use crate::foreign::other_tables::{self, ForwardChain};
 use crate::iptables::interfaces::Interfaces;
-use crate::iptables::tables::{FILTER, Iptables, NAT, find_iptables_variants};
+use crate::iptables::tables::{FILTER, NAT, find_iptables_variants, read_variants};
 use crate::iptables::{cni_forward, host_ports, masquerade};
 use crate::nftables::definition::CHAIN_OWNERS;
 use crate::nftables::features::allow_lists;
@@ -29,26 +28,13 @@ use crate::nftables::{ENDPOINT_SETS, ingress, owners, ports, ruleset};
 impl HostFirewall {
     /// Lists the networks, endpoints, containers and subnets that have rules. Implements [`Firewall::rule_owners`].
     pub(super) fn list_rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
-        let mut rule_owners = Vec::new();
-        let mut comments = Vec::new();
-        for program in find_iptables_variants(self.nft()?, NAT, None)? {
-            Iptables::new(program, self.nft()?).read(&[NAT], |tables| {
-                rule_owners
-                    .extend([host_ports::list_rule_owners(tables)?, masquerade::list_rule_owners(tables)?].concat());
-                Ok(())
-            })?;
-        }
-        for program in find_iptables_variants(self.nft()?, FILTER, Some(CNI_FORWARD))? {
-            Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
-                let owners = cni_forward::list_owners(tables)?;
-                rule_owners.extend(
-                    // `list_owners` returns no interface names, so pass `""` (no interface) as the device.
-                    owners.iter().filter_map(|(comment, net)| RuleOwner::of_comment(comment, "", Some(net.addr()))),
-                );
-                comments.extend(iptables_accept::list_comments(tables)?);
-                Ok(())
-            })?;
-        }
+        let mut rule_owners = read_variants(self.nft()?, NAT, None, |_, tables| {
+            Ok([host_ports::list_rule_owners(tables)?, masquerade::list_rule_owners(tables)?].concat())
+        })?;
+        let comments = read_variants(self.nft()?, FILTER, Some(CNI_FORWARD), |_, tables| {
+            rule_owners.extend(cni_forward::list_rule_owners(tables)?);
+            iptables_accept::list_comments(tables)
+        })?;
 
         if let Some(nft) = self.nft()? {
             rule_owners.extend([ports::list_rule_owners(nft)?, owners::list(nft)?].concat());
@@ -109,11 +95,7 @@ impl HostFirewall {
         let chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
         let stale = owners::find_contradicting(&chain_owners, attachment, intents);
         if !stale.is_empty() {
-            ruleset::delete_owner_elements(
-                nft,
-                &|chain_owner| stale.contains(chain_owner),
-                &delete_accepts(&attachment.network),
-            )?;
+            ruleset::delete_owner_elements(nft, &attachment.network, &|chain_owner| stale.contains(chain_owner))?;
         }
         self.delete_unwanted_lists(&chain_owners, attachment, intents)?;
 
@@ -149,7 +131,7 @@ impl HostFirewall {
         ports::direct::delete(nft, tag)?;
         allow_lists::host_ports::delete(nft, |owner| owner == tag)?;
         ruleset::delete_elements(nft, &[&ENDPOINT_SETS[..], &[&FIREWALL_OWNERS]].concat(), &is_endpoint_tag)?;
-        ruleset::delete_owners(nft, &is_endpoint_tag, &delete_accepts(network))
+        ruleset::delete_owners(nft, network, &is_endpoint_tag)
     }
 }
 
@@ -160,7 +142,7 @@ impl HostFirewall {
 /// The caller passes the comments of the accept rules in iptables as `comments`. The function adds the comments that it
 /// finds in other programs' nftables chains.
 fn list_unmarked_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
-    for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::can_hold_native_rules) {
+    for chain in ForwardChain::list(nft)? {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));
     }
     let marked = existing_accepts(nft)?;
@@ -185,10 +167,9 @@ fn list_unmarked_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec
 fn delete_unmarked(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let generation = nft.generation()?;
-        Ok((
-            Some(generation),
-            [other_tables::plan_deletion(nft, accepts)?, iptables_accept::delete(nft, accepts)?].concat(),
-        ))
+        let mut steps = other_tables::plan_deletion(nft, accepts)?;
+        steps.extend(iptables_accept::delete(nft, accepts)?);
+        Ok((Some(generation), steps))
     })
 }
 

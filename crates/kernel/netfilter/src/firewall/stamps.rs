@@ -1,7 +1,7 @@
 //! Installs and compares what closes a network with allow-lists while its rules are missing: the
 //! [filters](crate::stamp_filter) on its interface, and the rules that stamp its packets.
 
-use model::{AttachmentId, KernelError, Link, Restriction, shared_group};
+use model::{KernelError, Link, Restriction, shared_group};
 use nf_tables::definition::has_foreign_flowtable;
 use system::user_namespace::run_path;
 
@@ -15,21 +15,17 @@ use crate::stamp_filter::{Direction, StampFilters};
 impl HostFirewall {
     /// Installs the stamps and then the filters. Call it when the lists are in force, because the stamps open the
     /// interface.
-    pub(super) fn install_stamps(
-        &mut self,
-        attachment: &AttachmentId,
-        restriction: &Restriction,
-    ) -> Result<(), KernelError> {
+    pub(super) fn install_stamps(&mut self, network: &str, restriction: &Restriction) -> Result<(), KernelError> {
         let Some(filters) = StampFilters::read(&restriction.device)? else { return Ok(()) };
         // The ADD of a further container saves the time to list the host's links.
         let wanted = if self.has_differences || filters.installed.is_empty() {
-            self.choose_filters(attachment, restriction, &filters)?
+            self.choose_filters(network, restriction, &filters)?
         } else {
             filters.installed.clone()
         };
         if !wanted.is_empty() {
             let required =
-                RequiredObjects { lists_rules: self.has_differences, ..describe(attachment, restriction, &wanted) };
+                RequiredObjects { lists_rules: self.has_differences, ..describe(network, restriction, &wanted) };
             ruleset::install(self.required_nft()?, &required)?;
         }
         filters.replace(&wanted)
@@ -38,12 +34,12 @@ impl HostFirewall {
     /// Returns a message for each missing stamp without which the installed filters drop packets.
     pub(super) fn compare_stamps(
         &mut self,
-        attachment: &AttachmentId,
+        network: &str,
         restriction: &Restriction,
     ) -> Result<Vec<String>, KernelError> {
         match StampFilters::read(&restriction.device)? {
             Some(filters) if !filters.installed.is_empty() => {
-                ruleset::compare(self.required_nft()?, &describe(attachment, restriction, &filters.installed))
+                ruleset::compare(self.required_nft()?, &describe(network, restriction, &filters.installed))
             }
             _ => Ok(Vec::new()),
         }
@@ -52,12 +48,12 @@ impl HostFirewall {
     /// Returns a message if the interface lacks a filter, or has one that drops allowed packets.
     pub(super) fn compare_stamp_filters(
         &mut self,
-        attachment: &AttachmentId,
+        network: &str,
         restriction: &Restriction,
     ) -> Result<Option<String>, KernelError> {
         let device = &restriction.device;
         let Some(filters) = StampFilters::read(device)? else { return Ok(None) };
-        let wanted = self.choose_filters(attachment, restriction, &filters)?;
+        let wanted = self.choose_filters(network, restriction, &filters)?;
         Ok(if wanted.iter().any(|direction| !filters.installed.contains(direction)) {
             Some(format!("{device} lacks a tc filter that keeps it closed during a flush of the firewall"))
         } else if wanted != filters.installed {
@@ -109,7 +105,7 @@ impl HostFirewall {
     /// Returns the directions in which all allowed packets get the stamp.
     fn choose_filters(
         &mut self,
-        attachment: &AttachmentId,
+        network: &str,
         restriction: &Restriction,
         filters: &StampFilters,
     ) -> Result<Vec<Direction>, KernelError> {
@@ -118,8 +114,7 @@ impl HostFirewall {
             return Ok(wanted);
         }
         // On a veth, tc sees an incoming packet before nftables does.
-        if restriction.is_bridge && has_only_own_ports(&(self.list_links)()?, &restriction.device, &attachment.network)
-        {
+        if restriction.is_bridge && has_only_own_ports(&(self.list_links)()?, &restriction.device, network) {
             wanted.push(Direction::FromContainers);
         }
         // The packets that another program's flowtable forwards skip all chains.
@@ -137,12 +132,12 @@ fn has_only_own_ports(links: &[Link], bridge: &str, network: &str) -> bool {
 }
 
 /// Returns the objects that stamp the packets for the filters in `directions`.
-fn describe(attachment: &AttachmentId, restriction: &Restriction, directions: &[Direction]) -> RequiredObjects {
+fn describe(network: &str, restriction: &Restriction, directions: &[Direction]) -> RequiredObjects {
     let mut required = RequiredObjects::of_bases(&[&stamps::INET_BASE]);
     required.elements.push(stamps::output_element(&restriction.device));
     if directions.contains(&Direction::FromContainers) {
         required.bases.push(&stamps::BRIDGE_BASE);
-        required.elements.extend(stamps::elements(&attachment.network));
+        required.elements.extend(stamps::elements(network));
     }
     required
 }

@@ -18,13 +18,13 @@ use model::{
     AttachmentId, Backend, Firewall, Forwarding, ForwardingBackend, Intent, KernelError, KernelNames, LockMode,
     OwnerTag,
 };
-use nf_tables::wire::{Nft, Reply, Request, Step};
+use nf_tables::wire::{Nft, Reply, Request};
 use system::lock::lock_host;
 
 use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
-use crate::foreign::firewalld::{self, Member};
-use crate::foreign::forward_accept::{ForwardAccept, has_accept_rules};
+use crate::foreign::firewalld;
+use crate::foreign::forward_accept::{forwardings, has_accept_rules};
 use crate::foreign::iptables_accept::{self, Depth};
 use crate::foreign::iptables_legacy::{self, SubnetState};
 use crate::foreign::marker_chains::{
@@ -41,10 +41,6 @@ use crate::nftables::features::forward_filter::FIREWALL_OWNERS;
 use crate::nftables::features::ingress_policy;
 use crate::nftables::ruleset::{self, OwnerFilter};
 
-pub(crate) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
-    intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })
-}
-
 fn forwardings_by_iptables(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     forwardings(intents).filter(|forwarding| forwarding.forwarding_backend == ForwardingBackend::Iptables)
 }
@@ -52,12 +48,6 @@ fn forwardings_by_iptables(intents: &[Intent]) -> impl Iterator<Item = &Forwardi
 /// Returns the requests for the backends nftables and firewalld, whose accept rules usually cover a whole subnet.
 fn forwardings_by_nftables(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     forwardings(intents).filter(|forwarding| forwarding.forwarding_backend != ForwardingBackend::Iptables)
-}
-
-/// Returns the container's addresses in the form in which the reference plugin adds them to a firewalld zone: as single
-/// addresses (/32 or /128), not as subnets.
-fn single_addresses(known: &[&Forwarding]) -> Vec<Member> {
-    known.iter().flat_map(|known| &known.addresses).map(|address| Member::Source(address.addr().into())).collect()
 }
 
 /// Returns the nftables objects for an attachment with the backend iptables.
@@ -193,7 +183,7 @@ impl HostFirewall {
                 let findings = ruleset::install(nft, &required)?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
-                self.has_changed_accept_setting |= has_other_accept_setting(&accepts, &replies);
+                self.may_be_reconfigured |= has_other_accept_setting(&accepts, &replies);
                 self.remember_findings(findings);
                 self.restore_in_other_tables(&accepts)?;
                 self.plan_zone(&attachment.network, intents, &accepts, replies.last());
@@ -259,18 +249,13 @@ impl HostFirewall {
     /// Whether the reference plugin has installed all accept rules for the intents, in iptables or firewalld.
     fn is_forwarded_by_reference(&mut self, intents: &[Intent]) -> Result<bool, KernelError> {
         for forwarding in forwardings(intents) {
-            let addresses = single_addresses(&[forwarding]);
+            let addresses = zones::single_addresses(&[forwarding]);
             if self.has_firewalld()? && firewalld::compare(&forwarding.zone, &addresses)?.is_empty() {
                 continue;
             }
             // Search iptables even if firewalld runs: with `backend: iptables`, the reference plugin ignores firewalld.
-            let mut nft = self.nft()?;
-            let replies = match &mut nft {
-                Some(nft) => nft.ask(&cni_forward::REQUESTS)?.replies,
-                None => Vec::new(),
-            };
-            let programs = cni_forward::find_programs_with_rules(nft.as_deref_mut(), &replies, &[forwarding])?;
-            if !cni_forward::is_by_reference(nft, &programs, forwarding)? {
+            let programs = cni_forward::find_programs(self.nft()?, &[forwarding])?;
+            if !cni_forward::is_by_reference(self.nft()?, &programs, forwarding)? {
                 return Ok(false);
             }
         }
@@ -293,7 +278,7 @@ impl HostFirewall {
             None => vec![Reply::Absent],
         };
         let is_chain_user = replies.remove(0).exists();
-        let programs = cni_forward::find_programs_with_rules(self.nft()?, &replies, &known)?;
+        let programs = cni_forward::programs_of_replies(self.nft()?, &replies, &known)?;
         self.delete_forwarding(&attachment.network, is_chain_user, &programs, &known, &|candidate| *candidate == tag)
     }
 
@@ -307,17 +292,9 @@ impl HostFirewall {
         let shared = OwnerTag::shared(network);
         let select = |tag: &OwnerTag| tag.network == shared.network && *tag != shared && !valid.contains(tag);
 
-        let (is_chain_user, replies) = match self.nft()? {
-            Some(nft) => {
-                let is_chain_user = nft
-                    .elements(&[&FIREWALL_OWNERS])?
-                    .iter()
-                    .any(|element| ruleset::has_selected_owner(element, &select));
-                (is_chain_user, nft.ask(&cni_forward::REQUESTS)?.replies)
-            }
-            None => (false, Vec::new()),
-        };
-        let programs = cni_forward::find_programs_with_rules(self.nft()?, &replies, &[])?;
+        let owners = self.nft()?.map_or(Ok(Vec::new()), |nft| nft.elements(&[&FIREWALL_OWNERS]))?;
+        let is_chain_user = owners.iter().any(|element| ruleset::has_selected_owner(element, &select));
+        let programs = cni_forward::find_programs(self.nft()?, &[])?;
         self.delete_forwarding(network, is_chain_user, &programs, &[], &select)
     }
 
@@ -344,7 +321,7 @@ impl HostFirewall {
             if let Some(nft) = self.nft()?
                 && is_chain_user
             {
-                errors.add(ruleset::delete_owners(nft, select, &delete_accepts(network)));
+                errors.add(ruleset::delete_owners(nft, network, select));
             }
         }
 
@@ -364,13 +341,7 @@ impl HostFirewall {
         // The reference plugin adds each container's addresses to the firewalld zone, so remove these, too.
         if let Some(forwarding) = known.first() {
             match self.has_firewalld() {
-                Ok(true) => {
-                    errors.add(zones::remove_reference_addresses(
-                        self.nft()?,
-                        &forwarding.zone,
-                        &single_addresses(known),
-                    ));
-                }
+                Ok(true) => errors.add(zones::remove_reference_addresses(self.nft()?, &forwarding.zone, known)),
                 // cnm has no list of these addresses, so only a repeated DEL can remove them. A container with shared
                 // rules was connected by cnm's plugins, and its DEL need not wait for the system bus.
                 Err(error) if !forwarding.shared => errors.add(Err(error)),
@@ -378,22 +349,5 @@ impl HostFirewall {
             }
         }
         errors.into_result()
-    }
-}
-
-/// Returns the callback with which DEL and GC delete the accept rules of subnets that have become unused.
-///
-/// The accept rules can be in three places:
-///
-/// - iptables-legacy: the callback deletes these rules at once.
-/// - iptables-nft: the callback returns the steps that delete these rules. The caller commits the steps in its own
-///   nf_tables transaction.
-/// - A firewalld zone: the callback returns further steps, which only note the subnets that must leave the zone.
-///   [`zones::remove_leaving`] removes these subnets later.
-pub(crate) fn delete_accepts(network: &str) -> impl Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
-    move |nft, accepts| {
-        let mut steps = iptables_accept::delete(nft, accepts)?;
-        steps.extend(zones::plan_leaving(nft, network, accepts)?);
-        Ok(steps)
     }
 }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
+use itertools::Itertools;
 use model::Protocol;
 use system::message::quote;
 
@@ -40,7 +41,7 @@ impl FirewallCommand {
 /// comment, so that a shell can run the whole remedy.
 #[must_use]
 pub fn to_remedy(commands: &[FirewallCommand]) -> String {
-    let line = Vec::from_iter(commands.iter().map(|command| command.text.as_str())).join(" && ");
+    let line = commands.iter().map(|command| &command.text).join(" && ");
     match commands.iter().find_map(|command| command.rule_files) {
         Some(files) => {
             format!("{line}\n  # to survive a reload or reboot, add the same rule to the rule file, usually {files}")
@@ -124,9 +125,9 @@ impl Admitted {
 /// Returns the command that inserts an accept rule for each of the `conditions` into a chain of nftables.
 #[must_use]
 pub fn accept_in_nftables(table: &str, chain: &str, conditions: &[String]) -> FirewallCommand {
-    let rules =
-        Vec::from_iter(conditions.iter().map(|condition| format!("insert rule {table} {chain} {condition} accept")));
-    let text = format!("nft {}", quote(&rules.join("; ")));
+    let script =
+        conditions.iter().map(|condition| format!("insert rule {table} {chain} {condition} accept")).join("; ");
+    let text = format!("nft {}", quote(&script));
     FirewallCommand { text, rule_files: Some("/etc/nftables.conf or /etc/sysconfig/nftables.conf") }
 }
 

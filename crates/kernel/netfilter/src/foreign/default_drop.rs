@@ -20,7 +20,7 @@ use crate::foreign::settings::permission::{Applier, Permission, to_remedy};
 use crate::foreign::settings::{FirewallSettings, table_name};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{Program, Variant};
-use crate::iptables::tables::{FILTER, Iptables, find_iptables_variants, has_chain};
+use crate::iptables::tables::{FILTER, has_chain, read_variants};
 
 /// Another program's forward chain whose policy or catch-all rule drops packets.
 #[derive(Debug)]
@@ -71,34 +71,30 @@ impl HostFirewall {
         read_settings: ReadSettings<'_>,
     ) -> Result<Vec<DefaultDropChain>, KernelError> {
         let mut chains = self.nft()?.map_or(Ok(Vec::new()), |nft| list_in_nftables(nft, read_settings))?;
-        for program @ Program { variant, family } in find_iptables_variants(self.nft()?, FILTER, Some(FORWARD))? {
-            Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
-                let forward = IptablesForward::read(tables, family)?;
-                if !forward.default.refuses {
-                    return Ok(());
-                }
+        chains.extend(read_variants(self.nft()?, FILTER, Some(FORWARD), |Program { variant, family }, tables| {
+            let forward = IptablesForward::read(tables, family)?;
+            if !forward.default.refuses {
+                return Ok(Vec::new());
+            }
 
-                let manager = ForwardManager::read(tables, family)?;
-                // An invalid file decides nothing that a command could change, and is reported elsewhere.
-                let is_undecided = manager == ForwardManager::Administrator
-                    && read_settings().is_ok_and(|settings| {
-                        let is_forbidden =
-                            settings.allows_rules_in(&table_name(nft_table(family, FILTER))) == Some(false);
-                        settings.accepts_published.is_none() && !is_forbidden
-                    });
-                let command = if family.is_v6() { "ip6tables" } else { "iptables" };
-                let suffix = if variant == Variant::Legacy { "-legacy" } else { "" };
-                chains.push(DefaultDropChain {
-                    name: format!("chain {FORWARD} of {command}{suffix}"),
-                    family,
-                    has_ufw: manager == ForwardManager::Ufw,
-                    opened_subnets: forward.opened_subnets(tables)?,
-                    undecided: is_undecided.then_some(Permission::PublishedPorts),
-                    variant: Some(variant),
+            let manager = ForwardManager::read(tables, family)?;
+            // An invalid file decides nothing that a command could change, and is reported elsewhere.
+            let is_undecided = manager == ForwardManager::Administrator
+                && read_settings().is_ok_and(|settings| {
+                    let is_forbidden = settings.allows_rules_in(&table_name(nft_table(family, FILTER))) == Some(false);
+                    settings.accepts_published.is_none() && !is_forbidden
                 });
-                Ok(())
-            })?;
-        }
+            let command = if family.is_v6() { "ip6tables" } else { "iptables" };
+            let suffix = if variant == Variant::Legacy { "-legacy" } else { "" };
+            Ok(vec![DefaultDropChain {
+                name: format!("chain {FORWARD} of {command}{suffix}"),
+                family,
+                has_ufw: manager == ForwardManager::Ufw,
+                opened_subnets: forward.opened_subnets(tables)?,
+                undecided: is_undecided.then_some(Permission::PublishedPorts),
+                variant: Some(variant),
+            }])
+        })?);
         Ok(chains)
     }
 
@@ -149,7 +145,7 @@ impl HostFirewall {
 
 fn list_in_nftables(nft: &mut Nft, read_settings: ReadSettings<'_>) -> Result<Vec<DefaultDropChain>, KernelError> {
     let mut chains = Vec::new();
-    for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.can_hold_native_rules()) {
+    for chain in ForwardChain::list(nft)? {
         for family in Family::BOTH.into_iter().filter(|family| chain.handles_family(*family)) {
             let (rules, default) = chain.read(nft, family)?;
             if !default.refuses {

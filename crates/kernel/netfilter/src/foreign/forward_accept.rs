@@ -5,7 +5,7 @@
 //! path of a packet.
 
 use ipnet::IpNet;
-use model::{Family, Intent, OwnerTag};
+use model::{Family, Forwarding, Intent, OwnerTag};
 
 use crate::iptables::rule::{Condition, Match, Rule, Target};
 
@@ -140,4 +140,9 @@ impl ForwardAccept {
 
 pub(crate) fn has_accept_rules(intents: &[Intent]) -> bool {
     intents.iter().any(|intent| matches!(intent, Intent::Forward(_) | Intent::Inbound { .. } | Intent::Ingress { .. }))
+}
+
+/// Returns the requests of the plugin `firewall`.
+pub(crate) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
+    intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })
 }

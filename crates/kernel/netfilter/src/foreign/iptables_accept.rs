@@ -24,13 +24,12 @@ use crate::foreign::forward_accept::{CNI_FORWARD, DOCKER_CHAIN, FORWARD, Forward
 use crate::foreign::iptables_inbound::{self, ForwardManager, INBOUND, IptablesForward, is_forbidden};
 use crate::foreign::iptables_standby::{self, choose_responses};
 use crate::foreign::marker_chains::{setting_requests, with_settings_from_replies};
-use crate::foreign::response_marks;
 use crate::foreign::subnet_chain::{self, Responses, SubnetChain};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward::entry_rules;
 use crate::iptables::nf_tables_variant::{self, Encoding, nft_table};
 use crate::iptables::programs::{self, Program, Variant};
-use crate::iptables::tables::{FILTER, Iptables, RequiredRule, Tables};
+use crate::iptables::tables::{FILTER, Iptables, Tables};
 use crate::nftables::features::forward_filter::MARK_CHAIN;
 
 /// Groups accept rules by address family, and omits a family without rules.
@@ -39,7 +38,7 @@ pub(super) fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Fami
     Family::BOTH.map(of_family).into_iter().filter(|(_, family_accepts)| !family_accepts.is_empty())
 }
 
-/// Returns the netlink requests whose replies [`compare`] and [`create`] need. They look up, in this order:
+/// Returns the netlink requests whose replies [`create`] needs. They look up, in this order:
 ///
 /// 1. The chains that store the option `acceptPublishedPorts`.
 /// 2. ufw's chains for IPv4 and IPv6, which show whether the host uses ufw.
@@ -75,9 +74,7 @@ struct FamilyState {
     accepts: Vec<ForwardAccept>,
     /// How the host's rules must recognise responses.
     responses: Responses,
-    /// The subnets whose chains were read and are complete, each with the form of its chain.
-    complete: Vec<(ForwardAccept, Responses)>,
-    differences: Vec<String>,
+    findings: Findings,
 }
 
 /// Compares the accept rules in `iptables-nft` with the rules that the host needs. `replies` are the kernel's replies
@@ -126,12 +123,12 @@ fn examine(
         let responses = choose_responses(&forward, admin_chain);
 
         let trusts_counts = depth == Depth::UseCounts && !has_new_subnet;
-        let Findings { mut differences, complete } =
-            find_differences(tables, &forward, &family_accepts, use_counts, trusts_counts.then_some(responses))?;
-        differences.extend(compare_marking(nft, &complete)?);
+        let trusted_form = trusts_counts.then_some(responses);
+        let mut findings = find_differences(tables, &forward, &family_accepts, use_counts, trusted_form)?;
+        findings.differences.extend(compare_marking(nft, &findings.complete)?);
 
         let accepts = family_accepts.into_iter().cloned().collect();
-        states.push(FamilyState { family, accepts, responses, complete, differences });
+        states.push(FamilyState { family, accepts, responses, findings });
     }
     Ok(states)
 }
@@ -140,7 +137,7 @@ fn examine(
 fn compare_marking(nft: &mut Nft, complete: &[(ForwardAccept, Responses)]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for (accept, responses) in complete {
-        if *responses != Responses::Tracked && !response_marks::are_complete(nft, accept, *responses)? {
+        if *responses != Responses::Tracked && !iptables_standby::has_marking(nft, accept, *responses)? {
             let ForwardAccept { chain, subnet, .. } = accept;
             differences.push(format!("chain {chain} needs the rules for {subnet} in chain {MARK_CHAIN} of {INET}"));
         }
@@ -149,16 +146,12 @@ fn compare_marking(nft: &mut Nft, complete: &[(ForwardAccept, Responses)]) -> Re
 }
 
 /// Returns a message for each accept rule or chain that is missing or wrong in `iptables-nft`.
-pub(crate) fn compare(
-    nft: &mut Nft,
-    accepts: &[ForwardAccept],
-    replies: &[Reply],
-    admin_chain: &str,
-) -> Result<Vec<String>, KernelError> {
+pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], admin_chain: &str) -> Result<Vec<String>, KernelError> {
+    let replies = nft.ask(&requests(accepts))?.replies;
     let mut differences = Vec::new();
-    for state in examine(nft, accepts, replies, admin_chain, Depth::Rules)? {
-        let table = nft_table(state.family, FILTER);
-        differences.extend(state.differences.iter().map(|difference| format!("{table}: {difference}")));
+    for FamilyState { family, findings, .. } in examine(nft, accepts, &replies, admin_chain, Depth::Rules)? {
+        let table = nft_table(family, FILTER);
+        differences.extend(findings.differences.iter().map(|difference| format!("{table}: {difference}")));
     }
     Ok(differences)
 }
@@ -168,7 +161,7 @@ pub(crate) fn compare(
 pub(super) struct Findings {
     /// A message for each missing or wrong accept rule.
     pub(super) differences: Vec<String>,
-    /// See [`FamilyState::complete`].
+    /// The subnets whose chains were read and are complete, each with the form of its chain.
     complete: Vec<(ForwardAccept, Responses)>,
 }
 
@@ -225,15 +218,16 @@ pub(crate) fn create(
 ) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     for state in examine(nft, accepts, replies, admin_chain, depth)? {
-        let needs_conversion = state.complete.iter().any(|(_, responses)| *responses < state.responses);
-        if state.differences.is_empty() && !needs_conversion {
+        let needs_conversion = state.findings.complete.iter().any(|(_, responses)| *responses < state.responses);
+        if state.findings.differences.is_empty() && !needs_conversion {
             continue;
         }
 
         // Never replace the usual rules by standby rules: another network may have asked for them.
         let mut accepts = Vec::from_iter(&state.accepts);
         let mut responses = state.responses;
-        let has_conntrack = |accept: &ForwardAccept| state.complete.contains(&(accept.clone(), Responses::Tracked));
+        let has_conntrack =
+            |accept: &ForwardAccept| state.findings.complete.contains(&(accept.clone(), Responses::Tracked));
         if state.accepts.iter().all(has_conntrack) {
             responses = Responses::Tracked;
         } else if responses != Responses::Tracked {
@@ -253,16 +247,16 @@ fn plan_family(
     admin_chain: &str,
 ) -> Result<Vec<Step>, KernelError> {
     let (mut steps, encoding) = if responses == Responses::Tracked || is_forbidden(family)? {
-        (response_marks::plan_deletion(nft, family, accepts)?, Encoding::of_filter_table(nft, family)?)
+        (iptables_standby::plan_marking_deletion(nft, family, accepts)?, Encoding::of_filter_table(nft, family)?)
     } else {
         let mut unmarked = Vec::new();
         for accept in accepts.iter().filter(|accept| accept.precedes_host_rules) {
-            if !response_marks::are_complete(nft, accept, responses)? {
+            if !iptables_standby::has_marking(nft, accept, responses)? {
                 unmarked.push(*accept);
             }
         }
         let mut steps = vec![iptables_standby::create_table(family)];
-        steps.extend(response_marks::plan_replacement(nft, family, &unmarked, responses)?);
+        steps.extend(iptables_standby::plan_marking(nft, family, &unmarked, responses)?);
         (steps, Encoding::Native)
     };
     let changes = plan_creation(&mut Tables::Netlink { nft, family }, accepts, responses, admin_chain)?;
@@ -282,29 +276,11 @@ pub(super) fn plan_creation(
         return plan_deletion(tables, accepts);
     }
     let needs_cni_forward = accepts.iter().any(|accept| accept.precedes_host_rules);
-    let shared_rules = if needs_cni_forward { entry_rules(admin_chain).into() } else { Vec::new() };
-    plan_correction(tables, accepts, responses, shared_rules)
-}
-
-/// Plans the changes that create or correct the subnets' accept rules.
-///
-/// The rules in `required_rules` are also created if they are missing. The caller can use this for the two jumps that
-/// all subnets share:
-///
-/// - From `FORWARD` to `CNI-FORWARD`.
-/// - From `CNI-FORWARD` to the chain for the administrator's own rules, by default `CNI-ADMIN`.
-fn plan_correction(
-    tables: &mut Tables<'_>,
-    accepts: &[&ForwardAccept],
-    responses: Responses,
-    required_rules: Vec<RequiredRule>,
-) -> Result<Vec<Change>, KernelError> {
+    let shared_jumps = if needs_cni_forward { entry_rules(admin_chain).into() } else { Vec::new() };
     let mut changes = IptablesForward::read(tables, accepts[0].family())?.plan_correction(tables, accepts)?.changes;
-    let mut missing = tables.missing(required_rules)?;
+    let mut missing = tables.missing(shared_jumps)?;
     for accept in accepts.iter().filter(|accept| accept.precedes_host_rules) {
-        let correction = subnet_chain::plan_correction(tables, accept, responses)?;
-        changes.extend(correction.flush);
-        missing.extend(correction.missing);
+        missing.extend(subnet_chain::plan_correction(tables, accept, responses, &mut changes)?);
     }
     changes.extend(tables.create(missing)?);
     // Move the deletions to the end, because they would shift the positions of new rules.
@@ -333,7 +309,7 @@ pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Ste
 
     let mut steps = Vec::new();
     for (family, family_accepts) in by_family(accepts) {
-        steps.extend(response_marks::plan_deletion(nft, family, &family_accepts)?);
+        steps.extend(iptables_standby::plan_marking_deletion(nft, family, &family_accepts)?);
         let changes = plan_deletion(&mut Tables::Netlink { nft, family }, &family_accepts)?;
         steps.extend(nf_tables_variant::steps(nft, family, &changes, Encoding::Xtables)?);
     }

@@ -161,8 +161,7 @@ impl IptablesForward {
             }
             if !has_rules {
                 correction.changes.extend(existing.into_iter().map(|listed| Change::Delete(FILTER, listed)));
-                let append = |rule| RequiredRule { table: FILTER, chain: chain.clone(), place: Place::Last, rule };
-                new_rules.extend(rules.into_iter().map(append));
+                new_rules.extend(rules.into_iter().map(|rule| RequiredRule::append(FILTER, &chain, rule)));
             }
             if !has_jump {
                 new_rules.push(RequiredRule::append(FILTER, INBOUND, jump(accept)));

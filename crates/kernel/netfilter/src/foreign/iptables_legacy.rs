@@ -20,19 +20,15 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<St
     for (family, family_accepts) in by_family(&with_settings(nft, accepts)?) {
         Iptables::new(Program { variant: Variant::Legacy, family }, None).read(&[FILTER], |tables| {
             if tables.may_drop(FILTER, FORWARD) {
-                let use_counts = family_accepts
-                    .iter()
-                    .map(|accept| tables.count_uses(FILTER, &accept.chain))
-                    .collect::<Result<_, _>>()?;
+                let count_uses = |accept: &&ForwardAccept| tables.count_uses(FILTER, &accept.chain);
+                let use_counts = family_accepts.iter().map(count_uses).collect::<Result<_, _>>()?;
                 let forward = IptablesForward::read(tables, family)?;
-                let findings = find_differences(tables, &forward, &family_accepts, use_counts, None)?;
-                differences
-                    .extend(findings.differences.iter().map(|difference| format!("legacy iptables: {difference}")));
+                differences.extend(find_differences(tables, &forward, &family_accepts, use_counts, None)?.differences);
             }
             Ok(())
         })?;
     }
-    Ok(differences)
+    Ok(differences.iter().map(|difference| format!("legacy iptables: {difference}")).collect())
 }
 
 /// Whether an earlier ADD has already set up a subnet.
@@ -67,12 +63,10 @@ pub(crate) fn create(
         }
         let family_accepts = with_settings(nft, &Vec::from_iter(family_accepts.into_iter().cloned()))?;
         Iptables::new(program, None).change(&[FILTER], &mut |tables| {
-            let is_needed = is_new_in_default_variant || tables.may_drop(FILTER, FORWARD);
-            if is_needed {
-                plan_creation(tables, &Vec::from_iter(&family_accepts), Responses::Tracked, admin_chain)
-            } else {
-                Ok(Vec::new())
+            if !is_new_in_default_variant && !tables.may_drop(FILTER, FORWARD) {
+                return Ok(Vec::new());
             }
+            plan_creation(tables, &Vec::from_iter(&family_accepts), Responses::Tracked, admin_chain)
         })
     })
 }

@@ -172,32 +172,21 @@ pub(crate) fn accept_with_subnet_chain(chain: &SharedChain) -> Option<ForwardAcc
     accept_of(chain).filter(|accept| accept.precedes_host_rules)
 }
 
-/// Returns the chains that the `firewall` plugin's iptables backend needs for an attachment: a marker chain for each
-/// address, and the chain for `ingressPolicy`.
-///
-/// iptables enforces the policy, too, but only between the bridges that use iptables. The nftables chain also isolates
-/// the bridge from networks with another backend.
-pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain> {
-    let accept = |address: &IpNet| accept_chain(&ACCEPT_BESIDE_IPTABLES, forwarding, *address);
-    policy_chain(forwarding).into_iter().chain(forwarding.addresses.iter().map(accept)).collect()
-}
-
-/// Returns the marker chain for `address`. With `forwarding.shared`, the rules cover the address's whole subnet.
-fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNet) -> SharedChain {
-    let subnet = if forwarding.shared { address } else { address.addr().into() };
-    let argument =
-        forwarding.accepts_published.map(|is_accepted| if is_accepted { PUBLISHED_SUFFIX } else { OUTBOUND_SUFFIX });
-    SharedChain::of_subnet(kind, forwarding.device.as_deref().unwrap_or_default(), subnet)
-        .with_arguments(argument.map(str::to_owned))
-}
-
 /// Returns the chains that the `firewall` plugin needs for an attachment:
 ///
-/// - A chain that enforces `ingressPolicy`, unless the policy is `open`.
-/// - A marker chain for each address.
-pub(crate) fn firewall_plugin_chains(forwarding: &Forwarding) -> Vec<SharedChain> {
-    let accept = |address: &IpNet| accept_chain(&ACCEPT, forwarding, *address);
-    policy_chain(forwarding).into_iter().chain(forwarding.addresses.iter().map(accept)).collect()
+/// - A chain that enforces `ingressPolicy`, unless the policy is `open`. The backend iptables enforces the policy, too,
+///   but only between the bridges that use iptables. The nftables chain also isolates the bridge from networks with
+///   another backend.
+/// - A marker chain of this `kind` for each address. With `forwarding.shared`, it covers the address's whole subnet.
+pub(crate) fn forwarding_chains(kind: &'static ChainKind, forwarding: &Forwarding) -> Vec<SharedChain> {
+    let device = forwarding.device.as_deref().unwrap_or_default();
+    let argument =
+        forwarding.accepts_published.map(|is_accepted| if is_accepted { PUBLISHED_SUFFIX } else { OUTBOUND_SUFFIX });
+    let marker = |address: &IpNet| {
+        let subnet = if forwarding.shared { *address } else { address.addr().into() };
+        SharedChain::of_subnet(kind, device, subnet).with_arguments(argument.map(str::to_owned))
+    };
+    policy_chain(forwarding).into_iter().chain(forwarding.addresses.iter().map(marker)).collect()
 }
 
 /// Returns the chain that enforces `ingressPolicy`. `None` if the policy is `open`, or the interface is unknown.

@@ -61,8 +61,6 @@ pub(crate) mod kube_proxy;
 pub(crate) mod marker_chains;
 pub(crate) mod other_tables;
 pub mod refusal;
-pub(crate) mod response_marks;
 pub mod settings;
 pub(crate) mod subnet_chain;
-mod zone_cleanup;
 pub(crate) mod zones;

@@ -6,6 +6,7 @@
 //! Only the tables in the setting `allowedTables` get the rules. A chain's default is the administrator's decision,
 //! too: it may admit only some clients, or be a VPN's kill switch.
 
+use itertools::Itertools;
 use model::{Family, KernelError};
 use nf_tables::definition::INET;
 use nf_tables::wire::{
@@ -31,13 +32,14 @@ pub(crate) struct ForwardChain {
 }
 
 impl ForwardChain {
-    /// Lists the forward chains of all tables except cnm's.
+    /// Lists the forward chains of other programs that [can hold cnm's rules](can_hold_native_rules).
     pub(crate) fn list(nft: &mut Nft) -> Result<Vec<Self>, KernelError> {
         let chains = nft.chains(None)?;
         let forwarding = chains.iter().filter(|chain| chain.has_hook(Hook::FORWARD)).filter_map(|chain| {
             let table = Table::with_name(TableFamily::of_ip(chain.family)?, chain.table.clone());
             let has_policy_drop = chain.state.has_policy_drop;
-            (table != INET).then(|| Self { table, name: chain.name.clone(), has_policy_drop })
+            let is_eligible = table != INET && can_hold_native_rules(table, &chain.name);
+            is_eligible.then(|| Self { table, name: chain.name.clone(), has_policy_drop })
         });
         Ok(forwarding.collect())
     }
@@ -48,30 +50,20 @@ impl ForwardChain {
         Ok((rules, default.with_policy(self.has_policy_drop)))
     }
 
-    /// Whether the setting `allowedTables` lists the chain's table.
-    fn is_table_allowed(&self) -> Result<bool, KernelError> {
-        Ok(FirewallSettings::read()?.allows_rules_in(&table_name(self.table)) == Some(true))
-    }
-
-    /// Whether cnm can add its accept rules to the chain directly through nftables. The result is false for these
-    /// chains:
-    ///
-    /// - The chain `FORWARD` of iptables. The module `iptables_accept` adds the rules to that chain.
-    /// - The chains in the table `firewalld`. Newer versions of firewalld let no other program add rules to that table,
-    ///   so cnm adds its subnets to a firewalld zone instead.
-    /// - The chains in the table `firewalld_policy_drop`. firewalld uses that table to drop all packets on purpose,
-    ///   during a reload and in panic mode.
-    pub(crate) fn can_hold_native_rules(&self) -> bool {
-        can_hold_native_rules(self.table, &self.name)
-    }
-
     /// Whether the chain sees the packets of this address family.
     pub(crate) fn handles_family(&self, family: Family) -> bool {
         self.table.family != if family.is_v6() { TableFamily::Ipv4 } else { TableFamily::Ipv6 }
     }
 }
 
-/// Does the work of [`ForwardChain::can_hold_native_rules`], for a chain of which only the name is known.
+/// Whether cnm can add its accept rules to a chain directly through nftables. The result is false for these
+/// chains:
+///
+/// - The chain `FORWARD` of iptables. The module `iptables_accept` adds the rules to that chain.
+/// - The chains in the table `firewalld`. Newer versions of firewalld let no other program add rules to that table,
+///   so cnm adds its subnets to a firewalld zone instead.
+/// - The chains in the table `firewalld_policy_drop`. firewalld uses that table to drop all packets on purpose,
+///   during a reload and in panic mode.
 pub(super) fn can_hold_native_rules(table: Table, chain: &str) -> bool {
     let belongs_to_iptables = table.name == "filter" && table.family != TableFamily::Inet && chain == FORWARD;
     !table.name.starts_with(FIREWALLD.name) && !belongs_to_iptables
@@ -107,14 +99,13 @@ fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<Str
     let mut differences = Vec::new();
     let mut additions = Vec::new();
     let mut deletions = Vec::new();
-    for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.can_hold_native_rules()) {
+    for chain in &ForwardChain::list(nft)? {
         let ForwardChain { table, name, .. } = chain;
-        let is_allowed = chain.is_table_allowed()?;
+        let is_allowed = FirewallSettings::read()?.allows_rules_in(&table_name(*table)) == Some(true);
         for accept in with_settings(nft, accepts)?.iter().filter(|accept| chain.handles_family(accept.family())) {
             let (chain_rules, default) = chain.read(nft, accept.family())?;
             let wanted = if is_allowed { accept_rules(accept, table.family) } else { Vec::new() };
-            let accept_indexes =
-                Vec::from_iter((0..chain_rules.len()).filter(|index| chain_rules[*index].comment == accept.comment));
+            let accept_indexes = Vec::from_iter(chain_rules.iter().positions(|rule| rule.comment == accept.comment));
 
             let subnet = accept.subnet;
             let difference = if !is_allowed && !accept_indexes.is_empty() {
@@ -130,9 +121,8 @@ fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<Str
             };
 
             differences.push(format!("chain {name} of {table} {difference}"));
-            deletions.extend(
-                accept_indexes.iter().map(|index| Step::DeleteRule(*table, name.clone(), chain_rules[*index].handle)),
-            );
+            let handles = accept_indexes.iter().map(|index| chain_rules[*index].handle);
+            deletions.extend(handles.map(|handle| Step::DeleteRule(*table, name.clone(), handle)));
             if default.refuses {
                 // All rules are inserted at the same position, so insert them in reverse order.
                 additions.extend(wanted.into_iter().rev().map(|rule| match chain_rules[..default.start].last() {
@@ -165,7 +155,7 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<St
 /// chains. Does not read `cnm-firewall.json`, so that DEL works even if that file is invalid.
 pub(crate) fn plan_deletion(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
-    for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.can_hold_native_rules()) {
+    for chain in &ForwardChain::list(nft)? {
         let mut rules = nft.rules(chain.table, &chain.name)?;
         rules.retain(|rule| accepts.iter().any(|accept| accept.comment == rule.comment));
         steps.extend(rules.into_iter().map(|rule| Step::DeleteRule(chain.table, rule.chain, rule.handle)));

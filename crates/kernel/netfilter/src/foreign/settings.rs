@@ -121,13 +121,13 @@ impl FirewallSettings {
         }
 
         // A repeated key must not cancel a restriction: `false` wins, and all lists of forbidden tables count.
-        let accept_values = document.values_of(ACCEPT_PUBLISHED_PORTS);
-        let is_closed = accept_values.contains(&&Json::Bool(false));
-        let accepts_published = root.optional_flag(ACCEPT_PUBLISHED_PORTS)?.map(|accepts| accepts && !is_closed);
-        let routes_between_interfaces = root.optional_flag(ROUTE_BETWEEN_INTERFACES)? == Some(true)
-            && !document.values_of(ROUTE_BETWEEN_INTERFACES).contains(&&Json::Bool(false));
-        let is_forbidden = document.values_of(FAST_PATH).contains(&&Json::Bool(false));
-        let fast_path = root.optional_flag(FAST_PATH)?.map(|is_wanted| is_wanted && !is_forbidden);
+        let read_flag = |key: &'static str| {
+            let is_ever_false = document.values_of(key).contains(&&Json::Bool(false));
+            root.optional_flag(key).map(|flag| flag.map(|is_set| is_set && !is_ever_false))
+        };
+        let accepts_published = read_flag(ACCEPT_PUBLISHED_PORTS)?;
+        let routes_between_interfaces = read_flag(ROUTE_BETWEEN_INTERFACES)? == Some(true);
+        let fast_path = read_flag(FAST_PATH)?;
 
         let allowed_tables = parse_tables(&root, ALLOWED_TABLES)?;
         let mut forbidden_tables = Vec::new();

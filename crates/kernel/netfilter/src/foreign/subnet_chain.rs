@@ -21,7 +21,7 @@ use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
 use crate::foreign::iptables_inbound::accept_rule;
 use crate::iptables::change::Change;
 use crate::iptables::rule::{Condition, Match, Rule, Target};
-use crate::iptables::tables::{FILTER, Place, RequiredRule, Tables};
+use crate::iptables::tables::{FILTER, RequiredRule, Tables};
 
 /// The packet mark of a response. It has none of the bits that kube-proxy, Calico, Tailscale and `portmap` test.
 pub(crate) const RESPONSE_MARK: u32 = 0x106c;
@@ -132,31 +132,25 @@ fn has_form(accept: &ForwardAccept, existing: &[Rule], responses: Responses) -> 
     known == wanted
 }
 
-/// What is needed to bring a subnet's chain into one form.
-pub(crate) struct Correction {
-    /// The deletions, which must come before the additions.
-    pub(crate) flush: Option<Change>,
-    pub(crate) missing: Vec<RequiredRule>,
-}
-
-/// Plans to create a subnet's chain and the jumps to it, or to replace the chain's rules if they differ.
+/// Plans to create a subnet's chain and the jumps to it, or to replace the chain's rules if they differ. Appends
+/// the deletions, which must come before the additions, to `changes`, and returns the rules to add.
 pub(crate) fn plan_correction(
     tables: &mut Tables<'_>,
     accept: &ForwardAccept,
     responses: Responses,
-) -> Result<Correction, KernelError> {
+    changes: &mut Vec<Change>,
+) -> Result<Vec<RequiredRule>, KernelError> {
     let ForwardAccept { chain, .. } = accept;
-    let mut correction = Correction { flush: None, missing: Vec::new() };
+    let mut missing = Vec::new();
     let existing = list(tables, accept)?;
     if !has_form(accept, &existing, responses) {
         if !existing.is_empty() {
-            correction.flush = Some(Change::Flush(FILTER, chain.clone()));
+            changes.push(Change::Flush(FILTER, chain.clone()));
         }
-        let append = |rule| RequiredRule { table: FILTER, chain: chain.clone(), place: Place::Last, rule };
-        correction.missing.extend(rules(accept, responses).into_iter().map(append));
+        missing.extend(rules(accept, responses).into_iter().map(|rule| RequiredRule::append(FILTER, chain, rule)));
     }
 
     let jumps = missing_jumps(tables, accept)?.into_iter();
-    correction.missing.extend(jumps.map(|jump| RequiredRule::append(FILTER, CNI_FORWARD, jump)));
-    Ok(correction)
+    missing.extend(jumps.map(|jump| RequiredRule::append(FILTER, CNI_FORWARD, jump)));
+    Ok(missing)
 }

@@ -23,23 +23,20 @@
 
 use std::collections::BTreeSet;
 
-use model::{ForwardingBackend, Intent, KernelError, OwnerTag, ingress_addresses};
-use nf_tables::wire::cache::Cache;
-use nf_tables::wire::{Element, Nft, Reply, Request, Step};
+use model::{Forwarding, KernelError, OwnerTag, ingress_addresses};
+use nf_tables::wire::{Element, Nft, Step};
 use system::lock::lock_zone_member;
 
 use crate::errors::Errors;
-use crate::firewall::host::HostFirewall;
-use crate::foreign::firewalld::{self, Member, ZoneMembers};
+use crate::foreign::firewalld::{self, Member};
 use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::marker_chains::{existing_accepts, zone_member_element};
 use crate::foreign::other_tables::FIREWALLD_REQUEST;
 use crate::nftables::features::forward_filter::FIREWALLD_SUBNETS;
 
-const DEFAULT_ZONE: &str = "trusted";
 /// The prefix of the comment `zone <name>` on an element of the nftables set `firewalld_subnets`. The comment names the
 /// firewalld zone to which cnm has added the subnet or interface.
-const ZONE_COMMENT: &str = "zone ";
+pub(crate) const ZONE_COMMENT: &str = "zone ";
 /// The prefix of the comment `leaving <network hash> <member> <zone>` on an element of `firewalld_subnets`. The comment
 /// means that the subnet or interface still has to be removed from its firewalld zone.
 const LEAVING_COMMENT: &str = "leaving ";
@@ -50,32 +47,6 @@ const LEAVING_COMMENT: &str = "leaving ";
 /// absent from the zone, and adds it again.
 const LEAVING_BIT: u32 = 1 << 31;
 
-/// Caches the results of `firewalld::compare`. The key is a zone's name and the subnets and interfaces that should be
-/// in the zone. The cached messages say which of them are missing.
-///
-/// A result stays valid until the nftables ruleset changes, because firewalld changes its nftables table whenever a
-/// zone changes.
-static DIFFERENCES: Cache<(String, Vec<Member>), String> = Cache::new();
-
-/// The firewalld zone for a network's subnets and interfaces.
-struct ZoneSetting<'a> {
-    zone: &'a str,
-    /// Whether the network's configuration explicitly selects the firewalld backend.
-    requires_firewalld: bool,
-}
-
-/// Returns the firewalld zone that the `firewall` plugin asks for with its `Intent::Forward`. If `intents` has no such
-/// entry, returns the default zone.
-fn zone_setting(intents: &[Intent]) -> ZoneSetting<'_> {
-    for intent in intents.iter().rev() {
-        if let Intent::Forward(forwarding) = intent {
-            let requires_firewalld = forwarding.forwarding_backend == ForwardingBackend::Firewalld;
-            return ZoneSetting { zone: &forwarding.zone, requires_firewalld };
-        }
-    }
-    ZoneSetting { zone: DEFAULT_ZONE, requires_firewalld: false }
-}
-
 /// Returns the subnets and interfaces that must be in the firewalld zone. These are the subnets of `accepts`, and the
 /// bridge of each overlay that has the option `ingress`.
 ///
@@ -85,7 +56,7 @@ fn zone_setting(intents: &[Intent]) -> ZoneSetting<'_> {
 ///
 /// The routed pod network has no members. The administrator adds the cluster's whole range to a zone, because cnm's pod
 /// cannot reach firewalld.
-fn required_members(accepts: &[ForwardAccept]) -> Vec<Member> {
+pub(crate) fn required_members(accepts: &[ForwardAccept]) -> Vec<Member> {
     // Find the bridges of the overlays with `ingress`. Only such an overlay has accept rules for the range of the
     // ingress addresses, and these rules name the overlay's bridge.
     let with_ingress = accepts.iter().filter(|accept| accept.subnet == ingress_addresses(accept.family()));
@@ -100,113 +71,10 @@ pub(crate) fn has_firewalld_table(nft: &mut Nft) -> Result<bool, KernelError> {
     Ok(nft.ask(&[FIREWALLD_REQUEST])?.replies[0].exists())
 }
 
-impl HostFirewall {
-    /// Queues a network's subnets and interfaces to be added to their firewalld zone. `add_planned_members` calls
-    /// firewalld later, after the host lock has been released.
-    ///
-    /// `table` is the kernel's reply to a query for firewalld's nftables table. If that table does not exist, nothing
-    /// is queued, unless the network's configuration demands firewalld.
-    pub(crate) fn plan_zone(
-        &mut self,
-        network: &str,
-        intents: &[Intent],
-        accepts: &[ForwardAccept],
-        table: Option<&Reply>,
-    ) {
-        let ZoneSetting { zone, requires_firewalld } = zone_setting(intents);
-        let handle = match table {
-            Some(Reply::Table { handle, .. }) => *handle,
-            // With its iptables backend, firewalld runs without an nftables table. So if the network's configuration
-            // demands firewalld, queue the subnets anyway, with 0 in place of the table's handle.
-            _ if requires_firewalld => 0,
-            _ => return,
-        };
-        self.planned_members.push(ZoneMembers {
-            network: network.to_owned(),
-            zone: zone.to_owned(),
-            handle,
-            members: required_members(accepts),
-        });
-    }
-
-    /// Calls firewalld to add the queued subnets and interfaces (see `plan_zone`) to their zone.
-    ///
-    /// Normally, this skips the ones that the nftables set `firewalld_subnets` lists as added. But if `compare_zone`
-    /// has found something missing from a zone, these elements are unreliable, and nothing is skipped.
-    pub(crate) fn add_planned_members(&mut self) -> Result<(), KernelError> {
-        let distrusts_set = self.is_missing_from_zone;
-        for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
-            let nft = self.required_nft()?;
-            let comment = format!("{ZONE_COMMENT}{zone}");
-            // The writer mark is user data that `nft list` does not print, so an element that `nft -f` has restored
-            // lacks it.
-            let element = |member| Element {
-                comment: comment.clone(),
-                has_writer_mark: true,
-                ..zone_member_element(handle, member)
-            };
-            let elements: Vec<Element> = members.iter().map(element).collect();
-            let replies = nft.ask(&elements.iter().map(Request::Element).collect::<Vec<_>>())?.replies;
-
-            for ((member, element), reply) in members.iter().zip(&elements).zip(replies) {
-                if is_added(&reply) && !distrusts_set {
-                    continue;
-                }
-                let _lock = lock_zone_member(&member.name())?;
-                // Look again: another process may have added the subnet or interface while this process waited for the
-                // lock.
-                if distrusts_set || !is_added(&nft.ask(&[Request::Element(element)])?.replies[0]) {
-                    add_member(nft, &network, member, element)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Asks firewalld about a network's subnets and bridges, and returns a message for each one that is in no zone.
-    /// `accepts` are the network's accept rules, which name these subnets and bridges.
-    ///
-    /// A subnet or bridge in a zone other than the configured one is not reported, because the administrator may have
-    /// moved it there.
-    pub(crate) fn compare_zone(
-        &mut self,
-        intents: &[Intent],
-        accepts: &[ForwardAccept],
-    ) -> Result<Vec<String>, KernelError> {
-        let ZoneSetting { zone, requires_firewalld } = zone_setting(intents);
-        let nft = self.required_nft()?;
-        let view = nft.ask(&[FIREWALLD_REQUEST])?;
-        let has_table = view.replies[0].exists();
-        // In a container, the zones are left to the host's plugins. An error would stop the repair of the other rules.
-        if !requires_firewalld && (!has_table || firewalld::is_out_of_reach()?) {
-            return Ok(Vec::new());
-        }
-
-        let members = required_members(accepts);
-        let compare = || firewalld::compare(zone, &members);
-        let differences = if has_table && nft.has_cache {
-            DIFFERENCES.get((zone.to_owned(), members.clone()), view.generation, compare)?.to_vec()
-        } else {
-            compare()?
-        };
-        self.is_missing_from_zone |= !differences.is_empty();
-        Ok(differences)
-    }
-}
-
-/// Whether `reply`, from a look-up in the set `firewalld_subnets`, proves that a subnet or interface is in its
-/// firewalld zone.
-///
-/// Only an element that cnm itself has written (`has_writer_mark`) is proof. An element that `nft -f` has restored may
-/// date from before a reboot, and firewalld forgets cnm's additions at a reboot.
-fn is_added(reply: &Reply) -> bool {
-    matches!(reply, Reply::Element(element) if element.has_writer_mark)
-}
-
 /// Adds a subnet or interface to a firewalld zone, and then adds `element` to the set `firewalld_subnets`.
 ///
 /// The element's comment names the zone. The caller must hold `lock_zone_member` for `member`.
-fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) -> Result<(), KernelError> {
+pub(crate) fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) -> Result<(), KernelError> {
     // A DEL that was killed may have left the subnet or interface in another zone. Remove it from that zone first,
     // because firewalld refuses to add it to a second zone.
     let zone = zone_of(element);
@@ -247,14 +115,20 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
     if is_needed { Ok(()) } else { remove_member(nft, member, IfUnreachable::Postpone) }
 }
 
+/// Returns the container's addresses in the form in which the reference plugin adds them to a firewalld zone: as single
+/// addresses (/32 or /128), not as subnets.
+pub(crate) fn single_addresses(known: &[&Forwarding]) -> Vec<Member> {
+    known.iter().flat_map(|known| &known.addresses).map(|address| Member::Source(address.addr().into())).collect()
+}
+
 /// Removes containers' addresses from a firewalld zone, where the reference plugin `firewall` may have added them.
 /// Keeps an address that cnm has added for another attachment.
 pub(crate) fn remove_reference_addresses(
     mut nft: Option<&mut Nft>,
     zone: &str,
-    addresses: &[Member],
+    known: &[&Forwarding],
 ) -> Result<(), KernelError> {
-    for address in addresses {
+    for address in &single_addresses(known) {
         let _lock = lock_zone_member(&address.name())?;
         if nft.as_mut().map_or(Ok(Vec::new()), |nft| elements_of(nft, address))?.is_empty() {
             firewalld::remove(zone, address)?;
@@ -312,7 +186,7 @@ fn leaving_zones(elements: &[Element]) -> BTreeSet<&str> {
 }
 
 /// Returns the subnets and interfaces of all networks whose removal from a firewalld zone is pending.
-pub(super) fn leaving_members(nft: &mut Nft) -> Result<BTreeSet<Member>, KernelError> {
+pub(crate) fn leaving_members(nft: &mut Nft) -> Result<BTreeSet<Member>, KernelError> {
     let elements = nft.elements(&[&FIREWALLD_SUBNETS])?;
     Ok(elements.iter().filter_map(PendingRemoval::parse).map(|leaving| leaving.member).collect())
 }
@@ -360,16 +234,15 @@ pub(crate) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelE
 
     let mut errors = Errors::default();
     for member in leaving.map(|leaving| leaving.member).collect::<BTreeSet<_>>() {
-        errors.add(
-            lock_zone_member(&member.name()).and_then(|_lock| remove_member(nft, &member, IfUnreachable::Postpone)),
-        );
+        let lock = lock_zone_member(&member.name());
+        errors.add(lock.and_then(|_lock| remove_member(nft, &member, IfUnreachable::Postpone)));
     }
     errors.into_result()
 }
 
 /// What happens to a pending removal if cnm cannot find out whether firewalld is running. Its element stays either way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum IfUnreachable {
+pub(crate) enum IfUnreachable {
     /// The call succeeds, so that a container can be deleted while the system bus is down.
     Postpone,
     Fail,
@@ -385,7 +258,7 @@ fn is_firewalld_running(nft: &mut Nft) -> Result<bool, KernelError> {
 
 /// Carries out the pending removals of a subnet or interface from firewalld zones. Then deletes the elements of
 /// `firewalld_subnets` that stored these removals. The caller must hold `lock_zone_member` for `member`.
-pub(super) fn remove_member(nft: &mut Nft, member: &Member, if_unreachable: IfUnreachable) -> Result<(), KernelError> {
+pub(crate) fn remove_member(nft: &mut Nft, member: &Member, if_unreachable: IfUnreachable) -> Result<(), KernelError> {
     let elements = elements_of(nft, member)?;
     // Leave the subnet or interface in its zone if it is listed as added again, and a network needs it.
     //

@@ -46,10 +46,8 @@ impl Change {
 
     /// Moves the deletions of rules and chains to the end. Deleting a rule renumbers the rules after it, which would
     /// make the `number` of a later `InsertAfter` wrong.
-    pub(crate) fn move_deletions_to_end(changes: &mut Vec<Self>) {
-        let deletions: Vec<Self> =
-            changes.extract_if(.., |change| matches!(change, Self::Delete(..) | Self::DeleteChain(..))).collect();
-        changes.extend(deletions);
+    pub(crate) fn move_deletions_to_end(changes: &mut [Self]) {
+        changes.sort_by_key(|change| matches!(change, Self::Delete(..) | Self::DeleteChain(..)));
     }
 
     /// Returns the lines for `iptables-restore`.

@@ -13,7 +13,7 @@
 use std::collections::HashSet;
 
 use ipnet::IpNet;
-use model::{AttachmentId, Family, Forwarding, Ingress, KernelError, KernelNames, OwnerTag};
+use model::{AttachmentId, Family, Forwarding, Ingress, KernelError, KernelNames, OwnerTag, RuleOwner};
 use nf_tables::wire::{Nft, Reply, Request, Verdict};
 
 use crate::foreign::forward_accept::{
@@ -52,24 +52,16 @@ pub(crate) fn entry_rules(admin: &str) -> [RequiredRule; 2] {
 /// Returns the two rules in `CNI-FORWARD` for a container's address. One accepts the container's outgoing packets, and
 /// the other accepts the responses.
 fn accept_rules(address: IpNet) -> [RequiredRule; 2] {
-    [
-        RequiredRule::last(
-            FILTER,
-            CNI_FORWARD,
-            &format!("-d {address} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"),
-        ),
-        RequiredRule::last(FILTER, CNI_FORWARD, &format!("-s {address} -j ACCEPT")),
-    ]
+    let responses = format!("-d {address} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT");
+    let outgoing = format!("-s {address} -j ACCEPT");
+    [responses, outgoing].map(|rule| RequiredRule::last(FILTER, CNI_FORWARD, &rule))
 }
 
-/// Returns the addresses in `CNM-FORWARD`, each with the [comment](KernelNames::comment) that identifies its
-/// attachment.
-pub(crate) fn list_owners(tables: &mut Tables<'_>) -> Result<Vec<(String, IpNet)>, KernelError> {
-    let owner_rules = tables.rules(FILTER, CNM_FORWARD, &|_| true)?;
-    Ok(owner_rules
-        .iter()
-        .filter_map(|owner_rule| Some((owner_rule.rule.comment()?.to_owned(), source(&owner_rule.rule)?)))
-        .collect())
+/// Returns the attachments in `CNM-FORWARD`, once for each address.
+pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
+    // An owner rule need not name an interface, so pass `""` (no interface) as the device.
+    let rule_owner = |rule: &Rule| RuleOwner::of_comment(rule.comment()?, "", Some(source(rule)?.addr()));
+    Ok(tables.rules(FILTER, CNM_FORWARD, &|_| true)?.iter().filter_map(|listed| rule_owner(&listed.rule)).collect())
 }
 
 /// The IPv4 or the IPv6 part of what the plugin `firewall` requests for an attachment.
@@ -261,14 +253,9 @@ fn unused_policy_rules(
     removed: &[ListedRule],
     kept: &[ListedRule],
 ) -> Result<Vec<ListedRule>, KernelError> {
-    let bridges = |owner_rules: &[ListedRule]| -> HashSet<String> {
-        owner_rules
-            .iter()
-            .filter_map(|owner_rule| Some(owner_rule.rule.out_interface.as_ref()?.value.clone()))
-            .collect()
-    };
-    let mut unused = bridges(removed);
-    let needed = bridges(kept);
+    let bridge_of = |owner_rule: &ListedRule| Some(owner_rule.rule.out_interface.as_ref()?.value.clone());
+    let mut unused: HashSet<String> = removed.iter().filter_map(bridge_of).collect();
+    let needed: HashSet<String> = kept.iter().filter_map(bridge_of).collect();
     unused.extend(known.iter().filter_map(FamilyForwarding::bridge).map(str::to_owned));
     let is_unused = |rule: &Rule| {
         let bridge = rule.in_interface.as_ref().or(rule.out_interface.as_ref());
@@ -345,7 +332,7 @@ pub(crate) fn is_by_reference(
     Ok(true)
 }
 
-/// The netlink requests for [`find_programs_with_rules`]. They ask whether `iptables-nft` has the chains `CNM-FORWARD`
+/// The netlink requests of [`find_programs`]. They ask whether `iptables-nft` has the chains `CNM-FORWARD`
 /// and `CNI-FORWARD`, each for IPv4 and IPv6.
 pub(crate) const REQUESTS: [Request<'static>; 4] = [
     Request::Chain(nft_table(Family::V4, FILTER), CNM_FORWARD),
@@ -354,11 +341,15 @@ pub(crate) const REQUESTS: [Request<'static>; 4] = [
     Request::Chain(nft_table(Family::V6, FILTER), CNI_FORWARD),
 ];
 
-/// Returns the iptables variants (nft, legacy) that may hold forwarding rules to delete.
-///
-/// `replies` are the kernel's replies to [`REQUESTS`]. In `known`, the caller passes the attachments to delete, if it
-/// knows their container addresses.
-pub(crate) fn find_programs_with_rules(
+/// Returns the iptables variants (nft, legacy) that may hold forwarding rules to delete. In `known`, the caller passes
+/// the attachments to delete, if it knows their container addresses.
+pub(crate) fn find_programs(mut nft: Option<&mut Nft>, known: &[&Forwarding]) -> Result<Vec<Program>, KernelError> {
+    let view = nft.as_mut().map(|nft| nft.ask(&REQUESTS)).transpose()?;
+    programs_of_replies(nft, &view.map(|view| view.replies).unwrap_or_default(), known)
+}
+
+/// Returns the result of [`find_programs`]. `replies` are the kernel's replies to [`REQUESTS`].
+pub(crate) fn programs_of_replies(
     mut nft: Option<&mut Nft>,
     replies: &[Reply],
     known: &[&Forwarding],

@@ -217,24 +217,16 @@ impl Target {
             // For IPv4, `SNAT` takes the number of address ranges (1), the flags (1 is `NF_NAT_RANGE_MAP_IPS`), and the
             // range's first and last address. The IPv6 structure below has the same fields, except for the number of
             // ranges.
-            Self::Snat(source @ IpAddr::V4(_)) => {
-                let one = 1u32.to_ne_bytes();
-                let address = octets(*source);
-                Extension::new(
-                    "SNAT",
-                    0,
-                    24,
-                    &[(0, &one), (4, &one), (offset::MIN_IP, &address), (offset::MAX_IP, &address)],
-                )
-            }
             Self::Snat(source) => {
-                let address = octets(*source);
-                Extension::new(
-                    "SNAT",
-                    1,
-                    40,
-                    &[(0, &1u32.to_ne_bytes()), (offset::MIN_ADDR, &address), (offset::MAX_ADDR, &address)],
-                )
+                let one = 1u32.to_ne_bytes();
+                let address = &octets(*source)[..];
+                if source.is_ipv6() {
+                    let values = [(0, &one[..]), (offset::MIN_ADDR, address), (offset::MAX_ADDR, address)];
+                    Extension::new("SNAT", 1, 40, &values)
+                } else {
+                    let values = [(0, &one[..]), (4, &one), (offset::MIN_IP, address), (offset::MAX_IP, address)];
+                    Extension::new("SNAT", 0, 24, &values)
+                }
             }
             Self::Dnat(destination) => {
                 let address = octets(destination.ip());
@@ -265,11 +257,8 @@ impl Target {
         let parse = || {
             Some(match name {
                 b"MASQUERADE" => Self::Masquerade,
-                b"SNAT" => Self::Snat(address_at(
-                    data,
-                    if family.is_v6() { offset::MIN_ADDR } else { offset::MIN_IP },
-                    family,
-                )?),
+                b"SNAT" if family.is_v6() => Self::Snat(address_at(data, offset::MIN_ADDR, family)?),
+                b"SNAT" => Self::Snat(address_at(data, offset::MIN_IP, family)?),
                 b"DNAT" => {
                     let port = u16::from_be_bytes(data.get(offset::MIN_PROTO..offset::MAX_PROTO)?.try_into().ok()?);
                     Self::Dnat(SocketAddr::new(address_at(data, offset::MIN_ADDR, family)?, port))

@@ -24,24 +24,26 @@
 //!   leave that way. If several networks provide a default route, the first of them is used.
 
 pub(crate) mod chains;
-mod container_chain;
 mod existing;
 mod planner;
 
 use std::collections::HashSet;
 
+use itertools::Itertools;
 use model::{AttachmentId, Family, KernelError, Publication, RuleOwner, attachment_of_iptables_comment};
 use nf_tables::wire::{Nft, Reply, Request};
 
-use self::chains::{HOSTPORT_DNAT, OLD_SNAT, RAW, dnat_chain, old_snat_chain, parse_redirection};
-use self::container_chain::{ContainerChain, PortRules};
+use self::chains::{
+    ContainerChain, HOSTPORT_DNAT, OLD_SNAT, PortRules, RAW, dnat_chain, old_snat_chain, parse_redirection,
+};
 use self::existing::ExistingPorts;
 use self::planner::Planner;
 use crate::iptables::change::Change;
 use crate::iptables::interfaces::{Interfaces, Selection};
 use crate::iptables::rule::{Rule, Target};
 use crate::iptables::tables::{
-    Iptables, NAT, RequiredRule, Tables, change_all, find_iptables_variants, variant_requests, variants_of_replies,
+    Iptables, NAT, RequiredRule, Tables, change_all, find_iptables_variants, holds_for_any_variant, read_variants,
+    variant_requests, variants_of_replies,
 };
 use crate::redirection::Redirection;
 
@@ -160,102 +162,80 @@ pub(crate) fn check_ports_free(
     Ok(())
 }
 
+/// Which rules of the published ports are compared.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Compared {
+    /// The rules that the reference plugin creates, too.
+    Reference,
+    /// The rules that only cnm creates.
+    Additions,
+}
+
 /// Returns a message for each missing rule of the published ports.
 pub(crate) fn compare(
     nft: Option<&mut Nft>,
     attachment: &AttachmentId,
     publication: &Publication,
+    compared: Compared,
 ) -> Result<Vec<String>, KernelError> {
     let planner = Planner::new(attachment, publication);
-    let missing = Iptables::host_default(planner.family, nft).read(&[NAT, RAW], |tables| planner.missing(tables))?;
-    Ok(missing.iter().map(RequiredRule::to_string).collect())
-}
-
-/// Like [`compare`], for the rules that the reference plugin does not create.
-pub(crate) fn compare_additions(
-    nft: Option<&mut Nft>,
-    attachment: &AttachmentId,
-    publication: &Publication,
-) -> Result<Vec<String>, KernelError> {
-    let planner = Planner::new(attachment, publication);
-    let mut iptables = Iptables::host_default(planner.family, nft);
-    let missing = iptables.read(&[NAT, RAW], |tables| planner.missing_additions(tables))?;
+    let missing = Iptables::host_default(planner.family, nft).read(&[NAT, RAW], |tables| match compared {
+        Compared::Reference => planner.missing(tables),
+        Compared::Additions => planner.missing_additions(tables),
+    })?;
     Ok(missing.iter().map(RequiredRule::to_string).collect())
 }
 
 /// Whether a variant of iptables redirects ports to the address of one of an attachment's `publications`, with the
 /// rules of any version of cnm or the reference plugin.
 pub(crate) fn exist(
-    mut nft: Option<&mut Nft>,
+    nft: Option<&mut Nft>,
     attachment: &AttachmentId,
     publications: &[&Publication],
 ) -> Result<bool, KernelError> {
     let name = dnat_chain(attachment);
     let targets = Selection::Only(publications.iter().map(|publication| publication.target).collect());
-    for program in find_iptables_variants(nft.as_deref_mut(), NAT, Some(&name))? {
-        let mut iptables = Iptables::new(program, nft.as_deref_mut());
-        let chain = iptables.read(&[NAT], |tables| ContainerChain::read(tables, &name))?;
-        if chain.ports.iter().any(|port| targets.contains(port.redirection.target.ip().into())) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    let leads_to_target = |port: &PortRules| targets.contains(port.redirection.target.ip().into());
+    holds_for_any_variant(nft, NAT, &name, |tables| {
+        Ok(ContainerChain::read(tables, &name)?.ports.iter().any(leads_to_target))
+    })
 }
 
 /// Lists the DNAT rules of all containers' published ports, from both `iptables-legacy` and `iptables-nft`.
-pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirection>, KernelError> {
-    let mut redirections = Vec::new();
-    for program in find_iptables_variants(nft.as_deref_mut(), NAT, Some(HOSTPORT_DNAT))? {
-        let mut iptables = Iptables::new(program, nft.as_deref_mut());
-        let rules = iptables.read(&[NAT], |tables| tables.all_rules(NAT, &|rule| parse_redirection(rule).is_some()))?;
-        let of_containers = rules.iter().filter(|listed| listed.chain.starts_with("CNI-DN-"));
-        redirections.extend(of_containers.filter_map(|listed| parse_redirection(&listed.rule)));
-    }
-    Ok(redirections)
-}
-
-/// Whether a variant of iptables has the chain that all published ports share.
-pub(crate) fn has_shared_chain(nft: &mut Nft) -> Result<bool, KernelError> {
-    super::tables::has_chain(Some(nft), NAT, HOSTPORT_DNAT)
+pub(crate) fn list_redirections(nft: Option<&mut Nft>) -> Result<Vec<Redirection>, KernelError> {
+    let is_dnat = |rule: &Rule| parse_redirection(rule).is_some();
+    let rules = read_variants(nft, NAT, Some(HOSTPORT_DNAT), |_, tables| tables.all_rules(NAT, &is_dnat))?;
+    let of_containers = rules.iter().filter(|listed| listed.chain.starts_with("CNI-DN-"));
+    Ok(of_containers.filter_map(|listed| parse_redirection(&listed.rule)).collect())
 }
 
 /// Lists the DNAT rules of one attachment's published ports.
 pub(crate) fn list_of_attachment(
-    mut nft: Option<&mut Nft>,
+    nft: Option<&mut Nft>,
     attachment: &AttachmentId,
 ) -> Result<Vec<Redirection>, KernelError> {
     let name = dnat_chain(attachment);
-    let mut redirections = Vec::new();
-    for program in find_iptables_variants(nft.as_deref_mut(), NAT, Some(&name))? {
-        let mut iptables = Iptables::new(program, nft.as_deref_mut());
-        let chain = iptables.read(&[NAT], |tables| ContainerChain::read(tables, &name))?;
-        redirections.extend(chain.ports.into_iter().map(|port| port.redirection));
-    }
-    Ok(redirections)
+    let ports = read_variants(nft, NAT, Some(&name), |_, tables| Ok(ContainerChain::read(tables, &name)?.ports))?;
+    Ok(ports.into_iter().map(|port| port.redirection).collect())
 }
 
 /// Returns the redirections of one container's `attachments`, in the order in which other machines meet them.
 pub(crate) fn list_in_order(
-    mut nft: Option<&mut Nft>,
+    nft: Option<&mut Nft>,
     attachments: &[AttachmentId],
 ) -> Result<Vec<Redirection>, KernelError> {
     let chains = Vec::from_iter(attachments.iter().map(dnat_chain));
     let is_for_all_clients =
         |rule: &Rule| rule.in_interface.is_none() && chains.iter().any(|chain| rule.jump() == Some(chain));
-    let mut redirections = Vec::new();
-    for program in find_iptables_variants(nft.as_deref_mut(), NAT, Some(HOSTPORT_DNAT))? {
-        let listed = Iptables::new(program, nft.as_deref_mut()).read(&[NAT], |tables| {
-            let mut jumps = tables.rules(NAT, HOSTPORT_DNAT, &is_for_all_clients)?;
-            jumps.dedup_by(|one, other| one.rule.jump() == other.rule.jump());
-            let mut rules = Vec::new();
-            for chain in jumps.iter().filter_map(|jump| jump.rule.jump()) {
-                rules.extend(tables.rules(NAT, chain, &|_| true)?);
-            }
-            Ok(rules)
-        })?;
-        redirections.extend(listed.iter().filter_map(|listed| parse_redirection(&listed.rule)));
-    }
-    Ok(redirections)
+    let listed = read_variants(nft, NAT, Some(HOSTPORT_DNAT), |_, tables| {
+        let jumps = tables.rules(NAT, HOSTPORT_DNAT, &is_for_all_clients)?;
+        let mut rules = Vec::new();
+        for chain in jumps.iter().filter_map(|jump| jump.rule.jump()).dedup() {
+            rules.extend(tables.rules(NAT, chain, &|_| true)?);
+        }
+        Ok(rules)
+    })?;
+    Ok(listed.iter().filter_map(|listed| parse_redirection(&listed.rule)).collect())
 }
 
 /// Returns the containers that have published ports.

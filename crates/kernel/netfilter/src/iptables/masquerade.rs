@@ -16,10 +16,12 @@ use ipnet::IpNet;
 use model::{AttachmentId, Family, KernelError, KernelNames, RuleOwner, attachment_of_iptables_comment};
 use nf_tables::wire::Nft;
 
-use crate::iptables::change::Change;
+use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::interfaces::{Interfaces, Selection};
 use crate::iptables::rule::{Rule, Target, comment};
-use crate::iptables::tables::{Iptables, NAT, RequiredRule, Tables, change_all, find_iptables_variants};
+use crate::iptables::tables::{
+    Iptables, NAT, RequiredRule, Tables, change_all, find_iptables_variants, holds_for_any_variant,
+};
 
 const POSTROUTING: &str = "POSTROUTING";
 
@@ -59,20 +61,15 @@ fn plan_deletion(tables: &mut Tables<'_>, chain: &str, selected: &Selection) -> 
         return Ok(Vec::new());
     }
 
-    let (mut to_delete, remaining_jumps): (Vec<_>, Vec<_>) = tables
-        .jumps(NAT, POSTROUTING, chain)?
-        .into_iter()
-        .partition(|jump| jump.chain == POSTROUTING && selected.contains(source(&jump.rule)));
+    let is_selected = |jump: &ListedRule| jump.chain == POSTROUTING && selected.contains(source(&jump.rule));
+    let (to_delete, remaining_jumps): (Vec<_>, Vec<_>) =
+        tables.jumps(NAT, POSTROUTING, chain)?.into_iter().partition(is_selected);
+    let mut changes: Vec<Change> = to_delete.into_iter().map(|jump| Change::Delete(NAT, jump)).collect();
     // The container's chain is unused once no jump from POSTROUTING remains. Ignore jumps from other chains, which
     // `Tables::jumps` also returns when it reads the rules with `iptables-save` instead of netlink.
-    let is_chain_unused = remaining_jumps.iter().all(|jump| jump.chain != POSTROUTING);
-    if is_chain_unused {
+    if remaining_jumps.iter().all(|jump| jump.chain != POSTROUTING) {
         // The container's chain cannot be deleted while a rule jumps to it, so delete other programs' jumps, too.
-        to_delete.extend(remaining_jumps);
-    }
-
-    let mut changes: Vec<Change> = to_delete.into_iter().map(|jump| Change::Delete(NAT, jump)).collect();
-    if is_chain_unused {
+        changes.extend(remaining_jumps.into_iter().map(|jump| Change::Delete(NAT, jump)));
         changes.push(Change::DeleteChain(NAT, chain.to_owned()));
     }
     Ok(changes)
@@ -161,24 +158,18 @@ pub(crate) fn compare(
 /// Whether a variant of iptables masquerades one of an attachment's `addresses`, with the rules of any version of cnm
 /// or the reference plugins.
 pub(crate) fn exists(
-    mut nft: Option<&mut Nft>,
+    nft: Option<&mut Nft>,
     attachment: &AttachmentId,
     addresses: &[IpNet],
 ) -> Result<bool, KernelError> {
     let chain = attachment.masquerade_chain();
     let selected = Selection::Only(addresses.to_vec());
     let is_source_nat = |rule: &Rule| matches!(rule.target, Some(Target::Masquerade | Target::Snat(_)));
-    for program in find_iptables_variants(nft.as_deref_mut(), NAT, Some(&chain))? {
-        let exists = Iptables::new(program, nft.as_deref_mut()).read(&[NAT], |tables| {
-            let has_jump =
-                tables.jumps(NAT, POSTROUTING, &chain)?.iter().any(|jump| selected.contains(source(&jump.rule)));
-            Ok(has_jump && !tables.rules(NAT, &chain, &is_source_nat)?.is_empty())
-        })?;
-        if exists {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    holds_for_any_variant(nft, NAT, &chain, |tables| {
+        let jumps = tables.jumps(NAT, POSTROUTING, &chain)?;
+        let has_jump = jumps.iter().any(|jump| selected.contains(source(&jump.rule)));
+        Ok(has_jump && !tables.rules(NAT, &chain, &is_source_nat)?.is_empty())
+    })
 }
 
 /// Deletes an attachment's masquerading rules. The rules of the container's other `interfaces` stay. `known` are the

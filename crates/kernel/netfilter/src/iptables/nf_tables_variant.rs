@@ -140,12 +140,8 @@ pub(crate) fn steps(
         }
 
         let translate = |rule| {
-            let error = || {
-                KernelError::other(
-                    "translate an iptables rule to nftables",
-                    "it has an unknown option; this is a bug in cnm, please report it",
-                )
-            };
+            let message = "it has an unknown option; this is a bug in cnm, please report it";
+            let error = || KernelError::other("translate an iptables rule to nftables", message);
             to_nft(rule, family, encoding).ok_or_else(error)
         };
         match change {
@@ -270,13 +266,10 @@ impl<'a> Parser<'a> {
         let loaded = self.loaded.take()?;
         let family = self.family;
         let rule = &mut self.rule;
-        let has_loaded = |selector: Selector| match (selector, loaded) {
-            // Ignore the length: a rule may load only the prefix of an address.
-            (
-                Selector::Payload { base, offset, .. },
-                Selector::Payload { base: loaded_base, offset: loaded_offset, .. },
-            ) => (base, offset) == (loaded_base, loaded_offset),
-            _ => selector == loaded,
+        // Ignore the length: a rule may load only the prefix of an address.
+        let start_of = |selector| match selector {
+            Selector::Payload { base, offset, .. } => Some((base, offset)),
+            _ => None,
         };
 
         // Older versions of iptables encode `-p` as a load of the IP header's protocol field, not as `meta l4proto`.
@@ -300,9 +293,9 @@ impl<'a> Parser<'a> {
                 (Selector::CT_STATUS, IPS_DST_NAT) => Match::Redirected,
                 _ => return None,
             });
-        } else if has_loaded(Selector::saddr(family)) {
+        } else if start_of(loaded) == start_of(Selector::saddr(family)) {
             rule.source = Some(Condition { is_negated, value: parse_subnet(family, bytes, mask)? });
-        } else if has_loaded(Selector::daddr(family)) {
+        } else if start_of(loaded) == start_of(Selector::daddr(family)) {
             rule.destination = Some(Condition { is_negated, value: parse_subnet(family, bytes, mask)? });
         } else if mask.is_some() {
             return None;

@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::fmt::{self, Display, Formatter};
 
 use model::{Family, KernelError};
-use nf_tables::wire::{ChainState, Nft, Reply, Request};
+use nf_tables::wire::{ChainState, Nft, Reply, Request, Table};
 
 use crate::errors::Errors;
 use crate::iptables::change::{Change, ListedRule};
@@ -51,7 +51,7 @@ pub(crate) struct RequiredRule {
 impl RequiredRule {
     /// Returns a rule that is added at the beginning of a chain. `rule` is the text after the chain's name.
     pub(crate) fn first(table: &'static str, chain: &str, rule: &str) -> Self {
-        Self { table, chain: chain.to_owned(), place: Place::First, rule: Rule::parse(rule) }
+        Self { place: Place::First, ..Self::last(table, chain, rule) }
     }
 
     /// Returns a rule that is added at the end of a chain.
@@ -116,7 +116,7 @@ impl<'a> Tables<'a> {
 
     pub(crate) fn has_chain(&mut self, table: &'static str, name: &str) -> Result<bool, KernelError> {
         match self {
-            Self::Netlink { nft, family } => Ok(chain_state(nft, *family, table, name)?.is_some()),
+            Self::Netlink { nft, family } => Ok(chain_state(nft, nft_table(*family, table), name)?.is_some()),
             Self::Saved { chains, .. } => Ok(chains.iter().any(|chain| (chain.table, chain.name) == (table, name))),
         }
     }
@@ -134,7 +134,7 @@ impl<'a> Tables<'a> {
     pub(crate) fn has_policy_drop(&mut self, table: &'static str, name: &str) -> Result<bool, KernelError> {
         match self {
             Self::Netlink { nft, family } => {
-                Ok(chain_state(nft, *family, table, name)?.is_some_and(|state| state.has_policy_drop))
+                Ok(chain_state(nft, nft_table(*family, table), name)?.is_some_and(|state| state.has_policy_drop))
             }
             Self::Saved { chains, .. } => Ok(chains.contains(&SavedChain { table, name, policy: "DROP" })),
         }
@@ -146,7 +146,7 @@ impl<'a> Tables<'a> {
     pub(crate) fn count_uses(&mut self, table: &'static str, name: &str) -> Result<usize, KernelError> {
         match self {
             Self::Netlink { nft, family } => {
-                Ok(chain_state(nft, *family, table, name)?.unwrap_or_default().use_count as usize)
+                Ok(chain_state(nft, nft_table(*family, table), name)?.unwrap_or_default().use_count as usize)
             }
             Self::Saved { rules, .. } => {
                 let is_use = |listed: &ListedRule| listed.chain == name || listed.rule.jump() == Some(name);
@@ -267,13 +267,8 @@ impl<'a> Tables<'a> {
     }
 }
 
-fn chain_state(
-    nft: &mut Nft,
-    family: Family,
-    table: &'static str,
-    name: &str,
-) -> Result<Option<ChainState>, KernelError> {
-    Ok(nft.ask(&[Request::Chain(nft_table(family, table), name)])?.replies[0].chain())
+fn chain_state(nft: &mut Nft, table: Table, name: &str) -> Result<Option<ChainState>, KernelError> {
+    Ok(nft.ask(&[Request::Chain(table, name)])?.replies[0].chain())
 }
 
 /// Returns the change that inserts a rule into a chain. `preceding` holds the existing rules that must stay before it.
@@ -387,24 +382,42 @@ pub(crate) fn variant_requests<'a>(table: &'static str, chain: Option<&'a str>) 
 
 /// Returns the result of [`find_iptables_variants`]. `replies` are the kernel's replies to [`variant_requests`].
 pub(crate) fn variants_of_replies(replies: &[Reply], table: &str) -> Result<Vec<Program>, KernelError> {
-    let mut found_in_nft = Vec::new();
-    for (family, reply) in Family::BOTH.into_iter().zip(replies) {
-        if reply.exists() {
-            found_in_nft.push(family);
-        }
-    }
-    candidate_variants(&found_in_nft, table)
+    let found_in_nft = Family::BOTH.into_iter().zip(replies).filter(|(_, reply)| reply.exists());
+    candidate_variants(&Vec::from_iter(found_in_nft.map(|(family, _)| family)), table)
 }
 
-/// Whether `iptables-nft` or `iptables-legacy` has a chain with this name.
-pub(crate) fn has_chain(mut nft: Option<&mut Nft>, table: &'static str, chain: &str) -> Result<bool, KernelError> {
+/// Calls `read` for each result of [`find_iptables_variants`], and concatenates the lists that it returns.
+pub(crate) fn read_variants<T>(
+    mut nft: Option<&mut Nft>,
+    table: &'static str,
+    chain: Option<&str>,
+    mut read: impl FnMut(Program, &mut Tables<'_>) -> Result<Vec<T>, KernelError>,
+) -> Result<Vec<T>, KernelError> {
+    let mut all = Vec::new();
+    for program in find_iptables_variants(nft.as_deref_mut(), table, chain)? {
+        all.extend(Iptables::new(program, nft.as_deref_mut()).read(&[table], |tables| read(program, tables))?);
+    }
+    Ok(all)
+}
+
+/// Whether `test` holds for one of the variants in which `chain` may exist.
+pub(crate) fn holds_for_any_variant(
+    mut nft: Option<&mut Nft>,
+    table: &'static str,
+    chain: &str,
+    test: impl Fn(&mut Tables<'_>) -> Result<bool, KernelError>,
+) -> Result<bool, KernelError> {
     for program in find_iptables_variants(nft.as_deref_mut(), table, Some(chain))? {
-        let mut iptables = Iptables::new(program, nft.as_deref_mut());
-        if iptables.read(&[table], |tables| tables.has_chain(table, chain))? {
+        if Iptables::new(program, nft.as_deref_mut()).read(&[table], &test)? {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// Whether `iptables-nft` or `iptables-legacy` has a chain with this name.
+pub(crate) fn has_chain(nft: Option<&mut Nft>, table: &'static str, chain: &str) -> Result<bool, KernelError> {
+    holds_for_any_variant(nft, table, chain, |tables| tables.has_chain(table, chain))
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use nf_tables::wire::{
 use system::file::{self, Access, Durability};
 use system::user_namespace::{netns_inode, run_path};
 
-use crate::errors::NO_NFTABLES_ERRORS;
+use crate::errors::open_nftables;
 use crate::foreign::forward_accept::CNI_FORWARD;
 use crate::iptables::interfaces::ListLinks;
 use crate::iptables::nf_tables_variant::nft_table;
@@ -70,10 +70,7 @@ fn close_ports(nft: &mut Nft, list_links: ListLinks) -> Result<(), KernelError> 
 }
 
 fn are_ports_closed() -> Result<bool, KernelError> {
-    match Nft::open(&[Request::Table(CLOSING_TABLE)]) {
-        Err(error) if NO_NFTABLES_ERRORS.contains(&error.errno) => Ok(false),
-        opened => Ok(opened?.1.replies[0].exists()),
-    }
+    Ok(open_nftables(Request::Table(CLOSING_TABLE))?.is_some_and(|(_, table)| table.exists()))
 }
 
 fn open_ports() -> Result<(), KernelError> {

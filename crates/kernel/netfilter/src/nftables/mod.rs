@@ -16,6 +16,7 @@
 
 mod conflict;
 pub(crate) mod definition;
+mod elements;
 pub(crate) mod features;
 pub(crate) mod ingress;
 pub(crate) mod layout;

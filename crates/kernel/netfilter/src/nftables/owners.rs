@@ -17,7 +17,7 @@ use ipnet::IpNet;
 use model::{AttachmentId, ForwardingBackend, Intent, KernelError, KernelNames, OwnerTag, RuleOwner};
 use nf_tables::wire::{Element, Nft};
 
-use crate::foreign::forward_accept::InboundConnections;
+use crate::foreign::forward_accept::{InboundConnections, forwardings};
 use crate::foreign::marker_chains;
 use crate::nftables::definition::{CHAIN_OWNERS, Scope, SharedChain};
 use crate::nftables::features::{allow_lists, ingress_policy, masquerade};
@@ -84,10 +84,8 @@ pub(crate) fn find_contradicting(
     }
 
     let mut required_elements = RequiredObjects::for_intents(attachment, intents).elements;
-    for intent in intents {
-        if let Intent::Forward(forwarding) = intent
-            && forwarding.forwarding_backend == ForwardingBackend::Iptables
-        {
+    for forwarding in forwardings(intents) {
+        if forwarding.forwarding_backend == ForwardingBackend::Iptables {
             required_elements.extend(RequiredObjects::beside_iptables(attachment, forwarding).elements);
         }
     }

@@ -131,15 +131,15 @@ impl RequiredObjects {
                 }
                 Intent::Ingress { device, family } => {
                     // Like a container subnet, the range of the ingress addresses needs accept rules.
-                    let addresses = ingress_addresses(*family);
-                    required.add_network_chain(
-                        attachment,
-                        SharedChain::of_subnet(&marker_chains::ACCEPT_ALL, device, addresses),
-                    );
+                    let marker = SharedChain::of_subnet(&marker_chains::ACCEPT_ALL, device, ingress_addresses(*family));
+                    required.add_network_chain(attachment, marker);
                     required.add_network_chain(attachment, ingress::addresses_chain(device, *family));
                     required.add_base(&ingress::hosts::BASE);
                 }
-                Intent::Forward(forwarding) => required.add_forwarding(attachment, forwarding),
+                Intent::Forward(forwarding) if forwarding.forwarding_backend != ForwardingBackend::Iptables => {
+                    let chains = marker_chains::forwarding_chains(&marker_chains::ACCEPT, forwarding);
+                    required.add_forwarding_chains(attachment, forwarding.shared, chains);
+                }
                 Intent::AcceptRouted(subnet) => {
                     required.add_network_chain(attachment, marker_chains::routed_chain(*subnet))
                 }
@@ -150,6 +150,7 @@ impl RequiredObjects {
                     required.elements.extend(endpoint_elements(attachment, std::slice::from_ref(intent)));
                 }
                 Intent::Masquerade { backend: Backend::Iptables, .. }
+                | Intent::Forward(_)
                 | Intent::Publish(_)
                 | Intent::Restrict(_)
                 | Intent::Vxlan { .. } => {}
@@ -234,10 +235,8 @@ impl RequiredObjects {
         let mut required = Self::default();
         for intent in intents {
             if let Intent::Masquerade { device, address, backend: Backend::Iptables, .. } = intent {
-                required.add_network_chain(
-                    attachment,
-                    SharedChain::of_subnet(&masquerade::BESIDE_IPTABLES, device, *address),
-                );
+                let chain = SharedChain::of_subnet(&masquerade::BESIDE_IPTABLES, device, *address);
+                required.add_network_chain(attachment, chain);
             }
         }
         required
@@ -300,11 +299,8 @@ impl RequiredObjects {
     /// Returns the chains, sets and elements that the plugin `firewall` needs in `inet cnm` if its backend is iptables.
     pub(crate) fn beside_iptables(attachment: &AttachmentId, forwarding: &Forwarding) -> Self {
         let mut required = Self::default();
-        required.add_forwarding_chains(
-            attachment,
-            forwarding.shared,
-            marker_chains::chains_beside_iptables(forwarding),
-        );
+        let chains = marker_chains::forwarding_chains(&marker_chains::ACCEPT_BESIDE_IPTABLES, forwarding);
+        required.add_forwarding_chains(attachment, forwarding.shared, chains);
         required
     }
 
@@ -320,18 +316,6 @@ impl RequiredObjects {
             required.add_base(base);
         }
         required
-    }
-
-    /// Adds the chains of the plugin `firewall`, unless its backend is iptables. [`Self::beside_iptables`] returns the
-    /// chains for that backend.
-    fn add_forwarding(&mut self, attachment: &AttachmentId, forwarding: &Forwarding) {
-        if forwarding.forwarding_backend != ForwardingBackend::Iptables {
-            self.add_forwarding_chains(
-                attachment,
-                forwarding.shared,
-                marker_chains::firewall_plugin_chains(forwarding),
-            );
-        }
     }
 
     /// Adds the `chains` of the plugin `firewall` to the required objects.

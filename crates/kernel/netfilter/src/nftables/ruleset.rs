@@ -9,6 +9,7 @@
 mod deletion;
 mod snapshot;
 
+use itertools::Itertools;
 use model::errno::EEXIST;
 use model::{AttachmentId, Intent, KernelError, OwnerTag, RuleConflict, RuleOwner};
 use nf_tables::definition::{BRIDGE, INET};
@@ -153,18 +154,20 @@ fn create_chains_with_installed_form(nft: &mut Nft, required: &RequiredObjects) 
     plan_chains(nft, &required)
 }
 
-/// Returns the conflicts with existing chains and set elements that would make [`install`] fail. Changes nothing.
+/// Returns the conflicts with existing chains and set elements that would make [`install`] fail for `chains`. For
+/// example, another network may already masquerade an overlapping subnet on the same bridge. Changes nothing.
 ///
 /// A chain that is left over from an earlier configuration of the same network does not count as a conflict, because
 /// ADD would delete that chain.
 pub(crate) fn find_conflicts(
     nft: &mut Nft,
-    required: &RequiredObjects,
+    chains: Vec<SharedChain>,
     attachment: &AttachmentId,
     intents: &[Intent],
 ) -> Result<Vec<RuleConflict>, KernelError> {
+    let required = RequiredObjects { chains, ..RequiredObjects::default() };
     let mut conflicts = Vec::new();
-    for (wanted, mut existing) in look_up(nft, required, &[])?.elements {
+    for (wanted, mut existing) in look_up(nft, &required, &[])?.elements {
         if existing.is_none() {
             existing = find_overlap(nft, &wanted, &[])?;
         }
@@ -253,7 +256,7 @@ pub(crate) fn compare_bases(nft: &mut Nft, bases: &[&'static Base]) -> Result<Ve
         return Ok(Vec::new());
     }
     // A base is a static, so its address identifies it.
-    let name = Vec::from_iter(bases.iter().map(|base| format!("{:p}", *base))).join(" ");
+    let name = bases.iter().map(|base| format!("{:p}", *base)).join(" ");
     let required = RequiredObjects { bases: bases.to_vec(), ..RequiredObjects::default() };
     nft.compare_once(&name, |nft| look_up(nft, &required, &[])?.compare_chains(nft))
 }

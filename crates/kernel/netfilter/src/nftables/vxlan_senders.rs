@@ -14,10 +14,12 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 
+use itertools::Itertools;
 use model::{ControlPlane, Intent, KernelError, OwnerTag, VxlanSenders};
 use nf_tables::definition::{Chain, INET};
 use nf_tables::wire::{Element, Key, MAX_STEPS, Nft, Reply, Request, Step, View};
 
+use crate::nftables::elements::transact_in_parts;
 use crate::nftables::required::RequiredObjects;
 use crate::nftables::ruleset::{self, has_selected_owner, look_up};
 use crate::nftables::vxlan::{BASE, DISPATCH_CHAIN, OVERLAYS, Overlay, Senders, control_plane_label};
@@ -59,8 +61,7 @@ impl RequiredOverlay {
         // Sort the senders, so that their hash does not depend on their order in the configuration.
         senders.sort_by(|one, two| one.key.cmp(&two.key));
         senders.dedup();
-        let sender_names: Vec<String> = senders.iter().map(ToString::to_string).collect();
-        let comment = OwnerTag::shared_comment_with_hash(network, &sender_names.join("\n"));
+        let comment = OwnerTag::shared_comment_with_hash(network, &senders.iter().join("\n"));
         Self { overlay, registration: overlay.registration(comment), senders }
     }
 
@@ -131,19 +132,8 @@ pub(crate) fn of_other_control_planes(nft: &mut Nft) -> Result<Vec<u32>, KernelE
 /// Creates the missing chains, sets and rules that filter the VXLAN packets of the overlays in `intents`. Also updates
 /// each overlay's sets of allowed senders if the configured senders have changed.
 pub(crate) fn install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Result<(), KernelError> {
-    for wanted in RequiredOverlay::of(network, intents) {
-        // A transaction holds at most `MAX_STEPS` changes, so an overlay with many hosts needs several transactions.
-        let mut is_complete = false;
-        while !is_complete {
-            nft.transact(|nft| {
-                let (generation, mut steps) = wanted.plan(nft)?;
-                is_complete = steps.len() <= MAX_STEPS;
-                steps.truncate(MAX_STEPS);
-                Ok((Some(generation), steps))
-            })?;
-        }
-    }
-    Ok(())
+    // An overlay with many hosts needs several transactions.
+    RequiredOverlay::of(network, intents).try_for_each(|wanted| transact_in_parts(nft, |nft| wanted.plan(nft)))
 }
 
 /// Whether the kernel has the registrations of the overlays in `intents`, with whichever senders.
@@ -243,11 +233,8 @@ pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     let is_network_tag = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
     nft.transact(|nft| {
         let generation = nft.generation()?;
-        let registrations: Vec<Element> = nft
-            .elements(&[&OVERLAYS])?
-            .into_iter()
-            .filter(|overlay| has_selected_owner(overlay, &is_network_tag))
-            .collect();
+        let mut registrations = nft.elements(&[&OVERLAYS])?;
+        registrations.retain(|registration| has_selected_owner(registration, &is_network_tag));
         let mut steps = Vec::new();
         for overlay in registrations.iter().filter_map(Overlay::from_registration) {
             let name = overlay.chain().name;

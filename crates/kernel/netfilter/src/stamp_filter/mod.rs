@@ -151,11 +151,6 @@ impl StampFilters {
     }
 }
 
-/// Whether `bridge` has the filters for both directions, so that nothing passes until its allow-lists are restored.
-pub fn is_closed_without_rules(bridge: &str) -> Result<bool, KernelError> {
-    Ok(StampFilters::read(bridge)?.is_some_and(|filters| filters.installed == Direction::BOTH))
-}
-
 /// Deletes the filters of an interface, if it has any.
 pub(crate) fn delete(device: &str) -> Result<(), KernelError> {
     StampFilters::read(device)?.map_or(Ok(()), |filters| filters.replace(&[]))

@@ -1,12 +1,12 @@
 //! Finds the iptables rules that other containers, and a container's other networks, have for the same host ports.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 
+use itertools::Itertools;
 use model::errno::EADDRINUSE;
 use model::{AttachmentId, Family, KernelError, Publication, PublishedPort};
 
-use super::chains::{HOSTPORT_DNAT, NO_DEFAULT_ROUTE, dnat_chain, parse_redirection};
-use super::container_chain::jump_ports;
+use super::chains::{HOSTPORT_DNAT, NO_DEFAULT_ROUTE, dnat_chain, jump_ports, parse_redirection};
 use crate::iptables::change::ListedRule;
 use crate::iptables::rule::{Match, Rule};
 use crate::iptables::tables::{NAT, Tables};
@@ -65,11 +65,8 @@ impl ExistingPorts {
     ) -> Result<Self, KernelError> {
         let family = Family::of(publication.target.addr());
         let own_chain = dnat_chain(attachment);
-        let mut wanted: HashMap<HostPort, Vec<&PublishedPort>> = HashMap::new();
-        for port in publication.ports.iter().filter(|port| port.is_of(family)) {
-            let key = HostPort { family, protocol: port.protocol, port: port.port };
-            wanted.entry(key).or_default().push(port);
-        }
+        let of_family = publication.ports.iter().filter(|port| port.is_of(family));
+        let wanted = of_family.into_group_map_by(|port| HostPort { family, protocol: port.protocol, port: port.port });
 
         let numbers: HashSet<u16> = wanted.keys().map(|key| key.port).collect();
         let is_wanted = |jump: &Rule| jump_ports(jump).iter().any(|port| numbers.contains(port));

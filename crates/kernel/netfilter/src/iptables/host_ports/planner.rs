@@ -8,12 +8,15 @@
 use std::collections::HashSet;
 
 use ipnet::IpNet;
+use itertools::Itertools;
 use model::errno::ENOENT;
 use model::{AttachmentId, Family, Hairpin, KernelError, KernelNames, Publication, SetMark};
 
 use super::Occasion;
-use super::chains::{HOSTPORT_DNAT, HOSTPORT_MASQ, HOSTPORT_SETMARK, NO_DEFAULT_ROUTE, RAW, dnat_chain};
-use super::container_chain::{ContainerChain, PortRules, jump_ports};
+use super::chains::{
+    ContainerChain, HOSTPORT_DNAT, HOSTPORT_MASQ, HOSTPORT_SETMARK, NO_DEFAULT_ROUTE, PortRules, RAW, dnat_chain,
+    jump_ports,
+};
 use super::existing::ExistingPorts;
 use crate::iptables::change::Change;
 use crate::iptables::interfaces::Interfaces;
@@ -162,9 +165,8 @@ impl<'a> Planner<'a> {
         let comment = comment_with_ellipsis(&format!("dnat {}", self.attachment.iptables_comment()));
         // The conditions are the iptables arguments from `conditionsV4` or `conditionsV6`.
         let is_plain = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "!-_./:,@=+%".contains(c));
-        let conditions = self.publication.conditions.iter();
-        let conditions: Vec<String> =
-            conditions.map(|word| if is_plain(word) { word.clone() } else { quote(word) }).collect();
+        let words = self.publication.conditions.iter();
+        let conditions = words.map(|word| if is_plain(word) { word.clone() } else { quote(word) }).join(" ");
 
         let mut rules = Vec::new();
         for protocol in PROTOCOLS {
@@ -173,7 +175,7 @@ impl<'a> Planner<'a> {
                 let packets = format!("-p {protocol} {comment} -m multiport --dports {}", chunk.join(","));
                 let mut jump = RequiredRule::last(NAT, HOSTPORT_DNAT, &format!("{packets} -j {}", self.chain));
                 if !conditions.is_empty() {
-                    jump.rule.matches.push(Match::Other(conditions.join(" ")));
+                    jump.rule.matches.push(Match::Other(conditions.clone()));
                 }
                 rules.push(jump);
             }

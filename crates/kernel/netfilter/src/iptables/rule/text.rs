@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt::{self, Display, Formatter};
 
+use itertools::Itertools;
 use model::{Family, Protocol};
 
 use crate::iptables::rule::{Condition, Match, PROTOCOLS, Rule, Target};
@@ -17,7 +18,7 @@ impl Rule {
             let values: Vec<&str> = option.iter().map(|word| word.value.as_ref()).collect();
             let (name, is_negated) = values[0].strip_prefix("! ").map_or((values[0], false), |name| (name, true));
             if rule.set_option(is_negated, name, &values[1..]).is_none() {
-                let written = option.iter().map(|word| word.written).collect::<Vec<_>>().join(" ");
+                let written = option.iter().map(|word| word.written).join(" ");
                 match name {
                     "-j" => rule.target = Some(Target::Other(written)),
                     _ => rule.matches.push(Match::Other(written)),
@@ -217,10 +218,7 @@ impl Display for Rule {
                 Match::DestinationPort(port) => {
                     write!(f, " -m {} --dport {port}", protocol.as_deref().unwrap_or_default())?
                 }
-                Match::DestinationPorts(ports) => {
-                    let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
-                    write!(f, " -m multiport --dports {}", ports.join(","))?;
-                }
+                Match::DestinationPorts(ports) => write!(f, " -m multiport --dports {}", ports.iter().format(","))?,
                 Match::Mark(value, u32::MAX) => write!(f, " -m mark --mark {value:#x}")?,
                 Match::Mark(value, mask) => write!(f, " -m mark --mark {value:#x}/{mask:#x}")?,
                 Match::OtherMark(value) => write!(f, " -m mark ! --mark {value:#x}")?,

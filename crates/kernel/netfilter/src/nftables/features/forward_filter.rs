@@ -25,7 +25,7 @@ const HOOK: Hook = Hook::filter(HookPoint::Forward, -1);
 /// The chain that takes over from [`CHAIN`] for packets that belong to no established connection.
 const NEW_CHAIN: &str = "firewall-forward-new";
 pub(crate) const ADMIN: &str = "admin";
-/// The chain that marks responses. The module `foreign::response_marks` adds its rules.
+/// The chain that marks responses. The module `foreign::iptables_standby` adds its rules.
 pub(crate) const MARK_CHAIN: &str = "mark-responses";
 /// The chain that drops packets from masqueraded subnets if they would leave without NAT (`ct state invalid`).
 const INVALID_CHAIN: &str = "masqueraded-invalid";

@@ -50,12 +50,7 @@ pub(crate) static SUBNET: ChainKind = ChainKind {
     scope: Scope::Subnet,
     base: &BASE,
     rules: |chain| {
-        subnet_rules(
-            chain,
-            Rule::default()
-                .then([Expression::Masquerade])
-                .comment("give packets that leave the subnet the host's address"),
-        )
+        subnet_rules(chain, [Expression::Masquerade], "give packets that leave the subnet the host's address")
     },
     elements,
     purpose: "masquerade",
@@ -70,10 +65,7 @@ pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
         let address = chain.arguments.first().and_then(|text| text.replace('_', ":").parse::<IpAddr>().ok());
         let Some(address) = address else { return Vec::new() };
         let snat = [Expression::Immediate(octets(address)), Expression::Snat { family: Family::of(address) }];
-        subnet_rules(
-            chain,
-            Rule::default().then(snat).comment("give packets that leave the subnet the network's outbound address"),
-        )
+        subnet_rules(chain, snat, "give packets that leave the subnet the network's outbound address")
     },
     ..SUBNET
 };
@@ -104,16 +96,16 @@ pub(crate) fn chain(device: &str, address: IpNet, outbound: Option<IpAddr>) -> S
     SharedChain::of_subnet(kind, device, address).with_arguments(outbound)
 }
 
-/// Returns the two rules of a subnet's chain.
-fn subnet_rules(chain: &SharedChain, source_nat: Rule) -> Vec<Rule> {
-    // Skip NAT for packets that stay inside the subnet, so that a container sees its peer's real address.
-    let inside = chain.subnet.map(|subnet| {
-        Rule::default()
-            .daddr(subnet)
-            .verdict(Verdict::Return)
-            .comment("keep the source address of packets that stay in the subnet")
-    });
-    inside.into_iter().chain([source_nat]).collect()
+/// Returns the two rules of a subnet's chain. `reason` is the comment of the rule with `source_nat`.
+fn subnet_rules(chain: &SharedChain, source_nat: impl IntoIterator<Item = Expression>, reason: &str) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    if let Some(subnet) = chain.subnet {
+        // Skip NAT for packets that stay inside the subnet, so that a container sees its peer's real address.
+        let inside = Rule::default().daddr(subnet).verdict(Verdict::Return);
+        rules.push(inside.comment("keep the source address of packets that stay in the subnet"));
+    }
+    rules.push(Rule::default().then(source_nat).comment(reason));
+    rules
 }
 
 /// Whether a chain masquerades a subnet.

@@ -11,17 +11,15 @@
 //! 3. On host 2, this module's rule looks up the source address in a map, and sets the destination MAC address to the
 //!    address of host 1.
 
-use std::collections::HashMap;
-
 use ipnet::IpNet;
 use model::{Family, KernelError, Mac};
 use nf_tables::definition::{BRIDGE, Chain};
 use nf_tables::wire::{
-    DataType, Element, Expression, FIRST_REGISTER, Hook, Key, MAX_STEPS, Nft, Request, Rule, Selector, Set, Step,
-    Value, register,
+    DataType, Element, Expression, FIRST_REGISTER, Hook, Key, Nft, Request, Rule, Selector, Set, Step, Value, register,
 };
 
 use crate::nftables::definition::Base;
+use crate::nftables::elements::{plan_steps, transact_in_parts};
 
 /// The map that finds the forwarding host, to which a container's response must return.
 ///
@@ -95,40 +93,16 @@ impl IngressHost {
 /// All other elements are deleted, so `hosts` must cover all overlays. Does nothing if no ADD has created the chain
 /// that uses these maps.
 pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelError> {
-    let mut is_complete = false;
-    while !is_complete {
-        nft.transact(|nft| {
-            let generation = nft.generation()?;
-            if !nft.ask(&[Request::Chain(BRIDGE, "ingress-hosts-prerouting")])?.replies[0].exists() {
-                is_complete = true;
-                return Ok((None, Vec::new()));
-            }
+    transact_in_parts(nft, |nft| {
+        let generation = nft.generation()?;
+        if !nft.ask(&[Request::Chain(BRIDGE, "ingress-hosts-prerouting")])?.replies[0].exists() {
+            return Ok((generation, Vec::new()));
+        }
 
-            let existing = nft.elements(&[&HOSTS4, &HOSTS6])?;
-            let mut existing: HashMap<_, Element> =
-                existing.into_iter().map(|element| ((element.set.name, element.key.clone()), element)).collect();
-            let mut replaced = Vec::new();
-            let mut missing = Vec::new();
-            for wanted in hosts.iter().map(IngressHost::element) {
-                match existing.remove(&(wanted.set.name, wanted.key.clone())) {
-                    Some(old) if old == wanted => {}
-                    old => {
-                        replaced.extend(old);
-                        missing.push(wanted);
-                    }
-                }
-            }
-
-            // The ranges of a set must never overlap, so delete before adding.
-            let mut steps: Vec<Step> = existing.into_values().map(Step::DeleteElement).collect();
-            steps.extend(replaced.into_iter().map(Step::DeleteElement));
-            steps.extend(missing.into_iter().map(Step::AddElement));
-            // A transaction must fit into the netlink socket's buffer, so send at most `MAX_STEPS` changes. The next
-            // iteration reads the maps again, and finds the changes that remain.
-            is_complete = steps.len() <= MAX_STEPS;
-            steps.truncate(MAX_STEPS);
-            Ok((Some(generation), steps))
-        })?;
-    }
-    Ok(())
+        let existing = nft.elements(&[&HOSTS4, &HOSTS6])?;
+        let mut steps = plan_steps(existing, hosts.iter().map(IngressHost::element).collect());
+        // The ranges of a set must never overlap, so delete before adding.
+        steps.sort_by_key(|step| matches!(step, Step::AddElement(_)));
+        Ok((generation, steps))
+    })
 }

@@ -20,6 +20,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use itertools::Itertools;
 use model::errno::{EBUSY, EEXIST, ENOENT};
 use model::{Family, KernelError, Protocol, is_ingress_address};
 use netlink::read_ip;
@@ -125,13 +126,16 @@ fn plan_chains(
         nft.elements(&[&PORTS])?.into_iter().map(|element| (element.key.clone(), element)).collect();
     // The map `PORTS` is enough to find all stale chains, because every chain has at least one map element that jumps
     // to it. A chain is created in the same transaction as its first element, and deleted together with its last.
-    let mut jumps = JumpCounts::count(existing.values(), wanted);
+    let jump_counts = existing.values().filter_map(Element::target).map(str::to_owned).counts();
+    let (jumps_to_wanted, mut jumps_to_stale): (JumpCounts, JumpCounts) =
+        jump_counts.into_iter().partition(|(chain, _)| wanted.contains_key(chain));
 
     let mut changes = Vec::new();
     let mut last_set_id = 0;
     for ((name, chain), reply) in wanted.iter().zip(replies) {
         // Find out whether the chain has rules, without listing them.
-        let has_rules = reply.chain().is_some_and(|state| state.use_count > jumps.count_to_wanted(name));
+        let jump_count = jumps_to_wanted.get(name).copied().unwrap_or_default();
+        let has_rules = reply.chain().is_some_and(|state| state.use_count as usize > jump_count);
         let mut change = Change::new();
         if !has_rules || earlier_chains.get(name) != Some(chain) {
             change = chain.plan_rules(&mut last_set_id);
@@ -142,7 +146,7 @@ fn plan_chains(
             let jump = Element { verdict: Some(Verdict::Jump(name.clone())), ..Element::new(&PORTS, port_key(port)) };
             let old = existing.remove(&jump.key);
             if old.as_ref() != Some(&jump) {
-                change.extend(old.into_iter().flat_map(|old| jumps.delete(old)));
+                change.extend(old.into_iter().flat_map(|old| plan_jump_deletion(old, &mut jumps_to_stale)));
                 change.push(Step::AddElement(jump));
             }
             // A chain can serve so many ports that their map elements do not fit into one transaction. So make a
@@ -154,48 +158,25 @@ fn plan_chains(
     }
 
     written.extend(existing.values().filter_map(port_of));
-    changes.extend(existing.into_values().map(|old| jumps.delete(old)));
+    changes.extend(existing.into_values().map(|old| plan_jump_deletion(old, &mut jumps_to_stale)));
     Ok(changes)
 }
 
 /// How many elements of [`PORTS`] jump to each chain.
-struct JumpCounts {
-    /// For each chain that must exist after the update, the number of elements of [`PORTS`] that jump to it.
-    to_wanted: HashMap<String, u32>,
-    /// For each chain that must be deleted, the number of elements of [`PORTS`] that still jump to it.
-    to_stale: HashMap<String, u32>,
-}
+type JumpCounts = HashMap<String, usize>;
 
-impl JumpCounts {
-    fn count<'a>(elements: impl Iterator<Item = &'a Element>, wanted: &BTreeMap<String, PortChain<'_>>) -> Self {
-        let mut to_wanted = HashMap::new();
-        let mut to_stale = HashMap::new();
-        for chain in elements.filter_map(Element::target) {
-            let counts = if wanted.contains_key(chain) { &mut to_wanted } else { &mut to_stale };
-            *counts.entry(chain.to_owned()).or_default() += 1;
+/// Plans to delete an element of the map `PORTS`. Also deletes the element's target chain, if that chain is stale and
+/// no other element jumps to it.
+fn plan_jump_deletion(element: Element, jumps_to_stale: &mut JumpCounts) -> Change {
+    let chain = element.target().unwrap_or_default().to_owned();
+    let mut change = vec![Step::DeleteElement(element)];
+    if let Some(count) = jumps_to_stale.get_mut(&chain) {
+        *count -= 1;
+        if *count == 0 {
+            change.push(Step::DeleteChain(INET, chain));
         }
-        Self { to_wanted, to_stale }
     }
-
-    /// Returns how many elements of the map `PORTS` jumped to `chain` before the update. `chain` must be one of the
-    /// chains that exist after the update; for any other chain, the result is 0.
-    fn count_to_wanted(&self, chain: &str) -> u32 {
-        self.to_wanted.get(chain).copied().unwrap_or_default()
-    }
-
-    /// Plans to delete an element of the map `PORTS`. Also deletes the element's target chain, if that chain is stale
-    /// and no other element jumps to it.
-    fn delete(&mut self, element: Element) -> Change {
-        let chain = element.target().unwrap_or_default().to_owned();
-        let mut change = vec![Step::DeleteElement(element)];
-        if let Some(count) = self.to_stale.get_mut(&chain) {
-            *count -= 1;
-            if *count == 0 {
-                change.push(Step::DeleteChain(INET, chain));
-            }
-        }
-        change
-    }
+    change
 }
 
 /// Returns the port of an element of [`PORTS`].

@@ -43,12 +43,13 @@ pub(crate) fn install(
         return Ok(());
     }
 
-    let chain = chain_name(&attachment.tag());
+    let tag = attachment.tag();
+    let chain = chain_name(&tag);
     let mut script = format!("add chain inet cnm {chain}\nflush chain inet cnm {chain}\n");
     // Insert the jumps in place of an earlier ADD's jumps, so that the attachment keeps its precedence over other
     // containers. They must also precede the look-up of the ingress ports, which matches all clients.
     let rules = nft.rules(INET, CONDITIONAL_CHAIN)?;
-    let next_rule = rules.iter().find(|rule| is_jump_of(rule, &attachment.tag()) || is_ingress_lookup(rule));
+    let next_rule = rules.iter().find(|rule| is_jump_of(rule, &tag) || rule.comment == INGRESS_LOOKUP_COMMENT);
     let add_jump = match next_rule {
         Some(rule) => format!("insert rule inet cnm {CONDITIONAL_CHAIN} position {}", rule.handle),
         None => format!("add rule inet cnm {CONDITIONAL_CHAIN}"),
@@ -58,7 +59,7 @@ pub(crate) fn install(
         let comment = attachment.comment();
         script.push_str(&format!("{add_jump} {} jump {chain} comment \"{comment}\"\n", matches(publication)));
     }
-    for rule in rules.iter().filter(|rule| is_jump_of(rule, &attachment.tag())) {
+    for rule in rules.iter().filter(|rule| is_jump_of(rule, &tag)) {
         script.push_str(&format!("delete rule inet cnm {CONDITIONAL_CHAIN} handle {}\n", rule.handle));
     }
     run_nft(&script)
@@ -108,10 +109,6 @@ pub(super) fn matches(publication: &Publication) -> String {
 /// Whether a rule of [`CONDITIONAL_CHAIN`] jumps to the chain with an attachment's DNAT rules.
 fn is_jump_of(rule: &ListedRule, tag: &OwnerTag) -> bool {
     OwnerTag::read(&rule.comment).as_ref() == Some(tag)
-}
-
-fn is_ingress_lookup(rule: &ListedRule) -> bool {
-    rule.comment == INGRESS_LOOKUP_COMMENT
 }
 
 /// Returns the handles of the rules that jump to the chain with an attachment's DNAT rules.

@@ -21,11 +21,11 @@ use netlink::{read_ip, read_text};
 use nf_tables::definition::INET;
 use nf_tables::wire::{DataType, Element, Key, MAX_STEPS, Nft, Reply, Request, Rule, Step, Verdict};
 
+use crate::nftables::elements::{find_existing, look_up_elements, plan_steps};
 use crate::nftables::features::gateway_mode;
 use crate::nftables::port_maps::maps;
 use crate::nftables::ports::conditions;
 use crate::nftables::ports::entry::add_port;
-use crate::nftables::ports::registry::{find_existing, look_up_elements, plan_steps};
 use crate::redirection::Redirection;
 
 fn chain_name(tag: &OwnerTag) -> String {
@@ -77,10 +77,8 @@ impl<'a> DirectPorts<'a> {
                 if verdict.is_some() {
                     let key = add_port(Key::default().ifname(device).address(target.ip()), protocol, target.port());
                     let element = Element::new(&maps(Family::of(target.ip())).direct_ports, key);
-                    elements.insert(
-                        element.key.clone(),
-                        Element { verdict, comment: self.attachment.comment(), ..element },
-                    );
+                    let comment = self.attachment.comment();
+                    elements.insert(element.key.clone(), Element { verdict, comment, ..element });
                 }
             }
         }
@@ -139,11 +137,6 @@ impl<'a> DirectPorts<'a> {
         }
         script += &format!("add rule inet cnm {chain} drop comment \"drop all other clients\"\n");
         conditions::run_nft(&script)
-    }
-
-    /// Whether the attachment has its chain. The containers of the reference plugin have none.
-    pub(crate) fn exist(&self, nft: &mut Nft) -> Result<bool, KernelError> {
-        has_chain(nft, &self.attachment.tag())
     }
 
     /// Returns a message for each exception that is missing or different.

@@ -96,14 +96,8 @@ impl PortRange {
         let protocol = Protocol::of_number(*element.data.get(4)?)?;
         let port = u16::from_be_bytes(element.data.get(8..10)?.try_into().ok()?);
         let last = port.checked_add(u16::try_from(count_and_version >> 16).ok()?)?;
-        Some(Self {
-            first: HostPort {
-                family: if count_and_version & 0xffff == 6 { Family::V6 } else { Family::V4 },
-                protocol,
-                port,
-            },
-            last,
-        })
+        let family = if count_and_version & 0xffff == 6 { Family::V6 } else { Family::V4 };
+        Some(Self { first: HostPort { family, protocol, port }, last })
     }
 }
 
@@ -226,15 +220,6 @@ impl Entry {
         Redirection { protocol, port, host: self.host, target: SocketAddr::new(self.target, self.target_port) }
     }
 
-    /// Decodes an entry from an element of the nftables map `published4` or `published6`. Unlike [`Entry::read`], takes
-    /// the host port from the element's key.
-    pub(super) fn read_with_key(element: &Element) -> Option<Self> {
-        let family = if element.set.name == maps(Family::V6).published.name { Family::V6 } else { Family::V4 };
-        let protocol = Protocol::of_number(*element.key.first()?)?;
-        let port = u16::from_be_bytes(element.key.get(4..6)?.try_into().ok()?);
-        Self::read(HostPort { family, protocol, port }, element)
-    }
-
     /// Encodes the entry as an element of the nftables map `published4` (IPv4) or `published6` (IPv6). `index` is the
     /// entry's position among the entries for the same host port.
     ///
@@ -262,10 +247,15 @@ impl Entry {
         Element { data: data.into_bytes(), comment: self.comment.clone(), ..slot(self.host_port, index) }
     }
 
-    /// Decodes an entry for `host_port` from an element of the nftables map `published4` or `published6`.
-    /// [`Entry::element`] describes the format.
-    pub(super) fn read(host_port: HostPort, element: &Element) -> Option<Self> {
-        let length = if host_port.family.is_v6() { 16 } else { 4 };
+    /// Decodes an entry from an element of the nftables map `published4` or `published6`. [`Entry::element`] describes
+    /// the format.
+    pub(super) fn read(element: &Element) -> Option<Self> {
+        let family = if element.set.name == maps(Family::V6).published.name { Family::V6 } else { Family::V4 };
+        let protocol = Protocol::of_number(*element.key.first()?)?;
+        let host_port =
+            HostPort { family, protocol, port: u16::from_be_bytes(element.key.get(4..6)?.try_into().ok()?) };
+
+        let length = if family.is_v6() { 16 } else { 4 };
         let (host, rest) = element.data.split_at_checked(length)?;
         let (target, rest) = rest.split_at_checked(length)?;
         let (port, rest) = rest.split_at_checked(DataType::Port.length())?;

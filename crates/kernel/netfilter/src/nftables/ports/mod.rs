@@ -25,9 +25,10 @@ use model::errno::EADDRINUSE;
 use model::{AttachmentId, Family, KernelError, KernelNames, OwnerTag, Protocol, Publication, RuleOwner};
 use nf_tables::wire::{Element, Nft, Reply, Request};
 
+use crate::nftables::elements::{find_existing, look_up_elements, plan_steps};
 use crate::nftables::port_maps::{BASE, PUBLISHERS, maps};
 use crate::nftables::ports::entry::{Entry, PortRange, preferred, publisher};
-use crate::nftables::ports::registry::{Entries, Registry, derive_elements, look_up_elements, plan_replacement};
+use crate::nftables::ports::registry::{Entries, Registry, derive_elements};
 use crate::nftables::required::RequiredObjects;
 use crate::nftables::ruleset;
 use crate::redirection::{HostPort, Redirection};
@@ -104,15 +105,15 @@ pub(crate) fn install(
             let first_range_index = usize::saturating_sub(range_count, 1);
             let mut registry = match first_registry.take() {
                 Some(registry) => registry,
-                None if range_count == 0 => Registry::read(nft, &base, &tag, first_range_index, chunk)?,
-                None => Registry::read(nft, &RequiredObjects::default(), &tag, first_range_index, chunk)?,
+                None if range_count == 0 => Registry::read_with(nft, &base, &tag, first_range_index, chunk, &[])?,
+                None => Registry::read_with(nft, &RequiredObjects::default(), &tag, first_range_index, chunk, &[])?,
             };
             if range_count == 0 {
                 if registry.listed_ports().any(|port| !wanted.contains_key(&port)) {
                     // An earlier ADD of this attachment has published other ports, and no DEL has followed. Delete the
                     // old ports first.
                     delete(nft, &tag)?;
-                    registry = Registry::read(nft, &base, &tag, first_range_index, chunk)?;
+                    registry = Registry::read_with(nft, &base, &tag, first_range_index, chunk, &[])?;
                 }
                 listed_ports = registry.listed_ports().collect();
             } else if registry.ranges.is_empty() {
@@ -141,12 +142,12 @@ pub(crate) fn install(
             after.extend(range_elements(&tag, &new_ranges, next_range_index));
 
             let mut steps = registry.snapshot.create_chains(nft)?;
-            // `before` says which elements should exist, but another program may have changed the maps. So make
-            // `plan_replacement` look up the real elements in the kernel (`is_uncertain`). Skip that lookup only on the
-            // first attempt, and only if none of these host ports is published yet.
-            let is_uncertain = is_retry || !before.is_empty();
+            // `before` says which elements should exist, but another program may have changed the maps. So look up the
+            // real elements in the kernel. Skip that lookup only on the first attempt, and only if none of these host
+            // ports is published yet.
+            let existing = if is_retry || !before.is_empty() { find_existing(nft, before, &after)? } else { before };
             is_retry = true;
-            steps.extend(plan_replacement(nft, before, after, is_uncertain)?);
+            steps.extend(plan_steps(existing, after));
             Ok((Some(registry.snapshot.generation), steps))
         })?;
         range_count = new_range_count;
@@ -210,7 +211,7 @@ pub(crate) fn check_ports_free(
 ) -> Result<(), KernelError> {
     let wanted = wanted_entries(attachment, &[publication]);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
-    for (port, publishers) in Registry::read(nft, &RequiredObjects::default(), &attachment.tag(), 0, &ports)?.entries {
+    for (port, publishers) in Registry::read(nft, &attachment.tag(), &ports)?.entries {
         for entry in &wanted[&port] {
             if let Some(publisher) = publishers.iter().find(|publisher| publisher.conflicts(entry)) {
                 return Err(port_in_use_error(entry, publisher));
@@ -222,15 +223,14 @@ pub(crate) fn check_ports_free(
 
 /// Whether an attachment has published ports.
 pub(crate) fn exist(nft: &mut Nft, tag: &OwnerTag) -> Result<bool, KernelError> {
-    let Registry { ranges, has_conditions, .. } = Registry::read(nft, &RequiredObjects::default(), tag, 0, &[])?;
+    let Registry { ranges, has_conditions, .. } = Registry::read(nft, tag, &[])?;
     Ok(!ranges.is_empty() || has_conditions)
 }
 
 /// Returns the ports that an attachment has published without conditions.
 pub(crate) fn unconditional_redirections(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, KernelError> {
-    let no_objects = RequiredObjects::default();
-    let ports = Vec::from_iter(Registry::read(nft, &no_objects, tag, 0, &[])?.listed_ports());
-    let entries = Registry::read(nft, &no_objects, tag, 0, &ports)?.entries.into_values().flatten();
+    let ports = Vec::from_iter(Registry::read(nft, tag, &[])?.listed_ports());
+    let entries = Registry::read(nft, tag, &ports)?.entries.into_values().flatten();
     Ok(entries.filter(|entry| entry.is_of(tag) && !entry.conditional).map(|entry| entry.redirection()).collect())
 }
 
@@ -243,7 +243,7 @@ pub(crate) fn targets(
     let tags = Vec::from_iter(attachments.iter().map(AttachmentId::tag));
     let Some(any_tag) = tags.first() else { return Ok(Vec::new()) };
     let mut targets = Vec::new();
-    for mut entries in Registry::read(nft, &RequiredObjects::default(), any_tag, 0, ports)?.entries.into_values() {
+    for mut entries in Registry::read(nft, any_tag, ports)?.entries.into_values() {
         entries.retain(|entry| tags.iter().any(|tag| entry.is_of(tag)));
         for entry in &entries {
             if preferred(entries.iter().filter(|other| other.host == entry.host)) == Some(entry) {
@@ -268,8 +268,7 @@ pub(crate) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, 
 /// Returns false if a concurrent call has changed the attachment's port ranges in the map `publishers`. The caller must
 /// then try again.
 fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> Result<bool, KernelError> {
-    let no_objects = RequiredObjects::default();
-    let Registry { mut ranges, has_conditions, .. } = Registry::read(nft, &no_objects, tag, 0, &[])?;
+    let Registry { mut ranges, has_conditions, .. } = Registry::read(nft, tag, &[])?;
 
     // The map `publishers` stores the attachment's port ranges as a list, which is read from index 0 up to the first
     // missing index. So delete the list from its end: if this process crashes, the next call still finds all remaining
@@ -289,7 +288,7 @@ fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> 
         let mut is_retry = false;
         let mut is_unchanged = true;
         nft.transact(|nft| {
-            let mut registry = Registry::read(nft, &no_objects, tag, first, &ports)?;
+            let mut registry = Registry::read_with(nft, &RequiredObjects::default(), tag, first, &ports, &[])?;
             is_unchanged = registry.ranges == chunk;
             if !is_unchanged {
                 return Ok((None, Vec::new()));
@@ -300,9 +299,11 @@ fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> 
             let lists = registry.entries.values_mut();
             removed_entries =
                 lists.flat_map(|list| list.extract_if(.., |entry| entry.is_of(tag))).collect::<Vec<Entry>>();
-            let steps = plan_replacement(nft, before, derive_elements(&registry.entries), is_retry)?;
+            let after = derive_elements(&registry.entries);
+            // After a failed attempt, do not trust `before`: another program may have changed the maps.
+            let existing = if is_retry { find_existing(nft, before, &after)? } else { before };
             is_retry = true;
-            Ok((Some(registry.snapshot.generation), steps))
+            Ok((Some(registry.snapshot.generation), plan_steps(existing, after)))
         })?;
         if !is_unchanged {
             return Ok(false);
@@ -374,7 +375,7 @@ pub(crate) fn list_rule_owners(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelEr
 /// Lists the entries that lead to a container. An entry with a loopback target only refuses connections.
 fn list_entries(nft: &mut Nft) -> Result<Vec<Entry>, KernelError> {
     let elements = nft.elements(&Family::BOTH.map(|family| &maps(family).published))?;
-    Ok(elements.iter().filter_map(Entry::read_with_key).filter(|entry| !entry.target.is_loopback()).collect())
+    Ok(elements.iter().filter_map(Entry::read).filter(|entry| !entry.target.is_loopback()).collect())
 }
 
 /// Compares an attachment's published ports in nftables with `publications`, for CHECK. Returns a message for each
@@ -392,7 +393,7 @@ pub(crate) fn compare(
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut differences = Vec::new();
     for _ in 0..MAX_COMPARISONS {
-        let registry = Registry::read(nft, &RequiredObjects::default(), &attachment.tag(), 0, &ports)?;
+        let registry = Registry::read(nft, &attachment.tag(), &ports)?;
         differences = compare_entries(nft, &wanted, &registry)?;
         if has_confined_port(&registry.entries, &attachment.tag()) {
             differences.extend(ruleset::compare(nft, &RequiredObjects::of_bases(&[&confined::BASE]))?);

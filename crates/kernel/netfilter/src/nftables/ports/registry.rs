@@ -1,16 +1,17 @@
-//! Reads from the kernel which attachments publish which host ports, and plans the changes of the map elements.
+//! Reads from the kernel which attachments publish which host ports, and derives the map elements that they need.
 //!
 //! The maps `publishers`, `published4` and `published6` store lists. Each list item is a map element whose key ends
 //! with the item's index (a *slot*). For example, the publishers of port 80 have the keys `tcp . 80 . 0`,
 //! `tcp . 80 . 1` and so on. So a list can be read by looking up its keys until one is missing, without dumping the
 //! whole map.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 
 use model::{KernelError, OwnerTag};
 use nf_tables::definition::INET;
-use nf_tables::wire::{Element, Nft, Reply, Request, Step};
+use nf_tables::wire::{Element, Nft, Reply, Request};
 
+use crate::nftables::elements::{identity, look_up_elements};
 use crate::nftables::ports::conditions;
 use crate::nftables::ports::entry::{Entry, PortRange, elements, slot};
 use crate::nftables::required::RequiredObjects;
@@ -26,11 +27,11 @@ pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
 
 /// The result of [`Registry::read`], which looks up published ports in the nftables maps.
 pub(super) struct Registry {
-    /// The kernel's state of the chains and set elements that the caller needs (the parameter `required` of `read`).
-    /// The snapshot also holds the generation of nf_tables at the time of reading.
+    /// The kernel's state of the chains and set elements that the caller needs (the parameter `required` of
+    /// `read_with`). The snapshot also holds the generation of nf_tables at the time of reading.
     pub(super) snapshot: Snapshot,
-    /// The host port ranges that the attachment publishes. If `read` was called with a `first_range_index` above 0, the
-    /// ranges before that index are left out.
+    /// The host port ranges that the attachment publishes. If `read_with` was called with a `first_range_index` above
+    /// 0, the ranges before that index are left out.
     pub(super) ranges: Vec<PortRange>,
     /// Whether the attachment publishes ports that the `portmap` keys `conditionsV4` or `conditionsV6` restrict.
     pub(super) has_conditions: bool,
@@ -39,6 +40,11 @@ pub(super) struct Registry {
 }
 
 impl Registry {
+    /// Reads which port ranges the attachment `tag` publishes, and which attachments publish `ports`.
+    pub(super) fn read(nft: &mut Nft, tag: &OwnerTag, ports: &[HostPort]) -> Result<Self, KernelError> {
+        Self::read_with(nft, &RequiredObjects::default(), tag, 0, ports, &[])
+    }
+
     /// Reads three things from the kernel, usually in one netlink round trip:
     ///
     /// - which of the `required` chains and elements exist;
@@ -47,17 +53,8 @@ impl Registry {
     ///
     /// The attachment's ranges before index `first_range_index` are skipped. ADD and DEL split a long list of ports
     /// into several transactions, and need not read all ranges again for each transaction.
-    pub(super) fn read(
-        nft: &mut Nft,
-        required: &RequiredObjects,
-        tag: &OwnerTag,
-        first_range_index: usize,
-        ports: &[HostPort],
-    ) -> Result<Self, KernelError> {
-        Self::read_with(nft, required, tag, first_range_index, ports, &[])
-    }
-
-    /// Like [`Registry::read`], but also sends the caller's `other_requests`. Their replies are in `snapshot.replies`.
+    ///
+    /// The replies to the caller's `other_requests` are in `snapshot.replies`.
     pub(super) fn read_with(
         nft: &mut Nft,
         required: &RequiredObjects,
@@ -100,7 +97,7 @@ fn read_publishers(nft: &mut Nft, ports: &[HostPort], first: Vec<Option<Element>
         let mut continued = Vec::new();
         for (port, element) in replies {
             let Some(element) = element else { continue };
-            entries.entry(port).or_default().extend(Entry::read(port, &element));
+            entries.entry(port).or_default().extend(Entry::read(&element));
             continued.push(port);
         }
         if continued.is_empty() {
@@ -134,20 +131,6 @@ fn read_slots(
     }
 }
 
-/// Looks up elements in the kernel by their keys. Returns `None` for each missing element.
-pub(super) fn look_up_elements<'a>(
-    nft: &mut Nft,
-    elements: impl Iterator<Item = &'a Element>,
-) -> Result<Vec<Option<Element>>, KernelError> {
-    let requests: Vec<Request<'_>> = elements.map(Request::Element).collect();
-    Ok(nft.ask(&requests)?.replies.into_iter().map(Reply::element).collect())
-}
-
-/// Returns the name of the set and the key, which together identify an element.
-fn identity(element: &Element) -> (&'static str, Vec<u8>) {
-    (element.set.name, element.key.clone())
-}
-
 /// Returns the nftables set elements that the published ports in `entries` need. Removes duplicates, which arise if two
 /// host ports lead to the same container port.
 pub(super) fn derive_elements(entries: &Entries) -> Vec<Element> {
@@ -155,46 +138,4 @@ pub(super) fn derive_elements(entries: &Entries) -> Vec<Element> {
     let mut identities = HashSet::with_capacity(all.len());
     all.retain(|element| identities.insert(identity(element)));
     all
-}
-
-/// Returns the steps of an nf_tables transaction that updates the sets and maps. `before` lists the old elements, and
-/// `after` lists the elements that replace them.
-///
-/// Set `is_uncertain` if another program may have changed the sets. The function then does not trust `before`, but asks
-/// the kernel which elements really exist.
-pub(super) fn plan_replacement(
-    nft: &mut Nft,
-    before: Vec<Element>,
-    after: Vec<Element>,
-    is_uncertain: bool,
-) -> Result<Vec<Step>, KernelError> {
-    let existing = if is_uncertain { find_existing(nft, before, &after)? } else { before };
-    Ok(plan_steps(existing, after))
-}
-
-/// Returns the kernel's elements for the keys in `before` and `after`.
-pub(super) fn find_existing(
-    nft: &mut Nft,
-    before: Vec<Element>,
-    after: &[Element],
-) -> Result<Vec<Element>, KernelError> {
-    let keys: HashMap<_, &Element> = before.iter().chain(after).map(|element| (identity(element), element)).collect();
-    Ok(look_up_elements(nft, keys.into_values())?.into_iter().flatten().collect())
-}
-
-/// Returns the steps that replace the `existing` elements with the elements in `after`.
-pub(super) fn plan_steps(existing: Vec<Element>, after: Vec<Element>) -> Vec<Step> {
-    let mut existing: HashMap<_, Element> = existing.into_iter().map(|element| (identity(&element), element)).collect();
-    let mut steps = Vec::with_capacity(existing.len() + after.len());
-    for new in after {
-        match existing.remove(&identity(&new)) {
-            Some(old) if old == new => {}
-            old => {
-                steps.extend(old.map(Step::DeleteElement));
-                steps.push(Step::AddElement(new));
-            }
-        }
-    }
-    steps.extend(existing.into_values().map(Step::DeleteElement));
-    steps
 }

@@ -12,8 +12,7 @@ use nf_tables::definition::INET;
 use nf_tables::wire::{Element, MAX_STEPS, Nft, Reply, Request, Set, Step};
 
 use super::snapshot::{has_same_range_and_verdict, look_up};
-use crate::foreign::forward_accept::ForwardAccept;
-use crate::foreign::{marker_chains, other_tables};
+use crate::foreign::{iptables_accept, marker_chains, other_tables, zones};
 use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
 use crate::nftables::features::allow_lists;
 use crate::nftables::features::spoof_check::port_element;
@@ -54,34 +53,20 @@ pub(crate) fn delete_endpoint(
     delete_elements(nft, &ENDPOINT_SETS, &is_endpoint_tag)
 }
 
-/// A callback that deletes the subnets' accept rules from iptables, and removes the subnets from firewalld.
-///
-/// The caller must add the returned steps to its nf_tables transaction. The work is divided like this:
-///
-/// - `iptables-legacy`: the callback itself deletes the rules.
-/// - `iptables-nft`: the returned steps delete the rules.
-/// - firewalld: the returned steps only note that the subnets must be removed from their zone later.
-pub(crate) type DeleteAccepts<'a> = &'a dyn Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError>;
-
 /// Cleans up for the CNI command GC:
 /// - Deletes the set elements that restrict `network`'s containers to their MAC addresses (the option `macspoofchk`),
 ///   except for the endpoints in `valid`.
 /// - Deletes the shared chains that no network or endpoint needs.
-pub(crate) fn remove_invalid(
-    nft: &mut Nft,
-    network: &str,
-    valid: &HashSet<OwnerTag>,
-    delete_accepts: DeleteAccepts<'_>,
-) -> Result<(), KernelError> {
-    let network = OwnerTag::network_hash(network);
-    delete_elements(nft, &ENDPOINT_SETS, &|tag| tag.network == network && !valid.contains(tag))?;
+pub(crate) fn remove_invalid(nft: &mut Nft, network: &str, valid: &HashSet<OwnerTag>) -> Result<(), KernelError> {
+    let hash = OwnerTag::network_hash(network);
+    delete_elements(nft, &ENDPOINT_SETS, &|tag| tag.network == hash && !valid.contains(tag))?;
     // `delete_unused_chains` cleans up all networks at once. If this process runs GC for several networks in a row,
     // skip the call unless the ruleset has changed since the previous call.
-    nft.once_per_generation("delete unused chains", |nft| delete_unused_chains(nft, delete_accepts))
+    nft.once_per_generation("delete unused chains", |nft| delete_unused_chains(nft, network))
 }
 
 /// Deletes the shared chains that no network or endpoint needs.
-fn delete_unused_chains(nft: &mut Nft, delete_accepts: DeleteAccepts<'_>) -> Result<(), KernelError> {
+fn delete_unused_chains(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     let mut is_complete = false;
     while !is_complete {
         nft.transact(|nft| {
@@ -89,7 +74,7 @@ fn delete_unused_chains(nft: &mut Nft, delete_accepts: DeleteAccepts<'_>) -> Res
             let chains = nft.chains(Some(INET))?;
             let names = chains.iter().filter(|chain| chain.hook.is_none()).map(|chain| chain.name.as_str());
             let unused = unused_chains(names, &nft.shared_elements(&CHAIN_OWNERS)?);
-            let steps = plan_deletion(nft, Vec::new(), unused, delete_accepts)?;
+            let steps = plan_deletion(nft, network, Vec::new(), unused)?;
             is_complete = steps.is_empty();
             Ok((Some(generation), steps))
         })?;
@@ -119,12 +104,10 @@ fn delete_existing(nft: &mut Nft, elements: &[Element], select: OwnerFilter<'_>)
         let requests: Vec<Request<'_>> = chunk.iter().map(Request::Element).collect();
         nft.transact(|nft| {
             let existing = nft.ask(&requests)?.replies.into_iter().filter_map(Reply::element);
+            let selected = existing.filter(|element| has_selected_owner(element, select));
             // `None` commits the transaction even if another program has changed the ruleset since the look-up. The
             // deletion does not depend on other parts of the ruleset.
-            Ok((
-                None,
-                existing.filter(|element| has_selected_owner(element, select)).map(Step::DeleteElement).collect(),
-            ))
+            Ok((None, selected.map(Step::DeleteElement).collect()))
         })?;
     }
     Ok(())
@@ -132,15 +115,11 @@ fn delete_existing(nft: &mut Nft, elements: &[Element], select: OwnerFilter<'_>)
 
 /// Removes the selected networks or endpoints from the map `CHAIN_OWNERS`, and deletes each chain that loses its last
 /// owner. Keeps the allow-lists that a starting container needs.
-pub(crate) fn delete_owners(
-    nft: &mut Nft,
-    select: OwnerFilter<'_>,
-    delete_accepts: DeleteAccepts<'_>,
-) -> Result<(), KernelError> {
+pub(crate) fn delete_owners(nft: &mut Nft, network: &str, select: OwnerFilter<'_>) -> Result<(), KernelError> {
     let is_leaving = |chain_owner: &Element| {
         has_selected_owner(chain_owner, select) && !allow_lists::deletion::is_locked(chain_owner)
     };
-    delete_owner_elements(nft, &is_leaving, delete_accepts)
+    delete_owner_elements(nft, network, &is_leaving)
 }
 
 /// Deletes the elements of the map [`CHAIN_OWNERS`] for which `select` returns true, and deletes each chain that loses
@@ -150,8 +129,8 @@ pub(crate) fn delete_owners(
 /// [`delete_owners`] releases all of them.
 pub(crate) fn delete_owner_elements(
     nft: &mut Nft,
+    network: &str,
     select: &dyn Fn(&Element) -> bool,
-    delete_accepts: DeleteAccepts<'_>,
 ) -> Result<(), KernelError> {
     let mut is_complete = false;
     while !is_complete {
@@ -165,7 +144,7 @@ pub(crate) fn delete_owner_elements(
             staying.extend(leaving.drain(leaving.len().min(MAX_STEPS)..));
 
             let unused = unused_chains(leaving.iter().filter_map(Element::target), &staying);
-            Ok((Some(generation), plan_deletion(nft, leaving, unused, delete_accepts)?))
+            Ok((Some(generation), plan_deletion(nft, network, leaving, unused)?))
         })?;
     }
     Ok(())
@@ -189,11 +168,14 @@ fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, owners: &[Element]) -
 /// - the elements `owners` from the map `CHAIN_OWNERS`
 /// - the unused `chains`, and the map elements that jump to them
 /// - the accept rules and allow-lists of the marker chains among them
+///
+/// The accept rules in `iptables-legacy` are deleted at once. For firewalld, the steps only note the subnets that must
+/// leave their zone, as removals of `network`. [`zones::remove_leaving`] removes these subnets later.
 fn plan_deletion(
     nft: &mut Nft,
+    network: &str,
     owners: Vec<Element>,
     mut chains: Vec<SharedChain>,
-    delete_accepts: DeleteAccepts<'_>,
 ) -> Result<Vec<Step>, KernelError> {
     // A transaction must fit into the socket's buffer, so limit the number of chains. The loop in
     // `delete_unused_chains` deletes the remaining chains in further transactions.
@@ -217,7 +199,8 @@ fn plan_deletion(
 
     if !accepts.is_empty() {
         steps.extend(other_tables::plan_deletion(nft, &accepts)?);
-        steps.extend(delete_accepts(nft, &accepts)?);
+        steps.extend(iptables_accept::delete(nft, &accepts)?);
+        steps.extend(zones::plan_leaving(nft, network, &accepts)?);
     }
     Ok(steps)
 }

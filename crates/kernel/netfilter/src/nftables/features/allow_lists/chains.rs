@@ -19,7 +19,7 @@ use super::learned::{AddressRecord, NameGroup};
 use super::outer_host::OuterHost;
 use super::refusal_counts;
 use super::sets::ListSets;
-use super::{ALLOWED_LABEL, FORGED_LABEL, INTERFACES, ListsId, REFUSE_CHAIN, accept_allowed, refusal_sets};
+use super::{ALLOWED_LABEL, FORGED_LABEL, INTERFACES, ListsId, REFUSE_CHAIN, accept_allowed};
 use crate::nftables::features::forward_filter::chain;
 use crate::nftables::features::overlay::OVERLAY_BRIDGES;
 use crate::nftables::port_maps::TO_HOST_LABEL;
@@ -87,9 +87,9 @@ pub(crate) fn describe(
         let internet = internet_rules(&mut sets, list, outer_host);
         to = [internet.through_router, entry_rules(&mut sets, list)?, internet.tunnels_and_responses].concat();
         to.extend(subnets.iter().copied().map(allow_gateway_pings));
-        sets.sets.extend(Family::BOTH.map(|family| refusal_sets::of(id, family)));
-        to.extend(Family::BOTH.into_iter().flat_map(|family| refusal_sets::rules(id, family)));
-        to.extend(Family::BOTH.map(refusal_counts::rule));
+        sets.sets.extend(Family::BOTH.map(|family| refusal_counts::set_of(id, family)));
+        to.extend(Family::BOTH.into_iter().flat_map(|family| refusal_counts::set_rules(id, family)));
+        to.extend(Family::BOTH.map(refusal_counts::counter_rule));
         to.push(refuse(Rule::default(), "allowTo has no entry for the destination"));
     }
     let from = lists.from.as_ref().map(|list| from_rules(&mut sets, list));
@@ -191,7 +191,7 @@ fn from_rules(sets: &mut ListSets, list: &AllowList) -> Vec<Rule> {
         let rule = Rule::default().lookup(&[Selector::ct_original_saddr(family)], set);
         rules.push(allow(rule, "allowFrom has the client"));
     }
-    rules.extend(Family::BOTH.map(refusal_counts::rule));
+    rules.extend(Family::BOTH.map(refusal_counts::counter_rule));
     rules.push(refuse(Rule::default(), "allowFrom has no entry for the client"));
     rules
 }

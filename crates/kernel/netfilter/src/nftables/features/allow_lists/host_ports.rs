@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use model::keys::firewall::ALLOW_FROM;
-use model::{AttachmentId, Family, KernelError, KernelNames, OwnerTag, Protocol};
+use model::{AttachmentId, Family, KernelError, KernelNames, OwnerTag, PortRange, Protocol};
 use nf_tables::definition::{Chain, INET, map};
 use nf_tables::wire::{
     DataType, Element, Hook, HookPoint, Key, Nft, Operator, Request, Rule, Selector, Set, Step, Verdict,
@@ -66,11 +66,9 @@ pub(crate) static PORTS_BASE: Base = Base {
 };
 
 struct HostPortRange {
-    protocol: Protocol,
+    ports: PortRange,
     /// `None` means all addresses of both families, because another of the container's networks may have IPv6.
     host: Option<IpAddr>,
-    first: u16,
-    last: u16,
 }
 
 impl HostPortRange {
@@ -81,10 +79,10 @@ impl HostPortRange {
         let mut ranges: Vec<Self> = Vec::new();
         for (protocol, host, port) in sorted {
             match ranges.last_mut() {
-                Some(range) if (range.protocol, range.host, range.last) == (protocol, host, port - 1) => {
-                    range.last = port;
+                Some(range) if (range.ports.protocol, range.host, range.ports.last) == (protocol, host, port - 1) => {
+                    range.ports.last = port;
                 }
-                _ => ranges.push(Self { protocol, host, first: port, last: port }),
+                _ => ranges.push(Self { host, ports: PortRange::single(protocol, port) }),
             }
         }
         ranges
@@ -92,16 +90,16 @@ impl HostPortRange {
 
     /// Returns the map element for a single port at all addresses, without a verdict. `None` for any other range.
     fn to_map_element(&self) -> Option<Element> {
-        let (_, map) = MAPS.iter().find(|(protocol, _)| *protocol == self.protocol)?;
-        if self.first != self.last || self.host.is_some() {
+        let (_, map) = MAPS.iter().find(|(protocol, _)| *protocol == self.ports.protocol)?;
+        if self.ports.first != self.ports.last || self.host.is_some() {
             return None;
         }
-        Some(Element { key: self.first.to_be_bytes().into(), ..Element::new(map, Key::default()) })
+        Some(Element { key: self.ports.first.to_be_bytes().into(), ..Element::new(map, Key::default()) })
     }
 
     /// Returns a rule that matches the connections to these ports, without a verdict.
     fn to_match(&self) -> Rule {
-        let rule = match_range(model::PortRange { protocol: self.protocol, first: self.first, last: self.last });
+        let rule = match_range(self.ports);
         match self.host {
             Some(host) => rule.address(Selector::ct_original_daddr(Family::of(host)), host.into(), Operator::Equal),
             None => rule,
@@ -111,8 +109,6 @@ impl HostPortRange {
 
 /// The entries for one attachment's host ports, and the chain to which they jump.
 pub(crate) struct HostPortRules {
-    /// The host's interface to the attachment.
-    pub(crate) device: String,
     tag: OwnerTag,
     comment: String,
     ranges: Vec<HostPortRange>,
@@ -146,13 +142,7 @@ impl HostPortRules {
         let check =
             in_other_network.verdict(Verdict::Jump(list)).comment("check a client that is led to another network");
         let chain = Chain { table: INET, name: id.name("ports"), hook: None, rules: vec![check] };
-        Ok(Some(Self {
-            device: device.to_owned(),
-            tag: attachment.tag(),
-            comment: attachment.comment(),
-            ranges,
-            chain,
-        }))
+        Ok(Some(Self { tag: attachment.tag(), comment: attachment.comment(), ranges, chain }))
     }
 
     /// Whether the kernel has the expected number of entries, and of rules in the network's chain.

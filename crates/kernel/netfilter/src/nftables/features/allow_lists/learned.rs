@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
@@ -40,19 +40,13 @@ pub(crate) struct RecordFile {
 
 impl RecordFile {
     pub(crate) fn empty(id: &ListsId) -> Self {
-        Self {
-            path: state_files::lists_path(id).with_file_name(format!("{}.learned", id.0)),
-            records: Vec::new(),
-            length: 0,
-        }
+        let path = state_files::lists_path(id).with_added_extension("learned");
+        Self { path, records: Vec::new(), length: 0 }
     }
 
     pub(crate) fn read(id: &ListsId) -> Result<Self, KernelError> {
         let file = Self::empty(id);
-        let mut bytes = match fs::read(&file.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(file),
-            bytes => bytes.map_err(|error| KernelError::io(format!("read {}", file.path.display()), &error))?,
-        };
+        let mut bytes = state_files::read_file(&file.path)?.unwrap_or_default();
         bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1));
         let text = String::from_utf8_lossy(&bytes);
         let fields = text.lines().filter_map(|line| line.split_once(' '));

@@ -14,7 +14,6 @@ pub(crate) mod learner;
 pub(crate) mod outer_host;
 pub(crate) mod presence;
 pub(crate) mod refusal_counts;
-pub(crate) mod refusal_sets;
 pub mod refusals;
 pub(crate) mod sets;
 pub(crate) mod stamps;

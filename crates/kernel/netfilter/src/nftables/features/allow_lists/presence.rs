@@ -7,7 +7,7 @@ use system::user_namespace::run_path;
 
 use super::state_files::{self, ALLOW_LISTS_DIRECTORY};
 use super::{INTERFACES, ListsId};
-use crate::errors::NO_NFTABLES_ERRORS;
+use crate::errors::open_nftables;
 
 /// Whether a network has a file or rules for allow-lists.
 pub fn has_allow_lists(network: &str, bridge: Option<&str>) -> Result<bool, KernelError> {
@@ -19,10 +19,7 @@ pub fn has_allow_lists(network: &str, bridge: Option<&str>) -> Result<bool, Kern
     if state_files::read_lists(&id)?.is_some() {
         return Ok(true);
     }
-    match exists_in_kernel(Request::Chain(INET, &id.name("sources"))) {
-        Err(error) if NO_NFTABLES_ERRORS.contains(&error.errno) => Ok(false),
-        exists => exists,
-    }
+    Ok(open_nftables(Request::Chain(INET, &id.name("sources")))?.is_some_and(|(_, chain)| chain.exists()))
 }
 
 /// Whether the kernel applies any allow-lists to the host's interface `name`.
@@ -33,9 +30,4 @@ pub fn is_interface_restricted(name: &str) -> Result<bool, KernelError> {
 pub(crate) fn has_interface(nft: &mut Nft, name: &str) -> Result<bool, KernelError> {
     let element = Element::new(&INTERFACES, Key::default().ifname(name));
     Ok(nft.ask(&[Request::Element(&element)])?.replies[0].exists())
-}
-
-fn exists_in_kernel(request: Request<'_>) -> Result<bool, KernelError> {
-    let (_, view) = Nft::open(&[request])?;
-    Ok(view.replies[0].exists())
 }

@@ -31,8 +31,6 @@ use super::refusals::{self, Refusal, RefusalKind};
 pub const ALLOW_LISTS_DIRECTORY: &str = "/run/cnm-allow-lists";
 const REPLACED_SUFFIX: &str = ".replaced";
 const KEY_SEPARATOR: &str = ".key.";
-/// The suffix of a file that is being written.
-const TEMPORARY_SUFFIX: &str = ".new";
 
 /// The key for the names of `allowTo`, which are apart from its other entries.
 const NAMES_KEY: &str = "names";
@@ -118,11 +116,8 @@ pub fn save_applied_value(
         _ => {}
     }
     let value = value.unwrap_or(&Json::Null);
-    let path = key_path(network, bridge, key);
-    let temporary = key_path(network, bridge, &format!("{key}{TEMPORARY_SUFFIX}"));
     let _lock = lock_live_keys(network)?;
-    file::replace(&path, &temporary, value.to_string().as_bytes(), Access::Public, Durability::Volatile)
-        .map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
+    write_file(&key_path(network, bridge, key), &value.to_string())
 }
 
 fn key_path(network: &str, bridge: Option<&str>, key: &str) -> PathBuf {
@@ -158,11 +153,7 @@ pub(crate) fn mark_replaced(id: &ListsId, new: &AllowLists) -> Result<(), Kernel
         return Ok(());
     }
 
-    let path = replaced_path(id);
-    let temporary = path.with_file_name(format!("{}{REPLACED_SUFFIX}{TEMPORARY_SUFFIX}", id.0));
-    let content = Vec::from_iter(hashes).join("\n");
-    file::replace(&path, &temporary, content.as_bytes(), Access::Public, Durability::Volatile)
-        .map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
+    write_file(&replaced_path(id), &Vec::from_iter(hashes).join("\n"))
 }
 
 /// Returns a network's saved lists, if they have replaced `outdated`, which has an entry that they lack.
@@ -192,11 +183,16 @@ pub(crate) fn read_lists(id: &ListsId) -> Result<Option<Vec<u8>>, KernelError> {
     read_file(&lists_path(id))
 }
 
-fn read_file(path: &Path) -> Result<Option<Vec<u8>>, KernelError> {
+pub(super) fn read_file(path: &Path) -> Result<Option<Vec<u8>>, KernelError> {
     match fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         content => content.map(Some).map_err(|error| KernelError::io(format!("read {}", path.display()), &error)),
     }
+}
+
+fn write_file(path: &Path, content: &str) -> Result<(), KernelError> {
+    file::replace(path, &path.with_added_extension("new"), content.as_bytes(), Access::Public, Durability::Volatile)
+        .map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
 }
 
 /// Saves a network's lists. The caller holds the host lock exclusively.
@@ -206,10 +202,7 @@ pub(crate) fn write_lists(id: &ListsId, lists: &AllowLists, version: &str) -> Re
     if read_lists(id)?.is_some_and(|old| old == content.as_bytes()) {
         return Ok(());
     }
-    let path = lists_path(id);
-    let temporary = path.with_file_name(format!("{}{TEMPORARY_SUFFIX}", id.0));
-    file::replace(&path, &temporary, content.as_bytes(), Access::Public, Durability::Volatile)
-        .map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
+    write_file(&lists_path(id), &content)
 }
 
 /// Returns the ids of a network's lists that have a file.

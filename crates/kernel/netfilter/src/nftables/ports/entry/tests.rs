@@ -83,7 +83,7 @@ fn entries_can_be_parsed() {
     let hairpins = [Hairpin::Off, Hairpin::SameNetwork, Hairpin::All];
     for (host, masquerade) in [None, Some("192.0.2.1")].into_iter().flat_map(|host| hairpins.map(|one| (host, one))) {
         let entry = Entry { masquerade, ..entry("web", "a", host) };
-        assert_eq!(Entry::read(HOST_PORT, &entry.element(7)), Some(entry));
+        assert_eq!(Entry::read(&entry.element(7)), Some(entry));
     }
 }
 
