@@ -1,14 +1,15 @@
 //! Calls the plugins of a network for one attachment. ADD and CHECK call the plugins in the order of the configuration,
 //! and DEL calls them in reverse order. A request is the JSON that a plugin gets on stdin.
 
+mod attachment;
+mod ports;
 mod process;
 
 use std::path::Path;
 
 use cni_protocol::json::{Json, Node, same_key};
 use cni_protocol::{
-    ALL_PROBLEMS, AddResult, AttachmentId, Code, Command, Error, GIVE_WAY, KEEP_NEXT_ADDRESS, REPAIR, STRICT_PORTS,
-    Version,
+    ALL_PROBLEMS, AddResult, AttachmentId, Code, Command, Error, KEEP_NEXT_ADDRESS, STRICT_PORTS, Version,
 };
 use linux::{Sandbox, SandboxError, named_netns};
 use model::keys;
@@ -16,18 +17,15 @@ use model::keys::host_local::STABLE_ADDRESSES;
 use model::keys::protecting::find_ineffective_keys;
 use plugin_process::delegate;
 use serde_json::{Value, json};
-use system::lock::lock_endpoint;
 
+pub use self::attachment::{attach, detach};
+pub use self::ports::{give_way, replace_ports};
 use self::process::ChainProcess;
 use crate::cache::{Object, STARTING_UNTIL, SavedResult};
 use crate::configuration::{NetworkConfig, Plugin, read_directory};
-use crate::endpoint::{LinkState, Locator};
 use crate::metadata::Origin;
-use crate::plugin_choice::PluginOrigin;
 use crate::plugin_kind::{PluginKind, standard_name};
-use crate::restriction;
 use crate::runtime::{ContainerVariables, Runtime};
-use crate::sandbox::short_name;
 
 /// Whether the container already has an interface named `CNI_IFNAME` before ADD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -259,115 +257,6 @@ impl<'a> PluginChain<'a> {
             )
         })
     }
-}
-
-/// Calls ADD and saves the result.
-///
-/// # Errors
-/// If any step fails. The completed steps are then undone.
-pub fn attach(
-    runtime: &Runtime,
-    network: &NetworkConfig,
-    saved: &SavedResult,
-    ifname_state: IfnameState,
-) -> Result<Object, Error> {
-    let runtime = &runtime.for_network(network);
-    runtime.refuse_ignored_keys(network)?;
-
-    let chain = PluginChain::new(runtime, network, saved)?;
-    // Write the saved result before ADD, so that a later DEL can clean up if this process is killed. Do not save it yet
-    // if the container already has an interface with this name, because that DEL would delete the existing interface.
-    if ifname_state == IfnameState::Free {
-        runtime.cache.write(saved)?;
-    }
-
-    let restricts_early =
-        network.has_allow_lists() && runtime.find_foreign_plugin(&network.main_plugin().name).is_none();
-    let restricted = if restricts_early { restriction::install_early(runtime, network, &saved.id) } else { Ok(None) };
-    let added = restricted.and_then(|_lock| chain.add(ifname_state)).and_then(|result| {
-        match runtime.cache.write(&SavedResult { result: Some(result.clone()), ..saved.clone() }) {
-            Ok(()) => Ok(result),
-            Err(error) => Err(with_del_errors(error, &chain.del(&network.plugins, Some(&result)))),
-        }
-    });
-
-    // Ignore the errors of the clean-up: the original error is more useful.
-    if added.is_err() && restricts_early {
-        let _ = restriction::delete_unused(&network.name);
-    }
-    if added.is_err() && ifname_state == IfnameState::Free {
-        let _ = runtime.cache.remove(saved);
-    }
-    added
-}
-
-/// Calls DEL for a saved result and deletes its file. Uses the configuration with which it was attached.
-///
-/// # Errors
-/// If a plugin fails. The file is then kept, so that DEL can be repeated.
-pub fn detach(runtime: &Runtime, saved: &SavedResult) -> Result<(), Error> {
-    let network = network_of(runtime, saved)?;
-    let runtime = &runtime.for_detaching(&network, saved);
-    let chain = PluginChain::new(runtime, &network, saved)?;
-    restriction::disable_link(&network, &saved.id)?;
-    let errors = chain.del(&network.plugins, chain.add_result().as_ref());
-    let SavedResult { id: AttachmentId { network, ifname, .. }, netns, .. } = saved;
-    let context = format!("{ifname} of {} is not completely disconnected from {network}", short_name(netns));
-    join_errors(&errors).map_err(|error| error.context(context))?;
-    runtime.cache.remove(saved)
-}
-
-/// Puts an attachment last among the container's networks that publish its ports. Does nothing with another project's
-/// `portmap`, or for an attachment that is ending.
-pub fn give_way(runtime: &Runtime, listed: &SavedResult) -> Result<(), Error> {
-    // Another runtime may be disconnecting the container. The main plugin's DEL waits for this lock.
-    let _lock = lock_endpoint(&listed.id)?;
-    let Some(saved) = runtime.cache.try_read_again(listed)? else { return Ok(()) };
-    let link_state = Locator::default().try_locate(&saved)?.link_state;
-    if !matches!(link_state, LinkState::Marked | LinkState::Foreign) {
-        return Ok(());
-    }
-
-    let network = network_of(runtime, &saved)?;
-    let runtime = &runtime.for_network(&network);
-    let chain = PluginChain::new(runtime, &network, &saved)?;
-    for portmap in network.plugins.iter().filter(|plugin| plugin.kind() == PluginKind::Portmap) {
-        if runtime.plugin_origin(&portmap.name)? != PluginOrigin::Own {
-            continue;
-        }
-        let mut request = chain.request(portmap, chain.add_result().as_ref());
-        // REPAIR makes the main plugin's DEL delete the ports, in case `portmap`'s DEL has already run.
-        if link_state == LinkState::Marked {
-            chain.send(REPAIR, portmap, &request)?;
-        }
-        request[GIVE_WAY] = true.into();
-        chain.send(Command::Add.as_str(), portmap, &request)?;
-    }
-    Ok(())
-}
-
-/// Saves `changed`, which is an attachment with other `portMappings`, and publishes these instead of its present ports.
-/// Does nothing for an attachment that is ending.
-pub fn replace_ports(runtime: &Runtime, changed: &SavedResult) -> Result<(), Error> {
-    let _lock = lock_endpoint(&changed.id)?;
-    let Some(present) = runtime.cache.try_read_again(changed)? else { return Ok(()) };
-    if !matches!(Locator::default().try_locate(&present)?.link_state, LinkState::Marked | LinkState::Foreign) {
-        return Ok(());
-    }
-
-    let network = network_of(runtime, &present)?;
-    let runtime = &runtime.for_network(&network);
-    let send = |command: Command, saved| {
-        let chain = PluginChain::new(runtime, &network, saved)?;
-        for portmap in network.plugins.iter().filter(|plugin| plugin.kind() == PluginKind::Portmap) {
-            chain.send(command.as_str(), portmap, &chain.request(portmap, chain.add_result().as_ref()))?;
-        }
-        Ok(())
-    };
-    // An ADD alone would keep the connections at the former addresses.
-    send(Command::Del, &present)?;
-    runtime.cache.write(changed)?;
-    send(Command::Add, changed)
 }
 
 /// Returns the network configuration that was saved with an attachment, or else the network's current configuration.
