@@ -13,7 +13,7 @@ use ipnet::IpNet;
 use model::interface::first_address;
 use serde::Deserialize;
 
-use super::pasta;
+use super::rootless::admit_pasta;
 use crate::new_network::{Conflist, Driver, Families, IpamDriver, NewNetwork, NewSubnet, Route};
 
 /// The metric of routes in podman's own bridge networks.
@@ -219,7 +219,7 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
         // Rootless podman cannot write to the directory in which `host-local` normally saves its addresses.
         conflist.set_reservation_directory(&state_directory().join("networks"));
         if new.driver == Driver::Bridge {
-            pasta::admit_connections(&mut conflist)?;
+            admit_pasta(&mut conflist)?;
         }
     }
     network.add_routes(driver, &mut conflist)?;
