@@ -59,29 +59,15 @@ pub struct OnDemandDaemon {
     /// The request that tests whether the daemon responds; it has no side effects. `Framing` says how the end of the
     /// request is marked on the socket.
     ping: (&'static str, Framing),
-    /// Returns whether cnm needs the daemon, and so should ping it. The DHCP daemon is needed only while cnm has saved
-    /// leases. Without leases, the process at the socket may be the daemon of the CNI reference plugin `dhcp`, which
-    /// uses the same path.
-    is_needed: fn() -> bool,
 }
 
 /// Returns the daemons that plugins start on demand: the resolver and the DHCP daemon.
 pub fn on_demand_daemons() -> [OnDemandDaemon; 2] {
-    let resolver = resolver_client::Directory::unlocked().socket();
-    let dhcp = dhcp::default_socket();
+    let resolver_socket = resolver_client::Directory::unlocked().socket();
+    let resolver_ping = (resolver_client::PING, Framing::Shutdown);
     [
-        OnDemandDaemon {
-            name: resolver_client::PROGRAM,
-            socket: resolver,
-            ping: (resolver_client::PING, Framing::Shutdown),
-            is_needed: || true,
-        },
-        OnDemandDaemon {
-            name: DHCP_DAEMON,
-            socket: dhcp,
-            ping: (dhcp::PING, Framing::Line),
-            is_needed: dhcp::has_leases,
-        },
+        OnDemandDaemon { name: resolver_client::PROGRAM, socket: resolver_socket, ping: resolver_ping },
+        OnDemandDaemon { name: DHCP_DAEMON, socket: dhcp::default_socket(), ping: (dhcp::PING, Framing::Line) },
     ]
 }
 
@@ -111,7 +97,9 @@ enum Ping {
 
 impl OnDemandDaemon {
     fn ping(&self) -> Ping {
-        if !(self.is_needed)() {
+        // The DHCP daemon is needed only while cnm has saved leases. Without leases, the process at the socket may be
+        // the daemon of the CNI reference plugin `dhcp`, which uses the same path.
+        if self.name == DHCP_DAEMON && !dhcp::has_leases() {
             return Ping::Fine;
         }
         let connection = UnixStream::connect(&self.socket);

@@ -45,7 +45,7 @@ pub(super) struct Plan {
 }
 
 /// The plan for one published port.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct PortPlan {
     /// The attachments that publish the port, in the order of [`Plan::port_order`].
     pub(super) publishers: Vec<usize>,
@@ -117,12 +117,16 @@ fn sort_by_preference(
     if routes.windows(2).all(|pair| preference(&pair[0]) == preference(&pair[1])) {
         return routes;
     }
-    let mut lowest_metric = 0;
-    for route in &mut routes {
+    raise_metrics(&mut routes, 0);
+    routes
+}
+
+/// Gives the first of `routes` at least the `lowest_metric`, and each further route a higher metric than the last.
+fn raise_metrics(routes: &mut [DefaultRoute], mut lowest_metric: u32) {
+    for route in routes {
         route.metric = route.metric.max(lowest_metric);
         lowest_metric = route.metric.saturating_add(1);
     }
-    routes
 }
 
 /// Raises the metrics of podman's networks with a list above the metric of podman's own driver, and keeps the order of
@@ -133,21 +137,15 @@ fn yield_to_podmans_bridges(attachments: &[Attachment], routes: &mut [DefaultRou
     };
     let first = routes.iter().position(|route| route.attachment.is_some_and(|index| must_yield(&attachments[index])));
     let Some(first) = first else { return };
-
-    let mut lowest_metric = BRIDGE_METRIC + 1;
-    for route in &mut routes[first..] {
-        route.metric = route.metric.max(lowest_metric);
-        lowest_metric = route.metric.saturating_add(1);
-    }
+    raise_metrics(&mut routes[first..], BRIDGE_METRIC + 1);
 }
 
 fn plan_ports(attachments: &[Attachment], port_order: &[usize]) -> BTreeMap<HostPort, PortPlan> {
-    let mut ports = BTreeMap::new();
+    let mut ports = BTreeMap::<_, PortPlan>::new();
     for &index in port_order {
         let attachment = &attachments[index];
         for port in &attachment.ports {
-            let plan =
-                ports.entry(port.host_port).or_insert(PortPlan { publishers: Vec::new(), filtering: Vec::new() });
+            let plan = ports.entry(port.host_port).or_default();
             if plan.publishers.contains(&index) {
                 continue;
             }

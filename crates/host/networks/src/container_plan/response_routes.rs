@@ -88,8 +88,7 @@ impl RoutedAddress {
             let leads_to_subnet = route.dst.contains(&address) || gateway.is_some_and(|ip| route.dst.contains(&ip));
             let is_networks = leads_to_subnet && (route.gateway.is_none() || route.dst.prefix_len() == 0)
                 || configured.contains(&route.dst);
-            if is_networks && !copied.contains(&route.dst) {
-                copied.insert(route.dst);
+            if is_networks && copied.insert(route.dst) {
                 missing.push(Route { table: Some(self.table()), ..route.clone() });
             }
         }
@@ -97,15 +96,6 @@ impl RoutedAddress {
         missing.sort_by_key(|route| route.gateway.is_some());
         let link_mtu = self.read_link_mtu(kernel)?;
         Ok(missing.into_iter().map(|copy| plan_copy(copy, link_mtu)).collect())
-    }
-
-    /// Returns the changes that replace the copies whose MTU is too large for the interface.
-    fn plan_mtu_update(&self, kernel: &mut Linux) -> Result<Vec<Change>, KernelError> {
-        let link_mtu = self.read_link_mtu(kernel)?;
-        let mut copies = kernel.routes(Netns::Sandbox, self.link)?;
-        copies.retain(|copy| is_in_table(copy, self.table(), self.ip()) && needs_locked_mtu(copy));
-        copies.retain(|copy| copy.mtu > link_mtu);
-        Ok(copies.into_iter().flat_map(|copy| [Change::DeleteRoute(copy.clone()), plan_copy(copy, link_mtu)]).collect())
     }
 
     fn read_link_mtu(&self, kernel: &mut Linux) -> Result<u32, KernelError> {
@@ -202,21 +192,23 @@ pub(super) fn are_current(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Re
     Ok(plan_mtu_updates(kernel, addresses)?.is_empty())
 }
 
+/// Returns the changes that replace the copies whose MTU is too large for their interface.
 fn plan_mtu_updates(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<Vec<Change>, KernelError> {
     let mut changes = Vec::new();
     for address in addresses {
-        changes.extend(address.plan_mtu_update(kernel)?);
+        let link_mtu = address.read_link_mtu(kernel)?;
+        for copy in kernel.routes(Netns::Sandbox, address.link)? {
+            if is_in_table(&copy, address.table(), address.ip()) && needs_locked_mtu(&copy) && copy.mtu > link_mtu {
+                changes.extend([Change::DeleteRoute(copy.clone()), plan_copy(copy, link_mtu)]);
+            }
+        }
     }
     Ok(changes)
 }
 
-/// Lists cnm's rules for ports.
-fn list_rules(kernel: &mut Linux) -> Result<Vec<SourceRule>, KernelError> {
-    Ok(kernel.port_rules()?.into_iter().filter(|rule| rule.table & !INDEX_MASK == TABLE_BASE).collect())
-}
-
 fn plan_changes(kernel: &mut Linux, addresses: &[RoutedAddress]) -> Result<Vec<Change>, KernelError> {
-    let mut unwanted = list_rules(kernel)?;
+    let mut unwanted = kernel.port_rules()?;
+    unwanted.retain(|rule| rule.table & !INDEX_MASK == TABLE_BASE);
     let mut missing = Vec::new();
     let mut changes = Vec::new();
     for address in addresses {

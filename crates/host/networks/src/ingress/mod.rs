@@ -50,10 +50,9 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
     for network in &networks {
         if let Err(error) = join(runtime, network) {
             // If one cause, such as a stopped agent, affects several networks, only the last error has the remedy.
-            errors
-                .iter_mut()
-                .filter(|earlier| earlier.details == error.details)
-                .for_each(|earlier| earlier.details.clear());
+            for earlier in errors.iter_mut().filter(|earlier| earlier.details == error.details) {
+                earlier.details.clear();
+            }
             errors.push(error.context(format!("network {}", network.name)));
         }
     }

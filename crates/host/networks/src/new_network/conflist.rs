@@ -160,12 +160,9 @@ impl NewNetwork {
     fn check_gateway_modes(&self, options: &ParsedOptions) -> Result<(), NetworkError> {
         for key in [bridge::GATEWAY_MODE_IPV4.name, bridge::GATEWAY_MODE_IPV6.name] {
             if !self.internal && options.keys.get(key) == Some(&json!("isolated")) {
-                let error = Error::config(format!("{key}: the gateway mode `isolated` needs an internal network"));
-                return Err(options::replace_key_with_option(
-                    error.with_details("add --internal"),
-                    &self.options,
-                    None,
-                ));
+                let msg = format!("{key}: the gateway mode `isolated` needs an internal network");
+                let error = Error::config(msg).with_details("add --internal");
+                return Err(options::replace_key_with_option(error, &self.options, None));
             }
         }
         Ok(())
@@ -246,11 +243,9 @@ impl NewNetwork {
 
         plugin.extend(options.keys.clone());
         if self.driver == Driver::UnmanagedBridge && !plugin.contains_key(bridge::BRIDGE.name) {
-            let error = Error::config("option mode=unmanaged: the network needs the name of a bridge that exists");
-            return Err(NetworkError::of_options(
-                &[options::MODE],
-                error.with_details("specify the bridge with --interface-name"),
-            ));
+            let error = Error::config("option mode=unmanaged: the network needs the name of a bridge that exists")
+                .with_details("specify the bridge with --interface-name");
+            return Err(NetworkError::of_options(&[options::MODE], error));
         }
         Ok(plugin.into())
     }

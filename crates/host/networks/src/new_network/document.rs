@@ -84,9 +84,7 @@ impl Conflist {
     /// Whether two conflists have the same plugins and settings, apart from what `mark_created_by_cnm` adds.
     pub(crate) fn has_same_plugins(&self, other: &Self) -> bool {
         let mut lists = [self.clone(), other.clone()];
-        lists.iter_mut().for_each(Self::enable_stable_addresses);
-        lists.iter_mut().for_each(Self::require_own_plugins);
-        lists.iter_mut().for_each(Self::mark_main_plugin);
+        lists.iter_mut().for_each(Self::mark_plugins);
         lists[0].json["plugins"] == lists[1].json["plugins"]
     }
 
@@ -114,22 +112,18 @@ impl Conflist {
         // CRI-O calls GC when it starts, and lists only its own containers as valid. Without `disableGC`, that would
         // disconnect the containers of all other runtimes.
         self.json["disableGC"] = json!(true);
-        self.enable_stable_addresses();
-        self.require_own_plugins();
-        self.mark_main_plugin();
+        self.mark_plugins();
     }
 
-    /// Keeps runtimes from running the network with another project's plugins.
-    fn require_own_plugins(&mut self) {
+    fn mark_plugins(&mut self) {
+        self.enable_stable_addresses();
+        // Keep runtimes from running the network with another project's plugins.
         // `Json` has no conversion from `Value`, and parses whatever `Value` prints.
         if let Ok(mut document) = Json::parse(&self.to_bytes()) {
             required_plugins::require(&mut document);
             self.json = json!(document);
         }
-    }
-
-    /// Tells the main plugin that cnm has created the network, also if another runtime calls the plugin.
-    fn mark_main_plugin(&mut self) {
+        // Tell the main plugin that cnm has created the network, also if another runtime calls the plugin.
         mark_plugin_as_own(kind_of(self.main_plugin()), self.main_plugin_mut());
     }
 

@@ -37,10 +37,8 @@ pub fn apply_changes(runtime: &Runtime) -> Result<PodmanChanges, Error> {
     let networks = overlays(runtime)?;
     for copy in outdated(runtime, &networks)? {
         if let Err(error) = remove_network(runtime, &copy, IfInUse::Refuse) {
-            changes.removal_errors.push(
-                error
-                    .context(format!("podman has removed the network {}, but cnm cannot clean up after it", copy.name)),
-            );
+            let context = format!("podman has removed the network {}, but cnm cannot clean up after it", copy.name);
+            changes.removal_errors.push(error.context(context));
         }
     }
     for network in networks.into_iter().filter(|network| !is_saved(network)) {
