@@ -49,12 +49,7 @@ impl Batch {
     /// Returns a batch with the same lookups, which starts its own processes.
     pub(crate) fn without_processes(&self) -> Self {
         let Self { networks, live_values, keys, processes: _ } = self;
-        Self {
-            networks: networks.clone(),
-            live_values: live_values.clone(),
-            keys: keys.clone(),
-            processes: HashMap::new(),
-        }
+        Self { networks: networks.clone(), live_values: live_values.clone(), keys: keys.clone(), ..Self::default() }
     }
 
     /// Sends a request to a plugin process that stays running between calls, and returns the plugin's output or error.

@@ -78,13 +78,8 @@ impl CacheContent {
             }
         }
 
-        for saved in std::mem::take(&mut self.saved_results) {
-            if saved_twice.contains(&interface(&saved)) && saved.is_from_multus() {
-                self.delegated.push(saved);
-            } else {
-                self.saved_results.push(saved);
-            }
-        }
+        let is_delegated = |saved: &mut SavedResult| saved_twice.contains(&interface(saved)) && saved.is_from_multus();
+        self.delegated = self.saved_results.extract_if(.., is_delegated).collect();
         self
     }
 }

@@ -16,6 +16,7 @@ use std::time::SystemTime;
 
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Code, Error, Version};
+use itertools::Itertools;
 use serde_json::{Value, json};
 use system::file::is_failed_read;
 
@@ -194,10 +195,9 @@ impl NetworkConfig {
             return Ok(Version::V0_1_0);
         }
         Version::from_text(&self.version).ok_or_else(|| {
-            let known: Vec<&str> = Version::ALL.iter().map(|version| version.as_str()).collect();
             let msg = format!("network {}: cniVersion {:?} is unknown", self.name, self.version);
             Error::new(Code::IncompatibleVersion, msg)
-                .with_details(format!("change cniVersion to one of these: {}", known.join(", ")))
+                .with_details(format!("change cniVersion to one of these: {}", Version::ALL.iter().join(", ")))
         })
     }
 
@@ -243,8 +243,11 @@ impl Plugin {
 
     /// Whether this is the plugin `firewall`, or has an allow-list under an unknown name, as a renamed `firewall` does.
     pub fn may_enforce_allow_lists(&self) -> bool {
-        let has_list = model::ALLOW_LIST_KEYS.iter().any(|key| !self.conf.values_of(key).is_empty());
-        self.kind() == PluginKind::Firewall || (self.kind() == PluginKind::Other && has_list)
+        self.kind() == PluginKind::Firewall || (self.kind() == PluginKind::Other && self.has_allow_list_key())
+    }
+
+    pub(crate) fn has_allow_list_key(&self) -> bool {
+        model::ALLOW_LIST_KEYS.iter().any(|key| !self.conf.values_of(key).is_empty())
     }
 
     /// Whether this plugin has an allow-list, and a name like `site-firewall`.
@@ -268,11 +271,8 @@ impl Plugin {
 
 /// Finds the network whose name is `argument`, or else the only network whose id starts with `argument`.
 pub fn find_network<'a>(networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
-    networks.iter().find(|network| network.name == argument).or_else(|| {
-        let mut by_id = networks.iter().filter(|network| is_prefix_of(argument, &network.metadata.id));
-        let network = by_id.next()?;
-        if by_id.next().is_some() { None } else { Some(network) }
-    })
+    let by_id = networks.iter().filter(|network| is_prefix_of(argument, &network.metadata.id));
+    networks.iter().find(|network| network.name == argument).or_else(|| by_id.exactly_one().ok())
 }
 
 /// Finds a network by its name, its full id, or the short id that `cnm ls` prints. Other id prefixes do not match, so
@@ -317,6 +317,17 @@ fn plugins_in_directory(directory: &Path) -> Result<Vec<Plugin>, Error> {
 /// Converts an error of reading a configuration. Only a [failed read](is_failed_read) gets [`Code::Io`].
 fn read_error(error: &io::Error) -> Error {
     Error::new(if is_failed_read(error) { Code::Io } else { Code::InvalidConfig }, error.to_string())
+}
+
+/// Returns `None` for a configuration that is missing or invalid.
+///
+/// # Errors
+/// [`Code::Io`] if the configuration is unknown, because reading it has failed.
+pub fn ok_unless_unreadable<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.code == Code::Io => Err(error),
+        result => Ok(result.ok()),
+    }
 }
 
 /// Returns a self-contained copy of a `.conflist` that lists all `plugins`, including plugins that came from separate

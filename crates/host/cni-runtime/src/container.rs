@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use cni_protocol::{Code, Error};
+use itertools::Itertools;
 use model::configuration::NAME_KEYS;
 
 use crate::cache::SavedResult;
@@ -18,7 +19,7 @@ pub const POD_NAME: &str = "K8S_POD_NAME";
 /// because that driver already uses `CNI_CONTAINERID` for Docker's endpoint id.
 pub const ENGINE_ID: &str = "K8S_POD_INFRA_CONTAINER_ID";
 
-fn cni_arg<'a>(saved: &'a SavedResult, wanted: &str) -> Option<&'a str> {
+pub(crate) fn cni_arg<'a>(saved: &'a SavedResult, wanted: &str) -> Option<&'a str> {
     saved.args.iter().find(|(key, _)| key == wanted).map(|(_, value)| value.as_str())
 }
 
@@ -117,9 +118,8 @@ pub fn find<'a>(saved_results: &'a [SavedResult], argument: &str) -> Result<Opti
     // A container has one attachment for each of its networks, so count the different ids and not the attachments.
     let ids: BTreeSet<&str> = candidates.iter().map(|saved| engine_id(saved).unwrap_or(&saved.id.container)).collect();
     if ids.len() > 1 {
-        let ids: Vec<&str> = ids.into_iter().collect();
         return Err(Error::new(Code::InvalidNetns, format!("several containers have {matched_by} {argument}"))
-            .with_details(format!("use one of their ids: {}", ids.join(", "))));
+            .with_details(format!("use one of their ids: {}", ids.iter().join(", "))));
     }
     Ok(candidates.into_iter().next())
 }

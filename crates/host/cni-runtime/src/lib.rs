@@ -23,7 +23,6 @@ pub mod required_plugins;
 mod restriction;
 pub mod runtime;
 pub mod sandbox;
-pub mod version_response;
 pub mod views;
 
 pub use model::plugin_kind;

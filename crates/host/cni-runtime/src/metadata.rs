@@ -48,6 +48,17 @@ pub enum Origin {
     Other,
 }
 
+impl Origin {
+    /// Returns the name of the engine that keeps the network's file. The engine's command is that name in lower case.
+    pub const fn engine(self) -> Option<&'static str> {
+        match self {
+            Self::Podman => Some("podman"),
+            Self::Docker => Some("Docker"),
+            Self::Cnm | Self::Other => None,
+        }
+    }
+}
+
 impl Metadata {
     /// Replaces the options for the live keys of the plugin `firewall` with their values there. An invalid list changes
     /// nothing.

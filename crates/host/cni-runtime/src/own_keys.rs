@@ -5,6 +5,7 @@
 //! its own plugins for such a network, and reports keys that would be ignored.
 
 use cni_protocol::json::{Json, Node};
+use itertools::Itertools;
 use model::keys::{self, Declaration, DefaultValue, Safety};
 
 use crate::configuration::{NetworkConfig, Plugin};
@@ -67,11 +68,5 @@ pub fn has_own_protection(network: &NetworkConfig) -> bool {
 
 /// The names of keys, separated by commas. A key that several plugins have is named once.
 pub fn join_names(keys: &[OwnKey]) -> String {
-    let mut names = Vec::new();
-    for key in keys {
-        if !names.contains(&key.name) {
-            names.push(key.name);
-        }
-    }
-    names.join(", ")
+    keys.iter().map(|key| key.name).unique().join(", ")
 }

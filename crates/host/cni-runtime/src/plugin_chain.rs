@@ -11,6 +11,7 @@ use cni_protocol::json::{Json, Node, same_key};
 use cni_protocol::{
     ALL_PROBLEMS, AddResult, AttachmentId, Code, Command, Error, KEEP_NEXT_ADDRESS, STRICT_PORTS, Version,
 };
+use itertools::Itertools;
 use linux::{Sandbox, SandboxError, named_netns};
 use model::keys;
 use model::keys::host_local::STABLE_ADDRESSES;
@@ -22,7 +23,8 @@ pub use self::attachment::{attach, detach};
 pub use self::ports::{give_way, replace_ports};
 use self::process::ChainProcess;
 use crate::cache::{Object, STARTING_UNTIL, SavedResult};
-use crate::configuration::{NetworkConfig, Plugin, read_directory};
+use crate::configuration::{NetworkConfig, Plugin, ok_unless_unreadable, read_directory};
+use crate::container::cni_arg;
 use crate::metadata::Origin;
 use crate::plugin_kind::{PluginKind, standard_name};
 use crate::runtime::{ContainerVariables, Runtime};
@@ -104,7 +106,7 @@ impl<'a> PluginChain<'a> {
         // Ask for a full CHECK of a Nomad container. By default, cnm's plugins check only the essentials of such a
         // container, because Nomad kills it if CHECK fails. That caution is not needed here: the caller is cnm, not
         // Nomad.
-        if self.saved.args.iter().any(|(key, _)| key == "NOMAD_ALLOC_ID") {
+        if cni_arg(self.saved, "NOMAD_ALLOC_ID").is_some() {
             request[ALL_PROBLEMS] = true.into();
         }
         // A repair sends ADD for running containers, too, which the plugin would refuse for such a key. A new
@@ -262,10 +264,9 @@ impl<'a> PluginChain<'a> {
 /// Returns the network configuration that was saved with an attachment, or else the network's current configuration.
 pub fn network_of(runtime: &Runtime, saved: &SavedResult) -> Result<NetworkConfig, Error> {
     let SavedResult { id: AttachmentId { network: name, .. }, config, .. } = saved;
-    match NetworkConfig::from_saved(config, &runtime.config_dir) {
-        Ok(network) if network.name == *name => return Ok(network),
-        Err(error) if error.code == Code::Io => return Err(error),
-        _ => {}
+    let copy = ok_unless_unreadable(NetworkConfig::from_saved(config, &runtime.config_dir))?;
+    if let Some(network) = copy.filter(|network| network.name == *name) {
+        return Ok(network);
     }
     let current = read_directory(&runtime.config_dir)?.networks.into_iter().find(|network| network.name == *name);
     current.ok_or_else(|| {
@@ -286,7 +287,7 @@ pub fn join_errors(errors: &[Error]) -> Result<(), Error> {
     match errors {
         [] => Ok(()),
         [error] => Err(error.clone()),
-        [first, ..] => Err(Error::new(first.code, Vec::from_iter(errors.iter().map(ToString::to_string)).join("\n"))),
+        [first, ..] => Err(Error::new(first.code, errors.iter().join("\n"))),
     }
 }
 
@@ -308,9 +309,8 @@ fn with_del_errors(error: Error, del_errors: &[Error]) -> Error {
     if del_errors.is_empty() {
         return error;
     }
-    let failures: Vec<String> = del_errors.iter().map(ToString::to_string).collect();
     let separator = if error.details.is_empty() { "" } else { "; " };
-    let details = format!("{}{separator}the rollback failed, too: {}", error.details, failures.join("; "));
+    let details = format!("{}{separator}the rollback failed, too: {}", error.details, del_errors.iter().join("; "));
     error.with_details(details)
 }
 

@@ -6,11 +6,12 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
 use cni_protocol::json::Node;
+use derive_more::Display;
+use itertools::Itertools;
 use plugin_process::delegate;
 use system::file::is_failed_read;
 
@@ -34,18 +35,13 @@ pub enum PluginOrigin {
 
 /// Keys in a network's configuration that would have no effect, because `CNI_PATH` selects another project's plugin,
 /// which does not support them.
-#[derive(Debug)]
+#[derive(Debug, Display)]
+#[display("{} is not cnm's plugin, and ignores {}", binary.display(), own_keys::join_names(keys))]
 pub struct IgnoredKeys {
     /// The plugin's binary.
     pub binary: PathBuf,
     /// The keys that the plugin would ignore. Never empty.
     pub keys: Vec<OwnKey>,
-}
-
-impl fmt::Display for IgnoredKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is not cnm's plugin, and ignores {}", self.binary.display(), own_keys::join_names(&self.keys))
-    }
 }
 
 impl Runtime {
@@ -99,11 +95,7 @@ impl Runtime {
         })?;
 
         // Another directory must not shadow cnm's IPAM plugin either, so add the network's IPAM plugin to the names.
-        if let Some(ipam) = network.ipam()
-            && let Some(name) = ipam.name()
-        {
-            plugin_names.insert(name);
-        }
+        plugin_names.extend(network.ipam().and_then(|ipam| ipam.name()));
         let shadowing_index = directories[..own_index]
             .iter()
             .position(|directory| plugin_names.iter().any(|name| Path::new(directory).join(name).is_file()))?;
@@ -139,7 +131,7 @@ impl Runtime {
     /// If a key would be ignored. The error has `Code::Internal`, as for a missing plugin, because the configuration
     /// itself is valid.
     pub fn refuse_ignored_keys(&self, network: &NetworkConfig) -> Result<(), Error> {
-        let ignored: Vec<String> = self.find_ignored_keys(network).iter().map(ToString::to_string).collect();
+        let ignored = self.find_ignored_keys(network);
         if ignored.is_empty() {
             return Ok(());
         }
@@ -151,7 +143,7 @@ impl Runtime {
         if network.file.is_file() {
             advice += &format!(" ({})", network.file.display());
         }
-        Err(Error::internal(ignored.join("; ")).with_details(advice))
+        Err(Error::internal(ignored.iter().join("; ")).with_details(advice))
     }
 
     /// The first plugin with this name in `CNI_PATH`, if it is another project's plugin.

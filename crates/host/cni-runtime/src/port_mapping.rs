@@ -120,7 +120,7 @@ impl SavedResult {
         if !network.accepts_port_mappings() {
             return Vec::new();
         }
-        let default = network.portmaps().next().and_then(|portmap| portmap.default_host_ip());
+        let default = network.default_host_ip();
         let has_ipv4 = self.ips().any(|ip| ip.is_ipv4());
         let has_ipv6 = self.ips().any(|ip| ip.is_ipv6());
 

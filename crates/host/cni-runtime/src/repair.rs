@@ -301,9 +301,12 @@ impl ChainRepair<'_> {
     /// - It cannot read the current value of `acceptPublishedPorts`, for example because the network's file is invalid.
     /// - The same CHECK succeeds with `"acceptPublishedPorts": false`.
     fn may_be_intended(&self, plugin: &Plugin, request: &Value) -> bool {
-        plugin.kind() == PluginKind::Firewall
-            && self.live.as_ref().is_ok_and(|live| !live.has_file)
-            && is_intact_with_closed_ports(&self.chain, plugin, request)
+        if plugin.kind() != PluginKind::Firewall || !self.live.as_ref().is_ok_and(|live| !live.has_file) {
+            return false;
+        }
+        let mut request = request.clone();
+        request[ACCEPT_PUBLISHED_PORTS] = false.into();
+        self.chain.send(Command::Check.as_str(), plugin, &request).is_ok()
     }
 }
 
@@ -325,12 +328,6 @@ fn put_firewall_before_portmap(network: &mut NetworkConfig) {
     {
         network.plugins.swap(portmap, firewall);
     }
-}
-
-fn is_intact_with_closed_ports(chain: &PluginChain<'_>, firewall: &Plugin, request: &Value) -> bool {
-    let mut request = request.clone();
-    request[ACCEPT_PUBLISHED_PORTS] = false.into();
-    chain.send(Command::Check.as_str(), firewall, &request).is_ok()
 }
 
 /// Whether a plugin delegates to a third-party IPAM plugin: any other than `dhcp`, `host-local` and `static`.

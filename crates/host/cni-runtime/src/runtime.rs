@@ -18,7 +18,7 @@ use system::lock::{self, lock_file};
 pub use system::user_namespace::is_rootless_podman;
 
 use crate::batch::Batch;
-use crate::cache::{Cache, SavedResult};
+use crate::cache::{Cache, CacheContent, SavedResult};
 use crate::configuration::{NetworkConfig, Plugin};
 
 /// The default of `NETCONFPATH`.
@@ -243,9 +243,7 @@ impl Runtime {
 
     /// Reads all saved results, and warns of each invalid file.
     pub fn saved_results(&self) -> Result<Vec<SavedResult>, Error> {
-        let content = self.cache.read()?;
-        self.warn_of_invalid_files(&content.invalid_files);
-        Ok(content.saved_results)
+        Ok(self.take_valid_results(self.cache.read()?))
     }
 
     /// Like [`Runtime::saved_results`], but fails if a running container may be missing from the list. For callers that
@@ -253,15 +251,18 @@ impl Runtime {
     pub fn complete_saved_results(&self) -> Result<Vec<SavedResult>, Error> {
         let content = self.cache.read()?;
         content.check_complete()?;
-        self.warn_of_invalid_files(&content.invalid_files);
-        Ok(content.saved_results)
+        Ok(self.take_valid_results(content))
     }
 
     /// Reads the saved results of one network, without reading the other networks' files.
     pub fn saved_results_of(&self, network: &str) -> Result<Vec<SavedResult>, Error> {
-        let content = self.cache.read_network(network)?;
+        Ok(self.take_valid_results(self.cache.read_network(network)?))
+    }
+
+    /// Returns the saved results in `content`, and warns of each invalid file.
+    pub fn take_valid_results(&self, content: CacheContent) -> Vec<SavedResult> {
         self.warn_of_invalid_files(&content.invalid_files);
-        Ok(content.saved_results)
+        content.saved_results
     }
 }
 
@@ -273,6 +274,13 @@ fn ask_for_keys(program: &Path) -> Result<Option<Vec<String>>, Error> {
         let has_failed = is_slow || is_temporary(&error);
         if has_failed { Err(Error::io("execute", program, error)) } else { Ok(None) }
     })
+}
+
+/// Returns the CNI versions that a plugin lists in its response to VERSION. Empty if the response is invalid.
+pub fn parse_supported_versions(response: &[u8]) -> Vec<String> {
+    let response: Value = serde_json::from_slice(response).unwrap_or_default();
+    let versions = response["supportedVersions"].as_array().into_iter().flatten();
+    versions.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 /// Whether a file has the same size and modification time as the [`UNIQUE_PLUGIN`] in its directory. Such a file is one

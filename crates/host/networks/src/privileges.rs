@@ -4,6 +4,7 @@ use std::env;
 use std::io::{self, ErrorKind};
 
 use cni_protocol::{Code, Error};
+use itertools::Itertools;
 use system::message::quote;
 use system::process::is_root;
 use system::user_namespace::is_in_user_namespace;
@@ -25,8 +26,8 @@ pub fn require_root() -> Result<(), Error> {
         Some(format!("{name}={}", quote(&value.to_string_lossy())))
     });
     let arguments = env::args_os().map(|argument| quote(&argument.to_string_lossy()));
-    let command: Vec<String> = variables.chain(arguments).collect();
-    Err(Error::new(Code::InvalidEnvironment, format!("run as root: sudo {}", command.join(" "))))
+    let command = variables.chain(arguments).join(" ");
+    Err(Error::new(Code::InvalidEnvironment, format!("run as root: sudo {command}")))
 }
 
 /// Whether a failed read means that the file does not exist for this user: it is missing, or a rootless user may not

@@ -166,6 +166,11 @@ impl SavedResult {
         addresses.chain(legacy_addresses).flatten().filter_map(Value::as_str).collect()
     }
 
+    /// Returns the [addresses](Self::addresses) that are valid.
+    pub fn ip_nets(&self) -> Vec<IpNet> {
+        self.addresses().iter().filter_map(|address| address.parse().ok()).collect()
+    }
+
     /// Returns the IP addresses in the result of ADD, without prefix lengths.
     pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
         self.addresses().into_iter().filter_map(|address| Some(address.parse::<IpNet>().ok()?.addr()))

@@ -17,17 +17,6 @@ pub const BANDWIDTH_KEYS: [(Key<Bits>, Key<Bits>); 2] =
 #[derive(Debug)]
 pub struct PortmapConf<'a>(Node<'a>);
 
-/// The limit of the plugin `bandwidth` for one direction.
-#[derive(Debug)]
-pub struct BandwidthLimit {
-    /// The rate in bits per second. 0 means unlimited.
-    pub rate: u64,
-    /// The burst in bits.
-    pub burst: u64,
-    /// `ingressBurst` or `egressBurst`, for error messages.
-    pub burst_key: &'static str,
-}
-
 impl NetworkConfig {
     /// Returns the value of a plugin's key, unless it is missing or `null`.
     pub fn value_of(&self, plugin: &str, key: &str) -> Option<Json> {
@@ -42,8 +31,7 @@ impl NetworkConfig {
 
     /// Whether the network may have an allow-list, even an invalid one. Executes no plugin to find that out.
     pub fn has_allow_lists(&self) -> bool {
-        let mut firewalls = self.plugins.iter().filter(|plugin| plugin.may_enforce_allow_lists());
-        firewalls.any(|plugin| model::ALLOW_LIST_KEYS.iter().any(|key| !plugin.conf.values_of(key).is_empty()))
+        self.plugins.iter().any(|plugin| plugin.may_enforce_allow_lists() && plugin.has_allow_list_key())
     }
 
     /// Returns the configuration of each `portmap` entry in the network's list of `plugins`.
@@ -52,20 +40,9 @@ impl NetworkConfig {
         portmaps.map(|plugin| PortmapConf(Node::root(&plugin.conf)))
     }
 
-    /// Returns the ingress and egress limits that the plugin `bandwidth` configures. A direction is omitted if its rate
-    /// or its burst is missing.
-    pub fn bandwidth_limits(&self) -> Vec<BandwidthLimit> {
-        let Some(plugin) = self.plugin(PluginKind::Bandwidth) else { return Vec::new() };
-        let conf = Node::root(&plugin.conf);
-        let mut limits = Vec::new();
-        for (rate_key, burst_key) in BANDWIDTH_KEYS {
-            if let Ok(Some(rate)) = rate_key.get(&conf)
-                && let Ok(Some(burst)) = burst_key.get(&conf)
-            {
-                limits.push(BandwidthLimit { rate, burst, burst_key: burst_key.name });
-            }
-        }
-        limits
+    /// Returns the host address at which the network publishes a port whose mapping has no address.
+    pub fn default_host_ip(&self) -> Option<IpAddr> {
+        self.portmaps().next()?.default_host_ip()
     }
 }
 

@@ -7,6 +7,7 @@ use cni_protocol::json::Node;
 use linux::Linux;
 use model::keys::{bridge, vxlan_overlay};
 use model::{Family, Kernel, LinkName, Netns};
+use strum::EnumString;
 
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::plugin_kind::PluginKind;
@@ -16,7 +17,8 @@ use crate::plugin_kind::PluginKind;
 pub struct DriverConf<'a>(Node<'a>);
 
 /// A value of `gatewayModeIPv4` or `gatewayModeIPv6`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, EnumString)]
+#[strum(serialize_all = "kebab-case")]
 pub enum GatewayMode {
     /// `nat`: other machines reach only published ports.
     Nat,
@@ -111,12 +113,7 @@ impl<'a> DriverConf<'a> {
     /// The gateway mode of an address family, or `None` if the configuration sets none.
     pub fn gateway_mode(&self, family: Family) -> Option<GatewayMode> {
         let key = if family.is_v6() { bridge::GATEWAY_MODE_IPV6 } else { bridge::GATEWAY_MODE_IPV4 };
-        Some(match key.get(&self.0).ok()?? {
-            "nat" => GatewayMode::Nat,
-            "nat-unprotected" => GatewayMode::NatUnprotected,
-            "isolated" => GatewayMode::Isolated,
-            _ => GatewayMode::Routed,
-        })
+        Some(key.get(&self.0).ok()??.parse().unwrap_or(GatewayMode::Routed))
     }
 
     /// The source address that outgoing packets of an address family get.

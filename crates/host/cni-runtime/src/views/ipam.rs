@@ -41,6 +41,12 @@ impl Plugin {
     pub fn ipam(&self) -> Option<IpamConf<'_>> {
         Node::root(&self.conf).object("ipam").ok()?.map(IpamConf)
     }
+
+    /// Returns the name and the configuration of this plugin, and then of its IPAM plugin.
+    pub fn with_ipam(&self) -> impl Iterator<Item = (&str, Node<'_>)> {
+        let ipam = self.ipam().and_then(|ipam| Some((ipam.name()?, ipam.0)));
+        [(self.name.as_str(), Node::root(&self.conf))].into_iter().chain(ipam)
+    }
 }
 
 impl NetworkConfig {

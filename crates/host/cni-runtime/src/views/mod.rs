@@ -12,7 +12,7 @@ mod overlay;
 #[cfg(test)]
 mod tests;
 
-pub use chained::{BANDWIDTH_KEYS, BandwidthLimit, PortmapConf};
+pub use chained::{BANDWIDTH_KEYS, PortmapConf};
 pub use driver::{DriverConf, GatewayMode};
 pub use ipam::{AddressRange, IpamConf, StaticAddress};
 pub use overlay::{OverlayConf, OverlaySettings};

@@ -45,26 +45,25 @@ pub fn require<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
 /// Returns the agent's view of the cluster. The agent pings the other hosts for this, but does not test their VXLAN
 /// ports.
 pub fn status() -> Result<Status, Error> {
-    let (status, _) = status_with_json()?;
-    Ok(status)
+    require(&Request::Status {})
+}
+
+/// Like [`status`], but does not find out why the agent does not answer.
+pub(crate) fn ask_status() -> Result<Status, Error> {
+    ask(&Request::Status {})
 }
 
 /// Returns the agent's status, both parsed and as JSON. The JSON keeps any fields of a newer agent that `Status` lacks.
 pub fn status_with_json() -> Result<(Status, Value), Error> {
-    parse_status(require(&Request::Status {})?)
+    let json: Value = require(&Request::Status {})?;
+    Ok((serde_json::from_value(json.clone()).map_err(invalid_response)?, json))
 }
 
 /// Like [`status`], but the agent also sends test packets to the other hosts' VXLAN ports. Falls back to the plain
 /// status if that request fails.
 pub fn examine_hosts() -> Result<Status, Error> {
     let Ok(json) = ask(&Request::Examine {}) else { return status() };
-    let (status, _) = parse_status(json)?;
-    Ok(status)
-}
-
-/// Returns the agent's status, and its JSON.
-fn parse_status(json: Value) -> Result<(Status, Value), Error> {
-    Ok((serde_json::from_value(json.clone()).map_err(invalid_response)?, json))
+    serde_json::from_value(json).map_err(invalid_response)
 }
 
 fn invalid_response(error: serde_json::Error) -> Error {
@@ -86,7 +85,7 @@ pub fn is_set_up() -> bool {
 
 /// Whether this host's agent knows another host, or has known one before it was stopped.
 pub(crate) fn may_know_other_hosts() -> bool {
-    agent_files::may_remember_hosts() || ask::<Status>(&Request::Status {}).is_ok_and(|status| !status.hosts.is_empty())
+    agent_files::may_remember_hosts() || ask_status().is_ok_and(|status| !status.hosts.is_empty())
 }
 
 /// Returns advice that says why the agent does not answer, and what to do.

@@ -4,14 +4,13 @@
 use std::net::IpAddr;
 use std::time::SystemTime;
 
-use agent_protocol::AGENT_PORT;
-use agent_protocol::{CreateFlags, Creator, Difference, OverlayDefinition, Request, VXLAN_PORT};
+use agent_protocol::{AGENT_PORT, CreateFlags, Creator, Difference, OverlayDefinition, Request, VXLAN_PORT};
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
-use cni_runtime::views::OverlaySettings;
+use cni_runtime::views::{OverlayConf, OverlaySettings};
 use ipnet::IpNet;
 use model::default_host_prefix;
 use model::keys::vxlan_overlay::{CONTROL_PLANE, ENCRYPTED, HOST_PREFIX, INGRESS, MTU, PORT, UNDERLAY, VNI};
@@ -21,7 +20,7 @@ use crate::cluster::{agent, agent_files};
 use crate::new_network::options::names_of;
 use crate::new_network::safety_options::{is_advertised, may_be_copied};
 use crate::new_network::{Conflist, Driver, NewNetwork, NewSubnet, allow_lists, cluster_options, derived_vni};
-use crate::store;
+use crate::store::{self, subnets::overlap};
 
 /// The two names of the driver option that sets the MTU.
 pub const MTU_OPTION_NAMES: &[&str] = model::keys::bridge::MTU.declaration.option_names;
@@ -120,7 +119,7 @@ pub(crate) fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) 
 
     let new_subnets = network.ip_subnets();
     for other in list_remote().iter().filter(|other| other.name != *name) {
-        let overlaps = |subnet: &&IpNet| new_subnets.iter().any(|new| new.contains(*subnet) || subnet.contains(new));
+        let overlaps = |subnet: &&IpNet| new_subnets.iter().any(|new| overlap(new, subnet));
         if let Some(subnet) = other.subnets.iter().find(overlaps) {
             runtime.warn(format!(
                 "network {name} overlaps the subnet {subnet} of the overlay {} on other hosts, so no host can join \
@@ -203,13 +202,11 @@ pub(crate) fn to_new_network(network: &OverlayDefinition) -> NewNetwork {
     let mut new = NewNetwork {
         name: network.name.clone(),
         driver: Driver::Overlay,
-        subnets: Vec::new(),
-        dhcp: false,
-        internal: false,
         dns: !flags.disable_dns,
         dns_servers: flags.dns,
         options: flags.options,
         labels: flags.labels,
+        ..NewNetwork::default()
     };
     new.options.retain(|name, value| may_be_copied(name, value));
     copy_missing_settings(&mut new, network.clone());
@@ -284,10 +281,8 @@ pub fn define(network: &NetworkConfig) {
         let is_changed = current.difference(&new).is_some() || current.mtu != new.mtu;
         current.version.unwrap_or_default().saturating_add(is_changed.into())
     });
-    send_definition(
-        network,
-        OverlayDefinition { version: Some(version), created: unix_time(SystemTime::now()), ..new },
-    );
+    let created = unix_time(SystemTime::now());
+    send_definition(network, OverlayDefinition { version: Some(version), created, ..new });
 }
 
 /// Advertises to the cluster an overlay that this host already has, for example one that was created before
@@ -333,11 +328,9 @@ fn unix_time(time: SystemTime) -> Option<u64> {
 }
 
 fn send_definition(network: &NetworkConfig, overlay: OverlayDefinition) {
+    let creator = creator(network, &overlay);
     // Ignore errors: if the agent is not running, the other hosts learn of the network when its first container starts.
-    let _ = agent::ask::<NetworkResponse>(&Request::Define(OverlayDefinition {
-        creator: creator(network, &overlay),
-        ..overlay
-    }));
+    let _ = agent::ask::<NetworkResponse>(&Request::Define(OverlayDefinition { creator, ..overlay }));
 }
 
 /// Returns which program created a network: podman, Docker or cnm. For cnm, the result includes the flags of
@@ -384,11 +377,7 @@ pub fn is_agent_overlay(network: &NetworkConfig) -> bool {
 
 /// Returns an overlay's definition. `None` unless `network` is a valid overlay that uses `overlay-agent`.
 pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
-    let overlay = network.overlay()?;
-    if !overlay.uses_agent() {
-        return None;
-    }
-
+    let overlay = network.overlay().filter(OverlayConf::uses_agent)?;
     // An overlay with invalid settings is not advertised. The plugin reports the error.
     let OverlaySettings { vni, port, mtu, subnets, host_prefixes, encrypted, ingress } = overlay.settings().ok()?;
     Some(OverlayDefinition {

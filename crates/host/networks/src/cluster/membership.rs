@@ -16,6 +16,7 @@ use agent_protocol::{AGENT_PORT, CONFIG_FILE, Request};
 use cni_protocol::{Code, Error};
 use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
+use itertools::Itertools;
 use linux::Linux;
 use model::{OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKET, PENDING_LISTS_FILE};
 use serde::{Deserialize, Serialize};
@@ -90,11 +91,8 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
     // because the agent advertises the source address of its route to the first seed. For a local address, that source
     // is the address itself. For an address that NAT translates, it is the private address behind it.
     let seeds = address.into_iter().collect();
-    agent_files::write_first_configuration(&Token {
-        port: AGENT_PORT,
-        seeds,
-        keys: vec![agent::run_binary(&["--new-key"])?],
-    })?;
+    let keys = vec![agent::run_binary(&["--new-key"])?];
+    agent_files::write_first_configuration(&Token { port: AGENT_PORT, seeds, keys })?;
     let token = token().map_err(|_| {
         // Ignore a failed cleanup: the error below is more useful.
         let _ = fs::remove_file(CONFIG_FILE);
@@ -148,12 +146,13 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
     }
 
     let started = start_agent(runtime)?;
-    if started == Started::Running {
-        // Ignore errors: an agent without an address answers no such request, and the caller waits for contact.
-        let _ = agent::ask::<Status>(&Request::Join {});
+    if started != Started::Running {
+        return Ok(started);
     }
-    if started == Started::Running && !reaches_a_seed(token)? {
-        let seeds = Vec::from_iter(token.seeds.iter().map(ToString::to_string)).join(", ");
+    // Ignore errors: an agent without an address answers no such request, and the caller waits for contact.
+    let _ = agent::ask::<Status>(&Request::Join {});
+    if !reaches_a_seed(token)? {
+        let seeds = token.seeds.iter().join(", ");
         match agent_files::add_seeds(&token.seeds) {
             Ok(()) => signal_agent(Signal::SIGHUP)?,
             Err(error) => runtime.warn(format!("{error}; add the hosts {seeds} to `seeds` in {CONFIG_FILE}")),
@@ -193,7 +192,7 @@ fn signal_agent(signal: Signal) -> Result<(), Error> {
 /// Returns `true` at once if the token lists only this host's own addresses.
 fn reaches_a_seed(token: &Token) -> Result<bool, Error> {
     let is_reached = || {
-        let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
+        let hosts = agent::ask_status().map(|status| status.hosts).unwrap_or_default();
         hosts.iter().any(|host| host.alive && token.seeds.contains(&host.address.ip()))
     };
     Ok(are_own_addresses(&token.seeds)? || wait_until(ANSWER_TIMEOUT, POLL_INTERVAL, is_reached))
@@ -229,15 +228,14 @@ pub fn wait_for_contact(token: &Token) -> Result<Status, Error> {
         return agent::examine_hosts();
     }
 
-    let seeds: Vec<String> = token.seeds.iter().map(ToString::to_string).collect();
-    let problems = agent::status()?.problems.into_iter().map(|problem| format!("; {}", problem.msg));
-    Err(Error::new(Code::TryAgain, format!("no response from {}{}", seeds.join(", "), problems.collect::<String>()))
-        .with_details(format!(
-            "check that overlay-agent runs there, that the token is current, and that UDP port {} is open in both \
-             directions; `cnm status` there names a rule that closes it. The agent keeps trying; `cnm cluster leave` \
-             stops this host's agent",
-            token.port
-        )))
+    let seeds = token.seeds.iter().join(", ");
+    let problems = String::from_iter(agent::status()?.problems.iter().map(|problem| format!("; {}", problem.msg)));
+    Err(Error::new(Code::TryAgain, format!("no response from {seeds}{problems}")).with_details(format!(
+        "check that overlay-agent runs there, that the token is current, and that UDP port {} is open in both \
+         directions; `cnm status` there names a rule that closes it. The agent keeps trying; `cnm cluster leave` \
+         stops this host's agent",
+        token.port
+    )))
 }
 
 /// Returns the token with which other hosts join. It contains the addresses of this host and of a few other reachable
@@ -252,7 +250,7 @@ pub fn token() -> Result<Token, Error> {
             .with_details("install the same version of overlay-agent and cnm")
     })?;
 
-    let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
+    let hosts = agent::ask_status().map(|status| status.hosts).unwrap_or_default();
     // Add only hosts whose address has the same IP family as this host's. In an IPv4 cluster, a host behind NAT is
     // listed with an IPv6 address that exists only inside the WireGuard tunnels. A joining host could not reach it.
     let is_ipv4 = token.seeds[0].is_ipv4();
@@ -305,7 +303,7 @@ pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
 /// hosts.
 fn announce_leaving(runtime: &Runtime) -> Result<Removed, Error> {
     let removed: Removed = agent::require(&Request::Leave {})?;
-    let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
+    let hosts = agent::ask_status().map(|status| status.hosts).unwrap_or_default();
     let is_reached = hosts.iter().any(|host| !host.down && host.silence_seconds < MAX_SILENCE_SECONDS);
     if !is_reached && !hosts.is_empty() {
         let name = quote(&removed.host);
@@ -404,7 +402,7 @@ fn start_agent(runtime: &Runtime) -> Result<Started, Error> {
 /// # Errors
 /// If the agent still does not answer when the timeout expires.
 fn wait_for_status(is_wanted: impl Fn(&Status) -> bool) -> Result<bool, Error> {
-    let has_wanted_status = || agent::ask::<Status>(&Request::Status {}).is_ok_and(|status| is_wanted(&status));
+    let has_wanted_status = || agent::ask_status().is_ok_and(|status| is_wanted(&status));
     if wait_until(CONTACT_TIMEOUT, POLL_INTERVAL, has_wanted_status) {
         return Ok(true);
     }

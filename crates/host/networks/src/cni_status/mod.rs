@@ -3,7 +3,6 @@
 pub(crate) mod default_bridge;
 pub mod duplicate_addresses;
 pub(crate) mod host_addresses;
-mod misspelt_keys;
 pub mod safety_keys;
 pub(crate) mod unknown_keys;
 
@@ -11,8 +10,8 @@ use std::path::Path;
 
 use cni_protocol::{ALL_PROBLEMS, Code, Command, Error, OWN_IPAM_ONLY, Version};
 use cni_runtime::configuration::{NetworkConfig, Plugin};
-use cni_runtime::runtime::{ContainerVariables, Runtime};
-use cni_runtime::version_response::parse_supported_versions;
+use cni_runtime::runtime::{ContainerVariables, Runtime, parse_supported_versions};
+use itertools::Itertools;
 use serde_json::{Value, json};
 use system::process::is_root;
 
@@ -139,7 +138,6 @@ fn supported_versions(
     }
 
     let msg = format!("network {}: the plugin `{}` does not support cniVersion {version}", network.name, plugin.name);
-    let names: Vec<&str> = supported.iter().map(|version| version.as_str()).collect();
     Err(Error::new(Code::IncompatibleVersion, msg)
-        .with_details(format!("change cniVersion to one of these: {}", names.join(", "))))
+        .with_details(format!("change cniVersion to one of these: {}", supported.iter().join(", "))))
 }

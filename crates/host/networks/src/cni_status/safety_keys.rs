@@ -11,14 +11,13 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use model::keys::protecting::{empty_key_error, has_value, is_empty, is_left_to_host};
 use model::keys::{self, Safety, bridge, macvlan, tuning};
-use model::{ACCEPT_PUBLISHED_PORTS, ALLOW_LIST_KEYS};
-use model::{AllowList, AllowLists};
+use model::{ACCEPT_PUBLISHED_PORTS, ALLOW_LIST_KEYS, AllowList, AllowLists};
 use system::message::quote;
 
-use crate::cni_status::misspelt_keys;
+use crate::cni_status::unknown_keys;
 use crate::container_plan::check_internal_network;
 use crate::new_network::allow_lists::NAMES_NEED_DNS;
-use crate::new_network::safety_options::{find_conflicting_names, opening_key};
+use crate::new_network::safety_options::{find_conflicting_names, has_known_keys, opening_key};
 
 /// The objects in a network's or a plugin's configuration into which a key may slip.
 const NESTED_OBJECTS: [&str; 5] = ["args", "capabilities", "dns", "ipam", "runtimeConfig"];
@@ -70,7 +69,10 @@ fn find_mistakes_of(network: &NetworkConfig, safety: Safety) -> Vec<Error> {
 
     let mut mistakes = Vec::new();
     for (key, readers) in &safety_keys(safety) {
-        mistakes.extend(check_place(network, &document, key, readers));
+        if let Some(place) = find_wrong_place(network, &document, key, readers) {
+            let advice = format!("move it beside \"type\" of the plugin {}, or remove it", readers.join(" or "));
+            mistakes.push(Error::config(format!("the key {key} has no effect {place}")).with_details(advice));
+        }
         for reader in readers {
             let entries = Vec::from_iter(network.plugins.iter().filter(|plugin| plugin.listed_name() == *reader));
             if *key == tuning::UNREACHABLE.name {
@@ -89,13 +91,13 @@ fn find_mistakes_of(network: &NetworkConfig, safety: Safety) -> Vec<Error> {
         return mistakes;
     }
 
-    if has_value(&document, "isolate") && is_known(network.main_plugin().kind()) {
+    if has_value(&document, "isolate") && has_known_keys(network.main_plugin().kind()) {
         let error = Error::config("the key isolate has no effect beside \"name\"");
         mistakes.push(error.with_details("set \"gatewayModeIPv4\": \"nat\" in the network's first plugin instead"));
     }
-    for plugin in network.plugins.iter().filter(|plugin| is_known(plugin.kind())) {
-        mistakes.extend(misspelt_keys::find(plugin));
-        mistakes.extend(misspelt_keys::find_beside_name(&document, plugin));
+    for plugin in network.plugins.iter().filter(|plugin| has_known_keys(plugin.kind())) {
+        mistakes.extend(unknown_keys::find_misspelt(plugin));
+        mistakes.extend(unknown_keys::find_misspelt_beside_name(&document, plugin));
     }
     mistakes.extend(check_accept_option(network));
     mistakes.extend(check_empty_flags(network));
@@ -103,35 +105,23 @@ fn find_mistakes_of(network: &NetworkConfig, safety: Safety) -> Vec<Error> {
     mistakes
 }
 
-/// Whether cnm knows a plugin's keys. Another project's plugin may have a key of the same name.
-const fn is_known(kind: PluginKind) -> bool {
-    !matches!(kind, PluginKind::Other | PluginKind::Multus | PluginKind::ForeignMultiHost)
-}
-
-/// Returns a message if `key` is in a place where none of the plugins `readers` sees it.
-fn check_place(network: &NetworkConfig, document: &Json, key: &str, readers: &[&str]) -> Option<Error> {
-    let place = find_wrong_place(network, document, key, readers)?;
-    let error = Error::config(format!("the key {key} has no effect {place}"));
-    Some(error.with_details(format!("move it beside \"type\" of the plugin {}, or remove it", readers.join(" or "))))
-}
-
 /// Describes a place that has `key`, although only the plugins `readers` read it. `document` is the whole conflist.
 fn find_wrong_place(network: &NetworkConfig, document: &Json, key: &str, readers: &[&str]) -> Option<String> {
     let is_reader = |plugin: &Plugin| {
-        let has_kind = |reader: &&str| is_known(plugin.kind()) && plugin.kind() == PluginKind::from_name(reader);
+        let has_kind = |reader: &&str| has_known_keys(plugin.kind()) && plugin.kind() == PluginKind::from_name(reader);
         readers.contains(&plugin.name.as_str()) || readers.iter().any(has_kind)
     };
     // Objects like `args` may have any content. Their key is meant for a reader only if the network has one.
     let has_reader = network.plugins.iter().any(is_reader);
 
-    if has_value(document, key) && (has_reader || is_known(network.main_plugin().kind())) {
+    if has_value(document, key) && (has_reader || has_known_keys(network.main_plugin().kind())) {
         return Some("beside \"name\"".to_owned());
     }
     if has_reader && let Some(name) = find_nested(document, key) {
         return Some(format!("in \"{name}\""));
     }
 
-    for plugin in network.plugins.iter().filter(|plugin| is_known(plugin.kind())) {
+    for plugin in network.plugins.iter().filter(|plugin| has_known_keys(plugin.kind())) {
         if has_value(&plugin.conf, key) && !is_reader(plugin) {
             return Some(format!("in the plugin {}", plugin.name));
         }
@@ -147,7 +137,7 @@ fn find_nested(object: &Json, key: &str) -> Option<&'static str> {
     for name in NESTED_OBJECTS {
         for nested in object.values_of(name) {
             let is_foreign = match nested.values_of("type").last() {
-                Some(Json::String(plugin)) => !is_known(PluginKind::from_name(plugin)),
+                Some(Json::String(plugin)) => !has_known_keys(PluginKind::from_name(plugin)),
                 _ => false,
             };
             if has_value(nested, key) && !is_foreign {

@@ -13,9 +13,9 @@ use cni_runtime::sandbox::{self, Sandbox};
 use model::{Kernel, Link, LockMode, Netns};
 
 use crate::cni_status::safety_keys::check_protections;
-use crate::connect::attachments::attachments_of;
 use crate::connect::{host_binding, podman_isolation};
 use crate::container_plan::{Container, MisdirectedPorts, Ranking};
+use crate::store::attachments::attachments_of;
 
 /// Connects a container to a network, while it holds the locks of the network and of the sandbox. As long as a
 /// `Connector` exists, no other cnm process removes the network, or connects or disconnects the container.

@@ -10,7 +10,7 @@ use cni_runtime::runtime::Runtime;
 use model::keys::firewall::ALLOW_TO;
 use model::{AllowEntry, AllowList, AllowLists, AllowedPeer};
 
-use super::attachments::attachments_of;
+use crate::store::attachments::attachments_of;
 
 /// A container's network or interface that allows more than a list.
 pub struct Bypass {

@@ -8,10 +8,10 @@ use cni_runtime::plugin_chain::{PluginChain, network_of};
 use cni_runtime::runtime::Runtime;
 
 use crate::cni_status::host_addresses::check_host_addresses;
-use crate::connect::attachments::attachments_of;
 use crate::connect::target::{ResolvedSelector, Selector};
 use crate::container_plan::{Comparison, Container, Ranking};
 use crate::properties::DEFAULT_IFNAME;
+use crate::store::attachments::attachments_of;
 
 /// The result of [`check`].
 #[derive(Debug)]

@@ -12,6 +12,7 @@ use cni_runtime::endpoint::NetnsState;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::port_mapping::PortMapping;
 use cni_runtime::runtime::Runtime;
+use itertools::Itertools;
 use netfilter::{HostFirewall, Redirection};
 
 use crate::store::attachments::Attachments;
@@ -69,11 +70,7 @@ pub fn list<'a>(
 
 /// Groups published ports by their host port number.
 pub fn group_by_number<'a, 'saved>(held: &'a [HeldPort<'saved>]) -> HashMap<u16, Vec<&'a HeldPort<'saved>>> {
-    let mut by_number = HashMap::<_, Vec<_>>::new();
-    for held_port in held {
-        by_number.entry(held_port.port.port).or_default().push(held_port);
-    }
-    by_number
+    held.iter().into_group_map_by(|held_port| held_port.port.port)
 }
 
 /// Returns the saved results that ask for one of the host ports of `mappings`.

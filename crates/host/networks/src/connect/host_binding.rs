@@ -14,7 +14,7 @@ use cni_runtime::port_mapping::{PORT_MAPPINGS, PortMapping};
 use cni_runtime::runtime::Runtime;
 use serde_json::{Value, json};
 
-use super::attachments::attachments_of;
+use crate::store::attachments::attachments_of;
 
 /// The host address to which a network binds each port, by the port's protocol and number.
 type Bindings = HashMap<(String, u16), IpAddr>;
@@ -30,7 +30,8 @@ pub fn inherit(
         return Ok(());
     }
     let mut bindings = Bindings::new();
-    for other in other_publishers(saved, host_results) {
+    let others = attachments_of(saved, host_results).into_iter().skip(1);
+    for other in others.filter(|other| other.capabilities.contains_key(PORT_MAPPINGS)) {
         bindings.extend(read_bindings(other, &network_of(runtime, other)?));
     }
     bind(saved, network, &bindings);
@@ -61,14 +62,9 @@ pub(super) fn pass_on(
     Ok(others)
 }
 
-fn other_publishers<'a>(saved: &'a SavedResult, host_results: &'a [SavedResult]) -> Vec<&'a SavedResult> {
-    let others = attachments_of(saved, host_results).into_iter().skip(1);
-    others.filter(|other| other.capabilities.contains_key(PORT_MAPPINGS)).collect()
-}
-
 /// Returns the address of a network's `host_binding_ipv4`, unless it stands for all addresses.
 fn bound_address(network: &NetworkConfig) -> Option<IpAddr> {
-    network.portmaps().next()?.default_host_ip().filter(|address| !address.is_unspecified())
+    network.default_host_ip().filter(|address| !address.is_unspecified())
 }
 
 fn read_bindings(saved: &SavedResult, network: &NetworkConfig) -> Bindings {

@@ -3,7 +3,6 @@
 //! These commands act as a CNI runtime: they call the network's plugins with ADD, DEL or CHECK.
 
 pub mod attach;
-mod attachments;
 pub mod bypass;
 mod check;
 mod disconnect;
@@ -122,7 +121,7 @@ pub fn connect(
         // A container does not conflict with itself, so ignore its own ports. Ignore all ports if the network lets
         // several containers publish the same host port.
         held.retain(|port| port.publisher.id.container != saved.id.container && !held_ports::shares_ports(&network));
-        check_host_ports(&mappings, default_host_ip(&network), &held)?;
+        check_host_ports(&mappings, network.default_host_ip(), &held)?;
     }
 
     let connected = connector.connect(&network, &saved, Ok);
@@ -171,11 +170,6 @@ fn choose_ifname(target: &ResolvedSelector<'_>, saved_results: &[SavedResult], p
         Some(ifname) => Ok(ifname.clone()),
         None => target.sandbox.free_ifname(prefix),
     }
-}
-
-/// Returns the host address at which the network publishes a port if the user gives no address.
-fn default_host_ip(network: &NetworkConfig) -> Option<IpAddr> {
-    network.portmaps().next()?.default_host_ip()
 }
 
 /// Checks that the network `none` is not combined with another network in one container. Docker refuses that, too.

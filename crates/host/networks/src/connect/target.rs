@@ -9,6 +9,7 @@ use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{Sandbox, short_name};
+use itertools::Itertools;
 use system::message::quote;
 
 use crate::store;
@@ -80,9 +81,7 @@ impl<'a> ResolvedSelector<'a> {
     pub(crate) fn read_saved_results(&self, runtime: &Runtime, further: &[&str]) -> Result<Vec<SavedResult>, Error> {
         // `/var/run` is the same directory as `/run`.
         let own = [self.container_id.as_str(), self.sandbox.path.trim_start_matches("/var")];
-        let content = runtime.cache.read_mentioning(&[&own, further].concat())?;
-        runtime.warn_of_invalid_files(&content.invalid_files);
-        Ok(content.saved_results)
+        Ok(runtime.take_valid_results(runtime.cache.read_mentioning(&[&own, further].concat())?))
     }
 
     /// Whether the user has named a network namespace directly.
@@ -166,11 +165,11 @@ impl<'a> ResolvedSelector<'a> {
         let Selector { sandbox, ifname, id, args, capabilities, .. } = self.selector;
         let connected = self.find_saved_results(saved_results);
         // Without `--ifname`, the choice is clear only if all saved results have the same interface name.
-        let index = connected.iter().position(|saved| match ifname {
+        let selected = connected.iter().copied().find(|saved| match ifname {
             Some(ifname) => saved.id.ifname == *ifname,
             None => connected.iter().all(|other| other.id.ifname == saved.id.ifname),
         });
-        let Some(index) = index else {
+        let Some(selected) = selected else {
             let Some(other) = connected.first().map(|saved| &saved.id.ifname) else { return Ok(None) };
             let network = &self.network;
             let id = id.as_ref().map_or_else(String::new, |id| format!(" --id {id}"));
@@ -181,16 +180,15 @@ impl<'a> ResolvedSelector<'a> {
                     format!("{sandbox} is connected to network {network} by several interfaces"),
                 ),
             };
-            let names: Vec<&str> = connected.iter().map(|saved| saved.id.ifname.as_str()).collect();
             return Err(error.with_details(format!(
                 "it is connected through {}: use `cnm {command} {network} {} --ifname {}{id}`",
-                names.join(", "),
+                connected.iter().map(|saved| &saved.id.ifname).join(", "),
                 quote(sandbox),
                 quote(other)
             )));
         };
 
-        let mut saved = connected[index].clone();
+        let mut saved = selected.clone();
         saved.args = args.clone().unwrap_or(saved.args);
         saved.capabilities = capabilities.clone().unwrap_or(saved.capabilities);
         // Some runtimes do not save the path of the network namespace.

@@ -73,7 +73,7 @@ pub(super) enum Reach {
 impl Attachment {
     /// Describes the attachment `saved`. `network` is its saved configuration, and `lists` are the current lists.
     pub(super) fn new(saved: &SavedResult, network: &NetworkConfig, lists: AllowLists) -> Self {
-        let all_addresses = Vec::from_iter(saved.addresses().iter().filter_map(|text| text.parse::<IpNet>().ok()));
+        let all_addresses = saved.ip_nets();
         let first_of = |family| all_addresses.iter().copied().find(|address| Family::of(address.addr()) == family);
         let addresses = Vec::from_iter(Family::BOTH.into_iter().filter_map(first_of));
         let (default_routes, routes): (Vec<IpNet>, _) = read_routes(saved).partition(|route| route.prefix_len() == 0);
@@ -148,7 +148,7 @@ fn read_routes(saved: &SavedResult) -> impl Iterator<Item = IpNet> {
 
 /// Returns the published ports, once for each family of `addresses` in which they are open.
 fn read_ports(saved: &SavedResult, network: &NetworkConfig, addresses: &[IpNet]) -> Vec<Port> {
-    let default_address = network.portmaps().next().and_then(|portmap| portmap.default_host_ip());
+    let default_address = network.default_host_ip();
     let mut ports = Vec::new();
     for mapping in saved.published_ports(network) {
         let protocols = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];

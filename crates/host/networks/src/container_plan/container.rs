@@ -4,10 +4,11 @@ use std::collections::{BTreeSet, HashMap};
 
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::SavedResult;
-use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::configuration::{NetworkConfig, ok_unless_unreadable};
 use cni_runtime::plugin_chain::give_way;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{Sandbox, without_var};
+use itertools::Itertools;
 use linux::Linux;
 use model::errno::{EAFNOSUPPORT, EOPNOTSUPP};
 use model::{Change, Family, Kernel, LinkName, Mac, Netns, PluginRules, Protocol, Route};
@@ -23,11 +24,8 @@ use super::unusable_entries::{self, KnownAddresses};
 
 /// Returns the saved results of each container, by the path of its network namespace.
 pub fn group_by_container(saved_results: &[SavedResult]) -> HashMap<&str, Vec<&SavedResult>> {
-    let mut containers = HashMap::<_, Vec<_>>::new();
-    for saved in saved_results.iter().filter(|saved| !saved.netns.is_empty() && !saved.is_loopback()) {
-        containers.entry(without_var(&saved.netns)).or_default().push(saved);
-    }
-    containers
+    let in_containers = saved_results.iter().filter(|saved| !saved.netns.is_empty() && !saved.is_loopback());
+    in_containers.map(|saved| (without_var(&saved.netns), saved)).into_group_map()
 }
 
 /// How a container differs from its plan.
@@ -366,13 +364,8 @@ impl<'a> Container<'a> {
         Some(RoutedAddress { link, server, udp_ports, routes: attachment.routes.clone() })
     }
 
+    /// Returns the shared ports that lead to another network than planned.
     fn find_misdirected_ports(&self, plan: &Plan) -> Result<Vec<SharedPort>, Error> {
-        let mut ports = self.read_shared_ports(plan)?;
-        ports.retain(|shared| shared.target != plan.ports[&shared.port].target());
-        Ok(ports)
-    }
-
-    fn read_shared_ports(&self, plan: &Plan) -> Result<Vec<SharedPort>, Error> {
         // Without a default route, no network is better than another.
         let has_choice = |port: &&HostPort| {
             let port_plan = &plan.ports[port];
@@ -386,7 +379,7 @@ impl<'a> Container<'a> {
         let ids = Vec::from_iter(self.endpoints.iter().map(|(saved, _)| saved.id.clone()));
         let numbers = Vec::from_iter(shared_ports.iter().map(|port| (port.family, port.protocol, port.number)));
         let mut unseen = BTreeSet::from_iter(shared_ports);
-        let mut published = Vec::new();
+        let mut misdirected = Vec::new();
         for redirection in HostFirewall::new(linux::is_own_address).port_targets(&ids, &numbers)? {
             let family = Family::of(redirection.target.ip());
             let port = HostPort {
@@ -398,11 +391,12 @@ impl<'a> Container<'a> {
             let has_address = |attachment: &Attachment| attachment.address(family) == Some(redirection.target.ip());
             if let Some(target) = self.attachments.iter().position(has_address)
                 && unseen.remove(&port)
+                && target != plan.ports[&port].target()
             {
-                published.push(SharedPort { port, target });
+                misdirected.push(SharedPort { port, target });
             }
         }
-        Ok(published)
+        Ok(misdirected)
     }
 }
 
@@ -413,12 +407,9 @@ fn describe<'a>(
 ) -> Result<Vec<(&'a SavedResult, Attachment)>, Error> {
     let mut described = Vec::new();
     for &saved in saved_results.iter().filter(|saved| saved.result.is_some()) {
-        let mut network = match NetworkConfig::from_saved(&saved.config, &runtime.config_dir) {
-            Ok(network) => network,
-            Err(error) if error.code == Code::Io => return Err(error),
-            // With an invalid saved configuration, the interface counts as another program's.
-            Err(_) => continue,
-        };
+        let network = ok_unless_unreadable(NetworkConfig::from_saved(&saved.config, &runtime.config_dir))?;
+        // With an invalid saved configuration, the interface counts as another program's.
+        let Some(mut network) = network else { continue };
         if saved_results.len() > 1 {
             // If the current lists are unknown, the saved ones count.
             let _ = runtime.refresh(&mut network);

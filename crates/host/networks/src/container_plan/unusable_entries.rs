@@ -6,12 +6,14 @@ use std::net::IpAddr;
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use ipnet::IpNet;
+use itertools::Itertools;
 use model::keys::firewall::{ALLOW_FROM, ALLOW_TO};
 use model::{AllowEntry, AllowList, AllowLists, AllowedPeer, Family, NamePattern, is_public_subnet};
-use system::message::quote;
+use system::message::{and_more, quote};
 
 use super::attachment::{Attachment, HostPort};
 use super::plan::Plan;
+use crate::store::subnets::overlap;
 
 /// The most entries that a message names.
 const MAX_NAMED: usize = 5;
@@ -179,10 +181,6 @@ fn has_client_of(list: &AllowList, entry: &AllowEntry) -> bool {
     list.0.iter().any(|other| matches!(&other.peer, AllowedPeer::Subnet(clients) if overlap(clients, subnet)))
 }
 
-fn overlap(one: &IpNet, other: &IpNet) -> bool {
-    one.contains(other) || other.contains(one)
-}
-
 /// Fails if `network` is internal, and its `lists` have entries for the outside.
 pub fn check_internal_network(network: &NetworkConfig, lists: &AllowLists) -> Result<(), Error> {
     if !network.driver_conf().is_internal() {
@@ -209,17 +207,12 @@ pub fn check_internal_network(network: &NetworkConfig, lists: &AllowLists) -> Re
 
 fn name_entries(entries: &[&AllowEntry]) -> String {
     let (named, rest) = entries.split_at(entries.len().min(MAX_NAMED));
-    let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
-    format!("{}{more}", join(named))
+    named.iter().join(",") + &and_more(rest.len())
 }
 
 /// Returns the command that adds `entries` to a list. It names at most [`MAX_NAMED`].
 fn advise_adding(network: &str, key: &str, entries: &[&AllowEntry]) -> String {
     let (named, rest) = entries.split_at(entries.len().min(MAX_NAMED));
     let more = if rest.is_empty() { "" } else { ", and likewise for the others" };
-    format!("`cnm network update {network} --add {}`{more}", quote(&format!("{key}={}", join(named))))
-}
-
-fn join(entries: &[&AllowEntry]) -> String {
-    Vec::from_iter(entries.iter().map(ToString::to_string)).join(",")
+    format!("`cnm network update {network} --add {}`{more}", quote(&format!("{key}={}", named.iter().join(","))))
 }

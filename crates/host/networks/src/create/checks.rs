@@ -2,10 +2,12 @@
 
 use std::net::IpAddr;
 
+use cni_protocol::json::Node;
 use cni_protocol::{Command, Error, Version};
 use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{ContainerVariables, Runtime};
-use cni_runtime::views::BandwidthLimit;
+use cni_runtime::views::BANDWIDTH_KEYS;
 use ipnet::IpNet;
 use model::Family;
 use model::keys::bridge::BRIDGE;
@@ -98,7 +100,12 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
     /// The size of an Ethernet header with a VLAN tag, in bytes.
     const HEADER_BYTES: u64 = 18;
     let mtu = u64::from(network.driver_conf().mtu().unwrap_or(mtu::DEFAULT));
-    for BandwidthLimit { rate, burst, burst_key: key } in network.bandwidth_limits() {
+    let Some(bandwidth) = network.plugin(PluginKind::Bandwidth) else { return Ok(()) };
+    let conf = Node::root(&bandwidth.conf);
+    for (rate_key, burst_key) in BANDWIDTH_KEYS {
+        let Ok(Some(rate)) = rate_key.get(&conf) else { continue };
+        let Ok(Some(burst)) = burst_key.get(&conf) else { continue };
+        let key = burst_key.name;
         // The kernel stores the burst as a duration: the time needed to send the burst at `rate`. That duration is
         // rounded down to whole microseconds, and again to scheduler ticks, so the burst can shrink slightly. Therefore
         // require room for one packet plus a margin of two microseconds, converted to bits.

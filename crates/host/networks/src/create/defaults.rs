@@ -8,12 +8,11 @@ use std::collections::BTreeMap;
 
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
-use model::ALLOW_LIST_KEYS;
-use model::Family;
 use model::keys::bridge::{
     GATEWAY_MODE_IPV4, GATEWAY_MODE_IPV6, ICC, IP_MASQ, OUTBOUND_ADDRESS_IPV4, OUTBOUND_ADDRESS_IPV6,
 };
 use model::keys::vxlan_overlay::INGRESS;
+use model::{ALLOW_LIST_KEYS, Family};
 use serde_json::Value;
 
 use crate::cluster::definitions;
@@ -28,7 +27,7 @@ use crate::store;
 type OptionValues = BTreeMap<String, String>;
 
 /// What the user has chosen for a new network, besides the options of the driver.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Choices {
     /// The network's driver.
     pub driver: Driver,
@@ -169,13 +168,7 @@ impl Defaults {
     ) -> Result<Self, Error> {
         let mut defaults = CreateSettings::read()?.network_options(Driver::Overlay.name())?;
         defaults.retain(|name, value| protects(name, value));
-        let choices = Choices {
-            driver: Driver::Overlay,
-            internal: false,
-            dhcp: false,
-            other_ipam: None,
-            families: Families::default(),
-        };
+        let choices = Choices { driver: Driver::Overlay, ..Choices::default() };
         let added = Self::add(&choices, options, defaults);
 
         for (name, value) in &added.options {

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::CreateOptions;
 use crate::new_network::safety_options::protects;
 use crate::new_network::{Driver, NewNetwork, parsed_options};
-use crate::store::local_subnets::LocalSubnets;
+use crate::store::subnets::LocalSubnets;
 
 /// Fails if the `existing` network lacks an allow-list or another protection that the user has `requested`.
 pub(super) fn check_protections(

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use cni_protocol::Error;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use itertools::Itertools;
 use model::interface::first_address;
 use model::{Family, parse_padded_subnet};
 use serde::{Deserialize, Deserializer, de};
@@ -57,8 +58,7 @@ impl Pools {
     }
 
     pub(crate) fn names(&self) -> String {
-        let names: Vec<String> = self.0.iter().map(|pool| pool.base.to_string()).collect();
-        names.join(", ")
+        self.0.iter().map(|pool| pool.base).join(", ")
     }
 }
 

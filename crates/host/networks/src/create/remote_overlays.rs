@@ -8,15 +8,13 @@ use cni_protocol::Error;
 use cni_runtime::configuration::{NetworkConfig, find_network};
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
-use model::ALLOW_LIST_KEYS;
-use model::{ACCEPT_PUBLISHED_PORTS, Family};
+use model::{ACCEPT_PUBLISHED_PORTS, ALLOW_LIST_KEYS, Family};
 
 use crate::cluster::definitions;
 use crate::create::settings::CreateSettings;
 use crate::create::{CreateOptions, create};
 use crate::new_network::options::names_of;
-use crate::new_network::safety_options::protects;
-use crate::new_network::safety_options::{is_outbound_address, overlay_key};
+use crate::new_network::safety_options::{is_outbound_address, overlay_key, protects};
 use crate::new_network::{Driver, Families, NewNetwork, may_differ_between_hosts};
 use crate::store::snapshot::HostSnapshot;
 
@@ -134,17 +132,15 @@ pub(crate) fn create_if_remote(runtime: &Runtime, argument: &str) -> Result<(), 
 /// hosts, it omits those for which this host has a default.
 fn settings_for_this_host(runtime: &Runtime, overlay: &OverlayDefinition) -> Result<NewNetwork, Error> {
     let defaults = CreateSettings::read()?.network_options(Driver::Overlay.name())?;
-    let has_default = |option: &str| {
+    let defaults_of = |option: &str| {
         let names = names_of(Driver::Overlay, option).unwrap_or_default();
-        may_differ_between_hosts(option) && names.iter().any(|name| defaults.contains_key(*name))
+        names.iter().filter_map(|name| defaults.get(*name))
     };
+    let has_default = |option: &str| may_differ_between_hosts(option) && defaults_of(option).next().is_some();
     let mut new = definitions::to_new_network(overlay);
     // A copied option would count as the user's choice, and so replace a default that protects.
-    let is_protected = |option: &str| {
-        let names = names_of(Driver::Overlay, option).unwrap_or_default();
-        let mut values = names.iter().filter_map(|name| defaults.get(*name));
-        !ALLOW_LIST_KEYS.contains(&option) && values.any(|value| protects(option, value))
-    };
+    let is_protected =
+        |option: &str| !ALLOW_LIST_KEYS.contains(&option) && defaults_of(option).any(|value| protects(option, value));
     new.options.retain(|option, _| !has_default(option) && !is_protected(option));
 
     let name = &overlay.name;

@@ -9,8 +9,6 @@ pub mod ufw_rules;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use agent_protocol::Request;
-use agent_protocol::status::Status;
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::{Cache, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
@@ -204,15 +202,10 @@ pub fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, 
 /// Asks `overlay-agent` for the ports that are published through a routing mesh. Returns a map from (IP protocol
 /// number, host port) to the container port. The map is empty if the agent does not answer.
 fn ingress_container_ports() -> BTreeMap<(u8, u16), u16> {
-    let Ok(status) = agent::ask::<Status>(&Request::Status {}) else { return BTreeMap::new() };
+    let Ok(status) = agent::ask_status() else { return BTreeMap::new() };
     let endpoints = status.networks.iter().flat_map(|network| &network.endpoints);
     let ports = endpoints.flat_map(|located| &located.endpoint.ports);
     ports.map(|port| ((port.protocol, port.port), port.target.port())).collect()
-}
-
-/// Returns the published ports that ufw blocks unless a `ufw route allow` rule opens them.
-fn ports_left_to_ufw(chains: &[ChainPorts]) -> Vec<Redirection> {
-    chains.iter().filter(|chain| chain.has_ufw).flat_map(|chain| chain.closed.clone()).collect()
 }
 
 /// Returns a message with the commands that open these containers' published ports in other programs' firewalls. The
@@ -231,16 +224,18 @@ pub fn advise_opening_ports(saved_results: &[SavedResult]) -> Result<String, Err
         chain.closed.retain(|port| addresses.contains(&port.target.ip()));
     }
     let undecided = chains.iter().filter(|chain| chain.has_ports() && chain.remedy.is_some());
-    Ok(undecided.map(ChainPorts::describe).collect::<String>() + &ufw_advice(&ports_left_to_ufw(&chains)))
+    Ok(undecided.map(ChainPorts::describe).collect::<String>() + &ufw_advice(&chains))
 }
 
 /// Formats each chain's open and closed published ports, followed by the ufw commands that open the closed ports.
 pub fn describe(chains: &[ChainPorts]) -> String {
     let text: String = chains.iter().map(ChainPorts::describe).collect();
-    text + &ufw_advice(&ports_left_to_ufw(chains))
+    text + &ufw_advice(chains)
 }
 
-fn ufw_advice(ports: &[Redirection]) -> String {
+/// Returns the advice for the published ports that ufw blocks unless a `ufw route allow` rule opens them.
+fn ufw_advice(chains: &[ChainPorts]) -> String {
+    let ports = &Vec::from_iter(chains.iter().filter(|chain| chain.has_ufw).flat_map(|chain| chain.closed.clone()));
     if ports.is_empty() {
         return String::new();
     }

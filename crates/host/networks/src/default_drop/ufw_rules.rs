@@ -16,6 +16,7 @@ use system::programs;
 
 use crate::ingress::has_ingress;
 use crate::properties::forwarding_device;
+use crate::store::subnets::overlap;
 
 /// A rule of `ufw route allow` or `ufw route limit`.
 #[derive(Debug, Default)]
@@ -162,10 +163,8 @@ impl AllowRule {
         // - A whole subnet is probably a VPN or similar network that uses this host as its router. The rule is not an
         //   source restriction.
         let is_one_client = self.source.is_some_and(|source| source.prefix_len() == source.max_prefix_len());
-        self.restricts_clients()
-            && !is_from_subnet
-            && self.matches_destination(subnet)
-            && (names_destination || is_one_client)
+        let restricts_clients = self.source.is_some() || self.in_interface.is_some();
+        restricts_clients && !is_from_subnet && self.matches_destination(subnet) && (names_destination || is_one_client)
     }
 
     /// Returns the rule's destination as a presumed subnet of containers. Returns `None` if the destination is on an
@@ -192,14 +191,9 @@ impl AllowRule {
         Ok(Some(ContainerSubnet { device: self.out_interface.clone().unwrap_or_default(), addresses }))
     }
 
-    /// Whether the rule is limited to certain clients, by source address or input interface.
-    fn restricts_clients(&self) -> bool {
-        self.source.is_some() || self.in_interface.is_some()
-    }
-
     /// Whether the rule's destination and output interface can match packets to the subnet.
     fn matches_destination(&self, ContainerSubnet { device, addresses }: &ContainerSubnet) -> bool {
-        self.destination.is_none_or(|destination| addresses.contains(&destination) || destination.contains(addresses))
+        self.destination.is_none_or(|destination| overlap(addresses, &destination))
             && self.out_interface.as_ref().is_none_or(|interface| interface == device)
     }
 }

@@ -46,11 +46,7 @@ pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option
     let Some(other) = of_other_engines.find(|other| is_same_overlay(other, network)) else {
         return check_other_engines_files(runtime, network).map(|()| None);
     };
-    Ok(Some(match other.metadata.origin {
-        Origin::Podman => "podman",
-        Origin::Docker => "Docker",
-        Origin::Cnm | Origin::Other => "cnm",
-    }))
+    Ok(Some(other.metadata.origin.engine().unwrap_or("cnm")))
 }
 
 /// Fails if another engine has an invalid file that may describe the overlay `network`.

@@ -6,8 +6,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cni_protocol::{Code, Error};
-use cni_runtime::configuration::NetworkConfig;
+use cni_protocol::Error;
+use cni_runtime::configuration::{NetworkConfig, ok_unless_unreadable};
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use system::file::{self, Access, Durability, is_failed_read};
@@ -64,11 +64,8 @@ pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Result<
 /// Whether podman's file confirms that the network of a copy was removed, or recreated with other settings. A network
 /// whose file is invalid is not removed: it returns when the file is corrected.
 fn is_removed(runtime: &Runtime, copy: &NetworkConfig) -> Result<bool, Error> {
-    match podman::read_network(&copy.name, &runtime.config_dir) {
-        Ok(network) => Ok(network.is_none_or(|network| !has_same_definition(&network, copy))),
-        Err(error) if error.code == Code::Io => Err(error),
-        Err(_) => Ok(false),
-    }
+    let file = ok_unless_unreadable(podman::read_network(&copy.name, &runtime.config_dir))?;
+    Ok(file.is_some_and(|network| network.is_none_or(|network| !has_same_definition(&network, copy))))
 }
 
 fn has_same_definition(first: &NetworkConfig, second: &NetworkConfig) -> bool {

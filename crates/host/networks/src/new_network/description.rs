@@ -29,7 +29,7 @@ impl From<IpNet> for NewSubnet {
 }
 
 /// The settings of a new network, which correspond to the flags of `docker network create`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NewNetwork {
     /// The name of the network.
     pub name: String,
@@ -65,14 +65,9 @@ pub struct Families {
 impl Families {
     /// Returns `Some(true)` for each family that has a subnet, and `None` for a family without one.
     pub fn of_subnets(subnets: &[NewSubnet]) -> Self {
-        let mut families = Self::default();
-        for new in subnets {
-            match new.subnet {
-                IpNet::V4(_) => families.v4 = Some(true),
-                IpNet::V6(_) => families.v6 = Some(true),
-            }
-        }
-        families
+        let v4 = subnets.iter().any(|new| new.subnet.addr().is_ipv4());
+        let v6 = subnets.iter().any(|new| new.subnet.addr().is_ipv6());
+        Self { v4: v4.then_some(true), v6: v6.then_some(true) }
     }
 
     /// Takes the value from `fallback` for each family that is `None`.

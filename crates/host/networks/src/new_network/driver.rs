@@ -35,9 +35,10 @@ const NOT_ROUTED_BY_HOST: [&str; 9] =
 const OTHER_DRIVERS: [&str; 7] = ["bridge", "macvlan", "ipvlan", "vxlan-overlay", "ptp", "host", "none"];
 
 /// A network driver.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Driver {
     /// A Linux bridge that cnm creates for the network.
+    #[default]
     Bridge,
     /// An existing host bridge that is connected to a LAN. Users select it with the driver `bridge` and podman's option
     /// `mode=unmanaged`.

@@ -7,6 +7,7 @@ use cni_protocol::json::{Json, Node};
 use cni_runtime::metadata::IPAM_OPTIONS;
 use cni_runtime::views::{IpamConf, StaticAddress};
 use ipnet::IpNet;
+use itertools::Itertools;
 use model::interface::first_address;
 use model::keys::vxlan_overlay::HOST_PREFIX;
 use model::keys::{dhcp, host_local};
@@ -36,11 +37,8 @@ impl NewNetwork {
         if let Some(prefix) = options.host_prefix
             && ranges.iter().all(|set| set[0][HOST_PREFIX.name].is_null())
         {
-            let subnets: Vec<String> = self.subnets.iter().map(|new| new.subnet.to_string()).collect();
-            let msg = format!(
-                "option hostPrefix={prefix}: {} cannot be split into one /{prefix} per host",
-                subnets.join(", ")
-            );
+            let subnets = self.subnets.iter().map(|new| new.subnet).join(", ");
+            let msg = format!("option hostPrefix={prefix}: {subnets} cannot be split into one /{prefix} per host");
             let advice = "choose a longer prefix than the subnet's prefix, and leave out --ip-range";
             return Err(NetworkError::of_options(&[HOST_PREFIX.name], Error::config(msg).with_details(advice)));
         }

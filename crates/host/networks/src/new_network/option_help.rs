@@ -1,5 +1,6 @@
 //! Lists the driver options for `cnm network create --help`.
 
+use itertools::Itertools;
 use model::ALLOW_LIST_KEYS;
 use model::keys::DefaultValue::{Integer, Off, On, Word};
 use model::keys::help::format_entry;
@@ -13,7 +14,7 @@ pub fn option_help() -> String {
     let mut groups: Vec<(String, String)> = Vec::new();
     for option in OPTIONS.iter().filter(|option| option.scope != Scope::Refused) {
         let drivers = Driver::ALL.into_iter().filter(|driver| option.drivers.contains(driver));
-        let names = Vec::from_iter(drivers.map(Driver::name)).join(" and ");
+        let names = drivers.map(Driver::name).join(" and ");
         let heading = if option.drivers == ALL_DRIVERS { "all drivers".to_owned() } else { names };
 
         let entry = format_entry(&option.names.join(", "), &describe(option));

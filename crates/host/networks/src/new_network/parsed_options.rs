@@ -14,11 +14,11 @@ use super::driver::Driver;
 use super::error::NetworkError;
 use super::options::Setting::{Chained, Isolate, Key, Metric, NoDefaultRoute, ReadByCnm, Unsupported};
 use super::options::{INTERFACE_PREFIX, OPTIONS, OptionSpec, families, invalid_value, parse_bits, parse_flag};
-use super::safety_options::is_protecting;
+use super::safety_options::{has_known_keys, is_protecting};
 use model::keys::misspelling::most_similar;
 
 /// A new network's `-o` options after parsing, grouped by the plugin that receives them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ParsedOptions {
     /// The configuration keys for the driver's plugin.
     pub keys: Map<String, Value>,
@@ -39,14 +39,7 @@ pub struct ParsedOptions {
 /// # Errors
 /// If an option is unknown or unsupported for the driver, or if its value is invalid.
 pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Result<ParsedOptions, NetworkError> {
-    let mut parsed = ParsedOptions {
-        keys: Map::new(),
-        chained_plugin_keys: BTreeMap::new(),
-        isolated: true,
-        default_route: true,
-        metric: None,
-        host_prefix: None,
-    };
+    let mut parsed = ParsedOptions { isolated: true, default_route: true, ..ParsedOptions::default() };
     for (name, value) in options {
         if let Some(key) = model::similar_allow_list_key(name) {
             let entries = if key == name {
@@ -114,12 +107,10 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
 
 /// Whether `option` protects the networks of another driver, and is known to be none of the keys of `plugin`.
 fn would_ignore_protection(plugin: &str, option: &str) -> bool {
-    let is_unknown_plugin =
-        matches!(PluginKind::from_name(plugin), PluginKind::Other | PluginKind::Multus | PluginKind::ForeignMultiHost);
-    let may_be_key = if is_unknown_plugin {
-        !option.starts_with("com.docker.")
-    } else {
+    let may_be_key = if has_known_keys(PluginKind::from_name(plugin)) {
         keys::read_by(standard_name(plugin)).iter().any(|key| key.name == option)
+    } else {
+        !option.starts_with("com.docker.")
     };
     is_protecting(option) && !may_be_key
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use cni_protocol::Error;
+use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
 use model::keys::{Safety, ValueType, bridge, dnsname, macvlan};
@@ -55,6 +56,11 @@ pub fn check_replacement(runtime: &Runtime, name: &str, earlier: &str, later: &s
     }
     runtime.warn(error);
     Ok(())
+}
+
+/// Whether cnm knows a plugin's keys. Another project's plugin may have a key of the same name.
+pub(crate) const fn has_known_keys(kind: PluginKind) -> bool {
+    !matches!(kind, PluginKind::Other | PluginKind::Multus | PluginKind::ForeignMultiHost)
 }
 
 /// Whether an option can protect a network's containers.

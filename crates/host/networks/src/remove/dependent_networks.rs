@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use cni_protocol::Error;
 use cni_protocol::json::Node;
-use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::configuration::{NetworkConfig, Plugin};
 use cni_runtime::own_keys::used_by_plugin;
 use cni_runtime::plugin_kind::CNM_TUNING;
 use cni_runtime::required_plugins::listed_name;
@@ -82,31 +82,23 @@ impl DependentNetworks {
         let mut reasons = Vec::new();
         let mut outdated_plugins = Vec::new();
         let mut missing_plugins = Vec::new();
-        for plugin in &network.plugins {
-            let conf = Node::root(&plugin.conf);
-            let ipam = plugin.ipam();
-            let ipam = ipam.as_ref().and_then(|ipam| Some((ipam.name()?, ipam.node())));
-            for (name, conf) in [(plugin.name.as_str(), &conf)].into_iter().chain(ipam) {
-                match successors.find(name) {
-                    Successor::Removed => reasons.extend(successors.find_dependency_on_cnm(name, conf)),
-                    Successor::Foreign(binary) => {
-                        reasons.extend(describe_own_keys(name, conf));
-                        if !successors.supports_version(&binary, &network.version) {
-                            outdated_plugins.push(name.to_owned());
-                        }
+        for (name, conf) in network.plugins.iter().flat_map(Plugin::with_ipam) {
+            match successors.find(name) {
+                Successor::Removed => reasons.extend(successors.find_dependency_on_cnm(name, &conf)),
+                Successor::Foreign(binary) => {
+                    reasons.extend(describe_own_keys(name, &conf));
+                    if !successors.supports_version(&binary, &network.version) {
+                        outdated_plugins.push(name.to_owned());
                     }
-                    Successor::Unreadable(reason) => reasons.push(reason),
-                    Successor::StillCnm => {
-                        self.with_own_plugins
-                            .entry(network.name.clone())
-                            .or_default()
-                            .insert(listed_name(name).to_owned());
-                    }
-                    Successor::Unknown => {
-                        let mut directories = successors.runtime.path.split(':').map(Path::new);
-                        if directories.any(|directory| deleted_plugins.contains(&directory.join(name))) {
-                            missing_plugins.push(name.to_owned());
-                        }
+                }
+                Successor::Unreadable(reason) => reasons.push(reason),
+                Successor::StillCnm => {
+                    self.with_own_plugins.entry(network.name.clone()).or_default().insert(listed_name(name).to_owned());
+                }
+                Successor::Unknown => {
+                    let mut directories = successors.runtime.path.split(':').map(Path::new);
+                    if directories.any(|directory| deleted_plugins.contains(&directory.join(name))) {
+                        missing_plugins.push(name.to_owned());
                     }
                 }
             }

@@ -72,13 +72,9 @@ pub fn check_removable(network: &NetworkConfig) -> Result<(), Error> {
         return Err(Error::config(format!("network {name} cannot be removed: it exists on every host"))
             .with_details("it is a built-in network"));
     }
-    let (engine, command) = match network.metadata.origin {
-        Origin::Podman => ("podman", "podman"),
-        Origin::Docker => ("Docker", "docker"),
-        Origin::Cnm | Origin::Other => return Ok(()),
-    };
+    let Some(engine) = network.metadata.origin.engine() else { return Ok(()) };
     Err(Error::config(format!("network {name} belongs to {engine}"))
-        .with_details(format!("remove it with `{command} network rm {name}`")))
+        .with_details(format!("remove it with `{} network rm {name}`", engine.to_lowercase())))
 }
 
 /// Checks that no file has the network `argument`, a name or id that matches none of the `listed` networks.

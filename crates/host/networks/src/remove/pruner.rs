@@ -14,7 +14,7 @@ use std::fs::File;
 
 use cni_protocol::{Command, Error};
 use cni_runtime::cache::SavedResult;
-use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::configuration::{NetworkConfig, Plugin};
 use cni_runtime::endpoint::Locator;
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_chain::{detach, join_errors};
@@ -121,8 +121,8 @@ impl<'a> Pruner<'a> {
         if !options.all {
             content.check_complete()?;
         }
-        runtime.warn_of_invalid_files(&content.invalid_files);
-        Ok(Self { runtime, options, saved_results: content.saved_results, connected, locator: Locator::default() })
+        let saved_results = runtime.take_valid_results(content);
+        Ok(Self { runtime, options, saved_results, connected, locator: Locator::default() })
     }
 
     /// Locks a network, reads its saved results, and calls `prune`. Without the lock, `cnm connect` could add a
@@ -186,7 +186,7 @@ impl<'a> Pruner<'a> {
         // placeholder. List these ids as valid, so that GC keeps their addresses.
         if definitions::is_agent_overlay(network) || network.metadata.origin == Origin::Docker {
             for id in recent_placeholders(&network.name)? {
-                valid_attachments.push(json!({"containerID": id, "ifname": PLACEHOLDER_IFNAME}));
+                valid_attachments.push(gc_entry(&id, PLACEHOLDER_IFNAME));
             }
         }
 
@@ -207,30 +207,10 @@ impl<'a> Pruner<'a> {
         let runtime = &self.runtime.for_network(network);
         let mut notes = Vec::new();
         for plugin in &network.plugins {
-            let plugin_name = &plugin.name;
-            // `disableGC` exists because GC disconnects any running container that is missing from the list of valid
-            // attachments. With cnm's plugins, no container is missing, because cnm finds all their containers in the
-            // kernel. So obey `disableGC` only for other projects' plugins.
-            if network.disable_gc && !runtime.is_own_plugin(plugin_name) {
-                notes.push(format!("skipped the cleanup by plugin {plugin_name}: the network sets disableGC"));
-                continue;
-            }
-            // Skip Multus, whose GC can disconnect running pods. It replaces cnm's list of valid attachments with its
-            // own list, which lacks the pods that were started before Multus was installed.
-            if plugin.kind() == PluginKind::Multus {
-                notes.push(format!("skipped the cleanup by plugin {plugin_name}: it could disconnect running pods"));
-                continue;
-            }
-            let mut request = match gc_or_status_request(runtime, network, plugin) {
-                Ok(Some(request)) => request,
-                Ok(None) => {
-                    let reason = "the plugin must support CNI 1.1.0, and the network must have \"1.1.0\" in \
-                                  cniVersion or cniVersions";
-                    notes.push(format!("skipped the cleanup by plugin {plugin_name}: {reason}"));
-                    continue;
-                }
-                Err(error) => {
-                    notes.push(format!("skipped the cleanup by plugin {plugin_name}: {error}"));
+            let mut request = match prepare_gc(runtime, network, plugin) {
+                Ok(request) => request,
+                Err(reason) => {
+                    notes.push(format!("skipped the cleanup by plugin {}: {reason}", plugin.name));
                     continue;
                 }
             };
@@ -238,7 +218,7 @@ impl<'a> Pruner<'a> {
             // `cni.dev/attachments` since version 1.2.3, so send both keys.
             request["cni.dev/valid-attachments"] = json!(valid_attachments);
             request["cni.dev/attachments"] = json!(valid_attachments);
-            if !self.options.all && runtime.is_own_plugin(plugin_name) {
+            if !self.options.all && runtime.is_own_plugin(&plugin.name) {
                 request[host_local::LISTED_AT] = listed_at.to_string().into();
             }
             match runtime.call(Command::Gc.as_str(), plugin, &request, &ContainerVariables::default()) {
@@ -340,17 +320,34 @@ impl<'a> Pruner<'a> {
     /// A container that `--keep` names is listed even without a saved result, because its runtime may save results
     /// elsewhere. Its interface defaults to `eth0`.
     fn valid_attachments(&self, kept: &[SavedResult]) -> Vec<Value> {
-        let mut entries = Vec::new();
-        for saved in kept {
-            entries.push(json!({"containerID": saved.id.container, "ifname": saved.id.ifname}));
-        }
+        let mut entries = Vec::from_iter(kept.iter().map(|saved| gc_entry(&saved.id.container, &saved.id.ifname)));
         for keep in &self.options.keep {
-            let is_listed = kept.iter().any(|saved| keep.matches(&saved.id));
-            if !is_listed {
-                let ifname = keep.ifname.as_deref().unwrap_or("eth0");
-                entries.push(json!({"containerID": keep.container_id, "ifname": ifname}));
+            if !kept.iter().any(|saved| keep.matches(&saved.id)) {
+                entries.push(gc_entry(&keep.container_id, keep.ifname.as_deref().unwrap_or("eth0")));
             }
         }
         entries
     }
+}
+
+/// Returns an entry of `cni.dev/valid-attachments`.
+fn gc_entry(container: &str, ifname: &str) -> Value {
+    json!({"containerID": container, "ifname": ifname})
+}
+
+/// Returns the request for a plugin's GC, or the reason why the plugin is skipped.
+fn prepare_gc(runtime: &Runtime, network: &NetworkConfig, plugin: &Plugin) -> Result<Value, String> {
+    // `disableGC` exists because GC disconnects any running container that is missing from the list of valid
+    // attachments. With cnm's plugins, no container is missing, because cnm finds all their containers in the kernel.
+    // So obey `disableGC` only for other projects' plugins.
+    if network.disable_gc && !runtime.is_own_plugin(&plugin.name) {
+        return Err("the network sets disableGC".into());
+    }
+    // Skip Multus, whose GC can disconnect running pods. It replaces cnm's list of valid attachments with its own list,
+    // which lacks the pods that were started before Multus was installed.
+    if plugin.kind() == PluginKind::Multus {
+        return Err("it could disconnect running pods".into());
+    }
+    let reason = "the plugin must support CNI 1.1.0, and the network must have \"1.1.0\" in cniVersion or cniVersions";
+    gc_or_status_request(runtime, network, plugin).map_err(|error| error.to_string())?.ok_or_else(|| reason.into())
 }

@@ -25,7 +25,6 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::required_plugins;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::views::GatewayMode;
-use ipnet::IpNet;
 use linux::Linux;
 use model::{Family, KernelNames};
 use netfilter::HostFirewall;
@@ -60,6 +59,12 @@ pub struct Container {
     pub reasons: Vec<String>,
 }
 
+impl Container {
+    fn new(saved: &SavedResult, reasons: Vec<String>) -> Self {
+        Self { container: container::describe(saved), network: saved.id.network.clone(), reasons }
+    }
+}
+
 /// Converts the firewall rules of running containers, so that the successors can disconnect these containers. Calling
 /// it again is safe.
 ///
@@ -80,25 +85,14 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
         let endpoint = match locator.try_locate(saved) {
             Ok(endpoint) => endpoint,
             Err(error) => {
-                let container = container::describe(saved);
-                containers.push(Container {
-                    container,
-                    network: saved.id.network.clone(),
-                    reasons: vec![error.to_string()],
-                });
+                containers.push(Container::new(saved, vec![error.to_string()]));
                 continue;
             }
         };
-        let port_rules = if firewall.has_ports_in_nftables(&saved.id)? {
-            PortRules::InCnmTables
-        } else {
-            PortRules::NoneOrElsewhere
-        };
+        let has_nftables_ports = firewall.has_ports_in_nftables(&saved.id)?;
         // Skip stopped containers. Also skip the containers that another project's plugin has connected, unless cnm's
         // nftables tables have rules for their published ports.
-        if !endpoint.is_in_use
-            || (endpoint.link_state == LinkState::Foreign && port_rules == PortRules::NoneOrElsewhere)
-        {
+        if !endpoint.is_in_use || (endpoint.link_state == LinkState::Foreign && !has_nftables_ports) {
             continue;
         }
 
@@ -115,11 +109,13 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
             Ok(network) => {
                 let mut of_driver = successors.of_driver(stored_network.unwrap_or(&network));
                 let successors = of_driver.as_mut().unwrap_or(&mut successors);
-                convert_attachment(successors, &mut firewall, &network, &located, port_rules)
+                let mut conversion =
+                    Conversion { firewall: &mut firewall, network: &network, saved: &located, has_nftables_ports };
+                conversion.run(successors)
             }
             Err(error) => vec![error.to_string()],
         };
-        containers.push(Container { container: container::describe(saved), network: located.id.network, reasons });
+        containers.push(Container::new(saved, reasons));
     }
 
     // The loop above finds only the containers whose runtime has saved the result of ADD.
@@ -172,129 +168,114 @@ fn release_container(runtime: &Runtime, saved: &mut SavedResult) -> Result<(), E
     runtime.cache.update(saved)
 }
 
-/// Whether cnm's nftables tables have rules for a container's published ports.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum PortRules {
-    InCnmTables,
-    NoneOrElsewhere,
+/// The conversion of one container's firewall rules.
+struct Conversion<'a> {
+    firewall: &'a mut HostFirewall,
+    network: &'a NetworkConfig,
+    saved: &'a SavedResult,
+    /// Whether cnm's nftables tables have rules for the container's published ports.
+    has_nftables_ports: bool,
 }
 
-/// Converts a container's firewall rules to the form that the reference plugins expect. Returns the reasons why the
-/// container still depends on cnm.
-fn convert_attachment(
-    successors: &mut Successors<'_>,
-    firewall: &mut HostFirewall,
-    network: &NetworkConfig,
-    saved: &SavedResult,
-    port_rules: PortRules,
-) -> Vec<String> {
-    // Find the CNI version in which the runtime calls the plugins for this container. The saved result of ADD shows
-    // it. `network.version` is only a fallback, because cnm and the runtime may choose different versions from the
-    // list `cniVersions`.
-    let version = saved.result.as_ref().and_then(|result| result.get("cniVersion")?.as_str());
-    let version = version.unwrap_or(&network.version);
-    let mut reasons = Vec::new();
-    let mut outdated_plugins = Vec::new();
-    for plugin in &network.plugins {
-        reasons.extend(successors.find_dependency_on_cnm(&plugin.name, &Node::root(&plugin.conf)));
-        if let Some(ipam) = plugin.ipam()
-            && let Some(name) = ipam.name()
-        {
-            reasons.extend(successors.find_dependency_on_cnm(name, ipam.node()));
-        }
-
-        let Successor::Foreign(binary) = successors.find(&plugin.name) else { continue };
-        if !successors.supports_version(&binary, version) {
-            outdated_plugins.push(plugin.name.as_str());
-        }
-        let converted = match plugin.kind() {
-            PluginKind::Bridge | PluginKind::Ptp => convert_masquerading(firewall, plugin, saved).map_err(|error| {
-                format!("cannot create the masquerading rules that the reference plugin expects: {error}")
-            }),
-            PluginKind::Portmap if port_rules == PortRules::InCnmTables => {
-                convert_ports(&successors.runtime, firewall, network, plugin, &binary, saved).map_err(|error| {
-                    format!(
-                        "the rules for its published ports will remain after the container stops, because cnm \
-                             cannot convert the rules for the reference plugin `portmap`: {error}"
-                    )
-                })
+impl Conversion<'_> {
+    /// Converts a container's firewall rules to the form that the reference plugins expect. Returns the reasons why the
+    /// container still depends on cnm.
+    fn run(&mut self, successors: &mut Successors<'_>) -> Vec<String> {
+        let Self { network, saved, .. } = *self;
+        // Find the CNI version in which the runtime calls the plugins for this container. The saved result of ADD shows
+        // it. `network.version` is only a fallback, because cnm and the runtime may choose different versions from the
+        // list `cniVersions`.
+        let version = saved.result.as_ref().and_then(|result| result.get("cniVersion")?.as_str());
+        let version = version.unwrap_or(&network.version);
+        let mut reasons = Vec::new();
+        let mut outdated_plugins = Vec::new();
+        for plugin in &network.plugins {
+            for (name, conf) in plugin.with_ipam() {
+                reasons.extend(successors.find_dependency_on_cnm(name, &conf));
             }
-            // Let the reference plugin `firewall` add its own rules. Without them, its CHECK fails, and Nomad then
-            // stops the container.
-            PluginKind::Firewall => add_by_successor(&successors.runtime, network, plugin, &binary, saved)
-                .map_err(|error| format!("the reference plugin `firewall` cannot add its rules: {error}")),
-            _ => Ok(()),
-        };
-        reasons.extend(converted.err());
-    }
-    if !outdated_plugins.is_empty() {
-        reasons.push(format!(
-            "these plugins lack CNI {version} support, so they cannot disconnect the container: {}",
-            outdated_plugins.join(", ")
-        ));
-    }
-    reasons
-}
 
-/// Adds the iptables masquerading rules that the reference `bridge` or `ptp` would have created for a container. The
-/// DEL of these plugins fails if the rules are missing.
-fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, saved: &SavedResult) -> Result<(), Error> {
-    let conf = driver.driver_conf();
-    let is_connected_by_cnm = saved_veths(saved).any(|name| name == saved.id.host_link());
-    // The reference plugins' rules masquerade with the outgoing interface's address. Do not add them if the network has
-    // a fixed outbound address or a gateway mode without NAT, because they would override that setting.
-    let has_custom_nat = driver.kind() == PluginKind::Bridge
-        && Family::BOTH.into_iter().any(|family| {
-            conf.outbound_address(family).is_some()
-                || matches!(conf.gateway_mode(family), Some(GatewayMode::Routed | GatewayMode::Isolated))
-        });
-    if !is_connected_by_cnm || !conf.masquerades()? || has_custom_nat {
-        return Ok(());
-    }
-
-    let addresses: Vec<IpNet> = saved.addresses().iter().filter_map(|address| address.parse().ok()).collect();
-    Ok(firewall.masquerade_by_iptables(&saved.id, &addresses)?)
-}
-
-/// Publishes a container's ports again with `binary`, the successor's `portmap`. Then deletes the ports from cnm's
-/// nftables tables.
-fn convert_ports(
-    runtime: &Runtime,
-    firewall: &mut HostFirewall,
-    network: &NetworkConfig,
-    portmap: &Plugin,
-    binary: &Path,
-    saved: &SavedResult,
-) -> Result<(), Error> {
-    if let Some(OwnKey { name, .. }) = own_keys::used_by_plugin(&portmap.name, &Node::root(&portmap.conf)).first() {
-        return Err(Error::config(format!(
-            "the reference portmap ignores {name}, so it would publish the ports on the wrong host addresses"
-        )));
+            let Successor::Foreign(binary) = successors.find(&plugin.name) else { continue };
+            if !successors.supports_version(&binary, version) {
+                outdated_plugins.push(plugin.name.as_str());
+            }
+            let converted = match plugin.kind() {
+                PluginKind::Bridge | PluginKind::Ptp => self.convert_masquerading(plugin).map_err(|error| {
+                    format!("cannot create the masquerading rules that the reference plugin expects: {error}")
+                }),
+                PluginKind::Portmap if self.has_nftables_ports => {
+                    self.convert_ports(&successors.runtime, plugin, &binary).map_err(|error| {
+                        format!(
+                            "the rules for its published ports will remain after the container stops, because cnm \
+                             cannot convert the rules for the reference plugin `portmap`: {error}"
+                        )
+                    })
+                }
+                // Let the reference plugin `firewall` add its own rules. Without them, its CHECK fails, and Nomad then
+                // stops the container.
+                PluginKind::Firewall => self
+                    .add_by_successor(&successors.runtime, plugin, &binary)
+                    .map_err(|error| format!("the reference plugin `firewall` cannot add its rules: {error}")),
+                _ => Ok(()),
+            };
+            reasons.extend(converted.err());
+        }
+        if !outdated_plugins.is_empty() {
+            reasons.push(format!(
+                "these plugins lack CNI {version} support, so they cannot disconnect the container: {}",
+                outdated_plugins.join(", ")
+            ));
+        }
+        reasons
     }
 
-    add_by_successor(runtime, network, portmap, binary, saved)?;
-    Ok(firewall.delete_ports_in_nftables(&saved.id)?)
-}
+    /// Adds the iptables masquerading rules that the reference `bridge` or `ptp` would have created for a container.
+    /// The DEL of these plugins fails if the rules are missing.
+    fn convert_masquerading(&mut self, driver: &Plugin) -> Result<(), Error> {
+        let saved = self.saved;
+        let conf = driver.driver_conf();
+        let is_connected_by_cnm = saved_veths(saved).any(|name| name == saved.id.host_link());
+        // The reference plugins' rules masquerade with the outgoing interface's address. Do not add them if the network
+        // has a fixed outbound address or a gateway mode without NAT, because they would override that setting.
+        let has_custom_nat = driver.kind() == PluginKind::Bridge
+            && Family::BOTH.into_iter().any(|family| {
+                conf.outbound_address(family).is_some()
+                    || matches!(conf.gateway_mode(family), Some(GatewayMode::Routed | GatewayMode::Isolated))
+            });
+        if !is_connected_by_cnm || !conf.masquerades()? || has_custom_nat {
+            return Ok(());
+        }
 
-/// Calls ADD of another project's plugin `binary`, so that it creates its own firewall rules for a running container.
-/// `plugin` is its entry in the network's configuration.
-fn add_by_successor(
-    runtime: &Runtime,
-    network: &NetworkConfig,
-    plugin: &Plugin,
-    binary: &Path,
-    saved: &SavedResult,
-) -> Result<(), Error> {
-    // The reference plugins before 1.6 do not support CNI 1.1.0.
-    let version = network.known_version()?.min(Version::V1_0_0).as_str().to_owned();
-    let network = NetworkConfig { version, ..network.clone() };
-    let chain = PluginChain::new(runtime, &network, saved)?;
-    let added = chain.call_binary(Command::Add, plugin, binary);
-    // Undo the ADD if it failed, or if the runtime has stopped the container meanwhile. In the second case, the
-    // runtime's DEL may have run before this ADD, so nothing else would delete the new rules.
-    if added.is_err() || !runtime.cache.contains(saved) {
-        let deleted = chain.call_binary(Command::Del, plugin, binary);
-        added.and(deleted)?;
+        Ok(self.firewall.masquerade_by_iptables(&saved.id, &saved.ip_nets())?)
     }
-    Ok(())
+
+    /// Publishes a container's ports again with `binary`, the successor's `portmap`. Then deletes the ports from cnm's
+    /// nftables tables.
+    fn convert_ports(&mut self, runtime: &Runtime, portmap: &Plugin, binary: &Path) -> Result<(), Error> {
+        if let Some(OwnKey { name, .. }) = own_keys::used_by_plugin(&portmap.name, &Node::root(&portmap.conf)).first() {
+            return Err(Error::config(format!(
+                "the reference portmap ignores {name}, so it would publish the ports on the wrong host addresses"
+            )));
+        }
+
+        self.add_by_successor(runtime, portmap, binary)?;
+        Ok(self.firewall.delete_ports_in_nftables(&self.saved.id)?)
+    }
+
+    /// Calls ADD of another project's plugin `binary`, so that it creates its own firewall rules for a running
+    /// container. `plugin` is its entry in the network's configuration.
+    fn add_by_successor(&self, runtime: &Runtime, plugin: &Plugin, binary: &Path) -> Result<(), Error> {
+        let Self { network, saved, .. } = *self;
+        // The reference plugins before 1.6 do not support CNI 1.1.0.
+        let version = network.known_version()?.min(Version::V1_0_0).as_str().to_owned();
+        let network = NetworkConfig { version, ..network.clone() };
+        let chain = PluginChain::new(runtime, &network, saved)?;
+        let added = chain.call_binary(Command::Add, plugin, binary);
+        // Undo the ADD if it failed, or if the runtime has stopped the container meanwhile. In the second case, the
+        // runtime's DEL may have run before this ADD, so nothing else would delete the new rules.
+        if added.is_err() || !runtime.cache.contains(saved) {
+            let deleted = chain.call_binary(Command::Del, plugin, binary);
+            added.and(deleted)?;
+        }
+        Ok(())
+    }
 }

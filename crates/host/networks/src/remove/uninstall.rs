@@ -118,11 +118,7 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     }
 
     for network in multi_engine::descriptions(runtime)? {
-        let engine = match network.metadata.origin {
-            Origin::Podman => "podman",
-            Origin::Docker => "docker",
-            Origin::Cnm | Origin::Other => continue,
-        };
+        let Some(engine) = network.metadata.origin.engine().map(str::to_lowercase) else { continue };
         let name = &network.name;
         let file = network.file.display();
         return Err(Error::config(format!("the network {name} of {engine} uses cnm's network driver"))

@@ -6,9 +6,9 @@
 use std::collections::HashMap;
 
 use cni_protocol::json::Json;
-use cni_protocol::{AttachmentId, Code, Error};
+use cni_protocol::{AttachmentId, Error};
 use cni_runtime::cache::SavedResult;
-use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::configuration::{NetworkConfig, ok_unless_unreadable};
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_choice::PluginOrigin;
 use cni_runtime::plugin_kind::PluginKind;
@@ -69,14 +69,8 @@ pub(super) struct RecordReader<'a> {
 
 impl<'a> RecordReader<'a> {
     pub(super) fn open(runtime: &'a Runtime, mode: RepairMode) -> Result<Self, Error> {
-        Ok(Self {
-            runtime,
-            mode,
-            kernel: Linux::open(None)?,
-            settings: HashMap::new(),
-            files: HashMap::new(),
-            links: None,
-        })
+        let kernel = Linux::open(None)?;
+        Ok(Self { runtime, mode, kernel, settings: HashMap::new(), files: HashMap::new(), links: None })
     }
 
     /// Returns the records of an attachment. `None` if it has none, or if their veth is gone.
@@ -159,11 +153,8 @@ impl<'a> RecordReader<'a> {
         applied: Option<&AllowLists>,
     ) -> Result<Settings, Error> {
         if !self.files.contains_key(network) {
-            let file = match store::network(self.runtime, network) {
-                Err(error) if error.code == Code::Io => return Err(error),
-                file => file.ok().filter(|file| file.name == network),
-            };
-            self.files.insert(network.to_owned(), file);
+            let file = ok_unless_unreadable(store::network(self.runtime, network))?;
+            self.files.insert(network.to_owned(), file.filter(|file| file.name == network));
         }
         let is_on_bridge = |file: &&NetworkConfig| bridge.is_none() || file.primary_bridge_name().as_deref() == bridge;
         let file = self.files[network].as_ref().filter(is_on_bridge);

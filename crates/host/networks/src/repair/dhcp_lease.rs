@@ -3,6 +3,7 @@
 
 use cni_protocol::{AddResult, Code, Error, Ip};
 use cni_runtime::cache::SavedResult;
+use cni_runtime::configuration::ok_unless_unreadable;
 use cni_runtime::plugin_chain::{network_of, parse_result};
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
@@ -19,12 +20,8 @@ pub(crate) struct ChangedLease {
 /// Compares a saved result with the attachment's current DHCP lease. Returns `None` if they agree, or if the network
 /// does not use DHCP.
 pub(crate) fn find_change(runtime: &Runtime, saved: &SavedResult) -> Result<Option<ChangedLease>, Error> {
-    let network = match network_of(runtime, saved) {
-        Ok(network) => network,
-        Err(error) if error.code == Code::Io => return Err(error),
-        // The network is unknown or invalid. The caller repairs the attachment next, and that step reports the error.
-        Err(_) => return Ok(None),
-    };
+    // If the network is unknown or invalid, the caller repairs the attachment next, and that step reports the error.
+    let Some(network) = ok_unless_unreadable(network_of(runtime, saved))? else { return Ok(None) };
     let dhcp_conf = network.main_plugin().ipam().filter(|ipam| ipam.kind() == Some(PluginKind::Dhcp));
     let Some(dhcp_conf) = dhcp_conf else { return Ok(None) };
     let Some(lease) = dhcp::read_changed_lease(dhcp_conf.daemon_socket(), &saved.id)? else { return Ok(None) };

@@ -12,6 +12,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::saved_veths;
 use cni_runtime::runtime::Runtime;
 use dns_tables::GatewayRedirection;
+use itertools::Itertools;
 use linux::Linux;
 use model::errno::EPROTO;
 use model::{Kernel, Netns, RuleOwnerId, is_shared_group};
@@ -107,14 +108,14 @@ pub fn delete_stale_rules(is_selected: &dyn Fn(&RuleOwnerId) -> bool) -> Result<
 fn describe_owners(owners: &[RuleOwnerId], zone_members: &[String]) -> Option<String> {
     let mut names: BTreeSet<String> = owners.iter().map(ToString::to_string).collect();
     names.extend(zone_members.iter().map(|member| format!("{member} in a firewalld zone")));
-    (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))
+    (!names.is_empty()).then(|| names.iter().join(", "))
 }
 
 /// Finds the uplinks that ignore IPv6 router advertisements because cnm has enabled forwarding. Returns their names as
 /// a comma-separated list, or `None` if there are none.
 pub fn find_uplinks_without_advertisements() -> Result<Option<String>, Error> {
     let uplinks = lifecycle::uplinks_without_advertisements(&mut Linux::open(None)?)?;
-    Ok((!uplinks.is_empty()).then(|| Vec::from_iter(uplinks.into_iter().map(|link| link.name)).join(", ")))
+    Ok((!uplinks.is_empty()).then(|| uplinks.iter().map(|link| &link.name).join(", ")))
 }
 
 /// Sets `accept_ra=2` on the uplinks that ignore router advertisements. Returns a message for each changed uplink.

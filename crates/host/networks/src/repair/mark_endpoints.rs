@@ -19,15 +19,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use cni_protocol::{Code, Error};
+use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
+use cni_runtime::configuration::ok_unless_unreadable;
 use cni_runtime::container;
 use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{DEFAULT_CNI_PATH, Runtime};
 use cni_runtime::sandbox::Sandbox;
-use ipnet::IpNet;
 use model::errno::is_temporary;
 use model::{Change, Kernel, KernelNames, LinkName};
 use system::file::is_failed_read;
@@ -59,8 +59,7 @@ pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
     let mut count = 0;
     for saved in &saved_results {
         match mark_endpoint(runtime, &locator, &mut replacement_times, saved) {
-            Ok(Marking::Marked) => count += 1,
-            Ok(Marking::Skipped) => {}
+            Ok(is_marked) => count += usize::from(is_marked),
             Err(error) => runtime.warn(format!(
                 "cannot take over {} in network {}: {error}; correct that error, and run `cnm upgrade` again",
                 container::describe(saved),
@@ -80,11 +79,7 @@ fn predates_replacement(
     replacement_times: &mut ReplacementTimes,
     saved: &SavedResult,
 ) -> Result<bool, Error> {
-    let network = match network_of(runtime, saved) {
-        Ok(network) => network,
-        Err(error) if error.code == Code::Io => return Err(error),
-        Err(_) => return Ok(false),
-    };
+    let Some(network) = ok_unless_unreadable(network_of(runtime, saved))? else { return Ok(false) };
     let main_plugin = network.main_plugin();
     if main_plugin.kind() == PluginKind::Loopback {
         return Ok(false);
@@ -132,41 +127,32 @@ fn if_present(path: &Path, metadata: io::Result<Metadata>) -> Result<Option<Meta
     }
 }
 
-/// The result of [`mark_endpoint`].
-enum Marking {
-    Marked,
-    /// Nothing was changed: the link is gone, is already marked as cnm's, or has another alias. Or the runtime may
-    /// still call another project's plugin.
-    Skipped,
-}
-
 /// Sets cnm's alias on the link of an endpoint that another project's plugin has created, if cnm has replaced that
 /// plugin since.
+///
+/// Returns `false` if nothing was changed: the link is gone, is already marked as cnm's, or has another alias. Or the
+/// runtime may still call another project's plugin.
 fn mark_endpoint(
     runtime: &Runtime,
     locator: &Locator,
     replacement_times: &mut ReplacementTimes,
     saved: &SavedResult,
-) -> Result<Marking, Error> {
+) -> Result<bool, Error> {
     let endpoint = locator.try_locate(saved)?;
     if endpoint.netns_state != NetnsState::Exists || endpoint.link_state != LinkState::Foreign {
-        return Ok(Marking::Skipped);
+        return Ok(false);
     }
-    let Some((netns, link)) = endpoint.link else { return Ok(Marking::Skipped) };
+    let Some((netns, link)) = endpoint.link else { return Ok(false) };
     // Never overwrite an alias: `host-device` stores the link's original name there.
-    if !link.alias.is_empty() {
-        return Ok(Marking::Skipped);
-    }
-    if !predates_replacement(runtime, replacement_times, saved)? {
-        return Ok(Marking::Skipped);
+    if !link.alias.is_empty() || !predates_replacement(runtime, replacement_times, saved)? {
+        return Ok(false);
     }
 
-    let addresses: Vec<IpNet> = saved.addresses().iter().filter_map(|address| address.parse().ok()).collect();
-    let set_alias = Change::Alias(LinkName::Index(link.index), saved.id.alias(&addresses));
+    let set_alias = Change::Alias(LinkName::Index(link.index), saved.id.alias(&saved.ip_nets()));
     let mut kernel = Sandbox::at(&endpoint.netns).open()?;
     // Give the container's network namespace an id (nsid) on the host, as cnm's ADD does. When cnm later looks for a
     // marked link, it ignores namespaces without an nsid.
     kernel.assign_sandbox_id()?;
     kernel.apply(netns, &[set_alias]).into_iter().collect::<Result<(), _>>()?;
-    Ok(Marking::Marked)
+    Ok(true)
 }

@@ -24,6 +24,7 @@ use cni_runtime::plugin_chain::network_of;
 use cni_runtime::repair::{Located, RecordState, RepairMode, RepairReport, repair_located};
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{lock, short_name};
+use itertools::Itertools;
 use serde_json::json;
 
 use self::plans::Plans;
@@ -70,9 +71,8 @@ pub fn repair(
         });
     }
     let content = runtime.cache.read()?;
-    runtime.warn_of_invalid_files(&content.invalid_files);
     let completeness = content.check_complete();
-    let mut saved_results = content.saved_results;
+    let mut saved_results = runtime.take_valid_results(content);
     saved_results.retain(|saved| !ingress::is_empty_sandbox(saved));
     let host_results = saved_results.clone();
     saved_results.retain(|saved| network.map_or(!saved.is_loopback(), |name| saved.id.network == name));
@@ -333,8 +333,8 @@ pub fn advice(locator: &Locator, saved: &SavedResult) -> String {
 
     let mut command = format!("cnm connect {} {} --ifname {ifname}", quote(network), quote(short_name(netns)));
     if !args.is_empty() {
-        let args: Vec<String> = args.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        command.push_str(&format!(" --args {}", quote(&args.join(";"))));
+        let args = args.iter().map(|(key, value)| format!("{key}={value}")).join(";");
+        command.push_str(&format!(" --args {}", quote(&args)));
     }
     if !capabilities.is_empty() {
         command.push_str(&format!(" --cap {}", quote(&json!(capabilities).to_string())));

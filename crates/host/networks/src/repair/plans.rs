@@ -1,13 +1,12 @@
 //! Compares the containers of a repair with their plans, and applies the plans after the plugins have done their part.
 
-use std::collections::HashMap;
-
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::endpoint::{LinkState, Locator};
 use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{lock, without_var};
+use itertools::Itertools;
 
 use super::Outcome;
 use crate::container_plan::{Comparison, Container, MisdirectedPorts, Ranking, group_by_container};
@@ -36,10 +35,7 @@ impl<'a> Plans<'a> {
         host_results: &'a [SavedResult],
         mode: RepairMode,
     ) -> Self {
-        let mut indexes = HashMap::<_, Vec<usize>>::new();
-        for (index, saved) in saved_results.iter().enumerate() {
-            indexes.entry(without_var(&saved.netns)).or_default().push(index);
-        }
+        let mut indexes = (0..saved_results.len()).into_group_map_by(|&index| without_var(&saved_results[index].netns));
 
         let mut containers = Vec::new();
         for (netns, saved_results) in group_by_container(host_results) {

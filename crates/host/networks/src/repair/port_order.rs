@@ -1,12 +1,13 @@
 //! Orders the plugins' repair of published ports that the records have not restored. The first container to be repaired
 //! gets a port that several publish.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use cni_protocol::Error;
 use cni_runtime::cache::SavedResult;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::runtime::Runtime;
+use itertools::Itertools;
 use model::PluginRules;
 use netfilter::records::{Rank, Record};
 
@@ -16,15 +17,14 @@ pub(super) fn select_later<'a>(
     candidates: impl Iterator<Item = &'a SavedResult>,
 ) -> Result<Vec<&'a SavedResult>, Error> {
     let mut publishers = Vec::new();
-    let mut ranks_by_container = HashMap::<_, Vec<_>>::new();
     for saved in candidates.filter(|saved| saved.has_port_mappings()) {
         let rank = match Record::read(&saved.id, PluginRules::Portmap)? {
             Some(record) => Some(record.rank),
             None => runtime.cache.try_saved_at(saved)?.map(Rank::at),
         };
         publishers.push((rank, saved));
-        ranks_by_container.entry(&saved.id.container).or_default().push(rank);
     }
+    let ranks_by_container = publishers.iter().map(|&(rank, saved)| (&saved.id.container, rank)).into_group_map();
     // `allowFrom` guards a port in the container's other networks only once its own network has published it. So such
     // a network precedes the container's others.
     publishers.sort_by_cached_key(|&(rank, saved)| {

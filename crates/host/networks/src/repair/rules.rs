@@ -11,6 +11,7 @@ use cni_runtime::cache::SavedResult;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::repair::{RecordState, RepairMode, RepairReport, save_records};
 use cni_runtime::runtime::Runtime;
+use itertools::Itertools;
 use lifecycle::ExpectedRules;
 use linux::Linux;
 use model::{Firewall, Intent, LockMode, PluginRules};
@@ -303,10 +304,7 @@ fn restore_tables(damaged: &[&Damaged]) -> Result<(), Error> {
 
 /// Lets each `allowFrom` guard its ports in a container's other networks, before any of these networks opens them.
 fn guard_shared_ports<'a>(ports: impl Iterator<Item = &'a Damaged>) -> Result<(), Error> {
-    let mut by_container = HashMap::<_, Vec<_>>::new();
-    for Damaged { record, .. } in ports {
-        by_container.entry(&record.attachment.container).or_default().push(record);
-    }
+    let by_container = ports.map(|Damaged { record, .. }| (&record.attachment.container, record)).into_group_map();
     for record in by_container.into_values().filter(|records| records.len() > 1).flatten() {
         let _lock = lock(LockMode::Shared)?;
         linux::host_firewall().guard_ports(record)?;

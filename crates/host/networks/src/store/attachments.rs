@@ -1,9 +1,12 @@
 //! Defines [`Attachments`]: the saved results of the host, with their endpoints in the kernel.
 
 use std::collections::HashMap;
+use std::iter::once;
 
 use cni_runtime::cache::SavedResult;
 use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::sandbox::Sandbox;
+use itertools::Itertools;
 
 /// The saved results that a command has read. Each endpoint is located at its first use, and only once.
 #[derive(Debug)]
@@ -17,10 +20,8 @@ pub struct Attachments {
 impl Attachments {
     /// Indexes saved results, without looking at the kernel.
     pub fn new(saved_results: Vec<SavedResult>) -> Self {
-        let mut by_network = HashMap::<_, Vec<_>>::new();
-        for (index, saved) in saved_results.iter().enumerate() {
-            by_network.entry(saved.id.network.clone()).or_default().push(index);
-        }
+        let indexes = saved_results.iter().enumerate().map(|(index, saved)| (saved.id.network.clone(), index));
+        let by_network = indexes.into_group_map();
         Self { saved_results, by_network, locator: Locator::remembering() }
     }
 
@@ -48,4 +49,13 @@ impl Attachments {
     pub fn is_deleted(&self, saved: &SavedResult) -> bool {
         self.locator.netns_state(saved) == NetnsState::Deleted
     }
+}
+
+/// Returns `saved`, followed by the other saved results of its container.
+pub(crate) fn attachments_of<'a>(saved: &'a SavedResult, host_results: &'a [SavedResult]) -> Vec<&'a SavedResult> {
+    let sandbox = Sandbox::at(&saved.netns);
+    let is_other = |other: &&SavedResult| {
+        sandbox.is_at(&other.netns) && other.id.ifname != saved.id.ifname && !other.is_loopback()
+    };
+    once(saved).chain(host_results.iter().filter(is_other)).collect()
 }

@@ -12,6 +12,9 @@ use crate::new_network::Conflist;
 
 /// The kubelet's state directory. If it exists, this host is taken to be a Kubernetes node.
 const KUBELET: &str = "/var/lib/kubelet";
+/// The name of the temporary file for a network's file. Runtimes and engines ignore files with the extension `.new`.
+/// The name is always the same, so that killed commands leave at most one stale file behind.
+pub(crate) const TEMPORARY_NAME: &str = "zz-cnm.new";
 
 /// Whether `file` configures the pod network: this host is a Kubernetes node, and `file` sorts first in `directory`.
 pub fn is_for_pods(directory: &Path, file: &Path) -> bool {
@@ -40,9 +43,7 @@ pub(crate) fn check_not_pod_network(directory: &Path, file: &Path) -> Result<(),
 /// Writes a network's `.conflist` file atomically. The caller must hold the directory's lock, because all commands use
 /// the same temporary file.
 pub(crate) fn write(path: &Path, conflist: &Conflist) -> Result<(), Error> {
-    // Runtimes ignore files with the extension `.new`. The temporary file always has the same name, so that killed
-    // commands leave at most one stale file behind.
-    let temporary = path.with_file_name("zz-cnm.new");
+    let temporary = path.with_file_name(TEMPORARY_NAME);
     let text = conflist.to_file_text();
     file::replace(path, &temporary, text.as_bytes(), Access::Public, Durability::Synced)
         .map_err(|error| Error::io("write", path, error))
@@ -58,7 +59,7 @@ pub(crate) fn edit(link_or_file: &Path, change: fn(&mut Json)) -> Result<(), Err
     change(&mut document);
 
     let text = format!("{}\n", document.pretty().trim_end());
-    file::rewrite(&path, &path.with_file_name("zz-cnm.new"), text.as_bytes())
+    file::rewrite(&path, &path.with_file_name(TEMPORARY_NAME), text.as_bytes())
         .and_then(|()| File::open(&path)?.set_modified(created))
         .map_err(|error| Error::io("write", &path, error))
 }

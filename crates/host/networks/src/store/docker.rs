@@ -75,25 +75,19 @@ impl DockerNetwork {
 
     /// Converts the network to a [`NewNetwork`]. While the network's name is unknown, its short id serves as the name.
     pub fn to_new_network(&self) -> NewNetwork {
-        let new_subnet = |subnet: &IpNet| NewSubnet {
-            subnet: *subnet,
-            gateway: None,
-            range: self
-                .ranges
-                .iter()
-                .find(|range| subnet.contains(*range))
-                .map(|range| (range.network(), range.broadcast())),
+        let new_subnet = |&subnet: &IpNet| {
+            let range = self.ranges.iter().find(|range| subnet.contains(*range));
+            NewSubnet { subnet, gateway: None, range: range.map(|range| (range.network(), range.broadcast())) }
         };
         NewNetwork {
             name: self.name.clone().unwrap_or_else(|| short_id(&self.id).to_owned()),
             driver: Driver::Overlay,
             subnets: self.subnets.iter().map(new_subnet).collect(),
-            dhcp: false,
             internal: self.internal,
             dns: self.dns,
-            dns_servers: Vec::new(),
             options: self.options.clone(),
             labels: self.labels.clone(),
+            ..NewNetwork::default()
         }
     }
 

@@ -9,7 +9,6 @@ pub mod conflist;
 pub mod docker;
 pub mod holders;
 pub mod invalid_file;
-pub(crate) mod local_subnets;
 pub mod podman;
 pub mod results;
 pub mod snapshot;

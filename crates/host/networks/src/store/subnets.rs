@@ -7,11 +7,12 @@ use std::path::Path;
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::id::short_id;
+use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
 use linux::Linux;
 use model::keys::host_local::SUBNET;
-use model::{ALL_LINKS, Kernel, Netns};
+use model::{ALL_LINKS, AllowEntry, AllowedPeer, Kernel, Netns};
 use resolver_client::ResolvConf;
 
 use crate::store::docker::{self, DockerNetwork};
@@ -33,7 +34,12 @@ pub struct UsedSubnet {
 
 /// The first used subnet that overlaps `subnet`.
 pub fn find_overlap<'a>(used: &'a [UsedSubnet], subnet: &IpNet) -> Option<&'a UsedSubnet> {
-    used.iter().find(|other| other.subnet.contains(subnet) || subnet.contains(&other.subnet))
+    used.iter().find(|other| overlap(&other.subnet, subnet))
+}
+
+/// Whether two subnets have a common address.
+pub(crate) fn overlap(one: &IpNet, other: &IpNet) -> bool {
+    one.contains(other) || other.contains(one)
 }
 
 /// Returns the subnets of these networks:
@@ -115,4 +121,31 @@ pub fn describe_hidden_dns_server(server: IpAddr) -> Error {
         "its subnet contains the host's DNS server {server}, which the host cannot reach while the network has containers"
     ))
     .with_details("unless that server is its gateway or container, create the network again with another subnet")
+}
+
+/// The subnets of this host's bridge networks, including podman's own.
+///
+/// In an overlay's allow-list, an entry for them concerns only this host, because another host may use the same subnet
+/// for something else.
+#[derive(Default)]
+pub(crate) struct LocalSubnets(Vec<IpNet>);
+
+impl LocalSubnets {
+    pub(crate) fn read(runtime: &Runtime) -> Result<Self, Error> {
+        let networks = super::networks(runtime)?;
+        let mut subnets = Vec::new();
+        for network in &networks {
+            let kind = network.main_plugin().kind();
+            if kind == PluginKind::Ptp || (kind == PluginKind::Bridge && !network.driver_conf().is_unmanaged()?) {
+                subnets.extend(network.ip_subnets());
+            }
+        }
+        subnets.extend(podman::own_bridge_subnets());
+        Ok(Self(subnets))
+    }
+
+    /// Whether an entry lies in one of the subnets.
+    pub(crate) fn contain(&self, entry: &AllowEntry) -> bool {
+        matches!(&entry.peer, AllowedPeer::Subnet(subnet) if self.0.iter().any(|local| local.contains(subnet)))
+    }
 }

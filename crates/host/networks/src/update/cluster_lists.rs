@@ -1,6 +1,5 @@
 //! Exchanges the changes of an overlay's allow-lists with the other hosts, through `overlay-agent`.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use agent_protocol::Request;
@@ -8,13 +7,14 @@ use agent_protocol::lists::{ListEdit, NetworkLists};
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
+use itertools::Itertools;
 use model::{ALLOW_LIST_KEYS, AllowList};
 use serde::Deserialize;
 use system::wait::wait_until;
 
 use super::values::{Edit, NewValue};
 use crate::cluster::agent;
-use crate::store::local_subnets::LocalSubnets;
+use crate::store::subnets::LocalSubnets;
 
 /// How long the other hosts may take to apply a change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,8 +72,7 @@ pub(super) fn describe_change(
         }
 
         let local = LocalSubnets::read(runtime)?;
-        let mut seen = HashSet::new();
-        for entry in concerned.iter().filter(|entry| seen.insert(entry.to_string())) {
+        for entry in concerned.iter().unique_by(|entry| entry.to_string()) {
             let text = entry.to_string();
             let is_listed = new.contains(entry);
             let changes_here = old.contains(entry) != is_listed;
@@ -138,8 +137,7 @@ pub(super) fn to_own_edits(
         match (list, must_exist) {
             (Some(_), Some(false)) => own_edits.push((key.to_owned(), Edit::Unset)),
             (None, Some(true)) => {
-                let listed = of_entries.iter().filter(|edit| edit.is_listed).map(|edit| edit.entry.as_str());
-                let text = Vec::from_iter(listed).join(",");
+                let text = of_entries.iter().filter(|edit| edit.is_listed).map(|edit| &edit.entry).join(",");
                 own_edits.push((key.to_owned(), Edit::Set(if text.is_empty() { "none".into() } else { text })));
             }
             (None, _) => {}

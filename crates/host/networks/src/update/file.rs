@@ -11,10 +11,12 @@ use cni_runtime::own_keys::has_own_protection;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::required_plugins;
 use cni_runtime::runtime::Runtime;
+use itertools::Itertools;
 use serde_json::json;
 use system::file;
 
 use super::values::NewValue;
+use crate::store::conflist::TEMPORARY_NAME;
 use crate::store::{docker, podman};
 
 /// A file's old and new content.
@@ -81,8 +83,7 @@ impl ChangedFile {
         if fs::read(&self.path).is_ok_and(|existing| existing == content) {
             return Ok(());
         }
-        // Runtimes and engines ignore files with the extension `.new`.
-        file::rewrite(&self.path, &self.path.with_file_name("zz-cnm.new"), content)
+        file::rewrite(&self.path, &self.path.with_file_name(TEMPORARY_NAME), content)
             .map_err(|error| Error::io("write", &self.path, error))
     }
 }
@@ -116,12 +117,9 @@ fn set_key(runtime: &Runtime, network: &NetworkConfig, document: &mut Json, valu
 
     let firewalls = runtime.firewalls(network)?;
     let kind = PluginKind::from_name(value.plugin);
-    let mut indexes = Vec::new();
-    for (index, plugin) in network.plugins.iter().enumerate() {
-        if plugin.kind() == kind || (kind == PluginKind::Firewall && firewalls.contains(&plugin)) {
-            indexes.push(index);
-        }
-    }
+    let is_firewall = |plugin| firewalls.contains(&plugin) && kind == PluginKind::Firewall;
+    let mut indexes =
+        Vec::from_iter(network.plugins.iter().positions(|plugin| plugin.kind() == kind || is_firewall(plugin)));
 
     let elsewhere = || {
         Error::config(format!(

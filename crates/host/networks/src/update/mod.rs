@@ -25,8 +25,7 @@ use model::{ALLOW_LIST_KEYS, LockMode, PENDING_LISTS_FILE};
 
 use self::file::ChangedFile;
 pub use self::values::{Edit, NewValue};
-use crate::cluster::agent;
-use crate::cluster::definitions;
+use crate::cluster::{agent, definitions};
 use crate::cni_status::safety_keys::check_names;
 use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::connect::attach::apply_plan;

@@ -51,27 +51,21 @@ pub(crate) fn read_network(name: &str, config_dir: &Path) -> Result<Option<Netwo
 
 /// Returns the name and the subnets of each podman network, whatever its driver is.
 pub(crate) fn subnets_by_network() -> Vec<(String, Vec<IpNet>)> {
-    let mut networks = Vec::new();
-    for (_, network) in read_all() {
-        // podman ignores invalid files, too.
-        let Ok(network) = network else { continue };
-        let name = network["name"].as_str().unwrap_or_default().to_owned();
-        networks.push((name, subnets_of(&network)));
-    }
-    networks
+    read_valid()
+        .map(|network| (network["name"].as_str().unwrap_or_default().to_owned(), subnets_of(&network)))
+        .collect()
 }
 
 /// Returns the subnets of the networks with podman's own driver `bridge`.
 pub(crate) fn own_bridge_subnets() -> Vec<IpNet> {
-    let networks = read_all().into_iter().filter_map(|(_, network)| network.ok());
-    let bridges = networks.filter(|network| network["driver"] == "bridge" && network["options"]["mode"] != "unmanaged");
+    let bridges =
+        read_valid().filter(|network| network["driver"] == "bridge" && network["options"]["mode"] != "unmanaged");
     bridges.flat_map(|network| subnets_of(&network)).collect()
 }
 
 /// Whether an address belongs to a network with `mode=unmanaged`, for which netavark creates no rules.
 pub fn is_in_unmanaged_network(address: IpAddr) -> bool {
-    let networks = read_all().into_iter().filter_map(|(_, network)| network.ok());
-    let unmanaged = networks.filter(|network| network["options"]["mode"] == "unmanaged");
+    let unmanaged = read_valid().filter(|network| network["options"]["mode"] == "unmanaged");
     unmanaged.flat_map(|network| subnets_of(&network)).any(|subnet| subnet.contains(&address))
 }
 
@@ -83,9 +77,7 @@ fn subnets_of(network: &Value) -> Vec<IpNet> {
 /// Returns a warning for each podman network that has an allow-list as a label, but none of cnm's drivers.
 pub fn find_ignored_allow_lists() -> Vec<(String, Error)> {
     let mut warnings = Vec::new();
-    for (_, network) in read_all() {
-        // `add_networks` reports invalid files.
-        let Ok(network) = network else { continue };
+    for network in read_valid() {
         let driver = network["driver"].as_str().unwrap_or_default();
         let label = ALLOW_LIST_KEYS
             .map(|key| format!("cnm.{key}"))
@@ -100,6 +92,11 @@ pub fn find_ignored_allow_lists() -> Vec<(String, Error)> {
         }
     }
     warnings
+}
+
+/// Reads the valid podman networks. podman ignores invalid files, too, and [`add_networks`] reports them.
+fn read_valid() -> impl Iterator<Item = Value> {
+    read_all().into_iter().filter_map(|(_, network)| network.ok())
 }
 
 /// Reads all podman networks with their paths. Returns untyped JSON, because networks of other drivers may have unknown

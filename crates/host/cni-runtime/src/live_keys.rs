@@ -4,8 +4,6 @@
 //! share the rules for these keys, so an old value would undo a change for the whole network. The network's file is the
 //! source. Without a valid file, the last known values stay.
 
-mod last_known;
-
 use std::sync::Arc;
 
 use cni_protocol::json::{Json, Node};
@@ -13,7 +11,6 @@ use cni_protocol::{Code, Error};
 use model::keys::vxlan_overlay::PEERS;
 use model::{ALLOW_LIST_KEYS, AllowLists, keys};
 
-pub(crate) use self::last_known::save_applied;
 pub use crate::batch::LiveValues;
 use crate::configuration::{NetworkConfig, Plugin, read_candidates, read_directory};
 use crate::plugin_kind::PluginKind;
@@ -75,7 +72,7 @@ impl Runtime {
                 Some(Err(error)) if error.code == Code::Io => return Err(error),
                 invalid => {
                     mistake = mistake.or(invalid.and_then(Result::err));
-                    last_known::read(self, network, plugin, key.name)?
+                    read_last_known(self, network, plugin, key.name)?
                 }
             };
             if let Some(value) = value {
@@ -181,5 +178,41 @@ impl Runtime {
             // Another project's plugin can have keys of the same names. Only a firewall's are meant for cnm.
             None => plugin.is_renamed_firewall_with_lists(),
         })
+    }
+}
+
+/// Returns the last known value of a plugin's key: what the last ADD or repair has applied. `network` is the
+/// configuration of a container's ADD.
+fn read_last_known(runtime: &Runtime, network: &NetworkConfig, plugin: &str, key: &str) -> Result<Option<Json>, Error> {
+    let bridge = network.primary_bridge_name();
+    if ALLOW_LIST_KEYS.contains(&key) {
+        let applied = netfilter::applied_allow_lists(&network.name, bridge.as_deref())?;
+        return Ok(applied.map_or_else(|| runtime.allow_lists(network), Ok)?.to_json(key));
+    }
+    if !network.has_plugin(PluginKind::from_name(plugin)) {
+        return Ok(None);
+    }
+    Ok(match netfilter::applied_value(&network.name, bridge.as_deref(), key)? {
+        Some(Json::Null) => None,
+        Some(value) => Some(value),
+        None => network.value_of(plugin, key),
+    })
+}
+
+/// Stores the values that a repair has `applied`, because a plugin with intact rules does not get and store them.
+/// `at_add` is the container's saved configuration.
+pub(crate) fn save_applied(at_add: &NetworkConfig, applied: &NetworkConfig) {
+    for (plugin, key) in keys::live().filter(|(_, key)| !ALLOW_LIST_KEYS.contains(&key.name)) {
+        if applied.has_plugin(PluginKind::from_name(plugin)) {
+            // Without a stored `null`, the value of the ADD would come back.
+            let value = applied.value_of(plugin, key.name).or(at_add.value_of(plugin, key.name).and(Some(Json::Null)));
+            // Ignore errors: the repair must continue even if /run is full or read-only.
+            let _ = netfilter::save_applied_value(
+                &applied.name,
+                applied.primary_bridge_name().as_deref(),
+                key.name,
+                value.as_ref(),
+            );
+        }
     }
 }
