@@ -6,47 +6,25 @@
 //!
 //! If the agent has never run, the plugin derives the host subnet from the last bits of the tunnel address.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use agent_protocol::{
-    CONFIG_FILE, EMPTY_SANDBOX_PREFIX, LinkSettings, LocalSource, Request as AgentRequest, SavedTunnel,
-};
+use agent_protocol::{AdmitRequest, CONFIG_FILE, EMPTY_SANDBOX_PREFIX, Request as AgentRequest, SavedTunnel};
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Code, Command, Error, Request};
 use ipnet::IpNet;
 use model::keys::vxlan_overlay as keys;
-use model::{Context, LinkName, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, Vxlan};
+use model::{Context, LinkName, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK};
 
 use crate::errors::kernel_error;
-use crate::subnet::{HostSubnets, Subnets};
+use crate::subnet::HostSubnets;
 
 /// The advice for a host that belongs to a cluster, but whose agent has stopped or hangs.
 const RESTART_AGENT: &str = "run: systemctl restart overlay-agent";
 
-/// This host's settings of an overlay, which `overlay-agent` is asked to compare with the other hosts' settings.
-pub(crate) struct LocalSettings<'a> {
-    pub(crate) vxlan: &'a Vxlan,
-    /// How the VXLAN device's local address was chosen: automatically, from a configured interface, or explicitly.
-    pub(crate) local_source: LocalSource,
-    /// See [`agent_protocol::AdmitRequest::vpn_subnets`].
-    pub(crate) vpn_subnets: &'a BTreeSet<IpNet>,
-    /// See [`agent_protocol::AdmitRequest::interface`].
-    pub(crate) interface: Option<&'a String>,
-    /// Whether the configuration says `encrypted: false`.
-    pub(crate) allows_clear_text: bool,
-    pub(crate) mtu: u32,
-    pub(crate) encrypted: bool,
-    pub(crate) ingress: bool,
-    pub(crate) internal: bool,
-    pub(crate) pod_network: bool,
-    pub(crate) subnets: Option<&'a Subnets>,
-}
-
-/// What `overlay-agent` returns after it has accepted this host's settings for an overlay ([`LocalSettings::ask`]).
+/// What `overlay-agent` returns after it has accepted this host's settings for an overlay ([`ask_for_admission`]).
 pub(crate) struct Response {
     /// Whether the agent has answered. If not, the other fields are from its state file.
     pub(crate) has_answered: bool,
@@ -57,139 +35,111 @@ pub(crate) struct Response {
     pub(crate) host_subnets: Option<HostSubnets>,
 }
 
-impl LocalSettings<'_> {
-    /// Asks `overlay-agent` to check the network for conflicts with other hosts, and to return this host's host
-    /// subnets.
-    ///
-    /// If the agent is stopped:
-    ///
-    /// - In a Kubernetes pod network, ADD fails. Otherwise the pod would count as ready although other nodes cannot
-    ///   reach it.
-    /// - In any other network, ADD uses the host subnets that this host already has. The new container reaches only
-    ///   local containers until the agent starts.
-    pub(crate) fn ask(&self, request: &Request, context: &Context<'_>) -> Result<Response, Error> {
-        let response = send(context, &self.to_agent_request(request)?).and_then(|line| {
-            Json::parse(line.as_bytes()).map_err(|error| io::Error::other(format!("its response is invalid: {error}")))
-        });
-        let response = match &response {
-            Ok(response) => Node::root(response),
-            Err(reason) if self.pod_network && request.command == Command::Add => {
-                return Err(Error::new(Code::TryAgain, format!("overlay-agent does not answer: {reason}"))
-                    .with_details(
-                        "the pod cannot start until the agent runs, because other nodes would not reach the pod; see \
-                         `kubectl --namespace cnm get pod`, or on the node `systemctl status overlay-agent`",
-                    ));
-            }
-            Err(reason) => {
-                let host_subnets = self.read_saved_host_subnets(request, context, reason)?;
-                report_missing_agent(request, context, reason)?;
-                return Ok(Response { has_answered: false, host_subnets });
-            }
-        };
-
-        if let Ok(Some(error)) = response.object("error") {
-            let [msg, details] = ["msg", "details"].map(|key| error.text(key).ok().flatten().unwrap_or_default());
-            return Err(Error::config(msg).with_details(details));
+/// Asks `overlay-agent` to check the network for conflicts with other hosts, and to return this host's host subnets.
+///
+/// `divided` has the subnets that are divided between the hosts, in the order of the configuration.
+///
+/// If the agent is stopped:
+///
+/// - In a Kubernetes pod network, ADD fails. Otherwise the pod would count as ready although other nodes cannot
+///   reach it.
+/// - In any other network, ADD uses the host subnets that this host already has. The new container reaches only
+///   local containers until the agent starts.
+pub(crate) fn ask_for_admission(
+    request: &Request,
+    context: &Context<'_>,
+    settings: AdmitRequest,
+    divided: &[(IpNet, u8)],
+) -> Result<Response, Error> {
+    let AdmitRequest { vni, local, .. } = settings;
+    let response = send(context, &AgentRequest::Admit(settings)).and_then(|line| {
+        Json::parse(line.as_bytes()).map_err(|error| io::Error::other(format!("its response is invalid: {error}")))
+    });
+    let response = match &response {
+        Ok(response) => Node::root(response),
+        Err(reason) if request.command == Command::Add && keys::POD_NETWORK.read(&request.conf())? => {
+            let msg = format!("overlay-agent does not answer: {reason}");
+            let advice = "the pod cannot start until the agent runs, because other nodes would not reach the pod; see \
+                          `kubectl --namespace cnm get pod`, or on the node `systemctl status overlay-agent`";
+            return Err(Error::new(Code::TryAgain, msg).with_details(advice));
         }
-        Ok(Response { has_answered: true, host_subnets: parse_host_subnets(&response)? })
-    }
-
-    /// Returns the subnets that are divided between the hosts, each with the prefix length of its host subnets.
-    fn divided(&self) -> &[(IpNet, u8)] {
-        self.subnets.map_or(&[], |subnets| &subnets.divided)
-    }
-
-    fn to_agent_request(&self, request: &Request) -> Result<AgentRequest, Error> {
-        let is_add = request.command == Command::Add;
-        let requested = if is_add { request.requested_addresses()? } else { Vec::new() };
-        Ok(AgentRequest::Admit(agent_protocol::AdmitRequest {
-            vni: self.vxlan.vni,
-            definition: LinkSettings {
-                name: request.network.clone(),
-                port: self.vxlan.port,
-                mtu: self.mtu,
-                subnets: self.subnets.iter().flat_map(|subnets| subnets.network.iter().copied()).collect(),
-                encrypted: self.encrypted,
-            },
-            local: self.vxlan.local,
-            local_source: Some(self.local_source),
-            interface: self.interface.cloned(),
-            vpn_subnets: self.vpn_subnets.clone(),
-            allows_clear_text: self.allows_clear_text,
-            host_subnets: self.subnets.map(|subnets| subnets.host.clone()).unwrap_or_default(),
-            host_prefixes: self.divided().iter().copied().collect(),
-            requested: requested.into_iter().collect(),
-            claim: is_add,
-            // The runtime calls CHECK only for a container that is already connected.
-            connected: request.command == Command::Check,
-            ingress: self.ingress,
-            internal: Some(self.internal),
-        }))
-    }
-
-    /// Whether this host's tunnel address differs from the address in `saved`, the content of the agent's state file.
-    /// Always false while the host has a container in the network.
-    ///
-    /// If the address has changed, the host may have been offline for a while. Another host may have taken over the
-    /// address ranges in `saved` during that time, so they are unsafe to use.
-    fn has_moved(&self, context: &Context<'_>, saved: &str) -> Result<bool, Error> {
-        // The VXLAN device exists as long as the host has a container in the network.
-        let device = LinkName::Name(format!("vx{}", self.vxlan.vni));
-        Ok(parse_tunnel(saved).is_some_and(|tunnel| tunnel.address != self.vxlan.local)
-            && context.host.link(&device).map_err(kernel_error)?.is_none())
-    }
-
-    /// Reads this host's host subnets from the agent's state file, after a request to the agent has failed with
-    /// `reason`. `None` has the same meaning as in [`Response::host_subnets`].
-    ///
-    /// # Errors
-    /// If this host needs a reservation but has none yet, or if another host may have taken its ranges over.
-    fn read_saved_host_subnets(
-        &self,
-        request: &Request,
-        context: &Context<'_>,
-        reason: &io::Error,
-    ) -> Result<Option<HostSubnets>, Error> {
-        let divided = self.divided();
-        let file = read_state_file(request, context, &format!("{}.json", self.vxlan.vni))?;
-        if divided.is_empty() {
-            // The configuration states this host's address ranges explicitly, so the plugin can use them without a
-            // reservation. Still read the agent's state file, because it has the gateway's MAC address. The other hosts
-            // know that MAC address, so it must not change.
-            return Ok(file.and_then(|(_, content)| parse_saved_host_subnets(&content).ok()?));
+        Err(reason) => {
+            let host_subnets = read_saved_host_subnets(request, context, vni, local, divided, reason)?;
+            report_missing_agent(request, context, reason)?;
+            return Ok(Response { has_answered: false, host_subnets });
         }
+    };
 
-        if let Some((path, content)) = file
-            && !self.has_moved(context, &content)?
-            && let Some(saved) =
-                parse_saved_host_subnets(&content).map_err(|error| error.context(path.display().to_string()))?
-            && divided.iter().all(|(subnet, _)| saved.has_range_in(*subnet))
-        {
-            return Ok(Some(saved));
-        }
-
-        // A missing reservation is an error only for ADD and STATUS.
-        let code = match request.command {
-            Command::Add => Code::TryAgain,
-            Command::Status => Code::NotAvailable,
-            Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
-        };
-        // Do not fail if the agent has never run on this host. To find out whether the agent has run, look for its
-        // state file `id`, in which it stores the host's id.
-        if read_state_file(request, context, "id")?.is_none() {
-            return Ok(None);
-        }
-        let subnets = divided.iter().map(|(subnet, _)| subnet.to_string()).collect::<Vec<_>>().join(" and ");
-        let problem = match reason.kind() {
-            io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => "does not run".to_owned(),
-            _ => format!("does not answer ({reason})"),
-        };
-        let msg = format!(
-            "overlay-agent {problem}, so this host cannot give containers addresses: no range in {subnets} is \
-             reserved for this host"
-        );
-        Err(Error::new(code, msg).with_details(RESTART_AGENT))
+    if let Ok(Some(error)) = response.object("error") {
+        let [msg, details] = ["msg", "details"].map(|key| error.text(key).ok().flatten().unwrap_or_default());
+        return Err(Error::config(msg).with_details(details));
     }
+    Ok(Response { has_answered: true, host_subnets: parse_host_subnets(&response)? })
+}
+
+/// Whether the tunnel address `local` differs from the address in `saved`, the content of the agent's state file.
+/// Always false while the host has a container in the network.
+///
+/// If the address has changed, the host may have been offline for a while. Another host may have taken over the
+/// address ranges in `saved` during that time, so they are unsafe to use.
+fn has_moved(context: &Context<'_>, vni: u32, local: IpAddr, saved: &str) -> Result<bool, Error> {
+    // The VXLAN device exists as long as the host has a container in the network.
+    let device = LinkName::Name(format!("vx{vni}"));
+    Ok(parse_tunnel(saved).is_some_and(|tunnel| tunnel.address != local)
+        && context.host.link(&device).map_err(kernel_error)?.is_none())
+}
+
+/// Reads this host's host subnets from the agent's state file, after a request to the agent has failed with
+/// `reason`. `None` has the same meaning as in [`Response::host_subnets`].
+///
+/// # Errors
+/// If this host needs a reservation but has none yet, or if another host may have taken its ranges over.
+fn read_saved_host_subnets(
+    request: &Request,
+    context: &Context<'_>,
+    vni: u32,
+    local: IpAddr,
+    divided: &[(IpNet, u8)],
+    reason: &io::Error,
+) -> Result<Option<HostSubnets>, Error> {
+    let file = read_state_file(request, context, &format!("{vni}.json"))?;
+    if divided.is_empty() {
+        // The configuration states this host's address ranges explicitly, so the plugin can use them without a
+        // reservation. Still read the agent's state file, because it has the gateway's MAC address. The other hosts
+        // know that MAC address, so it must not change.
+        return Ok(file.and_then(|(_, content)| parse_saved_host_subnets(&content).ok()?));
+    }
+
+    if let Some((path, content)) = file
+        && !has_moved(context, vni, local, &content)?
+        && let Some(saved) =
+            parse_saved_host_subnets(&content).map_err(|error| error.context(path.display().to_string()))?
+        && divided.iter().all(|(subnet, _)| saved.has_range_in(*subnet))
+    {
+        return Ok(Some(saved));
+    }
+
+    // A missing reservation is an error only for ADD and STATUS.
+    let code = match request.command {
+        Command::Add => Code::TryAgain,
+        Command::Status => Code::NotAvailable,
+        Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
+    };
+    // Do not fail if the agent has never run on this host. To find out whether the agent has run, look for its
+    // state file `id`, in which it stores the host's id.
+    if read_state_file(request, context, "id")?.is_none() {
+        return Ok(None);
+    }
+    let subnets = divided.iter().map(|(subnet, _)| subnet.to_string()).collect::<Vec<_>>().join(" and ");
+    let problem = match reason.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => "does not run".to_owned(),
+        _ => format!("does not answer ({reason})"),
+    };
+    let msg = format!(
+        "overlay-agent {problem}, so this host cannot give containers addresses: no range in {subnets} is \
+         reserved for this host"
+    );
+    Err(Error::new(code, msg).with_details(RESTART_AGENT))
 }
 
 /// Asks the agent which local address the VXLAN device of the network `vni` should get. If the agent does not run,

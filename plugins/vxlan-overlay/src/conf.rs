@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use agent_protocol::{AdmitRequest, LinkSettings};
 use bridge::{Bridge, OtherHosts};
 use cni_protocol::json::Node;
 use cni_protocol::{Code, Command, Error, Request};
@@ -11,7 +12,7 @@ use model::keys::bridge::{ICC, INTERNAL, PROMISC_MODE, VLAN, VLAN_TRUNK};
 use model::keys::vxlan_overlay as keys;
 use model::{Context, ControlPlane, LinkKind, LinkName, Mac, Route, Vxlan, address_bits};
 
-use crate::agent::{LocalSettings, Response, tunnel_address};
+use crate::agent::{Response, ask_for_admission, tunnel_address};
 use crate::errors::kernel_error;
 use crate::late_underlay;
 use crate::peers::Peers;
@@ -77,29 +78,23 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Optio
     // `ingress` needs a separate address range for each host. That can be checked only for host-local. Any other IPAM
     // plugin (`subnets` is `None`) is trusted to give each host its own range.
     let is_divided = subnets.is_none_or(|subnets| !subnets.divided.is_empty());
-    let conflict = if INTERNAL.read(conf)? {
-        Some((INTERNAL.name, "other machines cannot reach an internal network"))
+    let (key, why) = if INTERNAL.read(conf)? {
+        (INTERNAL.name, "other machines cannot reach an internal network")
     } else if !ICC.read(conf)? {
-        Some(("icc: false", "`icc: false` would block the connections that `ingress` forwards between hosts"))
+        ("icc: false", "`icc: false` would block the connections that `ingress` forwards between hosts")
     } else if peers.control_plane() != Some(ControlPlane::OverlayAgent) {
-        Some((
+        (
             "peers, group, fdb or another control plane",
             "overlay-agent is needed to advertise the published ports to all hosts",
-        ))
+        )
     } else if !bridge.is_gateway() {
-        Some(("isGateway: false (the default)", "each host needs an address in the network; set isGateway"))
+        ("isGateway: false (the default)", "each host needs an address in the network; set isGateway")
     } else if !is_divided {
-        Some(("rangeStart and rangeEnd", "each host needs its own address range; use ipam.hostPrefix instead"))
+        ("rangeStart and rangeEnd", "each host needs its own address range; use ipam.hostPrefix instead")
     } else {
-        None
+        return Ok(());
     };
-
-    match conflict {
-        Some((key, why)) => {
-            Err(conf.key_error(keys::INGRESS.name, format!("cannot be used together with {key}")).with_details(why))
-        }
-        None => Ok(()),
-    }
+    Err(conf.key_error(keys::INGRESS.name, format!("cannot be used together with {key}")).with_details(why))
 }
 
 /// Keeps a container from getting an address that another host of an overlay with `peers` or `group` may assign, too.
@@ -160,6 +155,7 @@ impl Overlay {
 
         let sender_devices = tunnel.sender_devices(&conf)?;
         let Underlay { named_device, local_device, vpn_subnets, .. } = tunnel.underlay;
+        let unreachable_routes = vpn_subnets.iter().map(|subnet| Route::unreachable(&request.network, *subnet));
         Ok(Self {
             bridge,
             vxlan: tunnel.vxlan,
@@ -167,10 +163,7 @@ impl Overlay {
             underlay: named_device,
             local_device,
             sender_devices,
-            vpn_unreachable_routes: vpn_subnets
-                .iter()
-                .map(|subnet| Route::unreachable(&request.network, *subnet))
-                .collect(),
+            vpn_unreachable_routes: unreachable_routes.collect(),
             container_name: container_name(request)?,
             subnets,
             has_agent_answered: response.as_ref().is_some_and(|response| response.has_answered),
@@ -263,14 +256,8 @@ impl Tunnel {
             (underlay, mtu)
         };
 
-        let vxlan = Vxlan {
-            vni,
-            port,
-            local: underlay.local,
-            group: peers.group(),
-            underlay: underlay.bound_index,
-            learning: peers.learns(),
-        };
+        let Underlay { local, bound_index, .. } = underlay;
+        let vxlan = Vxlan { vni, port, local, group: peers.group(), underlay: bound_index, learning: peers.learns() };
         Ok(Self { vxlan, peers, underlay_conf, underlay, mtu })
     }
 
@@ -289,20 +276,34 @@ impl Tunnel {
         }
 
         let conf = request.conf();
-        let settings = LocalSettings {
-            vxlan: &self.vxlan,
-            local_source: self.underlay.source,
-            vpn_subnets: &self.underlay.vpn_subnets,
-            interface: self.underlay_conf.device.as_ref().or(self.underlay.local_device.as_ref()),
+        let is_add = request.command == Command::Add;
+        let internal = INTERNAL.read(&conf)?;
+        let requested = if is_add { request.requested_addresses()? } else { Vec::new() };
+        let divided = subnets.map_or(&[][..], |subnets| &subnets.divided);
+        let settings = AdmitRequest {
+            vni: self.vxlan.vni,
+            definition: LinkSettings {
+                name: request.network.clone(),
+                port: self.vxlan.port,
+                mtu: self.mtu,
+                subnets: subnets.iter().flat_map(|subnets| subnets.network.iter().copied()).collect(),
+                encrypted: self.underlay_conf.encrypted,
+            },
+            local: self.vxlan.local,
+            local_source: Some(self.underlay.source),
+            interface: self.underlay_conf.device.as_ref().or(self.underlay.local_device.as_ref()).cloned(),
+            vpn_subnets: self.underlay.vpn_subnets.clone(),
             allows_clear_text: keys::ENCRYPTED.get(&conf)? == Some(false),
-            mtu: self.mtu,
-            encrypted: self.underlay_conf.encrypted,
+            host_subnets: subnets.map(|subnets| subnets.host.clone()).unwrap_or_default(),
+            host_prefixes: divided.iter().copied().collect(),
+            requested: requested.into_iter().collect(),
+            claim: is_add,
+            // The runtime calls CHECK only for a container that is already connected.
+            connected: request.command == Command::Check,
             ingress: keys::INGRESS.read(&conf)?,
-            internal: INTERNAL.read(&conf)?,
-            pod_network: keys::POD_NETWORK.read(&conf)?,
-            subnets,
+            internal: Some(internal),
         };
-        settings.ask(request, context).map(Some)
+        ask_for_admission(request, context, settings, divided).map(Some)
     }
 
     /// Returns the value of [`Overlay::sender_devices`].

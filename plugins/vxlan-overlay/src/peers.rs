@@ -202,10 +202,9 @@ fn parse_neighbours(conf: &Node<'_>, fdb: &[(Mac, IpAddr)]) -> Result<Vec<Neighb
     for entry in keys::NEIGHBOURS.read(conf)? {
         let neighbour = Neighbour { ip: required_ip(&entry, "ip")?, mac: parse_mac(&entry)? };
         if !macs.contains(&neighbour.mac) {
-            return Err(entry.key_error(
-                "mac",
-                format!("fdb has no entry for {}; add one that says which host has this MAC address", neighbour.mac),
-            ));
+            let mac = neighbour.mac;
+            let what = format!("fdb has no entry for {mac}; add one that says which host has this MAC address");
+            return Err(entry.key_error("mac", what));
         }
         neighbours.push(neighbour);
     }

@@ -31,10 +31,8 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
         let has_same_family = other.vni == 0 || other.local.is_ipv4() == local.is_ipv4();
         let advice = format!("delete {} if nothing needs it", device.name);
         if has_same_family && device.up && device.has_exclusive_port {
-            return refuse(
-                format!("the VXLAN device {}, which does not share its port with other devices", device.name),
-                &advice,
-            );
+            let user = format!("the VXLAN device {}, which does not share its port with other devices", device.name);
+            return refuse(user, &advice);
         }
         if has_same_family && other.vni == vni && !device.has_exclusive_port {
             return refuse(format!("the VXLAN device {}, which also has VNI {vni}", device.name), &advice);

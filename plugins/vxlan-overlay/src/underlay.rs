@@ -9,8 +9,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use agent_protocol::LocalSource;
-use agent_protocol::SavedTunnel;
+use agent_protocol::{LocalSource, SavedTunnel};
 use cni_protocol::json::Node;
 use cni_protocol::{Code, Command, Error, Request};
 use ipnet::IpNet;
@@ -81,10 +80,8 @@ impl UnderlayConf {
 
         let local = local.or(address);
         if local.is_some_and(|local| local.is_multicast() || local.is_unspecified()) {
-            return Err(conf.invalid_value(
-                if address.is_some() { UNDERLAY.name } else { LOCAL.name },
-                "expected an address of this host",
-            ));
+            let key = if address.is_some() { UNDERLAY.name } else { LOCAL.name };
+            return Err(conf.invalid_value(key, "expected an address of this host"));
         }
         Ok(Self { device: device.map(str::to_owned), local, encrypted: false })
     }
@@ -92,9 +89,8 @@ impl UnderlayConf {
     /// Returns the underlay for `encrypted: true`, which is `overlay-agent`'s WireGuard device. Fails if another key
     /// also selects the underlay or the peers.
     fn parse_encrypted(conf: &Node<'_>) -> Result<Self, Error> {
-        let mut conflict = [UNDERLAY.name, LOCAL.name, PEERS.name, GROUP.name, FDB.name, NEIGHBOURS.name]
-            .into_iter()
-            .find(|key| is_set(conf, key));
+        let other_keys = [UNDERLAY.name, LOCAL.name, PEERS.name, GROUP.name, FDB.name, NEIGHBOURS.name];
+        let mut conflict = other_keys.into_iter().find(|key| is_set(conf, key));
         if conflict.is_none() && matches!(CONTROL_PLANE.get(conf), Ok(Some("evpn"))) {
             conflict = Some(CONTROL_PLANE.name);
         }
@@ -217,8 +213,13 @@ impl UnderlayConf {
         peers: &Peers,
         preferred: Option<IpAddr>,
     ) -> Result<(IpAddr, Link), Error> {
-        if self.local.is_none()
-            && let Some(address) = preferred
+        if let Some(local) = self.local {
+            return match device_with_address(host, local)? {
+                Some(device) => Ok((local, device)),
+                None => Err(not_found(command, &format!("local: no interface of this host has the address {local}"))),
+            };
+        }
+        if let Some(address) = preferred
             && let Some(local_device) = device_with_address(host, address)?
             && device.is_none_or(|named| named.index == local_device.index)
         {
@@ -230,36 +231,16 @@ impl UnderlayConf {
 
         // Encrypted overlays always use the WireGuard device's IPv6 address.
         let family = if self.encrypted { Some(Family::V6) } else { peers.hosts().first().copied().map(Family::of) };
-        self.local_address(command, host, device, family)
-    }
-
-    /// Returns the configured tunnel address, or else the first address of `device` in `family`. Also returns the
-    /// interface that has the address.
-    fn local_address(
-        &self,
-        command: Command,
-        host: &dyn Host,
-        device: Option<&Link>,
-        family: Option<Family>,
-    ) -> Result<(IpAddr, Link), Error> {
-        if let Some(local) = self.local {
-            return match device_with_address(host, local)? {
-                Some(device) => Ok((local, device)),
-                None => Err(not_found(command, &format!("local: no interface of this host has the address {local}"))),
-            };
-        }
         let device = device.cloned().unwrap_or_default();
-        match first_address(host, &device, family)? {
-            Some(local) => Ok((local, device)),
-            None => {
-                let family = match family {
-                    Some(Family::V4) => "IPv4",
-                    Some(Family::V6) => "IPv6",
-                    None => "IP",
-                };
-                Err(not_found(command, &format!("underlay: {} has no {family} address", device.name)))
-            }
+        if let Some(local) = first_address(host, &device, family)? {
+            return Ok((local, device));
         }
+        let family = match family {
+            Some(Family::V4) => "IPv4",
+            Some(Family::V6) => "IPv6",
+            None => "IP",
+        };
+        Err(not_found(command, &format!("underlay: {} has no {family} address", device.name)))
     }
 }
 
@@ -305,11 +286,9 @@ fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(
         return Err(not_found(command, "`underlay` is not set, but a multicast `group` needs it"));
     }
     if !hosts.is_empty() {
-        return Err(not_found(
-            command,
-            "this host is not among the peers: no entry of `peers` is an address of this host",
-        )
-        .with_details("add the address by which the other hosts reach this one; `ip address show` lists them"));
+        let msg = "this host is not among the peers: no entry of `peers` is an address of this host";
+        let advice = "add the address by which the other hosts reach this one; `ip address show` lists them";
+        return Err(not_found(command, msg).with_details(advice));
     }
 
     if let Some(device) = host.default_link(Netns::Host).map_err(kernel_error)?
