@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use agent_protocol::{CreateFlags, Creator, HostSubnets, OverlayDefinition, Vni};
 use ipnet::IpNet;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::announcements::{Claim, KnownHost};
 use super::catalog::{Catalog, Entry, Removal};
@@ -45,7 +45,7 @@ impl From<StoredHost> for KnownHost {
             last_heartbeat: host.heard,
             vteps: host.tunnels,
             idle: host.idle,
-            claims: convert_values(host.claims),
+            claims: host.claims.into_iter().map(|(vni, StoredClaim(claim))| (vni, claim)).collect(),
             is_removed: host.removed,
             is_final: host.is_final,
         }
@@ -62,7 +62,7 @@ impl From<KnownHost> for StoredHost {
             heard: host.last_heartbeat,
             tunnels: host.vteps,
             idle: host.idle,
-            claims: convert_values(host.claims),
+            claims: host.claims.into_iter().map(|(vni, claim)| (vni, StoredClaim(claim))).collect(),
             removed: host.is_removed,
             is_final: host.is_final,
         }
@@ -83,11 +83,16 @@ struct StoredEntry {
 }
 
 #[derive(Serialize, Deserialize)]
-struct StoredRemoval {
-    network: StoredDefinition,
+struct StoredRemoval(#[serde(with = "RemovalKeys")] Removal);
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Removal")]
+struct RemovalKeys {
+    #[serde(serialize_with = "DefinitionKeys::serialize", deserialize_with = "read_definition")]
+    network: OverlayDefinition,
     exempt: BTreeSet<HostId>,
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    former: BTreeSet<HostId>,
+    #[serde(default, rename = "former", skip_serializing_if = "BTreeSet::is_empty")]
+    former_members: BTreeSet<HostId>,
 }
 
 impl StoredCatalog {
@@ -95,12 +100,8 @@ impl StoredCatalog {
         let store = |entry: Entry| StoredEntry {
             changed: entry.revision,
             written: entry.written.map(|Reverse(time)| time),
-            network: entry.network.map(Into::into),
-            removal: entry.removal.map(|removal| StoredRemoval {
-                network: removal.network.into(),
-                exempt: removal.exempt,
-                former: removal.former_members,
-            }),
+            network: entry.network.map(StoredDefinition),
+            removal: entry.removal.map(StoredRemoval),
         };
         Self(catalog.0.into_iter().map(|(name, entry)| (name, store(entry))).collect())
     }
@@ -111,12 +112,8 @@ impl StoredCatalog {
             // A host outside of any cluster must have the lowest revision, not a time.
             revision: if entry.written.is_none() && hosts.is_empty() { 0 } else { entry.changed },
             written: entry.written.map(Reverse),
-            network: entry.network.map(Into::into),
-            removal: entry.removal.map(|removal| Removal {
-                network: removal.network.into(),
-                exempt: removal.exempt,
-                former_members: removal.former,
-            }),
+            network: entry.network.map(|StoredDefinition(network)| network),
+            removal: entry.removal.map(|StoredRemoval(removal)| removal),
         };
         Catalog(self.0.into_iter().map(|(name, entry)| (name, open(entry))).collect())
     }
@@ -126,17 +123,9 @@ impl StoredCatalog {
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "OwnClaim")]
 pub(crate) struct OwnClaimKeys {
-    #[serde(serialize_with = "write_claim", deserialize_with = "read_claim")]
+    #[serde(with = "ClaimKeys")]
     claim: Claim,
     used: u64,
-}
-
-fn write_claim<S: serde::Serializer>(claim: &Claim, serializer: S) -> Result<S::Ok, S::Error> {
-    StoredClaim::from(claim.clone()).serialize(serializer)
-}
-
-fn read_claim<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Claim, D::Error> {
-    StoredClaim::deserialize(deserializer).map(Into::into)
 }
 
 /// The key `hostParts` of `VNI.json`.
@@ -154,27 +143,26 @@ struct SubnetKeys {
 }
 
 #[derive(Serialize, Deserialize)]
-struct StoredClaim {
-    network: StoredDefinition,
-    parts: BTreeMap<IpNet, Option<u64>>,
+struct StoredClaim(#[serde(with = "ClaimKeys")] Claim);
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Claim")]
+struct ClaimKeys {
+    #[serde(serialize_with = "DefinitionKeys::serialize", deserialize_with = "read_definition")]
+    network: OverlayDefinition,
+    #[serde(rename = "parts")]
+    subnets: BTreeMap<IpNet, Option<u64>>,
 }
 
-impl From<StoredClaim> for Claim {
-    fn from(claim: StoredClaim) -> Self {
-        Self { network: claim.network.into(), subnets: claim.parts }
-    }
-}
-
-impl From<Claim> for StoredClaim {
-    fn from(claim: Claim) -> Self {
-        Self { network: claim.network.into(), parts: claim.subnets }
-    }
-}
+#[derive(Serialize, Deserialize)]
+struct StoredDefinition(
+    #[serde(serialize_with = "DefinitionKeys::serialize", deserialize_with = "read_definition")] OverlayDefinition,
+);
 
 /// An overlay's definition. Releases before 0.3.0 omit `internal`, `options` and `version`, and 0.3.0 omits `created`.
 #[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct StoredDefinition {
+#[serde(remote = "OverlayDefinition", rename_all = "camelCase")]
+struct DefinitionKeys {
     name: String,
     vni: Vni,
     port: u16,
@@ -194,8 +182,9 @@ struct StoredDefinition {
     options: Option<BTreeMap<String, String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    creator: Option<StoredCreator>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(serialize_with = "write_creator", deserialize_with = "read_creator")]
+    creator: Option<Creator>,
     #[serde(skip_serializing_if = "Option::is_none")]
     created: Option<u64>,
 }
@@ -221,50 +210,19 @@ struct FlagKeys {
     labels: BTreeMap<String, String>,
 }
 
-impl From<StoredDefinition> for OverlayDefinition {
-    fn from(stored: StoredDefinition) -> Self {
-        let creator = stored.creator.map(|StoredCreator(creator)| creator);
-        let internal_flag = if let Some(Creator::Cnm(flags)) = &creator { Some(flags.internal) } else { None };
-        Self {
-            name: stored.name,
-            vni: stored.vni,
-            port: stored.port,
-            mtu: stored.mtu,
-            subnets: stored.subnets,
-            host_prefixes: stored.host_prefixes,
-            encrypted: stored.encrypted,
-            allows_clear_text: stored.allows_clear_text,
-            ingress: stored.ingress,
-            internal: stored.internal.or(internal_flag),
-            options: stored.options,
-            version: stored.version,
-            creator,
-            created: stored.created,
-        }
+/// Reads a definition. If it lacks `internal`, the flags of `cnm network create` supply the value.
+fn read_definition<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OverlayDefinition, D::Error> {
+    let mut network = DefinitionKeys::deserialize(deserializer)?;
+    if let Some(Creator::Cnm(flags)) = &network.creator {
+        network.internal.get_or_insert(flags.internal);
     }
+    Ok(network)
 }
 
-impl From<OverlayDefinition> for StoredDefinition {
-    fn from(network: OverlayDefinition) -> Self {
-        Self {
-            name: network.name,
-            vni: network.vni,
-            port: network.port,
-            mtu: network.mtu,
-            subnets: network.subnets,
-            host_prefixes: network.host_prefixes,
-            encrypted: network.encrypted,
-            allows_clear_text: network.allows_clear_text,
-            ingress: network.ingress,
-            internal: network.internal,
-            options: network.options,
-            version: network.version,
-            creator: network.creator.map(StoredCreator),
-            created: network.created,
-        }
-    }
+fn read_creator<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Creator>, D::Error> {
+    Ok(Option::deserialize(deserializer)?.map(|StoredCreator(creator)| creator))
 }
 
-fn convert_values<T: Into<U>, U>(map: BTreeMap<Vni, T>) -> BTreeMap<Vni, U> {
-    map.into_iter().map(|(vni, value)| (vni, value.into())).collect()
+fn write_creator<S: Serializer>(creator: &Option<Creator>, serializer: S) -> Result<S::Ok, S::Error> {
+    creator.clone().map(StoredCreator).serialize(serializer)
 }
