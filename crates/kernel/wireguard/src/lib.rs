@@ -261,12 +261,8 @@ fn encode_endpoint(endpoint: SocketAddr) -> Vec<u8> {
 
 fn parse_endpoint(address: &[u8]) -> Option<SocketAddr> {
     let port = u16::from_be_bytes(address.get(2..4)?.try_into().ok()?);
-    let ip = if read_u16(address) == AF_INET {
-        IpAddr::from(<[u8; 4]>::try_from(address.get(4..8)?).ok()?)
-    } else {
-        IpAddr::from(<[u8; 16]>::try_from(address.get(8..24)?).ok()?)
-    };
-    Some(SocketAddr::new(ip, port))
+    let ip = if read_u16(address) == AF_INET { address.get(4..8)? } else { address.get(8..24)? };
+    Some(SocketAddr::new(read_ip(ip)?, port))
 }
 
 #[cfg(test)]

@@ -217,7 +217,6 @@ pub struct AdmitRequest {
     /// This host's tunnel address.
     pub local: IpAddr,
     /// How the plugin has chosen the tunnel address `local`.
-    #[serde(default)]
     pub local_source: Option<LocalSource>,
     /// The interface that the network's configuration names, or else the interface that has the address `local`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

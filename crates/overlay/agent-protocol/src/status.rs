@@ -1,9 +1,9 @@
 //! The status of the cluster, which this host's `overlay-agent` reports for `cnm overlay` and for the metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use derive_more::Display;
 use ipnet::IpNet;
 use model::Problem;
 use serde::{Deserialize, Serialize};
@@ -66,7 +66,6 @@ pub struct Host {
     #[serde(default)]
     pub down: bool,
     /// The version of the host's agent, if known.
-    #[serde(default)]
     pub version: Option<String>,
     /// Time since the last heartbeat of the host's agent arrived, directly or relayed by other hosts.
     pub silence_seconds: f64,
@@ -76,7 +75,6 @@ pub struct Host {
     /// Round trip time of a ping. `None` if the host has not answered.
     pub round_trip_seconds: Option<f64>,
     /// Whether container traffic to the host is encrypted. `None` if the two hosts have no network in common.
-    #[serde(default)]
     pub encryption: Option<Encryption>,
     /// The host's tunnel address for each network.
     #[serde(default)]
@@ -164,8 +162,9 @@ pub struct ServiceStatus {
     pub lost: Vec<LostReplica>,
 }
 
-/// A replica on a host that is down.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A replica on a host that is down. It is displayed like `db (host3, host is down)`.
+#[derive(Debug, Clone, PartialEq, Eq, Display, Serialize, Deserialize)]
+#[display("{name} ({host}, host is down)")]
 pub struct LostReplica {
     /// The container's name.
     pub name: String,
@@ -183,11 +182,4 @@ pub struct EndpointStatus {
     /// The endpoint's IP addresses, and its container's names and published ports.
     #[serde(flatten)]
     pub endpoint: crate::EndpointDetails,
-}
-
-/// Formats the replica like `db (host3, host is down)`.
-impl fmt::Display for LostReplica {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({}, host is down)", self.name, self.host)
-    }
 }

@@ -51,9 +51,8 @@ impl FromStr for Token {
 
         let port = fields.next().and_then(|port| port.parse().ok()).ok_or("its port is missing")?;
         let mut seeds = Vec::new();
-        while let Some(seed) = fields.peek().and_then(|seed| seed.parse().ok()) {
+        while let Some(seed) = fields.next_if_map(|field| field.parse().map_err(|_| field)) {
             seeds.push(seed);
-            fields.next();
         }
         if seeds.is_empty() {
             return Err("it contains no host address");

@@ -13,12 +13,16 @@ use tokio::time::{Instant, sleep_until};
 /// notifications in quick succession, which should be handled as one batch.
 const COLLECT_TIME: Duration = Duration::from_millis(1);
 
+/// A test of a netlink datagram.
+type Filter = fn(&[u8]) -> bool;
+
 /// A netlink subscription that filters the kernel's notifications, and returns them in batches.
 pub struct Notifications {
     socket: Box<dyn NotificationSocket>,
     /// The filter: returns whether a datagram contains a relevant notification. Other datagrams are discarded.
-    is_relevant: fn(&[u8]) -> bool,
-    is_urgent: fn(&[u8]) -> bool,
+    is_relevant: Filter,
+    /// The test for urgent datagrams, after which [`Notifications::changed`] does not wait for further notifications.
+    is_urgent: Filter,
     /// The notifications that [`Notifications::changed`] has not returned yet.
     received: Received,
 }
@@ -58,14 +62,8 @@ pub(crate) fn subscribe(protocol: i32, groups: &[u32]) -> io::Result<TokioSocket
 }
 
 impl Notifications {
-    pub(crate) fn new(socket: impl NotificationSocket, is_relevant: fn(&[u8]) -> bool) -> Self {
-        Self { socket: Box::new(socket), is_relevant, is_urgent: |_| false, received: Received::default() }
-    }
-
-    /// Sets the test for urgent datagrams, after which [`Notifications::changed`] does not wait for further
-    /// notifications.
-    pub(crate) fn with_urgent(self, is_urgent: fn(&[u8]) -> bool) -> Self {
-        Self { is_urgent, ..self }
+    pub(crate) fn new(socket: impl NotificationSocket, is_relevant: Filter, is_urgent: Filter) -> Self {
+        Self { socket: Box::new(socket), is_relevant, is_urgent, received: Received::default() }
     }
 
     /// Waits for a relevant notification, and returns it with any that follow within a millisecond. Cancel safe.

@@ -9,11 +9,11 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use model::{KernelError, ReadinessCauses};
+use model::KernelError;
 use system::log;
 
 use crate::cluster::Cluster;
-use crate::ingress::{self, RoutingMesh};
+use crate::ingress::{self, MeshContext, RoutingMesh};
 use crate::kernel::{OverlayTables, Update};
 use crate::names::{self, NameFiles, RoundTrips};
 use crate::networks::{EndpointChanges, EndpointDetails, LocalNetworks};
@@ -79,8 +79,7 @@ impl Dataplane {
         }
         self.note_failure(names_result);
 
-        let ports_result =
-            self.ingress.add_local(&cluster.ingress_networks(), &mut networks, cluster.remote(), &self.kernel);
+        let ports_result = self.ingress.add_local(&mut networks, &mesh_context(cluster, &self.kernel));
         if ports_result.is_err() {
             keep_advertised(&self.local, &mut networks, |old, new| {
                 new.ports.clone_from(&old.ports);
@@ -96,9 +95,7 @@ impl Dataplane {
     /// the rules of the routing mesh.
     pub(super) async fn update_ports(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let mut networks = self.local.clone();
-        if let Err(error) =
-            self.ingress.add_local(&cluster.ingress_networks(), &mut networks, cluster.remote(), &self.kernel)
-        {
+        if let Err(error) = self.ingress.add_local(&mut networks, &mesh_context(cluster, &self.kernel)) {
             log::warn(format!("{error}; the agent tries again within ten seconds"));
             networks.clone_from(&self.local);
         }
@@ -106,16 +103,6 @@ impl Dataplane {
         self.advertise(networks, cluster).await?;
         self.write_ingress(cluster);
         Ok(())
-    }
-
-    /// Lets `change` set why the routing mesh should avoid a local container. `links` are the container's host-side
-    /// veths. Returns the networks in which the routing mesh publishes ports of the container.
-    pub(super) fn change_readiness(
-        &mut self,
-        links: &[String],
-        change: &dyn Fn(&mut ReadinessCauses),
-    ) -> Result<BTreeSet<String>, KernelError> {
-        self.ingress.change_readiness(links, change, &self.local, &self.kernel)
     }
 
     /// Preserves the routing mesh's open connections to containers on an unreachable host, so that they can resume if
@@ -196,7 +183,7 @@ impl Dataplane {
     pub(super) fn write_ingress(&mut self, cluster: &Cluster) {
         self.is_ingress_deferred = !cluster.knows_all_hosts();
         if !self.is_ingress_deferred {
-            let written = self.ingress.write(&cluster.ingress_networks(), &self.local, cluster.remote(), &self.kernel);
+            let written = self.ingress.write(&self.local, &mesh_context(cluster, &self.kernel));
             self.note_failure(written);
         }
     }
@@ -215,6 +202,10 @@ impl Dataplane {
             self.failures.insert(error.to_string());
         }
     }
+}
+
+fn mesh_context<'a>(cluster: &'a Cluster, kernel: &'a OverlayTables) -> MeshContext<'a> {
+    MeshContext { ingress: cluster.ingress_networks(), remote: cluster.remote(), kernel }
 }
 
 /// Calls `copy` with the `advertised` and the new endpoint of each container that is still connected. After a failed

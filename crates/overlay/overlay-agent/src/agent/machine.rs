@@ -76,7 +76,7 @@ impl Machine for RealMachine {
     }
 
     fn has_address(&self, address: IpAddr) -> bool {
-        own_address::is_assigned(address)
+        std::net::UdpSocket::bind((address, 0)).is_ok()
     }
 
     fn underlay_of(&self, address: IpAddr) -> Option<Underlay> {

@@ -122,7 +122,7 @@ impl<'a> Agent<'a> {
         let encryption = machine.open_encryption(&process.config, saved.id, address, is_behind_nat);
         let cluster = machine.start_cluster(&process.config, encryption.addresses, saved).await?;
         let probe_sockets = machine.probe_sockets();
-        tokio::spawn(port_test::serve(probe_sockets.clone(), cluster.members().socket().port_tests()));
+        tokio::spawn(port_test::serve(probe_sockets.clone(), cluster.members().socket.port_tests()));
         Ok(Self {
             cluster,
             dataplane: machine.open_dataplane(process.drained_path.clone(), state.path_of("servers.json"))?,
@@ -196,7 +196,7 @@ impl<'a> Agent<'a> {
         self.encryption.update(&mut self.cluster, &self.process.config);
         // Save a newly seen host at once, so that the agent still knows it after a crash. `cnm network rm` needs all
         // known hosts: it lists the unreachable ones, because the network may still exist on them.
-        if self.cluster.members().known.hosts.len() > self.state.hosts.len() {
+        if self.cluster.members().known.hosts.len() > self.state.saved.hosts.len() {
             self.save_state();
         }
         if self.process.underlay.as_ref().is_none_or(|proven| proven.underlay.address.addr() != self.own_ip()) {
@@ -339,7 +339,7 @@ impl<'a> Agent<'a> {
     /// Reads this host's networks, and updates everything that depends on them. Returns `Some` if the main loop must
     /// end.
     async fn update(&mut self, scope: UpdateScope<'_>) -> anyhow::Result<Option<Exit>> {
-        let address = self.encryption.addresses.underlay.ip();
+        let address = self.own_ip();
         let seeds = self.cluster.members().seed_addresses();
         if let Some(new_address) = self.process.machine.find_changed_address(&self.process.config, address, &seeds)
             && self.process.check_address(new_address).is_ok()
@@ -391,7 +391,7 @@ impl<'a> Agent<'a> {
             problems.push(Problem::error(failure, "the agent tries again every ten seconds"));
         }
         if let Some((previous, _)) = self.process.previous_address.filter(|(_, time)| time.elapsed() < ADDRESS_NOTICE) {
-            let address = self.encryption.addresses.underlay.ip();
+            let address = self.own_ip();
             let advice = "the agent uses the new address; on each host, replace the old address under `seeds` in \
                           /etc/overlay-agent.toml. This notice disappears after ten minutes";
             let msg = format!("the address of this host has changed from {previous} to {address}");

@@ -57,11 +57,6 @@ pub(crate) fn find_changed(config: &Config, current: IpAddr, seeds: &[SocketAddr
     if is_used { None } else { source_address(seeds) }
 }
 
-/// Whether `address` is assigned to this host.
-pub(crate) fn is_assigned(address: IpAddr) -> bool {
-    std::net::UdpSocket::bind((address, 0)).is_ok()
-}
-
 /// Returns the source address of the route to `seeds`, which is not a temporary IPv6 address.
 ///
 /// The first usable seed decides. A seed is unusable if there is no route to it, or if the source would not be

@@ -73,20 +73,17 @@ impl Process {
         system::notify::ready()
             .unwrap_or_else(|error| log::warn(format!("cannot notify the service manager: {error}")));
 
-        let config_path = config_path.to_owned();
-        let names_changed = machine.watch_names();
-        let drained_path = socket.with_extension("drained");
         Ok(Self {
+            names_changed: machine.watch_names(),
             machine,
-            config_path,
-            drained_path,
+            config_path: config_path.to_owned(),
+            drained_path: socket.with_extension("drained"),
             config,
             signals,
             server,
             waiting_requests: Vec::new(),
             ingress_requests: BTreeMap::new(),
             examinations: JoinSet::new(),
-            names_changed,
             previous_address: None,
             tunnel_addresses: TunnelAddresses::default(),
             underlay: None,

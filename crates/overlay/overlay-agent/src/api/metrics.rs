@@ -10,14 +10,13 @@ use anyhow::Context;
 use netfilter::RefusalCount;
 use nix::sys::socket::{setsockopt, sockopt};
 use prometheus_client::encoding::text::encode;
-use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
 use system::log;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpSocket;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -103,12 +102,9 @@ fn encode_metrics(status: &Status, counts: &HostCounts) -> Result<String, std::f
         refused.get_or_create(&vec![("reason", reason.clone())]).inc_by(*count);
     }
 
-    let problems = Gauge::<i64>::default();
-    let sent = Counter::<u64>::default();
-    let received = Counter::<u64>::default();
-    problems.set(i64::try_from(status.problems.len()).unwrap_or(i64::MAX));
-    sent.inc_by(status.sent_bytes);
-    received.inc_by(status.received_bytes);
+    let problems = ConstGauge::new(i64::try_from(status.problems.len()).unwrap_or(i64::MAX));
+    let sent = ConstCounter::new(status.sent_bytes);
+    let received = ConstCounter::new(status.received_bytes);
 
     registry.register("host_alive", "Whether this host receives heartbeats from the other host", alive);
     registry.register_with_unit("host_round_trip", "Round trip time of a ping", Unit::Seconds, round_trip);
@@ -120,7 +116,12 @@ fn encode_metrics(status: &Status, counts: &HostCounts) -> Result<String, std::f
 
     register_services(&mut registry, status, counts);
     register_networks(&mut registry, status, counts);
-    register_membership(&mut registry, status);
+
+    let key = Family::<Labels, Gauge>::default();
+    if let Some(fingerprint) = &status.key {
+        key.get_or_create(&vec![("fingerprint", fingerprint.clone())]).set(1);
+    }
+    registry.register("key", "The key with which this host sends", key);
 
     let mut text = String::new();
     encode(&mut text, &registry)?;
@@ -159,20 +160,11 @@ fn register_networks(registry: &mut Registry, status: &Status, counts: &HostCoun
         refusals.get_or_create(&vec![("network", network.clone()), ("list", (*list).to_owned())]).inc_by(*packets);
     }
 
-    let repairs = Counter::<u64>::default();
-    repairs.inc_by(counts.repairs);
+    let repairs = ConstCounter::new(counts.repairs);
 
     registry.register("free_addresses", "How many more containers this host can give an address", free);
     registry.register("refused_packets", "Packets that an allow-list has refused", refusals);
     registry.register("repairs", "Connections of containers that the watcher has repaired", repairs);
-}
-
-fn register_membership(registry: &mut Registry, status: &Status) {
-    let key = Family::<Labels, Gauge>::default();
-    if let Some(fingerprint) = &status.key {
-        key.get_or_create(&vec![("fingerprint", fingerprint.clone())]).set(1);
-    }
-    registry.register("key", "The key with which this host sends", key);
 }
 
 /// Escapes a label's value, which the encoder writes as it is.

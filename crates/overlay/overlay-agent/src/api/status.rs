@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use agent_protocol::status::{Encryption, EndpointStatus, Host, Network, Status};
+use itertools::Itertools;
 use model::{FIREWALL_LAYOUT, Mac};
 
 use crate::clock::unix_time;
@@ -35,21 +36,16 @@ pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, 
         for (member, host) in members.others().zip(&hosts) {
             endpoints.extend(member.endpoints_in(vni).map(|endpoint| endpoint_status(&host.name, endpoint)));
         }
-        networks.push(Network {
-            vni,
-            definition: network.definition.clone(),
-            endpoints,
-            services: Vec::new(),
-            free_addresses: None,
-        });
+        let definition = network.definition.clone();
+        networks.push(Network { vni, definition, endpoints, services: Vec::new(), free_addresses: None });
     }
 
-    let statistics = members.statistics();
+    let statistics = members.socket.statistics().clone();
     Status {
         name: Some(own_name.to_owned()),
         address: Some(members.own_address()),
-        subnets: members.own_subnets(),
-        key: members.own_key(),
+        subnets: members.this.subnets(),
+        key: members.this.announcement.key.clone(),
         is_removed: members.is_removed(),
         hosts,
         networks,
@@ -112,9 +108,9 @@ fn encryption(host: &Member, local: &LocalNetworks) -> Option<Encryption> {
 
 /// Appends the IP address to each host name that is not unique.
 fn distinguish_names(hosts: &mut [Host], own_name: &str) {
-    let names: Vec<String> = hosts.iter().map(|host| host.name.clone()).collect();
+    let counts = hosts.iter().counts_by(|host| host.name.clone());
     for host in hosts {
-        if names.iter().filter(|name| **name == host.name).count() > 1 || host.name == own_name {
+        if counts[&host.name] > 1 || host.name == own_name {
             host.name = format!("{} ({})", host.name, host.address.ip());
         }
     }

@@ -8,16 +8,15 @@ use std::time::Duration;
 
 use agent_protocol::{AdmitRequest, HostSubnets};
 use ipnet::IpNet;
+use itertools::Itertools;
 use system::log;
-use system::message::quote;
-use system::message::short_list;
+use system::message::{quote, short_list};
 
 use super::Cluster;
 use super::announcements::{KnownHost, Member};
 use super::members::Members;
 use super::problems::{duplicate_vtep_problem, find_host_inside_subnet};
 use super::subnets::claims::{Claims, Exhausted};
-use super::subnets::usage::Usage;
 use crate::networks::LocalNetwork;
 use crate::problem::{Problem, network_problem};
 
@@ -70,14 +69,34 @@ impl Cluster {
             }
         }
 
-        let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
-        let admission = decide(request, &self.members, &self.claims, &usage, waited);
+        let admission = self.decide_admission(request, waited);
         // The IPAM plugin is about to give the container a free address. The agent learns that address only when it
         // sees the container in the kernel. Until then, count one more address as used.
         if request.claim && request.requested.is_empty() && matches!(admission, Admission::Accepted(Some(_))) {
             self.subscriptions.note_admission(request.vni);
         }
         admission
+    }
+
+    /// Makes the final decision on a `request` that has no conflict with other hosts.
+    ///
+    /// A request for ADD is accepted once this host can use a host subnet with a free address. Until then the result
+    /// is `Pending`.
+    fn decide_admission(&self, request: &AdmitRequest, waited: Duration) -> Admission {
+        let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
+        match self.claims.host_subnets(request.vni, &usage, self.members.id) {
+            // Requests without `claim` need no free address.
+            subnets if !request.claim => Admission::Accepted(subnets),
+            Some(subnets) if self.claims.has_free_address(request.vni, &usage) => Admission::Accepted(Some(subnets)),
+            // The request lists no subnet to divide between the hosts, so there is no range to wait for.
+            _ if request.host_prefixes.is_empty() => Admission::Accepted(None),
+            _ if waited < ADMISSION_TIMEOUT => Admission::Pending,
+            _ => {
+                let advice = "try again in a few seconds; `cnm overlay` shows whether the other hosts answer";
+                let what = "this host has not got a host subnet (its own range of addresses) yet";
+                refuse(request, &self.members.this, what, advice)
+            }
+        }
     }
 
     /// Joins the gossip about a network's endpoints, even if this host has no container in the network yet. Returns
@@ -148,21 +167,16 @@ fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> 
 
     let configured = request.fixed_subnets();
     let unclaimed = configured.iter().filter(|net| claims.get(*vni).is_none_or(|own| !own.subnets.contains_key(net)));
-    for (host, network) in
-        members.other_machines().filter_map(|host| Some((&host.announcement.name, host.networks.get(vni)?)))
-    {
+    for member in members.other_machines() {
+        let Some(network) = member.networks.get(vni) else { continue };
+        let host = &member.announcement.name;
         if decision.definition.is_none() && network.definition.name != definition.name {
             let what = format!(
                 "the network with this VNI is named {} on this host and {} on {host}",
                 definition.name, network.definition.name
             );
-            return Err(network_problem(
-                *vni,
-                &definition.name,
-                host,
-                &what,
-                "use the same name on both hosts, or give this network another `vni`",
-            ));
+            let advice = "use the same name on both hosts, or give this network another `vni`";
+            return Err(network_problem(*vni, &definition.name, host, &what, advice));
         }
         if network.vtep == *local {
             return Err(duplicate_vtep_problem(*vni, &definition.name, host, *local));
@@ -213,32 +227,6 @@ fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Dura
     None
 }
 
-/// Makes the final decision on a `request` that has no conflict with other hosts.
-///
-/// A request for ADD is accepted once this host can use a host subnet with a free address. Until then the result is
-/// `Pending`.
-fn decide(
-    request: &AdmitRequest,
-    members: &Members,
-    claims: &Claims,
-    usage: &Usage<'_>,
-    waited: Duration,
-) -> Admission {
-    match claims.host_subnets(request.vni, usage, members.id) {
-        // Requests without `claim` need no free address.
-        subnets if !request.claim => Admission::Accepted(subnets),
-        Some(subnets) if claims.has_free_address(request.vni, usage) => Admission::Accepted(Some(subnets)),
-        // The request lists no subnet to divide between the hosts, so there is no range to wait for.
-        _ if request.host_prefixes.is_empty() => Admission::Accepted(None),
-        _ if waited < ADMISSION_TIMEOUT => Admission::Pending,
-        _ => {
-            let advice = "try again in a few seconds; `cnm overlay` shows whether the other hosts answer";
-            let what = "this host has not got a host subnet (its own range of addresses) yet";
-            refuse(request, &members.this, what, advice)
-        }
-    }
-}
-
 /// Refuses a request because other hosts have reserved all host subnets of the overlay's subnet. If some of those hosts
 /// are down, the error names them, because removing them would free their ranges.
 fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
@@ -247,25 +235,18 @@ fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet)
                       example with --subnet 10.128.0.0/14 -o hostPrefix=26"
         .to_owned();
 
-    let claimants = members
-        .known
-        .iter()
-        .filter(|host| host.claims.get(&request.vni).is_some_and(|claim| !claim.subnets.is_empty()));
-    let mut down: Vec<&KnownHost> = claimants.filter(|host| !members.sends_heartbeats(host)).collect();
-    down.sort_by_key(|host| host.last_heartbeat);
+    let has_subnets = |host: &&KnownHost| host.claims.get(&request.vni).is_some_and(|claim| !claim.subnets.is_empty());
+    let down = members.known.iter().filter(has_subnets).filter(|host| !members.sends_heartbeats(host));
+    let down = down.sorted_by_key(|host| host.last_heartbeat).map(|host| &host.name).collect_vec();
     if !down.is_empty() {
-        let listed = short_list(down.iter().map(|host| &host.name), MAX_NAMES);
-        what.push_str(&format!(", and these hosts are down: {listed}"));
-    }
-    // If no other host is reachable, the fault is probably on this host.
-    if !down.is_empty() && members.known.iter().any(|host| members.sends_heartbeats(host)) {
-        let names = Vec::from_iter(down.iter().take(MAX_NAMES).map(|host| quote(&host.name)));
-        advice = format!(
-            "if they are gone for good, free their subnets with `cnm cluster rm {}`; otherwise, {advice}",
-            names.join(" ")
-        );
-    } else if !down.is_empty() {
-        advice = "this host reaches no other host, so check its own network, VPN and cluster key first".to_owned();
+        what.push_str(&format!(", and these hosts are down: {}", short_list(&down, MAX_NAMES)));
+        // If no other host is reachable, the fault is probably on this host.
+        advice = if members.known.iter().any(|host| members.sends_heartbeats(host)) {
+            let names = down.iter().take(MAX_NAMES).map(|name| quote(name)).join(" ");
+            format!("if they are gone for good, free their subnets with `cnm cluster rm {names}`; otherwise, {advice}")
+        } else {
+            "this host reaches no other host, so check its own network, VPN and cluster key first".to_owned()
+        };
     }
     refuse(request, &members.this, &what, &advice)
 }

@@ -22,6 +22,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use agent_protocol::{Creator, OverlayDefinition};
 use ipnet::{IpNet, Ipv4Net};
+use itertools::Itertools;
 use model::Mac;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -47,7 +48,7 @@ const LIST: &str = "list ";
 const ABSENT: &str = "absent ";
 
 /// What each host advertises about itself.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HostAnnouncement {
     pub(crate) name: String,
     /// A restart counter. Each new agent process takes a higher number than the previous processes on its host, so
@@ -60,7 +61,6 @@ pub(crate) struct HostAnnouncement {
     #[serde(default)]
     pub(crate) version: String,
     /// The host's WireGuard key and UDP endpoint. `None` if the host has no WireGuard.
-    #[serde(default)]
     pub(super) tunnel: Option<Tunnel>,
     /// Whether the host has left the cluster, and its agent is about to end.
     #[serde(default, rename = "left", skip_serializing_if = "std::ops::Not::not")]
@@ -87,10 +87,8 @@ pub(super) struct Claim {
 impl Claim {
     /// Returns the host subnets that are in use, the oldest first.
     pub(super) fn subnets_in_use(&self) -> Vec<IpNet> {
-        let mut subnets: Vec<IpNet> =
-            self.subnets.iter().filter_map(|(subnet, since)| since.map(|_| *subnet)).collect();
-        subnets.sort_by_key(|subnet| self.subnets[subnet]);
-        subnets
+        let in_use = self.subnets.keys().copied().filter(|subnet| self.subnets[subnet].is_some());
+        in_use.sorted_by_key(|subnet| self.subnets[subnet]).collect()
     }
 }
 
@@ -212,15 +210,12 @@ pub(crate) struct Member {
 
 impl Member {
     pub(super) fn new(address: SocketAddr, announcement: HostAnnouncement) -> Self {
-        let networks = BTreeMap::new();
-        let endpoints = BTreeMap::new();
-        let claims = BTreeMap::new();
         Self {
             address,
             announcement,
-            networks,
-            endpoints,
-            claims,
+            networks: BTreeMap::new(),
+            endpoints: BTreeMap::new(),
+            claims: BTreeMap::new(),
             absent: Vec::new(),
             catalog: Catalog::default(),
             list_edits: Edits::new(),
@@ -257,6 +252,11 @@ impl Member {
         is_too_old(&self.announcement.version)
     }
 
+    /// Returns the host's tunnel addresses, and then the address of its agent.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.networks.values().map(|network| network.vtep).chain([self.address.ip()])
+    }
+
     pub(crate) fn vteps(&self) -> BTreeMap<Vni, IpAddr> {
         self.networks.iter().map(|(vni, network)| (*vni, network.vtep)).collect()
     }
@@ -289,18 +289,14 @@ impl Member {
         let network = match announcement {
             None => claimed?,
             Some((vni, announcement)) => {
-                let claimed = claimed.unwrap_or_default();
+                let mut claimed = claimed.unwrap_or_default();
                 // Take `internal` and the subnets from the configuration (`claimed`) if it has them. The values read
                 // from the kernel (`announcement`) can be incomplete, because the first ADD creates the links before
                 // their addresses and routing rules.
                 let internal = claimed.internal.or(announcement.internal);
-                let subnets =
-                    if claimed.subnets.is_empty() { &announcement.definition.subnets } else { &claimed.subnets };
-                OverlayDefinition {
-                    internal,
-                    subnets: subnets.clone(),
-                    ..claimed.with_links(*vni, &announcement.definition)
-                }
+                let configured = std::mem::take(&mut claimed.subnets);
+                let subnets = if configured.is_empty() { announcement.definition.subnets.clone() } else { configured };
+                OverlayDefinition { internal, subnets, ..claimed.with_links(*vni, &announcement.definition) }
             }
         };
         let links = announcement.map(|(_, announcement)| &announcement.definition);

@@ -20,8 +20,7 @@
 //! on A, but not on B.
 
 use agent_protocol::{AdmitRequest, Creator, Difference, OverlayDefinition};
-use model::ALLOW_LIST_KEYS;
-use model::Severity;
+use model::{ALLOW_LIST_KEYS, Severity};
 
 use super::announcements::HostDefinition;
 use super::catalog::Entry;
@@ -54,10 +53,7 @@ impl Members {
     pub(super) fn decide(&self, name: &str) -> Decision<'_> {
         let entry = self.catalog.0.get(name).cloned().unwrap_or_default();
         let is_valid = |copy: &HostDefinition<'_>| !entry.removes(&copy.network, copy.id);
-        let down = self
-            .known
-            .iter()
-            .filter(|host| self.replicas.get(host.address).is_none_or(|up| up.announcement.id != host.id));
+        let down = self.known.iter().filter(|host| self.find_member(host).is_none());
         let up = self.other_machines().filter(|host| !host.is_outdated());
         let copies = up.map(|host| host.definition_of(name)).chain(down.map(|host| host.definition_of(name)));
         let others: Vec<HostDefinition<'_>> = copies.flatten().filter(is_valid).collect();
@@ -210,11 +206,11 @@ impl Decision<'_> {
         let from_catalog = self.entry.authoritative().and_then(|in_catalog| own.network.difference(in_catalog));
         let describe = |difference: &Difference| difference_problem(&own.network, difference, CLUSTER, "this host");
         if problems.is_empty() {
-            let conflict =
-                current.and_then(|current| own.network.conflict(current)).map(|conflict| describe(&conflict));
-            problems.extend(
-                conflict.or(from_catalog.map(|difference| soften_for_lists(describe(&difference), &difference))),
-            );
+            if let Some(conflict) = current.and_then(|current| own.network.conflict(current)) {
+                problems.push(describe(&conflict));
+            } else if let Some(difference) = from_catalog {
+                problems.push(soften_for_lists(describe(&difference), &difference));
+            }
         }
         problems.extend(self.removal_problem());
         problems
@@ -256,15 +252,13 @@ fn compare(
     // - Only the MTUs differ.
     // - The hosts' settings are compatible (`conflict` is `None`), and the definition may be outdated, for example
     //   because it stems from a hand-written configuration file.
-    let wrong_host = match current {
-        Some(current) if conflict.is_some() || (current.is_from_command() && here.difference(there).is_some()) => {
-            if here.difference(current).is_some() {
-                "this host"
-            } else {
-                other.host
-            }
-        }
-        _ => "the host whose value you want to change",
+    let is_decisive = |current: &&OverlayDefinition| {
+        conflict.is_some() || (current.is_from_command() && here.difference(there).is_some())
+    };
+    let wrong_host = match current.filter(is_decisive) {
+        Some(current) if here.difference(current).is_some() => "this host",
+        Some(_) => other.host,
+        None => "the host whose value you want to change",
     };
     let problem = difference_problem(here, &difference, other.host, wrong_host);
     Some(if conflict.is_none() { soften_for_lists(problem, &difference) } else { problem })

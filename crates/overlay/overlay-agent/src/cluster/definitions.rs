@@ -39,8 +39,8 @@ impl Cluster {
             network.version = self.claims.get(network.vni).and_then(|claim| claim.network.version);
             // If the user adds `internal` to the configuration while containers are running, these containers are not
             // isolated. The network must then not be advertised as internal.
-            let local = self.subscriptions.local().find(|(vni, _)| **vni == network.vni);
-            if network.internal == Some(true) && local.is_some_and(|(_, running)| !running.local.is_internal) {
+            let running = self.subscriptions.find_local(network.vni);
+            if network.internal == Some(true) && running.is_some_and(|running| !running.is_internal) {
                 // Clear `creator`, too: it holds the flags of `cnm network create`, which may include `--internal`.
                 network = OverlayDefinition { internal: None, creator: None, ..network };
             }
@@ -229,7 +229,7 @@ impl Cluster {
     /// Whether this host uses a network, has reserved addresses in it, or has just removed it.
     pub(crate) fn has_joined(&self, vni: Vni, name: &str) -> bool {
         let was_unencrypted = self.members.removed_here.get(name).is_some_and(|network| !network.encrypted);
-        self.subscriptions.local().any(|(local, _)| *local == vni)
+        self.subscriptions.find_local(vni).is_some()
             || self.claims.get(vni).is_some_and(|claim| !claim.subnets.is_empty() && !claim.network.encrypted)
             || (was_unencrypted && self.members.decide(name).definition.is_some())
     }

@@ -8,6 +8,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use itertools::Itertools;
+
 use super::announcements::{KnownHost, Member};
 use crate::clock::{CLAIM_LIFETIME_SECONDS, unix_time};
 use crate::host::HostId;
@@ -173,11 +175,7 @@ impl KnownHosts {
         if self.hosts.values().any(|host| host.is_final && host.id == absent.id) {
             return;
         }
-        if self.hosts.get(&(absent.address, absent.id)).is_some_and(|host| host.last_heartbeat >= absent.last_heartbeat)
-        {
-            return;
-        }
-        // The machine that the received announcement `absent` describes may already be stored under another address or
+        // The machine that the received announcement `absent` describes may also be stored under another address or
         // id. Discard the received announcement if such a stored announcement is at least as new.
         let is_outdated = self.hosts.values().any(|host| {
             // Announcements with the same address and name normally describe the same machine. But if the stored
@@ -220,12 +218,11 @@ impl KnownHosts {
         let absent = alive.iter().flat_map(|host| &host.absent).filter(|host| !host.is_removed).map(|host| host.id);
         let member_ids: BTreeSet<HostId> = absent.chain(alive.iter().map(|host| host.announcement.id)).collect();
 
-        let mut removed = Vec::from_iter(self.removed());
-        removed.sort_by_key(|host| Reverse(host.last_heartbeat));
+        let removed = self.removed().sorted_by_key(|host| Reverse(host.last_heartbeat));
         let is_needed = |(rank, host): &(usize, &KnownHost)| {
             *rank < ADVERTISED_REMOVALS || member_ids.contains(&host.id) || excluded_alive.contains(&host.id)
         };
-        removed.into_iter().enumerate().filter(is_needed).map(|(_, host)| host).collect()
+        removed.enumerate().filter(is_needed).map(|(_, host)| host).collect()
     }
 
     /// Whether a host has left the cluster, or was removed.

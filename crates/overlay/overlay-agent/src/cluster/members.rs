@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_protocol::{OverlayDefinition, Vni};
-use ipnet::IpNet;
 use rand::seq::SliceRandom;
 use system::log;
 use tokio::sync::Notify;
 
+use super::PersistentState;
 use super::announcements::{HostAnnouncement, KnownHost, Member};
 use super::catalog::Catalog;
 use super::gossip::instance::{Instance, MEMBERSHIP_INSTANCE};
@@ -28,7 +28,7 @@ use super::subnets::claims::Competition;
 use crate::clock::{RESTART_GRACE_PERIOD, unix_time};
 use crate::config::Config;
 use crate::host::{HostId, OwnAddresses, wireguard_address};
-use crate::transport::{Datagrams, GossipSocket, Statistics};
+use crate::transport::{Datagrams, GossipSocket};
 
 /// How long hosts may take to answer before they count as missing, after the agent has started or a seed was added.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,11 +44,11 @@ pub struct Members {
     pub(super) id: HostId,
     /// This host's underlay address and WireGuard address.
     pub(super) addresses: OwnAddresses,
-    pub(super) socket: GossipSocket,
+    pub(crate) socket: GossipSocket,
     pub(super) seeds: Seeds,
     pub(super) gossip: Arc<Instance>,
     /// What this host advertises.
-    pub(super) this: Member,
+    pub(crate) this: Member,
     /// What the other hosts advertise. A host's replica is dropped when the host goes down.
     pub(super) replicas: Replicas,
     /// The other hosts and their reserved host subnets.
@@ -80,43 +80,51 @@ impl Members {
         datagrams: impl Datagrams,
         addresses: OwnAddresses,
         config: &Config,
-        id: HostId,
-        known: KnownHosts,
+        state: PersistentState,
         wake: Arc<Notify>,
     ) -> anyhow::Result<Self> {
+        let PersistentState { id, hosts, catalog, proven_seeds, list_edits, claims: _ } = state;
         let address = addresses.advertised();
         let socket = GossipSocket::start(datagrams, address, config.keys.clone())?;
         let gossip = Arc::new(Instance::start(&socket, MEMBERSHIP_INSTANCE, address, wake).await?);
         let seeds = Seeds::contact(config.seeds.clone(), addresses.underlay, gossip.clone());
 
-        let version = env!("CARGO_PKG_VERSION").to_owned();
         let announcement = HostAnnouncement {
             name: config.name.clone(),
             epoch: 1,
             id,
-            version,
-            tunnel: None,
-            has_left: false,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             key: config.preshared_keys.describe_first(),
-            lists: BTreeMap::new(),
+            ..HostAnnouncement::default()
         };
-        let this = Member::new(address, announcement);
         Ok(Self {
             id,
             addresses,
             socket,
             seeds,
             gossip,
-            this,
-            replicas: Replicas::new(),
-            known,
-            catalog: Catalog::default(),
-            list_edits: ListEdits::default(),
+            this: Member::new(address, announcement),
+            replicas: Replicas::default(),
+            known: KnownHosts::restore(&hosts),
+            catalog,
+            list_edits,
             removed_here: BTreeMap::new(),
             being_removed: BTreeMap::new(),
-            proven_seeds: BTreeSet::new(),
+            proven_seeds,
             alive: BTreeSet::new(),
         })
+    }
+
+    /// Returns what the next agent process needs for its start, except the claims.
+    pub(crate) fn persistent_state(&self) -> PersistentState {
+        PersistentState {
+            id: self.id,
+            claims: BTreeMap::new(),
+            hosts: self.known.to_saved(),
+            catalog: self.catalog.clone(),
+            proven_seeds: self.proven_seeds.clone(),
+            list_edits: self.list_edits.clone(),
+        }
     }
 
     /// Applies the seeds, the keys and the name of a new configuration. Returns whether this host's announcement has
@@ -238,8 +246,8 @@ impl Members {
     /// host itself, if its heartbeats arrive, or if it is in the list of known hosts.
     pub(super) fn note_proven_seeds(&mut self) {
         for seed in self.seeds.addresses() {
-            if self.is_own_address(seed) || self.answers_at(seed) || self.known.iter().any(|host| host.address == seed)
-            {
+            let is_known = self.known.iter().any(|host| host.address == seed);
+            if is_known || self.is_own_address(seed) || self.answers_at(seed) {
                 self.proven_seeds.insert(seed);
             }
         }
@@ -320,10 +328,15 @@ impl Members {
         self.replicas.is_alive(host.address)
     }
 
+    /// Returns the gossip state of a known host. `None` if the host is down, or another host has taken its address.
+    pub(super) fn find_member(&self, host: &KnownHost) -> Option<&Member> {
+        self.replicas.get(host.address).filter(|member| member.announcement.id == host.id)
+    }
+
     /// Whether `host`, an entry in the list of known hosts, is sending heartbeats. If a different host has taken over
     /// the address of `host`, its heartbeats do not count.
     pub(super) fn sends_heartbeats(&self, host: &KnownHost) -> bool {
-        self.replicas.get(host.address).is_some_and(|member| member.announcement.id == host.id && self.is_alive(member))
+        self.find_member(host).is_some_and(|member| self.is_alive(member))
     }
 
     /// Whether this host, with the hosts whose heartbeats arrive, is at most half of the cluster. It then cannot tell
@@ -382,22 +395,9 @@ impl Members {
         if self.known.iter().any(uses_other_underlay) { None } else { Some(self.addresses.underlay.ip()) }
     }
 
-    /// Returns the fingerprint of the key with which this host sends.
-    pub(crate) fn own_key(&self) -> Option<String> {
-        self.this.announcement.key.clone()
-    }
-
-    pub(crate) fn own_subnets(&self) -> BTreeSet<IpNet> {
-        self.this.subnets()
-    }
-
     /// Returns the UDP address of this host's agent.
     pub(crate) const fn own_address(&self) -> SocketAddr {
         self.addresses.underlay
-    }
-
-    pub(crate) const fn socket(&self) -> &GossipSocket {
-        &self.socket
     }
 
     /// Whether the host at `address` is assumed to have a valid cluster key. Normally, the host must have proved this
@@ -415,10 +415,6 @@ impl Members {
     /// Returns the addresses of the seeds, in the order of the configuration.
     pub(crate) fn seed_addresses(&self) -> Vec<SocketAddr> {
         self.seeds.addresses()
-    }
-
-    pub(crate) fn statistics(&self) -> Statistics {
-        self.socket.statistics().clone()
     }
 }
 

@@ -96,11 +96,10 @@ impl AdvertisedEndpoint<'_> {
 
     /// Unless a newer endpoint has `address`, stores this endpoint as the holder.
     fn insert_if_newest<K: Eq + Hash>(self, holders: &mut HashMap<K, Self>, address: K) {
-        let holder = holders.entry(address).or_insert(self);
         // If the sequence numbers are equal, the host's address and then the MAC address break the tie.
-        if (self.announcement.sequence, self.host.address, self.mac)
-            > (holder.announcement.sequence, holder.host.address, holder.mac)
-        {
+        let rank = |endpoint: &Self| (endpoint.announcement.sequence, endpoint.host.address, endpoint.mac);
+        let holder = holders.entry(address).or_insert(self);
+        if rank(&self) > rank(holder) {
             *holder = self;
         }
     }
@@ -119,11 +118,9 @@ impl<'a> AddressHolders<'a> {
         for (&mac, announcement) in host.endpoints.get(&vni).into_iter().flatten() {
             let advertised = AdvertisedEndpoint { host, mac, announcement };
             advertised.insert_if_newest(&mut self.macs, mac);
-            announcement
-                .endpoint
-                .addresses
-                .iter()
-                .for_each(|address| advertised.insert_if_newest(&mut self.addresses, *address));
+            for address in &announcement.endpoint.addresses {
+                advertised.insert_if_newest(&mut self.addresses, *address);
+            }
             self.endpoints.push(advertised);
         }
     }

@@ -46,11 +46,9 @@ pub use announcements::KnownHost;
 pub(crate) use announcements::Member;
 pub use catalog::Catalog;
 use gossip::schedule::{CHECK_INTERVAL, REMEMBER_INTERVAL, Schedule};
-use known_hosts::KnownHosts;
 pub use list_edits::ListEdits;
 pub(crate) use list_edits::PendingEdits;
 pub use members::Members;
-pub(crate) use removal::Refusal;
 pub use subnets::claims::OwnClaim;
 use subnets::claims::{Claims, Settled};
 use subscriptions::{JOIN_TIMEOUT, ReadScope, Subscriptions};
@@ -103,39 +101,19 @@ impl Cluster {
         datagrams: impl Datagrams,
         addresses: OwnAddresses,
         config: &Config,
-        state: PersistentState,
+        mut state: PersistentState,
     ) -> anyhow::Result<Self> {
-        let mut claims = Claims::new(state.claims);
+        let mut claims = Claims::new(std::mem::take(&mut state.claims));
         // Free the host subnets whose reservation expired while the agent was stopped. `renew` would also extend the
         // reservations of networks with local containers, but no containers are known yet (hence `|_| false`).
         claims.renew(|_| false, unix_time());
-        let known_hosts = KnownHosts::restore(&state.hosts);
 
         let schedule = Schedule::new();
-        let mut members =
-            Members::start(datagrams, addresses, config, state.id, known_hosts, schedule.wake.clone()).await?;
+        let mut members = Members::start(datagrams, addresses, config, state, schedule.wake.clone()).await?;
         members.this.claims = claims.advertised();
-        members.catalog = state.catalog;
-        members.proven_seeds = state.proven_seeds;
-        members.list_edits = state.list_edits;
         members.exclude_removed_hosts();
         let subscriptions = Subscriptions::new(schedule.wake.clone());
         Ok(Self { members, subscriptions, claims, view: View::default(), schedule, agent_overlays: Vec::new() })
-    }
-
-    /// Returns what the next agent process needs for its start.
-    pub(crate) fn persistent_state(&self) -> PersistentState {
-        let Members { id, known, catalog, proven_seeds, list_edits, .. } = &self.members;
-        let claims = self.claims.networks.clone();
-        let hosts = known.to_saved();
-        PersistentState {
-            id: *id,
-            claims,
-            hosts,
-            catalog: catalog.clone(),
-            proven_seeds: proven_seeds.clone(),
-            list_edits: list_edits.clone(),
-        }
     }
 
     /// Waits until hosts, endpoints or problems have changed, and returns the changes. Cancel safe.
@@ -236,7 +214,7 @@ impl Cluster {
 
         // Unsubscribe from the networks that have waited too long for their first local container.
         subscriptions.retain(members, |_, network| !network.is_receive_only);
-        if claims.renew(|vni| subscriptions.local().any(|(local, _)| *local == vni), unix_time()) {
+        if claims.renew(|vni| subscriptions.find_local(vni).is_some(), unix_time()) {
             self.advertise_claims();
         }
         self.complete_catalog();
@@ -322,9 +300,7 @@ impl Cluster {
 
     /// Applies the seeds, the keys and the name of a new configuration.
     pub fn reload(&mut self, config: &Config) {
-        if self.members.reload(config) {
-            self.schedule.needs_write = true;
-        }
+        self.schedule.needs_write |= self.members.reload(config);
     }
 
     /// Advertises how the other hosts reach this host through WireGuard.
@@ -411,9 +387,7 @@ impl Cluster {
         let complete = self.members.others().filter(|host| self.subscriptions.has_all_endpoints_of(host));
         // A host that has left its last network advertises no VTEP, although stale kernel entries may still point to
         // its former VTEP. So also return the IP address of each host's agent, which is usually the same as the VTEP.
-        complete
-            .flat_map(|host| host.networks.values().map(|network| network.vtep).chain([host.address.ip()]))
-            .collect()
+        complete.flat_map(Member::addresses).collect()
     }
 
     /// Whether the agent has finished waiting for other hosts after its start: either all hosts' containers are known,

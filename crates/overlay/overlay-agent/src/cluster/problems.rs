@@ -30,13 +30,8 @@ impl Cluster {
                 let name = &claim.network.name;
                 let host = &self.members.this.announcement.name;
                 let advice = format!("connect a container to the network, or run: cnm repair {name}");
-                problems.push(network_problem(
-                    vni,
-                    name,
-                    host,
-                    "this host does not publish the network's ingress ports",
-                    advice,
-                ));
+                let what = "this host does not publish the network's ingress ports";
+                problems.push(network_problem(vni, name, host, what, advice));
             }
         }
         problems
@@ -45,7 +40,7 @@ impl Cluster {
 
 /// Returns the problems that concern whole hosts rather than single networks, such as wrong keys and unreachable seeds.
 fn host_problems(members: &Members) -> Vec<Problem> {
-    let statistics = members.statistics();
+    let statistics = members.socket.statistics().clone();
     let seeds: Vec<_> = members.seeds.resolved().into_iter().collect();
     let has_cluster = has_found_cluster(members, &seeds);
     let mut problems = Vec::new();
@@ -73,14 +68,12 @@ fn host_problems(members: &Members) -> Vec<Problem> {
 
     problems.extend(nat_problems(members, &statistics));
 
-    for host in members.others().filter(|host| host.announcement.id == members.id) {
-        if members.replicas.outlives_relay_delay(host.address) {
-            let msg =
-                format!("{} has the same id as this host: one machine is a copy of the other", host.announcement.name);
-            let advice = "on one of them, run: systemctl stop overlay-agent; rm -r /var/lib/cni/overlay-agent; \
-                          systemctl start overlay-agent. If /run/overlay-agent.state exists, delete it, too";
-            problems.push(host_problem(&host.announcement.name, msg, advice));
-        }
+    for host in members.other_machines().filter(|host| host.announcement.id == members.id) {
+        let msg =
+            format!("{} has the same id as this host: one machine is a copy of the other", host.announcement.name);
+        let advice = "on one of them, run: systemctl stop overlay-agent; rm -r /var/lib/cni/overlay-agent; \
+                      systemctl start overlay-agent. If /run/overlay-agent.state exists, delete it, too";
+        problems.push(host_problem(&host.announcement.name, msg, advice));
     }
     // Each gossip message lists all agent processes in the cluster that the sender has heard of. A restarted agent
     // counts as a new process, so the list grows with each restart. `TooManyProcesses` means that the list would not
@@ -207,7 +200,7 @@ fn subnet_problems(members: &Members) -> Vec<Problem> {
 /// that host unreachable.
 pub(super) fn find_host_inside_subnet(vni: Vni, definition: &LinkSettings, members: &Members) -> Option<Problem> {
     members.others().find_map(|host| {
-        let mut addresses = host.networks.values().map(|network| network.vtep).chain([host.address.ip()]);
+        let mut addresses = host.addresses();
         let (address, subnet) = addresses
             .find_map(|address| Some((address, definition.subnets.iter().find(|subnet| subnet.contains(&address))?)))?;
 

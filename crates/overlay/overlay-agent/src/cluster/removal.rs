@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use agent_protocol::token;
+use agent_protocol::{Response, token};
 use ipnet::IpNet;
 
 use super::Cluster;
@@ -20,14 +20,6 @@ use crate::problem::{Problem, host_problem};
 /// heartbeat. That is shorter than [`RESTART_GRACE_PERIOD`], because the other hosts reach no container there anyway.
 const IDLE_RESTART_TIME: Duration = Duration::from_secs(20);
 
-/// Why a host is not removed.
-pub(crate) enum Refusal {
-    /// The host is unknown, or its agent is running.
-    Final(Problem),
-    /// It is too early to tell whether the host is down.
-    Temporary(Problem),
-}
-
 impl Cluster {
     /// Returns the addresses of the hosts whose name or address is `wanted`, and whose removal depends on a ping. The
     /// others are left out, because an unanswered ping would delay each removal.
@@ -38,24 +30,18 @@ impl Cluster {
         uncertain.map(|host| host.address.ip()).collect()
     }
 
-    /// Removes the host whose name or address is `wanted`. Returns its name and the subnets that it had reserved.
-    /// `answering` has the addresses from [`Cluster::addresses_of`] that have just answered a ping.
+    /// Removes the host whose name or address is `wanted`. `answering` has the addresses from
+    /// [`Cluster::addresses_of`] that have just answered a ping.
     ///
-    /// # Errors
-    /// If there is no such host, or if that host's agent is running or may only be restarting. Also fails right after
-    /// this agent has started, because it does not know yet which hosts are down.
-    pub(crate) fn remove_host(
-        &mut self,
-        wanted: &str,
-        answering: &[IpAddr],
-    ) -> Result<(String, BTreeSet<IpNet>), Refusal> {
+    /// Refuses if there is no such host, or if that host's agent is running or may only be restarting. Also refuses
+    /// right after this agent has started, because it does not know yet which hosts are down.
+    pub(crate) fn remove_host(&mut self, wanted: &str, answering: &[IpAddr]) -> Response {
         let Self { members, schedule, .. } = self;
         let wanted = wanted.trim();
 
         // Several hosts can match, because a new host may have the name or the address of the host that it replaces.
-        let (running, down): (Vec<&KnownHost>, Vec<_>) =
-            members.known.iter().filter(|host| is_named(host, wanted)).partition(|host| members.sends_heartbeats(host));
-        let down: Vec<KnownHost> = down.into_iter().cloned().collect();
+        let named = members.known.iter().filter(|host| is_named(host, wanted)).cloned();
+        let (running, down): (Vec<KnownHost>, Vec<_>) = named.partition(|host| members.sends_heartbeats(host));
 
         let Some(name) = down.first().map(|host| host.name.clone()) else {
             let problem = if !running.is_empty() || members.this.announcement.name.eq_ignore_ascii_case(wanted) {
@@ -65,16 +51,16 @@ impl Cluster {
                 let wanted = if token::is_secret(wanted) { token::hide_keys(wanted) } else { wanted.to_owned() };
                 Problem::error(format!("the cluster has no host {wanted}"), "`cnm cluster ls` lists all hosts")
             };
-            return Err(Refusal::Final(problem));
+            return Response::refused(problem);
         };
         if members.is_starting() {
             let msg = "overlay-agent was started a moment ago, and does not know yet which hosts are down";
-            return Err(Refusal::Temporary(Problem::error(msg, "try again in a few seconds")));
+            return Response::Refused { error: Problem::error(msg, "try again in a few seconds"), temporary: true };
         }
         if let Some(time) = down.iter().filter_map(|host| time_for_restart(members, host, answering)).max() {
             let msg = format!("{name} is not down: only its agent does not answer, as during an upgrade");
             let advice = format!("if the agent is gone for good, try again in {} seconds", time.as_secs() + 1);
-            return Err(Refusal::Temporary(host_problem(&name, msg, advice)));
+            return Response::Refused { error: host_problem(&name, msg, advice), temporary: true };
         }
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();
@@ -92,14 +78,14 @@ impl Cluster {
         // `None` makes the update of the known hosts, and of the advertised tombstones, due at once.
         schedule.last_known_hosts_update = None;
         schedule.request_write();
-        Ok((name, subnets))
+        Response::Removed { host: name, subnets }
     }
 
     /// Releases all host subnets of this host, and advertises that it leaves. Returns the released subnets.
     pub(crate) fn leave(&mut self) -> BTreeSet<IpNet> {
         self.members.this.announcement.has_left = true;
         self.claims.networks.clear();
-        let subnets = self.members.own_subnets();
+        let subnets = self.members.this.subnets();
         self.advertise_claims();
         subnets
     }

@@ -93,6 +93,11 @@ impl Subscriptions {
         self.networks.iter().filter(|(_, network)| !network.is_receive_only)
     }
 
+    /// Returns a network, if it exists on this host.
+    pub(super) fn find_local(&self, vni: Vni) -> Option<&LocalNetwork> {
+        self.networks.get(&vni).filter(|network| !network.is_receive_only).map(|network| &network.local)
+    }
+
     /// Whether this host is still waiting for the other hosts' endpoints in any network.
     pub(super) fn is_joining(&self) -> bool {
         self.networks.values().any(|network| !network.has_joined)
@@ -108,10 +113,8 @@ impl Subscriptions {
         let gossip = Instance::start(&members.socket, vni, members.this.address, self.wake.clone()).await?;
         let last_complete = Instant::now();
         let admitted = VecDeque::new();
-        self.networks.insert(
-            vni,
-            Subscription { gossip, local, is_receive_only: true, has_joined: false, last_complete, admitted },
-        );
+        let network = Subscription { gossip, local, is_receive_only: true, has_joined: false, last_complete, admitted };
+        self.networks.insert(vni, network);
         Ok(())
     }
 

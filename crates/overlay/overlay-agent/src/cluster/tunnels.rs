@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use super::announcements::Member;
+use super::announcements::{KnownHost, Member};
 use super::members::Members;
 use crate::host::{HostId, is_wireguard_address};
 use crate::networks::Vni;
@@ -33,15 +33,8 @@ impl Members {
     /// Returns the address at which this host reaches each other host, which is a NAT router's if there is no direct
     /// path. Returns the seeds while no host is known.
     pub(crate) fn outer_addresses(&self) -> Vec<IpAddr> {
-        let statistics = self.statistics();
-        let mut addresses = Vec::from_iter(self.known.iter().map(|host| {
-            let is_direct =
-                statistics.authenticated.contains(&host.address) && !is_wireguard_address(host.address.ip());
-            match statistics.translated.get(&host.address) {
-                Some(source) if !is_direct => source.ip(),
-                _ => host.address.ip(),
-            }
-        }));
+        let outer_address = |host: &KnownHost| self.nat_source(host.address).unwrap_or(host.address).ip();
+        let mut addresses = Vec::from_iter(self.known.iter().map(outer_address));
         if addresses.is_empty() {
             addresses.extend(self.seed_addresses().iter().map(SocketAddr::ip));
         }
@@ -74,12 +67,16 @@ impl Members {
     ///
     /// Returns `None` for all other hosts, and for a seed that can also be reached without NAT.
     pub(super) fn public_address(&self, host: &Member) -> Option<IpAddr> {
-        let source = *self.socket.statistics().translated.get(&host.address)?;
+        self.nat_source(host.address).filter(|source| self.seed_addresses().contains(source)).map(|source| source.ip())
+    }
+
+    /// Returns the address from which the datagrams of `agent` arrive, if that agent can be reached only through NAT.
+    fn nat_source(&self, agent: SocketAddr) -> Option<SocketAddr> {
+        let statistics = self.socket.statistics();
         // The host can be reached without NAT if some of its datagrams arrive from the address that it advertises. A
         // WireGuard address does not count, because the tunnel itself may pass through NAT.
-        let is_direct =
-            self.socket.statistics().authenticated.contains(&host.address) && !is_wireguard_address(host.address.ip());
-        (!is_direct && self.seed_addresses().contains(&source)).then(|| source.ip())
+        let is_direct = statistics.authenticated.contains(&agent) && !is_wireguard_address(agent.ip());
+        if is_direct { None } else { statistics.translated.get(&agent).copied() }
     }
 
     /// Whether `address` belongs to a host whose heartbeats arrive. `address` may be the address that the host

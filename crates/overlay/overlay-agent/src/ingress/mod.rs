@@ -3,12 +3,6 @@
 //! [`RoutingMesh::add_local`] reads the ports that the plugin `portmap` has published for this host's containers. The
 //! agent advertises these ports to the other hosts. [`RoutingMesh::write`] then writes the load-balancing rules and
 //! routes for the containers of all hosts.
-//!
-//! Many functions in this file take the following parameters, which look up their data by an overlay's VNI:
-//!
-//! - `ingress` has the overlays with the option `ingress`, each with this host's range of ingress addresses.
-//! - `local` has this host's containers, and `remote` has the other hosts' containers.
-//! - `kernel` finds an overlay's bridge on this host.
 
 mod addresses;
 mod notifications;
@@ -46,6 +40,16 @@ use plan::IngressNetwork;
 use probes::Probes;
 use unready::{UnreadyLinks, container_addresses};
 
+/// What the routing mesh needs to know besides this host's containers. Each field is looked up by an overlay's VNI.
+pub(crate) struct MeshContext<'a> {
+    /// The overlays with the option `ingress`, each with this host's range of ingress addresses.
+    pub(crate) ingress: IngressNetworks,
+    /// The other hosts' containers.
+    pub(crate) remote: &'a RemoteNetworks,
+    /// Finds an overlay's bridge on this host.
+    pub(crate) kernel: &'a OverlayTables,
+}
+
 /// The routing mesh of a host. Tests that simulate a cluster use an implementation that does nothing.
 #[async_trait(?Send)]
 pub(crate) trait RoutingMesh {
@@ -77,22 +81,10 @@ pub(crate) trait RoutingMesh {
 
     /// Adds the published ports of this host's containers to `networks`. Also sets `closed` on each port that fails its
     /// health check, and applies [`RoutingMesh::change_readiness`].
-    fn add_local(
-        &mut self,
-        ingress: &IngressNetworks,
-        networks: &mut LocalNetworks,
-        remote: &RemoteNetworks,
-        kernel: &OverlayTables,
-    ) -> Result<(), KernelError>;
+    fn add_local(&mut self, networks: &mut LocalNetworks, context: &MeshContext<'_>) -> Result<(), KernelError>;
 
-    /// Writes the rules and routes that load-balance connections between the containers in `local` and `remote`.
-    fn write(
-        &mut self,
-        ingress: &IngressNetworks,
-        local: &LocalNetworks,
-        remote: &RemoteNetworks,
-        kernel: &OverlayTables,
-    ) -> Result<(), KernelError>;
+    /// Writes the rules and routes that load-balance connections between the containers in `local` and on other hosts.
+    fn write(&mut self, local: &LocalNetworks, context: &MeshContext<'_>) -> Result<(), KernelError>;
 
     /// Keeps the open connections to the containers of a failed host for a while, in case the host returns. `vtep` is
     /// the host's tunnel address.
@@ -134,9 +126,8 @@ pub(crate) struct Ingress {
 impl RoutingMesh for Ingress {
     fn watch(&mut self) -> Result<(), KernelError> {
         if self.notifications.is_none() {
-            let notifications =
-                PortChanges::subscribe().map_err(|error| KernelError::io("receive changes of published ports", &error));
-            self.notifications = Some(notifications?);
+            let failed = |error| KernelError::io("receive changes of published ports", &error);
+            self.notifications = Some(PortChanges::subscribe().map_err(failed)?);
         }
         Ok(())
     }
@@ -184,13 +175,8 @@ impl RoutingMesh for Ingress {
         Ok(networks)
     }
 
-    fn add_local(
-        &mut self,
-        ingress: &IngressNetworks,
-        networks: &mut LocalNetworks,
-        remote: &RemoteNetworks,
-        kernel: &OverlayTables,
-    ) -> Result<(), KernelError> {
+    fn add_local(&mut self, networks: &mut LocalNetworks, context: &MeshContext<'_>) -> Result<(), KernelError> {
+        let MeshContext { ingress, kernel, .. } = context;
         if !networks.keys().any(|vni| ingress.contains_key(vni)) {
             return self.add_readiness(networks, kernel);
         }
@@ -210,19 +196,13 @@ impl RoutingMesh for Ingress {
             }
         }
 
-        let selected = self.select_networks(ingress, networks, remote, kernel)?;
+        let selected = self.select_networks(networks, context)?;
         self.probes.set_targets(plan::probe_targets(&selected));
         self.add_readiness(networks, kernel)
     }
 
-    fn write(
-        &mut self,
-        ingress: &IngressNetworks,
-        local: &LocalNetworks,
-        remote: &RemoteNetworks,
-        kernel: &OverlayTables,
-    ) -> Result<(), KernelError> {
-        let networks = self.select_networks(ingress, local, remote, kernel)?;
+    fn write(&mut self, local: &LocalNetworks, context: &MeshContext<'_>) -> Result<(), KernelError> {
+        let networks = self.select_networks(local, context)?;
         self.probes.set_targets(plan::probe_targets(&networks));
         if networks.is_empty() && self.is_cleared {
             return Ok(());
@@ -234,13 +214,13 @@ impl RoutingMesh for Ingress {
         let routes = self.read_routes(&networks)?;
         let existing = routes.iter().map(|(target, route)| (*target, route.dst.addr())).collect();
         let targets: BTreeSet<ContainerAddress> = networks.iter().flat_map(IngressNetwork::remote_targets).collect();
-        let addresses = assign(&existing, &targets, ingress);
+        let addresses = assign(&existing, &targets, &context.ingress);
 
         // The load-balancing rules DNAT connections to ingress addresses, and each of these addresses needs its route.
         // So first add the new routes, then write the rules, and delete the stale routes last.
         let new = addresses.iter().filter(|(target, address)| existing.get(*target) != Some(*address));
         let new = new.filter_map(|((vni, gateway), address)| {
-            let link = kernel.bridge(*vni)?;
+            let link = context.kernel.bridge(*vni)?;
             Some(Change::AddRoute(Route { link, ..Route::new(IpNet::from(*address), Some(*gateway)) }))
         });
         self.apply(&new.collect::<Vec<_>>(), EEXIST)?;
@@ -323,17 +303,15 @@ impl Ingress {
     }
 
     /// Returns the networks for which this host can run the routing mesh: those that have the option `ingress`, a
-    /// bridge on this host, and an entry in `remote`.
+    /// bridge on this host, and an entry in `context.remote`.
     fn select_networks<'a>(
         &mut self,
-        ingress: &IngressNetworks,
         local: &'a LocalNetworks,
-        remote: &'a RemoteNetworks,
-        kernel: &OverlayTables,
+        context: &MeshContext<'a>,
     ) -> Result<Vec<IngressNetwork<'a>>, KernelError> {
         let mut networks = Vec::new();
-        for (&vni, local) in local.iter().filter(|(vni, _)| ingress.contains_key(vni)) {
-            let (Some(link), Some(remote)) = (kernel.bridge(vni), remote.get(&vni)) else { continue };
+        for (&vni, local) in local.iter().filter(|(vni, _)| context.ingress.contains_key(vni)) {
+            let (Some(link), Some(remote)) = (context.kernel.bridge(vni), context.remote.get(&vni)) else { continue };
             if let Some(device) = self.link_name(Some(link))? {
                 let unreachable = self.outages.unreachable(vni, remote);
                 networks.push(IngressNetwork { vni, device, link, local, remote, unreachable });

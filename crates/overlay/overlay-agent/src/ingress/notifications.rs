@@ -33,9 +33,8 @@ struct Burst {
 
 impl PortChanges {
     pub(super) fn subscribe() -> io::Result<Self> {
-        let notifications =
-            Notifications::new(subscribe(NETLINK_NETFILTER, &[NFTABLES_GROUP])?, concerns_published_ports);
-        Ok(Self { notifications, burst: None })
+        let socket = subscribe(NETLINK_NETFILTER, &[NFTABLES_GROUP])?;
+        Ok(Self { notifications: Notifications::new(socket, concerns_published_ports, |_| false), burst: None })
     }
 
     /// Waits until published ports have changed. Cancel safe.

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use itertools::Itertools;
 use model::{Family, Protocol, Readiness, ingress_subnet, network_group};
 use netfilter::{HeldPort, IngressHost, IngressPorts, PortTargets};
 use system::message::and_more;
@@ -90,10 +91,8 @@ impl IngressNetwork<'_> {
         let is_tcp = |port: &&IngressPort| port.protocol == Protocol::Tcp.number();
         let remote = self.remote.endpoints.values().map(|remote| &remote.endpoint);
         // Count the containers that serve each port. The key is the port number, and whether the target is IPv6.
-        let mut containers: BTreeMap<(u16, bool), usize> = BTreeMap::new();
-        for port in self.local.endpoints.values().chain(remote).flat_map(|endpoint| &endpoint.ports).filter(is_tcp) {
-            *containers.entry((port.port, port.target.is_ipv6())).or_default() += 1;
-        }
+        let ports = self.local.endpoints.values().chain(remote).flat_map(|endpoint| &endpoint.ports);
+        let containers = ports.filter(is_tcp).counts_by(|port| (port.port, port.target.is_ipv6()));
 
         let mut shared = BTreeSet::new();
         for endpoint in self.local.endpoints.values() {
@@ -195,8 +194,7 @@ pub(super) fn ports(
         .iter()
         .flat_map(|network| network.ports(addresses).into_iter().map(move |(port, targets)| (network, port, targets)))
         .collect();
-    let mut by_port: BTreeMap<(Protocol, u16), Vec<&HeldPort>> = BTreeMap::new();
-    held.iter().for_each(|mapping| by_port.entry((mapping.protocol, mapping.port)).or_default().push(mapping));
+    let by_port = held.iter().into_group_map_by(|mapping| (mapping.protocol, mapping.port));
     let local_mappings = |port| by_port.get(&port).into_iter().flatten();
     candidates.sort_by_cached_key(|(network, port, targets)| {
         let is_local = local_mappings(*port).any(|mapping| mapping.ingress && mapping.device == network.device);

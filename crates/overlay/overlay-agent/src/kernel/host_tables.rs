@@ -129,10 +129,8 @@ impl HostTables for KernelTables {
         self.firewall.generation().ok()
     }
 
-    fn set_senders(
-        &mut self,
-        AllowedSenders { network, vxlan, hosts, uses_agent }: &AllowedSenders,
-    ) -> Result<(), KernelError> {
+    fn set_senders(&mut self, senders: &AllowedSenders) -> Result<(), KernelError> {
+        let AllowedSenders { network, vxlan, hosts, uses_agent } = senders;
         self.firewall.restore_vxlan_filter(&mut self.linux, network, *vxlan, *uses_agent)?;
         self.firewall.set_vxlan_hosts(network, vxlan.port, vxlan.vni, hosts)
     }

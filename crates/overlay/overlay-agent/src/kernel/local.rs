@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use linux::neighbour::{self, Entry, ListedEntry};
+use linux::neighbour::{self, Entry, ListedEntry, Notification};
 use netlink::messages;
 
 use super::entry::Key;
@@ -25,10 +25,8 @@ pub(super) fn apply_notifications(
     devices: &BTreeMap<Vni, Devices>,
     remote: &RemoteNetworks,
 ) -> bool {
-    let changes = received.datagrams.iter().flat_map(|datagram| messages(datagram));
-    for neighbour::Notification { exists, entry: changed } in
-        changes.filter_map(|message| neighbour::parse_notification(&message))
-    {
+    for message in received.datagrams.iter().flat_map(|datagram| messages(datagram)) {
+        let Some(Notification { exists, entry: changed }) = neighbour::parse_notification(&message) else { continue };
         // Skip two kinds of entries that normally do not belong to a local container:
         // - Entries with the flag `extern_learn`. This agent or a BGP daemon writes them for remote containers.
         // - The FDB entries for the bridge's own MAC address and its ports' own MAC addresses.

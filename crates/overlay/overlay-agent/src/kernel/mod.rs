@@ -149,12 +149,12 @@ impl OverlayTables {
         self.inherited_hosts.get_or_insert_with(|| tables.tunnel_destinations());
 
         let mut changes = Vec::new();
-        for overlay in
-            tables.overlays().into_iter().filter(|overlay| !self.foreign_networks.contains(&overlay.vxlan.vni))
-        {
-            if let Some(remote) = remote.get(&overlay.vxlan.vni) {
-                let previous_hosts =
-                    self.remote_vteps.insert(overlay.vxlan.vni, remote.vteps.clone()).unwrap_or_default();
+        for overlay in tables.overlays() {
+            let vni = overlay.vxlan.vni;
+            if let Some(remote) = remote.get(&vni)
+                && !self.foreign_networks.contains(&vni)
+            {
+                let previous_hosts = self.remote_vteps.insert(vni, remote.vteps.clone()).unwrap_or_default();
                 changes.extend(overlay.plan_changes(remote, &previous_hosts, |vtep| self.keeps_stale_entries(vtep)));
             }
         }

@@ -6,10 +6,9 @@ use std::io;
 
 use netlink::{Message, messages, read_u16};
 use netlink_sys::AsyncSocket as _;
-use nix::libc::NETLINK_ROUTE;
 use nix::libc::{
-    AF_BRIDGE, BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, NUD_PERMANENT, RTM_DELNEIGH,
-    RTM_NEWNEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR, RTNLGRP_LINK, RTNLGRP_NEIGH,
+    AF_BRIDGE, BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, NETLINK_ROUTE, NUD_PERMANENT,
+    RTM_DELNEIGH, RTM_NEWNEIGH, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR, RTNLGRP_LINK, RTNLGRP_NEIGH,
 };
 use socket2::{SockFilter, SockRef};
 
@@ -31,7 +30,7 @@ pub fn watch_overlays() -> io::Result<Notifications> {
 
 /// Wraps a socket so that it yields only the notifications that can affect an overlay.
 pub(crate) fn overlay_notifications(socket: impl NotificationSocket) -> Notifications {
-    Notifications::new(socket, is_relevant).with_urgent(has_new_address)
+    Notifications::new(socket, is_relevant, has_new_address)
 }
 
 /// Returns a BPF socket filter that drops the notifications about the forwarding and neighbour entries of other hosts'

@@ -156,12 +156,11 @@ impl Overlay<'_> {
     ///
     /// A container's IP addresses come from the static neighbour entries that ADD has written for its MAC address.
     fn endpoints(&self) -> BTreeMap<Mac, EndpointDetails> {
-        let mut endpoints: BTreeMap<Mac, EndpointDetails> = self
-            .static_ports()
-            .map(|(mac, port)| {
-                (mac, EndpointDetails { names: parse_container_names(&port.link.alias), ..EndpointDetails::default() })
-            })
-            .collect();
+        let mut endpoints = BTreeMap::new();
+        for (mac, port) in self.static_ports() {
+            let names = parse_container_names(&port.link.alias);
+            endpoints.insert(mac, EndpointDetails { names, ..EndpointDetails::default() });
+        }
         for listed in &self.entries {
             if let Entry::Neighbour { ip, mac } = listed.entry
                 && listed.is_static()

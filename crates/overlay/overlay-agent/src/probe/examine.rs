@@ -20,8 +20,7 @@ use super::port_test::{self, Outcome, PortTarget};
 use super::sockets::ProbeSockets;
 use crate::cluster::Members;
 use crate::networks::{LinkSettings, LocalNetworks, Vni};
-use crate::problem::Problem;
-use crate::problem::host_problem;
+use crate::problem::{Problem, host_problem};
 use crate::transport::GossipSocket;
 
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
@@ -58,27 +57,26 @@ impl Plan {
 
     /// Plans a ping of each of `hosts`.
     pub(crate) fn for_addresses(members: &Members, hosts: Vec<IpAddr>) -> Self {
-        Self { gossip: members.socket().clone(), hosts, targets: Targets::new(), recovery_pings: Vec::new() }
+        Self { gossip: members.socket.clone(), hosts, targets: Targets::new(), recovery_pings: Vec::new() }
     }
 
     /// Plans a test of each UDP port on which another host receives VXLAN for one of the `local` networks. Skips hosts
     /// whose agent is unreachable or outdated.
     pub(crate) fn add_port_tests(&mut self, members: &Members, local: &LocalNetworks) {
-        let Self { targets, .. } = self;
         let running = members.others().filter(|host| !members.is_unreachable(host.address));
         for host in running.filter(|host| !host.is_outdated()) {
-            let count = targets.len();
+            let count = self.targets.len();
             for (vni, network) in local {
                 if let Some(announcement) = host.networks.get(vni) {
                     let address = SocketAddr::new(announcement.vtep, network.definition.port);
                     let target = PortTarget { address, agent: host.address };
-                    targets.entry(target).or_default().push((*vni, network.definition.clone()));
+                    self.targets.entry(target).or_default().push((*vni, network.definition.clone()));
                 }
             }
-            if targets.len() == count {
+            if self.targets.len() == count {
                 // The hosts have no network in common yet, so test the default port.
                 let address = SocketAddr::new(host.address.ip(), VXLAN_PORT);
-                targets.insert(PortTarget { address, agent: host.address }, Vec::new());
+                self.targets.insert(PortTarget { address, agent: host.address }, Vec::new());
             }
         }
     }

@@ -16,6 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use itertools::Itertools;
 use model::Vxlan;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -69,7 +70,7 @@ pub(super) struct RecoveryPing {
 }
 
 /// What a measurement of a path includes.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     RoundTrip,
     RoundTripAndMtu,
@@ -144,15 +145,15 @@ impl Paths {
     /// Starts the measurements that are due, in the background. [`Paths::changed`] collects their results.
     pub(crate) fn measure_due(&mut self, sockets: &Arc<dyn ProbeSockets>) {
         let now = Instant::now();
-        for (&path, state) in
-            self.paths.iter().filter(|(_, state)| state.is_alive && state.ping_due.is_none_or(|due| due <= now))
-        {
-            if self.started.len() < MAX_RUNNING && self.started.insert(path) {
+        for (&path, state) in &self.paths {
+            let is_due = state.is_alive && state.ping_due.is_none_or(|due| due <= now);
+            if is_due && self.started.len() < MAX_RUNNING && self.started.insert(path) {
                 let round_trip = state.round_trips.iter().copied().max().unwrap_or(UNKNOWN_ROUND_TRIP);
                 let timeout = ping::extend_timeout(ping::TIMEOUT, round_trip);
                 let is_mtu_due = state.mtu_due.is_none_or(|due| due <= now);
                 let scope = if is_mtu_due { Scope::RoundTripAndMtu } else { Scope::RoundTrip };
-                let measurement = measure(sockets.clone(), path, timeout, scope);
+                let sockets = sockets.clone();
+                let measurement = async move { measure(&*sockets, path, timeout, scope).await };
                 // The measurement fails without CAP_NET_RAW. Use an empty result then, which reports no fault.
                 self.running.spawn(async move { (path, measurement.await.unwrap_or_default()) });
             }
@@ -227,13 +228,8 @@ impl Paths {
 
     /// Returns the shortest recent round-trip time to each tunnel address.
     pub(crate) fn round_trips(&self) -> BTreeMap<IpAddr, Duration> {
-        let mut shortest = BTreeMap::new();
-        for (path, state) in &self.paths {
-            for &time in &state.round_trips {
-                shortest.entry(path.vtep).and_modify(|known| *known = time.min(*known)).or_insert(time);
-            }
-        }
-        shortest
+        let times = self.paths.iter().flat_map(|(path, state)| state.round_trips.iter().map(|time| (path.vtep, *time)));
+        times.into_grouping_map().min().into_iter().collect()
     }
 }
 
@@ -273,13 +269,7 @@ impl PathState {
 }
 
 /// Measures a path by pings, inside the overlay if possible. `timeout` is per ping.
-async fn measure(
-    sockets: Arc<dyn ProbeSockets>,
-    path: Path,
-    timeout: Duration,
-    scope: Scope,
-) -> io::Result<Measurement> {
-    let sockets = &*sockets;
+async fn measure(sockets: &dyn ProbeSockets, path: Path, timeout: Duration, scope: Scope) -> io::Result<Measurement> {
     let Path { agent, vtep, needed_mtu, gateway, .. } = path;
     let mut pinger = Pinger::open(sockets, gateway.unwrap_or(vtep.into()), timeout)?;
     let Some(mut round_trip) = pinger.echo(ping::SMALLEST_SIZE).await else {
@@ -303,20 +293,14 @@ async fn measure(
     }
 
     let timeout = ping::extend_timeout(ping::TIMEOUT, round_trip);
-    let mtu = match scope {
-        Scope::RoundTripAndMtu => measure_mtu(sockets, path, timeout).await?,
-        Scope::RoundTrip => None,
-    };
+    let mtu = if scope == Scope::RoundTripAndMtu { measure_mtu(sockets, path, timeout).await? } else { None };
     let fault = mtu.filter(|mtu| *mtu < needed_mtu).map(Fault::Mtu);
     Ok(Measurement { fault, round_trip: Some(round_trip), has_mtu: mtu.is_some() })
 }
 
 /// Measures the path MTU to a host's tunnel address. Returns `None` if the host does not answer.
-async fn measure_mtu(
-    sockets: &dyn ProbeSockets,
-    Path { vtep, needed_mtu, gateway, .. }: Path,
-    timeout: Duration,
-) -> io::Result<Option<usize>> {
+async fn measure_mtu(sockets: &dyn ProbeSockets, path: Path, timeout: Duration) -> io::Result<Option<usize>> {
+    let Path { vtep, needed_mtu, gateway, .. } = path;
     let underlay_mtu = Pinger::open(sockets, vtep.into(), timeout)?.path_mtu(needed_mtu).await;
     if underlay_mtu.is_some() {
         return Ok(underlay_mtu);

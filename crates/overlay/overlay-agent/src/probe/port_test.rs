@@ -108,17 +108,14 @@ struct Listener {
 impl Listener {
     /// Opens a listener for each address family that the host has.
     fn open_all(sockets: &dyn ProbeSockets, test: u64) -> Vec<Self> {
-        let listeners = [Domain::IPV4, Domain::IPV6].map(|family| Self::open(sockets, family, test));
+        let mut listeners = Vec::new();
+        for family in [Domain::IPV4, Domain::IPV6] {
+            match Self::open(sockets, family, test) {
+                Ok(listener) => listeners.push(listener),
+                Err(error) => log::debug(format_args!("cannot open a raw socket for the port test: {error}")),
+            }
+        }
         listeners
-            .into_iter()
-            .filter_map(|listener| {
-                listener
-                    .inspect_err(|error| {
-                        log::debug(format_args!("cannot open a raw socket for the port test: {error}"))
-                    })
-                    .ok()
-            })
-            .collect()
     }
 
     fn open(sockets: &dyn ProbeSockets, family: Domain, test: u64) -> io::Result<Self> {
@@ -283,12 +280,8 @@ impl PortTester {
 
         let search = self.find_mtu(smallest, INTERVAL.max(round_trip * 2));
         let path_mtu = timeout_at(start + TEST_TIMEOUT, search).await.ok().flatten().map(u32::from);
-        Outcome::Tested(TestedPort {
-            address,
-            open: true,
-            path_mtu,
-            round_trip_seconds: Some(round_trip.as_secs_f64()),
-        })
+        let round_trip_seconds = Some(round_trip.as_secs_f64());
+        Outcome::Tested(TestedPort { address, open: true, path_mtu, round_trip_seconds })
     }
 
     async fn send(&self, size: u16) {

@@ -6,7 +6,10 @@
 //! Most datagrams carry a gossip message, or one part of a message that is too long for one datagram. The others are
 //! handshakes, from which an agent learns the other agent's session id.
 
+use std::net::SocketAddr;
+
 use datagram_cipher::{decrypt, encrypt};
+use serde::{Deserialize, Serialize};
 
 use super::statistics::Rejection;
 
@@ -15,10 +18,8 @@ use super::statistics::Rejection;
 pub(super) const MAX_DATAGRAM_BYTES: usize = 1232;
 /// The largest payload of one datagram, in bytes. The 1 is the size of the version byte.
 pub(super) const MAX_PAYLOAD_BYTES: usize = MAX_DATAGRAM_BYTES - 1 - NONCE_SIZE - Header::SIZE - TAG_SIZE;
-/// The oldest datagram version that this agent can read and write. The first datagram to a host uses this version.
-pub(super) const OLDEST_VERSION: u8 = 1;
-/// The newest datagram version that this agent can read and write. Two agents use the newest version that both know.
-pub(super) const NEWEST_VERSION: u8 = 1;
+/// The version of the datagram format that this agent reads and writes.
+pub(super) const VERSION: u8 = 1;
 /// The length of the nonce, in bytes.
 const NONCE_SIZE: usize = 24;
 /// The length of the authentication tag, in bytes.
@@ -64,7 +65,7 @@ impl Keys {
         }
         let (&version, rest) = datagram.split_first().ok_or(Rejection::Malformed)?;
         let (nonce, sealed) = rest.split_first_chunk::<NONCE_SIZE>().ok_or(Rejection::Malformed)?;
-        if !(OLDEST_VERSION..=NEWEST_VERSION).contains(&version) {
+        if version != VERSION {
             return Err(Rejection::OtherVersion);
         }
         if sealed.len() < Header::SIZE + TAG_SIZE {
@@ -132,6 +133,20 @@ impl Header {
     }
 }
 
+/// The payload of a handshake, in JSON. Two agents exchange handshakes before their first gossip message, to agree on
+/// a version of the datagram format, and to detect NAT between them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Hello {
+    /// The highest version of the datagram format that the sender supports. An agent that knows several versions
+    /// begins with its oldest, and then uses the newest that both agents know.
+    pub(super) version: u8,
+    /// The sender's advertised address. If its datagrams arrive from another address, the sender is behind NAT.
+    pub(super) address: SocketAddr,
+    /// The receiver's address as the sender sees it. The receiver compares it with its own address to detect NAT.
+    /// `None` until the sender has got a datagram from the receiver.
+    pub(super) seen: Option<SocketAddr>,
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -147,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_first_key_encrypts_and_all_keys_decrypt() {
-        let datagram = keys(&[1, 2]).seal(NEWEST_VERSION, &HEADER, b"text");
+        let datagram = keys(&[1, 2]).seal(VERSION, &HEADER, b"text");
         assert_eq!(keys(&[1]).open(&datagram), Ok((HEADER, b"text".to_vec())));
         assert_eq!(keys(&[3, 1]).open(&datagram), Ok((HEADER, b"text".to_vec())));
         assert_eq!(keys(&[2, 3]).open(&datagram), Err(Rejection::WrongKey));
@@ -156,7 +171,7 @@ mod tests {
 
     #[test]
     fn the_largest_payload_fills_the_largest_datagram() {
-        let datagram = keys(&[1]).seal(NEWEST_VERSION, &HEADER, &[0; MAX_PAYLOAD_BYTES]);
+        let datagram = keys(&[1]).seal(VERSION, &HEADER, &[0; MAX_PAYLOAD_BYTES]);
         assert_eq!(datagram.len(), MAX_DATAGRAM_BYTES);
         assert!(keys(&[1]).open(&datagram).is_ok());
         assert_eq!(keys(&[1]).open(&[datagram.as_slice(), &[0]].concat()), Err(Rejection::Malformed));
@@ -165,7 +180,7 @@ mod tests {
     proptest! {
         #[test]
         fn random_bytes_are_refused(bytes in vec(any::<u8>(), 0..MAX_DATAGRAM_BYTES + 10), version in any::<bool>()) {
-            let bytes = if version { [&[NEWEST_VERSION], bytes.as_slice()].concat() } else { bytes };
+            let bytes = if version { [&[VERSION], bytes.as_slice()].concat() } else { bytes };
             prop_assert!(keys(&[1, 2]).open(&bytes).is_err());
         }
 
@@ -173,7 +188,7 @@ mod tests {
         fn changed_datagrams_are_refused(
             payload in vec(any::<u8>(), 0..MAX_PAYLOAD_BYTES), position in any::<prop::sample::Index>(), change in 1..=u8::MAX
         ) {
-            let datagram = keys(&[1]).seal(NEWEST_VERSION, &HEADER, &payload);
+            let datagram = keys(&[1]).seal(VERSION, &HEADER, &payload);
             let position = position.index(datagram.len());
             prop_assert!(keys(&[1]).open(&datagram[..position]).is_err());
             let mut changed = datagram.clone();

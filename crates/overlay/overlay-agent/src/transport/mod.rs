@@ -12,7 +12,6 @@
 //! 3. A sends a handshake with both ids, which B accepts. A then sends the messages that were waiting for B's id.
 
 mod datagram;
-mod hello;
 #[cfg(test)]
 pub(crate) mod lan;
 mod process_list;
@@ -34,9 +33,8 @@ use tokio::sync::{broadcast, mpsc, watch};
 use zstd::bulk::{Compressor, Decompressor};
 
 use crate::host::is_wireguard_address;
-use datagram::{Header, MAX_DATAGRAM_BYTES, MAX_PAYLOAD_BYTES, OLDEST_VERSION, UNKNOWN_SESSION};
+use datagram::{Header, Hello, MAX_DATAGRAM_BYTES, MAX_PAYLOAD_BYTES, UNKNOWN_SESSION, VERSION};
 pub(crate) use datagram::{KEY_SIZE, Keys};
-use hello::Hello;
 use process_list::ProcessList;
 use session::Session;
 pub(crate) use sockets::{Datagrams, Sockets};
@@ -172,28 +170,22 @@ impl Transport for InstanceTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let (sender, inbox) = mpsc::channel(MAX_WAITING_MESSAGES);
         lock(&self.socket.inboxes).insert(self.instance, sender);
-        Ok(Box::new(InstanceSocket {
-            instance: self.instance,
-            inbox,
-            outbox: self.socket.outbox.clone(),
-            processes: ProcessList::default(),
-            statistics: self.socket.statistics.clone(),
-        }))
+        let processes = ProcessList::default();
+        Ok(Box::new(InstanceSocket { socket: self.socket.clone(), instance: self.instance, inbox, processes }))
     }
 }
 
 /// What one chitchat instance uses in place of a UDP socket. It exchanges messages through two queues with the `Worker`
 /// task, which owns the real socket.
 struct InstanceSocket {
+    socket: GossipSocket,
     instance: u32,
     inbox: mpsc::Receiver<Received>,
-    outbox: mpsc::UnboundedSender<Outgoing>,
     /// A copy of the list of agent processes that this chitchat instance knows.
     ///
     /// chitchat panics if that list outgrows one message, so `recv` drops incoming messages that would add too many
     /// processes. `send` refreshes the copy from chitchat's outgoing messages, which contain the list.
     processes: ProcessList,
-    statistics: Arc<Mutex<Statistics>>,
 }
 
 #[async_trait]
@@ -202,7 +194,7 @@ impl Socket for InstanceSocket {
         let message = message.serialize_to_vec();
         self.processes.replace(&message);
         let outgoing = Outgoing::Message { to, instance: self.instance, message };
-        self.outbox.send(outgoing).map_err(|_| anyhow::anyhow!("the UDP port is closed"))
+        self.socket.outbox.send(outgoing).map_err(|_| anyhow::anyhow!("the UDP port is closed"))
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
@@ -212,7 +204,7 @@ impl Socket for InstanceSocket {
             if self.processes.add(&bytes) {
                 return Ok((from, message));
             }
-            lock(&self.statistics).reject(from.ip(), Rejection::TooManyProcesses);
+            self.socket.statistics().reject(from.ip(), Rejection::TooManyProcesses);
         }
     }
 }
@@ -244,9 +236,6 @@ struct Worker<D> {
 struct PeerState {
     /// The peer's session id, or [`UNKNOWN_SESSION`].
     session: u64,
-    /// The format version of datagrams to this peer. Until the peer's handshake arrives, the field is 0, and datagrams
-    /// are sent with [`OLDEST_VERSION`].
-    version: u8,
     /// The messages that cannot be sent until a handshake has delivered the peer's session id. The key is the id of the
     /// gossip instance that has sent the message. Only the latest message of each instance is kept.
     waiting: BTreeMap<u32, Vec<u8>>,
@@ -303,8 +292,8 @@ impl<D: Datagrams> Worker<D> {
             return log::debug(format_args!("a message of {} bytes is too long", message.len()));
         };
         for (part, payload) in (0..part_count).zip(parts) {
-            self.transmit(to, Header { to: session, instance, part, parts: part_count, ..self.header() }, payload)
-                .await;
+            let header = Header { to: session, instance, part, parts: part_count, ..self.header() };
+            self.transmit(to, header, payload).await;
         }
     }
 
@@ -316,7 +305,7 @@ impl<D: Datagrams> Worker<D> {
         // If this handshake answers a datagram, `to` is that datagram's source address. Report it as `seen`, so that
         // the peer can compare it with its own address and detect NAT.
         let seen = if session == UNKNOWN_SESSION { None } else { Some(to) };
-        let hello = Hello::new(self.address, seen).encode();
+        let hello = serde_json::to_vec(&Hello { version: VERSION, address: self.address, seen }).unwrap_or_default();
         self.transmit(to, Header { to: session, ..self.header() }, &hello).await;
     }
 
@@ -335,8 +324,7 @@ impl<D: Datagrams> Worker<D> {
     /// Gives a datagram the next sequence number, encrypts it, and sends it.
     async fn transmit(&mut self, to: SocketAddr, header: Header, payload: &[u8]) {
         self.counter += 1;
-        let version = self.peers.get(&to).map_or(0, |peer| peer.version).max(OLDEST_VERSION);
-        let datagram = self.keys.borrow().seal(version, &Header { counter: self.counter, ..header }, payload);
+        let datagram = self.keys.borrow().seal(VERSION, &Header { counter: self.counter, ..header }, payload);
         match self.datagrams.send_to(&datagram, to).await {
             Ok(()) => lock(&self.statistics).sent += datagram.len() as u64,
             Err(error) => log::debug(format_args!("send datagram to {to}: {error}")),
@@ -359,7 +347,7 @@ impl<D: Datagrams> Worker<D> {
 
         let session = self.sessions.entry(header.from).or_default();
         session.accept(header.counter)?;
-        let hello = if header.is_handshake() { Hello::decode(&payload) } else { None };
+        let hello = if header.is_handshake() { serde_json::from_slice::<Hello>(&payload).ok() } else { None };
         let message = if header.is_handshake() { None } else { session.add(&header, payload)? };
         lock(&self.statistics).accept(from, datagram.len());
         if header.is_handshake() {
@@ -369,20 +357,19 @@ impl<D: Datagrams> Worker<D> {
         let peer = self.peers.entry(from).or_default();
         let is_new = peer.session != header.from;
         peer.session = header.from;
-        if let Some(hello) = hello {
-            peer.version = hello.common_version();
-            // Detect NAT, except in handshakes that arrive through WireGuard, because the tunnel hides any NAT.
-            if !is_wireguard_address(from.ip()) {
-                let mut statistics = lock(&self.statistics);
-                statistics.note_source(hello.address, from);
-                if let Some(seen) = hello.seen
-                    && seen.ip() != self.address.ip()
-                {
+        // Detect NAT, except in handshakes that arrive through WireGuard, because the tunnel hides any NAT.
+        if let Some(hello) = hello
+            && !is_wireguard_address(from.ip())
+        {
+            let mut statistics = lock(&self.statistics);
+            statistics.note_source(hello.address, from);
+            match hello.seen {
+                Some(seen) if seen.ip() != self.address.ip() => {
                     statistics.public_addresses.insert(seen.ip());
                     statistics.seen_as.insert(from, seen.ip());
-                } else if hello.seen.is_some() {
-                    statistics.seen_as.remove(&from);
                 }
+                Some(_) => _ = statistics.seen_as.remove(&from),
+                None => {}
             }
         }
 

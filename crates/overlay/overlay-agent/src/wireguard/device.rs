@@ -30,7 +30,7 @@ pub(super) struct Device {
     /// This host's address inside the tunnels.
     address: IpNet,
     /// The underlay address and UDP port at which other hosts reach the device.
-    endpoint: SocketAddr,
+    pub(super) endpoint: SocketAddr,
 }
 
 impl Device {
@@ -40,11 +40,6 @@ impl Device {
         create_if_missing(&mut linux)?;
         let address = IpNet::V6(Ipv6Net::new_assert(address, 64));
         Ok(Self { linux, wireguard: WireGuard::open()?, address, endpoint })
-    }
-
-    /// Returns the address and the UDP port at which other hosts reach the device.
-    pub(super) const fn endpoint(&self) -> SocketAddr {
-        self.endpoint
     }
 
     /// Restores whatever other programs have deleted or changed: the device itself, and its key, port, routing rules,
@@ -105,16 +100,15 @@ impl Device {
     fn mtu(&mut self) -> Result<Option<u32>, KernelError> {
         let addresses = self.linux.all_addresses(Netns::Host)?;
         let index = addresses.iter().find(|(_, net)| net.addr() == self.endpoint.ip()).map(|(index, _)| *index);
-        let link = match index {
+        let mut link = match index {
             Some(index) => self.linux.link(Netns::Host, &LinkName::Index(index))?,
             None => None,
         };
         // A host with several uplinks may have its address on lo. Packets do not leave by lo, so use the default
         // route's link.
-        let link = match link.filter(|link| link.name != "lo") {
-            None => self.linux.default_link(Netns::Host)?,
-            link => link,
-        };
+        if link.as_ref().is_none_or(|link| link.name == "lo") {
+            link = self.linux.default_link(Netns::Host)?;
+        }
         Ok(link.map(|Link { mtu, .. }| mtu.saturating_sub(OVERHEAD).max(MIN_MTU)))
     }
 
@@ -155,10 +149,9 @@ impl Device {
 
     /// Sets the persistent keepalive interval of each given peer, in seconds. 0 switches the keepalive off.
     fn set_keepalive(&mut self, peers: impl IntoIterator<Item = (PublicKey, u16)>) -> Result<(), KernelError> {
-        let changes = peers
-            .into_iter()
-            .map(|(key, seconds)| (key, PeerChange { keepalive: Some(seconds), ..PeerChange::default() }));
-        self.wireguard.change_peers(NAME, &changes.collect::<Vec<_>>())
+        let change = |seconds| PeerChange { keepalive: Some(seconds), ..PeerChange::default() };
+        let changes: Vec<_> = peers.into_iter().map(|(key, seconds)| (key, change(seconds))).collect();
+        self.wireguard.change_peers(NAME, &changes)
     }
 
     /// Lets this host relay packets between hosts behind NAT, by enabling IPv6 forwarding.

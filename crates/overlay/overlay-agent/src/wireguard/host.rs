@@ -26,7 +26,6 @@ pub(crate) struct Tunnel {
     pub(crate) observed: BTreeMap<HostId, SocketAddr>,
     /// The id of the host's relay: another host that forwards the packets for peers that the host cannot reach
     /// directly.
-    #[serde(default)]
     pub(crate) relay: Option<HostId>,
 }
 

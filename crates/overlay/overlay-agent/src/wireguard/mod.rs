@@ -64,7 +64,7 @@ impl Tunnels {
     ) -> Result<Tunnel, KernelError> {
         let (public_key, peers) = self.device.restore()?;
         let age = self.started.elapsed();
-        let this = OwnHost { id: self.id, endpoint: self.device.endpoint(), is_behind_nat, keys };
+        let this = OwnHost { id: self.id, endpoint: self.device.endpoint, is_behind_nat, keys };
         // At first, keep the peers that the previous agent process has added, even if they are not in `hosts`.
         let unknown_peers = if age < RESTART_GRACE_PERIOD { UnknownPeers::Keep } else { UnknownPeers::Remove };
         let plan = self.planner.plan(&this, hosts, &peers, unknown_peers, age);
@@ -80,7 +80,7 @@ impl Tunnels {
 
         Ok(Tunnel {
             public_key,
-            endpoint: self.device.endpoint(),
+            endpoint: self.device.endpoint,
             keys: keys.fingerprints(),
             observed: if is_seed { plan::observed(hosts, &peers) } else { BTreeMap::new() },
             relay: plan.relay,

@@ -116,11 +116,9 @@ impl Planner {
             !wanted_peers.contains_key(key) && !is_kept
         });
         plan.changes = stale.map(|key| (*key, PeerChange { remove: true, ..PeerChange::default() })).collect();
-        plan.changes.extend(
-            wanted_peers
-                .into_iter()
-                .filter_map(|(key, change)| Some((key, without_unchanged(change, peers.get(&key))?))),
-        );
+        for (key, change) in wanted_peers {
+            plan.changes.extend(without_unchanged(change, peers.get(&key)).map(|change| (key, change)));
+        }
         plan
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use agent_protocol::{AdmitRequest, HostSubnets, Request, Response};
+use itertools::Itertools;
 use model::{FIREWALL_LAYOUT, Readiness, ReadinessCauses};
 use system::log;
 use tokio::time::Instant;
@@ -10,7 +11,7 @@ use tokio::time::Instant;
 use super::Agent;
 use crate::api::socket::PendingRequest;
 use crate::api::status;
-use crate::cluster::{Admission, Refusal};
+use crate::cluster::Admission;
 use crate::probe::{examine, ping};
 use crate::problem::Problem;
 
@@ -104,7 +105,7 @@ impl Agent<'_> {
     }
 
     fn change_readiness(&mut self, links: &[String], change: &dyn Fn(&mut ReadinessCauses)) -> Response {
-        match self.dataplane.change_readiness(links, change) {
+        match self.dataplane.ingress.change_readiness(links, change, &self.dataplane.local, &self.dataplane.kernel) {
             Ok(drained) => Response::Drained { drained },
             Err(error) => Response::refused(Problem::error(error.to_string(), "try again")),
         }
@@ -155,14 +156,11 @@ impl Agent<'_> {
             return Response::refused(problem);
         }
 
-        match self.cluster.remove_host(host, &results.answering_hosts()) {
-            Ok((host, subnets)) => {
-                self.state.save_cluster(&self.cluster);
-                Response::Removed { host, subnets }
-            }
-            Err(Refusal::Final(error)) => Response::refused(error),
-            Err(Refusal::Temporary(error)) => Response::Refused { error, temporary: true },
+        let response = self.cluster.remove_host(host, &results.answering_hosts());
+        if matches!(response, Response::Removed { .. }) {
+            self.state.save_cluster(&self.cluster);
         }
+        response
     }
 
     fn report(&self, results: examine::Results) -> Response {
@@ -179,13 +177,10 @@ impl Agent<'_> {
 
     /// Leaves the cluster, and responds after the other hosts have had time to learn of it.
     fn leave(&mut self, pending: PendingRequest) {
-        let networks: Vec<&str> =
-            self.dataplane.local.values().map(|network| network.definition.name.as_str()).collect();
-        if !networks.is_empty() {
-            let msg = format!(
-                "this host cannot leave the cluster, because it still uses these overlay networks: {}",
-                networks.join(", ")
-            );
+        if !self.dataplane.local.is_empty() {
+            let networks = self.dataplane.local.values().map(|network| &network.definition.name).join(", ");
+            let msg =
+                format!("this host cannot leave the cluster, because it still uses these overlay networks: {networks}");
             let advice =
                 "first stop their containers on this host; if a network has the option `ingress`, also remove it";
             return pending.respond(Response::refused(Problem::error(msg, advice)));

@@ -35,7 +35,7 @@ impl Agent<'_> {
     pub(super) fn update_tunnel_addresses(&mut self) -> Result<(), KernelError> {
         let members = self.cluster.members();
         let machine = &self.process.machine;
-        let own_ip = self.encryption.addresses.underlay.ip();
+        let own_ip = self.own_ip();
 
         self.process.tunnel_addresses.update(&mut self.dataplane.kernel, |vxlan: &Vxlan| {
             let saved = self.state.tunnel(vxlan.vni);

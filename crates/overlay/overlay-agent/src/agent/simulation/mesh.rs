@@ -9,7 +9,7 @@ use std::rc::Rc;
 use async_trait::async_trait;
 use model::{KernelError, ReadinessCauses};
 
-use crate::ingress::RoutingMesh;
+use crate::ingress::{MeshContext, RoutingMesh};
 use crate::kernel::OverlayTables;
 use crate::networks::{IngressNetworks, IngressPort, LocalNetworks, RemoteNetwork, RemoteNetworks, Vni};
 use crate::problem::Problem;
@@ -51,13 +51,7 @@ impl RoutingMesh for Mesh {
         Ok(BTreeSet::new())
     }
 
-    fn add_local(
-        &mut self,
-        _: &IngressNetworks,
-        local: &mut LocalNetworks,
-        _: &RemoteNetworks,
-        _: &OverlayTables,
-    ) -> Result<(), KernelError> {
+    fn add_local(&mut self, local: &mut LocalNetworks, _: &MeshContext<'_>) -> Result<(), KernelError> {
         for (address, ports) in self.ports.borrow().iter() {
             let endpoints = local.values_mut().flat_map(|network| network.endpoints.values_mut());
             for endpoint in endpoints.filter(|endpoint| endpoint.addresses.contains(address)) {
@@ -67,15 +61,9 @@ impl RoutingMesh for Mesh {
         Ok(())
     }
 
-    fn write(
-        &mut self,
-        ingress: &IngressNetworks,
-        _: &LocalNetworks,
-        remote: &RemoteNetworks,
-        _: &OverlayTables,
-    ) -> Result<(), KernelError> {
-        if !ingress.is_empty() {
-            self.written.replace((ingress.clone(), remote.clone()));
+    fn write(&mut self, _: &LocalNetworks, context: &MeshContext<'_>) -> Result<(), KernelError> {
+        if !context.ingress.is_empty() {
+            self.written.replace((context.ingress.clone(), context.remote.clone()));
         }
         Ok(())
     }

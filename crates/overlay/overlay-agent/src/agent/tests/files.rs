@@ -314,7 +314,7 @@ fn an_outdated_agent_is_kept_out_and_both_sides_learn_why() {
         add(simulation, 0, OTHER_PORT).await.expect("the outdated host has no say");
         let found = problems(&simulation.status(0).await);
         assert!(matches!(&found[..], [msg] if msg.contains("host2") && msg.contains("older than 0.9.0")), "{found:?}");
-        assert!(outdated.statistics().senders_with(Rejection::OtherVersion).any(|sender| sender == address(0)));
+        assert!(outdated.socket.statistics().senders_with(Rejection::OtherVersion).any(|sender| sender == address(0)));
     });
 }
 
@@ -326,6 +326,6 @@ fn an_agent_of_the_last_release_has_a_say() {
         add(simulation, 0, PORT).await.unwrap();
         assert_eq!(problems(&simulation.status(0).await), NONE);
         assert_port_conflict(status(simulation, 1, OTHER_PORT).await, OTHER_PORT);
-        assert_eq!(released.statistics().senders_with(Rejection::OtherVersion).count(), 0);
+        assert_eq!(released.socket.statistics().senders_with(Rejection::OtherVersion).count(), 0);
     });
 }

@@ -152,9 +152,8 @@ impl Instance {
 
     /// Whether chitchat's failure detector considers a host alive, and so gossips with it.
     pub(in crate::cluster) async fn is_live(&self, address: SocketAddr) -> bool {
-        self.chitchat
-            .with_chitchat(|chitchat| chitchat.live_nodes().any(|id| id.gossip_advertise_addr == address))
-            .await
+        let has_address = |id: &ChitchatId| id.gossip_advertise_addr == address;
+        self.chitchat.with_chitchat(|chitchat| chitchat.live_nodes().any(has_address)).await
     }
 
     /// Locks chitchat's state, so that reads and writes of this instance wait until the guard is dropped.

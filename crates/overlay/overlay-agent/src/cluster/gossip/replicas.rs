@@ -46,6 +46,7 @@ const RELAYED_FOR: Duration = Duration::from_secs(3);
 ///
 /// When an agent restarts, the copy from its old process is used until the new process has advertised its complete
 /// state. So the containers on that host stay reachable during the restart.
+#[derive(Default)]
 pub(in crate::cluster) struct Replicas {
     hosts: BTreeMap<SocketAddr, Replica>,
     histories: HashMap<SocketAddr, HeartbeatHistory>,
@@ -87,6 +88,12 @@ struct Clock {
     last: Instant,
     /// The real time at which the last suspension ended, or the clock was created.
     resumed: Instant,
+}
+
+impl Default for Clock {
+    fn default() -> Self {
+        Self { now: Duration::ZERO, last: Instant::now(), resumed: Instant::now() }
+    }
 }
 
 impl Clock {
@@ -136,19 +143,6 @@ pub(in crate::cluster) struct CopiedEndpoints {
 }
 
 impl Replicas {
-    pub(in crate::cluster) fn new() -> Self {
-        let clock = Clock { now: Duration::ZERO, last: Instant::now(), resumed: Instant::now() };
-        Self {
-            hosts: BTreeMap::new(),
-            histories: HashMap::new(),
-            has_all_states: false,
-            excluded: BTreeSet::new(),
-            excluded_alive: BTreeSet::new(),
-            is_removed: false,
-            clock,
-        }
-    }
-
     /// Returns all hosts whose gossip state is stored here. The list may include this host's previous agent process.
     pub(in crate::cluster) fn hosts(&self) -> impl Iterator<Item = &Member> + Clone {
         self.hosts.values().map(|replica| &replica.host)

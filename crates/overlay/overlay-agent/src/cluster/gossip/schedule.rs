@@ -49,16 +49,14 @@ pub(in crate::cluster) struct Schedule {
 
 impl Schedule {
     pub(in crate::cluster) fn new() -> Self {
-        let ticks = ticks(CHECK_INTERVAL);
-        let next_write = Instant::now() + WRITE_INTERVAL;
         Self {
             wake: Arc::default(),
-            ticks,
+            ticks: ticks(CHECK_INTERVAL),
             last_full_read: None,
             last_known_hosts_update: None,
             last_reconnect: Instant::now(),
             needs_write: true,
-            next_write,
+            next_write: Instant::now() + WRITE_INTERVAL,
             last_write: Instant::now(),
             is_urgent: false,
         }

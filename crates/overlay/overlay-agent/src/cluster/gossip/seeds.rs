@@ -90,11 +90,8 @@ async fn contact_seeds(
         seeds.retain(|name, _| names.contains(name));
 
         for name in names {
-            let seed = seeds.entry(name.clone()).or_insert(Seed {
-                address: None,
-                next_lookup: Instant::now(),
-                pause: INTERVAL,
-            });
+            let unresolved = Seed { address: None, next_lookup: Instant::now(), pause: INTERVAL };
+            let seed = seeds.entry(name.clone()).or_insert(unresolved);
             if let Some(address) = seed.address
                 && (address == own_address || membership.is_live(address).await)
             {

@@ -161,8 +161,8 @@ impl Claims {
             // this address, and use it at once. Local containers may already have addresses from that range.
             let bridge_subnet =
                 usage.gateway(subnet).and_then(|gateway| Some(IpNet::new(gateway, prefix).ok()?.trunc()));
-            if let Some(host_subnet) =
-                bridge_subnet.filter(|host_subnet| competition.is_free(claim, subnet, *host_subnet))
+            if let Some(host_subnet) = bridge_subnet
+                && competition.is_free(claim, subnet, host_subnet)
             {
                 claim.subnets.insert(host_subnet, Some(competition.next_start_time(claim)));
                 continue;

@@ -6,8 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use model::Mac;
 
-use crate::cluster::announcements::Claim;
-use crate::cluster::announcements::Endpoints;
+use crate::cluster::announcements::{Claim, Endpoints};
 use crate::networks::LocalNetwork;
 
 /// The used addresses of one network.

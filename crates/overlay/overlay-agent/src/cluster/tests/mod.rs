@@ -23,7 +23,7 @@ pub(crate) async fn start_released_agent(
     config: &Config,
     pairs: &BTreeMap<String, String>,
 ) -> Members {
-    let members = Members::start(lan.interface(address), address.into(), config, 0, Default::default(), Arc::default());
+    let members = Members::start(lan.interface(address), address.into(), config, Default::default(), Arc::default());
     let members = members.await.unwrap();
     members.gossip.write(pairs).await;
     members
