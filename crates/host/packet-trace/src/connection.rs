@@ -18,17 +18,18 @@ use std::time::Duration;
 
 use cni_protocol::Error;
 use linux::routing_table::Packet;
+use model::LinkKind;
 use netfilter::Conntrack;
 
-use crate::diagnosis::{Diagnosis, mtu, routing};
+use crate::diagnosis::{Diagnosis, routing};
 use crate::namespace::{Container, Namespace};
 use crate::path::Hop;
 use crate::probe::{Probe, Protocol, Role, Signature, random, random_port};
-use crate::report::{Delivery, Departure, Report, Step, StepKind};
+use crate::report::{Delivery, Departure, PacketSizes, Report, Step, StepKind};
 use crate::sender::{Arrival, Source, send_raw};
 use crate::session::Session;
 use crate::steps::{StepList, format_address};
-use crate::tracer::{Action, HookPoint, Stop};
+use crate::tracer::{Action, Headers, HookPoint, Stop};
 
 /// How long to wait for a packet that stays inside the host. The timeout must be shorter than one second: after one
 /// second, a server retransmits its SYN-ACK, and the trace would see the reply twice.
@@ -222,14 +223,15 @@ impl Client<'_> {
         // soon as the tracer stops dropping them.
         self.close(namespaces, &diagnosis.request_hops);
 
-        let mut steps = StepList::new(request.containers, request.lists_rules, self.first_step());
-        steps.add_request(&diagnosis.request_hops)?;
+        let Request { containers, lists_rules, .. } = *request;
+        let mut list = StepList { containers, lists_rules, steps: vec![self.first_step()] };
+        list.add_request(&diagnosis.request_hops)?;
         if diagnosis.is_accepted() {
-            steps.add_reply(&diagnosis.reply_hops)?;
+            list.add_reply(&diagnosis.reply_hops)?;
         }
         session.blind_spots.extend(self.blind_spots(namespaces));
         Ok(Report {
-            steps: steps.into_steps(),
+            steps: list.steps,
             cause: diagnosis.find_cause()?,
             blind: session.blind_spots,
             is_reset: diagnosis.find_reset().is_some(),
@@ -237,7 +239,7 @@ impl Client<'_> {
             redirection: find_redirection(&diagnosis.request_hops, probe.destination),
             departure: find_departure(&diagnosis.request_hops),
             delivery: find_delivery(&diagnosis.request_hops),
-            packet_sizes: mtu::find_packet_sizes(&diagnosis.request_hops),
+            packet_sizes: find_packet_sizes(&diagnosis.request_hops),
             ..Report::default()
         })
     }
@@ -251,7 +253,7 @@ impl Client<'_> {
     fn watch<'n>(&self, namespaces: &[&'n Namespace]) -> Result<Session<'n>, Error> {
         let mut session = Session::new(self.probe.signatures());
         if self.probe.protocol == Protocol::Udp {
-            session.ignore_forwarded_queries(self.probe.source.port());
+            session.query_port = Some(self.probe.source.port());
         }
         for &namespace in namespaces {
             let arrival = self.arrival.as_ref().filter(|arrival| std::ptr::eq(arrival.namespace, namespace));
@@ -269,10 +271,9 @@ impl Client<'_> {
             // Recent kernels do not let nftables change packets in a user namespace.
             if session.watch(namespace, &hide).is_err() {
                 session.watch(namespace, &stop)?;
-                let place = namespace.place();
-                session
-                    .blind_spots
-                    .push(format!("a late reply of a server {place}, which would reach the real machine"));
+                let spot =
+                    format!("a late reply of a server {}, which would reach the real machine", namespace.place());
+                session.blind_spots.push(spot);
             }
         }
         if let Some(arrival) = &self.arrival {
@@ -345,24 +346,47 @@ fn find_redirection(path: &[Hop<'_>], original: SocketAddr) -> Option<SocketAddr
 /// Returns the addresses with which the probe leaves the host. `None` if the probe does not leave.
 fn find_departure(path: &[Hop<'_>]) -> Option<Departure> {
     let last = path.last().filter(|hop| hop.namespace.is_host() && hop.is_leaving() && !hop.is_dropped())?;
-    let inner = path.iter().rfind(|hop| !hop.is_tunnelled)?.checkpoint.headers;
+    let Headers { source, destination, length, .. } = path.iter().rfind(|hop| !hop.is_tunnelled)?.checkpoint.headers;
     let tunnel_peer = last.is_tunnelled.then_some(last.checkpoint.headers.destination.ip());
-    let overhead = last.checkpoint.headers.length.saturating_sub(inner.length);
+    let overhead = last.checkpoint.headers.length.saturating_sub(length);
     let in_postrouting =
         path.iter().filter(|hop| hop.namespace.is_host() && hop.checkpoint.hook == HookPoint::Postrouting);
     let mut rules = in_postrouting.flat_map(|hop| &hop.rules);
     let has_postrouting_rule = rules.any(|rule| rule.handle.is_some() && !matches!(rule.action, Action::Jump(_)));
-    Some(Departure {
-        source: inner.source.ip(),
-        destination: inner.destination,
-        tunnel_peer,
-        has_postrouting_rule,
-        overhead,
-    })
+    Some(Departure { source: source.ip(), destination, tunnel_peer, has_postrouting_rule, overhead })
 }
 
 /// Returns where the probe has passed the last firewall before a socket. `None` if it has not got that far.
 fn find_delivery(path: &[Hop<'_>]) -> Option<Delivery> {
     let hop = path.iter().find(|hop| hop.is_delivered() && !hop.is_dropped())?;
     Some(Delivery { destination: hop.checkpoint.headers.destination, netns: hop.namespace.netns.clone() })
+}
+
+/// Returns how large the packets of a connection can be. `None` unless the probe has crossed a link of the host.
+///
+/// The probe is small, so it passes links that large packets do not.
+fn find_packet_sizes(path: &[Hop<'_>]) -> Option<PacketSizes> {
+    let inner_length = path.iter().find(|hop| !hop.is_tunnelled)?.checkpoint.headers.length;
+    let mut ends = Vec::new();
+    let mut links = Vec::new();
+    for hop in path {
+        let checkpoint = hop.checkpoint;
+        let overhead = checkpoint.headers.length.saturating_sub(inner_length);
+        // The output hook still sees the route from before NAT.
+        let output = if checkpoint.hook == HookPoint::Output { 0 } else { checkpoint.output };
+        for link in [checkpoint.input, output].iter().filter_map(|index| hop.namespace.links.get(index)) {
+            match link.name.as_str() {
+                "lo" => {}
+                // The VXLAN device is the input link of the outer packet, but carries the inner one.
+                name if matches!(link.kind, LinkKind::Vxlan(_)) => links.push((link.mtu, name)),
+                name if hop.namespace.is_host() => links.push((link.mtu.saturating_sub(overhead), name)),
+                _ => ends.push(link.mtu),
+            }
+        }
+    }
+
+    // TCP's ends agree on the smaller of their sizes.
+    let of_ends = ends.into_iter().min()?;
+    let (of_path, name) = links.into_iter().min()?;
+    Some(PacketSizes { of_ends, of_path, narrowest_link: name.to_owned() })
 }

@@ -11,19 +11,18 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use cni_protocol::Error;
+use itertools::Itertools;
 use linux::Injector;
 use linux::neighbour::ListedEntry;
 use model::Link;
 use netfilter::Conntrack;
 
 use crate::diagnosis::Diagnosis;
-use crate::entrance::Entrance;
 use crate::namespace::Namespace;
 use crate::path::Hop;
-use crate::probe::{Probe, Protocol, Role, random, random_port};
-use crate::report::Fault;
-use crate::report::{Cause, CauseKind};
-use crate::sender::{find_uplink, send_raw};
+use crate::probe::{Probe, Protocol, Role, Signature, random, random_port};
+use crate::report::{Cause, CauseKind, Fault};
+use crate::sender::{Entrance, find_uplink, send_raw};
 use crate::session::Session;
 use crate::steps::describe_redirection;
 use crate::tracer::{Checkpoint, HookPoint, Layer, Position, Stop};
@@ -94,23 +93,15 @@ impl<'a> HostProbes<'a> {
         let id = random();
         // All probes carry the same `id`, so the signatures of a dummy probe also match the real probes of its family
         // and protocol.
-        let mut signatures = Vec::new();
-        for any in [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()] {
-            let any = SocketAddr::new(any, 0);
-            for protocol in [Protocol::Tcp, Protocol::Udp] {
-                let probe = Probe { protocol, source: any, destination: any, id, number: 0, size: 0 };
-                for signature in probe.signatures() {
-                    // Skip two kinds of patterns:
-                    // - Patterns for VXLAN packets, because probes are dropped before they enter a tunnel.
-                    // - Patterns that match an IP address, because the dummy probe's address (0.0.0.0 or ::) does not
-                    //   occur in real probes.
-                    let is_needed = !signature.is_tunnelled && signature.pattern.destination.is_none();
-                    if is_needed && !signatures.contains(&signature) {
-                        signatures.push(signature);
-                    }
-                }
-            }
-        }
+        let dummy = |(protocol, any)| Probe { protocol, source: any, destination: any, id, number: 0, size: 0 };
+        let addresses = [SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), (Ipv6Addr::UNSPECIFIED, 0).into()];
+        let dummies = addresses.into_iter().flat_map(|any| [(Protocol::Tcp, any), (Protocol::Udp, any)].map(dummy));
+        // Skip two kinds of patterns:
+        // - Patterns for VXLAN packets, because probes are dropped before they enter a tunnel.
+        // - Patterns that match an IP address, because the dummy probe's address (0.0.0.0 or ::) does not occur in real
+        //   probes.
+        let is_needed = |signature: &Signature| !signature.is_tunnelled && signature.pattern.destination.is_none();
+        let signatures = dummies.flat_map(|dummy| dummy.signatures()).filter(is_needed).unique().collect();
 
         let mut session = Session::new(signatures);
         session.watch(host, &|_| Stop::BeforeDelivery)?;
@@ -263,10 +254,8 @@ impl<'a> HostProbes<'a> {
     /// Three kinds of output links do lead there: `link` itself, its bridge, and the other ports of that bridge.
     fn leads_away(&self, output: u32, link: &Link) -> bool {
         let segment = |link: &Link| if link.master == 0 { link.index } else { link.master };
-        self.host
-            .links
-            .get(&output)
-            .is_some_and(|output| output.index != link.master && segment(output) != segment(link))
+        let output = self.host.links.get(&output);
+        output.is_some_and(|output| output.index != link.master && segment(output) != segment(link))
     }
 
     fn next_probe(&mut self, protocol: Protocol, source: IpAddr, destination: SocketAddr) -> Probe {
@@ -285,10 +274,9 @@ impl<'a> HostProbes<'a> {
         packet: &[u8],
     ) -> Result<Vec<Hop<'a>>, Error> {
         let name = &entrance.device.name;
-        let entrance = entrance.avoid_queues(self.host)?;
-        let entrance = entrance.ok_or_else(|| {
-            Error::internal(format!("cnm sends no probes through {name}, which has a bandwidth limit"))
-        })?;
+        let Some(entrance) = entrance.avoid_queues(self.host)? else {
+            return Err(Error::internal(format!("cnm sends no probes through {name}, which has a bandwidth limit")));
+        };
         let link = entrance.link();
         if !link.up || self.silent_links.contains(&link.index) {
             return Ok(Vec::new());

@@ -6,12 +6,9 @@
 
 mod connection;
 mod diagnosis;
-mod entrance;
 mod host_probes;
-mod listeners;
 mod names;
 mod namespace;
-mod packet;
 mod path;
 mod probe;
 mod report;
@@ -22,13 +19,11 @@ pub mod tracer;
 
 pub use connection::{Forwarder, Request, Translator, trace};
 pub use diagnosis::remedy::WrongSetting;
-pub use entrance::Entrance;
 pub use host_probes::{HostProbes, Masquerading, Observation};
-pub use listeners::Listener;
 pub use names::{Answer, DNS_PORT, Resolution, RootDirectory, StubResolver, ask};
-pub use namespace::{Container, Namespace};
+pub use namespace::{Container, Listener, Namespace};
 pub use probe::Protocol;
 pub use report::{
     Cause, CauseKind, Delivery, Departure, DroppingRule, Fault, PacketSizes, Report, Step, StepKind, Verdict,
 };
-pub use sender::Source;
+pub use sender::{Entrance, Source};

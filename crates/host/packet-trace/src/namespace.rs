@@ -1,20 +1,24 @@
-//! Reads the links, addresses, routes and neighbours of the host or a container, to explain the path of a traced
-//! packet.
+//! Reads the links, addresses, routes, neighbours and sockets of the host or a container, to explain the path of a
+//! traced packet.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::path::Path;
 use std::{fs, io};
 
 use cni_protocol::{Code, Error};
 use ipnet::IpNet;
+use itertools::Itertools;
 use linux::neighbour::{self, Entry, ListedEntry};
 use linux::routing_table::{ChosenRoute, Packet, RoutingTable};
 use linux::{Linux, Sandbox};
 use model::{ALL_LINKS, Kernel, Link, LinkKind, Mac, Netns};
 use netlink::Netlink;
 use system::message::quote;
+use system::running::{self, RunningProcess};
 
+use crate::probe::Protocol;
 use crate::tracer::{MatchedRule, RulePrinter};
 
 /// A container, pod or sandbox on this host.
@@ -90,10 +94,8 @@ impl Namespace {
     /// Returns a shell command that runs a program in this namespace. The `words` are quoted, because a container
     /// chooses the names of its links.
     pub(crate) fn command(&self, words: &[&str]) -> String {
-        let mut command =
-            self.netns.as_ref().map_or_else(Vec::new, |netns| vec!["nsenter".into(), format!("--net={netns}")]);
-        command.extend(words.iter().map(|word| (*word).to_owned()));
-        Vec::from_iter(command.iter().map(|word| quote(word))).join(" ")
+        let nsenter = self.netns.iter().flat_map(|netns| ["nsenter".into(), quote(&format!("--net={netns}"))]);
+        nsenter.chain(words.iter().map(|word| quote(word))).join(" ")
     }
 
     pub(crate) fn run<T>(&self, work: impl FnOnce() -> T) -> Result<T, Error> {
@@ -103,7 +105,8 @@ impl Namespace {
         }
     }
 
-    pub(crate) fn link_name(&self, index: u32) -> &str {
+    /// Returns the name of the link with this index, or `?`.
+    pub fn link_name(&self, index: u32) -> &str {
         self.links.get(&index).map_or("?", |link| &link.name)
     }
 
@@ -119,6 +122,18 @@ impl Namespace {
     pub fn link_with(&self, address: IpAddr) -> Option<&Link> {
         let (index, _) = self.addresses.iter().find(|(_, assigned)| assigned.addr() == address)?;
         self.links.get(index)
+    }
+
+    /// Returns one of this namespace's addresses with its prefix length.
+    #[must_use]
+    pub fn find_address(&self, address: IpAddr) -> Option<IpNet> {
+        self.addresses.iter().map(|(_, assigned)| *assigned).find(|assigned| assigned.addr() == address)
+    }
+
+    /// Returns a link that has a gateway address, and is on the segment of the container with this `veth`.
+    pub fn find_gateway_link(&self, veth: &Link, is_gateway: impl Fn(IpAddr) -> bool) -> Option<&Link> {
+        let gateways = self.addresses.iter().filter(|(_, assigned)| is_gateway(assigned.addr()));
+        gateways.filter_map(|(index, _)| self.links.get(index)).find(|link| self.is_on_same_segment(link, veth))
     }
 
     /// Returns the link whose subnet contains this address.
@@ -231,6 +246,19 @@ impl Namespace {
             && self.links.get(&link.parent).is_some_and(|peer| peer.master == veth.master)
     }
 
+    /// Lists the listeners of both address families. ICMP has none.
+    #[must_use]
+    pub fn listeners(&self, protocol: Protocol) -> Vec<Listener> {
+        if protocol == Protocol::Icmp {
+            return Vec::new();
+        }
+        let sockets = self.run(|| linux::list_sockets(&protocol.to_string()).unwrap_or_default()).unwrap_or_default();
+        let without_peer = sockets.into_iter().filter(|socket| !socket.has_peer());
+        without_peer
+            .map(|socket| Listener { address: socket.local, waiting: socket.waiting, inode: socket.inode })
+            .collect()
+    }
+
     /// Returns a firewall rule as iptables or nft prints it.
     pub(crate) fn print_rule(&self, rule: &MatchedRule) -> Result<String, Error> {
         self.run(|| self.printer.borrow_mut().print(rule))
@@ -243,4 +271,40 @@ pub(crate) fn find_neighbour(entries: &[ListedEntry], address: IpAddr) -> Option
         Entry::Neighbour { ip, mac } if ip == address => Some(mac),
         _ => None,
     })
+}
+
+/// A TCP socket that listens, or a UDP socket without a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Listener {
+    /// The address and port to which the socket is bound.
+    pub address: SocketAddr,
+    /// For TCP, the number of connections that the server has not accepted yet.
+    pub(crate) waiting: u32,
+    inode: u64,
+}
+
+impl Listener {
+    /// Describes a socket of which only the address is known.
+    #[must_use]
+    pub const fn at(address: SocketAddr) -> Self {
+        Self { address, waiting: 0, inode: 0 }
+    }
+
+    /// Whether the socket's address matches a packet's destination. A socket on `::` usually also gets IPv4 packets.
+    #[must_use]
+    pub fn accepts(&self, destination: SocketAddr) -> bool {
+        let address = self.address.ip();
+        let is_wildcard = address.is_unspecified() && (address.is_ipv6() || destination.is_ipv4());
+        self.address.port() == destination.port() && (is_wildcard || address == destination.ip())
+    }
+
+    /// Finds a process that has the socket open. `None` if no such process is visible.
+    #[must_use]
+    pub fn find_process(&self) -> Option<RunningProcess> {
+        let socket = format!("socket:[{}]", self.inode);
+        running::list().ok()?.find(|process| {
+            let mut descriptors = fs::read_dir(process.path("fd")).into_iter().flatten().flatten();
+            descriptors.any(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == Path::new(&socket)))
+        })
+    }
 }

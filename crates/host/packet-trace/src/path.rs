@@ -4,7 +4,7 @@
 //! and the kernel reports when the packet reaches one.
 
 use crate::namespace::Namespace;
-use crate::tracer::{Action, Checkpoint, Event, HookPoint, Layer, MatchedRule, Position};
+use crate::tracer::{Action, Checkpoint, HookPoint, Layer, MatchedRule, Position};
 
 /// One step of a packet's path. It starts at a checkpoint, and includes the firewall rules that the packet has matched
 /// on its way to the next checkpoint.
@@ -41,16 +41,6 @@ impl Hop<'_> {
     /// drops a test packet to keep it from reaching its destination.
     pub(crate) fn is_dropped(&self) -> bool {
         self.checkpoint.is_stopped || self.dropping_rule().is_some()
-    }
-}
-
-/// Adds a trace event to `hops`, the path of one packet in one network namespace. A checkpoint starts a new hop, and a
-/// matched rule is added to the last hop.
-pub(crate) fn record<'a>(hops: &mut Vec<Hop<'a>>, namespace: &'a Namespace, event: Event, is_tunnelled: bool) {
-    match (event, hops.last_mut()) {
-        (Event::Checkpoint(checkpoint), _) => hops.push(Hop { namespace, checkpoint, is_tunnelled, rules: Vec::new() }),
-        (Event::Rule(rule), Some(hop)) => hop.rules.push(rule),
-        (Event::Rule(_), None) => {}
     }
 }
 

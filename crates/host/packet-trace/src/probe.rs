@@ -5,15 +5,24 @@
 //! field that NAT does not change, and that shows up in the reply: TCP's sequence number, the data of an echo request,
 //! or the name in a DNS query.
 
-use std::fmt;
 use std::hash::{BuildHasher, RandomState};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use model::Family;
 use netfilter::Connection;
+use pod_tables::policy_table::PROBE_TTL;
+use smoltcp::phy::ChecksumCapabilities;
+use smoltcp::wire::{Icmpv4Packet, Icmpv6Packet, IpRepr, TcpPacket, UdpPacket};
 
-use crate::packet::{ICMP, ICMPV6, TCP, UDP, UDP_HEADER_LENGTH, ip_packet, udp_packet};
 use crate::tracer::{Headers, Pattern, Stop};
+
+// The protocol numbers in the IP header.
+const ICMP: u8 = 1;
+const TCP: u8 = 6;
+const UDP: u8 = 17;
+const ICMPV6: u8 = 58;
+
+const UDP_HEADER_LENGTH: u16 = 8;
 
 // TCP flags.
 pub(crate) const SYN: u8 = 0x02;
@@ -48,7 +57,8 @@ const DNS_RESPONSE: u8 = 0x81;
 const BASE_WINDOW: u16 = 32768;
 
 /// The protocol of a probe.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "lowercase", ascii_case_insensitive)]
 pub enum Protocol {
     /// The probe is a SYN. The handshake is never completed, so the server program does not notice it.
     Tcp,
@@ -70,14 +80,8 @@ impl Protocol {
     }
 }
 
-impl fmt::Display for Protocol {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format!("{self:?}").to_ascii_lowercase())
-    }
-}
-
 /// The role of a traced packet in the probe's connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Role {
     /// The probe itself.
     Request,
@@ -90,7 +94,7 @@ pub(crate) enum Role {
 }
 
 /// A byte pattern that identifies one kind of traced packet, such as the probe or its reply.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Signature {
     pub(crate) role: Role,
     /// Whether `pattern` matches the packet in its VXLAN encapsulation, rather than the plain packet.
@@ -175,23 +179,19 @@ impl Probe {
     pub(crate) fn signatures(&self) -> Vec<Signature> {
         let id = self.id.to_be_bytes().to_vec();
         let next_sequence = self.id.wrapping_add(1).to_be_bytes().to_vec();
-        let request = match self.protocol {
-            Protocol::Tcp => pattern(TCP, [(TCP_SEQUENCE, id.clone())]),
-            Protocol::Udp => pattern(
-                UDP,
-                [(DNS_FIRST_LABEL, self.dns_label()), (DNS_ID, self.dns_id()), (DNS_FLAGS, vec![DNS_QUERY])],
-            ),
-            Protocol::Icmp => {
-                pattern(self.icmp_protocol(), [(ICMP_DATA, id.clone()), (ICMP_TYPE, vec![self.echo_request_type()])])
-            }
-        };
         // For UDP and ICMP, this pattern for the reply also matches the request. The first matching pattern decides a
         // packet's role, so the returned list must have `request` before `reply`.
         let reply = match self.protocol {
             Protocol::Tcp => pattern(TCP, [(TCP_ACKNOWLEDGEMENT, next_sequence.clone())]),
             Protocol::Udp => pattern(UDP, [(DNS_FIRST_LABEL, self.dns_label()), (DNS_ID, self.dns_id())]),
-            Protocol::Icmp => pattern(self.icmp_protocol(), [(ICMP_DATA, id)]),
+            Protocol::Icmp => pattern(self.icmp_protocol(), [(ICMP_DATA, id.clone())]),
         };
+        let mut request = reply.clone();
+        match self.protocol {
+            Protocol::Tcp => request.fields = vec![(TCP_SEQUENCE, id)],
+            Protocol::Udp => request.fields.push((DNS_FLAGS, vec![DNS_QUERY])),
+            Protocol::Icmp => request.fields.push((ICMP_TYPE, vec![self.echo_request_type()])),
+        }
 
         let plain = |role, pattern| Signature { role, is_tunnelled: false, pattern };
         let mut signatures = Vec::new();
@@ -275,7 +275,7 @@ impl Probe {
     /// Returns the message id of the probe's DNS query: the first two bytes of `id`.
     ///
     /// The trace matches this message id in addition to the queried name, because most DNS servers change the id when
-    /// they forward a query. `Session::ignore_forwarded_queries` deals with the other servers.
+    /// they forward a query. `Session::query_port` deals with the other servers.
     fn dns_id(&self) -> Vec<u8> {
         self.id.to_be_bytes()[..2].to_vec()
     }
@@ -302,4 +302,53 @@ impl Probe {
 /// the transport header, and the bytes that the packet must have there.
 fn pattern(protocol: u8, fields: impl IntoIterator<Item = (u32, Vec<u8>)>) -> Pattern {
     Pattern { protocol, fields: fields.into_iter().collect(), destination: None, stop: Stop::Never }
+}
+
+/// Builds an IP packet with a UDP datagram.
+pub(crate) fn udp_packet(source: SocketAddr, destination: SocketAddr, data: &[u8]) -> Vec<u8> {
+    let length = UDP_HEADER_LENGTH + data.len() as u16;
+    // The header ends with the checksum, which `ip_packet` fills in.
+    let mut datagram = [source.port(), destination.port(), length, 0].map(u16::to_be_bytes).concat();
+    datagram.extend(data);
+    ip_packet(source.ip(), destination.ip(), UDP, datagram)
+}
+
+/// Builds an IP packet that must not be fragmented, and fills in the checksum of its TCP, UDP or ICMP `payload`. Both
+/// addresses must have the same family.
+fn ip_packet(source: IpAddr, destination: IpAddr, protocol: u8, mut payload: Vec<u8>) -> Vec<u8> {
+    let header = IpRepr::new(source.into(), destination.into(), protocol.into(), payload.len(), PROBE_TTL);
+    match (protocol, &header) {
+        (TCP, _) => TcpPacket::new_unchecked(&mut payload).fill_checksum(&source.into(), &destination.into()),
+        (UDP, _) => UdpPacket::new_unchecked(&mut payload).fill_checksum(&source.into(), &destination.into()),
+        (_, IpRepr::Ipv4(_)) => Icmpv4Packet::new_unchecked(&mut payload).fill_checksum(),
+        (_, IpRepr::Ipv6(ip)) => Icmpv6Packet::new_unchecked(&mut payload).fill_checksum(&ip.src_addr, &ip.dst_addr),
+    }
+
+    let mut packet = vec![0; header.header_len()];
+    header.emit(&mut packet, &ChecksumCapabilities::default());
+    packet.extend(payload);
+    packet
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_tracer_reads_the_headers_of_a_built_packet(address: IpAddr, ports: [u16; 2], data: Vec<u8>) {
+            let source = SocketAddr::new(address, ports[0]);
+            let destination = SocketAddr::new(linux::outside_address(model::Family::of(address)), ports[1]);
+            let packet = udp_packet(source, destination, &data);
+            let (ip, transport) = packet.split_at(if address.is_ipv6() { 40 } else { 20 });
+            let headers = Headers::parse(ip, transport).unwrap();
+            prop_assert_eq!((headers.source, headers.destination), (source, destination));
+            prop_assert_eq!(headers.length as usize, packet.len());
+            for length in 0..ip.len() {
+                prop_assert!(Headers::parse(&ip[..length], transport).is_none());
+            }
+        }
+    }
 }

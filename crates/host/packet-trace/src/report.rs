@@ -133,7 +133,7 @@ pub enum StepKind {
 }
 
 /// Why a probe did not get through.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Default, Serialize)]
 pub struct Cause {
     /// The class of the cause, for scripts.
     pub kind: CauseKind,
@@ -163,17 +163,7 @@ pub struct Cause {
 impl Cause {
     /// Returns a cause without advice.
     pub fn new(kind: CauseKind, text: impl Into<String>) -> Self {
-        Self {
-            kind,
-            text: text.into(),
-            detail: None,
-            advice: None,
-            rule: None,
-            fault: None,
-            is_for_reply: false,
-            is_in_forward_hook: false,
-            is_network_policy: false,
-        }
+        Self { kind, text: text.into(), ..Self::default() }
     }
 
     /// Returns this cause with advice on how to let the probe through.
@@ -252,7 +242,7 @@ pub enum Fault {
 }
 
 /// The class of a [`Cause`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum CauseKind {
     /// The destination's name does not resolve.
@@ -276,6 +266,7 @@ pub enum CauseKind {
     /// The packet has vanished at a known point of this host, but the kernel does not say why.
     Untraced,
     /// The packet went where the trace cannot follow.
+    #[default]
     Unknown,
 }
 

@@ -1,21 +1,20 @@
-//! Sends the probe of `cnm trace`.
+//! Sends a probe through a raw socket, or injects it so that it seems to have been received on a link.
 //!
-//! A probe from the host or a container is sent through a raw socket in that network namespace.
+//! Firewall rules can match the input link and the MAC addresses. So an injected probe must get the same link and MAC
+//! addresses as a real packet would.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::Error;
-use linux::Injector;
-use linux::neighbour::Entry;
-use model::{Link, LinkKind, Mac, Vxlan, is_endpoint_group, is_shared_group};
+use linux::neighbour::{Entry, ListedEntry};
+use linux::{Injector, Linux};
+use model::{Kernel, Link, LinkKind, Mac, Vxlan, is_endpoint_group, is_shared_group};
 use nix::libc::IPPROTO_RAW;
 use socket2::{Domain, Socket, Type};
 
-use crate::entrance::Entrance;
 use crate::namespace::{Container, Namespace, find_neighbour};
-use crate::packet::udp_packet;
-use crate::probe::{Role, Signature, random_port};
+use crate::probe::{Role, Signature, random_port, udp_packet};
 use crate::tracer::Stop;
 
 /// The sender of the probe of `cnm trace`.
@@ -161,7 +160,7 @@ pub(crate) fn find_uplink(host: &Namespace, source: IpAddr, destination: IpAddr)
             && !is_shared_group(link.group)
             && !is_endpoint_group(link.group)
     };
-    let by_route = host.route_to(source)?.and_then(|route| host.links.get(&route.links[0]));
+    let by_route = host.link_towards(source)?;
     host.link_to_neighbour(source).or(host.link_with(destination).filter(is_uplink)).or(by_route).ok_or_else(|| {
         Error::config(format!(
             "the host has no route to {source}, so cnm cannot tell which interface receives packets from that address"
@@ -204,4 +203,81 @@ fn find_tunnel(
         let peer = SocketAddr::new(vtep, random_port());
         Some(Tunnel { device: *device, peer, source_mac, destination_mac: receiver.mac? })
     }))
+}
+
+/// The point at which an injected packet enters a network namespace.
+#[derive(Debug, Clone, Copy)]
+pub struct Entrance<'a> {
+    /// The input interface as the IP layer sees it. For a packet that arrives at a bridge port, this is the bridge.
+    pub device: &'a Link,
+    /// The port at which the frame arrives, if `device` is a bridge.
+    pub port: Option<&'a Link>,
+    /// The sender's MAC address, if it is known.
+    pub sender: Option<Mac>,
+}
+
+impl<'a> Entrance<'a> {
+    /// Returns where to inject a packet so that it seems to arrive at `device` from the remote address `machine`.
+    ///
+    /// Such a packet comes from the next hop towards `machine`. That hop's MAC address and bridge port are looked up in
+    /// `entries`, the kernel's neighbour and FDB entries.
+    pub(crate) fn of_machine(
+        namespace: &'a Namespace,
+        entries: &[ListedEntry],
+        device: &'a Link,
+        machine: IpAddr,
+    ) -> Result<Self, Error> {
+        let next_hop = namespace.route_to(machine)?.and_then(|route| route.gateway).unwrap_or(machine);
+        let of_device = Vec::from_iter(entries.iter().filter(|listed| listed.link == device.index).copied());
+        let sender = find_neighbour(&of_device, next_hop);
+
+        // With VLAN filtering, a port may expect tagged frames, so choose no port and inject at the bridge itself.
+        let mut port = None;
+        if let (Some(mac), LinkKind::Bridge { vlan_filtering: false }) = (sender, &device.kind) {
+            let learned = entries.iter().filter(|listed| listed.entry == Entry::Port { mac });
+            port =
+                learned.filter_map(|listed| namespace.links.get(&listed.link)).find(|link| link.master == device.index);
+        }
+        Ok(Self { device, port, sender })
+    }
+
+    pub(crate) fn link(&self) -> &'a Link {
+        // Injecting at a bridge port takes a complete Ethernet frame, which needs the sender's MAC address.
+        match self.port {
+            Some(port) if self.sender.is_some() => port,
+            _ => self.device,
+        }
+    }
+
+    /// Injects an IP packet: as an Ethernet frame at the bridge port if the port and both MAC addresses are known, and
+    /// otherwise at `device`.
+    pub(crate) fn inject(&self, injector: &mut Injector, packet: &[u8]) -> Result<(), Error> {
+        match (self.port, self.sender, self.device.mac) {
+            (Some(port), Some(from), Some(to)) => injector.inject_frame(port, &Injector::frame(from, to, packet))?,
+            _ => injector.inject(self.device, self.sender, packet)?,
+        }
+        Ok(())
+    }
+
+    /// Moves the entrance so that no rate limit can delay the test packet:
+    ///
+    /// - If the bridge port has a rate limit, returns the bridge itself as the entrance.
+    /// - If `device` has a rate limit, returns `None`, because the packet cannot bypass `device`.
+    ///
+    /// A delayed test packet could reach a real server, because the firewall rules that drop it exist only during the
+    /// trace.
+    pub(crate) fn avoid_queues(mut self, host: &Namespace) -> Result<Option<Self>, Error> {
+        // A rate limit uses an ingress qdisc to queue a link's incoming packets on an ifb device. So a host without ifb
+        // devices has no such limit.
+        if host.links.values().all(|link| link.kind != LinkKind::Ifb) {
+            return Ok(Some(self));
+        }
+        let mut kernel = Linux::open(None)?;
+        if let Some(port) = self.port
+            && kernel.qdiscs(port.index)?.ingress.is_some()
+        {
+            self.port = None;
+        }
+        Ok(kernel.qdiscs(self.device.index)?.ingress.is_none().then_some(self))
+    }
 }

@@ -10,7 +10,7 @@ use model::Link;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::namespace::Namespace;
-use crate::path::{Hop, record};
+use crate::path::Hop;
 use crate::probe::{Role, Signature};
 use crate::tracer::{Event, HookPoint, Layer, Pattern, Position, Stop, Tracer};
 
@@ -18,8 +18,10 @@ use crate::tracer::{Event, HookPoint, Layer, Pattern, Position, Stop, Tracer};
 pub(crate) struct Session<'a> {
     signatures: Vec<Signature>,
     traced: Vec<TracedNamespace<'a>>,
-    /// The source port of a UDP probe. See [`Session::ignore_forwarded_queries`].
-    query_port: Option<u16>,
+    /// The source port of a UDP probe. If it is set, the paths leave out the copies of the probe that a DNS server
+    /// forwards, and the responses to them. Docker's server keeps the message id, so a copy matches the probe's
+    /// signature. But it begins with another source port.
+    pub(crate) query_port: Option<u16>,
     /// The places in which this kernel cannot trace packets, such as the inside of bridges. The strings are shown to
     /// the user.
     pub(crate) blind_spots: Vec<String>,
@@ -36,12 +38,6 @@ struct TracedNamespace<'a> {
 impl<'a> Session<'a> {
     pub(crate) const fn new(signatures: Vec<Signature>) -> Self {
         Self { signatures, traced: Vec::new(), query_port: None, blind_spots: Vec::new() }
-    }
-
-    /// Leaves out the copies of a UDP probe that a DNS server forwards, and the responses to them. Docker's server
-    /// keeps the message id, so a copy matches the probe's signature. But it begins with another source `port`.
-    pub(crate) const fn ignore_forwarded_queries(&mut self, port: u16) {
-        self.query_port = Some(port);
     }
 
     /// Begins to trace a network namespace.
@@ -122,11 +118,15 @@ impl<'a> Session<'a> {
         let mut on_host = Vec::new();
         let mut received = Vec::new();
         for TracedNamespace { namespace, events, .. } in &self.traced {
-            let mut hops = Vec::new();
-            for (index, event) in events {
-                let signature = &self.signatures[*index];
-                if signature.role == role {
-                    record(&mut hops, namespace, event.clone(), signature.is_tunnelled);
+            let mut hops: Vec<Hop<'a>> = Vec::new();
+            for (index, event) in events.iter().filter(|(index, _)| self.signatures[*index].role == role) {
+                let is_tunnelled = self.signatures[*index].is_tunnelled;
+                match (event.clone(), hops.last_mut()) {
+                    (Event::Checkpoint(checkpoint), _) => {
+                        hops.push(Hop { namespace, checkpoint, is_tunnelled, rules: Vec::new() });
+                    }
+                    (Event::Rule(rule), Some(hop)) => hop.rules.push(rule),
+                    (Event::Rule(_), None) => {}
                 }
             }
 

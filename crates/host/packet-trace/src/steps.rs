@@ -14,10 +14,10 @@ use crate::tracer::{Action, HookPoint, Layer, Position};
 
 /// Collects the steps of the probe and its reply.
 pub(crate) struct StepList<'a> {
-    containers: &'a [Container],
+    pub(crate) containers: &'a [Container],
     /// Whether each firewall rule that matches gets a step (`cnm trace --verbose`).
-    lists_rules: bool,
-    steps: Vec<Step>,
+    pub(crate) lists_rules: bool,
+    pub(crate) steps: Vec<Step>,
 }
 
 /// Formats an address with its port. ICMP has the port 0, which is left out.
@@ -26,14 +26,6 @@ pub(crate) fn format_address(address: SocketAddr) -> String {
 }
 
 impl<'a> StepList<'a> {
-    pub(crate) fn new(containers: &'a [Container], lists_rules: bool, first: Step) -> Self {
-        Self { containers, lists_rules, steps: vec![first] }
-    }
-
-    pub(crate) fn into_steps(self) -> Vec<Step> {
-        self.steps
-    }
-
     pub(crate) fn add_request(&mut self, path: &[Hop<'_>]) -> Result<(), Error> {
         let routed = routed_hops(path);
         for (index, hop) in path.iter().enumerate() {
@@ -168,16 +160,16 @@ pub(crate) fn describe_redirection(hop: &Hop<'_>, target: &str) -> Result<Step, 
     for rule in hop.rules.iter().filter(|rule| rule.action == Action::Accept && rule.handle.is_some()) {
         // Recognise the chains of published ports: cnm's chains in nftables, and `CNI-DN-…` in iptables.
         let is_cnm_port_chain =
-            rule.table_name() == "cnm" && ["publish", "ingress"].iter().any(|name| rule.chain.starts_with(name));
+            rule.table.name == "cnm" && ["publish", "ingress"].iter().any(|name| rule.chain.starts_with(name));
         if is_cnm_port_chain || rule.chain.starts_with("CNI-DN-") {
             return Ok(published);
         }
         let text = hop.namespace.print_rule(rule)?;
         let is_nat = text.split(' ').any(|word| ["dnat", "redirect", "DNAT", "REDIRECT"].contains(&word));
-        if is_nat && !rule.table_name().starts_with("cnm") {
+        if is_nat && !rule.table.name.starts_with("cnm") {
             let text = format!("redirected to {target} by chain {} of table {}: {text}", rule.chain, rule.table());
             let is_of_engine =
-                rule.chain == "DOCKER" || rule.chain.starts_with("NETAVARK-DN-") || rule.table_name() == "netavark";
+                rule.chain == "DOCKER" || rule.chain.starts_with("NETAVARK-DN-") || rule.table.name == "netavark";
             return Ok(if is_of_engine { Step { text, ..published } } else { Step::new(StepKind::Redirection, text) });
         }
     }

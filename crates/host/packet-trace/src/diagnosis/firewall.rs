@@ -30,14 +30,11 @@ const DROPPING_OPTIONS: [(&str, &str, &str); 9] = [
     ("gateway-mode6", bridge::GATEWAY_MODE_IPV6.name, PUBLISH_ADVICE),
     ("ingress-same-bridge", firewall::INGRESS_POLICY.name, SHARE_ADVICE),
     ("ingress-isolated", firewall::INGRESS_POLICY.name, ICC_ADVICE),
-    (
-        "confined-ports",
-        portmap::DEFAULT_HOST_IP.name,
-        "to publish the port at another address, name that address in -p",
-    ),
+    ("confined-ports", portmap::DEFAULT_HOST_IP.name, HOST_IP_ADVICE),
     ("macspoofchk", bridge::MAC_SPOOF_CHECK.name, "restore the container's original MAC address"),
 ];
 const PUBLISH_ADVICE: &str = "publish the port and use the host's address, or connect the client to the same network";
+const HOST_IP_ADVICE: &str = "to publish the port at another address, name that address in -p";
 
 /// The names that identify rules for Kubernetes NetworkPolicies: the chain prefixes of kube-router, and the tables of
 /// kube-network-policies and cnm.
@@ -60,15 +57,14 @@ pub(super) fn explain(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>
     }
 
     let dropping = describe_rule(diagnosis, path, hop, rule)?;
-    let option =
-        DROPPING_OPTIONS.iter().find(|(chain, ..)| rule.table_name() == "cnm" && rule.chain.starts_with(chain));
+    let option = DROPPING_OPTIONS.iter().find(|(chain, ..)| rule.table.name == "cnm" && rule.chain.starts_with(chain));
     let mut cause = if let Some(cause) = super::policy::explain_network_policy_drop(hop)? {
         cause
     } else if let Some(cause) = super::policy::explain_diverted_source(hop, rule)? {
         return Ok(cause);
     } else if let Some((_, key)) = dropping.refusal.allow_list() {
         Cause::new(CauseKind::Option, format!("the network's option {key}"))
-    } else if rule.table_name() == ROUTING_BLOCK_TABLE {
+    } else if rule.table.name == ROUTING_BLOCK_TABLE {
         let text = format!("cnm keeps the host from routing between its own interfaces, in {place}");
         Cause::new(CauseKind::Firewall, text).with_advice(HostFirewall::advise_routing())
     } else if let Some((_, option, advice)) = option {
@@ -79,7 +75,7 @@ pub(super) fn explain(diagnosis: &Diagnosis<'_>, path: &[Hop<'_>], hop: &Hop<'_>
         Cause { is_in_forward_hook, ..Cause::new(CauseKind::Firewall, text) }
     };
     cause.is_network_policy =
-        POLICY_ENGINES.iter().any(|name| rule.chain.starts_with(name) || rule.table_name() == *name);
+        POLICY_ENGINES.iter().any(|name| rule.chain.starts_with(name) || rule.table.name == *name);
     if let Some(connection) = &dropping.connection
         && let Some(service) = EmptyService::of_refusal(&dropping.refusal, connection)?
     {
@@ -150,19 +146,15 @@ fn explain_untraced(hop: &Hop<'_>) -> Cause {
     let text =
         format!("the packet vanishes in the firewall hook {hook} {}, but no nftables rule drops it", namespace.place());
 
-    if hop.checkpoint.layer == Layer::Ip && namespace.has_legacy_iptables(source) {
+    let (reason, advice) = if hop.checkpoint.layer == Layer::Ip && namespace.has_legacy_iptables(source) {
         let program = if source.is_ipv6() { "ip6tables" } else { "iptables" };
-        return Cause::new(
-            CauseKind::Untraced,
-            format!("{text}; chain {hook} of the legacy iptables cannot be traced"),
-        )
-        .with_advice(format!(
+        let advice = format!(
             "run `{program}-legacy-save --counters` before and after a connection attempt, and see which counter rises"
-        ));
-    }
-    Cause::new(
-        CauseKind::Untraced,
-        format!("{text}; the cause may be connection tracking, IPVS or legacy ebtables, which are not traced"),
-    )
-    .with_advice("examine them with `conntrack -S`, `ipvsadm -Ln` and `ebtables-legacy -L --Lc`")
+        );
+        (format!("chain {hook} of the legacy iptables cannot be traced"), advice)
+    } else {
+        let advice = "examine them with `conntrack -S`, `ipvsadm -Ln` and `ebtables-legacy -L --Lc`";
+        ("the cause may be connection tracking, IPVS or legacy ebtables, which are not traced".into(), advice.into())
+    };
+    Cause::new(CauseKind::Untraced, format!("{text}; {reason}")).with_advice(advice)
 }

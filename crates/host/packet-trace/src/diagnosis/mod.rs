@@ -5,7 +5,6 @@
 
 mod firewall;
 mod link;
-pub(crate) mod mtu;
 pub(crate) mod policy;
 pub(crate) mod remedy;
 pub(crate) mod routing;
@@ -55,11 +54,8 @@ impl<'a> Diagnosis<'a> {
         let cause = match self.request_hops.last() {
             Some(hop) if hop.is_delivered() && !hop.is_dropped() => {
                 let is_refused = self.find_reset().is_some() || !self.icmp_error_hops.is_empty();
-                server::explain(
-                    hop,
-                    self.probe.protocol,
-                    if is_refused { Reaction::Refusal } else { Reaction::Silence },
-                )?
+                let reaction = if is_refused { Reaction::Refusal } else { Reaction::Silence };
+                server::explain(hop, self.probe.protocol, reaction)?
             }
             _ => self.explain_loss(&self.request_hops)?,
         };
@@ -203,11 +199,9 @@ impl<'a> Diagnosis<'a> {
             return routing::explain_missing_route(self.origin, packet, self.origin);
         };
         let Some(error) = &self.send_error else {
-            return Ok(Cause::new(
-                CauseKind::Unknown,
-                "the test packet was sent, but is missing in the kernel's trace",
-            )
-            .with_advice("trace again: a firewall reload may have disturbed the trace"));
+            let cause =
+                Cause::new(CauseKind::Unknown, "the test packet was sent, but is missing in the kernel's trace");
+            return Ok(cause.with_advice("trace again: a firewall reload may have disturbed the trace"));
         };
         if error.raw_os_error() == Some(EMSGSIZE)
             && let Some(link) = self.origin.links.get(&route.links[0])
@@ -268,10 +262,8 @@ fn find_link_fault(namespace: &Namespace, link: &Link, length: u32) -> Option<Ca
     if length > link.mtu {
         let place = format!("{} {}", link.name, namespace.place());
         let text = format!("the packet is too large: it has {length} bytes, and the MTU of {place} is {}", link.mtu);
-        return Some(
-            Cause::new(CauseKind::Mtu, text)
-                .with_advice("send smaller packets, or give all links on the path the same MTU"),
-        );
+        let advice = "send smaller packets, or give all links on the path the same MTU";
+        return Some(Cause::new(CauseKind::Mtu, text).with_advice(advice));
     }
     None
 }
@@ -286,10 +278,10 @@ fn find_link_down(namespace: &Namespace, link: &Link) -> Option<Cause> {
         return Some(Cause::new(CauseKind::Link, format!("the link {place} is down")).with_advice(advice));
     }
     if matches!(link.operstate, IF_OPER_DOWN | IF_OPER_LOWERLAYERDOWN) {
+        let cause =
+            Cause::new(CauseKind::Link, format!("the link {place} has no carrier")).with_fault(Fault::NoCarrier);
         return Some(
-            Cause::new(CauseKind::Link, format!("the link {place} has no carrier"))
-                .with_fault(Fault::NoCarrier)
-                .with_advice("check the link's other end: its cable, veth peer, parent link or bridge ports"),
+            cause.with_advice("check the link's other end: its cable, veth peer, parent link or bridge ports"),
         );
     }
     None

@@ -16,7 +16,7 @@ use crate::tracer::{HookPoint, MatchedRule};
 /// chain.
 fn decisions(hop: &Hop<'_>) -> Result<Vec<Decision>, Error> {
     let mut decisions = Vec::new();
-    for rule in hop.rules.iter().filter(|rule| rule.table_name() == policy_table::NAME) {
+    for rule in hop.rules.iter().filter(|rule| rule.table.name == policy_table::NAME) {
         decisions.extend(hop.namespace.run(|| Decision::of(&rule.chain, rule.handle))??);
     }
     Ok(decisions)
@@ -46,7 +46,7 @@ pub(super) fn explain_network_policy_drop(hop: &Hop<'_>) -> Result<Option<Cause>
 /// Explains that cnm's check for forged sources has dropped a pod's packet only because a policy routing rule takes the
 /// packets for that pod.
 pub(super) fn explain_diverted_source(hop: &Hop<'_>, rule: &MatchedRule) -> Result<Option<Cause>, Error> {
-    if rule.table_name() != policy_table::NAME || hop.checkpoint.hook != HookPoint::Prerouting {
+    if rule.table.name != policy_table::NAME || hop.checkpoint.hook != HookPoint::Prerouting {
         return Ok(None);
     }
     let reply = Packet::to(hop.checkpoint.headers.source.ip());

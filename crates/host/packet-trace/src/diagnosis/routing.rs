@@ -19,13 +19,11 @@ use crate::tracer::{HookPoint, Layer, Position};
 /// Returns the inputs of a route lookup for the packet seen at `hop`: its addresses, input link and firewall mark.
 fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {
     let checkpoint = hop.checkpoint;
-    let mut input = checkpoint.input;
     // A bridge hook reports the port as the input link, but routing sees the bridge itself.
-    if checkpoint.layer == Layer::Bridge
-        && let Some(port) = hop.namespace.links.get(&input)
-    {
-        input = port.master;
-    }
+    let input = match hop.namespace.links.get(&checkpoint.input) {
+        Some(port) if checkpoint.layer == Layer::Bridge => port.master,
+        _ => checkpoint.input,
+    };
     let address = checkpoint.headers.source.ip();
     // The input link is 0 if the packet was generated in this network namespace.
     let source = if input == 0 {
@@ -88,9 +86,8 @@ pub(super) fn explain_wrong_turn(path: &[Hop<'_>], namespaces: &[&Namespace]) ->
         return Ok(None);
     };
     // Without an address on the container's link, the host may reach the container through a router.
-    let subnet = container.addresses.iter().find(|(_, own)| own.addr() == address).map(|(_, own)| own.trunc());
-    let gateways = host.addresses.iter().filter(|(_, own)| subnet.is_some_and(|subnet| subnet.contains(&own.addr())));
-    let link = gateways.filter_map(|(index, _)| host.links.get(index)).find(|link| host.is_on_same_segment(link, veth));
+    let subnet = container.find_address(address).map(|own| own.trunc());
+    let link = subnet.and_then(|subnet| host.find_gateway_link(veth, |own| subnet.contains(&own)));
     let mut table = host.routing_table()?;
     let (Some(subnet), Some(link), Some(route)) = (subnet, link, table.route(packet_at(hop))?) else { return Ok(None) };
     let has_own_route = table.main_routes()?.iter().any(|own| own.link == link.index && own.dst.contains(&address));
@@ -128,11 +125,8 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
     let packet = packet_at(hop);
     let is_local = namespace.link_with(packet.to).is_some();
     if !is_local && !namespace.is_host() {
-        return Ok(Cause::new(
-            CauseKind::Routing,
-            format!("{} does not have the address {}", namespace.name, packet.to),
-        )
-        .with_fault(Fault::MissingRoute));
+        let text = format!("{} does not have the address {}", namespace.name, packet.to);
+        return Ok(Cause::new(CauseKind::Routing, text).with_fault(Fault::MissingRoute));
     }
 
     let Some(route) = namespace.routing_table()?.route(packet)? else {

@@ -2,6 +2,7 @@
 //! the server may listen only on 127.0.0.1.
 
 use cni_protocol::Error;
+use itertools::Itertools;
 
 use super::remedy::WrongSetting;
 use super::routing;
@@ -36,14 +37,13 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol, reaction: Reaction) -> 
     listeners.retain(|listener| listener.address.port() == destination.port());
     let listener = listeners.iter().find(|listener| listener.accepts(destination));
     if protocol != Protocol::Icmp && listener.is_none() {
-        let mut addresses = Vec::from_iter(listeners.iter().map(|listener| listener.address.ip().to_string()));
-        addresses.dedup();
+        let addresses = listeners.iter().map(|listener| listener.address.ip()).dedup().join(" and ");
         if addresses.is_empty() {
             let unpublished =
                 if namespace.is_host() { ", and no rule redirects the packet to a container" } else { "" };
             return Ok(Cause::new(CauseKind::Server, format!("no server listens on {port} {place}{unpublished}")));
         }
-        let text = format!("the server for {port} {place} listens only on {}", addresses.join(" and "));
+        let text = format!("the server for {port} {place} listens only on {addresses}");
         let wildcard = if destination.is_ipv6() { "::" } else { "0.0.0.0" };
         // On the host, a wildcard address would open the server to all of the host's networks. A container's own
         // address is no help, because it changes.

@@ -1,6 +1,5 @@
 //! Sends DNS queries from a network namespace, and collects the responses.
 
-use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream, UdpSocket};
 use std::os::fd::AsFd;
@@ -24,20 +23,26 @@ pub(super) struct Query {
     pub(super) family: Family,
 }
 
-/// The outcome of a DNS query.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The outcome of a DNS query. It is displayed so that it can follow the words "the DNS server".
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Answer {
     /// The name has these addresses. The list is never empty.
+    #[display("knows the name")]
     Addresses(Vec<IpAddr>),
     /// The name exists, but has no address of the family.
+    #[display("has no address for the name")]
     NoAddress,
     /// The name does not exist (NXDOMAIN).
+    #[display("does not know the name")]
     NoName,
     /// The server could not get an answer (SERVFAIL).
+    #[display("responds with SERVFAIL")]
     ServerFailure,
     /// The server has responded with another error, such as REFUSED.
+    #[display("refuses the query")]
     Refusal,
     /// No response has arrived, for this reason.
+    #[display("does not respond ({_0})")]
     NoResponse(String),
 }
 
@@ -52,10 +57,6 @@ impl Answer {
         if let Self::Addresses(addresses) = self { addresses } else { &[] }
     }
 
-    pub(super) fn is_pending(&self) -> bool {
-        *self == Self::timeout()
-    }
-
     /// Returns the answer of a query to which no response has arrived.
     #[must_use]
     pub fn timeout() -> Self {
@@ -66,20 +67,6 @@ impl Answer {
         match error.kind() {
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => Self::timeout(),
             kind => Self::NoResponse(kind.to_string()),
-        }
-    }
-}
-
-/// Formats the answer to follow the words "the DNS server".
-impl fmt::Display for Answer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Addresses(_) => f.write_str("knows the name"),
-            Self::NoAddress => f.write_str("has no address for the name"),
-            Self::NoName => f.write_str("does not know the name"),
-            Self::ServerFailure => f.write_str("responds with SERVFAIL"),
-            Self::Refusal => f.write_str("refuses the query"),
-            Self::NoResponse(reason) => write!(f, "does not respond ({reason})"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the files that decide how the programs of the host or a container resolve names.
+//! Reads the files that decide how the programs of the host or a container resolve names, and with which library.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -7,14 +7,30 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::thread;
 
+use itertools::Itertools;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-
-use super::library::{self, Library};
-use crate::namespace::Container;
 use nix::sched::{CloneFlags, setns};
+use system::file::{file_names, is_same_file};
+
+use crate::namespace::Container;
 
 /// The maximum number of bytes that are read from a file.
 const MAX_FILE_SIZE: u64 = 64 << 20;
+
+/// The end of the header of the ELF note that each Go program has: its type, and its owner `Go`.
+const GO_NOTE: &[u8] = b"\x04\0\0\0Go\0\0";
+/// The header of the ELF note with which glibc marks each program that is linked with it, even statically.
+const GLIBC_NOTE: &[u8] = b"\x10\0\0\0\x01\0\0\0GNU\0";
+/// The notes are in the first page of a program, or just after it.
+const NOTES_END: u64 = 8192;
+
+/// The rules by which a program resolves names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Library {
+    /// glibc, or Go's own resolver, which follows it.
+    Glibc,
+    Musl,
+}
 
 /// The root directory of the host or a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,8 +54,7 @@ impl RootDirectory {
             return Some(Self::NamedNetns(name.clone()));
         }
         let inode = fs::metadata(netns).ok()?.ino();
-        let entries = system::file::file_names(Path::new("/proc")).ok()?;
-        let mut processes = Vec::from_iter(entries.iter().filter_map(|name| name.parse::<u32>().ok()));
+        let mut processes = list_processes()?;
         processes.retain(|id| fs::metadata(format!("/proc/{id}/ns/net")).is_ok_and(|netns| netns.ino() == inode));
         processes.sort_unstable();
         // The first process of a pod only holds the namespace, and may have no such file.
@@ -65,7 +80,7 @@ impl RootDirectory {
         match self {
             Self::Host if self.has("etc/ld.so.cache") => Some(Library::Glibc),
             Self::Host | Self::NamedNetns(_) | Self::OnlyResolvConf(_) => None,
-            Self::Process(id) => library::of_container(*id),
+            Self::Process(id) => find_container_library(*id),
         }
     }
 
@@ -135,4 +150,33 @@ impl RootDirectory {
         file.take(MAX_FILE_SIZE).read_to_end(&mut bytes).ok()?;
         Some(String::from_utf8_lossy(&bytes).into_owned())
     }
+}
+
+fn list_processes() -> Option<Vec<u32>> {
+    Some(file_names(Path::new("/proc")).ok()?.iter().filter_map(|name| name.parse().ok()).collect())
+}
+
+/// Returns the library of all processes that share a process's files and network. `None` if one of them does not show
+/// its library, or if they differ.
+fn find_container_library(id: u32) -> Option<Library> {
+    let shares = |process: u32, path| {
+        is_same_file(Path::new(&format!("/proc/{process}/{path}")), Path::new(&format!("/proc/{id}/{path}")))
+    };
+    let mut processes = list_processes()?;
+    processes.retain(|process| ["ns/net", "ns/mnt", "root"].iter().all(|path| shares(*process, path)));
+    processes.into_iter().map(find_process_library).all_equal_value().ok()?
+}
+
+fn find_process_library(id: u32) -> Option<Library> {
+    let mapped_files = fs::read_to_string(format!("/proc/{id}/maps")).ok()?;
+    let mut start = Vec::new();
+    File::open(format!("/proc/{id}/exe")).ok()?.take(NOTES_END).read_to_end(&mut start).ok()?;
+    let has_note = |note: &[u8]| start.windows(note.len()).any(|bytes| bytes == note);
+    let is_go = has_note(GO_NOTE);
+
+    if mapped_files.contains("/ld-musl-") || mapped_files.contains("-musl/libc.so") {
+        // A Go program with a C library chooses between the two resolvers by itself.
+        return (!is_go).then_some(Library::Musl);
+    }
+    (is_go || has_note(GLIBC_NOTE) || mapped_files.contains("/libc.so.6")).then_some(Library::Glibc)
 }

@@ -106,31 +106,20 @@ fn search_in_any_order(lookup: &mut Lookup<'_>, name: &str) -> Resolution {
 /// Tries the name itself and the name in each search domain.
 fn search(lookup: &Lookup<'_>, name: &str) -> Resolution {
     let is_tried_first = name.ends_with('.') || lookup.has_enough_dots(name);
-    let mut result = None;
-    if is_tried_first {
-        match query(lookup, name) {
-            found @ Resolution::Found { .. } => return found,
-            failure => result = Some(failure),
-        }
+    let first_result = is_tried_first.then(|| query(lookup, name));
+    if let Some(found @ Resolution::Found { .. }) = first_result {
+        return found;
     }
 
     for full_name in lookup.names_in_search_domains(name) {
-        let resolution = query(lookup, &full_name);
-        match &resolution {
-            Resolution::Found { .. } => return resolution,
-            Resolution::Failed(_, answer) if answer.is_final() || *answer == Answer::ServerFailure => {}
+        match query(lookup, &full_name) {
+            found @ Resolution::Found { .. } => return found,
+            Resolution::Failed(_, answer) if answer.is_final() || answer == Answer::ServerFailure => {}
             // A timeout or a refusal ends the search list.
-            _ => {
-                result = result.or(Some(resolution));
-                break;
-            }
+            _ => break,
         }
     }
-
-    if is_tried_first {
-        return result.unwrap_or(Resolution::Failed(lookup.servers[0], Answer::NoName));
-    }
-    query(lookup, name)
+    first_result.unwrap_or_else(|| query(lookup, name))
 }
 
 /// Queries the servers for one name. The first server with a final answer for any family decides.
@@ -142,12 +131,12 @@ fn query(lookup: &Lookup<'_>, name: &str) -> Resolution {
         Duration::from_secs(lookup.number("timeout").unwrap_or(DEFAULT_TIMEOUT_SECONDS).min(MAX_TIMEOUT_SECONDS));
     let attempts = lookup.number("attempts").unwrap_or(DEFAULT_ATTEMPTS).min(MAX_ATTEMPTS) as u32;
     let total = lookup.limit(timeout * attempts * lookup.servers.len() as u32);
-    let queries = lookup.queries(&lookup.servers);
+    let queries = lookup.queries();
 
     let start = Instant::now();
     let is_decided = |answers: &[Answer]| {
         for of_server in answers.chunks(lookup.families.len()) {
-            if of_server.iter().any(Answer::is_pending) && start.elapsed() < timeout {
+            if of_server.contains(&Answer::timeout()) && start.elapsed() < timeout {
                 return false;
             }
             if of_server.iter().any(Answer::is_final) {

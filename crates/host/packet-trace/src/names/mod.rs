@@ -8,19 +8,19 @@
 mod exchange;
 mod files;
 mod glibc;
-mod library;
 mod musl;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
+use itertools::Itertools;
 use model::Family;
 use resolver_client::ResolvConf;
 
 use self::exchange::Query;
 pub use self::exchange::{Answer, DNS_PORT, ask};
+use self::files::Library;
 pub use self::files::RootDirectory;
-use self::library::Library;
 use crate::namespace::Namespace;
 
 /// Only this many `nameserver` lines of `resolv.conf` are used. glibc and musl have the same limit.
@@ -214,13 +214,10 @@ impl Lookup<'_> {
         domains.iter().map(|domain| format!("{name}.{domain}")).collect()
     }
 
-    /// Returns one query for each of the `servers` and each family.
-    fn queries(&self, servers: &[IpAddr]) -> Vec<Query> {
-        let mut queries = Vec::new();
-        for &server in servers {
-            queries.extend(self.families.iter().map(|&family| Query { server, family }));
-        }
-        queries
+    /// Returns one query for each server and each family.
+    fn queries(&self) -> Vec<Query> {
+        let pairs = self.servers.iter().cartesian_product(&self.families);
+        pairs.map(|(&server, &family)| Query { server, family }).collect()
     }
 
     /// Shortens a timeout, so that it does not pass the deadline.

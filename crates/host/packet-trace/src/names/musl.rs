@@ -54,10 +54,8 @@ pub(super) fn resolve(lookup: &Lookup<'_>, name: &str) -> Resolution {
     }
 
     // musl has given up. Tell the user if glibc would have found the name.
-    match names
-        .chain(untried)
-        .find(|name| matches!(judge(&collect_answers(lookup, name), name), Resolution::Found { .. }))
-    {
+    let is_found = |name: &String| matches!(judge(&collect_answers(lookup, name), name), Resolution::Found { .. });
+    match names.chain(untried).find(is_found) {
         Some(full_name) => Resolution::Rejected {
             reason: format!("its C library, musl, {reason}"),
             advice: format!("use the full name with a final dot: {}.", full_name.trim_end_matches('.')),
@@ -71,11 +69,9 @@ fn find_contradiction(lookup: &Lookup<'_>, name: &str) -> Option<(IpAddr, IpAddr
     if lookup.servers.len() < 2 {
         return None;
     }
-    let queries = lookup.queries(&lookup.servers);
-    let answers =
-        exchange::by_udp(lookup.namespace, &queries, name, Timing { interval: RACE_TIME, total: RACE_TIME }, &|_| {
-            false
-        });
+    let queries = lookup.queries();
+    let timing = Timing { interval: RACE_TIME, total: RACE_TIME };
+    let answers = exchange::by_udp(lookup.namespace, &queries, name, timing, &|_| false);
     let knowing = answers.iter().position(|answer| !answer.addresses().is_empty())?;
     let denying = answers.iter().position(|answer| *answer == Answer::NoName)?;
     Some((queries[knowing].server, queries[denying].server)).filter(|(knowing, denying)| knowing != denying)
@@ -100,7 +96,7 @@ fn collect_answers(lookup: &Lookup<'_>, name: &str) -> Vec<(Query, Answer)> {
     // musl repeats its queries within this time, whereas glibc waits this long for each attempt.
     let total = lookup.limit(Duration::from_secs(seconds));
     let timing = Timing { interval: total / 2, total };
-    let queries = lookup.queries(&lookup.servers);
+    let queries = lookup.queries();
     let choose = |answers: &[Answer], family: Family| {
         let of_family = queries.iter().zip(answers).filter(|(query, _)| query.family == family);
         of_family.min_by_key(|(_, answer)| !answer.is_final()).map(|(query, answer)| (*query, answer.clone()))

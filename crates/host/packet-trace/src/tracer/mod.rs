@@ -21,13 +21,13 @@ use model::KernelError;
 use model::errno::{EINVAL, EOPNOTSUPP};
 use netlink::Netlink;
 use nf_tables::definition::TRACE_TABLE_PREFIX;
+pub use nf_tables::wire::HookPoint;
 use nf_tables::wire::attributes::{NF_NETDEV_EGRESS, NF_NETDEV_INGRESS};
 use nf_tables::wire::{Expression, Hook, Nft, Rule, Selector, Step, TRANSPORT_HEADER, Table, TableFamily, Verdict};
 use nix::sys::socket::{setsockopt, sockopt};
 
 pub use self::event::{Action, Checkpoint, Event, Headers, Layer, MatchedRule, Position};
 pub use self::rule_text::{RulePrinter, print_table};
-pub use nf_tables::wire::HookPoint;
 
 /// The netlink multicast group for trace events.
 const NFNLGRP_NFTRACE: u32 = 9;
@@ -44,7 +44,7 @@ const HOOKS: [HookPoint; 5] =
     [HookPoint::Prerouting, HookPoint::Input, HookPoint::Forward, HookPoint::Output, HookPoint::Postrouting];
 
 /// Selects packets to trace.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Pattern {
     /// The number of the transport protocol.
     pub protocol: u8,
@@ -77,7 +77,7 @@ impl Pattern {
 }
 
 /// Where a tracer drops a packet that has passed all other chains.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Stop {
     /// The tracer does not drop the packet.
     Never,

@@ -19,12 +19,6 @@ impl MatchedRule {
     pub fn table(&self) -> String {
         format!("{} {}", self.table.family, self.table.name)
     }
-
-    /// Returns the name of the rule's table, without the family.
-    #[must_use]
-    pub const fn table_name(&self) -> &str {
-        self.table.name
-    }
 }
 
 /// Returns a whole table, as iptables or nft prints it. `None` if neither can.
@@ -57,7 +51,7 @@ impl RulePrinter {
 /// Returns the text of each rule in the chain of `rule`, by handle.
 fn list_chain(rule: &MatchedRule) -> Result<HashMap<u64, String>, KernelError> {
     let (mut nft, _) = Nft::open(&[])?;
-    let mut rules = nft.rules(rule.table, &rule.chain)?;
+    let rules = nft.rules(rule.table, &rule.chain)?;
 
     // iptables prints no handles, so its lines are matched to the rules by position.
     if let Some(lines) = list_with_iptables(rule)
@@ -71,12 +65,9 @@ fn list_chain(rule: &MatchedRule) -> Result<HashMap<u64, String>, KernelError> {
         return Ok(texts);
     }
 
-    rules.retain(|rule| !rule.comment.is_empty());
-    let mut texts = HashMap::new();
-    for rule in rules {
-        texts.insert(rule.handle, format!("the rule with handle {} and comment {:?}", rule.handle, rule.comment));
-    }
-    Ok(texts)
+    let commented = rules.iter().filter(|rule| !rule.comment.is_empty());
+    let describe = |handle, comment| (handle, format!("the rule with handle {handle} and comment {comment:?}"));
+    Ok(commented.map(|rule| describe(rule.handle, &rule.comment)).collect())
 }
 
 /// Returns the lines that `iptables -S` prints for the rules in the chain of `rule`.
